@@ -14,13 +14,24 @@ use serde::{Serialize, de::DeserializeOwned};
 use zeroize::{Zeroize, Zeroizing};
 
 const VERSION: u8 = 2;
+/// That of files whose form has changed since.
+const NEXT: u8 = 3;
 const SUM_LEN: usize = 32;
 
 /// Replaces a file. The bytes in between are wiped: they may hold keys.
 pub fn write<T: Serialize>(disk: &dyn Disk, name: &str, value: &T) -> Result<(), Failure> {
+    write_as(disk, name, VERSION, value)
+}
+
+/// The same for a file that has had another form before.
+pub fn write_next<T: Serialize>(disk: &dyn Disk, name: &str, value: &T) -> Result<(), Failure> {
+    write_as(disk, name, NEXT, value)
+}
+
+fn write_as<T: Serialize>(disk: &dyn Disk, name: &str, version: u8, value: &T) -> Result<(), Failure> {
     let mut body = codec::encode(value);
     let mut bytes = Zeroizing::new(Vec::with_capacity(1 + body.len() + SUM_LEN));
-    bytes.push(VERSION);
+    bytes.push(version);
     bytes.extend_from_slice(&body);
     body.zeroize();
     let sum = blake3::hash(&bytes);
@@ -30,6 +41,27 @@ pub fn write<T: Serialize>(disk: &dyn Disk, name: &str, value: &T) -> Result<(),
 
 /// Reads a file; None if there is none.
 pub fn read<T: DeserializeOwned>(disk: &dyn Disk, name: &'static str) -> Result<Option<T>, Failure> {
+    read_up_to(disk, name, VERSION, |_, body| codec::decode(name, body))
+}
+
+/// The same for a file that may have its `Previous` form.
+pub fn read_next<T, Previous>(disk: &dyn Disk, name: &'static str) -> Result<Option<T>, Failure>
+where
+    T: DeserializeOwned,
+    Previous: DeserializeOwned + Into<T>,
+{
+    read_up_to(disk, name, NEXT, |version, body| match version {
+        NEXT => codec::decode(name, body),
+        _ => codec::decode::<Previous>(name, body).map(Into::into),
+    })
+}
+
+fn read_up_to<T>(
+    disk: &dyn Disk,
+    name: &'static str,
+    known: u8,
+    decode: impl FnOnce(u8, &[u8]) -> Result<T, DecodeError>,
+) -> Result<Option<T>, Failure> {
     let bytes = match disk.read(name) {
         Ok(bytes) => Zeroizing::new(bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -42,9 +74,9 @@ pub fn read<T: DeserializeOwned>(disk: &dyn Disk, name: &'static str) -> Result<
         return Err(damaged());
     }
     match content.split_first() {
-        Some((&VERSION, body)) => Ok(Some(codec::decode(name, body)?)),
+        Some((&found, body)) if (VERSION..=known).contains(&found) => Ok(Some(decode(found, body)?)),
         Some((1, _)) => Err(DecodeError::Draft { what: name }.into()),
-        Some((&found, _)) => Err(DecodeError::UnknownVersion { what: name, found, known: VERSION }.into()),
+        Some((&found, _)) => Err(DecodeError::UnknownVersion { what: name, found, known }.into()),
         None => Err(damaged()),
     }
 }

@@ -44,7 +44,7 @@ use protocol::{
     crypto::{aead::Cipher, sign::Signer},
     format::{
         keys::{Generation, IndexKeys},
-        kit::Kit,
+        kit::{Kit, OwnSecret},
     },
     ids::{ClientId, DomainId, PublicKey, RepositoryId},
     record::{Chunker, Codec, Domain, Trust},
@@ -76,8 +76,13 @@ pub fn keys() -> Result<Keys, RepoError> {
     let client = ClientId::of_key(&PublicKey([3; 32]));
     let signer = Signer::from_seed(&[4; 32]);
     let kit = Kit([9; 32]);
-    let authority = kit.authorize(PublicKey([8; 32]), client, 1, signer.public());
-    let author = Author { client, signer, secret: [7; 32], authority, ring_key: kit.ring_key() };
+    let authority = kit.authorize(PublicKey([8; 32]), client, signer.public());
+    let author = Author {
+        signer,
+        own: vec![OwnSecret { number: 1, secret: [7; 32] }],
+        authority,
+        ring_key: kit.first_ring_key(),
+    };
     Keys::new(domain(), author, &[generation()], IndexKeys::new([6; 32]))
 }
 

@@ -5,7 +5,7 @@ use std::{io, sync::Mutex};
 use env::disk::Guard;
 use protocol::{
     crypto::aead::Cipher,
-    format::{keys::Generation, kit::Kit},
+    format::{keys::Generation, kit::{Kit, OwnSecret}},
     ids::{ClientId, DomainId, PublicKey, RepositoryId},
     record::{Chunker, Codec, Domain, Trust},
 };
@@ -35,8 +35,8 @@ pub fn generation() -> Generation {
 /// A member's keys.
 pub fn keys() -> repo::Keys {
     let client = ClientId::of_key(&PublicKey([3; 32]));
-    let authority = Kit(KEY).authorize(PublicKey([3; 32]), client, 1, signer().public());
-    let author = repo::Author { client, signer: signer(), secret: KEY, authority, ring_key: Kit(KEY).ring_key() };
+    let authority = Kit(KEY).authorize(PublicKey([3; 32]), client, signer().public());
+    let author = repo::Author { signer: signer(), own: vec![OwnSecret { number: 1, secret: KEY }], authority, ring_key: Kit(KEY).first_ring_key() };
     repo::Keys::new(domain(), author, &[generation()], index_keys()).expect("the keys fit the domain")
 }
 

@@ -5,6 +5,7 @@
 
 pub mod blob;
 pub mod extensions;
+pub mod text;
 
 use std::{fmt, marker::PhantomData};
 

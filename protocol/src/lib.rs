@@ -1,5 +1,5 @@
 //! Every byte of Nuthatch that leaves a process: identifiers, limits, signed
-//! records, the commands of the log, wire messages, tokens, recovery kits, error codes and the
+//! records, the commands of the log, wire messages, tokens, shares, recovery kits, error codes and the
 //! on-storage formats.
 //!
 //! Invariant: nothing here does I/O, reads a clock or draws randomness. Whoever
@@ -15,6 +15,7 @@ pub mod ids;
 pub mod limits;
 pub mod names;
 pub mod record;
+pub mod share;
 pub mod time;
 pub mod token;
 pub mod wire;

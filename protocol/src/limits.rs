@@ -324,3 +324,18 @@ pub const MACHINE_MISSED_MAX: u32 = 21;
 /// Machines that may go back to one client, copies of copies among them: each can do what that one can, and a revocation
 /// of that one does not end them, so a thief must not make hundreds.
 pub const SEPARATED_MAX: usize = 16;
+/// Root keys that a cluster has, one after the other: each keyset has all of them, and each who connects checks them.
+pub const ROOTS_MAX: usize = 32;
+/// Generations of a domain: one a month for twenty years. Each is in every commit's key ring, and in every token.
+pub const GENERATIONS_MAX: usize = 256;
+/// Authorities of one client, one after the other: each has an own secret, and so a keeper key.
+pub const AUTHORITIES_MAX: u64 = KEEPERS_MAX as u64;
+/// What a client leaves with the orchestrators, or a succession, in bytes: a key ring with all generations and own
+/// secrets that there can be has two thirds of it.
+pub const DEPOSITION_BYTES_MAX: usize = 32 << 10;
+/// Escrow keys to which one key ring is sealed: the first, and the newest others.
+pub const ESCROWS_MAX: usize = 8;
+/// Shares of one client that have not expired: all of them are in one answer.
+pub const SHARES_MAX: usize = 32;
+/// One share, in bytes: some thousand, and room for a directory with many extended attributes.
+pub const SHARE_BYTES_MAX: usize = 32 << 10;

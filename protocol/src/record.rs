@@ -10,8 +10,10 @@
 pub mod reconcile;
 
 mod domain;
+mod domain_secrets;
 mod keyset;
 mod payload;
+mod root;
 mod secret;
 mod storage;
 mod subject;
@@ -30,8 +32,10 @@ use crate::{
 
 pub use self::{
     domain::{Chunker, Codec, Domain, Trust},
+    domain_secrets::{AdminSecrets, MemberSecrets},
     keyset::{Admin, Keyset, NodeAddress, Orchestrator, is_address},
     payload::{Payload, Revocation},
+    root::NextRoot,
     secret::{Committed, SecretId, SharedSecret},
     storage::{Storage, StorageCredential},
     subject::{Authors, Subject, SubjectId},

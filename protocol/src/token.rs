@@ -5,51 +5,41 @@
 //! signs into the ledger, and a box key, under which the domain's secrets are
 //! sealed. Orchestrators never see the bits.
 //!
-//! As text: `nuthatch-token-` and lower-case base32 (RFC 4648, no padding) of
-//! `version ‖ postcard(Body) ‖ first 4 bytes of BLAKE3 of all before`.
+//! As text: see `codec::text`.
 
 use std::str::FromStr;
 
-use data_encoding::BASE32_NOPAD;
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
 
 use crate::{
-    codec::{self, DecodeError, extensions::Extensions},
+    codec::{
+        self, DecodeError,
+        extensions::Extensions,
+        text::{Text, TextError},
+    },
     crypto::{sign::Signer, siv},
-    format::keys::{Generation, IndexKeys},
+    format::keys::{self, Generation, IndexKeys},
     ids::{ClusterId, DomainId, PublicKey, TokenId},
     limits,
 };
 
-const PREFIX: &str = "nuthatch-token-";
-const VERSION: u8 = 1;
-const SUM_LEN: usize = 4;
-
-/// Why a text is not a token. Never quotes the text: it may be most of one.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TokenError {
-    /// It does not start as tokens do.
-    #[error("this is not a token: tokens start with \"{PREFIX}\"")]
-    NotAToken,
-    /// Mistyped or cut short.
-    #[error("the token is garbled: a character is wrong or missing; copy it again, whole")]
-    Garbled,
-    /// Made by a newer program.
-    #[error("the token has version {0}, which this program does not know: update nuthatch")]
-    UnknownVersion(u8),
-}
+/// A token that joins, as text.
+pub const TEXT: Text = Text { what: "token", prefix: "nuthatch-token-" };
 
 /// The one string with which a client joins. Wiped when it is dropped.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    secret: [u8; 32],
-    /// The cluster's root key: what the client will believe.
+    pub(crate) secret: [u8; 32],
+    /// The cluster's first root key: what the client will believe.
     pub root: PublicKey,
     /// The number of the keyset when the token was made: no older one is believed.
     pub keyset_floor: u64,
     /// Where orchestrators listen: `host:port`.
     pub addresses: Vec<String>,
+    /// The root key when the token was made, if the first was followed by others: none before it is believed.
+    #[serde(skip)]
+    pub later_root: Option<PublicKey>,
 }
 
 impl Drop for Token {
@@ -67,7 +57,7 @@ impl std::fmt::Debug for Token {
 impl Token {
     /// A token of these random bits.
     pub fn new(secret: [u8; 32], root: PublicKey, keyset_floor: u64, addresses: Vec<String>) -> Self {
-        Self { secret, root, keyset_floor, addresses }
+        Self { secret, root, keyset_floor, addresses, later_root: None }
     }
 
     /// The cluster it belongs to.
@@ -109,34 +99,32 @@ impl Token {
 
     /// The string to hand over.
     pub fn to_text(&self) -> String {
-        let mut bytes = vec![VERSION];
-        bytes.extend(codec::encode(self));
-        let sum = blake3::hash(&bytes);
-        bytes.extend_from_slice(&sum.as_bytes()[..SUM_LEN]);
-        let text = format!("{PREFIX}{}", BASE32_NOPAD.encode(&bytes).to_ascii_lowercase());
-        bytes.zeroize();
-        text
+        self.write(TEXT)
+    }
+
+    /// As a word of this kind. Programs that know of no later root keys read version 1.
+    pub(crate) fn write(&self, kind: Text) -> String {
+        match &self.later_root {
+            None => kind.write(1, self),
+            Some(later) => kind.write(2, &(self, later)),
+        }
+    }
+
+    pub(crate) fn read(kind: Text, text: &str) -> Result<Self, TextError> {
+        let (mut token, later_root): (Self, _) = match kind.open(text)? {
+            (1, body) => (kind.decode(&body)?, None),
+            (2, body) => kind.decode(&body).map(|(token, later)| (token, Some(later)))?,
+            (version, _) => return Err(TextError::UnknownVersion(kind, version)),
+        };
+        token.later_root = later_root;
+        if token.addresses.len() > limits::TOKEN_ADDRESSES_MAX { Err(TextError::Garbled(kind)) } else { Ok(token) }
     }
 }
 
 impl FromStr for Token {
-    type Err = TokenError;
-    fn from_str(text: &str) -> Result<Self, TokenError> {
-        let digits = text.trim().strip_prefix(PREFIX).ok_or(TokenError::NotAToken)?;
-        let bytes = BASE32_NOPAD.decode(digits.to_ascii_uppercase().as_bytes()).map_err(|_| TokenError::Garbled)?;
-        let (body, sum) = bytes.split_at_checked(bytes.len().wrapping_sub(SUM_LEN)).ok_or(TokenError::Garbled)?;
-        if blake3::hash(body).as_bytes()[..SUM_LEN] != *sum {
-            return Err(TokenError::Garbled);
-        }
-        let (version, body) = body.split_first().ok_or(TokenError::Garbled)?;
-        if *version != VERSION {
-            return Err(TokenError::UnknownVersion(*version));
-        }
-        let token: Self = codec::decode("token", body).map_err(|_| TokenError::Garbled)?;
-        if token.addresses.len() > limits::TOKEN_ADDRESSES_MAX {
-            return Err(TokenError::Garbled);
-        }
-        Ok(token)
+    type Err = TextError;
+    fn from_str(text: &str) -> Result<Self, TextError> {
+        Self::read(TEXT, text)
     }
 }
 
@@ -149,6 +137,24 @@ pub struct Welcome {
     pub index: IndexKeys,
     /// What later programs add.
     pub more: Extensions,
+}
+
+impl Welcome {
+    /// The number of the newest generation.
+    pub fn generation(&self) -> u32 {
+        self.generations.last().map_or(0, |newest| newest.number)
+    }
+
+    /// Takes the generations that it lacks. What a number meant, it goes on to mean.
+    pub fn add_generations(&mut self, others: &[Generation]) {
+        keys::add_missing(&mut self.generations, others, |generation| generation.number);
+    }
+
+    /// Takes all that it lacks.
+    pub fn add(&mut self, other: &Self) {
+        self.add_generations(&other.generations);
+        self.index.add(&other.index);
+    }
 }
 
 impl Drop for Welcome {

@@ -82,6 +82,11 @@ impl KitWords {
         data_encoding::HEXLOWER.encode(&self.client)
     }
 
+    /// The same, in bytes.
+    pub fn beginning(&self) -> [u8; BEGINNING_LEN] {
+        self.client
+    }
+
     /// The words.
     pub fn words(&self) -> Vec<&'static str> {
         let bytes = Zeroizing::new([&self.seed[..], &self.client].concat());

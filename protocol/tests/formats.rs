@@ -19,7 +19,7 @@ use protocol::{
         filter::Filter,
         index::{self, Scope},
         keys::{self, Generation, IndexKey, IndexKeys, KeeperKey},
-        kit::{Authority, Kit, OwnSecret, Ring},
+        kit::{Authority, Kit, OwnSecret, Ring, SealedRing},
         ledger,
         list::{Cursor, Item as _, ListBuilder},
         manifest::{self, Manifest, Owner, Problem, Stats},
@@ -171,7 +171,7 @@ fn commit() -> CommitBody {
         held: vec![reference(9).id],
         segments: vec![name(6)],
         bytes_stored: 12_345,
-        authority: KIT.authorize(PublicKey([10; 32]), ClientId([3; 16]), 1, Signer::from_seed(&[4; 32]).public()),
+        authority: KIT.authorize(PublicKey([10; 32]), ClientId([3; 16]), Signer::from_seed(&[4; 32]).public()),
         ring: Blob(sealed_ring()),
         own: 1,
         manifest: Blob(sealed_manifest()),
@@ -199,9 +199,9 @@ fn ring() -> Ring {
 }
 
 fn sealed_ring() -> Vec<u8> {
-    let authority = KIT.authorize(PublicKey([10; 32]), ClientId([3; 16]), 1, Signer::from_seed(&[4; 32]).public());
+    let authority = KIT.authorize(PublicKey([10; 32]), ClientId([3; 16]), Signer::from_seed(&[4; 32]).public());
     let authority = Authority::open(&authority).unwrap();
-    authority.seal_ring(&KIT.ring_key(), &ring())
+    authority.seal_ring(&KIT.first_ring_key(), &ring())
 }
 
 fn index_keys() -> IndexKeys {
@@ -431,9 +431,9 @@ fn pieces_that_do_not_add_up_cost_the_entry() {
 fn golden_commit() {
     let signer = Signer::from_seed(&[4; 32]);
     let stored = golden("commit", &CommitObject::seal(&commit(), &signer));
-    assert_eq!(CommitObject::open(&stored, &signer.public()), Ok(commit()));
+    assert_eq!(CommitObject::open(&stored, &[signer.public()]), Ok(commit()));
     let other = Signer::from_seed(&[5; 32]).public();
-    assert!(matches!(CommitObject::open(&stored, &other), Err(DecodeError::Forged { .. })));
+    assert!(matches!(CommitObject::open(&stored, &[other]), Err(DecodeError::Forged { .. })));
 }
 
 /// A kit opens what its client has committed, and knows by itself whose commits count.
@@ -441,19 +441,33 @@ fn golden_commit() {
 fn a_kit_opens_the_key_ring_of_a_commit() {
     let (signer, client) = (Signer::from_seed(&[4; 32]), ClientId([3; 16]));
     let stored = CommitObject::seal(&commit(), &signer);
-    let (body, authority) = CommitBody::by_kit(&stored, &client, &KIT).unwrap();
-    assert!(KIT.open(&authority, &body.ring.0) == Ok(ring()));
-    CommitBody::by_kit(&stored, &client, &Kit([0; 32])).unwrap_err();
-    CommitBody::by_kit(&stored, &ClientId([4; 16]), &KIT).unwrap_err();
+    let (body, authority) = CommitBody::with_authority(&stored, &client).unwrap();
+    assert!(authority.open_ring(&KIT.ring_key(&authority).unwrap(), &body.ring.0) == Ok(ring()));
+    assert!(Kit([0; 32]).ring_key(&authority).is_none());
+    CommitBody::with_authority(&stored, &ClientId([4; 16])).unwrap_err();
     // Whoever may write to the storage has the client's authority, and no key that it names.
     let stranger = Signer::from_seed(&[5; 32]);
-    CommitBody::by_kit(&CommitObject::seal(&commit(), &stranger), &client, &KIT).unwrap_err();
-    let own = Kit([6; 32]).authorize(PublicKey([10; 32]), client, 2, stranger.public());
-    let forged = CommitBody { authority: own, ..commit() };
-    CommitBody::by_kit(&CommitObject::seal(&forged, &stranger), &client, &KIT).unwrap_err();
+    CommitBody::with_authority(&CommitObject::seal(&commit(), &stranger), &client).unwrap_err();
+    let own = Kit([6; 32]).authorize(PublicKey([10; 32]), client, stranger.public());
+    let forged = CommitObject::seal(&CommitBody { authority: own, ..commit() }, &stranger);
+    assert!(KIT.ring_key(&CommitBody::with_authority(&forged, &client).unwrap().1).is_none());
     // A ring is for one authority.
     let later = Authority { number: 2, ..authority };
-    assert!(KIT.open(&later, &body.ring.0).is_err());
+    assert!(later.open_ring(&KIT.first_ring_key(), &body.ring.0).is_err());
+}
+
+/// The machine whose place was taken has the key of its own rings, and of no later ones.
+#[test]
+fn each_authority_has_its_own_ring_key() {
+    let first = Authority::open(&commit().authority).unwrap();
+    let signed = KIT.authorize_next(&first, PublicKey([5; 32]));
+    let second = Authority::open(&signed).unwrap();
+    assert_eq!((second.number, second.commit_keys()), (2, vec![first.commit, PublicKey([5; 32])]));
+    let key = KIT.ring_key(&second).unwrap();
+    let sealed = SealedRing::new(signed, &second, &key, &ring());
+    let stored: SealedRing = codec::decode("ring", &golden("later-ring", &codec::encode(&sealed))).unwrap();
+    assert!(stored.open(&key) == Ok((second, ring())));
+    stored.open(&KIT.first_ring_key()).unwrap_err();
 }
 
 fn ledger_head() -> ledger::Head {
@@ -542,7 +556,7 @@ fn said_of_version(version: u8) -> [DecodeError; 4] {
         bytes[8] = version;
     }
     [
-        CommitObject::open(&commit, &signer.public()).unwrap_err(),
+        CommitObject::open(&commit, &[signer.public()]).unwrap_err(),
         index::head_end(&segment).unwrap_err(),
         marker::decode(&marker).unwrap_err(),
         pack::open(&index_keys(), &pack).unwrap_err(),
@@ -583,7 +597,7 @@ fn every_flipped_bit_is_noticed() {
         bytes
     };
     (0..commit.len())
-        .for_each(|at| assert!(CommitObject::open(&flipped(&commit, at), &signer.public()).is_err(), "{at}"));
+        .for_each(|at| assert!(CommitObject::open(&flipped(&commit, at), &[signer.public()]).is_err(), "{at}"));
     (0..manifest.len())
         .for_each(|at| assert!(manifest::open(&SECRET, &LEASE, &flipped(&manifest, at)).is_err(), "{at}"));
     // Whatever somebody says that its id is.
@@ -776,7 +790,7 @@ proptest! {
     ) {
         let _ = pack::open(&index_keys(), &pack);
         let _ = Manifest::decode(&manifest, &[reference(5).id, reference(6).id]);
-        let _ = CommitObject::open(&commit, &Signer::from_seed(&[4; 32]).public());
+        let _ = CommitObject::open(&commit, &[Signer::from_seed(&[4; 32]).public()]);
         let _ = marker::decode(&marker);
     }
 

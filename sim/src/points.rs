@@ -36,6 +36,7 @@ pub const POINTS: &[&str] = &[
     "residents: a change is made where the last one has not arrived",
     "residents: a client hears of the last of several changes",
     "roster: the operator is interrupted in the middle of a change",
+    "rotations: a succession is gone on with after an interruption",
     "sharing: a backup fails, and is made again",
     "sharing: a restore fails, and goes on",
     "split: a minority keeps a keyset, and does not acknowledge it",

@@ -14,6 +14,7 @@ mod admit;
 mod attest;
 mod audit;
 pub mod backup;
+mod custody;
 pub mod difference;
 mod doubts;
 mod found;
@@ -23,7 +24,9 @@ mod machines;
 mod parts;
 mod publish;
 mod redeem;
+mod rotation;
 mod separate;
+mod shares;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -42,7 +45,7 @@ use machines::Machines;
 pub use parts::PartKey;
 use protocol::{
     codec::DecodeError,
-    decided::{Command, Decided, Enrollment, Entry, Outcome, SnapshotRecord},
+    decided::{Command, Custody, Decided, Enrollment, Entry, Outcome, SnapshotRecord, Tenure},
     failure::Failure,
     ids::{ClientId, ClusterId, DomainId, LeaseId, PublicKey, RepositoryId, TokenId},
     limits,
@@ -52,12 +55,15 @@ use protocol::{
 pub use publish::{Published, Reuse};
 use redeem::TokenUse;
 pub use redeem::{Refusals, read_redemption};
+use rotation::Rotation;
+use shares::Shares;
 use time::Time;
 
 /// Everything that the log has decided.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ledger {
     cluster: ClusterId,
+    /// The first root key.
     root: PublicKey,
     incarnation: u32,
     /// Index of the last entry that was applied.
@@ -78,6 +84,14 @@ pub struct Ledger {
     audit: Audit,
     /// What came after level 1.
     later: Later,
+    /// Whose the TLS keys are that came with successions; each of them stands in a tenure.
+    later_keys: BTreeMap<PublicKey, ClientId>,
+    /// Whose shares these keys read; each of them stands in its client's.
+    guests: BTreeMap<PublicKey, ClientId>,
+    /// The newest generation of each domain that was rotated.
+    rotations: BTreeMap<DomainId, Rotation>,
+    /// How many depositions and successions were decided.
+    key_changes: u64,
 }
 
 /// One enrolled client.
@@ -91,13 +105,19 @@ struct Client {
     machines: Machines,
     /// What was found of its snapshots.
     keeping: Keeping,
+    /// The keys that it has had, those of now last. None until it has left a key ring.
+    tenures: Vec<Tenure>,
+    /// Who can open its backups.
+    custody: Option<Custody>,
+    /// What it lets others read.
+    shares: Shares,
 }
 
 impl Client {
     /// One that has nothing yet.
     fn new(enrollment: Enrollment, welcomed: bool) -> Self {
-        let (machines, keeping) = Default::default();
-        Self { enrollment, welcomed, chains: BTreeMap::new(), machines, keeping }
+        let (machines, keeping, tenures, custody, shares) = Default::default();
+        Self { enrollment, welcomed, chains: BTreeMap::new(), machines, keeping, tenures, custody, shares }
     }
 }
 
@@ -125,6 +145,10 @@ impl Ledger {
             import: None,
             audit: Audit::default(),
             later: Later::default(),
+            later_keys: BTreeMap::new(),
+            guests: BTreeMap::new(),
+            rotations: BTreeMap::new(),
+            key_changes: 0,
         }
     }
 
@@ -192,6 +216,10 @@ impl Ledger {
             Command::Attest { client, repository, attest } => {
                 self.attest(client, repository, attest).map(|()| Decided::Attested)
             }
+            Command::Deposit { deposition } => self.deposit(deposition).map(|()| Decided::Deposited),
+            Command::Succeed { succession } => self.succeed(succession).map(Decided::Succeeded),
+            Command::Rotate { secrets } => self.rotate(secrets).map(Decided::Rotated),
+            Command::Offer { offer } => self.offer(offer).map(|()| Decided::Offered),
         }
     }
 
@@ -200,9 +228,9 @@ impl Ledger {
         &self.cluster
     }
 
-    /// The root's key.
-    pub fn root(&self) -> &PublicKey {
-        &self.root
+    /// The root key that has signed the keyset in force.
+    pub fn root(&self) -> PublicKey {
+        self.keyset().and_then(|(_, keyset)| keyset.later_root()).unwrap_or(self.root)
     }
 
     /// Which life of the ledger this is.
@@ -227,7 +255,7 @@ impl Ledger {
 
     /// The client that proves itself with this TLS key.
     pub fn client_by_key(&self, key: &PublicKey) -> Option<&Enrollment> {
-        self.enrollment(&ClientId::of_key(key)).filter(|enrollment| enrollment.keys.tls == *key)
+        self.holder_of(key).filter(|enrollment| enrollment.keys.tls == *key)
     }
 
     /// Everyone who is enrolled, by client id.
@@ -321,6 +349,12 @@ impl Ledger {
     /// The newest complete snapshot of a client.
     pub fn snapshot_newest(&self, client: &ClientId) -> Option<&SnapshotRecord> {
         self.chains(client).filter_map(Chain::newest_whole).max_by_key(|snapshot| (snapshot.at, snapshot.commit.lease))
+    }
+
+    /// A client that is to change.
+    fn holder(&mut self, client: &ClientId) -> Result<&mut Client, Failure> {
+        let holder = self.clients.get_mut(client).map(Arc::make_mut);
+        holder.ok_or_else(|| Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())))
     }
 
     fn chains(&self, client: &ClientId) -> impl Iterator<Item = &Chain> {

@@ -8,6 +8,7 @@ pub mod access;
 pub mod clocks;
 pub mod commits;
 pub mod index;
+pub mod keys;
 pub mod ledger;
 pub mod network;
 pub mod records;

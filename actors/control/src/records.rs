@@ -54,6 +54,7 @@ pub enum Inserted {
 #[derive(Debug, Clone)]
 pub struct RecordSet {
     cluster: ClusterId,
+    /// The newest root key that is known.
     root: PublicKey,
     kept: BTreeMap<(Subject, PublicKey), Arc<Record>>,
     by_hash: Trie<Arc<Record>>,
@@ -84,7 +85,7 @@ impl PartialEq for RecordSet {
 }
 
 impl RecordSet {
-    /// No records.
+    /// No records. `root` is believed, and the keys that follow it.
     pub fn new(cluster: ClusterId, root: PublicKey) -> Self {
         Self { cluster, root, kept: BTreeMap::new(), by_hash: Trie::default(), boxes: BTreeMap::new() }
     }
@@ -170,6 +171,11 @@ impl RecordSet {
     }
 
     fn keep(&mut self, record: Arc<Record>) {
+        if record.subject() == Subject::Keyset && *record.author() != self.root {
+            // The keyset of the root before it goes, whatever its number is.
+            let before = self.kept.remove(&(Subject::Keyset, std::mem::replace(&mut self.root, *record.author())));
+            before.iter().for_each(|before| _ = self.by_hash.remove(before.hash()));
+        }
         self.boxes.remove(&record.place());
         if let Some(replaced) = self.kept.insert(record.place(), record.clone()) {
             self.by_hash.remove(replaced.hash());
@@ -207,7 +213,7 @@ impl RecordSet {
         let (subject, author, version) = (record.subject(), record.author(), record.version());
         if subject == Subject::Keyset {
             // One that this program does not understand would leave it without any.
-            return *author == self.root && version.counter == 0 && matches!(record.payload(), Payload::Keyset(_));
+            return version.counter == 0 && record.keyset_under(&self.root).is_some();
         }
         let Some((number, keyset)) = self.keyset() else { return false };
         version.keyset <= number
@@ -253,6 +259,11 @@ impl RecordSet {
             Payload::Keyset(keyset) => Some((record.version().keyset, keyset)),
             _ => None,
         }
+    }
+
+    /// The newest root key.
+    pub fn root(&self) -> &PublicKey {
+        &self.root
     }
 
     /// The record of the newest keyset.
@@ -404,9 +415,17 @@ impl RecordSet {
         sealed
     }
 
-    /// Whether a client was revoked.
+    /// Whether a client was revoked for good.
     pub fn client_revoked(&self, id: &ClientId) -> bool {
-        self.winner(&Subject::ClientRevocation(*id)).is_some()
+        self.keys_revoked(id, u64::MAX)
+    }
+
+    /// Whether the keys were revoked that a client has under this authority.
+    pub fn keys_revoked(&self, id: &ClientId, authority: u64) -> bool {
+        self.about(Subject::ClientRevocation(*id)).any(|record| match record.payload() {
+            Payload::ClientRevocation(revocation) => revocation.ends(authority),
+            _ => true,
+        })
     }
 
     /// Whether a token was revoked.

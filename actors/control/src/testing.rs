@@ -110,7 +110,7 @@ pub fn client(number: u8) -> ClientId {
 
 /// What the recovery kit of a client with these keys says of it.
 pub fn authority(keys: &ClientKeys) -> Signed {
-    Kit([5; 32]).authorize(key(ROOT), ClientId::of_key(&keys.tls), 1, keys.commit)
+    Kit([5; 32]).authorize(key(ROOT), ClientId::of_key(&keys.tls), keys.commit)
 }
 
 pub fn redemption(token_number: u8, keys: ClientKeys, name: &str) -> Signed {

@@ -35,6 +35,7 @@ pub const ALWAYS_PPM: u32 = 1_000_000;
 /// one place in the product.
 pub const PATHS: &[&str] = &[
     "a client fails over",
+    "another admin's rotation has come first",
     "a chunk is waited for that is in no index segment yet",
     "a commit comes after its lease has ended",
     "a commit is proposed again after it was decided",
@@ -42,6 +43,7 @@ pub const PATHS: &[&str] = &[
     "a lease is closed, since its time is over",
     "a lease is refused, since another backup has begun",
     "a look at the leader is shared",
+    "a machine takes a client's place again, with the same keys",
     "a pack that a dead lease left is adopted",
     "a rebuild begins in one more incarnation",
     "a rebuild finds that an earlier one has handed over everything",

@@ -161,5 +161,20 @@ named! {
         ExcessBelieved,
         /// What one orchestrator knows counts as all that was signed.
         OneKnowsAll,
+        // Keys that change.
+        /// Keys whose place was taken go on working.
+        ReplacedServed,
+        /// A succession counts whichever kit has signed it.
+        AnyKitSucceeds,
+        /// A key ring that is left with the orchestrators takes the place of the one before.
+        RingReplaced,
+        /// Two rotations of a domain may have one number.
+        RotatedTwice,
+        /// A machine that takes a client's place forgets the own secrets before its own.
+        SecretsForgotten,
+        /// A person's machine follows the escrow key of its domain without consent.
+        EscrowUnasked,
+        /// A client goes on believing a root key that was followed by another.
+        RootStays,
     }
 }

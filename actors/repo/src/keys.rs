@@ -3,36 +3,36 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use protocol::{
-    codec::blob::Blob,
-    crypto::sign::{Signed, Signer},
+    crypto::{
+        aead::Cipher,
+        sign::{Signed, Signer},
+    },
     format::{
         chunk::{ChunkKey, Under},
-        commit::CommitBody,
         keys::{self, Generation, IndexKeys, KeeperKey},
-        kit::{Authority, Kit, OwnSecret, Ring},
+        kit::{Authority, OwnSecret, Ring, RingKey, SealedRing},
         node::NodeKeys,
     },
     ids::{ClientId, LineageId, PublicKey, RepositoryId},
     limits,
     names::{ObjectKey, ObjectName, Place},
     record::{Domain, Trust},
+    share::Excerpt,
 };
-use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
+use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use crate::error::RepoError;
 
 /// Who makes snapshots.
 pub struct Author {
-    /// The client.
-    pub client: ClientId,
     /// Signs commits and index segments.
     pub signer: Signer,
-    /// The client's own secret, from which the keys of trees and manifests are derived.
-    pub secret: [u8; 32],
-    /// An `Authority`: that the signer's key speaks for the client.
+    /// The client's own secrets, from which the keys of trees and manifests are derived.
+    pub own: Vec<OwnSecret>,
+    /// An `Authority`: for which client the signer's key speaks.
     pub authority: Signed,
     /// What key rings for the client's kit are sealed under.
-    pub ring_key: Zeroizing<[u8; 32]>,
+    pub ring_key: RingKey,
 }
 
 /// A client's keys, and the choices of its domain. Secrets are wiped when it is dropped.
@@ -40,30 +40,64 @@ pub struct Keys {
     pub(crate) repository: RepositoryId,
     pub(crate) domain: Domain,
     pub(crate) client: ClientId,
-    /// None if what the client made is only to be read.
-    signer: Option<Signer>,
-    /// What the client's kit says of the commit key.
-    signed: Signed,
-    authority: Authority,
-    /// What the kit is to find in each commit: a sealed `Ring`.
-    ring: Vec<u8>,
+    /// Who may have signed its commits and index segments.
+    commit_keys: Vec<PublicKey>,
+    /// What signs new ones, and what the kit is to find in each commit. None if what the client made is only to be read.
+    writing: Option<(Signer, SealedRing)>,
+    /// What the client has shared with whoever has these keys, if that is somebody else: then none of its secrets are here.
+    pub(crate) excerpt: Option<Excerpt>,
     pub(crate) secrets: Secrets,
 }
-
-/// The number of the client's own secret.
-pub(crate) const OWN: u32 = 1;
 
 /// The derived keys.
 #[derive(Zeroize, ZeroizeOnDrop)]
 pub(crate) struct Secrets {
     #[zeroize(skip)]
     generations: BTreeMap<u32, ChunkKey>,
-    own: ChunkKey,
+    /// Of the newest own secret, under which all is sealed that is new.
+    pub(crate) own: Own,
+    /// Of those before it, the first one first.
+    earlier: Vec<Own>,
     pub(crate) gear: [u64; 256],
     pub(crate) index: IndexKeys,
-    pub(crate) client: [u8; 32],
-    pub(crate) nodes: NodeKeys,
     pub(crate) cache: [u8; 32],
+}
+
+/// What comes of one own secret.
+#[derive(Zeroize, ZeroizeOnDrop)]
+pub(crate) struct Own {
+    pub(crate) number: u32,
+    pub(crate) secret: [u8; 32],
+    chunks: ChunkKey,
+    pub(crate) nodes: NodeKeys,
+}
+
+impl Own {
+    fn of(OwnSecret { number, secret }: &OwnSecret) -> Self {
+        Self { number: *number, secret: *secret, chunks: keys::own_chunk_key(secret), nodes: NodeKeys::new(secret) }
+    }
+}
+
+impl Secrets {
+    fn new(own: &[OwnSecret], generations: &[Generation], index: IndexKeys) -> Result<Self, RepoError> {
+        let mut earlier: Vec<Own> = own.iter().map(Own::of).collect();
+        earlier.sort_by_key(|own| own.number);
+        let own = earlier.pop().ok_or_else(|| RepoError::corrupt("a key ring has no secret of its client"))?;
+        let first = generations.iter().min_by_key(|generation| generation.number);
+        Ok(Self {
+            generations: generations.iter().map(|one| (one.number, keys::chunk_key(one))).collect(),
+            gear: keys::gear_table(first.map_or(&own.secret, |first| &first.secret)),
+            cache: keys::cache_key(&own.secret),
+            own,
+            earlier,
+            index,
+        })
+    }
+
+    /// What comes of each own secret, the newest first.
+    pub(crate) fn all_own(&self) -> impl Iterator<Item = &Own> {
+        [&self.own].into_iter().chain(self.earlier.iter().rev())
+    }
 }
 
 impl std::fmt::Debug for Keys {
@@ -80,57 +114,34 @@ impl Keys {
         generations: &[Generation],
         index: IndexKeys,
     ) -> Result<Self, RepoError> {
-        let Author { client, signer, secret, authority, ring_key } = author;
-        let own = vec![OwnSecret { number: OWN, secret }];
-        let ring = Ring { domain, generations: generations.to_vec(), index, own, more: Default::default() };
-        let keys = Self::of_ring(&ring, authority)?;
-        if (keys.client, keys.authority.commit) != (client, signer.public()) {
-            return Err(RepoError::internal("the client's recovery kit answers for another one"));
+        let Author { signer, own, authority: signed, ring_key } = author;
+        let authority = Authority::open(&signed).map_err(|error| RepoError::decoding("the client's keys", error))?;
+        if authority.commit != signer.public() {
+            return Err(RepoError::internal("the client's recovery kit answers for other keys"));
         }
-        let ring = keys.authority.seal_ring(&ring_key, &ring);
-        Ok(Self { signer: Some(signer), ring, ..keys })
+        let ring = Ring { domain, generations: generations.to_vec(), index, own, more: Default::default() };
+        let keys = Self::of_ring(&ring, authority.client, authority.commit_keys())?;
+        Ok(Self { writing: Some((signer, SealedRing::new(signed, &authority, &ring_key, &ring))), ..keys })
     }
 
-    /// The keys in a key ring, which open what a client made, and make nothing.
-    fn of_ring(ring: &Ring, signed: Signed) -> Result<Self, RepoError> {
-        let authority = Authority::open(&signed).map_err(|error| RepoError::decoding("the client's keys", error))?;
+    /// The keys in a key ring, which open what a client has signed with these, and make nothing.
+    pub fn of_ring(ring: &Ring, client: ClientId, commit_keys: Vec<PublicKey>) -> Result<Self, RepoError> {
         let Ring { domain, generations, index, own, .. } = ring;
-        let lacks = || RepoError::corrupt("a key ring has no secret of its client");
-        let client_secret = own.iter().find(|own| own.number == OWN).ok_or_else(lacks)?.secret;
-        let first = generations.iter().min_by_key(|generation| generation.number);
-        let newest = generations.iter().find(|generation| generation.number == domain.generation);
-        let (Some(first), Some(_)) = (first, newest) else {
-            return Err(RepoError::invalid(format!(
-                "the secret of generation {} of domain {} is not there: enroll again",
-                domain.generation, domain.name
-            )));
-        };
-        let secrets = Secrets {
-            generations: generations.iter().map(|one| (one.number, keys::chunk_key(one))).collect(),
-            own: keys::own_chunk_key(&client_secret),
-            gear: keys::gear_table(&first.secret),
-            index: index.clone(),
-            client: client_secret,
-            nodes: NodeKeys::new(&client_secret),
-            cache: keys::cache_key(&client_secret),
-        };
+        let (repository, secrets) = (domain.repository, Secrets::new(own, generations, index.clone())?);
+        Ok(Self { repository, domain: domain.clone(), client, commit_keys, writing: None, excerpt: None, secrets })
+    }
+
+    /// The keys of a guest, which open what is shared with it. `secret` is any of its own.
+    pub fn of_guest(excerpt: Excerpt, domain: Domain, index: IndexKeys, secret: [u8; 32]) -> Result<Self, RepoError> {
         Ok(Self {
             repository: domain.repository,
-            domain: domain.clone(),
-            client: authority.client,
-            signer: None,
-            signed,
-            authority,
-            ring: Vec::new(),
-            secrets,
+            domain,
+            client: excerpt.commit.client,
+            commit_keys: excerpt.commit_keys.clone(),
+            writing: None,
+            excerpt: Some(excerpt),
+            secrets: Secrets::new(&[OwnSecret { number: 0, secret }], &[], index)?,
         })
-    }
-
-    /// The keys of a client that its recovery kit finds in one of its commits.
-    pub fn of_kit(kit: &Kit, client: &ClientId, commit: &[u8]) -> Result<Self, RepoError> {
-        let decoding = |error| RepoError::decoding("a commit", error);
-        let (body, authority) = CommitBody::by_kit(commit, client, kit).map_err(decoding)?;
-        Self::of_ring(&kit.open(&authority, &body.ring.0).map_err(decoding)?, body.authority)
     }
 
     /// Whose keys these are.
@@ -145,50 +156,77 @@ impl Keys {
 
     /// What shows orchestrators which chunks the client's snapshots need.
     pub fn keeper(&self) -> KeeperKey {
-        *self.secrets.nodes.keeper()
+        *self.secrets.own.nodes.keeper()
     }
 
-    /// The public half of the commit key.
-    pub fn commit_key(&self) -> PublicKey {
-        self.authority.commit
+    /// Who may have signed the client's commits and index segments.
+    pub fn commit_keys(&self) -> &[PublicKey] {
+        &self.commit_keys
     }
 
     /// Signs commits and index segments.
     pub(crate) fn signer(&self) -> Result<&Signer, RepoError> {
-        self.signer.as_ref().ok_or_else(|| RepoError::invalid("these keys only read what their client has made"))
+        self.writing().map(|(signer, _)| signer)
     }
 
     /// What a commit has for the client's kit: the authority of its author, and the key ring.
-    pub(crate) fn for_kit(&self) -> (Signed, Blob) {
-        (self.signed.clone(), Blob(self.ring.clone()))
+    pub fn for_kit(&self) -> Result<&SealedRing, RepoError> {
+        self.writing().map(|(_, ring)| ring)
     }
 
-    /// The lineage of backups of these sources: those that build on each other.
+    fn writing(&self) -> Result<&(Signer, SealedRing), RepoError> {
+        self.writing.as_ref().ok_or_else(|| RepoError::invalid("these keys only read what their client has made"))
+    }
+
+    /// The lineage of backups of these sources: those that build on each other, on whichever machine.
     pub fn lineage(&self, sources: &[PathBuf]) -> LineageId {
         let sources: Vec<&[u8]> = sources.iter().map(|path| path.as_os_str().as_encoded_bytes()).collect();
-        keys::lineage(&self.secrets.client, &sources)
+        keys::lineage(&self.secrets.earlier.first().unwrap_or(&self.secrets.own).secret, &sources)
+    }
+
+    /// What comes of the own secret of this number.
+    pub(crate) fn own(&self, number: u32) -> Result<&Own, RepoError> {
+        self.secrets.all_own().find(|own| own.number == number).ok_or_else(|| {
+            RepoError::invalid(format!("it was sealed under secret {number} of this client, which is not there"))
+        })
     }
 
     /// The key of what a chunk was sealed under.
     pub(crate) fn chunk_key(&self, under: Under) -> Result<&ChunkKey, RepoError> {
         match under {
-            Under::Own(OWN) => Ok(&self.secrets.own),
-            Under::Own(number) => {
-                let message = format!("it was sealed under secret {number} of this client, which is not there");
-                Err(RepoError::invalid(message))
-            }
+            Under::Own(number) => self.own(number).map(|own| &own.chunks),
             Under::Generation(number) => self.secrets.generations.get(&number).ok_or_else(|| {
                 RepoError::invalid(format!(
-                    "the secret of generation {number} of domain {} is not there: enroll again",
+                    "the secret of generation {number} of domain {} is not there: have an admin run `nuthatch domain deliver`",
                     self.domain.name
                 ))
             }),
         }
     }
 
-    /// Under what new chunks of files are sealed.
+    /// How a chunk was sealed; and what tells whether its key is that of its plaintext, which a guest has not.
+    pub(crate) fn opening(&self, under: Under) -> Result<(Cipher, Option<&ChunkKey>), RepoError> {
+        let Some(excerpt) = &self.excerpt else { return self.chunk_key(under).map(|key| (key.cipher, Some(key))) };
+        let cipher = match under {
+            Under::Own(_) => Some(self.secrets.own.chunks.cipher),
+            Under::Generation(number) => excerpt.ciphers.iter().find(|one| one.0 == number).map(|one| one.1),
+        };
+        Ok((cipher.ok_or_else(|| RepoError::corrupt("a share does not say how its chunks are sealed"))?, None))
+    }
+
+    /// How the chunks of each generation are sealed.
+    pub(crate) fn ciphers(&self) -> Vec<(u32, Cipher)> {
+        self.secrets.generations.iter().map(|(number, key)| (*number, key.cipher)).collect()
+    }
+
+    /// Under what new chunks of files are sealed: a member that has not got its domain's newest secret backs up all the same.
     pub(crate) fn newest(&self) -> Under {
-        Under::Generation(self.domain.generation)
+        self.secrets.generations.keys().next_back().map_or(self.newest_own(), |newest| Under::Generation(*newest))
+    }
+
+    /// Under what new nodes are sealed, and chunks that are not shared.
+    pub(crate) fn newest_own(&self) -> Under {
+        Under::Own(self.secrets.own.number)
     }
 
     /// Whether a file of this length is sealed under the client's own secret: among

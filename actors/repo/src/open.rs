@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use protocol::{
     format::{
-        chunk::{self, ChunkRef, PayloadCodec},
+        chunk::{self, ChunkRef, PayloadCodec, Under},
+        commit::CommitBody,
         manifest::{self, Manifest},
-        node::Node,
+        node::{self, Node},
     },
-    ids::{ChunkId, LeaseId},
     limits,
 };
 use zstd::bulk::Decompressor;
@@ -44,8 +44,13 @@ impl Opener {
         if len > limits::CHUNK_BYTES_MAX {
             return Err(damaged("its length is beyond the limit"));
         }
-        let keys = &keys.secrets.nodes;
-        let (needs, codec, data) = keys.open(sealed, reference).map_err(decoding)?;
+        let keys = match reference.under {
+            _ if keys.excerpt.is_some() => None,
+            Under::Own(number) => Some(&keys.own(number)?.nodes),
+            Under::Generation(_) => Some(&keys.own(1)?.nodes),
+        };
+        let opened = keys.map_or_else(|| node::open(sealed, reference), |keys| keys.open(sealed, reference));
+        let (needs, codec, data) = opened.map_err(decoding)?;
         let body = match codec {
             PayloadCodec::Raw => data,
             PayloadCodec::Zstd => {
@@ -57,19 +62,14 @@ impl Opener {
             return Err(damaged("its length is not that of its reference"));
         }
         let node = Node { needs, body };
-        keys.check(&node, reference).map_err(decoding).map(|()| node)
+        keys.map_or(Ok(()), |keys| keys.check(&node, reference)).map_err(decoding).map(|()| node)
     }
 
-    /// The manifest of the commit under a lease, which names these nodes.
-    pub fn open_manifest(
-        &mut self,
-        keys: &Keys,
-        lease: &LeaseId,
-        sealed: &[u8],
-        nodes: &[ChunkId],
-    ) -> Result<Manifest, RepoError> {
+    /// The manifest of a commit.
+    pub fn open_manifest(&mut self, keys: &Keys, commit: &CommitBody) -> Result<Manifest, RepoError> {
         let decoding = |error| RepoError::decoding("the manifest of a snapshot", error);
-        let (codec, data) = manifest::open(&keys.secrets.client, lease, sealed).map_err(decoding)?;
+        let (codec, data) =
+            manifest::open(&keys.own(commit.own)?.secret, &commit.lease, &commit.manifest.0).map_err(decoding)?;
         let bytes = match codec {
             PayloadCodec::Raw => data,
             PayloadCodec::Zstd => {
@@ -77,7 +77,7 @@ impl Opener {
                 bytes.map_err(|error| RepoError::corrupt("a manifest does not decompress").because(error))?
             }
         };
-        Manifest::decode(&bytes, nodes).map_err(decoding)
+        Manifest::decode(&bytes, &commit.nodes).map_err(decoding)
     }
 
     /// Like [`Opener::open`], appended to `out`, which is left as it was on failure.
@@ -94,9 +94,9 @@ impl Opener {
         if len > limits::CHUNK_BYTES_MAX {
             return Err(damaged("its length is beyond the limit"));
         }
-        let chunk_key = keys.chunk_key(reference.under)?;
+        let (cipher, chunk_key) = keys.opening(reference.under)?;
         let start = out.len();
-        let opened = match chunk::open(chunk_key.cipher, sealed, reference, &mut self.payload).map_err(decoding)? {
+        let opened = match chunk::open(cipher, sealed, reference, &mut self.payload).map_err(decoding)? {
             (PayloadCodec::Raw, plain) if plain.len() == len => {
                 out.extend_from_slice(plain);
                 Ok(len)
@@ -108,7 +108,9 @@ impl Opener {
             }
         };
         let checked = match opened {
-            Ok(opened) if opened == len => chunk::check(chunk_key, &out[start..], reference).map_err(decoding),
+            Ok(opened) if opened == len => {
+                chunk_key.map_or(Ok(()), |key| chunk::check(key, &out[start..], reference)).map_err(decoding)
+            }
             Ok(_) => Err(damaged("its length is not that of its reference")),
             Err(error) => Err(damaged("it does not decompress").because(error)),
         };

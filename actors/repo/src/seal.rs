@@ -11,10 +11,7 @@ use protocol::{
 };
 use zstd::bulk::Compressor;
 
-use crate::{
-    error::RepoError,
-    keys::{Keys, OWN},
-};
+use crate::{error::RepoError, keys::Keys};
 
 /// Seals chunk after chunk, with one compression context for all of them.
 pub struct Sealer {
@@ -54,15 +51,15 @@ impl Sealer {
 
     /// Seals a node that has this key. Returns also the sealed bytes.
     pub fn seal_node(&mut self, keys: &Keys, key: MessageKey, node: &Node) -> (ChunkRef, Vec<u8>) {
-        let sealed = keys.secrets.nodes.seal(&key, &node.needs, self.smaller(&node.body));
+        let sealed = keys.secrets.own.nodes.seal(&key, &node.needs, self.smaller(&node.body));
         // Nodes are cut at `tree::NODE_BYTES_MAX`.
-        (ChunkRef { id: chunk::id_of(&sealed), key, len: node.body.len() as u32, under: Under::Own(OWN) }, sealed)
+        (ChunkRef { id: chunk::id_of(&sealed), key, len: node.body.len() as u32, under: keys.newest_own() }, sealed)
     }
 
     /// Seals the manifest of the commit under a lease. Returns also the nodes that the commit has to name.
     pub fn seal_manifest(&mut self, keys: &Keys, lease: &LeaseId, manifest: &Manifest) -> (Vec<u8>, Vec<ChunkId>) {
         let (bytes, nodes) = manifest.encode();
-        (manifest::seal(&keys.secrets.client, lease, self.smaller(&bytes)), nodes)
+        (manifest::seal(&keys.secrets.own.secret, lease, self.smaller(&bytes)), nodes)
     }
 
     /// `plain`, compressed if that makes it smaller.

@@ -17,7 +17,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use env::files::{BEGUN, BEGUN_DIRECTORY, FileTime, Kind};
 use protocol::{
-    format::kit::Kit,
+    format::commit::CommitBody,
     names::{ObjectKey, Place},
     record::Chunker,
 };
@@ -1030,8 +1030,9 @@ async fn a_kit_and_the_storage_restore_everything() {
     let client = world.context.keys.client();
     let commit = Place::Snapshot(client).object(outcome.facts.object);
     let bytes = world.objects.get(&commit, None).await.unwrap();
-    assert!(Keys::of_kit(&Kit([0; 32]), &client, &bytes).is_err());
-    let keys = Keys::of_kit(&support::KIT, &client, &bytes).unwrap();
+    let (commit, authority) = CommitBody::with_authority(&bytes, &client).unwrap();
+    let ring = authority.open_ring(&support::KIT.ring_key(&authority).unwrap(), &commit.ring.0).unwrap();
+    let keys = Keys::of_ring(&ring, client, authority.commit_keys()).unwrap();
     world.context = Context { keys: Arc::new(keys), cache: Arc::new(support::MemoryCache::default()), ..world.context };
     let restored = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!(counts(&restored), (2, 0, 0, 0));

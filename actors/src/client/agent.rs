@@ -71,7 +71,7 @@ impl Actor for Agent {
 
     /// Its supervisor starts it again, with the keys that there are now.
     async fn handle(&self, _: ActorRef<()>, (): (), _: &mut State) -> Result<(), ActorProcessingErr> {
-        Err("this machine has become a client of its own".into())
+        Err("this machine has got other keys".into())
     }
 
     async fn post_stop(&self, _: ActorRef<()>, state: &mut State) -> Result<(), ActorProcessingErr> {
@@ -82,7 +82,7 @@ impl Actor for Agent {
 }
 
 /// Asks how things are, and then waits to be told of every change. When that ends, it
-/// asks again. Returns if this machine has become another client.
+/// asks again. Returns if this machine has got other keys.
 async fn attend(env: Env, mut client: Client, refresh: Duration) {
     let mut reached = true;
     while !client.is_replaced() {
@@ -94,10 +94,20 @@ async fn attend(env: Env, mut client: Client, refresh: Duration) {
         }
         reached = client.link().report().connected.is_some();
         let pause = match refreshed {
-            Ok(()) => follow(&env, &mut client, refresh).await,
+            Ok(()) => {
+                deposit(&mut client).await;
+                follow(&env, &mut client, refresh).await
+            }
             Err(_) => refresh,
         };
         env.clock.sleep(pause).await;
+    }
+}
+
+/// Takes up a domain's new secrets and follows its escrow, without waiting for the next backup.
+async fn deposit(client: &mut Client) {
+    if let Err(failure) = client.deposit().await {
+        tracing::debug!(%failure, "the orchestrators have not got the key ring");
     }
 }
 
@@ -117,6 +127,7 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration) -> Duration {
             Ok(true) => {
                 tracing::info!("the orchestrators have news for this client, and it works by them");
                 env.clock.sleep(env.rng.part_of(SPREAD)).await;
+                deposit(client).await;
             }
             // Each is told so at a moment of its own. One that did not wait is not asked in a loop.
             Ok(false) if now - asked < SPREAD => env.clock.sleep(SPREAD).await,

@@ -135,6 +135,12 @@ impl Client {
         let mut moves = 0;
         loop {
             let configuration = self.configure_patiently(&stamina, &progress, &cancel).await?;
+            if self.welcome.generation() < configuration.domain.generation {
+                tracing::warn!(
+                    "this machine has not got the newest secret of its domain, and backs up with an older one: an admin \
+                     mends that with `nuthatch domain deliver`"
+                );
+            }
             let journal = Journal::open(&env, configuration.storage.repository).await;
             let (request, progress, cancel) = (request.clone(), progress.clone(), cancel.clone());
             let can_begin_anew = request.stream.is_none() && moves < MOVES_MAX;
@@ -150,13 +156,19 @@ impl Client {
             let is_hindered =
                 done.as_ref().is_err_and(|error| !matches!(error.kind, Kind::Cancelled | Kind::Superseded));
             if is_hindered && can_begin_anew && run.has_moved().await {
-                tracing::warn!("the storage has moved, and this backup goes on where it is now");
+                tracing::warn!(
+                    "the storage has moved, or the domain has new keys: this backup goes on as things are now"
+                );
                 run.progress.wait_for(None);
                 run.progress.walk_again();
                 moves += 1;
                 continue;
             }
             run.report(damage::BRIEF_PATIENCE).await;
+            drop(run);
+            if let Ok(outcome) = &done {
+                self.renew_shares(&outcome.snapshot).await;
+            }
             return done;
         }
     }
@@ -333,11 +345,11 @@ impl Run<'_> {
         }
     }
 
-    /// Whether the storage is somewhere else than when this began. Not, if nobody says so.
+    /// Whether the storage is somewhere else than when this began, or its index under another key. Not, if nobody says so.
     async fn has_moved(&self) -> bool {
         let Ok(signed) = self.client.link.call(wire::Configure {}).await else { return false };
-        let now = self.client.read_configuration(signed);
-        now.is_ok_and(|(now, _)| now.storage != self.configuration.storage)
+        let (before, now) = (&self.configuration, self.client.read_answer(signed));
+        now.is_ok_and(|(now, _)| now.storage != before.storage || now.domain.index != before.domain.index)
     }
 
     /// Backs up under one lease, and commits.
@@ -390,6 +402,9 @@ impl Run<'_> {
         // Who does not know it cannot say whether the snapshot is whole; it is one all the same.
         if let Err(failure) = client.link.call(wire::Keep { keeper }).await {
             tracing::debug!(%failure, "the orchestrators cannot tell whether snapshots are whole");
+        }
+        if let Err(failure) = client.deposit_under(&self.configuration).await {
+            tracing::debug!(%failure, "the orchestrators have not got the key ring");
         }
         let commit = wire::Commit { repository: lease.repository, commit: outcome.facts.clone() };
         for tried in 1.. {

@@ -27,7 +27,7 @@ const REMEDY: Remedy = Remedy { text: "ask the operator for a new token, which s
 pub async fn enroll(env: &Env, token: &Token, name: &str) -> Result<Enrollment, Failure> {
     let _guard = lock(env, "enroll")?;
     let _keys = Profile::lock_soon(env).await?;
-    let trust = Trust { root: token.root, keyset_floor: token.keyset_floor, addresses: token.addresses.clone() };
+    let trust = Trust::of(token);
     let begun = Profile::load(&*env.disk)?.map(|profile| resume(profile, token)).transpose()?.flatten();
     let mut profile = match begun {
         Some(profile) => profile,

@@ -1,60 +1,115 @@
-//! The client's recovery kit: whether a person has it.
+//! Who can open the client's backups when this machine is gone: a person with its recovery kit, or escrow.
 //!
-//! Invariant: it counts as kept only once it was read back, for the client that this machine is now.
+//! Invariant: the kit leaves the disk only when it was read back; from then on a thief of the disk cannot take the
+//! client's place. Nothing is sealed to an escrow key but by `control::keys::Consent`.
 
-use env::Disk;
-use protocol::{failure::Failure, ids::ClientId, record::Storage, time::UnixMillis, words::KitWords};
-use serde::{Deserialize, Serialize};
+use control::keys::Consent;
+use env::Env;
+use protocol::{
+    codec,
+    crypto::sign::{self, Signed},
+    decided::{Custody, Deposition},
+    failure::Failure,
+    format::escrow::EscrowKey,
+    record::Storage,
+    wire,
+    words::KitWords,
+};
 
-use super::{Client, Profile};
-use crate::small_file;
+use super::{Client, Profile, configuration::Configuration};
 
-const FILE: &str = "kit";
-
-/// What was read back.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct Kept {
-    client: ClientId,
-    at: UnixMillis,
-}
-
-/// When the client's kit was last read back; None if nobody knows of it.
-pub fn kept(disk: &dyn Disk, client: &ClientId) -> Option<UnixMillis> {
-    let kept: Option<Kept> = small_file::read(disk, FILE).ok().flatten();
-    kept.filter(|kept| kept.client == *client).map(|kept| kept.at)
-}
-
-/// Remembers that a person has this client's kit. Says whose it is if it is another.
-pub fn check(disk: &dyn Disk, words: &KitWords, now: UnixMillis) -> Result<(), Failure> {
-    let (profile, ..) = Profile::enrolled(disk)?;
-    let client = profile.client();
-    if profile.kit().as_ref() == Some(words) {
-        return small_file::write(disk, FILE, &Kept { client, at: now });
-    }
-    let is_of = |client: ClientId| client.to_string().starts_with(&words.client());
-    Err(Failure::invalid(if is_of(client) {
-        "this is nearly the recovery kit of this machine: one of its words is another than was written down"
-    } else if profile.clients().any(is_of) {
-        "this is the recovery kit of the client that this machine was before: it opens the snapshots of then, and none \
-         that were made since. Make the new one: nuthatch key export"
-    } else {
-        "this is the recovery kit of another client"
+/// Fails unless this is the kit of the client that a machine is, and says whose it is then.
+pub fn recognize(profile: &Profile, words: &KitWords) -> Result<(), Failure> {
+    Err(Failure::invalid(match profile.all().rev().position(|keys| keys.client().0.starts_with(&words.beginning())) {
+        _ if profile.present().has_kit(words) => return Ok(()),
+        Some(0) => {
+            "this is nearly the recovery kit of this machine: one of its words is another than was written down, or it was \
+             replaced by a new one"
+        }
+        Some(_) => {
+            "this is the recovery kit of the client that this machine was before: it opens the snapshots of then, and none \
+             that were made since. Make the new one: nuthatch key export"
+        }
+        None => "this is the recovery kit of another client",
     }))
 }
 
-impl Client {
-    /// The client's recovery kit, as people keep it; None if it has no words.
-    pub fn kit(&self) -> Option<KitWords> {
-        self.profile.kit()
-    }
+/// A person has shown these kits: that of the client first, and perhaps those of what this machine was before.
+/// They leave its disk.
+pub async fn check(env: &Env, kits: &[KitWords]) -> Result<(), Failure> {
+    let forget = |profile: &mut Profile| {
+        kits.iter().take(1).try_for_each(|words| recognize(profile, words))?;
+        let shown = profile.all_mut().filter(|keys| kits.iter().any(|words| keys.has_kit(words)));
+        shown.for_each(|keys| keys.set_kit(None));
+        Ok(())
+    };
+    Profile::change(env, forget).await
+}
 
-    /// The kits of the clients that this machine was before, the last first.
-    pub fn earlier_kits(&self) -> Vec<KitWords> {
-        self.profile.earlier_kits()
+impl Client {
+    /// What the client keeps of itself.
+    pub fn profile(&self) -> &Profile {
+        &self.profile
     }
 
     /// Where the client's backups lie now.
     pub async fn storage(&mut self) -> Result<Storage, Failure> {
         Ok(self.configure().await?.storage)
+    }
+
+    /// The key to which the root wants the client's domain to seal.
+    pub async fn escrow_asked(&mut self) -> Result<Option<EscrowKey>, Failure> {
+        Ok(self.configure().await?.escrow())
+    }
+
+    /// Whoever is at this machine says what may go into escrow from now on.
+    pub async fn consent(&mut self, consent: Consent) -> Result<(), Failure> {
+        self.profile.consent = consent;
+        let change = |profile: &mut Profile| {
+            profile.consent = consent;
+            Ok(())
+        };
+        Profile::change(&self.env, change).await
+    }
+
+    /// Leaves the client's key ring with the orchestrators, and tells them who can open it; unless this process has.
+    pub async fn deposit(&mut self) -> Result<Custody, Failure> {
+        let configuration = self.configure().await?;
+        let custody = self.custody(&configuration)?;
+        if self.deposited() != Some(custody) {
+            self.deposit_under(&configuration).await?;
+        }
+        Ok(custody)
+    }
+
+    /// What the orchestrators have last confirmed of it.
+    pub fn deposited(&self) -> Option<Custody> {
+        *self.deposited.read()
+    }
+
+    pub(super) async fn deposit_under(&self, configuration: &Configuration) -> Result<(), Failure> {
+        let (custody, author) = (self.custody(configuration)?, self.profile.present().author());
+        let client = self.enrollment.client;
+        let ring = self.keys(configuration, &client).and_then(|keys| keys.for_kit().cloned());
+        let mut ring = ring.map_err(|error| Failure::internal(error.told()))?;
+        if let Some(key) = custody.escrow {
+            ring.escrow.push(key.seal(&ring.authority, &author.ring_key, &mut |bytes| self.env.rng.fill(bytes))?);
+        }
+        let deposition = Deposition { client, ring, custody, more: Default::default() };
+        let deposition = Signed::new(&author.signer, sign::DEPOSITION, codec::encode(&deposition));
+        self.link.call(wire::Deposit { deposition }).await?;
+        self.deposited.write(|deposited| *deposited = Some(custody));
+        Ok(())
+    }
+
+    fn custody(&self, configuration: &Configuration) -> Result<Custody, Failure> {
+        // A person may have said something since this process began.
+        let (profile, ..) = Profile::enrolled(&*self.env.disk)?;
+        Ok(Custody {
+            kit_kept: profile.present().is_kit_kept() && profile.keys() == self.profile.keys(),
+            escrow: profile.consent.seals_to(configuration.escrow()),
+            ownership: profile.consent.ownership,
+            generation: self.welcome.generation(),
+        })
     }
 }

@@ -12,9 +12,12 @@ use std::{
     time::Duration,
 };
 
-use control::network::{
-    addresses,
-    failover::{Candidates, Next},
+use control::{
+    RecordSet,
+    network::{
+        addresses,
+        failover::{Candidates, Next},
+    },
 };
 use env::{Disk, Env};
 use probe::Point;
@@ -23,8 +26,10 @@ use protocol::{
     ids::{ClusterId, PublicKey},
     limits,
     record::Orchestrator,
+    token::Token,
     wire::{Call, Hello, Inspect, Page, Readiness},
 };
+use serde::{Deserialize, Serialize};
 
 use super::reach::Reach;
 use crate::{
@@ -53,14 +58,50 @@ const NOTICE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(150);
 
 /// What a link believes before it has seen anything.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trust {
-    /// The cluster's root key.
+    /// The cluster's first root key, by which it is named.
     pub root: PublicKey,
+    /// The newest that was seen, if that one was followed by others.
+    pub later_root: Option<PublicKey>,
     /// The lowest keyset number that is believed.
     pub keyset_floor: u64,
     /// Where to look for orchestrators, one address for each (`control::network::addresses`).
     pub addresses: Vec<String>,
+}
+
+impl Trust {
+    /// What who knows of no later root key believes.
+    pub fn new(root: PublicKey, keyset_floor: u64, addresses: Vec<String>) -> Self {
+        Self { root, later_root: None, keyset_floor, addresses }
+    }
+
+    /// What a token says.
+    pub fn of(token: &Token) -> Self {
+        Self { later_root: token.later_root, ..Self::new(token.root, token.keyset_floor, token.addresses.clone()) }
+    }
+
+    /// A token of these random bits that says this.
+    pub fn token(&self, secret: [u8; 32]) -> Token {
+        let mut token = Token::new(secret, self.root, self.keyset_floor, self.addresses.clone());
+        token.later_root = self.later_root;
+        token
+    }
+
+    /// The cluster.
+    pub fn cluster(&self) -> ClusterId {
+        ClusterId::of_root(&self.root)
+    }
+
+    /// The root key that is believed, with those that follow it.
+    pub fn newest_root(&self) -> PublicKey {
+        self.later_root.unwrap_or(self.root)
+    }
+
+    /// No records yet, of which those will be kept that are believed.
+    pub fn records(&self) -> RecordSet {
+        RecordSet::new(self.cluster(), self.newest_root())
+    }
 }
 
 /// How a link has fared.
@@ -132,7 +173,7 @@ impl Link {
             env: env.clone(),
             endpoint,
             pace,
-            cluster: ClusterId::of_root(&trust.root),
+            cluster: trust.cluster(),
             told: Mutex::new(trust.addresses.clone()),
             tries_for: Mutex::new(Duration::MAX),
             trust: Mutex::new(trust),
@@ -156,6 +197,14 @@ impl Link {
             async move { peer.call(call, CALL_PATIENCE).await }
         })
         .await
+    }
+
+    /// Like `call`, where too much depends on the answer to believe one orchestrator: another has to give it as well, if
+    /// there is one.
+    pub(super) async fn call_twice<C: Call + Sync>(&self, call: C) -> Result<C::Reply, Failure> {
+        self.call(call.clone()).await?;
+        self.look_elsewhere(&self.report()).await;
+        self.call(call).await
     }
 
     /// Like `call`, where the storage must be looked into for an answer.

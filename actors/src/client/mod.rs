@@ -5,8 +5,10 @@
 
 mod agent;
 mod backup;
+mod configuration;
 mod damage;
 pub mod enroll;
+mod guest;
 mod journal;
 pub mod kit;
 pub mod link;
@@ -18,7 +20,9 @@ pub mod profile;
 mod reach;
 mod readable;
 pub(crate) mod reading;
+mod recovery;
 mod separate;
+mod shares;
 mod storage;
 
 use std::{
@@ -28,14 +32,12 @@ use std::{
     time::Duration,
 };
 
-use control::RecordSet;
 use env::Env;
-use probe::Plant;
 use protocol::{
-    decided::Enrollment,
-    failure::{Code, Failure},
-    ids::{ClientId, ClusterId, Hash},
-    record::{Domain, Orchestrator, Record, SignedRecord, Storage, Subject, Version},
+    decided::{Custody, Enrollment},
+    failure::Failure,
+    ids::{ClientId, Hash},
+    record::{Orchestrator, SignedRecord, Subject, Version},
     token::Welcome,
     wire,
 };
@@ -45,23 +47,27 @@ pub use self::{
     agent::agent,
     backup::{BackupRequest, Stamina},
     enroll::enroll,
+    guest::Guest,
     link::{Link, LinkReport, Trust},
     lock::Contention,
     profile::Profile,
     reading::{Reader, RestoreRequest},
-    storage::StorageReader,
+    recovery::Recovery,
+    shares::{NewShare, OwnShare},
+    storage::{RingOpener, StorageReader},
 };
 use self::{
+    configuration::Configuration,
     link::Remedy,
     objects::{TicketedObjects, Writing},
 };
-use crate::net::{Endpoint, Pace};
+use crate::{
+    net::{Endpoint, Pace},
+    shared::Shared,
+};
 
 /// How long an orchestrator may take to have a redemption decided.
 pub(crate) const REDEEM_PATIENCE: Duration = Duration::from_secs(15);
-
-/// How long an orchestrator may take to show its records: it looks them up in memory.
-const CONFIGURE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// How long an orchestrator may keep a client waiting for news: less than it works on any
 /// request, and each time costs both of them a little.
@@ -83,6 +89,8 @@ pub struct Client {
     link: Link,
     /// The edition of the newest configuration that it has seen.
     seen: Hash,
+    /// Who can open its backups, as orchestrators have last confirmed.
+    deposited: Shared<Option<Custody>>,
 }
 
 /// How much a job may use.
@@ -108,7 +116,15 @@ impl Client {
         let trust = profile.trust();
         let endpoint = Endpoint::bind(env, &profile.identity(), any_port(&trust.addresses), false)?;
         let link = Link::new(env, endpoint, trust, pace, REMEDY);
-        Ok(Self { env: env.clone(), profile, enrollment, welcome, link, seen: Hash([0; 32]) })
+        Ok(Self {
+            env: env.clone(),
+            profile,
+            enrollment,
+            welcome,
+            link,
+            seen: Hash([0; 32]),
+            deposited: Shared::new(None),
+        })
     }
 
     /// Looks for the orchestrators at a new address, and keeps where it finds them. Who is there.
@@ -117,7 +133,7 @@ impl Client {
         let found = client.link.find(address).await;
         if found.is_ok() {
             // It knows where the others are, or will: then the next command learns it.
-            let _ = tokio::time::timeout(CONFIGURE_PATIENCE, client.refresh()).await;
+            let _ = tokio::time::timeout(configuration::PATIENCE, client.refresh()).await;
         }
         client.close().await?;
         found
@@ -128,7 +144,7 @@ impl Client {
         &self.enrollment
     }
 
-    /// Whether this machine has become another client since this one was opened.
+    /// Whether this machine has got other keys since this was opened.
     pub fn is_replaced(&self) -> bool {
         self.profile.is_replaced(&*self.env.disk)
     }
@@ -196,8 +212,8 @@ impl Client {
             let news = peer.call(wire::Watch { seen: this.seen }, WATCH_PATIENCE).await?;
             news.map(|signed| this.read_answer(signed)).transpose()
         });
-        let Some(read) = watched.await? else { return Ok(false) };
-        self.take_over(read)?;
+        let Some((configuration, edition)) = watched.await? else { return Ok(false) };
+        self.take_over(&configuration, edition)?;
         self.keep_trust();
         Ok(true)
     }
@@ -208,78 +224,52 @@ impl Client {
         }
     }
 
-    /// Fetches the records that the client works by, and checks them. An orchestrator
-    /// that lags or lies is left for another.
+    /// Fetches the records that the client works by, and checks them; and the secrets that its domain has got since.
+    /// An orchestrator that lags or lies is left for another.
     async fn configure(&mut self) -> Result<Configuration, Failure> {
         let (link, this) = (&self.link, &*self);
         let fetched = link.exchange(|peer| async move {
-            let signed = peer.call(wire::Configure {}, CONFIGURE_PATIENCE).await?;
-            this.read_answer(signed)
+            let signed = peer.call(wire::Configure {}, configuration::PATIENCE).await?;
+            let (mut configuration, edition) = this.read_answer(signed)?;
+            let is_ahead = configuration.is_ahead_of(&this.welcome);
+            let index = if is_ahead { Some(configuration.ask_secrets(&peer).await?) } else { None };
+            Ok((configuration, edition, index))
         });
-        let read = fetched.await?;
-        self.take_over(read)
+        let (configuration, edition, index) = fetched.await?;
+        if let Some(index) = index {
+            self.welcome.index.add(&index);
+            configuration.add_generations(
+                self.enrollment.client,
+                &self.profile.identity().sealing(),
+                &mut self.welcome,
+            );
+        }
+        self.take_over(&configuration, edition)?;
+        Ok(configuration)
     }
 
-    fn read_answer(&self, signed: Vec<SignedRecord>) -> Result<Read, Failure> {
+    /// A configuration as it came, if it is good, and its edition.
+    fn read_answer(&self, signed: Vec<SignedRecord>) -> Result<(Configuration, Hash), Failure> {
         let edition = wire::Watch::edition(&signed);
-        let read = self.read_configuration(signed).map_err(|failure| Failure::retry(failure.message));
-        read.map(|(configuration, versions)| Read { configuration, versions, edition })
+        let read = || {
+            let configuration = Configuration::read(signed, &self.link.trust(), &self.enrollment.domain)?;
+            // A connection may outlive every orchestrator that it began with.
+            self.link.learn(&configuration.records)?;
+            self.profile.check_floors(&configuration.versions()).map(|()| (configuration, edition))
+        };
+        read().map_err(|failure: Failure| Failure::retry(failure.message))
     }
 
     /// From now on the client works by this, and by nothing older.
-    fn take_over(&mut self, read: Read) -> Result<Configuration, Failure> {
-        let is_new = self.profile.raise_floors(&read.versions)?;
-        if self.profile.learn(self.link.trust()) || is_new {
+    fn take_over(&mut self, configuration: &Configuration, edition: Hash) -> Result<(), Failure> {
+        let is_new = self.profile.raise_floors(&configuration.versions())?;
+        let has_more = self.profile.welcome.replace(self.welcome.clone()).is_none_or(|before| before != self.welcome);
+        if self.profile.learn(self.link.trust()) || is_new || has_more {
             self.keep_profile();
         }
-        self.seen = read.edition;
-        Ok(read.configuration)
+        self.seen = edition;
+        Ok(())
     }
-
-    /// Reads domain and storage from an orchestrator's records, with their versions.
-    fn read_configuration(
-        &self,
-        signed: Vec<SignedRecord>,
-    ) -> Result<(Configuration, [(Subject, Version); 2]), Failure> {
-        let root = self.profile.trust().root;
-        let cluster = ClusterId::of_root(&root);
-        let records = signed.into_iter().map(|record| Record::open(record, &cluster)).collect::<Result<Vec<_>, _>>()?;
-        let mut set = RecordSet::new(cluster, root);
-        set.insert_all(records);
-        let is_old = |number| number < self.link.trust().keyset_floor && !probe::planted(Plant::KeysetRollsBack);
-        if set.keyset().is_none_or(|(number, _)| is_old(number)) {
-            return Err(Failure::denied("the orchestrator answered with an old keyset: it lags, or lies"));
-        }
-        // A connection may outlive every orchestrator that it began with.
-        self.link.learn(&set)?;
-        let domain = set.domain(&self.enrollment.domain).cloned();
-        let domain = domain.ok_or_else(|| forged("the domain of this client"))?;
-        let storage = set.storage(&domain.repository).cloned().ok_or_else(|| forged("the domain's storage"))?;
-        let subjects = [Subject::Domain(domain.id), Subject::Storage(storage.repository)];
-        let versions = subjects.map(|subject| (subject, set.winner(&subject).map(Record::version).unwrap_or_default()));
-        self.profile.check_floors(&versions)?;
-        Ok((Configuration { domain, storage }, versions))
-    }
-}
-
-/// What a client works by.
-struct Configuration {
-    domain: Domain,
-    storage: Storage,
-}
-
-/// A configuration as it came, and was found good.
-struct Read {
-    configuration: Configuration,
-    versions: [(Subject, Version); 2],
-    edition: Hash,
-}
-
-fn forged(what: &str) -> Failure {
-    Failure::new(
-        Code::Denied,
-        format!("the orchestrator sent no valid record of {what}: no admin of the newest keyset signed one"),
-    )
 }
 
 /// Any port, in the address family of the first address that is literal.

@@ -3,30 +3,29 @@
 //!
 //! Invariant: the keys are on disk before they are shown to anyone, and who redeems a
 //! token again does so with the same keys. They are replaced only while nothing has
-//! been sealed with them: when another token is tried before any has worked. A machine that
+//! been sealed with them: when another token is tried before any has worked; or by others that open all that they did. A machine that
 //! becomes a client of its own keeps the keys that it had, to read what it made with them.
+
+mod keys;
+mod previous;
 
 use std::{collections::BTreeMap, time::Duration};
 
+use control::keys::Consent;
 use env::{Disk, Env, Rng, disk::Guard};
 use probe::Plant;
 use protocol::{
-    crypto::{
-        sealed::SealingSecret,
-        sign::{Signed, Signer},
-    },
+    crypto::sign::{Signed, Signer},
     decided::{ClientKeys, Enrollment},
     failure::Failure,
-    format::kit::Kit,
-    ids::{ClientId, PublicKey, TokenId},
+    ids::{ClientId, TokenId},
     record::{Subject, Version},
     token::Welcome,
-    words::KitWords,
 };
 use repo::Author;
 use serde::{Deserialize, Serialize};
-use zeroize::{Zeroize, ZeroizeOnDrop};
 
+pub use self::keys::MachineKeys;
 use super::{link::Trust, presence};
 use crate::{identity::Identity, small_file};
 
@@ -35,76 +34,31 @@ const LOCK: &str = "profile";
 const LOCK_TRIES: u32 = 50;
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
-/// The secret halves of a client's keys.
-#[derive(Clone, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
-pub struct Seeds {
-    tls: [u8; 32],
-    commit: [u8; 32],
-    sealing: [u8; 32],
-    /// Seals trees and lists: see FORMAT.md.
-    secret: [u8; 32],
-    /// The client's recovery kit.
-    kit: Kit,
-}
-
 /// A client's own state.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Profile {
-    seeds: Seeds,
-    /// The token for which the keys were made.
+    keys: MachineKeys,
+    /// The token by which the client has joined.
     token: TokenId,
-    root: PublicKey,
-    keyset_floor: u64,
-    addresses: Vec<String>,
+    trust: Trust,
     /// The highest version seen of each record that the client works by.
     floors: BTreeMap<Subject, Version>,
     /// Set once the log has decided the enrollment.
     pub enrollment: Option<Enrollment>,
     /// Set once the welcome was opened.
     pub welcome: Option<Welcome>,
-    /// The keys of a client of its own that this machine is about to be.
-    next: Option<Seeds>,
-    /// The keys that it had before, oldest first.
-    former: Vec<Seeds>,
-}
-
-impl Seeds {
-    fn new(rng: &dyn Rng) -> Self {
-        Self {
-            tls: rng.array(),
-            commit: rng.array(),
-            sealing: rng.array(),
-            secret: rng.array(),
-            kit: Kit::new(rng.array()),
-        }
-    }
-
-    /// What the kit says of the commit key.
-    fn authority(&self, root: PublicKey) -> Signed {
-        self.kit.authorize(root, self.client(), 1, self.keys().commit)
-    }
-
-    fn words(&self) -> Option<KitWords> {
-        KitWords::new(&self.kit, &self.client())
-    }
-
-    fn keys(&self) -> ClientKeys {
-        ClientKeys {
-            tls: Signer::from_seed(&self.tls).public(),
-            commit: Signer::from_seed(&self.commit).public(),
-            sealing: SealingSecret::from_seed(&self.sealing).public(),
-        }
-    }
-
-    fn client(&self) -> ClientId {
-        ClientId::of_key(&self.keys().tls)
-    }
+    /// The keys that this machine is about to have: as a client of its own, or by a succession.
+    next: Option<MachineKeys>,
+    /// Those of the clients that it was before, oldest first.
+    former: Vec<MachineKeys>,
+    /// What may go into escrow from here.
+    pub consent: Consent,
 }
 
 impl Profile {
     /// Reads the profile of a client that has begun to enroll; None if there is none.
     pub fn load(disk: &dyn Disk) -> Result<Option<Self>, Failure> {
-        small_file::read(disk, FILE)
+        small_file::read_next::<Self, previous::Previous>(disk, FILE)
     }
 
     /// The profile of a client that is enrolled; says what to do if there is none.
@@ -121,6 +75,9 @@ impl Profile {
         };
         match (profile.enrollment.clone(), profile.welcome.clone()) {
             (Some(enrollment), Some(welcome)) => Ok((profile, enrollment, welcome)),
+            _ if profile.keys.succession().is_some() => {
+                Err(Failure::invalid("this machine has begun to take a client's place: run `nuthatch recover` again"))
+            }
             _ => Err(Failure::invalid(
                 "the enrollment of this machine was not finished: run `nuthatch enroll` again with the same token, or \
                  with a new one if that is refused",
@@ -136,71 +93,78 @@ impl Profile {
         let place = disk.place();
         Err(Failure::invalid(format!(
             "the file {FILE} in {place} is gone, with the keys of the client that worked there: put back your copy of it. \
-             Without a copy only its recovery kit opens its backups. To begin anew, name another data directory"
+             Without a copy only its recovery kit opens its backups: nuthatch recover. To begin anew, name another data directory"
         )))
     }
 
     /// New keys, not on disk yet.
     pub fn create(rng: &dyn Rng, token: TokenId, trust: &Trust) -> Self {
-        Self {
-            seeds: Seeds::new(rng),
-            token,
-            root: trust.root,
-            keyset_floor: trust.keyset_floor,
-            addresses: trust.addresses.clone(),
-            floors: BTreeMap::new(),
-            enrollment: None,
-            welcome: None,
-            next: None,
-            former: Vec::new(),
-        }
+        Self::of(MachineKeys::new(rng, trust.root), token, trust.clone())
+    }
+
+    /// That of a machine which has nothing but these keys yet.
+    pub(super) fn of(keys: MachineKeys, token: TokenId, trust: Trust) -> Self {
+        let (floors, enrollment, welcome, next, former, consent) = Default::default();
+        Self { keys, token, trust, floors, enrollment, welcome, next, former, consent }
     }
 
     /// Writes the profile to disk.
     pub fn save(&self, disk: &dyn Disk) -> Result<(), Failure> {
-        small_file::write(disk, FILE, self)
+        small_file::write_next(disk, FILE, self)
+    }
+
+    /// Changes the profile of a client that is enrolled, as it is on disk.
+    pub async fn change<T>(env: &Env, change: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
+        let _guard = Self::lock_soon(env).await?;
+        let (mut profile, ..) = Self::enrolled(&*env.disk)?;
+        let changed = change(&mut profile)?;
+        profile.save(&*env.disk).map(|()| changed)
     }
 
     /// Writes what was learnt to disk, beside what another process of this client has
-    /// learnt meanwhile. If that one is at it right now, it is left for the next time. Keys are
+    /// learnt meanwhile. If that one is at it right now, it is left for the next time. Keys and consent are
     /// not learnt: those on disk stay.
     pub fn keep(&mut self, disk: &dyn Disk) -> Result<(), Failure> {
         let Ok(_guard) = disk.lock(LOCK) else { return Ok(()) };
-        if let Some(other) = Self::load(disk)? {
-            if other.client() != self.client() {
+        if let Some(mut kept) = Self::load(disk)? {
+            if kept.keys() != self.keys() {
                 return Ok(());
             }
-            self.next = other.next;
-            if other.keyset_floor > self.keyset_floor {
-                self.keyset_floor = other.keyset_floor;
-                self.addresses = other.addresses;
+            kept.learn(self.trust());
+            for (subject, version) in &self.floors {
+                let floor = kept.floors.entry(*subject).or_default();
+                *floor = *version.max(floor);
             }
-            for (subject, version) in other.floors {
-                let floor = self.floors.entry(subject).or_default();
-                *floor = version.max(*floor);
-            }
+            kept.welcome.iter_mut().zip(&self.welcome).for_each(|(kept, learnt)| kept.add(learnt));
+            *self = kept;
         }
         self.save(disk)
     }
 
-    /// Whether this machine has become another client since this was read.
+    /// Whether this machine has got other keys since this was read.
     pub fn is_replaced(&self, disk: &dyn Disk) -> bool {
-        matches!(Self::load(disk), Ok(Some(other)) if other.client() != self.client())
+        matches!(Self::load(disk), Ok(Some(other)) if other.keys() != self.keys())
     }
 
-    /// The keys with which this machine is to be a client of its own: new ones, or those of an
-    /// attempt that was interrupted. On disk when this returns.
-    pub fn next_keys(&mut self, env: &Env) -> Result<(Signer, ClientKeys, Signed), Failure> {
-        let next = self.next.get_or_insert_with(|| Seeds::new(&*env.rng)).clone();
-        self.save(&*env.disk)?;
-        Ok((Signer::from_seed(&next.tls), next.keys(), next.authority(self.root)))
+    /// The keys that this machine was about to have when it was interrupted.
+    pub fn next(&self) -> Option<&MachineKeys> {
+        self.next.as_ref()
     }
 
-    /// From now on this machine is the client of those keys.
+    /// This machine is about to have these keys, or not any more. On disk when this returns.
+    pub fn prepare(&mut self, next: Option<MachineKeys>, disk: &dyn Disk) -> Result<(), Failure> {
+        self.next = next;
+        self.save(disk)
+    }
+
+    /// From now on this machine has those keys.
     pub fn replace(&mut self, enrollment: Enrollment, disk: &dyn Disk) -> Result<(), Failure> {
-        let next = self.next.take().filter(|next| next.keys() == enrollment.keys);
-        let next = next.ok_or_else(|| Failure::internal("the orchestrators answered with other keys"))?;
-        self.former.push(std::mem::replace(&mut self.seeds, next));
+        let next =
+            self.next.take().filter(|next| (next.client(), next.public()) == (enrollment.client, enrollment.keys));
+        let next =
+            next.ok_or_else(|| Failure::corrupt("the orchestrator answered with the enrollment of another client"))?;
+        let before = std::mem::replace(&mut self.keys, next);
+        self.former.extend(Some(before).filter(|before| before.client() != enrollment.client));
         self.enrollment = Some(enrollment);
         self.save(disk)
     }
@@ -228,15 +192,16 @@ impl Profile {
 
     /// Whom the client believes.
     pub fn trust(&self) -> Trust {
-        Trust { root: self.root, keyset_floor: self.keyset_floor, addresses: self.addresses.clone() }
+        self.trust.clone()
     }
 
-    /// Takes over what a link has learnt. True if anything is new.
+    /// Takes over what a link has learnt, unless a newer keyset is known. True if anything is new.
     pub fn learn(&mut self, trust: Trust) -> bool {
-        let new = trust.keyset_floor > self.keyset_floor || trust.addresses != self.addresses;
-        self.keyset_floor = self.keyset_floor.max(trust.keyset_floor);
-        self.addresses = trust.addresses;
-        new
+        let is_new = trust.keyset_floor >= self.trust.keyset_floor && trust != self.trust;
+        if is_new {
+            self.trust = trust;
+        }
+        is_new
     }
 
     /// Refuses versions of records that are older than one seen before.
@@ -271,49 +236,46 @@ impl Profile {
 
     /// The keys with which it speaks TLS and opens what is sealed for it.
     pub fn identity(&self) -> Identity {
-        Identity::of_client(self.seeds.tls, self.seeds.sealing)
+        self.keys.identity()
     }
 
     /// The public halves.
     pub fn keys(&self) -> ClientKeys {
-        self.seeds.keys()
+        self.keys.public()
     }
 
     /// What the client's kit says of its commit key.
     pub fn authority(&self) -> Signed {
-        self.seeds.authority(self.root)
-    }
-
-    /// The client's recovery kit, as people keep it; None if it has no words.
-    pub fn kit(&self) -> Option<KitWords> {
-        self.seeds.words()
-    }
-
-    /// The kits of the clients that this machine was before, the last first.
-    pub fn earlier_kits(&self) -> Vec<KitWords> {
-        self.former.iter().rev().filter_map(Seeds::words).collect()
+        self.keys.author().authority
     }
 
     /// The client's id.
     pub fn client(&self) -> ClientId {
-        self.seeds.client()
+        self.keys.client()
     }
 
     /// The key that signs commits and index segments.
     pub fn commit_signer(&self) -> Signer {
-        Signer::from_seed(&self.seeds.commit)
+        self.keys.author().signer
     }
 
-    /// The clients that this machine has been, the present one last.
-    pub fn clients(&self) -> impl Iterator<Item = ClientId> {
-        self.former.iter().chain([&self.seeds]).map(Seeds::client)
+    /// What this machine has as the client that it is.
+    pub fn present(&self) -> &MachineKeys {
+        &self.keys
+    }
+
+    /// The same of all that it has been, the present one last.
+    pub fn all(&self) -> impl DoubleEndedIterator<Item = &MachineKeys> {
+        self.former.iter().chain([&self.keys])
+    }
+
+    /// The same, to be changed.
+    pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut MachineKeys> {
+        self.former.iter_mut().chain([&mut self.keys])
     }
 
     /// What opens what a client made: this one, or one that this machine was before.
     pub fn author(&self, client: &ClientId) -> Option<Author> {
-        let mut all = self.former.iter().chain([&self.seeds]);
-        let seeds = all.find(|seeds| seeds.client() == *client)?;
-        let (signer, authority) = (Signer::from_seed(&seeds.commit), seeds.authority(self.root));
-        Some(Author { client: *client, signer, secret: seeds.secret, authority, ring_key: seeds.kit.ring_key() })
+        self.all().find(|keys| keys.client() == *client).map(MachineKeys::author)
     }
 }

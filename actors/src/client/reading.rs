@@ -62,17 +62,23 @@ pub trait Reader: Send + Sync {
     fn damaged(&self, _: RepositoryId) -> Vec<ObjectKey> {
         Vec::new()
     }
-    /// Takes notice of objects that seem lost or damaged.
-    async fn report(&self, repository: RepositoryId, found: &[ObjectKey], cancel: &CancellationToken);
+    /// Takes notice of objects that seem lost or damaged, if there is anybody to tell.
+    async fn report(&self, _: RepositoryId, _: &[ObjectKey], _: &CancellationToken) {}
     /// Lets go of whom it reads from.
     async fn close(self: Box<Self>) -> Result<(), Failure>;
     /// Finds out whether other machines work as the same client, if anybody can tell. `host` is
     /// what this one is called.
-    async fn company(&self, host: &str) -> Company;
+    async fn company(&self, _host: &str) -> Company {
+        Company::default()
+    }
     /// Whether this machine made a snapshot, as far as it remembers.
-    fn made(&self, snapshot: &SnapshotRecord) -> bool;
+    fn made(&self, _: &SnapshotRecord) -> bool {
+        true
+    }
     /// Whether another machine was ever seen at work as the same client: what this one did not make is that one's.
-    fn is_shared(&self) -> bool;
+    fn is_shared(&self) -> bool {
+        false
+    }
     /// What orchestrators found of the snapshots, if there are any that can tell.
     async fn attests(&self) -> Vec<ClientAttest> {
         Vec::new()
@@ -253,9 +259,7 @@ impl Reader for Client {
 
     /// What the client could reuse now.
     async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
-        let view = self.link.call(wire::Survey { repository: snapshot.repository }).await?;
-        let attic = damage::Attic::new(self.link.clone(), self.env.clock.clone(), snapshot, &view);
-        Ok(Segments::of_view(&view).reading(Arc::new(attic)))
+        segments(&self.link, &self.env.clock, snapshot).await
     }
 
     fn damaged(&self, repository: RepositoryId) -> Vec<ObjectKey> {
@@ -285,6 +289,32 @@ impl Reader for Client {
     async fn attests(&self) -> Vec<ClientAttest> {
         // Who is not up to date does not know, and a list is one without it.
         attests(&self.link, false).await.unwrap_or_default()
+    }
+}
+
+/// Where orchestrators say that a snapshot's chunks are.
+pub(super) async fn segments(
+    link: &Link,
+    clock: &Arc<dyn Clock>,
+    snapshot: &SnapshotRecord,
+) -> Result<Segments, RepoError> {
+    let view = link.call(wire::Survey { repository: snapshot.repository }).await?;
+    let attic = damage::Attic::new(link.clone(), clock.clone(), snapshot, &view);
+    Ok(Segments::of_view(&view).reading(Arc::new(attic)))
+}
+
+/// A snapshot as the log would keep it. When it was decided nobody can say; when it was made,
+/// the client has.
+pub(super) fn record(snapshot: Snapshot) -> SnapshotRecord {
+    SnapshotRecord {
+        id: snapshot.id,
+        client: snapshot.commit.client,
+        repository: snapshot.commit.repository,
+        at: snapshot.manifest.finished,
+        epoch: 0,
+        commit: snapshot.commit.facts(snapshot.object),
+        adopted: Vec::new(),
+        more: Default::default(),
     }
 }
 

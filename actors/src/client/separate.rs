@@ -8,12 +8,11 @@ use protocol::{
     codec,
     crypto::sign::{self, Signed},
     decided::{Enrollment, Separation},
-    failure::{Code, Failure},
-    ids::ClusterId,
+    failure::Failure,
     wire,
 };
 
-use super::{Client, Profile, lock, presence::Memory};
+use super::{Client, Profile, lock, presence::Memory, profile::MachineKeys};
 
 impl Client {
     /// Makes this machine a client of its own, under this name. `me` is who does it, for others
@@ -26,10 +25,20 @@ impl Client {
         if self.profile.is_replaced(&*disk) {
             return Err(Failure::retry("this machine has just become a client of its own: look again"));
         }
-        let (signer, keys, authority) = self.profile.next_keys(&self.env)?;
+        let (mut profile, ..) = Profile::enrolled(&*disk)?;
+        let next = match profile.next() {
+            Some(next) if next.succession().is_some() => {
+                return Err(Failure::invalid(
+                    "this machine has begun to get new keys: run `nuthatch key rotate` again",
+                ));
+            }
+            next => next.cloned().unwrap_or_else(|| MachineKeys::new(&*self.env.rng, profile.trust().root)),
+        };
+        let (signer, keys, authority) = (next.identity().signer(), next.public(), next.author().authority);
+        profile.prepare(Some(next), &*disk)?;
         let warrant = self.profile.commit_signer().sign(sign::WARRANT, &keys.tls.0);
         let separation = Separation {
-            cluster: ClusterId::of_root(&self.profile.trust().root),
+            cluster: profile.trust().cluster(),
             client: self.enrollment.client,
             mark: Memory::load(&self.env).mark(),
             keys,
@@ -39,15 +48,10 @@ impl Client {
             more: Default::default(),
         };
         let separation = Signed::new(&signer, sign::SEPARATION, codec::encode(&separation));
-        let separate = wire::Separate { separation };
-        self.link.call(separate.clone()).await?;
-        // The old keys are given up for good, so a second orchestrator has to know of it, where there is one.
-        self.link.look_elsewhere(&self.link.report()).await;
-        let enrollment = self.link.call(separate).await?;
-        if enrollment.keys != keys {
-            return Err(Failure::new(Code::Corrupt, "the orchestrator answered with the enrollment of another client"));
-        }
-        self.profile.replace(enrollment.clone(), &*disk)?;
+        // The old keys are given up for good.
+        let enrollment = self.link.call_twice(wire::Separate { separation }).await?;
+        profile.replace(enrollment.clone(), &*disk)?;
+        self.profile = profile;
         Memory::begin_anew(&self.env).await;
         Ok(enrollment)
     }

@@ -8,6 +8,7 @@
 
 mod index;
 mod objects;
+mod rings;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,19 +16,19 @@ use async_trait::async_trait;
 use control::commits::chain::Chain;
 use env::Env;
 use protocol::{
-    decided::{Company, Enrollment, SnapshotRecord},
+    decided::{Enrollment, SnapshotRecord},
     failure::{Code, Failure},
-    format::commit::CommitObject,
+    format::{commit::CommitObject, kit::Authority},
     ids::{ClientId, RepositoryId},
     limits,
     names::{MARKER, ObjectKey, ObjectName, Place},
     record::{Chunker, Codec, Domain, Storage, StorageCredential, Trust},
-    words::KitWords,
 };
-use repo::{CancellationToken, Context, Keys, Kind, RepoError, Segments, Snapshot};
+use repo::{Context, Keys, Kind, RepoError, Segments};
 
+pub use self::rings::RingOpener;
 use self::{index::Listing, objects::StoredObjects};
-use super::{Profile, Reader, presence::Memory};
+use super::{Profile, Reader, presence::Memory, reading::record};
 
 /// A client's snapshots, as a storage shows them.
 pub struct StorageReader {
@@ -46,15 +47,15 @@ impl StorageReader {
         Ok(Self { contexts: BTreeMap::new(), objects, chain: Chain::default(), damaged: Vec::new() })
     }
 
-    /// Finds the snapshots of the client whose recovery kit this is. Its keys are in each of its commits.
-    pub async fn of_kit(
+    /// Finds the snapshots of the client whose key rings this opens. Its keys are in each of its commits.
+    pub async fn of_rings(
         env: &Env,
         storage: &Storage,
         credential: &StorageCredential,
-        words: &KitWords,
+        opener: &RingOpener,
     ) -> Result<Self, RepoError> {
-        let (mut this, kit) = (Self::new(env, storage, credential)?, words.kit());
-        let listed = this.objects.list_beginning(&format!("client/{}", words.client())).await?;
+        let mut this = Self::new(env, storage, credential)?;
+        let listed = this.objects.list_beginning(&format!("client/{}", opener.client())).await?;
         let keys = listed.iter().filter_map(|(path, _)| path.parse::<ObjectKey>().ok());
         let mut clients: BTreeMap<ClientId, Vec<ObjectName>> = BTreeMap::new();
         for key in keys {
@@ -64,8 +65,7 @@ impl StorageReader {
         }
         let mut failed = None;
         for (client, commits) in clients {
-            let open = |commit: &[u8]| Keys::of_kit(&kit, &client, commit);
-            match from_newest(&this.objects, client, &commits, open).await {
+            match opener.keys(&this.objects, client, &commits).await {
                 Ok(keys) => {
                     let context = Context::new(env, this.objects.clone(), Arc::new(keys));
                     this.chain = this.follow(&context, client, &commits).await?;
@@ -79,13 +79,14 @@ impl StorageReader {
         const TYPO: &str = "if it was typed, compare each word with what was written down";
         Err(match failed {
             Some(error) if error.kind == Kind::Corrupt => {
-                let message =
-                    format!("this recovery kit opens none of the snapshots of its client that are there: {TYPO}");
+                let message = format!(
+                    "this recovery kit opens none of the snapshots of its client that are there: {TYPO}. If it is a new one, the one before it opens what was backed up until then"
+                );
                 RepoError::new(Kind::Corrupt, message).because(error)
             }
             Some(error) => error,
             None => {
-                let lacks = format!("no snapshot of client {}..., whose recovery kit this is: {TYPO}", words.client());
+                let lacks = format!("no snapshot of client {}..., whose recovery kit this is: {TYPO}", opener.client());
                 nothing(&this.objects, storage, &lacks).await
             }
         })
@@ -101,11 +102,9 @@ impl StorageReader {
             )));
         }
         let (profile, enrollment, welcome) = Profile::enrolled(&*env.disk)?;
-        let newest = welcome.generations.iter().map(|generation| generation.number).max().unwrap_or_default();
         let (memory, mut failed) = (Memory::load(env), None);
         let mut this = Self::new(env, storage, credential)?;
-        for client in profile.clients() {
-            let Some(author) = profile.author(&client) else { continue };
+        for (client, author) in profile.all().map(|keys| (keys.client(), keys.author())) {
             let commits = match commits(&this.objects, storage, client).await {
                 Ok(commits) => commits,
                 // One of those that it has been may have none.
@@ -115,12 +114,15 @@ impl StorageReader {
                 }
                 Err(error) => return Err(error),
             };
-            let commit_key = author.signer.public();
+            let authority = Authority::open(&author.authority).map_err(Failure::from)?;
+            let open = |commit: &[u8]| CommitObject::open(commit, &authority.commit_keys());
+            let last = from_newest(&this.objects, client, &commits, open).await?;
+            // These keys may be an old copy, and the domain have got secrets since.
+            let mut secrets = welcome.clone();
+            authority.open_ring(&author.ring_key, &last.ring.0).iter().for_each(|ring| secrets.add(&ring.welcome()));
             // What the client signed says which repository this is, whatever became of its marker.
-            let open = |commit: &[u8]| CommitObject::open(commit, &commit_key).map(|body| body.repository);
-            let repository = from_newest(&this.objects, client, &commits, open).await?;
-            let domain = domain(&enrollment, repository, newest);
-            let keys = Keys::new(domain, author, &welcome.generations, welcome.index.clone())?;
+            let domain = domain(&enrollment, last.repository, secrets.generation());
+            let keys = Keys::new(domain, author, &secrets.generations, secrets.index.clone())?;
             let context = Context::new(env, this.objects.clone(), Arc::new(keys));
             let mut chain = this.follow(&context, client, &commits).await?;
             if client != profile.client() {
@@ -196,24 +198,8 @@ impl Reader for StorageReader {
         Ok(Segments::default().reading(Arc::new(listing)))
     }
 
-    /// There is nobody to tell.
-    async fn report(&self, _: RepositoryId, _: &[ObjectKey], _: &CancellationToken) {}
-
     async fn close(self: Box<Self>) -> Result<(), Failure> {
         Ok(())
-    }
-
-    /// Nobody can tell.
-    async fn company(&self, _: &str) -> Company {
-        Company::default()
-    }
-
-    fn made(&self, _: &SnapshotRecord) -> bool {
-        true
-    }
-
-    fn is_shared(&self) -> bool {
-        false
     }
 }
 
@@ -293,20 +279,5 @@ fn domain(enrollment: &Enrollment, repository: RepositoryId, generation: u32) ->
         generation,
         more: Default::default(),
         index: Default::default(),
-    }
-}
-
-/// A snapshot as the log would keep it. When it was decided nobody can say; when it was made,
-/// the client has.
-fn record(snapshot: Snapshot) -> SnapshotRecord {
-    SnapshotRecord {
-        id: snapshot.id,
-        client: snapshot.commit.client,
-        repository: snapshot.commit.repository,
-        at: snapshot.manifest.finished,
-        epoch: 0,
-        commit: snapshot.commit.facts(snapshot.object),
-        adopted: Vec::new(),
-        more: Default::default(),
     }
 }

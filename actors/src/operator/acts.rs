@@ -1,19 +1,17 @@
-//! What an operator adds to a cluster: storages, domains, tokens.
+//! What an operator adds to a cluster: storages and tokens.
 
 use env::{Env, ObjectStore, store::StoreError};
 use protocol::{
     codec,
-    crypto::aead::Cipher,
     failure::{Code, Failure},
     format::{
-        keys::{Generation, IndexKeys},
         ledger::{HEADS, Head},
         marker,
     },
     ids::{ClusterId, DomainId, RepositoryId},
     limits,
     names::MARKER,
-    record::{Chunker, Codec, Domain, Payload, SecretId, Storage, StorageCredential, Subject, TokenTerms, Trust},
+    record::{Payload, SecretId, Storage, StorageCredential, Subject, TokenTerms},
     time::UnixMillis,
     token::{Token, Welcome},
     wire,
@@ -93,44 +91,10 @@ impl Operator {
         }
     }
 
-    /// Adds a domain whose secrets were made on this machine, and hands its index
-    /// key, sealed, to the orchestrators.
-    pub async fn add_domain(
-        &self,
-        name: &str,
-        storage: &Storage,
-        trust: Trust,
-        secrets: &Welcome,
-    ) -> Result<Domain, Failure> {
-        let (id, index) = (DomainId(self.env.rng.array()), self.commit_to(codec::encode(&secrets.index)));
-        let index_id = SecretId::DomainIndex(id);
-        let domain = Domain {
-            id,
-            index: index.hash(&index_id),
-            name: name.into(),
-            repository: storage.repository,
-            trust,
-            chunker: Chunker::default(),
-            codec: Codec::default(),
-            generation: secrets.generations.last().map_or(0, |generation| generation.number),
-            more: Default::default(),
-        };
-        let index = self.seal(index_id, &index).await?;
-        self.submit(vec![Payload::Domain(domain.clone()), Payload::Secret(index)]).await?;
-        Ok(domain)
-    }
-
-    /// New secrets for a domain whose chunks are sealed so.
-    pub fn make_secrets(&self, cipher: Cipher) -> Welcome {
-        let first = Generation { number: 0, cipher, secret: self.env.rng.array() };
-        Welcome { generations: vec![first], index: IndexKeys::new(self.env.rng.array()), more: Default::default() }
-    }
-
     /// Makes a token. Its terms and its release value are at the orchestrators when
     /// this returns; the token itself is nowhere but here.
     pub async fn add_token(&self, new: NewToken, secrets: &Welcome) -> Result<Token, Failure> {
-        let trust = self.trust();
-        let token = Token::new(self.env.rng.array(), trust.root, trust.keyset_floor, trust.addresses);
+        let token = self.trust().token(self.env.rng.array());
         let release: [u8; 32] = self.env.rng.array();
         let terms = TokenTerms {
             token: token.id(),

@@ -13,7 +13,7 @@ use protocol::{
     crypto::sign::Signer,
     failure::Failure,
     ids::PublicKey,
-    record::{Admin, Orchestrator, Record, SignedRecord, Subject, Version},
+    record::{Admin, Keyset, Orchestrator, Record, SignedRecord, Subject, Version},
     wire,
 };
 
@@ -76,10 +76,11 @@ impl Leaving<'_> {
     /// said before.
     pub async fn remove(&self, except: &BTreeSet<Subject>, root: &Signer) -> Result<ChangedAdmins, Failure> {
         let (operator, number) = (self.operator, self.roster.record.version().keyset);
+        operator.check_root(root)?;
         let mut keyset = self.roster.keyset.clone();
         keyset.admins.retain(|admin| admin.key != self.admin.key);
         let is_left_out = |record: &&Record| except.contains(&record.subject()) && self.is_theirs(record);
-        let mut rest = RecordSet::new(operator.cluster, operator.trust().root);
+        let mut rest = operator.trust().records();
         rest.insert_all(self.known.iter().filter(|record| !is_left_out(record)).cloned());
 
         // Before the keyset, so that nothing is gone for a moment. A thief may have left no higher version: then it
@@ -116,27 +117,20 @@ impl Operator {
         self.signer.public()
     }
 
-    /// Lets another key sign records. The same again is no failure.
+    /// Lets another key sign records, and open the domains' secrets. The same again is no failure.
     pub async fn add_admin(&self, admin: Admin, root: &Signer) -> Result<ChangedAdmins, Failure> {
         let roster = self.roster().await?;
+        self.check_root(root)?;
         let mut keyset = roster.keyset.clone();
-        if let Some(known) = keyset.admins.iter().find(|known| known.key == admin.key) {
-            return Ok(ChangedAdmins { keyset: roster.record.version().keyset, admin: known.clone(), signed_again: 0 });
-        }
-        if keyset.admins.iter().any(|known| known.name == admin.name) {
-            return Err(Failure::invalid(format!(
-                "an admin with another key is called {:?} already: give another name, or remove that one first with `nuthatch admin remove`",
-                admin.name
-            )));
-        }
-        if keyset.orchestrators.iter().any(|node| node.key == admin.key) {
-            return Err(Failure::invalid("this key is an orchestrator's: an admin needs one of its own"));
-        }
-        if keyset.admins.len() >= ADMINS_MAX {
-            return Err(Failure::invalid(format!("a cluster has at most {ADMINS_MAX} admins")));
-        }
-        keyset.admins.push(admin.clone());
-        let record = self.sign_keyset(&roster, keyset, Vec::new(), root).await?;
+        let (record, admin) = match keyset.admins.iter().find(|known| known.key == admin.key) {
+            Some(known) => (roster.record.clone(), known.clone()),
+            None => {
+                check_newcomer(&keyset, &admin)?;
+                keyset.admins.push(admin.clone());
+                (self.sign_keyset(&roster, keyset, Vec::new(), root).await?, admin)
+            }
+        };
+        self.seal_for_admins(root).await?;
         Ok(ChangedAdmins { keyset: record.version().keyset, admin, signed_again: 0 })
     }
 
@@ -151,14 +145,14 @@ impl Operator {
         if roster.keyset.admins.iter().all(|admin| admin.key != self.key()) {
             return Err(Failure::denied("the admin whose directory is used is none of this cluster any more"));
         }
-        let mut known = RecordSet::new(self.cluster, self.trust().root);
+        let mut known = self.trust().records();
         known.insert_all(self.known_to_most(&roster, Vec::new()).await?.into_iter().chain([roster.record.clone()]));
         Ok(Leaving { operator: self, roster, admin: admin.clone(), known })
     }
 
     /// All that any of most orchestrators keeps about these subjects, or about all that are listed: one that was
     /// away may lack the newest.
-    async fn known_to_most(&self, roster: &Roster, subjects: Vec<Subject>) -> Result<Vec<Record>, Failure> {
+    pub(super) async fn known_to_most(&self, roster: &Roster, subjects: Vec<Subject>) -> Result<Vec<Record>, Failure> {
         let call = wire::GetRecords { all: true, ..wire::GetRecords::about(subjects) };
         let known = self.ask_most(roster, |node| self.list_records(Some(node), call.clone())).await?;
         let believed = if probe::planted(Plant::OneKnowsAll) { 1 } else { known.len() };
@@ -166,7 +160,7 @@ impl Operator {
     }
 
     /// Has most orchestrators keep records.
-    async fn submit_to_most(&self, roster: &Roster, records: Vec<SignedRecord>) -> Result<(), Failure> {
+    pub(super) async fn submit_to_most(&self, roster: &Roster, records: Vec<SignedRecord>) -> Result<(), Failure> {
         let submit = |node| self.ask_much(node, wire::Submit { records: records.clone() });
         self.ask_most(roster, submit).await.map(drop)
     }
@@ -196,4 +190,21 @@ impl Operator {
             }
         }
     }
+}
+
+/// Fails unless a keyset has room for one more admin of this name and key.
+pub(super) fn check_newcomer(keyset: &Keyset, admin: &Admin) -> Result<(), Failure> {
+    if keyset.admins.iter().any(|known| known.name == admin.name) {
+        return Err(Failure::invalid(format!(
+            "an admin with another key is called {:?} already: give another name, or remove that one first with `nuthatch admin remove`",
+            admin.name
+        )));
+    }
+    if keyset.orchestrators.iter().any(|node| node.key == admin.key) {
+        return Err(Failure::invalid("this key is an orchestrator's: an admin needs one of its own"));
+    }
+    if keyset.admins.len() >= ADMINS_MAX {
+        return Err(Failure::invalid(format!("a cluster has at most {ADMINS_MAX} admins")));
+    }
+    Ok(())
 }

@@ -5,8 +5,10 @@
 
 mod acts;
 mod admins;
+mod domains;
 mod places;
 mod rebuild;
+mod root;
 mod roster;
 
 use std::{
@@ -21,7 +23,7 @@ use protocol::{
         adoption::{AdoptionCode, Side},
         sign::Signer,
     },
-    decided::{ClientAttest, SnapshotRecord, audit::AuditEntry, ledger::TimeCheck},
+    decided::{ClientAttest, Enrollment, SnapshotRecord, Tenure, audit::AuditEntry, ledger::TimeCheck},
     failure::{Code, Failure},
     ids::{ClientId, ClusterId, PublicKey, TokenId},
     limits,
@@ -42,6 +44,7 @@ use crate::{
 
 pub use acts::{Expect, NewToken, mark};
 pub use admins::{ChangedAdmins, Leaving};
+pub use domains::Delivered;
 pub use rebuild::{Rebuilt, Remains, Without, survivor};
 pub use roster::{Changed, Roster};
 
@@ -137,6 +140,16 @@ fn batches(records: impl Iterator<Item = SignedRecord>) -> Vec<Vec<SignedRecord>
     batches
 }
 
+/// The version that replaces this one under a keyset.
+fn next_version(present: Version, keyset: u64) -> Result<Version, Failure> {
+    present.next(keyset).ok_or_else(|| {
+        Failure::invalid(
+            "it was signed with the last version that there can be, which no program of ours does: look with \
+             `nuthatch audit` who signed it, and remove that admin",
+        )
+    })
+}
+
 /// Whether a keyset was made for the same nodes and admins.
 fn names_the_same(record: &Record, keyset: &Keyset) -> bool {
     let keys = |keyset: &Keyset| -> BTreeSet<PublicKey> {
@@ -166,7 +179,9 @@ async fn meet(
             candidate.address, candidate.code
         )));
     }
-    let own = |keyset| Record::open(keyset, &ClusterId::of_root(root)).ok().filter(|record| record.author() == root);
+    let own = |keyset| {
+        Record::open(keyset, &ClusterId::of_root(root)).ok().filter(|record| record.keyset_under(root).is_some())
+    };
     let adopted = match welcome.keyset.map(own) {
         None => None,
         Some(Some(record)) => Some(record),
@@ -199,13 +214,14 @@ async fn adopt_one(
     keyset: &Record,
     code: &AdoptionCode,
 ) -> Result<(), Failure> {
+    let root = keyset.first_root().ok_or_else(|| Failure::internal("a keyset is not signed by a root key"))?;
     let give_up = env.clock.monotonic() + ADOPT_PATIENCE;
     loop {
         let attempt = async {
             let peer = endpoint.dial(&node.address, Some(node.key), Pace::Busy, PATIENCE).await?;
             let session = peer.exporter(wire::ADOPTION_EXPORTER)?;
             let proof = code.prove(Side::Operator(*keyset.hash()), &session, peer.key());
-            let adopt = wire::Adopt { keyset: keyset.signed().clone(), root: *keyset.author(), proof };
+            let adopt = wire::Adopt { keyset: keyset.signed().clone(), root, proof };
             let adopted = peer.call(adopt, PATIENCE).await;
             peer.close();
             adopted
@@ -237,7 +253,7 @@ impl Operator {
     pub fn new(env: &Env, admin_seed: [u8; 32], trust: Trust) -> Result<Self, Failure> {
         let identity = Identity::of_operator(admin_seed);
         let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?;
-        let cluster = ClusterId::of_root(&trust.root);
+        let cluster = trust.cluster();
         let link = Link::new(env, endpoint.clone(), trust, Pace::Busy, places::REMEDY);
         Ok(Self { env: env.clone(), signer: Signer::from_seed(&admin_seed), cluster, endpoint, link })
     }
@@ -315,8 +331,8 @@ impl Operator {
     /// no older than any that was seen.
     fn check_keyset(&self, record: Record) -> Result<Record, Failure> {
         let trust = self.trust();
-        if *record.author() != trust.root || !matches!(record.payload(), Payload::Keyset(_)) {
-            return Err(Failure::denied("the orchestrator showed a keyset that the root key did not sign"));
+        if record.keyset_under(&trust.newest_root()).is_none() {
+            return Err(Failure::retry("the orchestrator showed a keyset that the root key did not sign"));
         }
         let number = record.version().keyset;
         if number < trust.keyset_floor {
@@ -324,6 +340,9 @@ impl Operator {
                 "the orchestrator showed keyset {number} although {} is known: it lags, or lies",
                 trust.keyset_floor
             )));
+        }
+        if *record.author() != trust.newest_root() {
+            self.link.learn_keyset(record.signed().clone())?;
         }
         Ok(record)
     }
@@ -339,12 +358,7 @@ impl Operator {
         };
         let records = payloads.into_iter().map(|payload| {
             let version = present.get(&payload.subject()).copied().unwrap_or_default();
-            let next = version.next(number).ok_or_else(|| {
-                Failure::invalid(
-                    "it was signed with the last version that there can be, which no program of ours does: look with \
-                     `nuthatch audit` who signed it, and remove that admin",
-                )
-            })?;
+            let next = next_version(version, number)?;
             Ok(self.sign(Version { counter: next.counter.max(least), ..next }, payload))
         });
         self.call(wire::Submit { records: records.collect::<Result<_, Failure>>()? }).await
@@ -362,7 +376,7 @@ impl Operator {
         for page in futures_util::future::join_all(asked).await.into_iter().flatten() {
             records.extend(page.items.into_iter().filter_map(|signed| Record::open(signed, &self.cluster).ok()));
         }
-        let (number, root, mut newest) = (newest.version().keyset, self.trust().root, BTreeMap::new());
+        let (number, root, mut newest) = (newest.version().keyset, self.trust().newest_root(), BTreeMap::new());
         let counts = |record: &&Record| {
             // Secrets do not count by their versions: only the own one is in the way.
             let bears = !matches!(record.subject(), Subject::Secret(_)) || *record.author() == self.signer.public();
@@ -439,6 +453,8 @@ impl Operator {
     /// Sets the cluster's decided time back to the orchestrators' clocks, if this machine's
     /// shows the same. What it is then.
     pub async fn set_time(&self, root: &Signer) -> Result<UnixMillis, Failure> {
+        self.keyset_record().await?;
+        self.check_root(root)?;
         let check = TimeCheck { cluster: self.cluster, now: self.env.clock.now(), more: Default::default() };
         self.call(wire::SetTime { check: check.sign(root) }).await
     }
@@ -446,6 +462,19 @@ impl Operator {
     /// Ends a client for good: its keys are refused from now on, and what it has open is cut.
     pub async fn revoke_client(&self, id: ClientId, reason: &str) -> Result<(), Failure> {
         self.submit(vec![Payload::ClientRevocation(Revocation::new(id, reason))]).await
+    }
+
+    /// Ends the keys that a client has now: its recovery kit can give it others.
+    pub async fn revoke_keys(&self, client: &Enrollment, reason: &str) -> Result<(), Failure> {
+        self.submit(vec![Payload::ClientRevocation(Revocation::new(client.client, reason).through(client.authority))])
+            .await
+    }
+
+    /// The keys that a client has had, with their key rings.
+    pub async fn tenures(&self, client: ClientId) -> Result<Vec<Tenure>, Failure> {
+        self.link
+            .list(|last: Option<&Tenure>| wire::ListTenures { client, after: last.map_or(0, |last| last.number) })
+            .await
     }
 
     /// Ends a token for good. Clients that have joined with it stay.

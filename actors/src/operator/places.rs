@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use control::RecordSet;
 use protocol::{
     failure::{Code, Failure},
     record::{Orchestrator, Record, SignedRecord, Subject},
@@ -30,7 +29,7 @@ impl Operator {
             Err(failure) if failure.code == Code::Invalid => Vec::new(),
             said => said?,
         };
-        let mut set = RecordSet::new(self.cluster, self.trust().root);
+        let mut set = self.trust().records();
         set.insert_all(said.into_iter().chain([keyset.clone()]));
         self.link.learn(&set)?;
         Ok(set.roster())

@@ -18,9 +18,12 @@ use probe::Point;
 use protocol::{
     codec,
     crypto::sign::Signer,
-    decided::ledger::{Charter, EMPTY_DIGEST, Item, digest},
+    decided::{
+        ledger::{Charter, EMPTY_DIGEST, Item, digest},
+        levels,
+    },
     failure::{Code, Failure},
-    ids::{ClusterId, PublicKey},
+    ids::PublicKey,
     limits,
     names::ObjectName,
     record::{
@@ -36,7 +39,7 @@ use self::{
     place::Found,
     search::Search,
 };
-use super::{Candidate, Operator, PATIENCE, Roster, acts::marked, adopt_one, batches, meet, names_the_same};
+use super::{Candidate, Operator, PATIENCE, PAUSE, Roster, acts::marked, adopt_one, batches, meet, names_the_same};
 use crate::{
     client::{Trust, any_port},
     identity::Identity,
@@ -53,6 +56,8 @@ const MARKER_READS: usize = 5;
 const MARKER_PAUSE: Duration = Duration::from_secs(3);
 /// Incarnations that one rebuild begins: more are not its own.
 const BEGINNINGS_MAX: usize = 3;
+/// How long a new log may take to come to the level of the lost one.
+const LEVEL_PATIENCE: Duration = Duration::from_secs(60);
 /// Secrets that are sealed and handed over at once.
 const SECRETS_AT_ONCE: usize = 32;
 
@@ -86,6 +91,8 @@ pub struct Remains {
     pub moved: Option<Storage>,
     /// Whether its marker is lost, or cannot be read.
     pub is_unmarked: bool,
+    /// The level of the lost log.
+    level: u8,
     records: RecordSet,
     secrets: BTreeMap<SecretId, Committed>,
     items: Vec<Item>,
@@ -110,7 +117,7 @@ pub struct Rebuilt {
 
 impl Remains {
     /// Reads what is left in a storage, and what clients stored in the others later: but for those
-    /// that are lost `without` return. `keyset_floor` is the keyset that the operator knows. Nothing
+    /// that are lost `without` return. `known` is what the operator knows of the cluster. Nothing
     /// is changed.
     pub async fn read(
         env: &Env,
@@ -118,10 +125,10 @@ impl Remains {
         credential: &StorageCredential,
         root: &Signer,
         without: &Without,
-        keyset_floor: u64,
+        known: &Trust,
     ) -> Result<Self, Failure> {
         let store = env.storages.store(storage, credential).map_err(unusable)?;
-        let Search { heads, found, mut skipped } = Search::of(env, &*store, root, without, keyset_floor).await?;
+        let Search { heads, found, mut skipped } = Search::of(env, &*store, root, without, known).await?;
         let Some(mut remains) = found else {
             let more = match skipped.first() {
                 Some(why) => format!(" The newest cannot be used: {why}."),
@@ -165,7 +172,7 @@ impl Remains {
         let is_other = |place: &Place| place.0.repository != repository && !is_left_out(&place.0);
         while let Some(place) = remains.places().into_iter().find(|place| is_other(place) && !looked.contains(place)) {
             looked.push(place.clone());
-            let search = async { Search::of(env, &*remains.store(env, &place.0)?, root, without, keyset_floor).await };
+            let search = async { Search::of(env, &*remains.store(env, &place.0)?, root, without, known).await };
             match search.await {
                 Ok(search) => {
                     if let Some(newer) = search.found.filter(|found| found.age() > remains.age()) {
@@ -274,6 +281,11 @@ impl Remains {
         self.records.winners().filter(is_admins).filter_map(renewed).collect()
     }
 
+    /// Where the lost orchestrators were.
+    pub fn addresses(&self) -> Vec<String> {
+        self.records.roster().into_iter().map(|node| node.address).collect()
+    }
+
     /// How many clients there are.
     pub fn clients(&self) -> usize {
         self.items.iter().filter(|item| matches!(item, Item::Client { .. })).count()
@@ -291,14 +303,14 @@ impl Remains {
         candidates: &[Candidate],
         root: &Signer,
         (admin_seed, admin_name): ([u8; 32], &str),
-        keyset_floor: u64,
+        known: &Trust,
     ) -> Result<Rebuilt, Failure> {
         let addresses: Vec<String> = candidates.iter().map(|candidate| candidate.address.clone()).collect();
         let identity = Identity::of_operator(admin_seed);
         let endpoint = Endpoint::bind(env, &identity, any_port(&addresses), false)?;
-        let founded = self.adopt(env, &endpoint, candidates, root, (identity.key(), admin_name), keyset_floor).await;
+        let founded = self.adopt(env, &endpoint, candidates, root, (identity.key(), admin_name), known).await;
         endpoint.close().await;
-        let trust = Trust { root: root.public(), keyset_floor: founded?, addresses };
+        let trust = Trust { later_root: self.keyset.1.later_root(), ..Trust::new(known.root, founded?, addresses) };
         let operator = Operator::new(env, admin_seed, trust)?;
         let done = self.fill(&operator, root).await;
         let trust = operator.trust();
@@ -314,18 +326,21 @@ impl Remains {
         candidates: &[Candidate],
         root: &Signer,
         (admin, admin_name): (PublicKey, &str),
-        keyset_floor: u64,
+        known: &Trust,
     ) -> Result<u64, Failure> {
         let (mut orchestrators, mut adopted): (Vec<Orchestrator>, Option<Record>) = (Vec::new(), None);
         for candidate in candidates {
-            let met = meet(endpoint, candidate, &root.public()).await?;
+            let met = meet(endpoint, candidate, &known.root).await?;
             orchestrators.push(met.0);
             adopted = adopted.or(met.1);
         }
         let (number, last) = &self.keyset;
         let mut keyset = Keyset { orchestrators: orchestrators.clone(), founds: true, ..last.clone() };
-        if keyset.admins.iter().all(|known| known.key != admin) {
-            keyset.admins.push(Admin::new(admin_name, admin));
+        if keyset.admins.iter().all(|other| other.key != admin) {
+            // That of the machine which is lost may have the same name.
+            let is_taken = keyset.admins.iter().any(|other| other.name == admin_name);
+            let name = if is_taken { format!("{admin_name}-{}", admin.short()) } else { admin_name.into() };
+            keyset.admins.push(Admin::new(name, admin));
         }
         let record = match adopted {
             // An earlier attempt came this far.
@@ -336,8 +351,8 @@ impl Remains {
                 ));
             }
             None => {
-                let version = Version::first(keyset_floor.max(*number) + 1);
-                Record::sign(root, ClusterId::of_root(&root.public()), version, Payload::Keyset(keyset))
+                let version = Version::first(known.keyset_floor.max(*number) + 1);
+                Record::sign(root, known.cluster(), version, Payload::Keyset(keyset))
             }
         };
         for (node, candidate) in orchestrators.iter().zip(candidates) {
@@ -378,8 +393,26 @@ impl Remains {
             payloads.push(Payload::Storage(storage));
             operator.submit(payloads).await?;
         }
+        operator.seal_for_admins(root).await?;
+        self.await_level(operator).await?;
         self.import(operator, root).await?;
         operator.settled().await
+    }
+
+    /// Waits until the new log may have what the lost one had.
+    async fn await_level(&self, operator: &Operator) -> Result<(), Failure> {
+        let give_up = operator.env.clock.monotonic() + LEVEL_PATIENCE;
+        while self.level >= levels::KEYS_CHANGE && operator.call(wire::Speak {}).await?.active < Some(self.level) {
+            if operator.env.clock.monotonic() >= give_up {
+                return Err(Failure::retry(format!(
+                    "the new log does not come to level {}: all of its orchestrators have to run, with a program as new as \
+                     the lost ones had",
+                    self.level
+                )));
+            }
+            operator.env.clock.sleep(PAUSE).await;
+        }
+        Ok(())
     }
 
     /// Whether an earlier attempt has handed over everything, and was interrupted after that.
@@ -393,7 +426,7 @@ impl Remains {
     /// handed over is dropped by beginning in one more incarnation.
     async fn begin(&self, operator: &Operator, root: &Signer) -> Result<u64, Failure> {
         let mut charter = Charter {
-            cluster: ClusterId::of_root(&root.public()),
+            cluster: operator.cluster,
             incarnation: self.incarnation,
             items: self.items.len() as u64,
             digest: self.items.iter().fold(EMPTY_DIGEST, |before, item| digest(&before, item)),
@@ -449,12 +482,22 @@ fn fitting(rest: &[Item], most: usize) -> &[Item] {
 /// Looks whether any of the old orchestrators is still at work. Its address, if so: while
 /// one is left, nothing is lost.
 pub async fn survivor(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<Option<String>, Failure> {
-    let endpoint = Endpoint::bind(env, &Identity::of_operator(admin_seed), any_port(&trust.addresses), false)?;
+    let identity = Identity::of_operator(admin_seed);
+    let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?;
     let looks = trust.addresses.iter().map(|address| async {
         let peer = endpoint.dial(address, None, Pace::Busy, PATIENCE).await.ok()?;
-        let seen = peer.call(wire::Inspect {}, PATIENCE).await.ok();
+        let at_work = match peer.call(wire::Inspect {}, PATIENCE).await {
+            Ok(seen) => seen.readiness == wire::Readiness::Open && !seen.importing,
+            // Who has nothing but the root key is no admin to it.
+            Err(refusal) if matches!(refusal.code, Code::Denied | Code::Retry) => {
+                let shown = peer.call(wire::Hello { agent: crate::AGENT.into() }, PATIENCE).await;
+                let shown = shown.ok().and_then(|welcome| Record::open(welcome.keyset?, &trust.cluster()).ok());
+                let is_stranger = |keyset: &Keyset| keyset.admins.iter().all(|admin| admin.key != identity.key());
+                shown.is_some_and(|record| record.keyset_under(&trust.root).is_some_and(is_stranger))
+            }
+            Err(_) => false,
+        };
         peer.close();
-        let at_work = seen.is_some_and(|seen| seen.readiness == wire::Readiness::Open && !seen.importing);
         at_work.then(|| address.clone())
     });
     let found = futures_util::future::join_all(looks).await.into_iter().flatten().next();

@@ -170,7 +170,7 @@ impl Operator {
         root: &Signer,
     ) -> Result<Changed, Failure> {
         let roster = self.roster().await?;
-        let (newcomer, _) = meet(&self.endpoint, candidate, &root.public()).await?;
+        let (newcomer, _) = meet(&self.endpoint, candidate, &self.trust().root).await?;
         let known = roster.keyset.orchestrators.iter().find(|node| node.key == newcomer.key);
         let (record, node, replaced) = match known {
             // An earlier attempt came this far.
@@ -299,6 +299,9 @@ impl Operator {
         with: Vec<SignedRecord>,
         root: &Signer,
     ) -> Result<Record, Failure> {
+        if keyset.later_root() != Some(root.public()) {
+            self.check_root(root)?;
+        }
         let number = roster.record.version().keyset + 1;
         let payload = Payload::Keyset(Keyset { founds: false, ..keyset });
         let record = Record::sign(root, self.cluster, Version::first(number), payload);

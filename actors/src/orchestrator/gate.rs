@@ -199,9 +199,10 @@ impl Ranks for Gate {
         let standing = self.open.read().as_ref().map(|open| open.requests.context.standing(key))?;
         Some(match standing {
             Standing::Orchestrator(_) | Standing::Admin(_) => Rank::Member,
-            Standing::Client(_) => Rank::Client,
+            Standing::Client(_) | Standing::Guest(_) => Rank::Client,
             Standing::Revoked => Rank::Refused,
-            Standing::Stranger => Rank::Stranger,
+            // It hears of each call why not.
+            Standing::Stranger | Standing::Replaced => Rank::Stranger,
         })
     }
 }
@@ -212,7 +213,7 @@ fn check_adoption(adopt: &wire::Adopt, identity: &Identity) -> Result<(), Failur
     let Payload::Keyset(keyset) = record.payload() else {
         return Err(Failure::invalid("the adoption carries a record that is not a keyset"));
     };
-    if *record.author() != adopt.root {
+    if record.keyset_under(&adopt.root).is_none() {
         return Err(Failure::denied("the keyset is not signed by the cluster's root key"));
     }
     let card = identity.card();

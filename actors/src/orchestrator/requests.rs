@@ -9,6 +9,7 @@ mod commits;
 mod configuration;
 mod damage;
 mod joining;
+mod keys;
 mod leases;
 mod peers;
 mod snapshots;
@@ -19,12 +20,12 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use control::{Standing, access::budget::Budgets, may};
+use control::{Ledger, RecordSet, Standing, access::budget::Budgets, may};
 use probe::Plant;
 use protocol::{
-    decided::Command,
+    decided::{Command, Enrollment},
     failure::Failure,
-    ids::{ClientId, RepositoryId},
+    ids::{ClientId, DomainId, RepositoryId},
     wire::{self, Answer, Reply, Request},
 };
 
@@ -79,6 +80,16 @@ impl Requests {
             Request::Separate(call) => leases::separate(context, &caller, call).await.map(Reply::Separated),
             Request::Keep(call) => snapshots::keep(context, &caller, call).await.map(Reply::Kept),
             Request::ListAttests(call) => snapshots::list_attests(context, &caller, call).await.map(Reply::Attests),
+            Request::Deposit(call) => keys::deposit(context, &caller, call).await.map(Reply::Deposited),
+            Request::FindClient(call) => {
+                keys::find_client(context, &caller, &call).await.map(Box::new).map(Reply::FoundClient)
+            }
+            Request::Succeed(call) => keys::succeed(context, &caller, call).await.map(Reply::Succeeded),
+            Request::ListTenures(call) => keys::list_tenures(context, &call).await.map(Reply::Tenures),
+            Request::GetSecrets(_) => keys::secrets(context, &caller).map(Reply::Secrets),
+            Request::Rotate(call) => keys::rotate(context, call).await.map(Reply::Rotated),
+            Request::PutShare(call) => keys::put_share(context, call).await.map(Reply::PuttedShare),
+            Request::ListShares(_) => keys::list_shares(context, &caller).await.map(Reply::Shares),
             Request::ListSnapshots(call) => {
                 snapshots::list_snapshots(context, &caller, &call).await.map(Reply::Snapshots)
             }
@@ -137,6 +148,8 @@ fn is_decided(request: &Request) -> bool {
             | Request::Appear(_)
             | Request::Separate(_)
             | Request::Keep(_)
+            | Request::Deposit(_)
+            | Request::PutShare(_)
     )
 }
 
@@ -154,7 +167,7 @@ async fn permit(context: &Context, incoming: &Incoming) -> Result<Standing, Fail
             return Err(Failure::retry("the cluster's ledger is being rebuilt from its backup: try again soon"));
         }
     }
-    match may(&standing, &incoming.request) {
+    let permitted = match may(&standing, &incoming.request) {
         Err(_) if standing == Standing::Stranger && !probe::planted(Plant::DeniedUnseen) => {
             context.log.sync().await?;
             let standing = context.standing(&incoming.caller);
@@ -164,7 +177,15 @@ async fn permit(context: &Context, incoming: &Incoming) -> Result<Standing, Fail
             may(&standing, &incoming.request).map(|()| standing)
         }
         permitted => permitted.map(|()| standing),
+    }?;
+    if let Standing::Guest(_) = permitted {
+        context.log.check_clock()?;
+        let (now, ledger) = (context.env.clock.now(), context.log.ledger().read());
+        if ledger.share(&incoming.caller).is_none_or(|(_, share)| share.expires <= now) {
+            return Err(Failure::denied("the share has expired"));
+        }
     }
+    Ok(permitted)
 }
 
 /// Checks against this replica; if it says no, catches up and checks again.
@@ -187,6 +208,39 @@ pub fn check_repository(context: &Context, client: &ClientId, repository: &Repos
     Err(Failure::denied(format!("repository {repository} is not the one of this client's domain")))
 }
 
+/// The domain of a client.
+pub fn domain_of(context: &Context, client: &ClientId) -> Result<DomainId, Failure> {
+    let ledger = context.log.ledger().read();
+    ledger.enrollment(client).map(|enrollment| enrollment.domain).ok_or_else(not_here_yet)
+}
+
+/// How a client is.
+pub fn client_status(
+    records: &RecordSet,
+    ledger: &Ledger,
+    enrollment: &Enrollment,
+    connected: bool,
+) -> wire::ClientStatus {
+    let client = &enrollment.client;
+    let mut status = wire::ClientStatus {
+        enrollment: enrollment.clone(),
+        revoked: records.keys_revoked(client, enrollment.authority),
+        connected,
+        snapshots: ledger.snapshots_count(client) as u64,
+        newest: ledger.snapshot_newest(client).map(|snapshot| snapshot.at),
+        lease: ledger.leases(client).next().map(|lease| lease.id),
+        machines: ledger.machines(client),
+        more: Default::default(),
+    };
+    if let Some(custody) = ledger.custody(client) {
+        status.more.set(wire::ClientStatus::CUSTODY, &custody);
+    }
+    if status.revoked && !records.client_revoked(client) {
+        status.more.set(wire::ClientStatus::RECOVERABLE, &());
+    }
+    status
+}
+
 /// Who makes a call, and how.
 pub struct Caller<'a> {
     /// Who it is.
@@ -199,6 +253,11 @@ impl Caller<'_> {
     /// The client that calls, if it is one.
     pub fn client(&self) -> Result<ClientId, Failure> {
         self.standing.client().ok_or_else(|| Failure::denied("only an enrolled client may ask this"))
+    }
+
+    /// The client that calls, or that shares with who calls.
+    pub fn reads_as(&self) -> Result<ClientId, Failure> {
+        self.standing.reads_as().ok_or_else(|| Failure::denied("only an enrolled client may ask this"))
     }
 }
 

@@ -8,7 +8,7 @@ use protocol::{
 use super::disk::{Counting, MemoryDisk};
 
 fn trust(keyset_floor: u64, address: &str) -> Trust {
-    Trust { root: PublicKey([1; 32]), keyset_floor, addresses: vec![address.into()] }
+    Trust::new(PublicKey([1; 32]), keyset_floor, vec![address.into()])
 }
 
 fn profile() -> Profile {

@@ -31,7 +31,7 @@ pub async fn create(args: AdminCreate, output: Output) -> Result<(), Trouble> {
         home.check_vacant()?;
         home.protect(&path)?;
         let seed = home.create_admin_key(&args.name, &*real.env().rng)?;
-        let trust = Trust { root: args.root, keyset_floor: 0, addresses: args.orchestrators.clone() };
+        let trust = Trust::new(args.root, 0, args.orchestrators.clone());
         home.save_cluster("cluster", &trust)?;
         Ok(protocol::crypto::sign::Signer::from_seed(&seed).public())
     };
@@ -116,7 +116,7 @@ async fn remove_in(session: &OperatorSession, args: &AdminRemove, output: Output
         let again = human::counted(changed.signed_again as u64, "record");
         format!("{name} is no admin any more. Signed again: {again}.{listed}")
     });
-    output.note("It knows the secrets of domains whose tokens it made. If it may be in other hands, make new domains for what is to stay secret, and a new credential for each storage whose old one lay on that machine: `nuthatch storage add --adopt`.");
+    output.note("It knows the domains' secrets. If it may be in other hands, run `nuthatch domain rotate` for each, and make a new credential for each storage whose old one lay on that machine: `nuthatch storage add --adopt`.");
     Ok(())
 }
 
@@ -170,6 +170,8 @@ fn what(record: &Record) -> String {
         Payload::Token(terms) => format!("token {}, for {} clients", text::safe(&terms.name), terms.uses),
         Payload::ClientRevocation(ended) => format!("the end of a client{}", because(&ended.reason)),
         Payload::TokenRevocation(ended) => format!("the end of a token{}", because(&ended.reason)),
+        Payload::AdminSecrets(secrets) => format!("the secrets of a domain, up to generation {}", secrets.generation),
+        Payload::MemberSecrets(_) => "a domain's secrets for one member".into(),
         Payload::Secret(secret) => match secret.id {
             SecretId::StorageMinting(_) => "the credential of a storage".into(),
             SecretId::DomainIndex(_) => "the index key of a domain".into(),

@@ -84,6 +84,10 @@ impl<'a> Told<'a> {
                 let about = format!("{name} ({}) from {}", client.short(), from.short());
                 Self { entry, who: "a machine".into(), act: "client separated", about, verified: None }
             }
+            Act::Succeeded { client, name, new_kit } => {
+                let about = format!("{name} ({}){}", client.short(), if *new_kit { ", and a new kit" } else { "" });
+                Self { entry, who: "a recovery kit".into(), act: "new keys", about, verified: None }
+            }
             Act::Rebuilt(incarnation) => {
                 let about = format!("incarnation {incarnation}");
                 Self { entry, who: "root".into(), act: "cluster rebuilt", about, verified: None }
@@ -131,14 +135,16 @@ fn described(record: &Record, first: bool) -> (&'static str, String) {
                 admins.join(", "),
                 nodes.join(", ")
             );
-            ("keyset signed", about)
+            let root = keyset.later_root().map(|root| format!("; root key {}", root.short())).unwrap_or_default();
+            ("keyset signed", about + &root)
         }
-        Payload::Domain(domain) => (if first { "domain made" } else { "domain changed" }, domain.name.clone()),
+        Payload::Domain(domain) if first => ("domain made", domain.name.clone()),
+        Payload::Domain(domain) => ("domain changed", format!("{}, generation {}", domain.name, domain.generation)),
         Payload::Storage(storage) => (
             if first { "storage added" } else { "storage changed" },
             format!("{} ({})", storage.name, storage.endpoint),
         ),
-        Payload::Secret(_) => subject_only(&record.subject()),
+        Payload::Secret(_) | Payload::AdminSecrets(_) | Payload::MemberSecrets(_) => subject_only(&record.subject()),
         Payload::Token(terms) => {
             let what = format!(
                 "{} ({}), for {}",
@@ -164,6 +170,8 @@ fn subject_only(subject: &Subject) -> (&'static str, String) {
         Subject::Storage(id) => ("storage signed", id.short()),
         Subject::Secret(protocol::record::SecretId::StorageMinting(id)) => ("credential given", id.short()),
         Subject::Secret(protocol::record::SecretId::DomainIndex(id)) => ("index key given", id.short()),
+        Subject::AdminSecrets(id) => ("secrets sealed to admins", id.short()),
+        Subject::MemberSecrets(id) => ("secrets sent", id.short()),
         Subject::Token(id) => ("token signed", id.short()),
         Subject::TokenRevocation(id) => ("token revoked", id.short()),
         Subject::ClientRevocation(id) => ("client revoked", id.short()),

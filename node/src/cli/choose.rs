@@ -3,7 +3,11 @@
 
 use serde_json::{Value, json};
 
-use super::{output::Output, trouble::Trouble};
+use super::{
+    input,
+    output::{Output, say},
+    trouble::Trouble,
+};
 
 /// Digits that are enough to mean an id.
 const DIGITS_MIN: usize = 4;
@@ -41,11 +45,26 @@ pub fn decided(output: Output, yes: bool, would: &[String], mut object: Value) -
     }
     object["acted"] = false.into();
     object["would"] = json!(would);
-    output.result(object, || {
-        let lines: Vec<String> = would.iter().map(|line| format!("  - {line}")).collect();
-        format!("This would:\n{}\nNothing was changed. Add --yes to do it.", lines.join("\n"))
-    });
+    output.result(object, || format!("{}\nNothing was changed. Add --yes to do it.", listed(would)));
     false
+}
+
+/// The same where beginning again would be much to type: a person at a terminal is asked.
+pub fn confirmed(output: Output, yes: bool, would: &[String], object: Value) -> bool {
+    if yes || !input::can_ask(output) {
+        return decided(output, yes, would, object);
+    }
+    say(&listed(would));
+    let agrees = input::agrees("Do it?");
+    if !agrees {
+        say("Nothing was changed.");
+    }
+    agrees
+}
+
+fn listed(would: &[String]) -> String {
+    let lines: Vec<String> = would.iter().map(|line| format!("  - {line}")).collect();
+    format!("This would:\n{}", lines.join("\n"))
 }
 
 #[cfg(test)]

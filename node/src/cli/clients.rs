@@ -1,7 +1,7 @@
 //! Who has joined, and who is shut out.
 
 use protocol::{
-    decided::{ClientAttest, SnapshotRecord},
+    decided::{ClientAttest, Ownership, SnapshotRecord},
     ids::ClientId,
     limits::{PUT_TICKET_SECS, READ_TICKET_SECS},
     wire::ClientStatus,
@@ -12,7 +12,7 @@ use super::{
     args::{ClientRevoke, ClientShow, HomeArgs},
     choose,
     domain::domains,
-    human,
+    escrow, human,
     output::Output,
     separate::machines_json,
     session::OperatorSession,
@@ -44,7 +44,8 @@ pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
         if clients.is_empty() {
             return "No machine has joined yet: nuthatch token create".into();
         }
-        let mut rows = vec![["NAME", "CLIENT", "STATE", "SNAPSHOTS", "NEWEST", "TAGS"].map(String::from).to_vec()];
+        let mut rows =
+            vec![["NAME", "CLIENT", "STATE", "SNAPSHOTS", "NEWEST", "RECOVERY", "TAGS"].map(String::from).to_vec()];
         rows.extend(clients.iter().map(row));
         let is_whole = lacking.iter().all(|one| one.attest.lacking.is_empty());
         let told = if is_whole && unasked.is_none() { "\nNo backup is known to lack anything." } else { "" };
@@ -124,6 +125,8 @@ pub async fn show(args: ClientShow, output: Output) -> Result<(), Trouble> {
             ("domain", text::safe(&domain).into_owned()),
             ("tags", text::safe(&enrollment.tags.join(", ")).into_owned()),
             ("joined", format!("{} with token {}", human::time(enrollment.at), enrollment.token.short())),
+            ("owner", owner(&client).into()),
+            ("recovery", escrow::recovery(client.custody()).into()),
             ("snapshots", human::count(client.snapshots)),
         ]
         .map(|(what, value)| vec![what.to_owned(), value])
@@ -155,7 +158,7 @@ async fn revoke_in(session: &OperatorSession, args: &ClientRevoke, output: Outpu
     let client = find(session, &args.client).await?;
     let (id, name) = (client.enrollment.client, text::safe(&client.enrollment.name).into_owned());
     let mut object = json!({ "name": client.enrollment.name, "client": id.to_string(), "snapshots": client.snapshots });
-    if client.revoked {
+    if client.is_ended() || client.revoked && args.keys_only {
         return Err(Trouble::invalid(format!("{name} ({}) is revoked already", id.short())));
     }
     let now = session.env().clock.now();
@@ -164,7 +167,16 @@ async fn revoke_in(session: &OperatorSession, args: &ClientRevoke, output: Outpu
     object["token"] = token.as_ref().map(|token| token.token.to_string()).into();
     object["token_left"] = token.as_ref().map_or(0, |token| tokens::left(token, now)).into();
     let mut would = vec![
-        format!("shut {name} ({}) out for good: these keys never work again", id.short()),
+        match args.keys_only {
+            true => format!(
+                "end the keys that {name} ({}) has: with its recovery kit another machine can take its place",
+                id.short()
+            ),
+            false => format!(
+                "shut {name} ({}) out for good: no machine can take its place (--keys-only leaves that open)",
+                id.short()
+            ),
+        },
         format!("keep its {}", human::counted(client.snapshots, "snapshot")),
     ];
     would.extend(token.as_ref().map(|token| {
@@ -183,9 +195,15 @@ async fn revoke_in(session: &OperatorSession, args: &ClientRevoke, output: Outpu
     if let Some(token) = token.as_ref().filter(|_| args.with_token) {
         session.operator.revoke_token(token.token, &args.reason).await?;
     }
-    session.operator.revoke_client(id, &args.reason).await?;
+    match args.keys_only {
+        true => session.operator.revoke_keys(&client.enrollment, &args.reason).await?,
+        false => session.operator.revoke_client(id, &args.reason).await?,
+    }
     object["acted"] = true.into();
     output.result(object, || format!("{name} ({}) is shut out.", id.short()));
+    if args.keys_only && !client.custody().unwrap_or_default().kit_kept {
+        output.note("Its kit was never checked, and so lies on its disk: whoever has that can take its place too. Have its owner run `nuthatch recover --new-kit` soon, or revoke it for good.");
+    }
     if let Some(token) = token.filter(|_| !args.with_token) {
         output.note(&format!(
             "Its token {} is good for {}. If whoever has the machine may have the token: nuthatch token revoke {} --yes",
@@ -218,18 +236,19 @@ async fn revoke_in(session: &OperatorSession, args: &ClientRevoke, output: Outpu
         );
     }
     output.note(&format!(
-        "What it was allowed before ends by itself: uploads within {} minutes, downloads within {}. It still knows its domain's secrets: it can tell whether others have a chunk that it has, and open no more than it could.",
+        "What it was allowed before ends by itself: uploads within {} minutes, downloads within {}. It still knows its domain's secrets: it can tell whether others have a chunk that it has, and open no more than it could. `nuthatch domain rotate` ends that for what is stored from then on.",
         PUT_TICKET_SECS / 60,
         READ_TICKET_SECS / 60
     ));
     Ok(())
 }
 
-async fn find(session: &OperatorSession, wanted: &str) -> Result<ClientStatus, Trouble> {
+/// The client that a person means.
+pub async fn find(session: &OperatorSession, wanted: &str) -> Result<ClientStatus, Trouble> {
     let clients = session.operator.clients().await?;
     // A name that was given again after a revocation means the machine that is there.
     let there: Vec<ClientStatus> =
-        clients.iter().filter(|client| !client.revoked && client.enrollment.name == wanted).cloned().collect();
+        clients.iter().filter(|client| !client.is_ended() && client.enrollment.name == wanted).cloned().collect();
     let among = if there.is_empty() { &clients } else { &there };
     let id = |client: &ClientStatus| client.enrollment.client.to_string();
     choose::choose(among, wanted, "client", LIST, |client| &client.enrollment.name, id).cloned()
@@ -237,7 +256,8 @@ async fn find(session: &OperatorSession, wanted: &str) -> Result<ClientStatus, T
 
 fn state(client: &ClientStatus) -> &'static str {
     match (client.revoked, client.lease, client.connected) {
-        (true, ..) => "revoked",
+        (true, ..) if client.is_ended() => "revoked",
+        (true, ..) => "keys revoked",
         _ if !client.machines.is_empty() => "several machines",
         (_, Some(_), _) => "backing up",
         (.., true) => "connected",
@@ -252,6 +272,7 @@ fn row(client: &ClientStatus) -> Vec<String> {
         state(client).into(),
         human::count(client.snapshots),
         client.newest.map_or_else(|| "-".into(), human::time),
+        escrow::recovery(client.custody()).into(),
         text::safe(&client.enrollment.tags.join(",")).into_owned(),
     ]
 }
@@ -265,7 +286,15 @@ fn snapshot_json(snapshot: &SnapshotRecord) -> Value {
     })
 }
 
+fn owner(client: &ClientStatus) -> &'static str {
+    match client.custody().unwrap_or_default().ownership {
+        Ownership::Personal => "personal",
+        Ownership::Company => "company",
+    }
+}
+
 fn object(client: &ClientStatus) -> Value {
+    let custody = client.custody().unwrap_or_default();
     json!({
         "name": client.enrollment.name,
         "client": client.enrollment.client.to_string(),
@@ -273,6 +302,11 @@ fn object(client: &ClientStatus) -> Value {
         "tags": client.enrollment.tags,
         "enrolled_ms": client.enrollment.at.0,
         "revoked": client.revoked,
+        "recoverable": !client.is_ended(),
+        "has_kit": custody.kit_kept,
+        "escrow": custody.escrow.map(|key| key.to_string()),
+        "owner": owner(client),
+        "generation": custody.generation,
         "connected": client.connected,
         "snapshots": client.snapshots,
         "newest_ms": client.newest.map(|newest| newest.0),

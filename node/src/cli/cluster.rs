@@ -7,7 +7,6 @@ use actors::{
     operator::{self, Candidate, Roster},
 };
 use protocol::{
-    crypto::sign::Signer,
     failure::Failure,
     ids::{ClusterId, PublicKey},
     record::{Keyset, Orchestrator, Payload},
@@ -21,6 +20,7 @@ use super::{
     health::{self, Answers, Findings},
     human, input, orchestrators,
     output::Output,
+    root,
     session::{OperatorSession, operator_env},
     text, time,
     trouble::{Exit, Trouble},
@@ -60,14 +60,14 @@ impl NewCluster<'_> {
         let _guard = home.lock()?;
         home.check_vacant()?;
         home.protect(path)?;
-        let root = Signer::from_seed(&*home.root_key(self.passphrase, &*env.rng)?);
+        let root = home.root_key(self.passphrase, &*env.rng)?;
         let admin = home.create_admin_key(self.admin, &*env.rng)?;
         let record = operator::init(env, self.name, self.candidates, &root, *admin, self.admin).await?;
         let Payload::Keyset(keyset) = record.payload().clone() else {
             return Err(Failure::internal("the cluster began with something that is not a keyset").into());
         };
         let addresses = keyset.orchestrators.iter().map(|orchestrator| orchestrator.address.clone()).collect();
-        let trust = Trust { root: root.public(), keyset_floor: record.version().keyset, addresses };
+        let trust = Trust::new(root.public(), record.version().keyset, addresses);
         home.save_cluster(self.name, &trust)?;
         Ok((root.public(), keyset))
     }
@@ -92,8 +92,7 @@ pub async fn init(args: ClusterInit, output: Output) -> Result<(), Trouble> {
         vacant?;
     }
     let passphrase = input::new_passphrase(args.passphrase_file.as_deref(), "the root key")?;
-    let user = || std::env::var("USER").ok().filter(|user| !user.is_empty()).unwrap_or_else(|| "admin".into());
-    let admin = args.admin.unwrap_or_else(user);
+    let admin = args.admin.unwrap_or_else(root::user);
     let new = NewCluster { name: &args.name, candidates: &args.orchestrators, admin: &admin, passphrase: &passphrase };
     let (root, keyset) = new.make(&path).await?;
     let orchestrators = keyset.orchestrators.iter().map(|orchestrator| {
@@ -110,7 +109,7 @@ pub async fn init(args: ClusterInit, output: Output) -> Result<(), Trouble> {
     output.result(object, || {
         let count = human::counted(keyset.orchestrators.len() as u64, "orchestrator");
         format!(
-            "Made the cluster {:?} of {count}.\nIts keys are in {}: keep a copy of that directory, and the passphrase.\nNext: nuthatch storage add",
+            "Made the cluster {:?} of {count}.\nIts keys are in {}: keep a copy of root.json there, and the passphrase.\nNext: nuthatch storage add",
             args.name,
             path.display()
         )

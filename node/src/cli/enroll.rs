@@ -1,9 +1,20 @@
 //! Joining.
 
-use protocol::token::Token;
+use std::path::Path;
+
+use actors::client::Client;
+use control::keys::Consent;
+use protocol::{decided::Ownership, token::Token};
 use serde_json::json;
 
-use super::{args::Enroll, human, input, output::Output, session::client_env, trouble::Trouble};
+use super::{
+    args::Enroll,
+    escrow, human, input, key,
+    orchestrators::again,
+    output::Output,
+    session::{ClientSession, client_env},
+    trouble::Trouble,
+};
 
 /// `enroll`.
 pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
@@ -15,9 +26,22 @@ pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
     let path = args.data.path()?;
     let name = args.name.unwrap_or_else(host_name);
     let real = client_env(&path).await?;
-    let joined = actors::client::enroll(real.env(), &token, &name).await;
-    real.close().await;
-    let enrollment = joined?;
+    if let Err(failure) = actors::client::enroll(real.env(), &token, &name).await {
+        real.close().await;
+        return Err(failure.into());
+    }
+    let mut session = ClientSession::of(real)?;
+    let done = settle(&mut session.client, args.owner.map(Into::into), &path, output).await;
+    session.close(done).await
+}
+
+/// Pins what the domain says of escrow now, tells of it, and offers the recovery kit.
+async fn settle(client: &mut Client, ownership: Option<Ownership>, path: &Path, output: Output) -> Result<(), Trouble> {
+    let ownership = ownership.unwrap_or(client.profile().consent.ownership);
+    let escrow = client.escrow_asked().await.map_err(again)?;
+    client.consent(Consent { ownership, escrow }).await?;
+    escrow::deposit(client, output).await;
+    let enrollment = client.enrollment();
     let object = json!({
         "client": enrollment.client.to_string(),
         "name": enrollment.name,
@@ -25,17 +49,25 @@ pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
         "tags": enrollment.tags,
         "enrolled_ms": enrollment.at.0,
         "data_dir": path,
+        "escrow": escrow.map(|key| key.to_string()),
     });
+    let others = match (escrow, ownership) {
+        (Some(key), _) => format!("So does whoever has the private half of its domain's escrow key, {key}."),
+        (None, Ownership::Company) => {
+            "It is the company's, which can switch on escrow, and then opens them too.".into()
+        }
+        (None, Ownership::Personal) => "Nobody else does, unless somebody agrees to that here.".into(),
+    };
     output.result(object, || {
         format!(
-            "This machine has joined as {:?}, client {}, on {}.\nOnly its keys, in {}, and its recovery kit open its backups.\nNext: nuthatch snapshot create PATH\nThen: nuthatch key export",
+            "This machine has joined as {:?}, client {}, on {}.\nIts keys, in {}, and its recovery kit open its backups. {others}\nNext: nuthatch snapshot create PATH\nThen: nuthatch key export",
             enrollment.name,
             enrollment.client.short(),
             human::time(enrollment.at),
             path.display()
         )
     });
-    Ok(())
+    key::offer(client, output).await
 }
 
 /// What the machine calls itself.

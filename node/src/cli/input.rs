@@ -12,10 +12,16 @@ use std::{
 use protocol::limits::EXCLUDES_BYTES_MAX;
 use zeroize::Zeroizing;
 
-use super::{text, trouble::Trouble};
+use super::{
+    output::{Output, say},
+    text,
+    trouble::Trouble,
+};
 
 /// Nothing that is read whole is longer: tokens, passphrases, credentials, configurations.
 const INPUT_BYTES_MAX: u64 = 64 << 10;
+/// But for what goes to escrow: two kilobytes for each of the most clients that a cluster has.
+const LONG_BYTES_MAX: u64 = 256 << 20;
 
 /// A whole small file.
 pub fn read_file(path: &Path) -> Result<Zeroizing<String>, Trouble> {
@@ -42,6 +48,24 @@ pub fn read_list(path: &Path) -> Result<String, Trouble> {
     let opened = OpenOptions::new().read(true).open(path);
     let text = opened.and_then(|file| bounded(file, EXCLUDES_BYTES_MAX as u64));
     text.map(|text| text.to_string()).map_err(|error| Trouble::file("read", path, &error))
+}
+
+/// A whole file that may have a line for each client of a fleet.
+pub fn read_long(path: &Path) -> Result<Zeroizing<String>, Trouble> {
+    let opened = OpenOptions::new().read(true).open(path);
+    opened.and_then(|file| bounded(file, LONG_BYTES_MAX)).map_err(|error| Trouble::file("read", path, &error))
+}
+
+/// Whether a person is there to be asked.
+pub fn can_ask(output: Output) -> bool {
+    output.is_watched() && io::stdin().is_terminal()
+}
+
+/// Asks that person. Anything but yes is no.
+pub fn agrees(question: &str) -> bool {
+    say(&format!("{question} [y/N]"));
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
 }
 
 /// A secret from a file: the first line, without what surrounds it.

@@ -209,7 +209,7 @@ fn find<'a>(roster: &'a Roster, name: &str) -> Result<&'a Orchestrator, Trouble>
 /// The root key, opened with a passphrase.
 pub fn root_key(session: &OperatorSession, file: Option<&std::path::Path>) -> Result<Signer, Trouble> {
     let passphrase = input::passphrase(file)?;
-    Ok(Signer::from_seed(&*session.home.open_root_key(&passphrase)?))
+    Ok(session.home.open_root_key(&passphrase)?)
 }
 
 /// What to do after an attempt that came to no end.

@@ -84,6 +84,13 @@ pub fn new_file(path: &Path) -> Result<File, Trouble> {
     })
 }
 
+/// Writes a secret to such a file.
+pub fn write_new(path: &Path, text: &str) -> Result<(), Trouble> {
+    let mut file = new_file(path)?;
+    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+    written.map_err(|error| Trouble::file("write", path, &error))
+}
+
 /// A line on stdout. False if nobody reads it any more.
 pub fn line(text: &str) -> bool {
     let mut out = io::stdout().lock();

@@ -2,13 +2,12 @@
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
-use actors::client::{Reader, StorageReader};
+use actors::client::{Guest, Reader, RingOpener, StorageReader};
 use env::Env;
 use protocol::{
     decided::SnapshotRecord,
     ids::LineageId,
     record::{Storage, StorageCredential},
-    words::KitWords,
 };
 use repo::{Cost, Damage, Kind, RepoError};
 use serde_json::Value;
@@ -20,6 +19,7 @@ use super::{
     output::Output,
     separate,
     session::{ClientSession, reader_env},
+    share,
     storage::read_place,
     trouble::Trouble,
 };
@@ -47,27 +47,36 @@ struct Beside {
 impl ReadArgs {
     /// Opens the client whose keys are there.
     pub async fn open(&self, output: Output) -> Result<ReaderSession, Trouble> {
-        let Some(place) = self.storage.place()? else {
+        let (place, share) = (self.storage.place()?, self.share_file.as_deref().map(share::read).transpose()?);
+        if place.is_none() && share.is_none() {
             let (real, client) = ClientSession::open(&self.data.path()?).await?.into_parts();
             return Ok(ReaderSession { real, reader: Box::new(client), beside: Beside::default(), _nowhere: None });
-        };
-        let (storage, credential) = read_place(&place, "the storage")?;
-        let kits = self.storage.kit_file.as_deref().map(key::read).transpose()?;
-        let nowhere = kits.is_some().then(tempfile::tempdir).transpose();
+        }
+        let place = place.map(|place| read_place(&place, "the storage")).transpose()?;
+        let openers = self.storage.kit_file.as_deref().map(key::read_openers).transpose()?;
+        let nowhere = (openers.is_some() || share.is_some()).then(tempfile::tempdir).transpose();
         let nowhere = nowhere.map_err(|error| Trouble::file("make a directory in", &std::env::temp_dir(), &error))?;
         let real = match &nowhere {
             Some(directory) => reader_env(directory.path()).await?,
             None => reader_env(&self.data.path()?).await?,
         };
-        let opened = match &kits {
-            Some(kits) => by_kit(real.env(), &storage, &credential, kits, output).await,
-            None => StorageReader::open(real.env(), &storage, &credential).await,
+        let stored = |reader: StorageReader| (Beside::of(&reader), Box::new(reader) as Box<dyn Reader>);
+        let opened = match (&share, &place, &openers) {
+            (Some(share), ..) => {
+                Guest::open(real.env(), share).await.map(|guest| (Beside::default(), Box::new(guest) as _))
+            }
+            (_, Some((storage, credential)), Some(openers)) => {
+                by_kit(real.env(), storage, credential, openers, output).await.map(stored)
+            }
+            (_, Some((storage, credential)), None) => {
+                StorageReader::open(real.env(), storage, credential).await.map(stored)
+            }
+            (None, None, _) => Err(RepoError::internal("there is nothing to read from")),
         };
         match opened {
-            Ok(reader) => {
-                let beside = Beside::of(&reader);
+            Ok((beside, reader)) => {
                 beside.tell(output);
-                Ok(ReaderSession { real, reader: Box::new(reader), beside, _nowhere: nowhere })
+                Ok(ReaderSession { real, reader, beside, _nowhere: nowhere })
             }
             Err(error) => {
                 real.close().await;
@@ -82,12 +91,12 @@ async fn by_kit(
     env: &Env,
     storage: &Storage,
     credential: &StorageCredential,
-    kits: &[KitWords],
+    kits: &[RingOpener],
     output: Output,
 ) -> Result<StorageReader, RepoError> {
     let mut failed = None;
     for (words, others) in kits.iter().zip((0..kits.len()).rev()) {
-        match StorageReader::of_kit(env, storage, credential, words).await {
+        match StorageReader::of_rings(env, storage, credential, words).await {
             Ok(reader) => {
                 if others > 0 {
                     output.note(&format!(
@@ -135,27 +144,7 @@ impl ReaderSession {
 
     /// The one snapshot that a person means.
     pub async fn choose(&self, wanted: &str) -> Result<SnapshotRecord, Trouble> {
-        let mut snapshots = self.reader.snapshots().await?;
-        if is_latest(wanted) {
-            separate::warn(&*self.reader).await;
-            let newest = pick(&snapshots, &[], wanted).ok().cloned();
-            let newest = newest.filter(|newest| !self.reader.made(newest));
-            match (newest, self.reader.is_shared()) {
-                (Some(newest), true) => tracing::warn!(
-                    "snapshot {} is newer, and another machine made it: name it to have that",
-                    newest.id.short()
-                ),
-                (Some(newest), false) => tracing::warn!(
-                    "this machine does not remember that it made snapshot {}: its data directory was put back since, or a copy of \
-                     it made that. `nuthatch snapshot list` shows others",
-                    newest.id.short()
-                ),
-                (None, _) => {}
-            }
-            // The newest of a machine's own: one that was copied is not to get another's files.
-            snapshots.retain(|snapshot| !self.reader.is_shared() || self.reader.made(snapshot));
-        }
-        pick(&snapshots, &self.beside.undecided, wanted).cloned()
+        choose(&*self.reader, &self.beside.undecided, wanted).await
     }
 
     /// The newest complete snapshots of other paths than this one has.
@@ -233,6 +222,35 @@ impl Beside {
         });
         (count > 0).then(|| (count, ranges.collect::<Vec<_>>().join(", ")))
     }
+}
+
+/// The one snapshot that a person means, of those that a reader has and some beside them.
+pub async fn choose(
+    reader: &dyn Reader,
+    undecided: &[SnapshotRecord],
+    wanted: &str,
+) -> Result<SnapshotRecord, Trouble> {
+    let mut snapshots = reader.snapshots().await?;
+    if is_latest(wanted) {
+        separate::warn(reader).await;
+        let newest = pick(&snapshots, &[], wanted).ok().cloned();
+        let newest = newest.filter(|newest| !reader.made(newest));
+        match (newest, reader.is_shared()) {
+            (Some(newest), true) => tracing::warn!(
+                "snapshot {} is newer, and another machine made it: name it to have that",
+                newest.id.short()
+            ),
+            (Some(newest), false) => tracing::warn!(
+                "this machine does not remember that it made snapshot {}: its data directory was put back since, or a copy of \
+                     it made that. `nuthatch snapshot list` shows others",
+                newest.id.short()
+            ),
+            (None, _) => {}
+        }
+        // The newest of a machine's own: one that was copied is not to get another's files.
+        snapshots.retain(|snapshot| !reader.is_shared() || reader.made(snapshot));
+    }
+    pick(&snapshots, undecided, wanted).cloned()
 }
 
 /// Whether a person means the newest.

@@ -1,11 +1,15 @@
 //! Beginning a lost cluster again.
 
-use actors::operator::{self, Remains, Without};
-use protocol::{crypto::sign::Signer, record::Storage};
+use actors::{
+    client::Trust,
+    operator::{self, Remains, Without},
+};
+use env::Env;
+use protocol::record::Storage;
 use serde_json::{Value, json};
 
 use super::{
-    args::ClusterRebuild, choose, human, input, output::Output, session::operator_env, storage::read_place, text,
+    args::ClusterRebuild, choose, human, input, output::Output, root, session::operator_env, storage::read_place, text,
     trouble::Trouble,
 };
 use crate::{env::RealEnv, home::Home};
@@ -22,17 +26,24 @@ pub async fn rebuild(args: ClusterRebuild, output: Output) -> Result<(), Trouble
 async fn rebuild_in(real: &RealEnv, args: &ClusterRebuild, output: Output) -> Result<(), Trouble> {
     let (env, home) = (real.env(), Home::of(real.env()));
     let _guard = home.lock()?;
+    let (storage, credential) = read_place(&args.place, "the storage")?;
+    if args.root_key.is_none() {
+        // Before anybody is asked for a passphrase.
+        home.admin()?;
+    }
+    let passphrase = input::passphrase(args.root.passphrase_file.as_deref())?;
+    let root = match &args.root_key {
+        Some(file) => root::furnish(env, &args.home.path()?, (file, &passphrase), &root::user(), &[])?,
+        None => home.open_root_key(&passphrase)?,
+    };
     let (admin_seed, cluster) = home.admin()?;
     let trust = cluster.trust()?;
-    let (storage, credential) = read_place(&args.place, "the storage")?;
-    let passphrase = input::passphrase(args.root.passphrase_file.as_deref())?;
-    let root = Signer::from_seed(&*home.open_root_key(&passphrase)?);
-    if let Some(address) = operator::survivor(env, *admin_seed, &trust).await? {
-        return Err(Trouble::invalid(format!("the orchestrator at {address} is at work: this cluster is not lost"))
-            .hint("Replace those that are lost: nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME. If what is left can decide nothing and never will, stop it first. If it was this command that set it up, and was interrupted: that is done, see nuthatch cluster status."));
-    }
+    check_lost(env, *admin_seed, &trust).await?;
     let without = Without { storages: args.without.clone(), backups: args.skip_backup.clone() };
-    let remains = Remains::read(env, &storage, &credential, &root, &without, trust.keyset_floor).await?;
+    let remains = Remains::read(env, &storage, &credential, &root, &without, &trust).await?;
+    if trust.addresses.is_empty() {
+        check_lost(env, *admin_seed, &Trust { addresses: remains.addresses(), ..trust.clone() }).await?;
+    }
     let would = would(&remains, args);
     if !choose::decided(output, args.yes, &would, told(&remains, trust.keyset_floor)) {
         advise(&remains, trust.keyset_floor, output);
@@ -40,9 +51,9 @@ async fn rebuild_in(real: &RealEnv, args: &ClusterRebuild, output: Output) -> Re
     }
     let keys = (*admin_seed, home.admin_name()?);
     let rebuilt =
-        remains.rebuild(env, &args.orchestrators, &root, (keys.0, &keys.1), trust.keyset_floor).await.map_err(
-            |failure| Trouble::from(failure).hint("Run the same command again: it goes on where this one stopped."),
-        )?;
+        remains.rebuild(env, &args.orchestrators, &root, (keys.0, &keys.1), &trust).await.map_err(|failure| {
+            Trouble::from(failure).hint("Run the same command again: it goes on where this one stopped.")
+        })?;
     home.save_cluster(&remains.keyset.1.name, &rebuilt.trust)?;
     let mut object = told(&remains, trust.keyset_floor);
     let voters = rebuilt.roster.voters().len();
@@ -61,6 +72,14 @@ async fn rebuild_in(real: &RealEnv, args: &ClusterRebuild, output: Output) -> Re
     });
     advise(&remains, trust.keyset_floor, output);
     Ok(())
+}
+
+async fn check_lost(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<(), Trouble> {
+    match operator::survivor(env, admin_seed, trust).await? {
+        None => Ok(()),
+        Some(address) => Err(Trouble::invalid(format!("the orchestrator at {address} is at work: this cluster is not lost"))
+            .hint("Replace those that are lost: nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME (if you are no admin: nuthatch admin recover). If what is left can decide nothing and never will, stop it first. If it was this command that set it up, and was interrupted: that is done, see nuthatch cluster status.")),
+    }
 }
 
 fn would(remains: &Remains, args: &ClusterRebuild) -> Vec<String> {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use actors::client::{Means, RestoreRequest};
-use env::run_blocking;
+use env::{Env, run_blocking};
 use repo::{CancellationToken, Deed, Kind, Listing, Progress, RepoError, RestoreOptions, RestoreOutcome, Selection};
 use serde_json::{Value, json};
 
@@ -33,9 +33,7 @@ pub async fn restore(args: Restore, output: Output) -> Result<Exit, Trouble> {
             .hint("Write it as `nuthatch snapshot ls SNAPSHOT --recursive` shows it."));
     }
     let mut session = args.read.open(output).await?;
-    let (files, looked) = (session.env().files.clone(), target.clone());
-    let present = run_blocking(&*session.env().blocking, move || files.directory(&looked)?.names()).await;
-    if args.overwrite.is_none() && present.is_ok_and(|names| !names.is_empty()) {
+    if args.overwrite.is_none() && is_occupied(session.env(), &target).await {
         let refusal = Trouble::invalid(format!("{} exists and is not empty", target.display())).hint(
             "To go on with a restore that was interrupted, name the snapshot as it did, and not by `latest`, and say --overwrite if-changed: it replaces what differs. With never, what is there is kept. Or restore to another place.",
         );
@@ -43,6 +41,12 @@ pub async fn restore(args: Restore, output: Output) -> Result<Exit, Trouble> {
     }
     let done = run(&mut session, args, target, output).await;
     session.close(done).await
+}
+
+/// Whether something is in a directory.
+pub async fn is_occupied(env: &Env, target: &Path) -> bool {
+    let (files, looked) = (env.files.clone(), target.to_path_buf());
+    run_blocking(&*env.blocking, move || files.directory(&looked)?.names()).await.is_ok_and(|names| !names.is_empty())
 }
 
 fn options(args: &Restore, output: Output) -> RestoreOptions {
@@ -176,7 +180,7 @@ fn unreadable(error: RepoError) -> Trouble {
     )
 }
 
-fn json(outcome: &RestoreOutcome, seconds: f64) -> Value {
+pub fn json(outcome: &RestoreOutcome, seconds: f64) -> Value {
     json!({
         "files": outcome.files,
         "unchanged": outcome.unchanged,
@@ -200,7 +204,7 @@ fn json(outcome: &RestoreOutcome, seconds: f64) -> Value {
     })
 }
 
-fn text(outcome: &RestoreOutcome, seconds: f64) -> String {
+pub fn text(outcome: &RestoreOutcome, seconds: f64) -> String {
     let mut text = human::counted(outcome.files, "file");
     for (count, word) in [(outcome.unchanged, "unchanged"), (outcome.kept, "kept")] {
         if count > 0 {
@@ -218,7 +222,7 @@ fn text(outcome: &RestoreOutcome, seconds: f64) -> String {
 }
 
 /// Says once what this user had no right to put back.
-fn left(outcome: &RestoreOutcome, output: Output) {
+pub fn left(outcome: &RestoreOutcome, output: Output) {
     let left = &outcome.left;
     if left.owners > 0 {
         let also = match left.set_ids {

@@ -141,7 +141,7 @@ impl OperatorSession {
         let learnt = self.operator.trust();
         let kept = self.home.admin().and_then(|(_, cluster)| {
             let known = cluster.trust()?;
-            let new = learnt.keyset_floor > known.keyset_floor || learnt.addresses != known.addresses;
+            let new = learnt.keyset_floor >= known.keyset_floor && learnt != known;
             if new { self.home.save_cluster(&cluster.name, &learnt) } else { Ok(()) }
         });
         self.operator.close().await;

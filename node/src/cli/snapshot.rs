@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use actors::client::{BackupRequest, Contention, Means, Stamina, kit};
+use actors::client::{BackupRequest, Contention, Means, Stamina};
 use protocol::{
     codec::blob::Blob,
     decided::{ClientAttest, Company, SnapshotRecord},
@@ -60,13 +60,15 @@ pub async fn create(args: SnapshotCreate, output: Output) -> Result<Exit, Troubl
             "The snapshots that there are stay as they were. Run it again: it goes on from what is stored.",
         ))
     });
-    let has_kit = kit::kept(&*session.env().disk, &session.client.enrollment().client).is_some();
+    let has_kit = session.client.profile().present().is_kit_kept();
+    let is_in_escrow = session.client.deposited().is_some_and(|custody| custody.escrow.is_some());
     let outcome = session.close(done).await?;
     let seconds = (clock.monotonic() - started).as_secs_f64();
     let mut object = outcome_json(&outcome, seconds);
     object["has_kit"] = has_kit.into();
+    object["in_escrow"] = is_in_escrow.into();
     output.result(object, || outcome_text(&outcome, seconds));
-    if !has_kit {
+    if !has_kit && !is_in_escrow {
         output.note("No recovery kit: if this machine is lost, nobody can read this. Make one: nuthatch key export");
     }
     Ok(finish(&outcome.problems, "could not be backed up", output))

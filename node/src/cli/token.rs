@@ -7,7 +7,6 @@ use serde_json::json;
 
 use super::{
     args::TokenCreate,
-    domain::domains,
     human,
     output::{Output, line, new_file},
     session::OperatorSession,
@@ -31,12 +30,8 @@ pub struct NewToken<'a> {
 impl NewToken<'_> {
     /// Makes it; and says when it ends.
     pub async fn make(&self, session: &OperatorSession) -> Result<(Token, u64), Trouble> {
-        let domain =
-            domains(session).await?.into_iter().find(|domain| domain.name == self.domain).ok_or_else(|| {
-                Trouble::not_found(format!("there is no domain {:?}", self.domain))
-                    .hint("`nuthatch domain list` shows those that there are, `nuthatch domain create` makes one.")
-            })?;
-        let secrets = session.home.domain(&domain.name)?;
+        let domain = session.domain(self.domain).await?;
+        let secrets = session.secrets(&domain).await?;
         let now = session.env().clock.now();
         let expires = UnixMillis(now.0.saturating_add(u64::try_from(self.lasts.as_millis()).unwrap_or(u64::MAX)));
         let time = session.operator.call(wire::Status {}).await?.decided;

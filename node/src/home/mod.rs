@@ -1,15 +1,17 @@
-//! The operator's directory: the keys of one cluster, and the secrets of its domains.
+//! The operator's directory: the keys of one cluster.
 //!
 //! | file | holds |
 //! |---|---|
 //! | `root.json` | the root key, sealed with a passphrase |
+//! | `root-next.json`, `root-<key>.json` | one that is about to follow it, and those that it has followed |
 //! | `admin.json` | the admin key |
 //! | `cluster.json` | the cluster's name, its root's public key, where its orchestrators are |
-//! | `domain-<hash of the name>.json` | a domain's secrets |
+//! | `domain-<hash of the name>.json` | a domain's secrets, as earlier programs kept them: now the cluster has them, sealed |
 //!
 //! Invariant: a key that was ever shown to anyone is on disk before, and no file
-//! with a key is ever replaced by one with another.
+//! with a key is ever lost to one with another.
 
+mod root;
 mod seal;
 
 use std::{
@@ -24,7 +26,7 @@ use protocol::{
     crypto::aead::Cipher,
     failure::Failure,
     format::keys::{Generation, IndexKey, IndexKeys},
-    ids::{DomainId, PublicKey},
+    ids::PublicKey,
     token::Welcome,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -32,9 +34,8 @@ use zeroize::{Zeroize as _, Zeroizing};
 
 use actors::client::Trust;
 
-use self::seal::SealedKey;
+pub use self::seal::SealedKey;
 
-const ROOT: &str = "root.json";
 const ADMIN: &str = "admin.json";
 const CLUSTER: &str = "cluster.json";
 const VERSION: u32 = 2;
@@ -52,6 +53,8 @@ pub struct ClusterFile {
     /// The cluster's name, for people.
     pub name: String,
     root: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    later_root: Option<String>,
     keyset_floor: u64,
     orchestrators: Vec<String>,
 }
@@ -141,27 +144,6 @@ impl Home {
         }
     }
 
-    /// The root key: made and sealed, or, after an attempt that was interrupted, opened again.
-    pub fn root_key(&self, passphrase: &str, rng: &dyn Rng) -> Result<Zeroizing<[u8; 32]>, Failure> {
-        if let Some(sealed) = self.read::<SealedKey>(ROOT)? {
-            return sealed.open(passphrase);
-        }
-        let seed = Zeroizing::new(rng.array::<32>());
-        self.write(ROOT, &SealedKey::seal(&seed, passphrase, rng)?)?;
-        Ok(seed)
-    }
-
-    /// The root key that is there.
-    pub fn open_root_key(&self, passphrase: &str) -> Result<Zeroizing<[u8; 32]>, Failure> {
-        let sealed = self.read::<SealedKey>(ROOT)?.ok_or_else(|| {
-            Failure::not_found(format!(
-                "the root key is not in {}: run this where the cluster was made, or on a copy of that directory",
-                self.place()
-            ))
-        })?;
-        sealed.open(passphrase)
-    }
-
     /// The admin key: made, or the one that is there.
     pub fn create_admin_key(&self, name: &str, rng: &dyn Rng) -> Result<Zeroizing<[u8; 32]>, Failure> {
         if let Some(file) = self.read::<AdminFile>(ADMIN)? {
@@ -178,7 +160,7 @@ impl Home {
             (Some(admin), Some(cluster)) => Ok((self.admin_seed(admin)?, cluster)),
             _ => Err(Failure::not_found(format!(
                 "{} holds no cluster: say with --home where its keys are, or a copy of them (whoever made it has them); \
-                 `nuthatch cluster init` makes another cluster, which knows nothing of this one",
+                 with a copy of root.json alone, `nuthatch admin recover` lets you in; `nuthatch cluster init` makes another cluster, which knows nothing of this one",
                 self.place()
             ))),
         }
@@ -195,59 +177,16 @@ impl Home {
             version: VERSION,
             name: name.into(),
             root: trust.root.to_string(),
+            later_root: trust.later_root.map(|key| key.to_string()),
             keyset_floor: trust.keyset_floor,
             orchestrators: trust.addresses.clone(),
         };
         self.write(CLUSTER, &file)
     }
 
-    /// The secrets of a domain: made, or those that an interrupted attempt left.
-    pub fn create_domain(&self, name: &str, make: impl FnOnce() -> Welcome) -> Result<Welcome, Failure> {
-        match self.read::<DomainFile>(&domain_file(name))? {
-            Some(DomainFile { id: Some(_), .. }) => Err(Failure::invalid(format!(
-                "{} holds the secrets of a domain {name:?} already: choose another name",
-                self.place()
-            ))),
-            Some(file) => self.secrets(file),
-            None => {
-                let secrets = make();
-                self.save_domain(name, None, &secrets)?;
-                Ok(secrets)
-            }
-        }
-    }
-
-    /// Keeps the secrets of a domain.
-    pub fn save_domain(&self, name: &str, id: Option<DomainId>, secrets: &Welcome) -> Result<(), Failure> {
-        let generation = |Generation { number, cipher, secret }: &Generation| GenerationFile {
-            number: *number,
-            cipher: *cipher,
-            secret: HEXLOWER.encode(secret),
-        };
-        let index_key =
-            |IndexKey { number, secret }: &IndexKey| IndexKeyFile { number: *number, secret: HEXLOWER.encode(secret) };
-        let file = DomainFile {
-            version: VERSION,
-            name: name.into(),
-            id: id.map(|id| id.to_string()),
-            generations: secrets.generations.iter().map(generation).collect(),
-            index_keys: secrets.index.iter().map(index_key).collect(),
-        };
-        self.write(&domain_file(name), &file)
-    }
-
-    /// The secrets of a domain.
-    pub fn domain(&self, name: &str) -> Result<Welcome, Failure> {
-        let file = self.read::<DomainFile>(&domain_file(name))?;
-        let file = file.ok_or_else(|| {
-            Failure::not_found(format!(
-                "the secrets of the domain {name:?} are not in {}: run this where the domain was created, or with a copy of \
-                 that directory. If there is none any more, make another domain for new machines: the members of \
-                 this one go on",
-                self.place()
-            ))
-        })?;
-        self.secrets(file)
+    /// The secrets of a domain, if an earlier program has made it here.
+    pub fn domain(&self, name: &str) -> Result<Option<Welcome>, Failure> {
+        self.read::<DomainFile>(&domain_file(name))?.map(|file| self.secrets(file)).transpose()
     }
 
     fn secrets(&self, file: DomainFile) -> Result<Welcome, Failure> {
@@ -322,8 +261,10 @@ impl Home {
 impl ClusterFile {
     /// Whom to believe, and where to look.
     pub fn trust(&self) -> Result<Trust, Failure> {
-        let root: PublicKey = self.root.parse().map_err(|error| Failure::corrupt(format!("{CLUSTER}: {error}")))?;
-        Ok(Trust { root, keyset_floor: self.keyset_floor, addresses: self.orchestrators.clone() })
+        let key =
+            |text: &str| text.parse::<PublicKey>().map_err(|error| Failure::corrupt(format!("{CLUSTER}: {error}")));
+        let later_root = self.later_root.as_deref().map(key).transpose()?;
+        Ok(Trust { later_root, ..Trust::new(key(&self.root)?, self.keyset_floor, self.orchestrators.clone()) })
     }
 }
 

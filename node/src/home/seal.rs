@@ -4,6 +4,7 @@
 //! the sealed seed. The key that Argon2id makes of passphrase and salt seals once:
 //! each file has its own random salt.
 
+use actors::client::Trust;
 use data_encoding::HEXLOWER;
 use env::Rng;
 use protocol::{
@@ -26,6 +27,9 @@ pub struct SealedKey {
     kind: String,
     version: u32,
     public: String,
+    /// The root key by which the cluster is named, if this is a later one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    first: Option<String>,
     kdf: Kdf,
     /// Seed and tag, ChaCha20-Poly1305, with the public key as associated data.
     sealed: String,
@@ -33,7 +37,7 @@ pub struct SealedKey {
 
 impl SealedKey {
     /// Seals a seed. Takes a tenth of a second.
-    pub fn seal(seed: &[u8; 32], passphrase: &str, rng: &dyn Rng) -> Result<Self, Failure> {
+    pub fn seal(seed: &[u8; 32], first: Option<PublicKey>, passphrase: &str, rng: &dyn Rng) -> Result<Self, Failure> {
         let kdf = Kdf::new(rng);
         let public = Signer::from_seed(seed).public();
         let mut buffer = seed.to_vec();
@@ -43,26 +47,38 @@ impl SealedKey {
             kind: KIND.into(),
             version: VERSION,
             public: public.to_string(),
+            first: first.map(|first| first.to_string()),
             kdf,
             sealed: HEXLOWER.encode(&buffer),
         })
     }
 
-    /// Opens the seed.
-    pub fn open(&self, passphrase: &str) -> Result<Zeroizing<[u8; 32]>, Failure> {
+    /// The public half.
+    pub fn public(&self) -> Result<PublicKey, Failure> {
+        self.public.parse().map_err(|_| damaged())
+    }
+
+    /// What its holder believes who knows nothing else of the cluster.
+    pub fn trust(&self, addresses: Vec<String>) -> Result<Trust, Failure> {
+        let first: Option<PublicKey> = self.first.as_deref().map(str::parse).transpose().map_err(|_| damaged())?;
+        let public = self.public()?;
+        Ok(Trust { later_root: first.map(|_| public), ..Trust::new(first.unwrap_or(public), 0, addresses) })
+    }
+
+    /// Opens the key.
+    pub fn open(&self, passphrase: &str) -> Result<Signer, Failure> {
         if self.kind != KIND || self.version != VERSION {
             return Err(Failure::invalid(format!(
                 "this is a {:?} of version {}, but this program knows {KIND:?} of version {VERSION}: update nuthatch",
                 self.kind, self.version
             )));
         }
-        let public: PublicKey = self.public.parse().map_err(|_| damaged())?;
+        let public = self.public()?;
         let mut buffer = Zeroizing::new(HEXLOWER.decode(self.sealed.as_bytes()).map_err(|_| damaged())?);
         let key = self.kdf.derive(passphrase)?;
         sealed::open_in_place("root key", &key, &sealed::nonce(0), &public.0, &mut buffer)
             .map_err(|_| Failure::denied("the passphrase does not open the root key"))?;
-        let seed: [u8; 32] = buffer.as_slice().try_into().map_err(|_| damaged())?;
-        Ok(Zeroizing::new(seed))
+        Ok(Signer::from_seed(buffer.as_slice().try_into().map_err(|_| damaged())?))
     }
 }
 
@@ -78,11 +94,11 @@ mod tests {
     #[test]
     fn only_the_passphrase_opens_it() {
         let seed = [7; 32];
-        let file = SealedKey::seal(&seed, "correct horse", &OsRandom).unwrap();
+        let file = SealedKey::seal(&seed, None, "correct horse", &OsRandom).unwrap();
         let text = serde_json::to_string(&file).unwrap();
         assert!(!text.contains(&HEXLOWER.encode(&seed)));
         let mut read: SealedKey = serde_json::from_str(&text).unwrap();
-        assert_eq!(*read.open("correct horse").unwrap(), seed);
+        assert_eq!(read.open("correct horse").unwrap().public(), Signer::from_seed(&seed).public());
         assert_eq!(read.open("correct hors").unwrap_err().code, protocol::failure::Code::Denied);
         // The public half is bound to it.
         read.public = Signer::from_seed(&[8; 32]).public().to_string();

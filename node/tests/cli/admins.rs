@@ -2,57 +2,55 @@
 
 use serde_json::{Value, json};
 
-use super::fleet::{Done, Fleet, nuthatch, put, run};
-
-/// A command of another admin.
-fn as_bob(fleet: &Fleet, args: &[&str]) -> Done {
-    run(nuthatch().args(args).arg("--json").arg("--home").arg(fleet.path("bob")))
-}
+use super::fleet::{Done, Fleet, put};
 
 #[test]
 fn an_admin_leaves_and_what_it_signed_stays() {
     let fleet = Fleet::ready();
     let passphrase = fleet.path("passphrase");
-    let rooted = |args: &[&str]| fleet.operator(&[args, &["--passphrase-file", passphrase.to_str().unwrap()]].concat());
     let listed = fleet.operator(&["admin", "list"]).well();
     assert_eq!(listed["admins"][0]["me"], true, "{listed}");
     let root = listed["root"].as_str().unwrap();
     let create = ["admin", "create", "bob", "--root", root, "--orchestrator", &fleet.orchestrator.said[0]];
-    let made = as_bob(&fleet, &create).well();
+    let made = fleet.admin("bob", &create).well();
     let key = made["key"].as_str().unwrap();
-    as_bob(&fleet, &create).fails(1, "invalid", &["holds the keys"]);
-    as_bob(&fleet, &["cluster", "status"]).fails(1, "denied", &["not known"]);
-    let added = rooted(&["admin", "add", "bob", key]).well();
+    fleet.admin("bob", &create).fails(1, "invalid", &["holds the keys"]);
+    fleet.admin("bob", &["cluster", "status"]).fails(1, "denied", &["not known"]);
+    let added = fleet.rooted(&["admin", "add", "bob", key]).well();
     assert_eq!((&added["name"], &added["keyset"]), (&json!("bob"), &json!(2)));
-    assert_eq!(rooted(&["admin", "add", "bob", key]).well()["keyset"], 2);
+    assert_eq!(fleet.rooted(&["admin", "add", "bob", key]).well()["keyset"], 2);
 
     let name = |status: Done| status.json()["name"].clone();
-    assert_eq!(name(as_bob(&fleet, &["cluster", "status"])), name(fleet.operator(&["cluster", "status"])));
+    assert_eq!(name(fleet.admin("bob", &["cluster", "status"])), name(fleet.operator(&["cluster", "status"])));
+
+    // Bob lets machines join a domain that is older than his key.
+    let older = fleet.admin("bob", &["token", "create", "--domain", "laptops"]).well();
+    fleet.enroll("d", older["token"].as_str().unwrap()).well();
 
     // Bob makes a domain, and revokes a client.
     let token = fleet.token(&["--uses", "2"]);
     fleet.enroll("a", &token).well();
     fleet.enroll("b", &token).well();
-    as_bob(&fleet, &["domain", "create", "bobs", "--storage", "main"]).well();
-    let bobs = as_bob(&fleet, &["token", "create", "--domain", "bobs"]).well();
-    as_bob(&fleet, &["client", "revoke", "b", "--yes"]).well();
+    fleet.admin("bob", &["domain", "create", "bobs", "--storage", "main"]).well();
+    let bobs = fleet.admin("bob", &["token", "create", "--domain", "bobs"]).well();
+    fleet.admin("bob", &["client", "revoke", "b", "--yes"]).well();
     fleet.enroll("c", bobs["token"].as_str().unwrap()).well();
     let me = listed["admins"][0]["name"].as_str().unwrap();
     let without_root = ["admin", "remove", me, "--yes", "--passphrase-file", passphrase.to_str().unwrap()];
-    as_bob(&fleet, &without_root).fails(1, "not_found", &["root key"]);
+    fleet.admin("bob", &without_root).fails(1, "not_found", &["root key"]);
 
-    let shown = rooted(&["admin", "remove", "bob"]).well();
-    assert_eq!((&shown["acted"], shown["signed"].as_array().unwrap().len()), (&json!(false), 3), "{shown}");
+    let shown = fleet.rooted(&["admin", "remove", "bob"]).well();
+    assert_eq!((&shown["acted"], shown["signed"].as_array().unwrap().len()), (&json!(false), 5), "{shown}");
     // What a thief may have signed is left out, by its id.
-    rooted(&["admin", "remove", "bob", "--except", "0123456789"]).fails(1, "not_found", &["0123456789"]);
+    fleet.rooted(&["admin", "remove", "bob", "--except", "0123456789"]).fails(1, "not_found", &["0123456789"]);
     let domain = shown["signed"].as_array().unwrap().iter().find(|signed| signed["what"] == "domain bobs").unwrap();
-    let without = rooted(&["admin", "remove", "bob", "--except", &domain["id"].as_str().unwrap()[..8]]).well();
+    let without = fleet.rooted(&["admin", "remove", "bob", "--except", &domain["id"].as_str().unwrap()[..8]]).well();
     assert!(without["would"].to_string().contains("leave out domain bobs"), "{without}");
-    let removed = rooted(&["admin", "remove", "bob", "--yes"]).well();
-    // The domain, the token and the revocation.
-    assert_eq!((&removed["keyset"], &removed["signed_again"]), (&json!(3), &json!(3)), "{removed}");
-    rooted(&["admin", "remove", "bob", "--yes"]).fails(1, "not_found", &["bob"]);
-    as_bob(&fleet, &["client", "revoke", "a", "--yes"]).fails(1, "denied", &[]);
+    let removed = fleet.rooted(&["admin", "remove", "bob", "--yes"]).well();
+    // The domain, its secrets, two tokens and the revocation.
+    assert_eq!((&removed["keyset"], &removed["signed_again"]), (&json!(3), &json!(5)), "{removed}");
+    fleet.rooted(&["admin", "remove", "bob", "--yes"]).fails(1, "not_found", &["bob"]);
+    fleet.admin("bob", &["client", "revoke", "a", "--yes"]).fails(1, "denied", &[]);
 
     // What bob decided is in force.
     put(&fleet.path("source/file"), "content\n");
@@ -77,5 +75,5 @@ fn an_admin_leaves_and_what_it_signed_stays() {
     assert!(entries.windows(2).all(|pair| pair[0]["at_ms"].as_u64() <= pair[1]["at_ms"].as_u64()));
     // Nobody removes the admin whose directory it is: somebody has to sign again.
     let me = fleet.operator(&["admin", "list"]).well()["admins"][0]["name"].as_str().unwrap().to_owned();
-    rooted(&["admin", "remove", &me, "--yes"]).fails(1, "invalid", &["another one"]);
+    fleet.rooted(&["admin", "remove", &me, "--yes"]).fails(1, "invalid", &["another one"]);
 }

@@ -9,8 +9,8 @@ fn tokens_that_are_wrong_garbled_expired_or_spent_are_refused() {
     let fleet = Fleet::ready();
     let good = fleet.token(&[]);
 
-    fleet.enroll("c", "").fails(1, "invalid", &["not a token"]);
-    fleet.enroll("c", "hello").fails(1, "invalid", &["not a token"]);
+    fleet.enroll("c", "").fails(1, "invalid", &["no token"]);
+    fleet.enroll("c", "hello").fails(1, "invalid", &["no token"]);
     let mut garbled = good.clone();
     garbled.replace_range(40..41, if &good[40..41] == "a" { "b" } else { "a" });
     fleet.enroll("c", &garbled).fails(1, "invalid", &["garbled", "copy it again"]);

@@ -44,6 +44,10 @@ impl Cluster {
         named
     }
 
+    pub fn node(&self, name: &str) -> &Node {
+        &self.nodes.iter().find(|(other, _)| other == name).unwrap().1
+    }
+
     /// Kills a node, and starts it again.
     pub fn restart(&mut self, name: &str) {
         let config = self.fleet.path(&format!("{name}.toml"));
@@ -211,7 +215,7 @@ fn orchestrators_come_and_go_and_nothing_is_lost() {
 fn a_status_says_what_is_wrong_and_what_to_do() {
     let mut cluster = Cluster::of_three();
     // Until then, whoever is lost also holds back the log's next level.
-    let well = cluster.wait_status(|status| status["level"] == 2);
+    let well = cluster.wait_status(|status| status["level"] == 3);
     assert_eq!((&well["problems"], &well["warnings"]), (&json!([]), &json!([])), "{well}");
 
     cluster.lose("two");

@@ -123,6 +123,11 @@ impl Node {
         rustix::process::kill_process(rustix::process::Pid::from_child(&self.child), signal).unwrap();
     }
 
+    /// Its process.
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
     /// What the kernel lets it have.
     pub fn limits(&self) -> String {
         let path = format!("/proc/{}/limits", self.child.id());
@@ -209,6 +214,34 @@ impl Fleet {
         self.dir.path().join(name)
     }
 
+    /// The same, as a command line has it.
+    pub fn file(&self, name: &str) -> String {
+        self.path(name).to_str().unwrap().to_owned()
+    }
+
+    /// A command of the operator that takes the root key.
+    pub fn rooted(&self, args: &[&str]) -> Done {
+        self.operator(&[args, &["--passphrase-file", &self.file("passphrase")]].concat())
+    }
+
+    /// A command of an admin who has another directory.
+    pub fn admin(&self, home: &str, args: &[&str]) -> Done {
+        run(nuthatch().args(args).arg("--json").arg("--home").arg(self.path(home)))
+    }
+
+    /// Has a client back up the directory `source`.
+    pub fn back_up(&self, client: &str) -> Done {
+        self.client(client, &["snapshot", "create", &self.file("source")])
+    }
+
+    /// Fails unless a restore below `target` has brought this path back as it is.
+    #[track_caller]
+    pub fn assert_restored(&self, path: &str, target: &str) {
+        let below = self.path(target).join(self.path(path).strip_prefix("/").unwrap());
+        let same = Command::new("diff").arg("-r").arg(self.path(path)).arg(below).output().unwrap();
+        assert!(same.status.success(), "{same:?}");
+    }
+
     pub fn init(&self, code: &str) -> Done {
         let address = format!("a={}#{code}", self.orchestrator.said[0]);
         let passphrase = self.path("passphrase");
@@ -240,7 +273,7 @@ impl Fleet {
 
     /// A command of the operator, for scripts.
     pub fn operator(&self, args: &[&str]) -> Done {
-        run(nuthatch().args(args).arg("--json").arg("--home").arg(self.path("home")))
+        self.admin("home", args)
     }
 
     /// A command of a client, for scripts.
@@ -261,10 +294,15 @@ impl Fleet {
 
     /// Joins with a token on standard input.
     pub fn enroll(&self, name: &str, token: &str) -> Done {
-        let mut command = self.client_command(name, &["enroll", "--json", "--name", name]);
+        self.typing(name, &["enroll", "--name", name], token)
+    }
+
+    /// A command of a client, with this on standard input.
+    pub fn typing(&self, name: &str, args: &[&str], input: &str) -> Done {
+        let mut command = self.client_command(name, &[args, &["--json"]].concat());
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         // It may have ended before it has read everything.
-        let _ = child.stdin.take().unwrap().write_all(token.as_bytes());
+        let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         let output = child.wait_with_output().unwrap();
         Done {
             code: output.status.code().unwrap_or(-1),

@@ -1,11 +1,6 @@
 //! A machine is lost, and its keys with it. What is left is its recovery kit, on paper, and the storage.
 
-use std::{
-    fs,
-    io::Write as _,
-    os::unix::fs::MetadataExt as _,
-    process::{Command, Stdio},
-};
+use std::{fs, os::unix::fs::MetadataExt as _};
 
 use serde_json::Value;
 
@@ -15,7 +10,7 @@ use super::{
 };
 
 /// The words of a client's kit, in a line.
-fn words(fleet: &Fleet, client: &str) -> String {
+pub fn words(fleet: &Fleet, client: &str) -> String {
     let exported = fleet.client(client, &["key", "export"]).well();
     assert_eq!(exported["storage"]["prefix"], "fleet", "{exported}");
     let words: Vec<&str> = exported["words"].as_array().unwrap().iter().map(|word| word.as_str().unwrap()).collect();
@@ -25,19 +20,19 @@ fn words(fleet: &Fleet, client: &str) -> String {
 
 /// `key check`, with this on standard input.
 fn checked(fleet: &Fleet, client: &str, kit: &str) -> Done {
-    let mut command = fleet.client_command(client, &["key", "check", "--json"]);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    child.stdin.take().unwrap().write_all(kit.as_bytes()).unwrap();
-    let output = child.wait_with_output().unwrap();
-    Done {
-        code: output.status.code().unwrap(),
-        stdout: String::from_utf8(output.stdout).unwrap(),
-        stderr: String::from_utf8(output.stderr).unwrap(),
-    }
+    fleet.typing(client, &["key", "check"], kit)
+}
+
+/// Somebody keeps a client's kit in the file `to`, and shows it.
+pub fn keep(fleet: &Fleet, client: &str, to: &str) -> String {
+    let kit = words(fleet, client);
+    put(&fleet.path(to), &kit);
+    checked(fleet, client, &kit).well();
+    kit
 }
 
 /// A command on a new machine, with the kit that lies in the file `kit`.
-fn by_kit(fleet: &Fleet, args: &[&str]) -> Done {
+pub fn by_kit(fleet: &Fleet, args: &[&str]) -> Done {
     let mut command = nuthatch();
     command.env("HOME", "/nowhere").args(args).args(["--json", "--kit-file"]).arg(fleet.path("kit"));
     command.args(["--from-storage", &fleet.storage.said[0], "--bucket", "bucket", "--prefix", "fleet"]);
@@ -70,7 +65,9 @@ fn fifteen_words_bring_everything_back() {
     assert_eq!(backup("a")["has_kit"], true);
 
     let page = fleet.path("kit.html");
-    let print = ["key", "export", "--page", page.to_str().unwrap()];
+    // It is not on the machine any more.
+    fleet.client("a", &["key", "export"]).fails(1, "invalid", &["not on its disk", "--kit-file"]);
+    let print = ["key", "export", "--kit-file", &fleet.file("kit"), "--page", page.to_str().unwrap()];
     fleet.client("a", &print).well();
     let text = fs::read_to_string(&page).unwrap();
     assert!(kit.split(' ').all(|word| text.contains(&format!("<li>{word}</li>"))) && text.contains("<svg"), "{text}");
@@ -78,7 +75,7 @@ fn fifteen_words_bring_everything_back() {
     assert_eq!(fs::metadata(&page).unwrap().mode() & 0o777, 0o600);
     fleet.client("a", &print).fails(1, "invalid", &["kit.html"]);
     fs::remove_file(fleet.path("kit")).unwrap();
-    fleet.client("a", &["key", "export", "--output", fleet.path("kit").to_str().unwrap()]).well();
+    fleet.typing("a", &["key", "export", "--kit-file", "-", "--output", &fleet.file("kit")], &kit).well();
 
     fleet.orchestrator.kill();
     ["orchestrator", "home", "a", "b"].iter().for_each(|name| fs::remove_dir_all(fleet.path(name)).unwrap());
@@ -86,9 +83,7 @@ fn fifteen_words_bring_everything_back() {
     assert_eq!(listed["snapshots"].as_array().map(Vec::len), Some(3), "{listed}");
     let target = fleet.path("target");
     assert_eq!(by_kit(&fleet, &["restore", "latest", target.to_str().unwrap()]).well()["problems"], 0);
-    let below = target.join(source.strip_prefix("/").unwrap());
-    let same = Command::new("diff").arg("-r").arg(&source).arg(&below).output().unwrap();
-    assert!(same.status.success(), "{same:?}");
+    fleet.assert_restored("source", "target");
     assert_eq!(by_kit(&fleet, &["verify", "--read-data"]).well()["damages"], Value::from(0));
 
     assert_eq!(by_kit(&fleet, &["snapshot", "list"]).well(), listed);

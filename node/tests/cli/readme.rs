@@ -17,6 +17,16 @@ use tempfile::TempDir;
 use super::fleet::{Node, put};
 
 const README: &str = include_str!("../../../README.md");
+/// Commands that ask for the passphrase of the root key.
+const ASK: [&str; 7] = [
+    "cluster init",
+    "cluster rebuild",
+    "orchestrator add",
+    "orchestrator remove",
+    "admin recover",
+    "admin remove",
+    "escrow set",
+];
 
 /// What is typed or happens, in order.
 #[derive(Debug)]
@@ -65,7 +75,7 @@ impl Walk {
         let secrets =
             [("access-key", "the-access-key\n"), ("secret-key", "the-secret-key\n"), ("passphrase", "horse\n")];
         for (machine, (name, secret)) in
-            ["you", "store", "spare"].iter().flat_map(|machine| secrets.map(|one| (machine, one)))
+            ["you", "store", "spare", "friend"].iter().flat_map(|machine| secrets.map(|one| (machine, one)))
         {
             let path = at(machine).join(name);
             put(&path, secret);
@@ -115,18 +125,23 @@ impl Walk {
             if let Some((name, _)) = word.split_once("=192.0.2.") {
                 let node = &self.nodes[name];
                 *word = format!("{name}={}#{}", node.said[0], node.said[1]);
+            } else if word == "192.0.2.1:7300" {
+                word.clone_from(&self.nodes["one"].said[0]);
             }
         }
+        // It has the paths of the machine whose place it takes.
+        let files = self.home(if machine == "spare" { "desk" } else { machine }).join("ada");
         let mut command = words
             .join(" ")
             .replace("https://s3.example.org", &self.storage.said[0])
             .replace("/tmp/", &format!("{}/", self.home(machine).display()))
-            .replace("/home/ada", self.home(machine).join("ada").to_str().unwrap())
+            .replace("/home/ada", files.to_str().unwrap())
+            .replace("ssh spare cat ", &format!("cat {}/", self.home("spare").display()))
             .replace("/var/lib/nuthatch", self.home(machine).join("data").to_str().unwrap());
         if let Some((file, to)) = command.strip_prefix("scp ").and_then(|rest| rest.split_once(' ')) {
             command = format!("cp {file} {}/", self.home(to.trim_end_matches(':')).display());
         }
-        if ["cluster init", "orchestrator add", "orchestrator remove"].iter().any(|asks| command.contains(asks)) {
+        if ASK.iter().any(|asks| command.contains(asks)) {
             command += " --passphrase-file passphrase";
         }
         command
@@ -188,7 +203,8 @@ fn the_walk_of_the_readme_works_as_it_is_printed() {
         match step {
             Step::Lose(machine) => {
                 drop(walk.nodes.remove(machine));
-                std::fs::remove_dir_all(walk.home(machine).join("data")).unwrap();
+                let keys = ["data", ".config"].map(|name| std::fs::remove_dir_all(walk.home(machine).join(name)));
+                assert!(keys.iter().any(Result::is_ok), "{machine} had nothing to lose");
             }
             Step::Type { machine, command, shown } => {
                 let said = match command.starts_with("nuthatch node run") {
@@ -207,4 +223,9 @@ fn the_walk_of_the_readme_works_as_it_is_printed() {
     let restored = walk.home("laptop").join("thesis");
     let found = Command::new("find").arg(&restored).args(["-name", "chapter"]).output().unwrap();
     assert!(!found.stdout.is_empty(), "nothing was restored to {}", restored.display());
+    let files = walk.home("desk").join("ada");
+    for target in ["spare/recovered", "spare/again", "friend/read", "friend/shared"] {
+        let below = walk.dir.path().join(target).join(files.strip_prefix("/").unwrap());
+        assert!(Command::new("diff").arg("-r").arg(&files).arg(below).status().unwrap().success(), "{target}");
+    }
 }

@@ -116,7 +116,7 @@ fn is_in(path: &Path, place: &str) -> bool {
     path.parent().is_some_and(|parent| parent.ends_with(place))
 }
 
-fn files_below(dir: &Path) -> Vec<PathBuf> {
+pub fn files_below(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }

@@ -76,9 +76,9 @@ fn sealed_keys_work_with_their_passphrase_and_with_nothing_else() {
     run(enroll.arg(fleet.path("b"))).well();
     assert!(begins_sealed(&fleet.path("b/client")));
 
-    // The same for who runs the cluster: an admin key, and a domain's secrets.
+    // The same for who runs the cluster: an admin key.
     let home = fleet.path("home");
-    assert_eq!(change(&fleet, &["--home", home.to_str().unwrap()], "one", None).well()["files"], 2);
+    assert_eq!(change(&fleet, &["--home", home.to_str().unwrap()], "one", None).well()["files"], 1);
     fleet.operator(&["client", "list"]).fails(1, "internal", &[FILE]);
     let list = |passphrase: &str| {
         let mut list = nuthatch();

@@ -3,7 +3,10 @@
 //! Invariant: an extension with an odd tag must be understood, or the thing that has it is refused; one with
 //! an even tag may be skipped. None depends on where the thing stands, so it can be copied along.
 
-use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{DeserializeOwned, Error as _},
+};
 
 use super::{DecodeError, at_most, blob::Blob};
 
@@ -49,6 +52,23 @@ impl Extensions {
     pub fn get(&self, tag: u32) -> Option<&[u8]> {
         let at = self.0.binary_search_by_key(&tag, |extension| extension.tag).ok()?;
         self.0.get(at).map(|extension| &*extension.body.0)
+    }
+
+    /// The value that one of them has, if it is there.
+    pub fn read<T: DeserializeOwned>(&self, what: &'static str, tag: u32) -> Result<Option<T>, DecodeError> {
+        self.get(tag).map(|body| super::decode(what, body)).transpose()
+    }
+
+    /// Gives one of them a value.
+    pub fn set<T: Serialize>(&mut self, tag: u32, value: &T) {
+        self.remove(tag);
+        let at = self.0.partition_point(|extension| extension.tag < tag);
+        self.0.insert(at, Extension { tag, body: Blob(super::encode(value)) });
+    }
+
+    /// Takes one of them away.
+    pub fn remove(&mut self, tag: u32) {
+        self.0.retain(|extension| extension.tag != tag);
     }
 }
 

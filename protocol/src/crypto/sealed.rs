@@ -17,7 +17,11 @@ use hpke::{
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::{codec::DecodeError, ids::SealingKey};
+use crate::{
+    codec::{self, DecodeError, blob::Blob},
+    crypto::siv,
+    ids::SealingKey,
+};
 
 /// Length of the authentication tag that sealing adds.
 pub const TAG_LEN: usize = 16;
@@ -81,6 +85,40 @@ pub fn seal_to(
     )
     .map_err(refuse)?;
     Ok(SealedBox { algorithm: ALGORITHM, to: *to, encapsulated: encapsulated.to_bytes().to_vec(), ciphertext })
+}
+
+/// Something sealed to the holders of several keys: once under a key of its own, and that to each of them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SealedToMany {
+    /// That key.
+    pub boxes: Vec<SealedBox>,
+    /// What it seals (`siv`).
+    pub ciphertext: Blob,
+}
+
+impl SealedToMany {
+    const WHAT: &str = "sealed secret";
+
+    /// As [`seal_to`], to each of these.
+    pub fn seal(
+        to: &[SealingKey],
+        info: &[u8],
+        plaintext: &[u8],
+        fill: &mut dyn FnMut(&mut [u8]),
+    ) -> Result<Self, DecodeError> {
+        let mut key = Zeroizing::new([0; 32]);
+        fill(&mut *key);
+        let boxes = to.iter().map(|to| seal_to(to, info, &*key, fill)).collect::<Result<_, _>>()?;
+        Ok(Self { boxes, ciphertext: Blob(siv::seal(&key, info, plaintext)) })
+    }
+
+    /// Opens it with one of the keys.
+    pub fn open(&self, secret: &SealingSecret, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecodeError> {
+        let own = self.boxes.iter().find(|sealed| sealed.to == secret.public);
+        let own = own.ok_or(DecodeError::Forged { what: Self::WHAT, reason: "it is sealed to other keys" })?;
+        let key: Zeroizing<[u8; 32]> = Zeroizing::new(codec::decode(Self::WHAT, &secret.open(own, info)?)?);
+        siv::open(Self::WHAT, &key, info, &self.ciphertext.0).map(Zeroizing::new)
+    }
 }
 
 /// The private half of a sealing key.

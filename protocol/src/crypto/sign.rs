@@ -4,11 +4,11 @@
 //! made for one kind of thing is worth nothing for another.
 
 use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use zeroize::Zeroize as _;
 
 use crate::{
-    codec::DecodeError,
+    codec::{self, DecodeError},
     crypto::sealed::SealingSecret,
     ids::{Hash, PublicKey, SealingKey},
 };
@@ -41,6 +41,19 @@ pub const SEPARATION: Context = Context("nuthatch v2 separation");
 pub const WARRANT: Context = Context("nuthatch v2 separation warrant");
 /// The root's word for what time it is (`decided::ledger`).
 pub const TIME: Context = Context("nuthatch v2 time");
+/// A root key's word for the one that follows it (`record::NextRoot`).
+pub const NEXT_ROOT: Context = Context("nuthatch v2 next root");
+/// The root's word for a domain's escrow key (`format::escrow`).
+pub const ESCROW: Context = Context("nuthatch v2 escrow");
+
+/// That whoever asks has a client's recovery kit, by the kit.
+pub const KIT_PROOF: Context = Context("nuthatch v2 kit proof");
+/// That other keys speak for a client from now on, by its recovery kit.
+pub const SUCCESSION: Context = Context("nuthatch v2 succession");
+/// What a client leaves with the orchestrators, by its commit key.
+pub const DEPOSITION: Context = Context("nuthatch v2 deposition");
+/// What a client lets somebody read, by its commit key.
+pub const OFFER: Context = Context("nuthatch v2 offer");
 
 /// An Ed25519 key that signs. Its bytes are wiped when it is dropped.
 #[derive(Clone)]
@@ -155,6 +168,12 @@ impl Signed {
     /// Checks the signature. Whether the author may say this is another question.
     pub fn verify(&self, what: &'static str, context: Context) -> Result<(), DecodeError> {
         verify(what, context, &self.author, &self.body, &self.signature)
+    }
+
+    /// The value that it has, if the signature matches.
+    pub fn open<T: DeserializeOwned>(&self, what: &'static str, context: Context) -> Result<T, DecodeError> {
+        self.verify(what, context)?;
+        codec::decode(what, &self.body)
     }
 
     /// BLAKE3 of author and body: what tells two records apart. The signature is

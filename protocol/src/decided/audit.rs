@@ -64,4 +64,13 @@ pub enum Act {
         /// Its new name.
         name: String,
     },
+    /// A recovery kit has given its client new keys.
+    Succeeded {
+        /// Which client.
+        client: ClientId,
+        /// Its name.
+        name: String,
+        /// Whether it has a new kit, too.
+        new_kit: bool,
+    },
 }

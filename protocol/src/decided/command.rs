@@ -176,13 +176,37 @@ pub enum Command {
         /// What.
         attest: Attest,
     },
+    /// Keeps a client's key ring, and who can open it. Level 3.
+    Deposit {
+        /// A `Deposition`, signed by the client's commit key.
+        deposition: Signed,
+    },
+    /// Gives a client new keys, and ends those that it had. Level 3.
+    Succeed {
+        /// A `Succession`, signed by the client's recovery kit.
+        succession: Signed,
+    },
+    /// Decides which secrets are the next generation of a domain: no number ever means two. Level 3.
+    Rotate {
+        /// `AdminSecrets`, signed by an admin.
+        secrets: SignedRecord,
+    },
+    /// Begins, renews or ends a share. Level 3.
+    Offer {
+        /// An `Offer`, signed by the client's commit key.
+        offer: Signed,
+    },
 }
 
 impl Command {
     /// The level that a program has to speak to take this.
-    pub const fn level(&self) -> u8 {
+    pub fn level(&self) -> u8 {
         match self {
             Self::NoteBackup { .. } => levels::BACKUPS_NOTED,
+            Self::Deposit { .. } | Self::Succeed { .. } | Self::Rotate { .. } | Self::Offer { .. } => {
+                levels::KEYS_CHANGE
+            }
+            Self::Import { items, .. } if items.iter().any(Item::is_about_keys) => levels::KEYS_CHANGE,
             Self::Raise { level, .. } => *level,
             _ => levels::FIRST,
         }
@@ -233,4 +257,12 @@ pub enum Decided {
     Kept,
     /// The ledger knows what was found of the client's snapshots.
     Attested,
+    /// The ledger has the client's key ring.
+    Deposited,
+    /// The client has these keys, now or since earlier.
+    Succeeded(Enrollment),
+    /// The newest generation of the domain is in this record: the one that was proposed, or another that came first.
+    Rotated(SignedRecord),
+    /// The share is as its client says, now or since earlier.
+    Offered,
 }

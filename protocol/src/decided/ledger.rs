@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     codec::{self, DecodeError, extensions::Extensions},
     crypto::sign::{self, Context, Signed, Signer},
-    decided::{Doubt, Enrollment, NewSegment, SnapshotRecord},
+    decided::{Custody, Doubt, Enrollment, NewSegment, SnapshotRecord, Tenure},
     format::keys::KeeperKey,
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, PublicKey, RepositoryId},
     names::ObjectName,
@@ -101,6 +101,16 @@ pub enum Item {
         /// What they showed.
         clock: UnixMillis,
     },
+    /// Keys that a client has had, the first ones first. Level 3.
+    Tenure(ClientId, Tenure),
+    /// Who can open a client's backups. Level 3.
+    Custody(ClientId, Custody),
+}
+
+impl Item {
+    pub(super) fn is_about_keys(&self) -> bool {
+        matches!(self, Self::Tenure(..) | Self::Custody(..))
+    }
 }
 
 /// A backup of the ledger that a storage took.
@@ -139,11 +149,11 @@ impl Charter {
         Signed::new(root, sign::CHARTER, codec::encode(self))
     }
 
-    /// Reads one that this root signed for its cluster.
-    pub fn open(signed: &Signed, root: &PublicKey) -> Result<Self, DecodeError> {
+    /// Reads one that this root signed for this cluster.
+    pub fn open(signed: &Signed, cluster: &ClusterId, root: &PublicKey) -> Result<Self, DecodeError> {
         let charter: Self = open(Self::WHAT, sign::CHARTER, signed, root)?;
         charter.more.understood(Self::WHAT, &[])?;
-        of_cluster(Self::WHAT, &charter.cluster, root).map(|()| charter)
+        of_cluster(Self::WHAT, &charter.cluster, cluster).map(|()| charter)
     }
 }
 
@@ -168,11 +178,11 @@ impl TimeCheck {
         Signed::new(root, sign::TIME, codec::encode(self))
     }
 
-    /// Reads one that this root signed for its cluster.
-    pub fn open(signed: &Signed, root: &PublicKey) -> Result<Self, DecodeError> {
+    /// Reads one that this root signed for this cluster.
+    pub fn open(signed: &Signed, cluster: &ClusterId, root: &PublicKey) -> Result<Self, DecodeError> {
         let check: Self = open(Self::WHAT, sign::TIME, signed, root)?;
         check.more.understood(Self::WHAT, &[])?;
-        of_cluster(Self::WHAT, &check.cluster, root).map(|()| check)
+        of_cluster(Self::WHAT, &check.cluster, cluster).map(|()| check)
     }
 }
 
@@ -186,12 +196,11 @@ fn open<T: DeserializeOwned>(
     if signed.author != *root {
         return Err(DecodeError::Forged { what, reason: "it was not signed by the root key" });
     }
-    signed.verify(what, context)?;
-    codec::decode(what, &signed.body)
+    signed.open(what, context)
 }
 
-fn of_cluster(what: &'static str, cluster: &ClusterId, root: &PublicKey) -> Result<(), DecodeError> {
-    if *cluster == ClusterId::of_root(root) {
+fn of_cluster(what: &'static str, named: &ClusterId, cluster: &ClusterId) -> Result<(), DecodeError> {
+    if named == cluster {
         return Ok(());
     }
     Err(DecodeError::Forged { what, reason: "it was signed for another cluster" })

@@ -6,8 +6,9 @@
 //! every orchestrator of the roster has signed that its program speaks the next one. It
 //! never falls, so a program that does not speak it has to be a newer one.
 //!
-//! - Level 1: all commands but `NoteBackup`.
+//! - Level 1: all commands but those of later levels.
 //! - Level 2: `NoteBackup`. The ledger knows of its last backup.
+//! - Level 3: `Deposit`, `Succeed`, `Rotate`, `Offer`, and keysets of later root keys. Keys change.
 
 use std::fmt;
 
@@ -23,6 +24,8 @@ use crate::{
 pub const FIRST: u8 = 1;
 /// The level from which the ledger knows of its backups.
 pub const BACKUPS_NOTED: u8 = 2;
+/// The level from which the keys of clients, of domains and of the root can be followed by others.
+pub const KEYS_CHANGE: u8 = 3;
 
 /// The levels that a program speaks: all from the first to the last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +38,7 @@ pub struct Levels {
 
 impl Levels {
     /// Those of this program.
-    pub const OWN: Self = Self { first: FIRST, last: BACKUPS_NOTED };
+    pub const OWN: Self = Self { first: FIRST, last: KEYS_CHANGE };
 
     /// Whether this level is one of them.
     pub const fn speaks(&self, level: u8) -> bool {

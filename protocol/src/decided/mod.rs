@@ -11,16 +11,20 @@ pub mod levels;
 mod attest;
 mod client;
 mod command;
+mod custody;
 mod index;
 mod lease;
+mod share;
 mod snapshot;
 
 pub use self::{
     attest::{Attest, ClientAttest, Lacking},
     client::{ClientKeys, Company, Enrollment, Former, Machine, Presence, Redemption, Separation},
     command::{Command, Decided, Entry, Outcome},
+    custody::{Custody, Deposition, KitProof, Ownership, Succession, Tenure},
     index::{Doubt, NewSegment, Publication},
     lease::{DoubtedObject, Lease, ParentSnapshot, SharedSegment, View},
     ledger::LedgerBackup,
+    share::{Offer, Share},
     snapshot::SnapshotRecord,
 };

@@ -12,11 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
     crypto::sign::{self, Signed, Signer},
-    format::{
-        self, Magic,
-        kit::{Authority, Kit},
-        list,
-    },
+    format::{self, Magic, kit::Authority, list},
     ids::{ChunkId, ClientId, DomainId, LeaseId, LineageId, PublicKey, RepositoryId, SnapshotId},
     limits,
     names::ObjectName,
@@ -102,11 +98,11 @@ impl CommitObject {
         bytes
     }
 
-    /// Checks form and signature. Takes no key that opens anything.
-    pub fn open(bytes: &[u8], commit_key: &PublicKey) -> Result<CommitBody, DecodeError> {
+    /// Checks form, and that one of these keys has signed it. Takes no key that opens anything.
+    pub fn open(bytes: &[u8], commit_keys: &[PublicKey]) -> Result<CommitBody, DecodeError> {
         let what = MAGIC.name;
         let signed: Signed = codec::decode(what, format::body(MAGIC, bytes)?)?;
-        if signed.author != *commit_key {
+        if !commit_keys.contains(&signed.author) {
             return Err(DecodeError::Forged { what, reason: "it was signed by another key" });
         }
         signed.verify(what, sign::COMMIT)?;
@@ -123,18 +119,16 @@ impl CommitObject {
 }
 
 impl CommitBody {
-    /// Reads a commit that the client's kit answers for, and its authority. Nothing else has to be known.
-    pub fn by_kit(bytes: &[u8], client: &ClientId, kit: &Kit) -> Result<(Self, Authority), DecodeError> {
+    /// Reads a commit of a client that its own authority answers for. Whether the kit which signed that is the
+    /// client's, who asks has to know.
+    pub fn with_authority(bytes: &[u8], client: &ClientId) -> Result<(Self, Authority), DecodeError> {
         let what = MAGIC.name;
         let signed: Signed = codec::decode(what, format::body(MAGIC, bytes)?)?;
-        let body = CommitObject::open(bytes, &signed.author)?;
+        let body = CommitObject::open(bytes, &[signed.author])?;
         let authority = Authority::open(&body.authority)?;
-        match authority.kit.signing == kit.keys().signing
-            && (authority.client, body.client) == (*client, *client)
-            && authority.commit == signed.author
-        {
+        match (authority.client, body.client, authority.commit) == (*client, *client, signed.author) {
             true => Ok((body, authority)),
-            false => Err(DecodeError::Forged { what, reason: "the recovery kit does not answer for its author" }),
+            false => Err(DecodeError::Forged { what, reason: "its authority does not answer for its author" }),
         }
     }
 

@@ -67,6 +67,15 @@ impl IndexKeys {
         &self.newest
     }
 
+    /// Takes the keys that it lacks. What a number meant, it goes on to mean.
+    pub fn add(&mut self, others: &Self) {
+        self.older.push(self.newest.clone());
+        add_missing(&mut self.older, &others.iter().cloned().collect::<Vec<_>>(), |key| key.number);
+        if let Some(newest) = self.older.pop() {
+            self.newest = newest;
+        }
+    }
+
     /// All, the newest first.
     pub fn iter(&self) -> impl Iterator<Item = &IndexKey> {
         [&self.newest].into_iter().chain(self.older.iter().rev())
@@ -82,6 +91,14 @@ impl std::fmt::Debug for IndexKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "IndexKeys({}, ..)", self.newest.number)
     }
+}
+
+/// Adds those to a list whose numbers it lacks, and puts it in their order.
+pub(crate) fn add_missing<T: Clone>(list: &mut Vec<T>, others: &[T], number: impl Fn(&T) -> u32) {
+    list.extend_from_slice(others);
+    // Of equal ones the first stays in front.
+    list.sort_by_key(&number);
+    list.dedup_by_key(|one| number(one));
 }
 
 fn derive(context: &'static str, secret: &[u8; 32], more: &[u8]) -> [u8; 32] {

@@ -2,7 +2,8 @@
 //!
 //! From the kit's secret come a key that opens **key rings**: all keys that it takes to restore what the client
 //! made; one that signs **authorities**: which commit key speaks for the client; and one to which others seal what
-//! they have for the kit. To back up, the client needs only the first.
+//! they have for the kit. To back up, the client needs only the first, and each authority has another: a machine
+//! whose place was taken opens nothing of its successor's.
 //!
 //! Invariant: who has the kit believes no key ring but one of a commit whose author the kit itself has named. So
 //! nobody who can write to the storage can have a client go on with keys that are not its own.
@@ -11,19 +12,22 @@ use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 use crate::{
-    codec::{self, DecodeError, extensions::Extensions},
+    codec::{self, DecodeError, blob::Blob, extensions::Extensions},
     crypto::{
-        sealed::SealingSecret,
-        sign::{self, Signed, Signer},
+        sealed::{SealedBox, SealingSecret},
+        sign::{self, Context, Signed, Signer},
         siv,
     },
-    format::keys::{Generation, IndexKeys},
+    format::keys::{self, Generation, IndexKeys},
     ids::{ClientId, PublicKey, SealingKey},
     record::Domain,
+    token::Welcome,
 };
 
 const AUTHORITY: &str = "authority of a client";
 const RING: &str = "key ring";
+/// The extension of an authority that has the commit keys of those before it. It must be understood.
+const EARLIER: u32 = 1;
 
 /// The secret of a recovery kit.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
@@ -41,7 +45,7 @@ pub struct KitKeys {
 /// Which commit key speaks for a client, as its kit has signed it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authority {
-    /// The root key of its cluster.
+    /// The first root key of its cluster.
     pub root: PublicKey,
     /// Which client.
     pub client: ClientId,
@@ -70,10 +74,25 @@ pub struct Ring {
     pub more: Extensions,
 }
 
+/// What the key rings of one authority are sealed under. The client has it as well, which has all that is in them.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
+pub struct RingKey(pub [u8; 32]);
+
+/// A key ring as it lies with others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SealedRing {
+    /// The `Authority` under which it was sealed.
+    pub authority: Signed,
+    /// The sealed `Ring`.
+    pub ring: Blob,
+    /// Its key, for each escrow key that is to open it (`format::escrow`).
+    pub escrow: Vec<SealedBox>,
+}
+
 /// A secret of the client alone, from which the keys of its trees and manifests come.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub struct OwnSecret {
-    /// Which one, from 1.
+    /// Which one, from 1: each succession brings another.
     pub number: u32,
     /// The secret.
     pub secret: [u8; 32],
@@ -88,6 +107,45 @@ impl std::fmt::Debug for Kit {
 impl std::fmt::Debug for Ring {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Ring({}, ..)", self.domain.name)
+    }
+}
+
+impl Ring {
+    /// Takes what a later ring of the same client has beyond this one. Nothing is replaced: whoever had the machine
+    /// later may have put anything into that.
+    pub fn add(&mut self, later: &Self) {
+        self.add_welcome(&later.welcome());
+        self.add_own(&later.own);
+    }
+
+    /// The same of a domain's secrets.
+    pub fn add_welcome(&mut self, later: &Welcome) {
+        keys::add_missing(&mut self.generations, &later.generations, |generation| generation.number);
+        self.index.add(&later.index);
+    }
+
+    /// The same of own secrets.
+    pub fn add_own(&mut self, later: &[OwnSecret]) {
+        keys::add_missing(&mut self.own, later, |own| own.number);
+    }
+
+    /// What it has of its domain's secrets.
+    pub fn welcome(&self) -> Welcome {
+        Welcome { generations: self.generations.clone(), index: self.index.clone(), more: Extensions::default() }
+    }
+}
+
+impl SealedRing {
+    /// Seals a ring under an authority, which was `signed` so.
+    pub fn new(signed: Signed, authority: &Authority, key: &RingKey, ring: &Ring) -> Self {
+        Self { authority: signed, ring: Blob(authority.seal_ring(key, ring)), escrow: Vec::new() }
+    }
+
+    /// Its authority, and what is in it.
+    pub fn open(&self, key: &RingKey) -> Result<(Authority, Ring), DecodeError> {
+        let authority = Authority::open(&self.authority)?;
+        let ring = authority.open_ring(key, &self.ring.0)?;
+        Ok((authority, ring))
     }
 }
 
@@ -128,39 +186,68 @@ impl Kit {
         Signer::from_seed(&Zeroizing::new(blake3::derive_key("nuthatch v2 kit signing key", &self.0)))
     }
 
-    /// Says that a client's commit key speaks for it.
-    pub fn authorize(&self, root: PublicKey, client: ClientId, number: u64, commit: PublicKey) -> Signed {
-        let authority = Authority { root, client, number, commit, kit: self.keys(), more: Extensions::default() };
-        Signed::new(&self.signer(), sign::AUTHORITY, codec::encode(&authority))
+    /// Signs something in its client's name.
+    pub fn sign<T: Serialize>(&self, context: Context, value: &T) -> Signed {
+        Signed::new(&self.signer(), context, codec::encode(value))
     }
 
-    /// What key rings are sealed under. The client has it as well, which has all that is in them.
-    pub fn ring_key(&self) -> Zeroizing<[u8; 32]> {
-        Zeroizing::new(blake3::derive_key("nuthatch v2 key ring", &self.0))
+    /// Says that a new client's commit key speaks for it.
+    pub fn authorize(&self, root: PublicKey, client: ClientId, commit: PublicKey) -> Signed {
+        let authority = Authority { root, client, number: 1, commit, kit: self.keys(), more: Extensions::default() };
+        self.sign(sign::AUTHORITY, &authority)
     }
 
-    /// Opens the key ring of a commit whose authority is this.
-    pub fn open(&self, authority: &Authority, ring: &[u8]) -> Result<Ring, DecodeError> {
-        let ring = Zeroizing::new(siv::open(RING, &self.ring_key(), &authority.place(), ring)?);
-        let ring: Ring = codec::decode(RING, &ring)?;
-        ring.more.understood(RING, &[]).map(|()| ring)
+    /// Says that another commit key speaks for a client from now on, and which did before.
+    pub fn authorize_next(&self, last: &Authority, commit: PublicKey) -> Signed {
+        let mut more = Extensions::default();
+        more.set(EARLIER, &last.commit_keys());
+        let number = last.number.saturating_add(1);
+        self.sign(sign::AUTHORITY, &Authority { number, commit, kit: self.keys(), more, ..*last })
+    }
+
+    /// What the key rings of a new client are sealed under.
+    pub fn first_ring_key(&self) -> RingKey {
+        RingKey(blake3::derive_key("nuthatch v2 key ring", &self.0))
+    }
+
+    /// What the key rings of an authority are sealed under. None if this kit has not signed that.
+    pub fn ring_key(&self, authority: &Authority) -> Option<RingKey> {
+        let later = || {
+            let mut hasher = blake3::Hasher::new_derive_key("nuthatch v2 later key ring");
+            RingKey(*hasher.update(&self.0).update(&authority.commit.0).finalize().as_bytes())
+        };
+        let is_own = authority.kit.signing == self.signer().public();
+        is_own.then(|| if authority.number == 1 { self.first_ring_key() } else { later() })
     }
 }
 
 impl Authority {
     /// Reads one that the kit has signed which it names itself. Whether that is the client's, who asks has to know.
     pub fn open(signed: &Signed) -> Result<Self, DecodeError> {
-        signed.verify(AUTHORITY, sign::AUTHORITY)?;
-        let authority: Self = codec::decode(AUTHORITY, &signed.body)?;
+        let authority: Self = signed.open(AUTHORITY, sign::AUTHORITY)?;
         if authority.kit.signing != signed.author {
             return Err(DecodeError::Forged { what: AUTHORITY, reason: "another kit signed it than it names" });
         }
-        authority.more.understood(AUTHORITY, &[]).map(|()| authority)
+        authority.more.read::<Vec<PublicKey>>(AUTHORITY, EARLIER)?;
+        authority.more.understood(AUTHORITY, &[EARLIER]).map(|()| authority)
+    }
+
+    /// The commit keys that the client has had so far, this one's last.
+    pub fn commit_keys(&self) -> Vec<PublicKey> {
+        let mut keys: Vec<PublicKey> = self.more.read(AUTHORITY, EARLIER).ok().flatten().unwrap_or_default();
+        keys.push(self.commit);
+        keys
     }
 
     /// Seals a key ring for whoever has the kit.
-    pub fn seal_ring(&self, ring_key: &[u8; 32], ring: &Ring) -> Vec<u8> {
-        siv::seal(ring_key, &self.place(), &Zeroizing::new(codec::encode(ring)))
+    pub fn seal_ring(&self, key: &RingKey, ring: &Ring) -> Vec<u8> {
+        siv::seal(&key.0, &self.place(), &Zeroizing::new(codec::encode(ring)))
+    }
+
+    /// Opens one that was sealed under this authority.
+    pub fn open_ring(&self, key: &RingKey, ring: &[u8]) -> Result<Ring, DecodeError> {
+        let ring: Ring = codec::decode(RING, &Zeroizing::new(siv::open(RING, &key.0, &self.place(), ring)?))?;
+        ring.more.understood(RING, &[]).map(|()| ring)
     }
 
     /// A ring is for one authority.

@@ -160,9 +160,7 @@ impl Head {
         let keyset = Record::open(head.keyset.clone(), cluster)?;
         let is_author = |node: &Orchestrator| node.key == signed.author;
         match keyset.payload() {
-            Payload::Keyset(named)
-                if ClusterId::of_root(keyset.author()) == *cluster && named.orchestrators.iter().any(is_author) =>
-            {
+            Payload::Keyset(named) if keyset.roots().is_some() && named.orchestrators.iter().any(is_author) => {
                 Ok((signed.author, head))
             }
             _ => Err(DecodeError::Forged { what, reason: "it was not written by an orchestrator of this cluster" }),

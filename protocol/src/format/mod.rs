@@ -9,6 +9,7 @@ pub mod address;
 pub mod chunk;
 pub mod commit;
 pub mod content;
+pub mod escrow;
 pub mod filter;
 pub mod index;
 pub mod keys;

@@ -234,18 +234,11 @@ impl NodeKeys {
 
     /// Opens a node: what it needs, and codec and data of its body. They count only after [`NodeKeys::check`].
     pub fn open(&self, sealed: &[u8], reference: &ChunkRef) -> Result<(Needs, PayloadCodec, Vec<u8>), DecodeError> {
-        let forged = |reason| DecodeError::Forged { what: WHAT, reason };
-        if chunk::id_of(sealed) != reference.id {
-            return Err(forged("its bytes do not match its id"));
+        let opened = open(sealed, reference)?;
+        match sealed.starts_with(&siv::seal(&self.keeper.0, b"", &derived(&reference.key).0)) {
+            true => Ok(opened),
+            false => Err(DecodeError::Forged { what: WHAT, reason: "its key does not open it" }),
         }
-        let (listing_key, body_key) = derived(&reference.key);
-        let start = siv::seal(&self.keeper.0, b"", &listing_key);
-        let rest = sealed.strip_prefix(&start[..]).ok_or_else(|| forged("its key does not open it"))?;
-        let (needs, rest) = Needs::open(&listing_key, rest)?;
-        let mut payload = siv::open(WHAT, &body_key, b"", rest)?;
-        let codec = PayloadCodec::of(WHAT, payload.first().copied())?;
-        payload.drain(..1);
-        Ok((needs, codec, payload))
     }
 
     /// Whether this is the node of which a key was made.
@@ -255,6 +248,19 @@ impl NodeKeys {
             false => Err(DecodeError::Forged { what: WHAT, reason: "its key is not that of its content" }),
         }
     }
+}
+
+/// Opens a node by its reference alone, as somebody does who was given that and none of its client's keys.
+pub fn open(sealed: &[u8], reference: &ChunkRef) -> Result<(Needs, PayloadCodec, Vec<u8>), DecodeError> {
+    if chunk::id_of(sealed) != reference.id {
+        return Err(DecodeError::Forged { what: WHAT, reason: "its bytes do not match its id" });
+    }
+    let (listing_key, body_key) = derived(&reference.key);
+    let (needs, rest) = Needs::open(&listing_key, sealed.get(START_LEN..).unwrap_or_default())?;
+    let mut payload = siv::open(WHAT, &body_key, b"", rest)?;
+    let codec = PayloadCodec::of(WHAT, payload.first().copied())?;
+    payload.drain(..1);
+    Ok((needs, codec, payload))
 }
 
 /// Which chunks a node needs, for who has its client's keeper key. That these are the node's bytes, its id

@@ -4,7 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::extensions::Extensions,
-    ids::{DomainId, Hash, RepositoryId},
+    crypto::sign::Signed,
+    format::escrow::{Escrow, EscrowKey},
+    ids::{DomainId, Hash, PublicKey, RepositoryId},
 };
 
 /// Clients that agreed to share deduplication, and the choices that make their
@@ -29,6 +31,25 @@ pub struct Domain {
     pub index: Hash,
     /// Room to grow.
     pub more: Extensions,
+}
+
+impl Domain {
+    /// The extension that has an `Escrow`, signed by the root. Who skips it seals to nobody.
+    const ESCROW: u32 = 2;
+
+    /// The key to which its members are to seal what opens their backups, if this root key says so.
+    pub fn escrow(&self, root: &PublicKey) -> Option<EscrowKey> {
+        let signed: Signed = self.more.read("escrow", Self::ESCROW).ok()??;
+        Escrow::open(&signed, root, &self.id).ok()
+    }
+
+    /// Has it say this of escrow, or nothing.
+    pub fn set_escrow(&mut self, escrow: Option<Signed>) {
+        match escrow {
+            Some(signed) => self.more.set(Self::ESCROW, &signed),
+            None => self.more.remove(Self::ESCROW),
+        }
+    }
 }
 
 /// Whether the members of a domain trust each other.

@@ -8,7 +8,7 @@ use crate::{
     limits,
 };
 
-/// Who may do what: the one thing that the root key signs. A higher number
+/// Who may do what: the one record that the root key signs. A higher number
 /// replaces a lower.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keyset {

@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{Authors, Domain, Keyset, NodeAddress, SharedSecret, Storage, Subject, TokenTerms, WHAT};
+use super::{
+    AdminSecrets, Authors, Domain, Keyset, MemberSecrets, NodeAddress, SharedSecret, Storage, Subject, TokenTerms,
+    WHAT, root,
+};
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
     ids::{ClientId, TokenId},
@@ -19,6 +22,10 @@ pub enum Payload {
     Storage(Storage),
     /// What a token is good for.
     Token(TokenTerms),
+    /// A domain's secrets, for one member.
+    MemberSecrets(MemberSecrets),
+    /// A domain's secrets, for admins.
+    AdminSecrets(AdminSecrets),
     /// The end of a client.
     ClientRevocation(Revocation<ClientId>),
     /// The end of a token.
@@ -49,6 +56,22 @@ impl<Id> Revocation<Id> {
     }
 }
 
+impl Revocation<ClientId> {
+    /// The extension that has the number of the last authority that is ended. Who skips it ends them all.
+    const THROUGH: u32 = 2;
+
+    /// Ends only the keys that the client has had up to this authority: its recovery kit can give it others.
+    pub fn through(mut self, authority: u64) -> Self {
+        self.more.set(Self::THROUGH, &authority);
+        self
+    }
+
+    /// Whether it ends the keys of this authority.
+    pub fn ends(&self, authority: u64) -> bool {
+        self.more.read::<u64>(WHAT, Self::THROUGH).ok().flatten().is_none_or(|through| authority <= through)
+    }
+}
+
 impl Payload {
     /// What it is about.
     pub fn subject(&self) -> Subject {
@@ -57,6 +80,8 @@ impl Payload {
             Self::Domain(domain) => Subject::Domain(domain.id),
             Self::Storage(storage) => Subject::Storage(storage.repository),
             Self::Token(terms) => Subject::Token(terms.token),
+            Self::MemberSecrets(secrets) => Subject::MemberSecrets(secrets.client),
+            Self::AdminSecrets(secrets) => Subject::AdminSecrets(secrets.domain),
             Self::ClientRevocation(revocation) => Subject::ClientRevocation(revocation.id),
             Self::TokenRevocation(revocation) => Subject::TokenRevocation(revocation.id),
             Self::Secret(secret) => Subject::Secret(secret.id),
@@ -72,6 +97,8 @@ impl Payload {
             Self::Domain(domain) => codec::encode(domain),
             Self::Storage(storage) => codec::encode(storage),
             Self::Token(terms) => codec::encode(terms),
+            Self::MemberSecrets(secrets) => codec::encode(secrets),
+            Self::AdminSecrets(secrets) => codec::encode(secrets),
             Self::ClientRevocation(revocation) => codec::encode(revocation),
             Self::TokenRevocation(revocation) => codec::encode(revocation),
             Self::Secret(secret) => codec::encode(secret),
@@ -99,6 +126,8 @@ impl Payload {
             Subject::Domain(_) => Self::Domain(read(body)?),
             Subject::Storage(_) => Self::Storage(read(body)?),
             Subject::Token(_) => Self::Token(read(body)?),
+            Subject::MemberSecrets(_) => Self::MemberSecrets(read(body)?),
+            Subject::AdminSecrets(_) => Self::AdminSecrets(read(body)?),
             Subject::ClientRevocation(_) => Self::ClientRevocation(read(body)?),
             Subject::TokenRevocation(_) => Self::TokenRevocation(read(body)?),
             Subject::Secret(_) => Self::Secret(read(body)?),
@@ -121,12 +150,14 @@ impl Payload {
             Self::Keyset(keyset) => {
                 let admins = keyset.admins.iter().map(|admin| &admin.more);
                 let nodes = keyset.orchestrators.iter().map(|node| &node.more);
-                let mut all = admins.chain(nodes).chain([&keyset.more]);
-                all.try_for_each(|more| more.understood("keyset", &[]))
+                admins.chain(nodes).try_for_each(|more| more.understood("keyset", &[]))?;
+                keyset.more.understood("keyset", &[root::LINE])
             }
             Self::Domain(domain) => domain.more.understood("domain", &[]),
             Self::Storage(storage) => storage.more.understood("storage", &[]),
             Self::Token(terms) => terms.more.understood("token", &[]),
+            Self::MemberSecrets(secrets) => secrets.more.understood("secrets", &[]),
+            Self::AdminSecrets(secrets) => secrets.more.understood("secrets", &[]),
             Self::ClientRevocation(revocation) => revocation.more.understood("revocation", &[]),
             Self::TokenRevocation(revocation) => revocation.more.understood("revocation", &[]),
             Self::Secret(secret) => secret.more.understood("shared secret", &[]),

@@ -26,6 +26,10 @@ pub enum Subject {
     Storage(RepositoryId),
     /// A token's terms.
     Token(TokenId),
+    /// A domain's secrets, for one member.
+    MemberSecrets(ClientId),
+    /// A domain's secrets, for admins.
+    AdminSecrets(DomainId),
     /// The end of a client. Terminal.
     ClientRevocation(ClientId),
     /// The end of a token. Terminal.
@@ -98,6 +102,8 @@ impl Subject {
             Self::Domain(id) => (64, SubjectId::of(&id.0)),
             Self::Storage(id) => (65, SubjectId::of(&id.0)),
             Self::Token(id) => (66, SubjectId::of(&id.0)),
+            Self::MemberSecrets(id) => (67, SubjectId::of(&id.0)),
+            Self::AdminSecrets(id) => (68, SubjectId::of(&id.0)),
             Self::ClientRevocation(id) => (128, SubjectId::of(&id.0)),
             Self::TokenRevocation(id) => (130, SubjectId::of(&id.0)),
             Self::Secret(id) => (160, SubjectId::of(&id.to_bytes())),
@@ -138,6 +144,8 @@ impl TryFrom<(u32, Blob)> for Subject {
             64 => Self::Domain(DomainId(whole(&id)?)),
             65 => Self::Storage(RepositoryId(whole(&id)?)),
             66 => Self::Token(TokenId(whole(&id)?)),
+            67 => Self::MemberSecrets(ClientId(whole(&id)?)),
+            68 => Self::AdminSecrets(DomainId(whole(&id)?)),
             128 => Self::ClientRevocation(ClientId(whole(&id)?)),
             130 => Self::TokenRevocation(TokenId(whole(&id)?)),
             160 => match whole(&id).ok().and_then(SecretId::from_bytes) {

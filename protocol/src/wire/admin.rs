@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     codec::{self, extensions::Extensions},
     crypto::sign::Signed,
-    decided::{Enrollment, Machine, ledger::Item},
+    decided::{Custody, Enrollment, Machine, ledger::Item},
     ids::{ClientId, DomainId, Hash, LeaseId, NodeId, PublicKey, TokenId},
     limits,
     record::{SignedRecord, Subject},
@@ -144,6 +144,23 @@ pub struct ClientStatus {
     pub machines: Vec<Machine>,
     /// What later programs add.
     pub more: Extensions,
+}
+
+impl ClientStatus {
+    /// The extension that has its `Custody`.
+    pub const CUSTODY: u32 = 2;
+    /// The extension, empty, of a client that is revoked until its recovery kit gives it other keys.
+    pub const RECOVERABLE: u32 = 4;
+
+    /// Who, beside its machine, can open its backups. None if it has never said so.
+    pub fn custody(&self) -> Option<Custody> {
+        self.more.read("custody", Self::CUSTODY).ok().flatten()
+    }
+
+    /// Whether it was revoked, and nothing brings it back.
+    pub fn is_ended(&self) -> bool {
+        self.revoked && self.more.get(Self::RECOVERABLE).is_none()
+    }
 }
 
 /// Asks for the tokens.

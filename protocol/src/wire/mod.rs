@@ -11,14 +11,15 @@
 mod admin;
 mod client;
 mod joining;
+mod keys;
 mod peer;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{admin::*, client::*, joining::*, peer::*};
+pub use self::{admin::*, client::*, joining::*, keys::*, peer::*};
 use crate::{
     codec,
-    decided::{ClientAttest, Company, Enrollment, Lease, SnapshotRecord, View, audit::AuditEntry},
+    decided::{ClientAttest, Company, Enrollment, Lease, SnapshotRecord, Tenure, View, audit::AuditEntry},
     failure::Failure,
     ids::SnapshotId,
     limits,
@@ -36,6 +37,9 @@ pub const REDEMPTION_EXPORTER: &[u8] = b"EXPORTER-nuthatch-redemption";
 
 /// The label of the TLS exporter that ties an adoption to its connection.
 pub const ADOPTION_EXPORTER: &[u8] = b"EXPORTER-nuthatch-adoption";
+
+/// The label of the TLS exporter that ties a recovery kit's proof to its connection.
+pub const KIT_EXPORTER: &[u8] = b"EXPORTER-nuthatch-kit";
 
 /// One call.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -200,6 +204,22 @@ calls! {
     Keep => Kept(()),
     /// What was found of clients' snapshots. From a client, of its own; from an admin, of all.
     ListAttests => Attests(Page<ClientAttest>),
+    /// Leaves the caller's key ring with the orchestrators. From a client.
+    Deposit => Deposited(()),
+    /// The client of a recovery kit. From anyone who has that.
+    FindClient => FoundClient(Box<Predecessor>),
+    /// Gives a client the caller's keys. From anyone who has its recovery kit.
+    Succeed => Succeeded(Enrollment),
+    /// The keys that a client has had, and their key rings. From an admin.
+    ListTenures => Tenures(Page<Tenure>),
+    /// The secrets that the caller's domain has got since it joined. From a client or a guest.
+    GetSecrets => Secrets(LaterSecrets),
+    /// Decides the next generation of a domain. The newest that is decided then. From an admin.
+    Rotate => Rotated(SignedRecord),
+    /// Begins, renews or ends a share. From a client.
+    PutShare => PuttedShare(()),
+    /// A client's shares, from it; or the one that a guest may read, and whose that is.
+    ListShares => Shares(Shares),
 }
 
 /// One page of a list. The next page is asked for with what is last on this one.

@@ -6,7 +6,7 @@ use protocol::{crypto::sign, limits, wire};
 const DOCUMENT: &str = include_str!("../../WIRE.md");
 
 /// The sources whose types travel.
-const SOURCES: [(&str, &str); 29] = [
+const SOURCES: [(&str, &str); 36] = [
     ("wire/mod.rs", include_str!("../../src/wire/mod.rs")),
     ("wire/joining.rs", include_str!("../../src/wire/joining.rs")),
     ("wire/client.rs", include_str!("../../src/wire/client.rs")),
@@ -35,6 +35,13 @@ const SOURCES: [(&str, &str); 29] = [
     ("token.rs", include_str!("../../src/token.rs")),
     ("ids.rs", include_str!("../../src/ids.rs")),
     ("names.rs", include_str!("../../src/names.rs")),
+    ("wire/keys.rs", include_str!("../../src/wire/keys.rs")),
+    ("record/root.rs", include_str!("../../src/record/root.rs")),
+    ("record/domain_secrets.rs", include_str!("../../src/record/domain_secrets.rs")),
+    ("decided/custody.rs", include_str!("../../src/decided/custody.rs")),
+    ("decided/share.rs", include_str!("../../src/decided/share.rs")),
+    ("format/escrow.rs", include_str!("../../src/format/escrow.rs")),
+    ("share.rs", include_str!("../../src/share.rs")),
     ("control/ledger/parts.rs", include_str!("../../../actors/control/src/ledger/parts.rs")),
 ];
 
@@ -51,7 +58,7 @@ fn declarations(source: &str) -> Vec<String> {
     let mut open: Option<Vec<String>> = None;
     for line in source.lines() {
         let line = line.split("//").next().unwrap_or_default().trim_end();
-        let bare = line.trim_start().replace("pub ", "");
+        let bare = line.trim_start().replace("pub(crate) ", "").replace("pub ", "");
         if let Some(declaration) = &mut open {
             if !bare.starts_with("#[") && !bare.is_empty() {
                 declaration.push(bare);
@@ -147,6 +154,13 @@ fn every_constant_stands_in_the_document() {
         sign::LEVELS.0.to_owned(),
         sign::TIME.0.to_owned(),
         sign::SEPARATION.0.to_owned(),
+        sign::NEXT_ROOT.0.to_owned(),
+        sign::ESCROW.0.to_owned(),
+        sign::KIT_PROOF.0.to_owned(),
+        sign::SUCCESSION.0.to_owned(),
+        sign::DEPOSITION.0.to_owned(),
+        sign::OFFER.0.to_owned(),
+        String::from_utf8_lossy(wire::KIT_EXPORTER).into_owned(),
     ];
     for text in texts {
         assert!(DOCUMENT.contains(&format!("`{text}`")), "WIRE.md does not name {text}");
@@ -185,6 +199,13 @@ fn every_constant_stands_in_the_document() {
         ("TIME_AHEAD_MS_MAX", limits::TIME_AHEAD_MS_MAX as usize),
         ("CLOCK_MS_MIN", limits::CLOCK_MS_MIN as usize),
         ("READING_MS", limits::READING_MS as usize),
+        ("ROOTS_MAX", limits::ROOTS_MAX),
+        ("GENERATIONS_MAX", limits::GENERATIONS_MAX),
+        ("AUTHORITIES_MAX", limits::AUTHORITIES_MAX as usize),
+        ("DEPOSITION_BYTES_MAX", limits::DEPOSITION_BYTES_MAX),
+        ("ESCROWS_MAX", limits::ESCROWS_MAX),
+        ("SHARES_MAX", limits::SHARES_MAX),
+        ("SHARE_BYTES_MAX", limits::SHARE_BYTES_MAX),
     ];
     for (name, value) in numbers {
         let row = format!("| `{name}` | {value} |");

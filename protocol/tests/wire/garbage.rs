@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use proptest::prelude::*;
 use protocol::{
-    codec::{self, DecodeError, blob::Blob},
+    codec::{self, DecodeError, blob::Blob, text::TextError},
     crypto::{
         aead::Cipher,
         sealed::SealedBox,
@@ -18,7 +18,7 @@ use protocol::{
     names::{ObjectKey, ObjectName},
     record::{Record, RecordHead, SignedRecord},
     time::UnixMillis,
-    token::{Token, TokenError, Welcome},
+    token::{Token, Welcome},
     wire::{Answer, Decision, Envelope, Reply, Request},
 };
 
@@ -109,20 +109,20 @@ fn a_token_says_what_is_wrong_with_it() {
     assert!(format!("  {text}\n").parse::<Token>().unwrap() == samples::token(), "copied with white space");
     assert!(text.to_uppercase().replace("NUTHATCH-TOKEN-", "nuthatch-token-").parse::<Token>().is_ok());
     let error = |text: &str| text.parse::<Token>().expect_err("not a token");
-    assert_eq!(error(""), TokenError::NotAToken);
-    assert_eq!(error(&text[1..]), TokenError::NotAToken);
+    assert!(matches!(error(""), TextError::Other(_)));
+    assert!(matches!(error(&text[1..]), TextError::Other(_)));
     for end in 15..text.len() {
-        assert_eq!(error(&text[..end]), TokenError::Garbled, "cut at {end}");
+        assert!(matches!(error(&text[..end]), TextError::Garbled(_)), "cut at {end}");
     }
     for place in 15..text.len() {
         let other = if text.as_bytes()[place] == b'a' { "b" } else { "a" };
         let mistyped = format!("{}{other}{}", &text[..place], &text[place + 1..]);
-        assert_eq!(error(&mistyped), TokenError::Garbled, "mistyped at {place}");
+        assert!(matches!(error(&mistyped), TextError::Garbled(_)), "mistyped at {place}");
     }
-    assert_eq!(error(&with_sum(&[2, 2, 3])), TokenError::UnknownVersion(2));
-    assert_eq!(error(&with_sum(&[])), TokenError::Garbled);
+    assert!(matches!(error(&with_sum(&[3, 2, 3])), TextError::UnknownVersion(_, 3)));
+    assert!(matches!(error(&with_sum(&[])), TextError::Garbled(_)));
     let crowd = vec!["x".to_owned(); limits::TOKEN_ADDRESSES_MAX + 1];
-    assert_eq!(error(&Token::new([0; 32], samples::root().public(), 0, crowd).to_text()), TokenError::Garbled);
+    assert!(matches!(error(&Token::new([0; 32], samples::root().public(), 0, crowd).to_text()), TextError::Garbled(_)));
 }
 
 fn with_sum(bytes: &[u8]) -> String {

@@ -1,5 +1,7 @@
 //! One of everything that is sent, made from fixed keys and numbers.
 
+mod keys;
+
 use protocol::{
     codec,
     crypto::{
@@ -134,7 +136,7 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
         boxes: vec![sealed_box()],
         more: Default::default(),
     };
-    vec![
+    let first = vec![
         ("Keyset", Payload::Keyset(keyset())),
         ("Domain", Payload::Domain(domain)),
         ("Storage", Payload::Storage(storage)),
@@ -151,7 +153,8 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
                 more: Default::default(),
             }),
         ),
-    ]
+    ];
+    [first, keys::payloads()].concat()
 }
 
 pub fn record_of(payload: Payload) -> Record {
@@ -180,7 +183,7 @@ fn kit() -> Kit {
 }
 
 fn authority(keys: &ClientKeys) -> Signed {
-    kit().authorize(PublicKey([0x46; 32]), ClientId::of_key(&keys.tls), 1, keys.commit)
+    kit().authorize(PublicKey([0x46; 32]), ClientId::of_key(&keys.tls), keys.commit)
 }
 
 pub fn redemption() -> Redemption {
@@ -208,7 +211,7 @@ pub fn commit_facts() -> CommitFacts {
 
 pub fn commands() -> Vec<(&'static str, Command)> {
     let client = ClientId::of_key(&keys().tls);
-    vec![
+    let first = vec![
         ("Admit", Command::Admit { keyset: record().signed().clone() }),
         ("Redeem", Command::Redeem { terms: record().signed().clone(), redemption: signed_redemption() }),
         (
@@ -246,7 +249,8 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Separate", Command::Separate { client, separation: separation() }),
         ("Keep", Command::Keep { client, keeper: KeeperKey([0x91; 32]) }),
         ("Attest", Command::Attest { client, repository: RepositoryId([0x22; 16]), attest: attest() }),
-    ]
+    ];
+    [first, keys::commands()].concat()
 }
 
 fn doubt() -> Doubt {
@@ -384,7 +388,7 @@ fn lease() -> Lease {
 }
 
 pub fn outcomes() -> Vec<(&'static str, Outcome)> {
-    vec![
+    let first = vec![
         ("Admitted", Ok(Decided::Admitted(300))),
         ("Redeemed", Ok(Decided::Redeemed(enrollment()))),
         ("Granted", Ok(Decided::Granted(lease()))),
@@ -404,7 +408,8 @@ pub fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("Separated", Ok(Decided::Separated(enrollment()))),
         ("Kept", Ok(Decided::Kept)),
         ("Attested", Ok(Decided::Attested)),
-    ]
+    ];
+    [first, keys::outcomes()].concat()
 }
 
 pub fn failures() -> Vec<(&'static str, Failure)> {
@@ -468,6 +473,19 @@ fn inspection() -> wire::Inspection {
     }
 }
 
+fn client_status() -> wire::ClientStatus {
+    wire::ClientStatus {
+        enrollment: enrollment(),
+        revoked: false,
+        connected: true,
+        snapshots: 2,
+        newest: Some(UnixMillis(3)),
+        lease: Some(lease_id()),
+        machines: vec![machine()],
+        more: Default::default(),
+    }
+}
+
 /// Every request and the reply that answers it.
 pub fn calls() -> Vec<(Request, Reply)> {
     let signed = || record().signed().clone();
@@ -525,19 +543,11 @@ pub fn calls() -> Vec<(Request, Reply)> {
         revoked: true,
         refused: Some(wire::TokenRefusals { count: 3, last_at: UnixMillis(5), last_name: "thief".into() }),
     };
-    let client_status = wire::ClientStatus {
-        enrollment: enrollment(),
-        revoked: false,
-        connected: true,
-        snapshots: 2,
-        newest: Some(UnixMillis(3)),
-        lease: Some(lease_id()),
-        machines: vec![machine()],
-        more: Default::default(),
-    };
     let decision = wire::Decision { index: 258, outcomes: vec![Ok(Decided::Closed), Err(Failure::fenced("why"))] };
     let token_id = token().id();
-    vec![
+    let is_later = |subject: &Subject| matches!(subject, Subject::MemberSecrets(_) | Subject::AdminSecrets(_));
+    let first_subjects = subjects().into_iter().filter(|subject| !is_later(subject)).collect();
+    let first = vec![
         (
             wire::Hello { agent: "nuthatch/0.1.0".into() }.into(),
             Reply::Welcome(wire::Welcome {
@@ -582,10 +592,10 @@ pub fn calls() -> Vec<(Request, Reply)> {
         (wire::Status {}.into(), Reply::StatusIs(status)),
         (
             wire::ListClients { after: Some(ClientId([0x31; 16])) }.into(),
-            Reply::Clients(wire::Page { items: vec![client_status], more: false }),
+            Reply::Clients(wire::Page { items: vec![client_status()], more: false }),
         ),
         (
-            wire::GetRecords { subjects: subjects(), after: Some((Subject::Keyset, root().public())), all: true }
+            wire::GetRecords { subjects: first_subjects, after: Some((Subject::Keyset, root().public())), all: true }
                 .into(),
             Reply::Records(wire::Page { items: vec![signed()], more: false }),
         ),
@@ -638,7 +648,8 @@ pub fn calls() -> Vec<(Request, Reply)> {
                 more: false,
             }),
         ),
-    ]
+    ];
+    [first, keys::calls()].concat()
 }
 
 pub fn envelope(request: Request) -> Envelope {
@@ -672,6 +683,9 @@ pub fn all() -> Vec<(String, Vec<u8>)> {
     }
     for (name, outcome) in outcomes() {
         add("outcome", name, codec::encode(&outcome));
+    }
+    for (name, bytes) in keys::others() {
+        add("keys", name, bytes);
     }
     for (name, failure) in failures() {
         add("failure", name, codec::encode::<Answer>(&Err(failure)));

@@ -8,7 +8,7 @@ use probe::Plant::{self, *};
 
 use crate::scenario::{
     Scenario, cluster, decay, excess, hostile, interruptions, joins, leases, minority, rebuilds, removals, residents,
-    restores, returns, roster, sharing, split, upgrades,
+    restores, returns, roster, rotations, sharing, split, upgrades,
 };
 
 /// One planted fault.
@@ -457,6 +457,48 @@ pub const ALL: &[Fault] = &[
         wrong: "an admin is removed, and with it the revocations that only one orchestrator had heard of",
         breaks: "I1",
         scenarios: &[&removals::SCENARIO],
+    },
+    Fault {
+        plant: ReplacedServed,
+        wrong: "a machine whose place was taken is served as before",
+        breaks: "I4",
+        scenarios: &[&rotations::SCENARIO],
+    },
+    Fault {
+        plant: AnyKitSucceeds,
+        wrong: "a client gets new keys by the word of any recovery kit",
+        breaks: "I4",
+        scenarios: &[&rotations::SCENARIO],
+    },
+    Fault {
+        plant: RingReplaced,
+        wrong: "whoever has a machine spoils the key ring that its kit needs",
+        breaks: "I8",
+        scenarios: &[&rotations::SCENARIO],
+    },
+    Fault {
+        plant: RotatedTwice,
+        wrong: "two admins who rotate at once give one generation two secrets",
+        breaks: "I8",
+        scenarios: &[&rotations::SCENARIO],
+    },
+    Fault {
+        plant: SecretsForgotten,
+        wrong: "new keys of a client do not open what the old ones made",
+        breaks: "I8",
+        scenarios: &[&rotations::SCENARIO],
+    },
+    Fault {
+        plant: EscrowUnasked,
+        wrong: "a person's machine seals to an escrow key without being asked",
+        breaks: "I5",
+        scenarios: &[&rotations::SCENARIO],
+    },
+    Fault {
+        plant: RootStays,
+        wrong: "a machine goes on believing a root key that was followed by another",
+        breaks: "I1",
+        scenarios: &[&rotations::SCENARIO],
     },
 ];
 

@@ -18,6 +18,7 @@ pub mod residents;
 pub mod restores;
 pub mod returns;
 pub mod roster;
+pub mod rotations;
 pub mod sharing;
 pub mod split;
 pub mod stage;
@@ -67,6 +68,7 @@ pub const ALL: &[&Scenario] = &[
     &rebuilds::SCENARIO,
     &residents::SCENARIO,
     &decay::SCENARIO,
+    &rotations::SCENARIO,
 ];
 
 /// Scenarios that must fail, or the checks are blind.

@@ -103,7 +103,8 @@ pub struct Copies(Arc<Mutex<Kept>>);
 struct Kept {
     keys: BTreeMap<String, KeyCopy>,
     token: Option<String>,
-    root: Option<[u8; 32]>,
+    /// The seeds of the root keys that the cluster has had, in order.
+    roots: Vec<[u8; 32]>,
 }
 
 impl Copies {
@@ -115,19 +116,24 @@ impl Copies {
         Ok(())
     }
 
+    /// Keeps another copy instead: the client has got new keys.
+    pub fn renew(&self, client: &str, copy: KeyCopy) {
+        lock(&self.0).keys.insert(client.to_owned(), copy);
+    }
+
     /// All of them.
     pub fn all(&self) -> BTreeMap<String, KeyCopy> {
         lock(&self.0).keys.clone()
     }
 
-    /// Keeps the seed of the cluster's root key.
+    /// Keeps the seed of the cluster's root key, or of the one that follows it.
     pub fn keep_root(&self, root: [u8; 32]) {
-        lock(&self.0).root = Some(root);
+        lock(&self.0).roots.push(root);
     }
 
-    /// The seed of the cluster's root key.
-    pub fn root(&self) -> Option<[u8; 32]> {
-        lock(&self.0).root
+    /// The seeds of the cluster's root keys, the first one first.
+    pub fn roots(&self) -> Vec<[u8; 32]> {
+        lock(&self.0).roots.clone()
     }
 
     /// Keeps a token for a domain of strangers that nobody in the play redeems.

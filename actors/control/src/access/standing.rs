@@ -28,6 +28,10 @@ pub enum Standing {
     Admin(PublicKey),
     /// A client that was revoked. It hears why, and nothing else.
     Revoked,
+    /// Keys that a client had until its recovery kit gave it others. Likewise.
+    Replaced,
+    /// Somebody with whom this client shares.
+    Guest(ClientId),
     /// Nobody that is known here.
     Stranger,
 }
@@ -44,14 +48,29 @@ impl Standing {
                 return Self::Admin(*key);
             }
         }
-        // A revocation counts even where the log has not told of the client yet.
-        let client = ClientId::of_key(key);
-        if records.client_revoked(&client) && !probe::planted(Plant::RevokedServed) {
-            return Self::Revoked;
+        let Some(holder) = ledger.holder_of(key) else {
+            let owner = ledger.share(key).and_then(|(owner, _)| ledger.enrollment(&owner));
+            return match owner.filter(|owner| !records.keys_revoked(&owner.client, owner.authority)) {
+                Some(owner) => Self::Guest(owner.client),
+                // A revocation counts even where the log has not told of the client yet.
+                None if records.keys_revoked(&ClientId::of_key(key), 1) => Self::Revoked,
+                None => Self::Stranger,
+            };
+        };
+        if holder.keys.tls != *key && !probe::planted(Plant::ReplacedServed) {
+            return Self::Replaced;
         }
-        match ledger.client_by_key(key) {
-            Some(_) => Self::Client(client),
-            None => Self::Stranger,
+        match records.keys_revoked(&holder.client, holder.authority) && !probe::planted(Plant::RevokedServed) {
+            true => Self::Revoked,
+            false => Self::Client(holder.client),
+        }
+    }
+
+    /// The client whose objects it reads: itself, or the one that shares with it.
+    pub fn reads_as(&self) -> Option<ClientId> {
+        match self {
+            Self::Client(client) | Self::Guest(client) => Some(*client),
+            _ => None,
         }
     }
 
@@ -63,6 +82,19 @@ impl Standing {
         }
     }
 
+    /// What it hears whatever it asks, if that is all.
+    pub const fn refusal(&self) -> Option<&'static str> {
+        match self {
+            Self::Revoked => Some(
+                "this client was revoked: ask the operator why. To come back it needs a new token and another data directory; keep this one: its keys open its snapshots, by `nuthatch restore --from-storage`",
+            ),
+            Self::Replaced => Some(
+                "this client's recovery kit has given it other keys than this machine has. If `key rotate` was interrupted here, run it again. If another machine has taken the place of this one, and should not have: `nuthatch recover --new-kit`",
+            ),
+            _ => None,
+        }
+    }
+
     /// How a person would say it.
     const fn said(&self) -> &'static str {
         match self {
@@ -70,6 +102,8 @@ impl Standing {
             Self::Client(_) => "an enrolled client's",
             Self::Admin(_) => "an admin's",
             Self::Revoked => "a revoked client's",
+            Self::Replaced => "one that a client had before",
+            Self::Guest(_) => "that of a share",
             Self::Stranger => {
                 "not known to this cluster: a client has to be enrolled, and an admin's key added as `nuthatch admin create` printed it"
             }
@@ -88,32 +122,37 @@ fn newest_keyset<'a>(records: &'a RecordSet, ledger: &'a Ledger) -> Option<&'a K
 /// Whether someone of this standing may ask for this. What it may be given is
 /// looked at where the request is carried out.
 pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
-    use Standing::{Admin, Client, Orchestrator, Revoked};
-    if *standing == Revoked {
-        return Err(Failure::denied(
-            "this client was revoked: ask the operator why. To come back it needs a new token and another data directory; keep this one: its keys open its snapshots, by `nuthatch restore --from-storage`",
-        ));
+    use Standing::{Admin, Client, Guest, Orchestrator, Stranger};
+    if let Some(why) = standing.refusal() {
+        return Err(Failure::denied(why));
     }
     let (allowed, whom) = match request {
         // `Adopt` is proved by what is in it, not by who calls.
         Request::Hello(_) | Request::Adopt(_) | Request::Speak(_) => (true, "anyone"),
         // A client that lost the answer asks again.
-        Request::Redeem(_) => (matches!(standing, Standing::Stranger | Client(_)), "clients that join"),
+        Request::Redeem(_) => (matches!(standing, Stranger | Client(_)), "clients that join"),
+        Request::FindClient(_) | Request::Succeed(_) => {
+            (matches!(standing, Stranger | Client(_)), "who has a recovery kit")
+        }
+        Request::Configure(_)
+        | Request::MintGets(_)
+        | Request::Survey(_)
+        | Request::GetSecrets(_)
+        | Request::ListShares(_) => (matches!(standing, Client(_) | Guest(_)), "enrolled clients"),
         Request::Release(_)
         | Request::Acknowledge(_)
-        | Request::Configure(_)
         | Request::Watch(_)
         | Request::Grant(_)
         | Request::MintPuts(_)
-        | Request::MintGets(_)
         | Request::Commit(_)
         | Request::Close(_)
-        | Request::Survey(_)
         | Request::CheckStorage(_)
         | Request::Report(_)
         | Request::Appear(_)
         | Request::Separate(_)
-        | Request::Keep(_) => (matches!(standing, Client(_)), "enrolled clients"),
+        | Request::Keep(_)
+        | Request::Deposit(_)
+        | Request::PutShare(_) => (matches!(standing, Client(_)), "enrolled clients"),
         Request::ListAttests(_) => (matches!(standing, Client(_) | Admin(_)), "clients and admins"),
         Request::ListSnapshots(list) => (may_list(standing, list), "that client and admins"),
         Request::Submit(_)
@@ -125,7 +164,9 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::Inspect(_)
         | Request::Examine(_)
         | Request::ListAudit(_)
-        | Request::SetTime(_) => (matches!(standing, Admin(_)), "admins"),
+        | Request::SetTime(_)
+        | Request::ListTenures(_)
+        | Request::Rotate(_) => (matches!(standing, Admin(_)), "admins"),
         Request::PutRelease(_) | Request::GetRecords(_) => {
             (matches!(standing, Admin(_) | Orchestrator(_)), "admins and orchestrators")
         }
@@ -146,7 +187,7 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
 
 fn may_list(standing: &Standing, list: &ListSnapshots) -> bool {
     match (standing, list.client) {
-        (Standing::Client(_), None) => true,
+        (Standing::Client(_) | Standing::Guest(_), None) => true,
         (Standing::Client(caller), Some(client)) => *caller == client,
         (Standing::Admin(_), _) => true,
         _ => false,

@@ -49,6 +49,15 @@ pub fn may_get(ledger: &Ledger, client: &ClientId, request: &MintGets) -> Result
     }
 }
 
+/// Whether somebody with whom this client shares may be given all these rights to read: none is for a commit, which
+/// has the client's key ring.
+pub fn guest_may_get(ledger: &Ledger, owner: &ClientId, request: &MintGets) -> Result<(), Failure> {
+    match request.objects.iter().find(|key| matches!(key.place, Place::Snapshot(_))) {
+        None => may_get(ledger, owner, request),
+        Some(key) => Err(Failure::denied(format!("{key} is not shared"))),
+    }
+}
+
 /// Whether this client may say that these objects are damaged.
 pub fn may_report(ledger: &Ledger, client: &ClientId, request: &Report) -> Result<(), Failure> {
     let enrollment = enrollment(ledger, client)?;

@@ -32,10 +32,11 @@ impl Ledger {
         let Payload::Keyset(keyset) = record.payload() else {
             return Err(Failure::invalid("this record is not a keyset"));
         };
-        if *record.author() != self.root {
+        let number = record.version().keyset;
+        let is_earlier = self.keyset().is_some_and(|(current, _)| number < current);
+        if record.keyset_under(&if is_earlier { self.root } else { self.root() }).is_none() {
             return Err(Failure::denied("this keyset is not signed by the cluster's root key: sign it with that one"));
         }
-        let number = record.version().keyset;
         if let Some(current) = &self.keyset {
             // Whoever proposes an older one has not heard of this one yet, and can go on.
             if number < current.number || *record.hash() == current.hash {

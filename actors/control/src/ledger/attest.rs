@@ -131,11 +131,6 @@ impl Ledger {
         }
     }
 
-    fn holder(&mut self, client: &ClientId) -> Result<&mut Client, Failure> {
-        let holder = self.clients.get_mut(client).map(Arc::make_mut);
-        holder.ok_or_else(|| Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())))
-    }
-
     /// What shows which chunks a client's snapshots need.
     pub fn keepers(&self, client: &ClientId) -> &[KeeperKey] {
         self.clients.get(client).map_or(&[], |client| &client.keeping.keepers)

@@ -38,7 +38,7 @@ impl Ledger {
     pub(super) fn witness(&mut self, signed: &SignedRecord) -> Result<(), Failure> {
         let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
         let is_keyset = matches!(record.payload(), Payload::Keyset(_));
-        let name = if *record.author() == self.root && is_keyset {
+        let name = if record.keyset_under(&self.root()).is_some() {
             "root".to_owned()
         } else {
             let admins = self.keyset.iter().flat_map(|admitted| &admitted.keyset.admins);

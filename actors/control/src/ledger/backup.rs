@@ -28,6 +28,8 @@ pub struct Fingerprint {
     pub records: Hash,
     /// How many clients there are.
     pub clients: u64,
+    /// How often their keys have changed.
+    pub key_changes: u64,
     /// How many objects are in doubt.
     pub doubted: u64,
     /// The last entry that was applied.
@@ -47,8 +49,8 @@ pub struct Last {
 
 impl Fingerprint {
     /// What is known nowhere else.
-    fn only_here(&self) -> (Hash, u64, u64) {
-        (self.records, self.clients, self.doubted)
+    fn only_here(&self) -> (Hash, u64, u64, u64) {
+        (self.records, self.clients, self.key_changes, self.doubted)
     }
 }
 
@@ -144,7 +146,8 @@ mod tests {
         assert!(super::kept(&backups[..16], 16).iter().all(|kept| *kept));
     }
 
-    const NOW: Fingerprint = Fingerprint { records: Hash([1; 32]), clients: 3, doubted: 0, applied: 90 };
+    const NOW: Fingerprint =
+        Fingerprint { records: Hash([1; 32]), clients: 3, key_changes: 0, doubted: 0, applied: 90 };
 
     fn last(of: Fingerprint, secs: u64, bytes: u64) -> Option<Last> {
         Some(Last { of, age: Duration::from_secs(secs), bytes })
@@ -159,6 +162,7 @@ mod tests {
         for before in [
             Fingerprint { records: Hash([2; 32]), ..NOW },
             Fingerprint { clients: 2, ..NOW },
+            Fingerprint { key_changes: 1, ..NOW },
             Fingerprint { doubted: 1, ..NOW },
         ] {
             assert!(

@@ -48,7 +48,7 @@ impl Ledger {
 
     /// Begins a lost ledger again. How many items are there.
     pub(super) fn found(&mut self, signed: &Signed) -> Result<u64, Failure> {
-        let charter = Charter::open(signed, &self.root).map_err(refused)?;
+        let charter = Charter::open(signed, &self.cluster, &self.root()).map_err(refused)?;
         if let Some(import) = self.import.as_ref().filter(|import| import.charter == charter) {
             return Ok(import.place);
         }
@@ -72,6 +72,7 @@ impl Ledger {
         self.tokens.clear();
         self.open.clear();
         self.reuse.clear();
+        self.later_keys.clear();
         self.import = Some(Import { charter, place: 0, digest: EMPTY_DIGEST });
     }
 
@@ -160,13 +161,15 @@ impl Ledger {
             | Item::Lost { repository, domain, .. } => {
                 self.reuse.entry((*repository, *domain)).or_default().put(item);
             }
+            Item::Tenure(client, tenure) => self.put_tenure(client, tenure.clone()).ok_or_else(unknown)?,
+            Item::Custody(client, custody) => self.holder(client)?.custody = Some(*custody),
             Item::Leap { from, to } => self.time.take_leap(*from, *to),
             Item::Reading { decided, clock } => self.time.take_reading(*decided, *clock),
         }
         Ok(())
     }
 
-    /// Everything that another ledger needs to go on where this one is: tokens are left
+    /// Everything that another ledger needs to go on where this one is: tokens and shares are left
     /// out, which are void then, and leases that are open are as if they had been closed.
     pub fn items(&self) -> impl Iterator<Item = Item> {
         let clients = self.clients.iter().flat_map(|(id, client)| {
@@ -177,7 +180,9 @@ impl Ledger {
                 let left = left.map(|lease| Item::Left { client: *id, repository: *repository, lease });
                 chain.snapshots.values().cloned().map(Item::Snapshot).chain(left)
             });
-            std::iter::once(first).chain(rest)
+            let tenures = client.tenures.iter().map(|tenure| Item::Tenure(*id, tenure.clone()));
+            let custody = client.custody.map(|custody| Item::Custody(*id, custody));
+            std::iter::once(first).chain(tenures).chain(custody).chain(rest)
         });
         let reuse = self.reuse.iter().flat_map(|((repository, domain), reuse)| reuse.items(*repository, *domain));
         clients.chain(reuse).chain(self.time.items())

@@ -98,7 +98,7 @@ impl Chain {
     }
 
     /// Ends the open lease without a commit: what was stored under it is there to be used.
-    fn close(&mut self) -> Option<LeaseId> {
+    pub fn close(&mut self) -> Option<LeaseId> {
         let closed = self.lease.take()?.id;
         self.left.push(closed);
         keep_newest(&mut self.left, limits::LEFT_LEASES_MAX);

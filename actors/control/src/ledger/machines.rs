@@ -102,7 +102,12 @@ impl Machines {
 
     /// When any of them was last heard of.
     pub fn last(&self) -> Option<UnixMillis> {
-        self.known.last().map(|known| known.machine.seen)
+        self.newest().map(|machine| machine.seen)
+    }
+
+    /// The one that was.
+    pub fn newest(&self) -> Option<&Machine> {
+        self.known.last().map(|known| &known.machine)
     }
 
     /// Dates them again.

@@ -23,11 +23,11 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{
     Client, Ledger,
     admit::Admitted,
-    attest::Keeping,
     doubts::Doubted,
     found::Import,
     lease::Chain,
     publish::{Claim, Published, Reuse},
+    shares::Shares,
 };
 
 /// Snapshots in one part: a client's next one writes half of them again, on average.
@@ -52,6 +52,10 @@ pub enum PartKey {
     Client(ClientId, OfClient),
     /// Something of what a domain's members share in a repository.
     Reuse(RepositoryId, DomainId, OfReuse),
+    /// How often clients' keys have changed. Level 3.
+    KeyChanges,
+    /// The newest generation of a domain. Level 3.
+    Rotation(DomainId),
 }
 
 /// What there is of a client.
@@ -63,8 +67,14 @@ pub enum OfClient {
     Chain(RepositoryId),
     /// Some of its snapshots there: those whose sequence number, divided, is this.
     Snapshots(RepositoryId, u64),
-    /// What was found of its snapshots. Level 3.
+    /// What was found of its snapshots.
     Keeping,
+    /// Its keys under the authority of this number. Level 3.
+    Tenure(u64),
+    /// Who can open its backups. Level 3.
+    Custody,
+    /// What it shares. Level 3.
+    Shares,
 }
 
 /// What there is of what is shared. Objects are divided by the first byte of their SHA-256, lost leases by that of
@@ -110,7 +120,8 @@ impl Ledger {
             changed(parts(before), parts(now))
         });
         let of_cluster = before.map(Self::of_cluster).unwrap_or_default();
-        changed(of_cluster, self.of_cluster()).into_iter().chain(tokens).chain(clients).chain(reuse)
+        let of_keys = changed(before.map(Self::of_keys).unwrap_or_default(), self.of_keys());
+        changed(of_cluster, self.of_cluster()).into_iter().chain(tokens).chain(clients).chain(reuse).chain(of_keys)
     }
 
     /// Takes a part of another ledger. All of them make an empty one equal to that, if those of a client come in order.
@@ -129,9 +140,7 @@ impl Ledger {
             PartKey::Token(token) => _ = self.tokens.insert(token, read(bytes)?),
             PartKey::Client(id, OfClient::Enrollment) => {
                 let (enrollment, welcomed, machines) = read(bytes)?;
-                let keeping = Keeping::default();
-                let client = Client { enrollment, welcomed, machines, chains: BTreeMap::new(), keeping };
-                self.clients.insert(id, Arc::new(client));
+                self.clients.insert(id, Arc::new(Client { machines, ..Client::new(enrollment, welcomed) }));
             }
             PartKey::Client(id, OfClient::Chain(repository)) => {
                 let chain: Chain = read_chain(bytes)?;
@@ -145,6 +154,11 @@ impl Ledger {
                 chain.snapshots.extend(snapshots.into_iter().map(|snapshot| (snapshot.commit.sequence, snapshot)));
             }
             PartKey::Client(id, OfClient::Keeping) => self.client_mut(&id)?.keeping = read(bytes)?,
+            PartKey::Client(id, OfClient::Tenure(_)) => self.put_tenure(&id, read(bytes)?).ok_or_else(no_client)?,
+            PartKey::Client(id, OfClient::Custody) => self.client_mut(&id)?.custody = Some(read(bytes)?),
+            PartKey::Client(id, OfClient::Shares) => self.put_shares(&id, read(bytes)?).ok_or_else(no_client)?,
+            PartKey::KeyChanges => self.key_changes = read(bytes)?,
+            PartKey::Rotation(domain) => _ = self.rotations.insert(domain, read(bytes)?),
             PartKey::Reuse(repository, domain, part) => {
                 self.reuse.entry((repository, domain)).or_default().put_part(part, bytes)?;
             }
@@ -153,7 +167,7 @@ impl Ledger {
     }
 
     fn client_mut(&mut self, id: &ClientId) -> Result<&mut Client, DecodeError> {
-        self.clients.get_mut(id).map(Arc::make_mut).ok_or_else(|| misplaced("it is about a client that is not there"))
+        self.clients.get_mut(id).map(Arc::make_mut).ok_or_else(no_client)
     }
 
     /// What is about nobody alone.
@@ -167,16 +181,27 @@ impl Ledger {
         parts.extend(encoded(gathered(audit), PartKey::Audit));
         parts
     }
+
+    /// The same, of level 3.
+    fn of_keys(&self) -> Parts {
+        let changes = (self.key_changes > 0).then(|| (PartKey::KeyChanges, codec::encode(&self.key_changes)));
+        let rotations = self.rotations.iter().map(|(domain, last)| (PartKey::Rotation(*domain), codec::encode(last)));
+        changes.into_iter().chain(rotations).collect()
+    }
 }
 
 impl Client {
     fn parts(&self, id: ClientId) -> Parts {
-        let Self { enrollment, welcomed, machines, chains, keeping } = self;
+        let Self { enrollment, welcomed, machines, chains, keeping, tenures, custody, shares } = self;
         let enrollment = codec::encode(&(enrollment, welcomed, machines));
         let mut parts = Parts::from([(PartKey::Client(id, OfClient::Enrollment), enrollment)]);
         if !keeping.is_empty() {
             parts.insert(PartKey::Client(id, OfClient::Keeping), codec::encode(keeping));
         }
+        let part = |of: OfClient, bytes| (PartKey::Client(id, of), bytes);
+        parts.extend(tenures.iter().map(|tenure| part(OfClient::Tenure(tenure.number), codec::encode(tenure))));
+        parts.extend(custody.iter().map(|custody| part(OfClient::Custody, codec::encode(custody))));
+        parts.extend((*shares != Shares::default()).then(|| part(OfClient::Shares, codec::encode(shares))));
         for (repository, Chain { lease, snapshots, left, attempts }) in chains {
             let chain = codec::encode(&(lease, left, attempts));
             parts.insert(PartKey::Client(id, OfClient::Chain(*repository)), chain);
@@ -262,6 +287,10 @@ const WHAT: &str = "part of the ledger";
 
 fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     codec::decode(WHAT, bytes)
+}
+
+fn no_client() -> DecodeError {
+    misplaced("it is about a client that is not there")
 }
 
 fn misplaced(reason: &str) -> DecodeError {

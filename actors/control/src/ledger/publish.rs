@@ -177,7 +177,13 @@ impl Reuse {
                 self.doubts.insert(Doubted { doubt: *doubt, epoch: *epoch, own: *own });
             }
             Item::Lost { client, lease, .. } => _ = self.lost.insert((*client, *lease)),
-            Item::Client { .. } | Item::Snapshot(_) | Item::Left { .. } | Item::Leap { .. } | Item::Reading { .. } => {}
+            Item::Client { .. }
+            | Item::Tenure(..)
+            | Item::Custody(..)
+            | Item::Snapshot(_)
+            | Item::Left { .. }
+            | Item::Leap { .. }
+            | Item::Reading { .. } => {}
         }
     }
 

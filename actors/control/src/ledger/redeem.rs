@@ -105,6 +105,9 @@ impl Ledger {
         if self.has_role(&redemption.keys.tls) {
             return Err(Failure::denied("this key belongs to an orchestrator or an admin: a client needs its own"));
         }
+        if self.later_keys.contains_key(&redemption.keys.tls) {
+            return Err(Failure::denied("these keys are enrolled already: to enroll again, make new keys"));
+        }
         let kit = self.read_authority(&redemption.authority, &client, &redemption.keys)?;
         let terms = self.read_terms(terms, &redemption.token)?;
         let (decided, name) = (self.decided(), redemption.token.short());

@@ -38,6 +38,17 @@ impl Ledger {
         self.clients.get(client).into_iter().flat_map(|client| client.machines.several(now)).cloned().collect()
     }
 
+    /// The machine that last worked as a client.
+    pub fn last_machine(&self, client: &ClientId) -> Option<&Machine> {
+        self.clients.get(client)?.machines.newest()
+    }
+
+    /// The clients that were copies of this one, or of its copies.
+    pub fn copies(&self, client: &ClientId) -> impl Iterator<Item = &Enrollment> {
+        let was_it = |other: &&Enrollment| self.formers(&other.client).any(|former| former.client == *client);
+        self.enrollments().filter(|other| other.former.is_some()).filter(was_it)
+    }
+
     /// How many clients there are as which several machines work.
     pub fn shared_clients(&self) -> u64 {
         let now = self.decided();
@@ -61,8 +72,8 @@ impl Ledger {
         if self.enrollment(&id).is_some() {
             return self.separate_again(place, &from, (&id, keys), mark);
         }
-        if self.has_role(&keys.tls) {
-            return Err(Failure::denied("this key belongs to an orchestrator or an admin: a client needs its own"));
+        if self.is_taken(&keys.tls) {
+            return Err(Failure::denied("this key belongs to somebody else: a client needs its own"));
         }
         let kit = self.read_authority(&authority, &id, &keys)?;
         let eldest = self.eldest(&from);

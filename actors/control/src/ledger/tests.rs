@@ -2,6 +2,7 @@ mod attest;
 mod audit;
 mod events;
 mod founding;
+mod keys;
 mod level;
 mod separate;
 mod sharing;
@@ -12,7 +13,10 @@ use protocol::{
     crypto::sign::{self, Signed},
     decided::{Doubt, Redemption},
     failure::Code,
-    format::{commit::CommitFacts, kit::Kit},
+    format::{
+        commit::CommitFacts,
+        kit::{Authority, Kit},
+    },
     ids::{AttemptId, LeaseId, SnapshotId},
     record::Payload,
 };
@@ -115,16 +119,17 @@ fn a_recovery_kit_answers_for_the_keys_that_come_with_it() {
         apply(&mut ledger, 1, redeem(terms.clone(), signed)).map_err(|failure| failure.code)
     };
     let commit = keys(1).commit;
+    let first = Authority::open(&kit.authorize(key(ROOT), client(1), keys(2).commit)).unwrap();
     for forged in [
-        kit.authorize(key(ADMINS[0]), client(1), 1, commit),
-        kit.authorize(key(ROOT), client(2), 1, commit),
-        kit.authorize(key(ROOT), client(1), 2, commit),
-        kit.authorize(key(ROOT), client(1), 1, keys(2).commit),
-        Signed { author: key(1), ..kit.authorize(key(ROOT), client(1), 1, commit) },
+        kit.authorize(key(ADMINS[0]), client(1), commit),
+        kit.authorize(key(ROOT), client(2), commit),
+        kit.authorize_next(&first, commit),
+        kit.authorize(key(ROOT), client(1), keys(2).commit),
+        Signed { author: key(1), ..kit.authorize(key(ROOT), client(1), commit) },
     ] {
         assert_eq!(with(forged), Err(Code::Denied));
     }
-    assert!(with(kit.authorize(key(ROOT), client(1), 1, commit)).is_ok());
+    assert!(with(kit.authorize(key(ROOT), client(1), commit)).is_ok());
 }
 
 #[test]

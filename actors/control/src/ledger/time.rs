@@ -196,7 +196,7 @@ impl Ledger {
     /// Sets the decided time back to the clocks, and dates again what was dated wrongly. A time
     /// that is not ahead stays.
     pub(super) fn set_time(&mut self, signed: &Signed) -> Result<UnixMillis, Failure> {
-        let check = TimeCheck::open(signed, &self.root).map_err(refused)?;
+        let check = TimeCheck::open(signed, &self.cluster, &self.root()).map_err(refused)?;
         let clock = self.time.clock;
         if check.now.0.abs_diff(clock.0) > limits::CLOCKS_APART_MS_MAX {
             return Err(Failure::invalid(format!(

@@ -318,7 +318,7 @@ impl Assembly {
     /// Stores a node, unless the parent or this job has it.
     fn node(&mut self, node: Node) -> Result<ChunkRef, RepoError> {
         let keys = &self.arguments.keys;
-        let key = keys.secrets.nodes.key(&node);
+        let key = keys.secrets.own.nodes.key(&node);
         if let Some(known) = self.arguments.known_trees.get(&key) {
             return Ok(known.reference);
         }

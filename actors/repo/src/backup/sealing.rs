@@ -21,7 +21,7 @@ use crate::{
     context::Context,
     error::RepoError,
     index::Index,
-    keys::{Keys, OWN},
+    keys::Keys,
     seal::Sealer,
 };
 
@@ -180,7 +180,7 @@ impl Work {
 
     /// Under what a chunk of the batch is sealed.
     fn under(&self, keys: &Keys, number: usize) -> Under {
-        if self.batch.private.contains(&number) { Under::Own(OWN) } else { keys.newest() }
+        if self.batch.private.contains(&number) { keys.newest_own() } else { keys.newest() }
     }
 
     fn seal_these(&mut self, keys: &Keys, numbers: &[usize]) -> Result<(), RepoError> {

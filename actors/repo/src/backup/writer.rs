@@ -13,6 +13,7 @@ use protocol::{
     codec::{blob::Blob, extensions::Extensions},
     format::{
         commit::{CommitBody, CommitObject},
+        kit::SealedRing,
         manifest::{Manifest, Owner},
     },
     ids::SnapshotId,
@@ -38,7 +39,6 @@ use crate::{
     context::Context,
     error::{Kind, RepoError},
     index::Index,
-    keys::OWN,
     paths,
     progress::Progress,
     seal::Sealer,
@@ -370,7 +370,7 @@ impl WriterState {
             root,
         };
         let (manifest, nodes) = Sealer::new(keys.domain.codec)?.seal_manifest(keys, &job.lease.id, &manifest);
-        let (authority, ring) = keys.for_kit();
+        let SealedRing { authority, ring, .. } = keys.for_kit()?.clone();
         let body = CommitBody {
             repository: keys.repository,
             domain: keys.domain.id,
@@ -387,7 +387,7 @@ impl WriterState {
             bytes_stored: self.bytes_stored,
             authority,
             ring,
-            own: OWN,
+            own: keys.secrets.own.number,
             manifest: Blob(manifest),
             more: Extensions::default(),
         };

@@ -11,6 +11,7 @@ use protocol::{
     },
     ids::{Sha256, SnapshotId},
     names::ObjectName,
+    share::Excerpt,
 };
 
 use crate::{
@@ -37,6 +38,14 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// What a guest is shown in the place of a snapshot.
+    pub fn of_excerpt(excerpt: &Excerpt) -> Result<Self, RepoError> {
+        let (object, commit) = (excerpt.object, excerpt.commit.clone());
+        let manifest = Manifest::decode(&excerpt.manifest.0, &commit.nodes);
+        let manifest = manifest.map_err(|error| RepoError::decoding("the share", error))?;
+        Ok(Self { id: SnapshotId(object.hash.0), object, commit, manifest })
+    }
+
     /// The root directory, if it was backed up itself.
     pub fn root(&self) -> Option<Entry> {
         let is_source = self.manifest.paths.iter().any(|path| path.0 == b"/");
@@ -51,6 +60,9 @@ impl Snapshot {
 
 /// Reads a snapshot's commit and manifest, and checks hash, signature and owner.
 pub async fn show(context: &Context, object: ObjectName) -> Result<Snapshot, RepoError> {
+    if let Some(excerpt) = &context.keys.excerpt {
+        return Snapshot::of_excerpt(excerpt);
+    }
     let bytes = context.objects.get(&context.keys.commit(object), None).await?;
     open(&context.keys, object, &bytes)
 }
@@ -61,11 +73,18 @@ fn open(keys: &Keys, object: ObjectName, bytes: &[u8]) -> Result<Snapshot, RepoE
         return Err(RepoError::corrupt(format!("commit {key} is damaged: its bytes do not match its name")));
     }
     let fail = |error| RepoError::decoding(format_args!("commit {key}"), error);
-    let commit = CommitObject::open(bytes, &keys.commit_key()).map_err(fail)?;
+    let commit = CommitObject::open(bytes, keys.commit_keys()).map_err(|error| {
+        match CommitBody::with_authority(bytes, &keys.client) {
+            Ok((_, later)) if later.commit_keys().iter().any(|key| keys.commit_keys().contains(key)) => {
+                RepoError::invalid("it was made after its client had got new keys: its newest recovery kit opens it")
+            }
+            _ => fail(error),
+        }
+    })?;
     if commit.repository != keys.repository || commit.client != keys.client || commit.lease != object.lease {
         return Err(RepoError::corrupt(format!("commit {key} was made for another repository, client or lease")));
     }
-    let manifest = Opener::new()?.open_manifest(keys, &commit.lease, &commit.manifest.0, &commit.nodes);
+    let manifest = Opener::new()?.open_manifest(keys, &commit);
     let manifest = manifest.map_err(|error| RepoError::corrupt(format!("commit {key} is damaged")).because(error))?;
     Ok(Snapshot { id: SnapshotId(object.hash.0), object, commit, manifest })
 }
@@ -81,6 +100,9 @@ pub async fn show_all(context: &Context, objects: &[ObjectName]) -> Vec<Result<S
 
 async fn show_kept(context: &Context, object: ObjectName, silent: &OnceLock<RepoError>) -> Result<Snapshot, RepoError> {
     let keys = &context.keys;
+    if keys.excerpt.is_some() {
+        return show(context, object).await;
+    }
     let name = keys.cache_name(b"cmmt", &[object.to_string().as_bytes()]);
     if let Some(bytes) = context.cache.get(&name).await
         && let Ok(snapshot) = open(keys, object, &bytes)

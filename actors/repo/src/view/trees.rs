@@ -90,6 +90,10 @@ impl TreeReader {
 
     /// Reads a node by its id, from the cache or from one of its homes, the first of which `open` takes.
     async fn read<T>(&self, id: &ChunkId, open: &mut Open<'_, T>) -> Result<T, RepoError> {
+        let mut shared = self.context.keys.excerpt.iter().flat_map(|excerpt| &excerpt.nodes);
+        if let Some(sealed) = shared.find(|sealed| chunk::id_of(&sealed.0) == *id) {
+            return open(&sealed.0);
+        }
         if let Some(sealed) = self.context.cache.get(&id.0).await
             && let Ok(opened) = open(&sealed)
         {
@@ -210,8 +214,12 @@ impl TreeReader {
     /// The chunks that a node needs.
     pub async fn needs(&self, id: &ChunkId) -> Result<Needs, RepoError> {
         let open = &mut |sealed: &[u8]| match chunk::id_of(sealed) == *id {
-            true => node::needs(self.context.keys.secrets.nodes.keeper(), sealed)
-                .map_err(|error| RepoError::decoding(format_args!("tree {id}"), error)),
+            true => {
+                let secrets = &self.context.keys.secrets;
+                let earlier = || secrets.all_own().skip(1).find_map(|own| node::needs(own.nodes.keeper(), sealed).ok());
+                let needs = node::needs(secrets.own.nodes.keeper(), sealed).or_else(|error| earlier().ok_or(error));
+                needs.map_err(|error| RepoError::decoding(format_args!("tree {id}"), error))
+            }
             false => Err(RepoError::corrupt(format!("the bytes of tree {id} do not match its id"))),
         };
         self.read(id, open).await

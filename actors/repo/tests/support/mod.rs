@@ -23,7 +23,7 @@ use protocol::{
     decided::{Lease, ParentSnapshot, View},
     format::{
         keys::{Generation, IndexKeys},
-        kit::Kit,
+        kit::{Kit, OwnSecret},
     },
     ids::{ClientId, DomainId, LeaseId, LineageId, PublicKey, RepositoryId, Sha256},
     names::{ObjectKey, Place},
@@ -238,8 +238,13 @@ pub fn keys(domain: Domain) -> Keys {
 /// Who is made of these bytes. Its kit is `KIT`.
 pub fn author(client: ClientId, signer: u8, secret: u8) -> Author {
     let signer = Signer::from_seed(&[signer; 32]);
-    let authority = KIT.authorize(PublicKey([8; 32]), client, 1, signer.public());
-    Author { client, signer, secret: [secret; 32], authority, ring_key: KIT.ring_key() }
+    let authority = KIT.authorize(PublicKey([8; 32]), client, signer.public());
+    Author {
+        signer,
+        own: vec![OwnSecret { number: 1, secret: [secret; 32] }],
+        authority,
+        ring_key: KIT.first_ring_key(),
+    }
 }
 
 impl World {

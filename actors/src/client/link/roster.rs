@@ -69,7 +69,7 @@ impl Link {
         let Payload::Keyset(keyset) = record.payload() else {
             return Err(Failure::retry("the orchestrator showed something that is not a keyset"));
         };
-        if *record.author() != trust.root {
+        if record.keyset_under(&trust.newest_root()).is_none() {
             return Err(Failure::retry("the orchestrator's keyset is not signed by this cluster's root key"));
         }
         let number = record.version().keyset;
@@ -83,6 +83,7 @@ impl Link {
             return Err(Failure::retry("the orchestrator's keyset does not follow the one that is known"));
         }
         trust.keyset_floor = number;
+        trust.later_root = keyset.later_root().filter(|_| !probe::planted(Plant::RootStays));
         Ok(keyset.clone())
     }
 }

@@ -27,19 +27,20 @@ pub async fn read(
     store: &dyn ObjectStore,
     path: &str,
     clock: &dyn Clock,
-    root: &Signer,
+    (cluster, root): (&ClusterId, &Signer),
     keyset_floor: u64,
     behind: &BTreeSet<PublicKey>,
     spoilt: &mut BTreeSet<ObjectName>,
 ) -> Result<Option<(PublicKey, Remains)>, Failure> {
-    let cluster = ClusterId::of_root(&root.public());
+    let cluster = *cluster;
     let bytes = objects::read(store, path, clock).await?;
     let (author, head) = Head::open(&bytes, &cluster)?;
     // Anybody could copy one to a name that is later than all.
     let own_name = |given: ObjectName| given == name(head.incarnation, head.applied, given.hash);
     let backup = objects::named(path).filter(|given| own_name(*given));
     let backup = backup.ok_or_else(|| Failure::corrupt("it has another name than its author gave it"))?;
-    let number = Record::open(head.keyset.clone(), &cluster)?.version().keyset;
+    let named = Record::open(head.keyset.clone(), &cluster)?;
+    let number = named.version().keyset;
     if behind.contains(&author) || number < keyset_floor {
         return Ok(None);
     }
@@ -51,6 +52,18 @@ pub async fn read(
             "{path}, the newest backup, was written by a newer nuthatch: update this one, and run the command again. If \
              whoever wrote it does not tell the truth, leave it out by --skip-backup"
         )));
+    }
+    if *named.author() != root.public() {
+        return Err(match named.keyset_under(&root.public()) {
+            Some(_) => Failure::denied(format!(
+                "this root key was followed by {}, to which the newest backup is sealed: take the file root.json from \
+                 whoever has made that. If a thief has, leave {backup} out by --skip-backup",
+                named.author().short()
+            )),
+            None => {
+                Failure::invalid(format!("it is sealed to the root key {}, which this is not", named.author().short()))
+            }
+        });
     }
     let sealing = root.sealing();
     let mut records = RecordSet::new(cluster, root.public());
@@ -107,6 +120,7 @@ pub async fn read(
         same_credential: false,
         moved: None,
         is_unmarked: false,
+        level: head.level,
         records,
         secrets,
         items: ledger.items().collect(),

@@ -18,7 +18,7 @@ use protocol::{
     decided::{Enrollment, SnapshotRecord, ledger::Item},
     failure::{Code, Failure},
     format::commit::{CommitFacts, CommitObject},
-    ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
+    ids::{ClientId, LeaseId, PublicKey, RepositoryId, SnapshotId},
     names::{ObjectKey, ObjectName, Place},
     time::UnixMillis,
 };
@@ -76,8 +76,10 @@ pub async fn find(
     let (mut clients, mut tips, mut known): (BTreeMap<ClientId, &Enrollment>, BTreeMap<_, Tip>, BTreeSet<_>) =
         Default::default();
     let mut left: BTreeMap<ClientId, Vec<LeaseId>> = BTreeMap::new();
+    let mut earlier: BTreeMap<ClientId, Vec<PublicKey>> = BTreeMap::new();
     for item in items {
         match item {
+            Item::Tenure(client, tenure) => earlier.entry(*client).or_default().push(tenure.keys.commit),
             Item::Client { enrollment, .. } => _ = clients.insert(enrollment.client, enrollment),
             Item::Snapshot(snapshot) if snapshot.repository == repository => {
                 known.insert(Place::Snapshot(snapshot.client).object(snapshot.commit.object));
@@ -130,7 +132,10 @@ pub async fn find(
                 };
                 known.insert(Place::Snapshot(enrollment.client).object(*name));
                 // What its client has not signed is no snapshot.
-                let Ok(body) = CommitObject::open(&bytes, &enrollment.keys.commit) else { continue };
+                let keys = earlier
+                    .get(&enrollment.client)
+                    .map_or(std::slice::from_ref(&enrollment.keys.commit), Vec::as_slice);
+                let Ok(body) = CommitObject::open(&bytes, keys) else { continue };
                 let its = (enrollment.client, repository, enrollment.domain, name.lease);
                 // The log takes no others, either.
                 let is_own = body.segments.iter().all(|segment| segment.lease == name.lease);

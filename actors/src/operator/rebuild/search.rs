@@ -13,6 +13,7 @@ use super::{
     Remains, Without, backup,
     objects::{named, unusable},
 };
+use crate::client::Trust;
 
 /// Backups of which is told why they could not be used.
 const SKIPPED_MAX: usize = 16;
@@ -34,8 +35,9 @@ impl Search {
         store: &dyn ObjectStore,
         root: &Signer,
         without: &Without,
-        keyset_floor: u64,
+        known: &Trust,
     ) -> Result<Self, Failure> {
+        let (cluster, keyset_floor) = (known.cluster(), known.keyset_floor);
         let heads = store.list(HEADS).await.map_err(unusable)?;
         let is_left_out = |path: &str| named(path).is_some_and(|name| without.backups.contains(&name));
         let (mut skipped, mut found) = (Vec::new(), None);
@@ -49,7 +51,7 @@ impl Search {
                 if place.is_some() && place != own_place {
                     break;
                 }
-                match backup::read(store, path, &*env.clock, root, floor, &behind, &mut spoilt).await {
+                match backup::read(store, path, &*env.clock, (&cluster, root), floor, &behind, &mut spoilt).await {
                     Ok(Some((author, remains))) => {
                         if remains.keyset.0 < keyset_floor {
                             behind.insert(author);

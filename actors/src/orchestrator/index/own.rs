@@ -142,7 +142,7 @@ async fn read(
         Err(error) => return Ok(denied(&key, client, &error.to_string())),
     };
     let scope = whole.segment.scope();
-    if Some(*whole.segment.author()) != store.commit_key(client) {
+    if !store.commit_keys(client).contains(whole.segment.author()) {
         return Ok(denied(&key, client, "another key than this client's signed it"));
     }
     if scope.repository != store.repository || scope.domain != store.domain {

@@ -111,9 +111,9 @@ impl DomainStore {
         run_blocking(&*self.env.blocking, work).await
     }
 
-    /// Who signs a client's own segments.
-    pub fn commit_key(&self, client: &ClientId) -> Option<PublicKey> {
-        self.log().ledger().read().enrollment(client).map(|enrollment| enrollment.keys.commit)
+    /// Who may have signed a client's commits and own segments.
+    pub fn commit_keys(&self, client: &ClientId) -> Vec<PublicKey> {
+        self.log().ledger().read().commit_keys(client)
     }
 
     /// Whom a client goes back to, if its machine was copied: together they are believed of as much as one.

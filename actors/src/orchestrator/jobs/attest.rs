@@ -226,8 +226,7 @@ impl Work {
             Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => return Ok(None),
             Err(error) => return Err(unanswered(&error)),
         };
-        let Some(commit_key) = store.commit_key(&snapshot.client) else { return Ok(None) };
-        match CommitObject::open(&bytes, &commit_key) {
+        match CommitObject::open(&bytes, &store.commit_keys(&snapshot.client)) {
             Ok(body) => Ok(Some([body.nodes, body.held].concat())),
             // A newer program wrote it: nothing is lost.
             Err(error) if error.is_ours() => Err(Failure::invalid(error.to_string())),

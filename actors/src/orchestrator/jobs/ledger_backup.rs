@@ -329,6 +329,7 @@ impl Work {
         Some(Fingerprint {
             records: records.digest(),
             clients: ledger.enrollments().len() as u64,
+            key_changes: ledger.key_changes(),
             doubted: ledger.reuses().map(|(_, reuse)| reuse.doubted().count() as u64).sum(),
             applied: ledger.changed().unwrap_or_default(),
         })
@@ -357,7 +358,7 @@ impl Work {
             more: Extensions::default(),
         };
         let root =
-            sealing_key(ledger.root()).inspect_err(|error| tracing::warn!(%error, "no backup can be sealed")).ok()?;
+            sealing_key(records.root()).inspect_err(|error| tracing::warn!(%error, "no backup can be sealed")).ok()?;
         let author = self.context.identity.signer();
         Some(Arc::new(Content { of, head, ledger, records, secrets, root, author }))
     }

@@ -64,8 +64,15 @@ async fn speeches(context: &Context) -> Vec<(NodeId, wire::Speech)> {
     futures_util::future::join_all(calls).await.into_iter().flatten().collect()
 }
 
-/// Raises the log to the next level, if all of the roster speak it. For the leader.
+/// Raises the log as far as all of the roster speak. For the leader.
 pub async fn raise_level(context: &Context) -> Result<(), Failure> {
+    for _ in context.levels.first..context.levels.last {
+        raise_once(context).await?;
+    }
+    Ok(())
+}
+
+async fn raise_once(context: &Context) -> Result<(), Failure> {
     let (level, roster) = {
         let ledger = context.log.ledger().read();
         let Some((_, keyset)) = ledger.keyset() else { return Ok(()) };
@@ -95,7 +102,8 @@ pub async fn raise_level(context: &Context) -> Result<(), Failure> {
 /// the others by this one's.
 pub async fn ask_for_keyset(context: &Context) -> Result<(), Failure> {
     let Some(own) = context.records.set().read().keyset_record().cloned() else { return Ok(()) };
-    let adopt = || wire::Adopt { keyset: own.signed().clone(), root: *own.author(), proof: Hash::default() };
+    let Some(root) = own.first_root() else { return Ok(()) };
+    let adopt = || wire::Adopt { keyset: own.signed().clone(), root, proof: Hash::default() };
     let asked = context.peers.others().into_iter().map(|other| async move {
         let hello = wire::Hello { agent: crate::AGENT.into() };
         let shown = context.peers.call(other.id(), hello, PASS_ON_PATIENCE).await.ok()?.keyset?;

@@ -20,6 +20,8 @@ const CLOSES_MAX: usize = 64;
 const ROUNDS_PER_KEYSET: u64 = 8;
 /// Rounds after which the others are asked what they speak.
 const ROUNDS_PER_LEVEL: u64 = 4;
+/// In so many first rounds they are asked each time: clients wait for the log of a new cluster.
+const ROUNDS_EARLY: u64 = 16;
 
 /// Starts it.
 pub async fn start(
@@ -144,7 +146,7 @@ impl State {
         if let Err(failure) = roster::follow_roster(&self.context).await {
             tracing::warn!(%failure, "the voters do not follow the roster yet");
         }
-        if self.rounds.is_multiple_of(ROUNDS_PER_LEVEL)
+        if (self.rounds < ROUNDS_EARLY || self.rounds.is_multiple_of(ROUNDS_PER_LEVEL))
             && let Err(failure) = roster::raise_level(&self.context).await
         {
             tracing::warn!(%failure, "the log was not raised to its next level");

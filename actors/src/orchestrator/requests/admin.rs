@@ -12,7 +12,7 @@ use futures_util::{StreamExt as _, stream};
 use protocol::{
     decided::{Command, Decided, Enrollment, audit::AuditEntry},
     failure::Failure,
-    ids::{ClientId, NodeId, RepositoryId, TokenId},
+    ids::{NodeId, PublicKey, RepositoryId, TokenId},
     names::MARKER,
     record::{Payload, Record, SecretId, SignedRecord, Storage, Subject, TokenTerms},
     time::UnixMillis,
@@ -21,7 +21,10 @@ use protocol::{
 
 use crate::{
     consensus::unexpected,
-    orchestrator::{context::Context, requests::not_here_yet},
+    orchestrator::{
+        context::Context,
+        requests::{client_status, not_here_yet},
+    },
 };
 
 /// How long a storage may take to tell of its marker: less than whoever asks waits.
@@ -32,7 +35,7 @@ const STORAGES_AT_A_TIME: usize = 16;
 /// Takes records from an admin, and passes them on.
 pub async fn submit(context: &Context, call: wire::Submit) -> Result<(), Failure> {
     let records = context.records.open(call.records)?;
-    let is_act = |record: &&Record| !matches!(record.payload(), Payload::Address(_));
+    let is_act = |record: &&Record| !matches!(record.payload(), Payload::Address(_) | Payload::MemberSecrets(_));
     let acts = records.iter().filter(is_act).map(|record| record.signed().clone()).collect();
     check_authors(context, &records)?;
     let push = wire::Push { records: records.iter().map(|record| record.signed().clone()).collect() };
@@ -82,18 +85,10 @@ pub async fn list_clients(
     call: &wire::ListClients,
 ) -> Result<wire::Page<wire::ClientStatus>, Failure> {
     context.log.sync().await?;
-    let connected: BTreeSet<ClientId> =
-        context.connections.open().iter().map(|(key, _)| ClientId::of_key(key)).collect();
+    let connected: BTreeSet<PublicKey> = context.connections.open().into_iter().map(|(key, _)| key).collect();
     let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
-    let status = |enrollment: &Enrollment| wire::ClientStatus {
-        enrollment: enrollment.clone(),
-        revoked: records.client_revoked(&enrollment.client),
-        connected: connected.contains(&enrollment.client),
-        snapshots: ledger.snapshots_count(&enrollment.client) as u64,
-        newest: ledger.snapshot_newest(&enrollment.client).map(|snapshot| snapshot.at),
-        lease: ledger.leases(&enrollment.client).next().map(|lease| lease.id),
-        machines: ledger.machines(&enrollment.client),
-        more: Default::default(),
+    let status = |enrollment: &Enrollment| {
+        client_status(&records, &ledger, enrollment, connected.contains(&enrollment.keys.tls))
     };
     Ok(wire::Page::of(ledger.enrollments_after(call.after).map(status)))
 }
@@ -135,7 +130,13 @@ pub fn get_records(context: &Context, call: &wire::GetRecords) -> wire::Page<Sig
         let is_public = |record: &&Record| !matches!(record.subject(), Subject::Secret(SecretId::StorageMinting(_)));
         return match call.all {
             true => page(&mut records.iter().filter(is_public)),
-            false => page(&mut records.winners().filter(is_public)),
+            // There is one for each client.
+            false => page(
+                &mut records
+                    .winners()
+                    .filter(is_public)
+                    .filter(|record| !matches!(record.subject(), Subject::MemberSecrets(_))),
+            ),
         };
     }
     let subjects: BTreeSet<Subject> = call.subjects.iter().copied().collect();

@@ -140,7 +140,7 @@ fn gone() -> Failure {
 
 /// What a commit object says, if its form and signature are right.
 fn read(bytes: &[u8], commit_key: &PublicKey) -> Result<ReadCommit, Failure> {
-    let body = CommitObject::open(bytes, commit_key)?;
+    let body = CommitObject::open(bytes, &[*commit_key])?;
     Ok(ReadCommit {
         hash: Sha256::of(bytes),
         author: *commit_key,

@@ -4,17 +4,12 @@
 
 use std::time::Duration;
 
-use protocol::{
-    failure::Failure,
-    ids::{ClientId, DomainId},
-    record::SignedRecord,
-    wire,
-};
+use protocol::{failure::Failure, record::SignedRecord, wire};
 
 use crate::orchestrator::{
     configurations,
     context::Context,
-    requests::{Caller, not_here_yet},
+    requests::{Caller, domain_of, not_here_yet},
 };
 
 /// What is left of a caller's patience when it is told that there is no news: the answer
@@ -22,7 +17,7 @@ use crate::orchestrator::{
 const MARGIN: Duration = Duration::from_secs(5);
 
 pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRecord>, Failure> {
-    let domain = domain_of(context, &caller.client()?)?;
+    let domain = domain_of(context, &caller.reads_as()?)?;
     configurations::configuration(&domain, &context.records.set().read()).ok_or_else(not_here_yet)
 }
 
@@ -44,9 +39,4 @@ pub async fn watch(
         Ok(Err(_)) => Err(Failure::retry("this orchestrator is shutting down")),
         Err(_) => Ok(None),
     }
-}
-
-fn domain_of(context: &Context, client: &ClientId) -> Result<DomainId, Failure> {
-    let ledger = context.log.ledger().read();
-    ledger.enrollment(client).map(|enrollment| enrollment.domain).ok_or_else(not_here_yet)
 }

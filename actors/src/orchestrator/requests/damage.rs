@@ -111,7 +111,7 @@ pub async fn check_storage(
 
 /// What a client reads by.
 pub async fn survey(context: &Context, caller: &Caller<'_>, call: &wire::Survey) -> Result<View, Failure> {
-    let client = caller.client()?;
+    let client = caller.reads_as()?;
     check_repository(context, &client, &call.repository)?;
     match inventory::in_order(context, &call.repository).await {
         // The client may reach the storage though this orchestrator does not.

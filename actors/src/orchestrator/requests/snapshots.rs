@@ -17,7 +17,7 @@ pub async fn list_snapshots(
     caller: &Caller<'_>,
     call: &wire::ListSnapshots,
 ) -> Result<wire::Page<SnapshotRecord>, Failure> {
-    let own = caller.standing.client();
+    let own = caller.standing.reads_as();
     let client = match (own, call.client) {
         (Some(own), None) => own,
         (Some(own), Some(asked)) if own == asked => own,

@@ -38,9 +38,10 @@ pub async fn mint_gets(
     caller: &Caller<'_>,
     call: &wire::MintGets,
 ) -> Result<Vec<wire::ReadTicket>, Failure> {
-    let client = caller.client()?;
+    let client = caller.reads_as()?;
+    let may_get = if caller.standing.client().is_some() { tickets::may_get } else { tickets::guest_may_get };
     context.log.check_clock()?;
-    checked(context, || tickets::may_get(&context.log.ledger().read(), &client, call)).await?;
+    checked(context, || may_get(&context.log.ledger().read(), &client, call)).await?;
     let store = context.secrets.store(&call.repository)?;
     let now = context.env.clock.now();
     let mint = |key: &protocol::names::ObjectKey| {

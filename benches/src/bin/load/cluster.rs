@@ -51,7 +51,7 @@ impl Cluster {
         let admin_seed: [u8; 32] = env.rng.array();
         let keyset = init(&env, "load", &candidates, &root, admin_seed, "operator").await?;
         let addresses = candidates.into_iter().map(|candidate| candidate.address).collect();
-        let trust = Trusted { root: root.public(), keyset_floor: keyset.version().keyset, addresses };
+        let trust = Trusted::new(root.public(), keyset.version().keyset, addresses);
         let operator = Operator::new(&env, admin_seed, trust)?;
         let storage = nodes.storage(RepositoryId(env.rng.array()));
         let storage = operator.add_storage(storage, &credential(), Expect::Nothing).await?;

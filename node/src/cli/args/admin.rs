@@ -1,9 +1,14 @@
 //! What can be asked about admins.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 use protocol::ids::PublicKey;
 
-use super::{HomeArgs, RootKeyArgs, operator::label};
+use super::{
+    HomeArgs, RootKeyArgs,
+    operator::{address, label},
+};
 
 /// Commands about admins.
 #[derive(Debug, Subcommand)]
@@ -12,6 +17,7 @@ pub enum AdminCommand {
     Create(AdminCreate),
     Add(AdminAdd),
     Remove(AdminRemove),
+    Recover(AdminRecover),
     /// List the admins: whose signatures count.
     #[command(after_long_help = "\
 Example:
@@ -48,8 +54,8 @@ pub struct AdminCreate {
 
 /// Let another key sign for this cluster. Needs the root key.
 ///
-/// An admin decides on domains, storages, tokens and revocations; it knows no domain's
-/// secrets unless they are handed over as well.
+/// An admin decides on domains, storages, tokens and revocations; the domains' secrets are
+/// sealed to it.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Example:
@@ -95,6 +101,36 @@ pub struct AdminRemove {
     /// Act, instead of only showing what would happen.
     #[arg(long)]
     pub yes: bool,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub root: RootKeyArgs,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub home: HomeArgs,
+}
+
+/// Become an admin with a copy of the root key, when the operator's machine is gone.
+///
+/// Makes a new operator's directory, with a new admin key, and lets that in. It can do all that
+/// the old one could: the domains' secrets are in the cluster, sealed to the root key. Remove
+/// the old admin afterwards. If the orchestrators are gone too: `cluster rebuild --root-key`.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Example:
+  nuthatch admin recover ann --root-key root.json \\
+    --orchestrator one.example.org:7300
+
+JSON: name, key, keyset, others: [name]")]
+pub struct AdminRecover {
+    /// Whose the new key is, for people: another name than the old one had.
+    #[arg(value_parser = label)]
+    pub name: String,
+    /// A copy of the file root.json of the operator's directory.
+    #[arg(long, value_name = "FILE")]
+    pub root_key: PathBuf,
+    /// Where an orchestrator listens. May be given several times.
+    #[arg(long = "orchestrator", value_name = "HOST:PORT", required = true, value_parser = address)]
+    pub orchestrators: Vec<String>,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub root: RootKeyArgs,

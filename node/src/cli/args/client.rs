@@ -8,6 +8,7 @@ use super::{
     DataArgs, ReadArgs,
     operator::{address, label},
     reading::SnapshotDiff,
+    recover::Owner,
     sources::SourceArgs,
 };
 use crate::settings::units::{duration, size};
@@ -23,7 +24,7 @@ Examples:
   nuthatch enroll --token-file token
   ssh operator nuthatch token create --domain laptops | nuthatch enroll
 
-JSON: client, name, domain, tags, enrolled_ms, data_dir")]
+JSON: client, name, domain, tags, enrolled_ms, data_dir, escrow")]
 pub struct Enroll {
     /// A file with the token on its first line. Without it: standard input.
     #[arg(long, value_name = "FILE")]
@@ -31,6 +32,9 @@ pub struct Enroll {
     /// The machine's name, for people. Default: its host name.
     #[arg(long, value_parser = label)]
     pub name: Option<String>,
+    /// Whose the machine is. Default: personal.
+    #[arg(long, value_enum)]
+    pub owner: Option<Owner>,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub data: DataArgs,

@@ -12,6 +12,7 @@ use super::DataArgs;
 pub enum KeyCommand {
     Export(KeyExport),
     Check(KeyCheck),
+    Rotate(KeyRotate),
     ChangePassphrase(KeyChangePassphrase),
 }
 
@@ -39,6 +40,9 @@ pub struct KeyExport {
     /// Write it to a new file, which only you can read.
     #[arg(long, value_name = "FILE")]
     pub output: Option<PathBuf>,
+    /// A file with the recovery kit, which is not on this machine once it was checked. With `-` it is typed.
+    #[arg(long, value_name = "FILE")]
+    pub kit_file: Option<PathBuf>,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub data: DataArgs,
@@ -47,7 +51,8 @@ pub struct KeyExport {
 /// Read the recovery kit back, from where you keep it.
 ///
 /// Asks for the words from the paper, or takes them from standard input. Until this has gone
-/// well, each backup says that there is no kit.
+/// well, each backup says that there is no kit. Then it is taken off this machine's disk: whoever
+/// has it can take the machine's place.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -56,6 +61,34 @@ Examples:
 
 JSON: client, name, checked_ms")]
 pub struct KeyCheck {
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub data: DataArgs,
+}
+
+/// Give this machine new keys, with its recovery kit.
+///
+/// It stays the client that it is. Copies of its old keys, and what it had sealed to an escrow
+/// key that it no longer agrees to, open nothing that is backed up from then on. Shows first
+/// what would happen, and asks; or acts with --yes.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  nuthatch key rotate
+  nuthatch key rotate --new-kit --kit-file kit --yes
+
+JSON: acted, client; with --yes: name, tags, has_kit, in_escrow; without it:
+would")]
+pub struct KeyRotate {
+    /// A file with the recovery kit, which is not on this machine once it was checked. With `-` it is typed.
+    #[arg(long, value_name = "FILE")]
+    pub kit_file: Option<PathBuf>,
+    /// Make a new recovery kit, too: if others may have this one.
+    #[arg(long)]
+    pub new_kit: bool,
+    /// Act, instead of only showing what would happen.
+    #[arg(long)]
+    pub yes: bool,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub data: DataArgs,

@@ -2,11 +2,15 @@
 
 mod admin;
 mod client;
+mod domain;
+mod escrow;
 mod generate;
 mod key;
 mod operator;
 mod orchestrator;
 mod reading;
+mod recover;
+mod share;
 mod sources;
 mod storage;
 
@@ -15,16 +19,20 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 pub use self::{
-    admin::{AdminAdd, AdminCommand, AdminCreate, AdminRemove},
+    admin::{AdminAdd, AdminCommand, AdminCreate, AdminRecover, AdminRemove},
     client::{Enroll, Reconnect, Separate, SnapshotCommand, SnapshotCreate, SnapshotLs, SnapshotShow, StaminaArgs},
+    domain::{DomainCommand, DomainCreate, DomainNamed, DomainRotate},
+    escrow::{EscrowCommand, EscrowConsent, EscrowCreate, EscrowRecover, EscrowRequest, EscrowSet},
     generate::{Completions, Man},
-    key::{KeyChangePassphrase, KeyCheck, KeyCommand, KeyExport},
+    key::{KeyChangePassphrase, KeyCheck, KeyCommand, KeyExport, KeyRotate},
     operator::{
         ClientCommand, ClientRevoke, ClientShow, ClusterCommand, ClusterInit, ClusterRebuild, ClusterReconnect,
-        ClusterSetTime, DomainCommand, DomainCreate, TokenCommand, TokenCreate, TokenRevoke,
+        ClusterRotateRoot, ClusterSetTime, TokenCommand, TokenCreate, TokenRevoke,
     },
     orchestrator::{OrchestratorAdd, OrchestratorCommand, OrchestratorRemove},
     reading::{ReadArgs, Restore, SnapshotDiff, Verify},
+    recover::Recover,
+    share::{ShareCommand, ShareCreate, ShareEnd},
     sources::{RuleArgs, SourceArgs, StreamArgs},
     storage::{CredentialArgs, FromStorageArgs, StorageAdd, StorageCheck, StorageCommand, StoragePlaceArgs},
 };
@@ -100,7 +108,11 @@ JSON: entries: [number, at_ms, who, act, about, key, version, hash, verified]")]
     /// Look at the machines that have joined, and shut them out.
     #[command(subcommand)]
     Client(ClientCommand),
+    /// Let the company open machines' backups, with a key that is offline.
+    #[command(subcommand)]
+    Escrow(EscrowCommand),
     Enroll(Enroll),
+    Recover(Recover),
     Reconnect(Reconnect),
     Separate(Separate),
     /// Keep what brings this machine's backups back when it is gone; and lock its keys up.
@@ -111,6 +123,9 @@ JSON: entries: [number, at_ms, who, act, about, key, version, hash, verified]")]
     Snapshot(SnapshotCommand),
     Restore(Restore),
     Verify(Verify),
+    /// Let others read a snapshot, or one path of it.
+    #[command(subcommand)]
+    Share(ShareCommand),
     Completions(Completions),
     Man(Man),
 }

@@ -3,9 +3,9 @@
 use std::{path::PathBuf, time::Duration};
 
 use actors::operator::Candidate;
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use protocol::{
-    crypto::{adoption::NotACode, aead::Cipher},
+    crypto::adoption::NotACode,
     limits::{LABEL_BYTES_MAX, TOKEN_USES_MAX},
     names::ObjectName,
     record::is_address,
@@ -37,6 +37,34 @@ dated wrongly: clients, snapshots, leases")]
     Reconnect(ClusterReconnect),
     Rebuild(Box<ClusterRebuild>),
     SetTime(ClusterSetTime),
+    RotateRoot(ClusterRotateRoot),
+}
+
+/// Have a new root key follow the one that there is.
+///
+/// The old one signs that, and is worth nothing from then on to every machine that has heard of
+/// it; those that are away learn it when they are back. Do it before a thief does: if root.json
+/// and its passphrase may be in other hands, or who knew them has left. Shows first what would
+/// happen, and acts with --yes. An attempt that was interrupted is gone on with by the same command.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Example:
+  nuthatch cluster rotate-root --yes
+
+JSON: acted, was; with --yes: root, keyset; without it: would")]
+pub struct ClusterRotateRoot {
+    /// A file with the new key's passphrase on its first line. Without it you are asked.
+    #[arg(long, value_name = "FILE")]
+    pub new_passphrase_file: Option<PathBuf>,
+    /// Act, instead of only showing what would happen.
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub root: RootKeyArgs,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub home: HomeArgs,
 }
 
 /// Set the cluster's time back, after a clock was ahead.
@@ -115,6 +143,9 @@ pub struct ClusterRebuild {
     #[command(flatten)]
     #[allow(missing_docs)]
     pub place: StoragePlaceArgs,
+    /// A copy of root.json, if the operator's machine is lost as well: its directory is made anew.
+    #[arg(long, value_name = "FILE")]
+    pub root_key: Option<PathBuf>,
     /// Another storage that is lost as well. May be given several times.
     #[arg(long, value_name = "NAME")]
     pub without: Vec<String>,
@@ -136,7 +167,7 @@ pub struct ClusterRebuild {
 ///
 /// Makes the root key, sealed with a passphrase, and an admin key in the operator's
 /// directory; has the root sign who the orchestrators are; and tells them. Keep a
-/// copy of that directory and of the passphrase: nothing replaces them.
+/// copy of its file root.json and of the passphrase: nothing replaces them.
 ///
 /// The code behind `#` is what the node printed at its start: by it both sides know
 /// that nobody else answers, or asks.
@@ -165,75 +196,6 @@ pub struct ClusterInit {
     #[command(flatten)]
     #[allow(missing_docs)]
     pub home: HomeArgs,
-}
-
-/// Commands about domains.
-#[derive(Debug, Subcommand)]
-#[allow(missing_docs, reason = "what has arguments is explained there")]
-pub enum DomainCommand {
-    Create(DomainCreate),
-    /// List the domains.
-    #[command(after_long_help = "\
-Example:
-  nuthatch domain list
-
-JSON: domains: [name, domain, storage, trust, chunk_bytes_min,
-chunk_bytes_average, chunk_bytes_max, codec, generation]")]
-    List(HomeArgs),
-}
-
-/// Make a domain: clients that share deduplication.
-///
-/// Its secrets are made here and stay in the operator's directory; tokens carry them
-/// to the clients, past the orchestrators. Members of a domain can tell whether some
-/// other member has a file that they have too: put only those in one domain who may
-/// know that of each other.
-///
-/// Files are cut around 1 MiB (256 KiB to 4 MiB) and compressed with zstd at its
-/// fastest level: it keeps up with the disk, and saves nearly what slower levels do.
-#[derive(Debug, Args)]
-#[command(after_long_help = "\
-Examples:
-  nuthatch domain create laptops --storage main
-  nuthatch domain create customers --storage main --strangers
-
-JSON: name, domain, storage, trust")]
-pub struct DomainCreate {
-    /// Its name, for people.
-    #[arg(value_parser = label)]
-    pub name: String,
-    /// The storage in which its clients store.
-    #[arg(long, value_name = "NAME")]
-    pub storage: String,
-    /// Its members do not trust each other.
-    #[arg(long)]
-    pub strangers: bool,
-    /// How what they store is sealed. Choose ChaCha20 if some have processors without instructions for
-    /// AES, as a Raspberry Pi 4 has.
-    #[arg(long, value_enum, default_value_t = CipherArg::Aes256Gcm)]
-    pub cipher: CipherArg,
-    #[command(flatten)]
-    #[allow(missing_docs)]
-    pub home: HomeArgs,
-}
-
-/// The ciphers, by their names.
-#[derive(Debug, Clone, Copy, ValueEnum)]
-#[allow(missing_docs, reason = "they are names")]
-pub enum CipherArg {
-    #[value(name = "aes-256-gcm")]
-    Aes256Gcm,
-    #[value(name = "chacha20-poly1305")]
-    ChaCha20Poly1305,
-}
-
-impl From<CipherArg> for Cipher {
-    fn from(cipher: CipherArg) -> Self {
-        match cipher {
-            CipherArg::Aes256Gcm => Self::Aes256Gcm,
-            CipherArg::ChaCha20Poly1305 => Self::ChaCha20Poly1305,
-        }
-    }
 }
 
 /// Commands about tokens.
@@ -361,7 +323,7 @@ pub struct ClientShow {
 #[command(after_long_help = "\
 Examples:
   nuthatch client revoke laptop
-  nuthatch client revoke laptop --yes --reason 'stolen on the train'
+  nuthatch client revoke laptop --keys-only --yes --reason 'stolen'
   nuthatch client revoke laptop --with-token --yes
 
 JSON: acted, name, client, snapshots, token (the one that it had, if more may
@@ -373,6 +335,9 @@ pub struct ClientRevoke {
     /// Act, instead of only showing what would happen.
     #[arg(long)]
     pub yes: bool,
+    /// End only the keys that the machine has: its owner can go on with another, by `nuthatch recover`.
+    #[arg(long)]
+    pub keys_only: bool,
     /// End the token as well with which it joined: whoever has that can join again.
     #[arg(long)]
     pub with_token: bool,

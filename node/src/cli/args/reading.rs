@@ -20,6 +20,9 @@ pub struct ReadArgs {
     #[command(flatten)]
     #[allow(missing_docs)]
     pub data: DataArgs,
+    /// Read what somebody has shared: a file with the string from `nuthatch share create`, or `-`.
+    #[arg(long, value_name = "FILE", conflicts_with = "endpoint", help_heading = "Where")]
+    pub share_file: Option<PathBuf>,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub storage: FromStorageArgs,
@@ -67,7 +70,7 @@ pub struct SnapshotAddress {
 
 impl SnapshotAddress {
     /// Ids have no colon in them, paths may.
-    fn of(text: OsString) -> Self {
+    pub(super) fn of(text: OsString) -> Self {
         let bytes = text.as_bytes();
         let colon = bytes.iter().position(|byte| *byte == b':').unwrap_or(bytes.len());
         let path = bytes.get(colon + 1..).filter(|path| !path.is_empty());

@@ -169,7 +169,7 @@ pub struct FromStorageArgs {
     #[arg(long = "from-storage", alias = "endpoint", value_name = "URL", requires = "bucket")]
     pub endpoint: Option<String>,
     /// A file with the client's recovery kit: its fifteen words, with whatever else. With `-`
-    /// they are typed. No data directory is needed then.
+    /// they are typed. What `escrow recover` wrote does as well. No data directory is needed then.
     #[arg(long, value_name = "FILE", requires = "endpoint")]
     pub kit_file: Option<PathBuf>,
     /// Its bucket.

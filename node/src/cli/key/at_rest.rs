@@ -3,7 +3,7 @@
 use std::{io, path::Path};
 
 use ::env::Disk as _;
-use actors::client::{Profile, kit};
+use actors::client::Profile;
 use serde_json::json;
 
 use super::super::{args::KeyChangePassphrase, input, output::Output, session::absolute, text, trouble::Trouble};
@@ -59,7 +59,7 @@ pub fn change_passphrase(args: &KeyChangePassphrase, output: Output) -> Result<(
 /// A passphrase can be forgotten.
 fn warn(disk: &DataDir) -> Result<(), Trouble> {
     match Profile::load(disk)? {
-        Some(client) if kit::kept(disk, &client.client()).is_none() => tracing::warn!(
+        Some(client) if !client.present().is_kit_kept() => tracing::warn!(
             "if this passphrase is ever forgotten, nobody can read the backups of this machine: first keep its recovery kit \
              (nuthatch key export, nuthatch key check)"
         ),

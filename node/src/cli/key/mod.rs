@@ -4,17 +4,21 @@ mod at_rest;
 mod page;
 mod typed;
 
-use std::{io::Write as _, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
-use actors::client::{Client, kit};
+use actors::client::{Client, Profile, kit, profile::MachineKeys};
+use control::network::addresses;
 use protocol::{decided::Enrollment, failure::Failure, record::Storage, words::KitWords};
 use serde_json::{Value, json};
 
-pub use self::{at_rest::change_passphrase, typed::read};
+pub use self::{
+    at_rest::change_passphrase,
+    typed::{read, read_openers},
+};
 use super::{
     args::{KeyCheck, KeyExport},
-    human,
-    output::{Output, new_file},
+    escrow, human, input,
+    output::{Output, write_new},
     storage, text,
     trouble::Trouble,
 };
@@ -24,6 +28,8 @@ const ROW: usize = 5;
 /// How long orchestrators are asked where the storage is.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+const ABOUT_RECOVER: &str = "When the machine is gone, on the one that is to take its place:";
+const ABOUT_RESTORE: &str = "When the orchestrators are gone as well, or only the files are wanted, on any machine:";
 const ABOUT_CREDENTIAL: &str =
     "CREDENTIAL is a file with a credential that may read there. Who runs the storage has one, or makes it.";
 const ABOUT_PLACE: &str =
@@ -40,12 +46,14 @@ struct Exported {
     earlier: Vec<KitWords>,
     /// Where the backups lie, if an orchestrator said so.
     storage: Result<Storage, Failure>,
+    /// Where the orchestrators are.
+    orchestrators: Vec<String>,
 }
 
 /// `key export`.
 pub async fn export(args: KeyExport, output: Output) -> Result<(), Trouble> {
     let mut session = args.data.open().await?;
-    let exported = Exported::of(&mut session.client).await;
+    let exported = Exported::of(&mut session.client, args.kit_file.as_deref(), output).await;
     let exported = session.close(exported).await?;
     let (client, storage) = (&exported.client, exported.storage.as_ref().ok());
     let earlier: Vec<_> = exported.earlier.iter().map(KitWords::words).collect();
@@ -62,9 +70,7 @@ pub async fn export(args: KeyExport, output: Output) -> Result<(), Trouble> {
         (None, None) => (None, exported.text()),
     };
     if let Some(path) = path {
-        let mut file = new_file(path)?;
-        let written = file.write_all(content.as_bytes()).and_then(|()| file.sync_all());
-        written.map_err(|error| Trouble::file("write", path, &error))?;
+        write_new(path, &content)?;
     }
     output.result(object, || match (path, &args.page) {
         (None, _) => content,
@@ -80,15 +86,44 @@ pub async fn export(args: KeyExport, output: Output) -> Result<(), Trouble> {
     Ok(())
 }
 
+/// Shows a person who has just joined the machine's kit, if that is wanted.
+pub async fn offer(client: &mut Client, output: Output) -> Result<(), Trouble> {
+    if input::can_ask(output)
+        && !client.profile().present().is_kit_kept()
+        && input::agrees("Show its recovery kit now, to write it down?")
+    {
+        output.note(&Exported::of(client, None, output).await?.text());
+        output.note("Next, with what you keep: nuthatch key check");
+    }
+    Ok(())
+}
+
+/// A machine's own kit: from its disk while it lies there, else from a person.
+pub fn own_kit(profile: &Profile, file: Option<&Path>, output: Output) -> Result<KitWords, Trouble> {
+    let file = match (file, profile.present().kit()) {
+        (Some(file), _) => file,
+        (None, Some(kit)) => return Ok(kit),
+        (None, None) if input::can_ask(output) && profile.present().is_kit_kept() => Path::new("-"),
+        (None, None) => {
+            return Err(Trouble::invalid("this machine's recovery kit is not on its disk, where a thief would find it").hint(
+                "Give it with --kit-file. If it is lost, `nuthatch separate` makes this machine a client of its own, with a new kit.",
+            ));
+        }
+    };
+    let words = read(file)?.swap_remove(0);
+    kit::recognize(profile, &words)?;
+    Ok(words)
+}
+
 impl Exported {
-    async fn of(client: &mut Client) -> Result<Self, Trouble> {
-        let kit = client.kit().ok_or_else(|| {
-            Trouble::invalid("the recovery kit of this machine has no words: a draft of this program made it")
-                .hint("Make the machine a client of its own, with a new kit: nuthatch separate")
-        })?;
+    async fn of(client: &mut Client, file: Option<&Path>, output: Output) -> Result<Self, Trouble> {
+        let kit = own_kit(client.profile(), file, output)?;
         client.link().try_for(PATIENCE);
         let storage = client.storage().await;
-        Ok(Self { client: client.enrollment().clone(), kit, earlier: client.earlier_kits(), storage })
+        let earlier = client.profile().all().rev().skip(1).filter_map(MachineKeys::kit).collect();
+        let known = client.link().trust().addresses;
+        let orchestrators = known.iter().filter_map(|all| addresses::each(all).next()).map(str::to_owned).collect();
+        Ok(Self { client: client.enrollment().clone(), kit, earlier, storage, orchestrators })
     }
 
     /// Everything, for a terminal or a file.
@@ -104,7 +139,8 @@ impl Exported {
             text.push_str(&format!("{}:\n\n{}\n", about_earlier(kit), rows(&kit.words())));
         }
         text.push_str(&format!(
-            "When the machine is gone, on any other:\n\n{}\n\n{ABOUT_CREDENTIAL}\n",
+            "{ABOUT_RECOVER}\n\n{}\n\n{ABOUT_RESTORE}\n\n{}\n\n{ABOUT_CREDENTIAL}\n",
+            self.recover_command(),
             self.command()
         ));
         if self.storage.is_err() {
@@ -117,7 +153,13 @@ impl Exported {
         text
     }
 
-    /// How everything comes back with the kit.
+    /// How another machine takes this one's place.
+    fn recover_command(&self) -> String {
+        let each = self.orchestrators.iter().map(|address| format!("--orchestrator {}", text::word(address)));
+        ["  nuthatch recover --to DIRECTORY".to_owned()].into_iter().chain(each).collect::<Vec<_>>().join(" \\\n    ")
+    }
+
+    /// How everything comes back with the kit alone.
     fn command(&self) -> String {
         let mut lines = vec!["  nuthatch restore latest DIRECTORY --kit-file -".to_owned()];
         match &self.storage {
@@ -160,24 +202,26 @@ fn rows(words: &[&str]) -> String {
 /// `key check`.
 pub async fn check(args: KeyCheck, output: Output) -> Result<(), Trouble> {
     let data = args.data.path()?;
-    let session = args.data.open().await?;
-    let (disk, now) = (session.env().disk.clone(), session.env().clock.now());
-    let checked = || {
+    let mut session = args.data.open().await?;
+    let now = session.env().clock.now();
+    let checked = async {
         if typed::lies_beside(&data) {
             return Err(Trouble::invalid("this file lies on the disk of this machine, and is gone when that is")
                 .hint("Type the words from the paper, or read them from where they are kept: ssh OTHER cat KIT | nuthatch key check"));
         }
-        let kits = read(Path::new("-"))?;
-        // The first is that of today.
-        Ok(kits.iter().take(1).try_for_each(|words| kit::check(&*disk, words, now))?)
+        Ok(kit::check(session.env(), &read(Path::new("-"))?).await?)
     };
-    let checked = checked();
+    let checked = checked.await;
+    if checked.is_ok() {
+        session.client.link().try_for(PATIENCE);
+        escrow::deposit(&mut session.client, output).await;
+    }
     let client = session.client.enrollment().clone();
     session.close(checked).await?;
     let object = json!({ "client": client.client.to_string(), "name": client.name, "checked_ms": now.0 });
     output.result(object, || {
         format!(
-            "This is the recovery kit of {}, and opens all that it backs up as client {}.",
+            "This is the recovery kit of {}, and opens all that it backs up as client {}.\nFrom now on it is not on this machine, where a thief would find it: keep it well.",
             text::safe(&client.name),
             client.client.short()
         )

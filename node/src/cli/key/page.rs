@@ -5,7 +5,7 @@ use qrcode::{EcLevel, QrCode, render::svg};
 use quick_xml::escape::escape;
 use zeroize::Zeroizing;
 
-use super::{ABOUT_AUTHORITY, ABOUT_CREDENTIAL, ABOUT_PLACE, Exported, about_earlier};
+use super::{ABOUT_AUTHORITY, ABOUT_CREDENTIAL, ABOUT_PLACE, ABOUT_RECOVER, ABOUT_RESTORE, Exported, about_earlier};
 use crate::cli::trouble::Trouble;
 
 const STYLE: &str = "\
@@ -41,8 +41,10 @@ pub fn page(exported: &Exported) -> Result<String, Trouble> {
 </style>
 <h1>Recovery kit of {name}</h1>
 <p>These words open everything that {name} has backed up with Nuthatch, and will back up. <b>Whoever has them can read
-it.</b> Keep this page where you keep what is dear to you, and not beside the machine. The words never change; if the storage moves, print a new page.</p>
-{}{earlier}<p>When the machine is gone, on any other:</p>
+it.</b> Keep this page where you keep what is dear to you, and not beside the machine. The words never change; if storage or orchestrators move, print a new page.</p>
+{}{earlier}<p>{ABOUT_RECOVER}</p>
+<pre>{}</pre>
+<p>{ABOUT_RESTORE}</p>
 <pre>{}</pre>
 {place}<p>{ABOUT_CREDENTIAL} Where it is, or who that is:</p>
 <div class=\"blank\"></div>
@@ -51,6 +53,7 @@ it.</b> Keep this page where you keep what is dear to you, and not beside the ma
 </html>
 ",
         words(&exported.kit)?,
+        escape(exported.recover_command()),
         escape(exported.command()),
         exported.client.at,
     ))

@@ -6,7 +6,11 @@ use std::{
     path::Path,
 };
 
-use protocol::words::{self, KitWords, Typed, WORDS, WordsError};
+use actors::client::RingOpener;
+use protocol::{
+    format::escrow::ANSWER,
+    words::{self, KitWords, Typed, WORDS, WordsError},
+};
 use rustix::fs::{FileType, fstat};
 use zeroize::Zeroizing;
 
@@ -18,15 +22,40 @@ use super::{
 /// The kits in a file, of which one that was made for a machine has several if that was another client before; with `-`, what
 /// is typed, or comes from a pipe.
 pub fn read(path: &Path) -> Result<Vec<KitWords>, Trouble> {
-    let text = match path == Path::new("-") {
-        true if io::stdin().is_terminal() => return Ok(vec![typed()?]),
-        true => input::read_stdin("")?,
+    match text(path)? {
+        Some(text) => kits(&text),
+        None => Ok(vec![typed()?]),
+    }
+}
+
+/// The same where what comes from escrow does as well.
+pub fn read_openers(path: &Path) -> Result<Vec<RingOpener>, Trouble> {
+    let Some(text) = text(path)? else { return Ok(vec![RingOpener::Kit(typed()?)]) };
+    let rings: Result<Vec<_>, _> = ANSWER.find(&text).map(|word| ANSWER.read(word)).collect();
+    match rings.map_err(|error| Trouble::invalid(error.to_string()))? {
+        rings if rings.is_empty() => Ok(kits(&text)?.into_iter().map(RingOpener::Kit).collect()),
+        rings => Ok(vec![RingOpener::Escrow(rings)]),
+    }
+}
+
+/// What a file or a pipe has. None if somebody is to type.
+fn text(path: &Path) -> Result<Option<Zeroizing<String>>, Trouble> {
+    match path == Path::new("-") {
+        true if io::stdin().is_terminal() => Ok(None),
+        true => input::read_stdin("").map(Some),
         false => {
             input::warn_if_open(path);
-            input::read_file(path)?
+            input::read_file(path).map(Some)
         }
-    };
-    found(&text).map_err(|error| match error {
+    }
+}
+
+fn kits(text: &str) -> Result<Vec<KitWords>, Trouble> {
+    if ANSWER.find(text).next().is_some() {
+        return Err(Trouble::invalid("this comes from escrow, and is no recovery kit: it only reads")
+            .hint("nuthatch restore --kit-file FILE --from-storage"));
+    }
+    found(text).map_err(|error| match error {
         Some(error) => Trouble::invalid(error.to_string()),
         None => Trouble::invalid(format!("there is no recovery kit in it: that has {WORDS} words"))
             .hint("`nuthatch key export` shows how one looks."),

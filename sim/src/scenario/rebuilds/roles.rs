@@ -110,13 +110,12 @@ async fn rebuild(me: &Player<Script>, home: &Home) -> Result<Rebuilt, Failure> {
     let root = home.root();
     let candidates: Vec<_> = (0..ORCHESTRATORS).map(candidate).collect();
     let Some(storage) = me.script().storage.clone() else { return Err(Failure::internal("there is no storage")) };
-    let remains =
-        Remains::read(&me.env, &storage, &credential(), &root, &Without::default(), home.trust.keyset_floor).await?;
+    let remains = Remains::read(&me.env, &storage, &credential(), &root, &Without::default(), &home.trust).await?;
     if remains.later > 0 {
         sometimes("rebuilds: snapshots are found beside the backup");
     }
     let admin = (home.admin_seed, "operator");
-    remains.rebuild(&me.env, &candidates, &root, admin, home.trust.keyset_floor).await
+    remains.rebuild(&me.env, &candidates, &root, admin, &home.trust).await
 }
 
 /// I3: what clients were told is there, in another incarnation.

@@ -12,7 +12,7 @@ use std::{
 };
 
 use actors::{
-    client::{Means, Reader as _, RestoreRequest, StorageReader},
+    client::{Means, Reader, RestoreRequest, StorageReader, Trust},
     operator::{Remains, Without},
 };
 use anyhow::{Context, bail, ensure};
@@ -56,8 +56,8 @@ struct Made {
 #[derive(Debug, Default)]
 struct Errand {
     made: Vec<Made>,
-    /// The cluster's root key.
-    root: Option<[u8; 32]>,
+    /// The cluster's root keys, the first one first.
+    roots: Vec<[u8; 32]>,
     /// What does not come back, and why.
     failed: Vec<(Made, String)>,
     is_done: bool,
@@ -77,10 +77,10 @@ pub fn invariant_everything_comes_back(world: &mut World) -> anyhow::Result<()> 
     }
     world.end();
     world.store().allow_reading(&credential());
-    let root = world.copies().root().filter(|_| world.store().disk(|disk| disk.is_whole()));
-    let first = restore(world, made, root)?;
+    let roots = if world.store().disk(|disk| disk.is_whole()) { world.copies().roots() } else { Vec::new() };
+    let first = restore(world, made, roots)?;
     // What comes back the second time was there the first time.
-    let mut failed = if first.is_empty() { Vec::new() } else { restore(world, made_of(&first), None)? };
+    let mut failed = if first.is_empty() { Vec::new() } else { restore(world, made_of(&first), Vec::new())? };
     if let Some((made, why)) =
         first.iter().find(|(made, _)| failed.iter().all(|(other, _)| other.snapshot != made.snapshot))
     {
@@ -92,7 +92,7 @@ pub fn invariant_everything_comes_back(world: &mut World) -> anyhow::Result<()> 
     for (made, why) in failed {
         let since = world.wall_ms() - world.now().as_millis() as u64 + made.at_ms.saturating_sub(NEWS_MS);
         is_put_back |= world.store().disk(|disk| disk.put_back(since));
-        let still = restore(world, vec![made.clone()], None)?.pop().map(|(_, still)| still);
+        let still = restore(world, vec![made.clone()], Vec::new())?.pop().map(|(_, still)| still);
         if let Some(still) = still.or((!is_put_back).then(|| "it came back the second time".to_owned())) {
             bail!(
                 "I8: with the storage and its keys alone, {} cannot restore {}: {why}\n  and then: {still}",
@@ -114,10 +114,10 @@ fn credential() -> StorageCredential {
     StorageCredential::new("reader", "the reader's secret")
 }
 
-/// Lets a fresh machine restore these snapshots; those that it cannot, and why. With the `root` key it reads the
+/// Lets a fresh machine restore these snapshots; those that it cannot, and why. With the root keys it reads the
 /// ledger's backup as well.
-fn restore(world: &mut World, made: Vec<Made>, root: Option<[u8; 32]>) -> anyhow::Result<Vec<(Made, String)>> {
-    let errand = Arc::new(Mutex::new(Errand { made, root, ..Errand::default() }));
+fn restore(world: &mut World, made: Vec<Made>, roots: Vec<[u8; 32]>) -> anyhow::Result<Vec<(Made, String)>> {
+    let errand = Arc::new(Mutex::new(Errand { made, roots, ..Errand::default() }));
     let number = world.nodes().len();
     let machine =
         Machine { restart_after: None, ..Machine::new(format!("fresh{number}"), [10, 0, 9, number as u8].into()) };
@@ -160,9 +160,9 @@ async fn work(env: Env, info: BootInfo, errand: Arc<Mutex<Errand>>) -> anyhow::R
             }
         }
     }
-    let root = lock(&errand).root;
-    if let Some(root) = root {
-        read_ledger(&env, &Signer::from_seed(&root)).await?;
+    let roots: Vec<Signer> = lock(&errand).roots.iter().map(Signer::from_seed).collect();
+    if let (Some(first), Some(last)) = (roots.first(), roots.last()) {
+        read_ledger(&env, &Trust::new(first.public(), 0, Vec::new()), last).await?;
     }
     let mut errand = lock(&errand);
     (errand.failed, errand.is_done) = (failed, true);
@@ -170,12 +170,12 @@ async fn work(env: Env, info: BootInfo, errand: Arc<Mutex<Errand>>) -> anyhow::R
 }
 
 /// A storage that has lost nothing has a backup of the ledger that can be read, if it has any, and none that cannot.
-async fn read_ledger(env: &Env, root: &Signer) -> anyhow::Result<()> {
+async fn read_ledger(env: &Env, known: &Trust, root: &Signer) -> anyhow::Result<()> {
     let storage = founding::storage(RepositoryId([0; 16]));
     if env.storages.store(&storage, &credential())?.list(HEADS).await?.is_empty() {
         return Ok(());
     }
-    let remains = Remains::read(env, &storage, &credential(), root, &Without::default(), 0)
+    let remains = Remains::read(env, &storage, &credential(), root, &Without::default(), known)
         .await
         .context("the ledger's backup")?;
     ensure!(remains.skipped.is_empty(), "backups of the ledger cannot be read: {:?}", remains.skipped);
@@ -183,10 +183,10 @@ async fn read_ledger(env: &Env, root: &Signer) -> anyhow::Result<()> {
 }
 
 /// Restores a snapshot; the digest of what came of it.
-async fn restore_one(
+pub async fn restore_one(
     env: &Env,
     info: &BootInfo,
-    reader: &mut StorageReader,
+    reader: &mut impl Reader,
     snapshot: &SnapshotRecord,
 ) -> anyhow::Result<String> {
     let target = PathBuf::from(format!("/restored/{}", snapshot.id));

@@ -197,11 +197,8 @@ pub async fn found(env: &Env) -> anyhow::Result<Founded> {
             made => break made.context("cluster init")?,
         }
     };
-    let trust = Trusted {
-        root: root.public(),
-        keyset_floor: keyset.version().keyset,
-        addresses: candidates.into_iter().map(|candidate| candidate.address).collect(),
-    };
+    let addresses = candidates.into_iter().map(|candidate| candidate.address).collect();
+    let trust = Trusted::new(root.public(), keyset.version().keyset, addresses);
     let operator = Operator::new(env, admin_seed, trust)?;
     let wanted = storage(RepositoryId(env.rng.array()));
     let storage = loop {

@@ -63,7 +63,7 @@ fn the_newest_keyset_counts_whichever_way_it_came() {
     }
 }
 
-/// Whom the table lets through: O orchestrators, C clients, A admins, S strangers.
+/// Whom the table lets through: O orchestrators, C clients, G guests, A admins, S strangers.
 fn table() -> Vec<(Request, &'static str)> {
     let token = TokenId([1; 32]);
     let lease = LeaseId { incarnation: 0, index: 1 };
@@ -82,27 +82,27 @@ fn table() -> Vec<(Request, &'static str)> {
     };
     let list = |client| Request::from(ListSnapshots { client, after: None });
     vec![
-        (Hello { agent: "test".into() }.into(), "OCAS"),
-        (Adopt { keyset: signed.clone(), root: key(ROOT), proof: Hash::default() }.into(), "OCAS"),
-        (Speak {}.into(), "OCAS"),
+        (Hello { agent: "test".into() }.into(), "OCGAS"),
+        (Adopt { keyset: signed.clone(), root: key(ROOT), proof: Hash::default() }.into(), "OCGAS"),
+        (Speak {}.into(), "OCGAS"),
         (Redeem { redemption: signed.head.clone() }.into(), "CS"),
         (Release { token }.into(), "C"),
         (Acknowledge { token }.into(), "C"),
-        (Configure {}.into(), "C"),
+        (Configure {}.into(), "CG"),
         (Watch { seen: Hash([0; 32]) }.into(), "C"),
         (Grant { repository, lineage: LineageId([1; 16]), attempt: AttemptId([2; 16]), after: None }.into(), "C"),
         (MintPuts { lease, repository, objects: vec![] }.into(), "C"),
-        (MintGets { repository, objects: vec![] }.into(), "C"),
+        (MintGets { repository, objects: vec![] }.into(), "CG"),
         (Commit { repository, commit }.into(), "C"),
         (Close { lease }.into(), "C"),
-        (Survey { repository }.into(), "C"),
+        (Survey { repository }.into(), "CG"),
         (CheckStorage { repository }.into(), "C"),
         (Report { repository, objects: vec![] }.into(), "C"),
         (Appear { presence: Presence { last: None, next: MarkId([1; 16]), host: "host".into() } }.into(), "C"),
         (Separate { separation: signed.head.clone() }.into(), "C"),
         (Keep { keeper: protocol::format::keys::KeeperKey([1; 32]) }.into(), "C"),
         (ListAttests { after: None, lacking: false }.into(), "CA"),
-        (list(None), "CA"),
+        (list(None), "CGA"),
         (list(Some(client(0))), "CA"),
         (list(Some(client(1))), "A"),
         (Submit { records: vec![signed.clone()] }.into(), "A"),
@@ -125,6 +125,14 @@ fn table() -> Vec<(Request, &'static str)> {
         (Examine {}.into(), "A"),
         (ListAudit { after: 0 }.into(), "A"),
         (SetTime { check: signed.head.clone() }.into(), "A"),
+        (Deposit { deposition: signed.head.clone() }.into(), "C"),
+        (FindClient { proof: signed.head.clone() }.into(), "CS"),
+        (Succeed { succession: signed.head.clone() }.into(), "CS"),
+        (ListTenures { client: client(0), after: 0 }.into(), "A"),
+        (GetSecrets {}.into(), "CG"),
+        (Rotate { secrets: signed.clone() }.into(), "A"),
+        (PutShare { offer: signed.head.clone() }.into(), "C"),
+        (ListShares {}.into(), "CG"),
     ]
 }
 
@@ -135,7 +143,9 @@ fn everyone_may_what_the_table_says_and_nothing_else() {
         ('C', Standing::Client(client(0))),
         ('A', Standing::Admin(key(ADMINS[0]))),
         ('S', Standing::Stranger),
+        ('G', Standing::Guest(client(0))),
         ('R', Standing::Revoked),
+        ('P', Standing::Replaced),
     ];
     for (request, allowed) in table() {
         for (letter, standing) in &standings {
@@ -143,7 +153,7 @@ fn everyone_may_what_the_table_says_and_nothing_else() {
             assert_eq!(outcome.is_ok(), allowed.contains(*letter), "{} by {standing:?}", request.name());
             let Err(failure) = outcome else { continue };
             assert_eq!(failure.code, Code::Denied);
-            let told = if *letter == 'R' { "revoked" } else { request.name() };
+            let told = standing.refusal().unwrap_or(request.name());
             assert!(failure.message.contains(told), "{failure}");
         }
     }
@@ -172,7 +182,7 @@ fn the_document_has_the_same_table() {
         let row =
             document.lines().map(|line| line.split(" | ").collect::<Vec<_>>()).find(|row| row.get(1) == Some(&&*call));
         match row.unwrap_or_else(|| panic!("WIRE.md has no row of {name}"))[3] {
-            "all" => "OCAS".chars().collect(),
+            "all" => "OCGAS".chars().collect(),
             letters => letters.chars().filter(|letter| *letter != ' ').collect(),
         }
     };

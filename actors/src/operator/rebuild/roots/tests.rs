@@ -128,7 +128,7 @@ impl Shelf {
             held: Vec::new(),
             segments,
             bytes_stored: 0,
-            authority: KIT.authorize(PublicKey([2; 32]), client.id(), 1, client.signer.public()),
+            authority: KIT.authorize(PublicKey([2; 32]), client.id(), client.signer.public()),
             ring: Blob(Vec::new()),
             own: 1,
             manifest: Blob(Vec::new()),

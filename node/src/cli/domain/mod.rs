@@ -1,12 +1,21 @@
-//! Making domains.
+//! Domains: made, listed, and over the years.
+
+mod explain;
+mod rotate;
 
 use protocol::{
     crypto::aead::Cipher,
     ids::RepositoryId,
     record::{Codec, Domain, Payload, Record, Trust},
+    token::Welcome,
+    wire::ClientStatus,
 };
 use serde_json::json;
 
+pub use self::{
+    explain::explain,
+    rotate::{deliver, rotate},
+};
 use super::{
     args::{DomainCreate, HomeArgs},
     human,
@@ -18,8 +27,7 @@ use super::{
 };
 
 impl OperatorSession {
-    /// Makes a domain on a storage. Its secrets are on this machine's disk before
-    /// anyone hears of it.
+    /// Makes a domain on a storage.
     pub async fn create_domain(
         &self,
         name: &str,
@@ -36,10 +44,34 @@ impl OperatorSession {
         if domains(self).await?.iter().any(|domain| domain.name == name) {
             return Err(Trouble::invalid(format!("there is a domain {name:?} already: choose another name")));
         }
-        let secrets = self.home.create_domain(name, || self.operator.make_secrets(cipher))?;
-        let domain = self.operator.add_domain(name, storage, trust, &secrets).await?;
-        self.home.save_domain(name, Some(domain.id), &secrets)?;
-        Ok(domain)
+        Ok(self.operator.add_domain(name, storage, trust, &self.operator.make_secrets(cipher)).await?)
+    }
+
+    /// The domain of this name.
+    pub async fn domain(&self, name: &str) -> Result<Domain, Trouble> {
+        domains(self).await?.into_iter().find(|domain| domain.name == name).ok_or_else(|| {
+            Trouble::not_found(format!("there is no domain {name:?}"))
+                .hint("`nuthatch domain list` shows those that there are, `nuthatch domain create` makes one.")
+        })
+    }
+
+    /// Its members, but for those that were revoked for good.
+    pub async fn members(&self, domain: &Domain) -> Result<Vec<ClientStatus>, Trouble> {
+        let all = self.operator.clients().await?.into_iter();
+        Ok(all.filter(|client| client.enrollment.domain == domain.id && !client.is_ended()).collect())
+    }
+
+    /// Its secrets. Those that an earlier program has left in this directory go to the other admins first.
+    pub async fn secrets(&self, domain: &Domain) -> Result<Welcome, Trouble> {
+        if let Some(secrets) = self.operator.secrets(domain).await? {
+            return Ok(secrets);
+        }
+        let secrets = self.home.domain(&domain.name)?.ok_or_else(|| {
+            Trouble::not_found(format!("the secrets of the domain {:?} are with no admin but the one who made it", domain.name))
+                .hint("Run this there once, or with a copy of that directory. If there is none any more, make another domain for new machines: the members of this one go on.")
+        })?;
+        self.operator.share_secrets(domain.id, &secrets).await?;
+        Ok(secrets)
     }
 }
 
@@ -58,7 +90,6 @@ pub async fn create(args: DomainCreate, output: Output) -> Result<(), Trouble> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let trust = if args.strangers { Trust::Strangers } else { Trust::Trusting };
     let made = session.create_domain(&args.name, &args.storage, trust, args.cipher.into()).await;
-    let home = session.home.place();
     let domain = session.close(made).await?;
     let object = json!({
         "name": domain.name,
@@ -68,7 +99,7 @@ pub async fn create(args: DomainCreate, output: Output) -> Result<(), Trouble> {
     });
     output.result(object, || {
         format!(
-            "Made the domain {:?}. Its secrets are in {home}: keep a copy.\nNext: nuthatch token create --domain {}",
+            "Made the domain {:?}. Its secrets are sealed to the admins and the root key.\nNext: nuthatch token create --domain {}",
             domain.name,
             text::word(&domain.name)
         )

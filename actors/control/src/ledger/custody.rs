@@ -1,0 +1,237 @@
+//! A client's keys over the years: the key rings that it leaves here, and the machines that take its place.
+//!
+//! Invariant: only its recovery kit gives a client other keys, one authority after the other, and then those before
+//! them are good for nothing but to check what they signed. Whoever has a client's machine can add to what it has left
+//! here, and spoil none of it: the first ring of an authority stays, and so does the first box for an escrow key.
+
+use std::sync::Arc;
+
+use probe::Plant;
+use protocol::{
+    crypto::{
+        sealed::SealedBox,
+        sign::{self, Signed},
+    },
+    decided::{Custody, Deposition, Enrollment, KitProof, Succession, Tenure, audit::Act},
+    failure::Failure,
+    format::kit::{Authority, SealedRing},
+    ids::{ClientId, ClusterId, PublicKey},
+    limits,
+};
+
+use super::{Client, Ledger, refused};
+
+/// A box that has one key, also under the algorithms of later programs.
+const BOX_BYTES_MAX: usize = 2048;
+
+/// Reads a succession, and the authority in it. Whether its author is the client's kit is not asked here.
+fn read_succession(signed: &Signed) -> Result<(Succession, Authority), Failure> {
+    const WHAT: &str = "succession";
+    check_len(WHAT, signed)?;
+    let succession: Succession = signed.open(WHAT, sign::SUCCESSION).map_err(refused)?;
+    succession.more.understood(WHAT, &[]).map_err(refused)?;
+    let authority = Authority::open(&succession.ring.authority).map_err(refused)?;
+    let named = (ClusterId::of_root(&authority.root), authority.client, authority.commit);
+    match named == (succession.cluster, succession.client, succession.keys.commit) {
+        true => Ok((succession, authority)),
+        false => Err(Failure::denied("the recovery kit does not answer for this client and its new keys")),
+    }
+}
+
+fn check_len(what: &str, signed: &Signed) -> Result<(), Failure> {
+    match signed.body.len() <= limits::DEPOSITION_BYTES_MAX {
+        true => Ok(()),
+        false => Err(Failure::invalid(format!("the {what} is too long to be one"))),
+    }
+}
+
+impl Client {
+    /// The keys of now, where they are kept beside earlier ones.
+    fn tenure(&mut self) -> &mut Tenure {
+        let Enrollment { authority: number, keys, kit, .. } = self.enrollment;
+        if self.tenures.last().is_none_or(|last| last.number != number) {
+            self.tenures.push(Tenure { number, keys, kit, ring: None });
+        }
+        let last = self.tenures.len() - 1;
+        &mut self.tenures[last]
+    }
+}
+
+impl Ledger {
+    /// Keeps a client's key ring, and who can open it.
+    pub(super) fn deposit(&mut self, signed: &Signed) -> Result<(), Failure> {
+        let Some(Deposition { client, ring, custody, .. }) = self.news_in(signed)? else { return Ok(()) };
+        let holder = self.holder(&client)?;
+        let kit_kept = custody.kit_kept || holder.custody.is_some_and(|known| known.kit_kept);
+        holder.custody = Some(Custody { kit_kept, ..custody });
+        let SealedRing { authority, ring, escrow } = ring;
+        let kept = &mut holder.tenure().ring;
+        if probe::planted(Plant::RingReplaced) {
+            *kept = None;
+        }
+        let boxes = &mut kept.get_or_insert(SealedRing { authority, ring, escrow: Vec::new() }).escrow;
+        for sealed in escrow {
+            if boxes.iter().all(|known| known.to != sealed.to) {
+                boxes.push(sealed);
+            }
+        }
+        if boxes.len() > limits::ESCROWS_MAX {
+            boxes.remove(1);
+        }
+        self.key_changes += 1;
+        Ok(())
+    }
+
+    /// Reads a deposition. None if all that it says is known.
+    pub fn news_in(&self, signed: &Signed) -> Result<Option<Deposition>, Failure> {
+        const WHAT: &str = "deposition";
+        check_len(WHAT, signed)?;
+        let deposition: Deposition = signed.open(WHAT, sign::DEPOSITION).map_err(refused)?;
+        deposition.more.understood(WHAT, &[]).map_err(refused)?;
+        let Deposition { client, ring, custody, .. } = &deposition;
+        let (enrollment, authority) =
+            (self.signer(client, signed)?, Authority::open(&ring.authority).map_err(refused)?);
+        let named = (ClusterId::of_root(&authority.root), authority.client, authority.number, authority.commit);
+        if named != (self.cluster, *client, enrollment.authority, signed.author) || authority.kit != enrollment.kit {
+            return Err(Failure::denied("the recovery kit of this client does not answer for that key ring"));
+        }
+        let is_plain = |sealed: &SealedBox| sealed.encapsulated.len() + sealed.ciphertext.len() <= BOX_BYTES_MAX;
+        if !ring.escrow.iter().map(|sealed| sealed.to).eq(custody.escrow.map(|key| key.0))
+            || !ring.escrow.iter().all(is_plain)
+        {
+            return Err(Failure::invalid("the key ring is not sealed to the escrow key that is named"));
+        }
+        let is_same = |known: Custody| known == Custody { kit_kept: custody.kit_kept || known.kit_kept, ..*custody };
+        let has_boxes =
+            |kept: &SealedRing| ring.escrow.iter().all(|new| kept.escrow.iter().any(|old| old.to == new.to));
+        let is_known = self.custody(client).is_some_and(is_same) && self.ring(client).is_some_and(has_boxes);
+        Ok((!is_known).then_some(deposition))
+    }
+
+    /// The client whose commit key of now has signed this.
+    pub(super) fn signer(&self, client: &ClientId, signed: &Signed) -> Result<&Enrollment, Failure> {
+        let enrollment = self.enrollment(client).filter(|enrollment| enrollment.keys.commit == signed.author);
+        enrollment.ok_or_else(|| Failure::denied("it is not signed with the key that this client has now"))
+    }
+
+    /// Reads a succession, and refuses one that cannot be decided. Its client as that is now, too.
+    pub fn judge_succession(&self, signed: &Signed) -> Result<(Succession, Authority, &Enrollment), Failure> {
+        let (succession, authority) = read_succession(signed)?;
+        let enrollment = self.enrollment(&succession.client).filter(|_| succession.cluster == self.cluster);
+        let enrollment = enrollment.ok_or_else(|| Failure::denied("the succession is of no client of this cluster"))?;
+        if (enrollment.keys, enrollment.authority) == (succession.keys, authority.number) {
+            return Ok((succession, authority, enrollment));
+        }
+        if signed.author != enrollment.kit.signing && !probe::planted(Plant::AnyKitSucceeds) {
+            return Err(Failure::denied("the succession is not signed by the recovery kit that this client has now"));
+        }
+        if authority.number != enrollment.authority + 1 {
+            return Err(Failure::superseded("another machine has taken this client's place meanwhile: run this again"));
+        }
+        if authority.number > limits::AUTHORITIES_MAX {
+            return Err(Failure::denied(format!(
+                "this client has had {} sets of keys, and may have no more: join with a token, and restore with \
+                 --from-storage",
+                enrollment.authority
+            )));
+        }
+        if self.is_taken(&succession.keys.tls) || !succession.ring.escrow.is_empty() {
+            return Err(Failure::denied("a succession needs keys that are all new"));
+        }
+        Ok((succession, authority, enrollment))
+    }
+
+    /// Gives a client the keys that its recovery kit names.
+    pub(super) fn succeed(&mut self, signed: &Signed) -> Result<Enrollment, Failure> {
+        let (Succession { client, keys, ring, .. }, authority, enrollment) = self.judge_succession(signed)?;
+        if enrollment.keys == keys {
+            return Ok(enrollment.clone());
+        }
+        let holder = self.holder(&client)?;
+        let new_kit = authority.kit != holder.tenure().kit;
+        (holder.enrollment.keys, holder.enrollment.kit) = (keys, authority.kit);
+        holder.enrollment.authority = authority.number;
+        holder.tenure().ring = Some(ring);
+        // Until the new machine says how it is there.
+        holder.custody =
+            holder.custody.map(|known| Custody { kit_kept: known.kit_kept && !new_kit, escrow: None, ..known });
+        holder.machines = Default::default();
+        let closed: Vec<_> = holder.chains.values_mut().filter_map(|chain| chain.close()).collect();
+        let enrollment = holder.enrollment.clone();
+        closed.iter().for_each(|lease| _ = self.open.remove(lease));
+        // Whoever had the machine last may have shared with himself.
+        self.end_shares(&client);
+        self.later_keys.insert(keys.tls, client);
+        self.key_changes += 1;
+        self.enter(Act::Succeeded { client, name: enrollment.name.clone(), new_kit });
+        Ok(enrollment)
+    }
+
+    /// Takes a tenure of another ledger, after those before it.
+    pub(super) fn put_tenure(&mut self, client: &ClientId, tenure: Tenure) -> Option<()> {
+        let holder = self.clients.get_mut(client).map(Arc::make_mut)?;
+        self.later_keys.extend((tenure.number > 1).then_some((tenure.keys.tls, *client)));
+        holder.tenures.push(tenure);
+        Some(())
+    }
+
+    /// Whether this key is somebody's, or was a client's.
+    pub(super) fn is_taken(&self, key: &PublicKey) -> bool {
+        self.has_role(key) || self.holder_of(key).is_some() || self.guests.contains_key(key)
+    }
+
+    /// The client that has this TLS key, or has had it.
+    pub fn holder_of(&self, key: &PublicKey) -> Option<&Enrollment> {
+        self.enrollment(&self.later_keys.get(key).copied().unwrap_or_else(|| ClientId::of_key(key)))
+    }
+
+    /// The client whose recovery kit has signed this proof.
+    pub fn client_of_kit(&self, kit: &PublicKey, proof: &KitProof) -> Result<&Enrollment, Failure> {
+        let [first, last] = [0, u8::MAX]
+            .map(|rest| ClientId(std::array::from_fn(|place| proof.client.get(place).copied().unwrap_or(rest))));
+        let alike = || self.clients.range(first..=last).map(|(_, client)| client);
+        if let Some(client) = alike().find(|client| client.enrollment.kit.signing == *kit) {
+            return Ok(&client.enrollment);
+        }
+        Err(match alike().find(|client| client.tenures.iter().any(|tenure| tenure.kit.signing == *kit)) {
+            Some(client) => Failure::denied(format!(
+                "{:?} has a newer recovery kit than this: give that one. This one still reads what was backed up before \
+                 it was replaced, with --from-storage",
+                client.enrollment.name
+            )),
+            None if alike().next().is_some() => Failure::not_found(
+                "this is nearly the recovery kit of a client of this cluster: compare each word with what was written down",
+            ),
+            None => Failure::not_found(
+                "no client of this cluster has this recovery kit: it is of another cluster, or one of its last words is \
+                 mistyped",
+            ),
+        })
+    }
+
+    /// The keys that a client has had, the first ones first. None, until it has left a ring.
+    pub fn tenures(&self, client: &ClientId) -> &[Tenure] {
+        self.clients.get(client).map_or(&[], |client| &client.tenures)
+    }
+
+    /// The key ring of a client's keys of now.
+    pub fn ring(&self, client: &ClientId) -> Option<&SealedRing> {
+        self.tenures(client).last()?.ring.as_ref()
+    }
+
+    /// Who, beside its machine, can open a client's backups, if it has said so.
+    pub fn custody(&self, client: &ClientId) -> Option<Custody> {
+        self.clients.get(client)?.custody
+    }
+
+    /// What may have signed a client's commits and index segments.
+    pub fn commit_keys(&self, client: &ClientId) -> Vec<PublicKey> {
+        let earlier = self.tenures(client).iter().map(|tenure| tenure.keys.commit);
+        self.enrollment(client).map(|enrollment| enrollment.keys.commit).into_iter().chain(earlier).collect()
+    }
+
+    /// Goes up whenever keys have changed, or who can open what: that is known nowhere else.
+    pub fn key_changes(&self) -> u64 {
+        self.key_changes
+    }
+}

@@ -1,0 +1,55 @@
+//! Which secrets a domain's generations have.
+//!
+//! Invariant: of two admins who rotate at once, one hears of the other. So no number means two secrets, and whoever
+//! adds the next one knows all that anything may have been sealed under.
+
+use probe::Plant;
+use protocol::{
+    failure::Failure,
+    ids::{DomainId, PublicKey},
+    record::{Payload, Record, SignedRecord},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Ledger, refused};
+
+/// The newest generation of a domain that was decided.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Rotation {
+    generation: u32,
+    /// `AdminSecrets`.
+    secrets: SignedRecord,
+}
+
+impl Rotation {
+    fn author(&self) -> &PublicKey {
+        &self.secrets.head.author
+    }
+}
+
+impl Ledger {
+    /// Decides a domain's next generation, unless another has that number. The newest that is decided then.
+    pub(super) fn rotate(&mut self, signed: &SignedRecord) -> Result<SignedRecord, Failure> {
+        let (domain, next) = self.read_rotation(signed)?;
+        // What the thief of an admin's key has taken stands in nobody's way once he is removed.
+        let last = self.rotations.get(&domain).filter(|last| self.is_admin(last.author()));
+        if let Some(last) =
+            last.filter(|last| last.generation >= next.generation && !probe::planted(Plant::RotatedTwice))
+        {
+            return Ok(last.secrets.clone());
+        }
+        self.rotations.insert(domain, next);
+        Ok(signed.clone())
+    }
+
+    fn read_rotation(&self, signed: &SignedRecord) -> Result<(DomainId, Rotation), Failure> {
+        let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
+        let Payload::AdminSecrets(secrets) = record.payload() else {
+            return Err(Failure::invalid("this record has no secrets of a domain"));
+        };
+        if !self.is_admin(record.author()) {
+            return Err(Failure::denied("a domain's secrets are not signed by an admin of this cluster"));
+        }
+        Ok((secrets.domain, Rotation { generation: secrets.generation, secrets: signed.clone() }))
+    }
+}

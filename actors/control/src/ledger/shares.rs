@@ -1,0 +1,89 @@
+//! Who may read what a client shares.
+//!
+//! Invariant: a client's offers are decided in the order in which it made them, so a share that it has ended stays
+//! ended.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use protocol::{
+    crypto::sign::{self, Signed},
+    decided::{Offer, Share},
+    failure::Failure,
+    ids::{ClientId, PublicKey},
+    limits, wire,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Ledger, refused};
+
+/// What one client shares.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Shares {
+    /// How many of its offers were decided.
+    offers: u64,
+    by_guest: BTreeMap<PublicKey, Share>,
+}
+
+impl Ledger {
+    /// Begins, renews or ends a share.
+    pub(super) fn offer(&mut self, signed: &Signed) -> Result<(), Failure> {
+        const WHAT: &str = "offer";
+        let Offer { client, number, guest, share, more } = signed.open(WHAT, sign::OFFER).map_err(refused)?;
+        more.understood(WHAT, &[]).map_err(refused)?;
+        self.signer(&client, signed)?;
+        if share.as_ref().is_some_and(|share| share.sealed.0.len() > limits::SHARE_BYTES_MAX) {
+            return Err(Failure::invalid(
+                "this is too much to be said of one share: share the directory that it is in",
+            ));
+        }
+        if self.guests.get(&guest) != Some(&client) && self.is_taken(&guest) {
+            return Err(Failure::denied("a share needs a key of its own"));
+        }
+        let now = self.decided();
+        let mut shares = self.holder(&client)?.shares.clone();
+        if shares.by_guest.get(&guest) == share.as_ref() {
+            return Ok(());
+        }
+        if number != shares.offers + 1 {
+            return Err(Failure::superseded("the shares of this client were changed meanwhile: run this again"));
+        }
+        shares.by_guest.retain(|other, share| *other != guest && share.expires > now);
+        shares.by_guest.extend(share.map(|share| (guest, share)));
+        if shares.by_guest.len() > limits::SHARES_MAX {
+            return Err(Failure::denied(format!(
+                "this client has {} shares, and may have no more: end one with `nuthatch share end`",
+                limits::SHARES_MAX
+            )));
+        }
+        self.put_shares(&client, Shares { offers: number, ..shares });
+        Ok(())
+    }
+
+    /// Ends all shares of a client.
+    pub(super) fn end_shares(&mut self, client: &ClientId) {
+        let offers = self.clients.get(client).map_or(0, |holder| holder.shares.offers);
+        self.put_shares(client, Shares { offers, by_guest: BTreeMap::new() });
+    }
+
+    /// From now on a client has these.
+    pub(super) fn put_shares(&mut self, client: &ClientId, shares: Shares) -> Option<()> {
+        let holder = self.clients.get_mut(client).map(Arc::make_mut)?;
+        holder.shares.by_guest.keys().for_each(|guest| _ = self.guests.remove(guest));
+        self.guests.extend(shares.by_guest.keys().map(|guest| (*guest, *client)));
+        holder.shares = shares;
+        Some(())
+    }
+
+    /// The share that this key reads, and whose it is. It may have expired.
+    pub fn share(&self, guest: &PublicKey) -> Option<(ClientId, &Share)> {
+        let owner = self.guests.get(guest)?;
+        Some((*owner, self.clients.get(owner)?.shares.by_guest.get(guest)?))
+    }
+
+    /// What a client shares.
+    pub fn shares(&self, owner: &ClientId) -> wire::Shares {
+        let Shares { offers, by_guest } =
+            self.clients.get(owner).map(|holder| holder.shares.clone()).unwrap_or_default();
+        wire::Shares { owner: *owner, offers, shares: by_guest.into_values().collect() }
+    }
+}

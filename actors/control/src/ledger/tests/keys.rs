@@ -1,0 +1,227 @@
+//! Keys that change: those of clients, of domains and of the root; and those of guests.
+
+use protocol::{
+    codec::blob::Blob,
+    crypto::sealed::{SealedBox, SealedToMany},
+    decided::{ClientKeys, Custody, Deposition, KitProof, Offer, Share, Succession, levels},
+    format::{escrow::EscrowKey, kit::SealedRing},
+    ids::SealingKey,
+    limits,
+    record::{AdminSecrets, Record, Revocation},
+};
+
+use super::*;
+use crate::{RecordSet, Standing};
+
+/// The kit of every client of the tests, and another.
+const KITS: [Kit; 2] = [Kit([5; 32]), Kit([6; 32])];
+
+/// Two clients, at the level at which keys change.
+fn ledger() -> Ledger {
+    let mut ledger = enrolled(2);
+    raise(&mut ledger);
+    ledger
+}
+
+fn raise(ledger: &mut Ledger) {
+    let statement = levels::Statement { cluster: cluster(), levels: levels::Levels::OWN, more: Default::default() };
+    let statements: Vec<_> = ORCHESTRATORS.iter().map(|node| statement.sign(&signer(*node))).collect();
+    for level in ledger.level() + 1..=levels::KEYS_CHANGE {
+        apply(ledger, 1, Command::Raise { level, statements: statements.clone() }).unwrap();
+    }
+}
+
+/// Applies a command, and sees that a disk which is told what has changed has the same ledger.
+fn decide(ledger: &mut Ledger, command: Command) -> Outcome {
+    let (before, mut stored) = (ledger.clone(), Stored::new(ledger));
+    let outcome = apply(ledger, 1, command);
+    stored.follow(Some(&before), ledger);
+    assert!(stored.read() == *ledger);
+    outcome
+}
+
+fn standing(ledger: &Ledger, more: &[Record], key: &PublicKey) -> Standing {
+    let mut records = RecordSet::new(cluster(), crate::testing::key(ROOT));
+    records.insert_all([keyset(1)].into_iter().chain(more.iter().cloned()));
+    Standing::of(&records, ledger, key)
+}
+
+fn ring(authority: Signed, content: u8) -> SealedRing {
+    SealedRing { authority, ring: Blob(vec![content]), escrow: Vec::new() }
+}
+
+/// Client 0 leaves a ring, signed with the commit key of machine `by`, with a box of this content for an escrow key.
+fn deposit(by: u8, content: u8, escrow: Option<u8>) -> Command {
+    let escrow = escrow.map(|key| EscrowKey(SealingKey([key; 32])));
+    let sealed =
+        |key: EscrowKey| SealedBox { algorithm: 1, to: key.0, encapsulated: Vec::new(), ciphertext: vec![content] };
+    let ring = SealedRing { escrow: escrow.map(sealed).into_iter().collect(), ..ring(authority(&keys(0)), content) };
+    let custody = Custody { escrow, kit_kept: content == 1, ..Custody::default() };
+    let deposition = Deposition { client: client(0), ring, custody, more: Default::default() };
+    Command::Deposit { deposition: Signed::new(&signer(150 + by), sign::DEPOSITION, codec::encode(&deposition)) }
+}
+
+/// The first kit's word that client 0 has these keys after authority `last`, and that kit.
+fn succeed(by: &Kit, last: u64, keys: ClientKeys, kit: &Kit) -> Command {
+    let last = Authority { number: last, ..Authority::open(&authority(&crate::testing::keys(0))).unwrap() };
+    let ring = ring(kit.authorize_next(&last, keys.commit), 9);
+    let succession = Succession { cluster: cluster(), client: client(0), keys, ring, more: Default::default() };
+    Command::Succeed { succession: by.sign(sign::SUCCESSION, &succession) }
+}
+
+fn offer(by: u8, number: u64, guest: PublicKey, expires: Option<u64>) -> Command {
+    let share = expires.map(|at| Share { salt: [1; 16], expires: UnixMillis(at), sealed: Blob(vec![1]) });
+    let offer = Offer { client: client(0), number, guest, share, more: Default::default() };
+    Command::Offer { offer: Signed::new(&signer(150 + by), sign::OFFER, codec::encode(&offer)) }
+}
+
+#[test]
+fn keys_change_only_once_every_orchestrator_knows_how() {
+    assert_eq!(code(apply(&mut enrolled(1), 1, deposit(0, 1, None))), Code::Invalid);
+}
+
+#[test]
+fn who_gets_hold_of_a_machine_spoils_nothing_that_it_has_left() {
+    let mut ledger = ledger();
+    assert_eq!(code(decide(&mut ledger, deposit(1, 1, None))), Code::Denied, "another member");
+    decide(&mut ledger, deposit(0, 1, Some(1))).unwrap();
+    decide(&mut ledger, deposit(0, 2, None)).unwrap();
+    decide(&mut ledger, deposit(0, 2, Some(1))).unwrap();
+    for key in 2..20 {
+        decide(&mut ledger, deposit(0, 2, Some(key))).unwrap();
+    }
+    let kept = ledger.ring(&client(0)).unwrap();
+    assert_eq!((&kept.ring.0[..], &kept.escrow[0].ciphertext[..]), (&[1][..], &[1][..]));
+    assert_eq!(kept.escrow.len(), limits::ESCROWS_MAX);
+    assert!(ledger.custody(&client(0)).unwrap().kit_kept);
+    let changes = ledger.key_changes();
+    decide(&mut ledger, deposit(0, 3, Some(19))).unwrap();
+    assert_eq!(ledger.key_changes(), changes, "nothing is new in it");
+}
+
+#[test]
+fn a_kit_gives_its_client_new_keys_and_ends_the_old_ones() {
+    let mut ledger = ledger();
+    decide(&mut ledger, deposit(0, 1, Some(1))).unwrap();
+    decide(&mut ledger, offer(0, 1, key(90), Some(9))).unwrap();
+    let lease = grant(&mut ledger, 0, 1);
+    let first = decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
+    assert_eq!(decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])), Ok(first), "the answer was lost");
+    let now = ledger.enrollment(&client(0)).unwrap();
+    assert_eq!((now.keys, now.authority, &*now.name), (keys(7), 2, "client 0"));
+    let of = |key: &PublicKey| standing(&ledger, &[], key);
+    assert_eq!(
+        [keys(0).tls, keys(7).tls, key(90)].map(|key| of(&key)),
+        [Standing::Replaced, Standing::Client(client(0)), Standing::Stranger]
+    );
+    assert!([0, 7].iter().all(|machine| ledger.commit_keys(&client(0)).contains(&keys(*machine).commit)));
+    // What the old machine had on its way.
+    assert!(decide(&mut ledger, Command::Commit { client: client(0), commit: commit_of(&lease, true) }).is_err());
+    assert_eq!(code(decide(&mut ledger, deposit(0, 2, None))), Code::Denied);
+    assert_eq!(code(decide(&mut ledger, offer(0, 2, key(90), Some(9)))), Code::Denied);
+    assert_eq!(ledger.tenures(&client(0))[0].ring.as_ref().unwrap().escrow.len(), 1, "escrow still opens what it made");
+}
+
+#[test]
+fn nothing_else_takes_a_clients_place() {
+    let mut ledger = ledger();
+    for (command, refused) in [
+        (succeed(&KITS[1], 1, keys(7), &KITS[1]), Code::Denied),
+        (succeed(&KITS[0], 2, keys(7), &KITS[0]), Code::Superseded),
+        (succeed(&KITS[0], 1, keys(1), &KITS[0]), Code::Denied),
+        (succeed(&KITS[0], 1, ClientKeys { tls: key(ADMINS[0]), ..keys(7) }, &KITS[0]), Code::Denied),
+    ] {
+        assert_eq!(code(decide(&mut ledger, command)), refused);
+    }
+    decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
+    assert_eq!(code(decide(&mut ledger, succeed(&KITS[0], 1, keys(8), &KITS[0]))), Code::Superseded, "two at once");
+    assert_eq!(
+        code(decide(&mut ledger, succeed(&KITS[0], 2, keys(0), &KITS[0]))),
+        Code::Denied,
+        "old keys never return"
+    );
+}
+
+#[test]
+fn a_kit_that_was_replaced_is_told_so_and_can_do_nothing() {
+    let mut ledger = ledger();
+    decide(&mut ledger, deposit(0, 1, None)).unwrap();
+    decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[1])).unwrap();
+    assert!(!ledger.custody(&client(0)).unwrap().kit_kept, "the new one was not read back yet");
+    let proof = KitProof { client: *client(0).0.first_chunk().unwrap(), exporter: [0; 32] };
+    let [old, new] = KITS.map(|kit| ledger.client_of_kit(&kit.keys().signing, &proof).map(|found| found.client));
+    assert!(old.unwrap_err().message.contains("newer recovery kit"));
+    assert_eq!(new, Ok(client(0)));
+    assert_eq!(code(decide(&mut ledger, succeed(&KITS[0], 2, keys(8), &KITS[0]))), Code::Denied);
+}
+
+#[test]
+fn keys_that_were_revoked_are_followed_by_others_and_a_client_is_not() {
+    let mut ledger = ledger();
+    let keys_only = [record(ADMINS[0], 1, Payload::ClientRevocation(Revocation::new(client(0), "stolen").through(1)))];
+    decide(&mut ledger, offer(0, 1, key(90), Some(9))).unwrap();
+    assert_eq!(standing(&ledger, &keys_only, &keys(0).tls), Standing::Revoked);
+    assert_eq!(standing(&ledger, &keys_only, &key(90)), Standing::Stranger, "the thief has shared with himself");
+    decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
+    assert_eq!(standing(&ledger, &keys_only, &keys(7).tls), Standing::Client(client(0)));
+    assert_eq!(standing(&ledger, &[revocation(ADMINS[0], 0)], &keys(7).tls), Standing::Revoked);
+}
+
+#[test]
+fn a_share_that_was_ended_stays_ended() {
+    let mut ledger = ledger();
+    assert_eq!(code(decide(&mut ledger, offer(1, 1, key(90), Some(9)))), Code::Denied, "another member");
+    assert_eq!(code(decide(&mut ledger, offer(0, 1, keys(1).tls, Some(9)))), Code::Denied, "a client's key");
+    decide(&mut ledger, offer(0, 1, key(90), Some(9))).unwrap();
+    assert_eq!(standing(&ledger, &[], &key(90)), Standing::Guest(client(0)));
+    decide(&mut ledger, offer(0, 2, key(90), None)).unwrap();
+    assert_eq!(code(decide(&mut ledger, offer(0, 1, key(90), Some(9)))), Code::Superseded);
+    assert_eq!(standing(&ledger, &[], &key(90)), Standing::Stranger);
+}
+
+#[test]
+fn shares_are_few_and_those_that_have_expired_make_room() {
+    let mut ledger = ledger();
+    let next = |ledger: &mut Ledger, at, guest| {
+        let number = ledger.shares(&client(0)).offers + 1;
+        apply(ledger, at, offer(0, number, key(guest), Some(at + 5)))
+    };
+    (0..limits::SHARES_MAX as u8).for_each(|guest| _ = next(&mut ledger, 1, 40 + guest).unwrap());
+    assert_eq!(code(next(&mut ledger, 1, 90)), Code::Denied);
+    next(&mut ledger, 7, 90).unwrap();
+    assert_eq!(ledger.shares(&client(0)).shares.len(), 1);
+}
+
+#[test]
+fn no_generation_means_two_secrets_but_for_those_of_a_thief() {
+    let mut ledger = ledger();
+    let secrets = |by: u8, generation| {
+        let sealed = SealedToMany { boxes: Vec::new(), ciphertext: Blob(vec![by]) };
+        let secrets = AdminSecrets { domain: DOMAIN, generation, sealed, more: Default::default() };
+        record(by, 1, Payload::AdminSecrets(secrets)).signed().clone()
+    };
+    let rotate =
+        |ledger: &mut Ledger, by, generation| decide(ledger, Command::Rotate { secrets: secrets(by, generation) });
+    let [one, other] = ADMINS;
+    assert_eq!(code(rotate(&mut ledger, ORCHESTRATORS[0], 1)), Code::Denied);
+    assert_eq!(rotate(&mut ledger, one, 1), Ok(Decided::Rotated(secrets(one, 1))));
+    assert_eq!(rotate(&mut ledger, other, 1), Ok(Decided::Rotated(secrets(one, 1))));
+    rotate(&mut ledger, other, u32::MAX).unwrap();
+    admit(&mut ledger, &record(ROOT, 2, Payload::Keyset(keyset_of(&[one], &ORCHESTRATORS)))).unwrap();
+    assert_eq!(rotate(&mut ledger, one, 2), Ok(Decided::Rotated(secrets(one, 2))));
+}
+
+#[test]
+fn a_root_key_that_was_followed_signs_nothing_more() {
+    let (mut ledger, mut followed) = (ledger(), keyset_of(&ADMINS, &ORCHESTRATORS));
+    followed.follow_root(cluster(), &signer(ROOT), key(2)).unwrap();
+    let followed = record(2, 2, Payload::Keyset(followed));
+    decide(&mut ledger, Command::Admit { keyset: followed.signed().clone() }).unwrap();
+    let mut thiefs = keyset_of(&[99], &ORCHESTRATORS);
+    let plain = record(ROOT, 9, Payload::Keyset(thiefs.clone()));
+    thiefs.follow_root(cluster(), &signer(ROOT), key(3)).unwrap();
+    for thiefs in [plain, record(3, 9, Payload::Keyset(thiefs))] {
+        assert_eq!(code(admit(&mut ledger, &thiefs)), Code::Denied);
+        assert_eq!(standing(&ledger, &[followed.clone(), thiefs], &key(99)), Standing::Stranger);
+    }
+}

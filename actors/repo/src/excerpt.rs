@@ -1,0 +1,98 @@
+//! Cuts out of a snapshot what is to be shared.
+//!
+//! Invariant: of the directories above it an excerpt has name and attributes, and of their other entries nothing.
+
+use std::path::{Path, PathBuf};
+
+use protocol::{
+    codec::blob::Blob,
+    format::{
+        commit::CommitBody,
+        manifest::{Manifest, Stats},
+        tree::{Branch, Entry, NodeBuilder, What},
+    },
+    names::ObjectName,
+    share::Excerpt,
+};
+
+use crate::{
+    context::Context,
+    error::{Kind, RepoError},
+    index::Segments,
+    paths,
+    seal::Sealer,
+    view::{View, snapshot::Snapshot},
+};
+
+/// What is to be shared.
+pub struct ExcerptJob {
+    /// The snapshot's commit object.
+    pub snapshot: ObjectName,
+    /// Where its chunks are.
+    pub segments: Segments,
+    /// An absolute path in it.
+    pub path: PathBuf,
+    /// Whether later snapshots are to take its place.
+    pub follows: bool,
+}
+
+/// A snapshot that has nothing but a path of this one, and the way there.
+pub async fn excerpt(context: &Context, job: ExcerptJob) -> Result<Excerpt, RepoError> {
+    let (keys, view) = (&context.keys, View::new(context.clone(), job.segments));
+    let snapshot = view.snapshot(job.snapshot).await?;
+    let mut way = vec![snapshot.manifest.root.clone()];
+    for above in job.path.ancestors().collect::<Vec<_>>().into_iter().rev().skip(1) {
+        way.extend(view.entry(&snapshot, above).await.map_err(|error| match error.kind {
+            Kind::NotFound => snapshot.lacks(&job.path),
+            _ => error,
+        })?);
+    }
+    let (mut sealer, mut nodes) = (Sealer::new(keys.domain.codec)?, Vec::new());
+    let mut root = way.pop().ok_or_else(|| RepoError::internal("a way without a root"))?;
+    for directory in way.into_iter().rev() {
+        let mut builder = NodeBuilder::default();
+        let (first, node) =
+            builder.push(root).or_else(|| builder.finish()).ok_or_else(|| RepoError::internal("no node"))?;
+        let (node, sealed) = sealer.seal_node(keys, keys.secrets.own.nodes.key(&node), &node);
+        nodes.push(Blob(sealed));
+        root =
+            Entry::new(directory.name, directory.attributes, What::Directory { content: vec![Branch { first, node }] });
+    }
+    let (manifest, root_nodes) = manifest(&snapshot, &job.path, root).encode();
+    let (held, ring, sealed) = Default::default();
+    Ok(Excerpt {
+        path: paths::blob(job.path.as_os_str()),
+        follows: job.follows,
+        object: snapshot.object,
+        commit: CommitBody { nodes: root_nodes, held, ring, manifest: sealed, ..snapshot.commit },
+        manifest: Blob(manifest),
+        nodes,
+        commit_keys: keys.commit_keys().to_vec(),
+        ciphers: keys.ciphers(),
+        more: Default::default(),
+    })
+}
+
+/// Says when and where a snapshot was made, how much of the path it lacks, and nothing of the rest.
+fn manifest(snapshot: &Snapshot, path: &Path, root: Entry) -> Manifest {
+    let Manifest { host, paths: sources, started, finished, program, problems, .. } = snapshot.manifest.clone();
+    let problems = problems.iter().filter(|problem| Path::new(&problem.path).starts_with(path)).count() as u64;
+    let (description, tags, excludes, volumes, users, groups, more) = Default::default();
+    Manifest {
+        host,
+        paths: if path == Path::new("/") { sources } else { vec![paths::blob(path.as_os_str())] },
+        started,
+        finished,
+        description,
+        tags,
+        excludes,
+        program,
+        stats: Stats { problems, ..Stats::default() },
+        volumes,
+        users,
+        groups,
+        problems: Vec::new(),
+        more,
+        root,
+    }
+}

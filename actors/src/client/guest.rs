@@ -1,0 +1,95 @@
+//! Reading what a client shares, with the share's token and nothing else.
+//!
+//! Invariant: a guest is no client: it has no keys on any disk, and nothing is decided for it.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use env::Env;
+use protocol::{
+    decided::SnapshotRecord,
+    failure::{Code, Failure},
+    ids::ClientId,
+    share::ShareToken,
+    wire,
+};
+use repo::{Context, Keys, RepoError, Segments, Snapshot};
+
+use super::{
+    Link, Reader, Trust, any_port,
+    configuration::{self, Configuration},
+    link::Remedy,
+    objects::TicketedObjects,
+    reading,
+};
+use crate::{
+    identity::Identity,
+    net::{Endpoint, Pace},
+};
+
+/// What a guest can do when all orchestrators have moved.
+const REMEDY: Remedy = Remedy { text: "ask for the share anew, which then says where they are", told: |_| None };
+
+/// Somebody with whom a client shares.
+pub struct Guest {
+    link: Link,
+    context: Context,
+    /// What is shared, as if that were all of it.
+    snapshot: SnapshotRecord,
+}
+
+impl Guest {
+    /// Fetches what a token is for now.
+    pub async fn open(env: &Env, token: &ShareToken) -> Result<Self, RepoError> {
+        let (trust, identity) = (Trust::of(&token.0), Identity::of_client(*token.tls_seed(), env.rng.array()));
+        let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?;
+        let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
+        let opened = Self::fetch(env, link.clone(), token).await;
+        if opened.is_err() {
+            link.close().await;
+        }
+        opened
+    }
+
+    async fn fetch(env: &Env, link: Link, token: &ShareToken) -> Result<Self, RepoError> {
+        let told = link.call(wire::ListShares {}).await.map_err(|failure| match failure.code {
+            Code::Denied => Failure::denied("this share has expired, or was ended: ask whoever made it for a new one"),
+            _ => failure,
+        })?;
+        let share = told.shares.first().ok_or_else(|| Failure::corrupt("the orchestrator shows no share"))?;
+        let excerpt = token.open(&share.sealed).map_err(Failure::from)?;
+        let (domain, trusting) = (excerpt.commit.domain, &link);
+        let fetched = link.exchange(|peer| async move {
+            let signed = peer.call(wire::Configure {}, configuration::PATIENCE).await?;
+            let read = Configuration::read(signed, &trusting.trust(), &domain);
+            let mut configuration = read.map_err(|failure| Failure::retry(failure.message))?;
+            Ok((configuration.ask_secrets(&peer).await?, configuration))
+        });
+        let (index, Configuration { domain, storage, .. }) = fetched.await?;
+        let snapshot = reading::record(Snapshot::of_excerpt(&excerpt)?);
+        let objects =
+            TicketedObjects::new(env, link.clone(), env.storages.ticketed(&storage)?, storage.repository, None);
+        let keys = Keys::of_guest(excerpt, domain, index, env.rng.array())?;
+        Ok(Self { link, context: Context::new(env, Arc::new(objects), Arc::new(keys)), snapshot })
+    }
+}
+
+#[async_trait]
+impl Reader for Guest {
+    async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
+        Ok(vec![self.snapshot.clone()])
+    }
+
+    async fn reading(&mut self, _: &ClientId) -> Result<Context, RepoError> {
+        Ok(Context { distrust: Arc::default(), ..self.context.clone() })
+    }
+
+    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+        reading::segments(&self.link, &self.context.clock, snapshot).await
+    }
+
+    async fn close(self: Box<Self>) -> Result<(), Failure> {
+        self.link.close().await;
+        Ok(())
+    }
+}

@@ -1,0 +1,152 @@
+//! The keys with which a machine is one client.
+
+use env::Rng;
+use protocol::{
+    crypto::{
+        sealed::SealingSecret,
+        sign::{self, Signed, Signer},
+    },
+    decided::{ClientKeys, Succession},
+    failure::Failure,
+    format::kit::{Authority, Kit, OwnSecret, Ring, RingKey, SealedRing},
+    ids::{ClientId, ClusterId, PublicKey},
+    words::KitWords,
+};
+use repo::Author;
+use serde::{Deserialize, Serialize};
+use zeroize::{Zeroize, ZeroizeOnDrop};
+
+use crate::identity::Identity;
+
+/// The secret halves of a client's three keys.
+#[derive(Clone, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
+pub struct Seeds {
+    tls: [u8; 32],
+    commit: [u8; 32],
+    sealing: [u8; 32],
+}
+
+impl Seeds {
+    fn new(rng: &dyn Rng) -> Self {
+        Self { tls: rng.array(), commit: rng.array(), sealing: rng.array() }
+    }
+
+    fn public(&self) -> ClientKeys {
+        ClientKeys {
+            tls: Signer::from_seed(&self.tls).public(),
+            commit: Signer::from_seed(&self.commit).public(),
+            sealing: SealingSecret::from_seed(&self.sealing).public(),
+        }
+    }
+}
+
+/// All that a machine has as one client.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct MachineKeys {
+    client: ClientId,
+    seeds: Seeds,
+    /// Seal trees and manifests, the newest last: see FORMAT.md.
+    own: Vec<OwnSecret>,
+    /// What the client's kit says of the commit key.
+    authority: Signed,
+    ring_key: RingKey,
+    /// The recovery kit, until a person has it: whoever has that can take this machine's place.
+    kit: Option<Kit>,
+    /// By which the client has got these keys, unless they are its first.
+    succession: Option<Signed>,
+}
+
+impl MachineKeys {
+    /// Those of a new client.
+    pub fn new(rng: &dyn Rng, root: PublicKey) -> Self {
+        Self::first(Seeds::new(rng), rng.array(), Kit::new(rng.array()), root)
+    }
+
+    pub(super) fn first(seeds: Seeds, secret: [u8; 32], kit: Kit, root: PublicKey) -> Self {
+        let keys = seeds.public();
+        let client = ClientId::of_key(&keys.tls);
+        let (authority, ring_key) = (kit.authorize(root, client, keys.commit), kit.first_ring_key());
+        let own = vec![OwnSecret { number: 1, secret }];
+        Self { client, seeds, own, authority, ring_key, kit: Some(kit), succession: None }
+    }
+
+    /// Those that follow the `last` ones of a client, by the word of its `kit`, and open all that this ring does.
+    /// With a `new_kit` that one opens nothing of what is made from then on.
+    pub fn next(rng: &dyn Rng, kit: &Kit, last: &Authority, mut ring: Ring, new_kit: bool) -> Result<Self, Failure> {
+        let (seeds, new_kit) = (Seeds::new(rng), new_kit.then(|| Kit::new(rng.array())));
+        let (keys, next_kit) = (seeds.public(), new_kit.as_ref().unwrap_or(kit));
+        let signed = next_kit.authorize_next(last, keys.commit);
+        let authority = Authority::open(&signed)?;
+        let ring_key =
+            next_kit.ring_key(&authority).ok_or_else(|| Failure::internal("a kit does not know its word"))?;
+        if probe::planted(probe::Plant::SecretsForgotten) {
+            ring.own.clear();
+        }
+        // After all that there are: a ledger that was rebuilt may not know of the last succession.
+        let number = ring.own.iter().map(|own| own.number).max().unwrap_or(1).saturating_add(1);
+        ring.own.push(OwnSecret { number, secret: rng.array() });
+        let succession = Succession {
+            cluster: ClusterId::of_root(&last.root),
+            client: last.client,
+            keys,
+            ring: SealedRing::new(signed.clone(), &authority, &ring_key, &ring),
+            more: Default::default(),
+        };
+        let succession = Some(kit.sign(sign::SUCCESSION, &succession));
+        Ok(Self {
+            client: last.client,
+            seeds,
+            own: ring.own.clone(),
+            authority: signed,
+            ring_key,
+            kit: new_kit,
+            succession,
+        })
+    }
+
+    /// Which client.
+    pub fn client(&self) -> ClientId {
+        self.client
+    }
+
+    /// The public halves.
+    pub fn public(&self) -> ClientKeys {
+        self.seeds.public()
+    }
+
+    /// The keys with which it speaks TLS and opens what is sealed for it.
+    pub fn identity(&self) -> Identity {
+        Identity::of_client(self.seeds.tls, self.seeds.sealing)
+    }
+
+    /// What makes snapshots, and opens them.
+    pub fn author(&self) -> Author {
+        let (own, authority, ring_key) = (self.own.clone(), self.authority.clone(), self.ring_key.clone());
+        Author { signer: Signer::from_seed(&self.seeds.commit), own, authority, ring_key }
+    }
+
+    /// The kit's word by which the client gets these keys, unless they are its first.
+    pub fn succession(&self) -> Option<&Signed> {
+        self.succession.as_ref()
+    }
+
+    /// Whether the recovery kit is not on this machine: somebody has shown that it is elsewhere.
+    pub fn is_kit_kept(&self) -> bool {
+        self.kit.is_none()
+    }
+
+    /// The recovery kit as people keep it, while it is here; None also if it has no words.
+    pub fn kit(&self) -> Option<KitWords> {
+        KitWords::new(self.kit.as_ref()?, &self.client)
+    }
+
+    /// Whether this is the client's recovery kit.
+    pub fn has_kit(&self, words: &KitWords) -> bool {
+        self.authority.author == words.kit().keys().signing && self.client.0.starts_with(&words.beginning())
+    }
+
+    /// From now on the kit is on this machine, or only with a person.
+    pub fn set_kit(&mut self, kit: Option<Kit>) {
+        self.kit = kit;
+    }
+}

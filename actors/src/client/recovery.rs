@@ -1,0 +1,203 @@
+//! How a machine takes a client's place with its recovery kit: a new one after a loss, or the same with new keys.
+//!
+//! Invariant: nothing that an orchestrator says is believed before the kit has opened a key ring whose authority it
+//! signed itself: that names the root key. The new keys are on disk before anybody sees them, and open all that the
+//! old ones did.
+
+use std::time::Duration;
+
+use control::{keys::Consent, network::addresses};
+use env::Env;
+use protocol::{
+    crypto::sign,
+    decided::{Enrollment, KitProof},
+    failure::{Code, Failure},
+    format::kit::{Authority, Ring},
+    wire,
+    words::KitWords,
+};
+
+use super::{
+    Link, Profile, REDEEM_PATIENCE, REMEDY, Trust, any_port, configuration::Configuration, lock, presence::Memory,
+    profile::MachineKeys,
+};
+use crate::{
+    identity::Identity,
+    net::{Endpoint, Pace},
+};
+
+/// How long orchestrators are looked for, how long one may take to answer a dial, and how long to wait between rounds.
+const PATIENCE: Duration = Duration::from_secs(15);
+const DIAL_PATIENCE: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// A client whose place can be taken. Nothing was changed yet.
+pub struct Recovery {
+    words: KitWords,
+    /// What the orchestrators know of it.
+    pub found: wire::Predecessor,
+    trust: Trust,
+    authority: Authority,
+    /// All secrets that it has had.
+    ring: Ring,
+}
+
+impl Recovery {
+    /// Looks for the client of a kit: at these addresses, and where this machine knows its cluster to be.
+    pub async fn find(env: &Env, words: &KitWords, addresses: &[String]) -> Result<Self, Failure> {
+        let known = Self::vacancy(env, words)?.map(|profile| profile.trust());
+        let all = addresses.iter().chain(known.iter().flat_map(|known| &known.addresses));
+        let all: Vec<String> = all.flat_map(|address| addresses::each(address)).map(str::to_owned).collect();
+        let identity = Identity::of_client(env.rng.array(), env.rng.array());
+        let endpoint = Endpoint::bind(env, &identity, any_port(&all), false)?;
+        let give_up = env.clock.monotonic() + PATIENCE;
+        let found = 'rounds: loop {
+            let mut failures = Vec::new();
+            for address in &all {
+                match Self::ask(&endpoint, address, words, known.as_ref()).await {
+                    Ok(found) => break 'rounds Ok(found),
+                    Err(failure) => failures.push(failure),
+                }
+            }
+            if let Some(refusal) = failures.iter().find(|failure| failure.code != Code::Retry) {
+                break Err(refusal.clone());
+            }
+            if env.clock.monotonic() >= give_up || all.is_empty() {
+                break Err(nobody(&failures));
+            }
+            env.clock.sleep(PAUSE).await;
+        };
+        endpoint.close().await;
+        found
+    }
+
+    /// The profile of the kit's client, if this machine has it. Fails if it is another client.
+    fn vacancy(env: &Env, words: &KitWords) -> Result<Option<Profile>, Failure> {
+        let Some(profile) = Profile::load(&*env.disk)? else { return Ok(None) };
+        match (&profile.enrollment, &profile.welcome) {
+            _ if profile.client().0.starts_with(&words.beginning()) => Ok(Some(profile)),
+            (Some(enrollment), Some(_)) => Err(Failure::invalid(format!(
+                "{} has the keys of {:?}, and this is the recovery kit of another client: name another data directory",
+                env.disk.place(),
+                enrollment.name
+            ))),
+            // Nothing was ever sealed with its keys.
+            _ => Ok(None),
+        }
+    }
+
+    async fn ask(endpoint: &Endpoint, address: &str, words: &KitWords, known: Option<&Trust>) -> Result<Self, Failure> {
+        let (kit, peer) = (words.kit(), endpoint.dial(address, None, Pace::Busy, DIAL_PATIENCE).await?);
+        let proof = KitProof { client: words.beginning(), exporter: peer.exporter(wire::KIT_EXPORTER)? };
+        let found = peer.call(wire::FindClient { proof: kit.sign(sign::KIT_PROOF, &proof) }, REDEEM_PATIENCE).await;
+        peer.close();
+        Self::of(words, *found?, address, known).map_err(|failure| Failure::retry(format!("{address}: {failure}")))
+    }
+
+    /// Checks what an orchestrator has answered.
+    fn of(words: &KitWords, found: wire::Predecessor, address: &str, known: Option<&Trust>) -> Result<Self, Failure> {
+        let kit = words.kit();
+        let key = kit.ring_key(&Authority::open(&found.ring.authority)?);
+        let (authority, mut ring) =
+            found.ring.open(&key.ok_or_else(|| Failure::corrupt("it shows another kit's key ring"))?)?;
+        let mut trust = known.cloned().unwrap_or_else(|| Trust::new(authority.root, 0, Vec::new()));
+        let configuration = Configuration::read(found.records.clone(), &trust, &ring.domain.id)?;
+        if let Some((number, keyset)) = configuration.records.keyset() {
+            (trust.keyset_floor, trust.later_root) = (number, keyset.later_root());
+        }
+        trust.addresses = vec![address.to_owned()];
+        trust.addresses.extend(addresses::of_roster(&configuration.records.roster(), None));
+        let mut secrets = ring.welcome();
+        configuration.add_generations(authority.client, &kit.opener(), &mut secrets);
+        ring.add_welcome(&secrets);
+        Ok(Self { words: words.clone(), found, trust, authority, ring })
+    }
+
+    /// Whether this machine has the client's keys of now.
+    pub fn is_done(&self, env: &Env) -> bool {
+        Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| profile.keys().commit == self.authority.commit)
+    }
+
+    /// What went into escrow from the machine that there was.
+    pub fn consent(&self) -> Consent {
+        let custody = self.found.status.custody().unwrap_or_default();
+        Consent { ownership: custody.ownership, escrow: custody.escrow }
+    }
+
+    /// Gives the client new keys, which this machine has, and with `new_kit` another recovery kit. `me` is who does it,
+    /// for others who want to back up meanwhile.
+    pub async fn succeed(&self, env: &Env, new_kit: bool, me: &str) -> Result<Enrollment, Failure> {
+        let _locks = (turn(env, me)?, Profile::lock_soon(env).await?);
+        let (mut ring, known) = (self.ring.clone(), Self::vacancy(env, &self.words)?);
+        if let Some(profile) = &known {
+            ring.add_own(&profile.present().author().own);
+            profile.welcome.iter().for_each(|welcome| ring.add_welcome(welcome));
+        }
+        let secrets = ring.welcome();
+        let mut next = MachineKeys::next(&*env.rng, &self.words.kit(), &self.authority, ring, new_kit)?;
+        // A kit that nobody has shown yet is all that there is of it.
+        if !new_kit && known.as_ref().is_some_and(|profile| profile.present().kit().as_ref() == Some(&self.words)) {
+            next.set_kit(Some(self.words.kit()));
+        }
+        let mut profile = known.unwrap_or_else(|| {
+            let mut profile = Profile::of(next.clone(), self.found.status.enrollment.token, self.trust.clone());
+            profile.consent = self.consent();
+            profile
+        });
+        profile.welcome = Some(secrets);
+        profile.learn(self.trust.clone());
+        profile.prepare(Some(next), &*env.disk)?;
+        finish(env, profile).await?.ok_or_else(|| Failure::internal("the new keys are gone"))
+    }
+
+    /// Goes on with a succession that was interrupted on this machine. None if there is none, or it came to nothing.
+    pub async fn resume(env: &Env, me: &str) -> Result<Option<Enrollment>, Failure> {
+        let is_begun = |profile: &Profile| profile.next().is_some_and(|next| next.succession().is_some());
+        if !Profile::load(&*env.disk)?.as_ref().is_some_and(is_begun) {
+            return Ok(None);
+        }
+        let _locks = (turn(env, me)?, Profile::lock_soon(env).await?);
+        let Some(profile) = Profile::load(&*env.disk)? else { return Ok(None) };
+        match finish(env, profile).await {
+            Err(failure) if matches!(failure.code, Code::Superseded | Code::Denied) => Ok(None),
+            done => done,
+        }
+    }
+}
+
+/// Has the log decide the succession that a profile is prepared for, if there is one.
+async fn finish(env: &Env, mut profile: Profile) -> Result<Option<Enrollment>, Failure> {
+    let Some((next, succession)) = profile.next().and_then(|next| Some((next, next.succession()?.clone()))) else {
+        return Ok(None);
+    };
+    let trust = profile.trust();
+    let endpoint = Endpoint::bind(env, &next.identity(), any_port(&trust.addresses), false)?;
+    let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
+    // The old keys are given up for good.
+    let decided = link.call_twice(wire::Succeed { succession }).await;
+    link.close().await;
+    let enrollment = decided?;
+    profile.learn(link.trust());
+    profile.replace(enrollment.clone(), &*env.disk)?;
+    Memory::begin_anew(env).await;
+    Ok(Some(enrollment))
+}
+
+fn turn(env: &Env, me: &str) -> Result<impl Sized + use<>, Failure> {
+    lock::try_take(env, me)?
+        .ok_or_else(|| Failure::retry("a backup of this machine is under way: wait until it has ended"))
+}
+
+fn nobody(failures: &[Failure]) -> Failure {
+    let each: Vec<&str> = failures.iter().map(|failure| failure.message.as_str()).collect();
+    match each.is_empty() {
+        true => Failure::invalid(
+            "this machine does not know where the cluster is: say --orchestrator HOST:PORT, as the kit's page has it",
+        ),
+        false => Failure::retry(format!(
+            "no orchestrator answers: {}. Any one that runs will do, while most of them do. If they are lost, the kit reads \
+             the backups without them: nuthatch restore --kit-file - --from-storage",
+            each.join("; ")
+        )),
+    }
+}

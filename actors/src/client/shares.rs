@@ -1,0 +1,138 @@
+//! What a client lets others read: a snapshot or a path of it, as it was then, or as the newest backup has it.
+//!
+//! Invariant: nothing about a share is on this machine but that there is one. Its token comes of the client's own
+//! secret, and of a salt that the log has.
+
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, path::PathBuf};
+
+use protocol::{
+    codec,
+    crypto::sign::{self, Signed},
+    decided::{Offer, Share, SnapshotRecord},
+    failure::Failure,
+    ids::SnapshotId,
+    share::{Excerpt, ShareToken},
+    time::UnixMillis,
+    wire,
+};
+use repo::{ExcerptJob, RepoError};
+
+use super::{Client, Reader as _};
+
+/// It is there once something was shared that follows later backups: only then these look what that is.
+const FOLLOWING: &str = "shares";
+
+/// What a person wants to share.
+#[derive(Debug, Clone)]
+pub struct NewShare {
+    /// Of which snapshot.
+    pub snapshot: SnapshotRecord,
+    /// An absolute path in it.
+    pub path: PathBuf,
+    /// Whether later snapshots of the same sources take its place.
+    pub follows: bool,
+    /// When it ends.
+    pub expires: UnixMillis,
+}
+
+/// A share, as its owner sees it.
+#[derive(Clone)]
+pub struct OwnShare {
+    /// What reads it.
+    pub token: ShareToken,
+    /// What it has now.
+    pub excerpt: Excerpt,
+    /// As the log has it.
+    pub share: Share,
+}
+
+impl OwnShare {
+    /// What is shared.
+    pub fn path(&self) -> PathBuf {
+        OsStr::from_bytes(&self.excerpt.path.0).into()
+    }
+}
+
+impl Client {
+    /// Shares something. Whoever has the token reads it, and needs nothing else.
+    pub async fn share(&mut self, new: NewShare) -> Result<ShareToken, RepoError> {
+        if new.follows {
+            let noted = self.env.disk.replace(FOLLOWING, b"");
+            noted.map_err(|error| crate::small_file::failure("write", &*self.env.disk, &error))?;
+        }
+        let (offers, _) = self.shares_now().await?;
+        self.put_share(offers, self.env.rng.array(), new).await
+    }
+
+    /// All that has not expired.
+    pub async fn shares(&self) -> Result<Vec<OwnShare>, Failure> {
+        Ok(self.shares_now().await?.1)
+    }
+
+    /// From now on orchestrators give its guests nothing.
+    pub async fn end_share(&self, token: &ShareToken) -> Result<(), Failure> {
+        let (offers, _) = self.shares_now().await?;
+        self.offer(offers, token, None).await
+    }
+
+    /// Has the shares that follow later backups show this one. It is a backup, whatever comes of that.
+    pub(super) async fn renew_shares(&mut self, made: &SnapshotId) {
+        if self.env.disk.exists(FOLLOWING).unwrap_or(true)
+            && let Err(error) = self.renew_all(made).await
+        {
+            tracing::warn!(error = error.told(), "shares stay as they were until the next backup");
+        }
+    }
+
+    async fn renew_all(&mut self, made: &SnapshotId) -> Result<(), RepoError> {
+        let (mut offers, shares) = self.shares_now().await?;
+        let Some(snapshot) = self.snapshots().await?.into_iter().find(|snapshot| snapshot.id == *made) else {
+            return Ok(());
+        };
+        let follows = |own: &&OwnShare| own.excerpt.follows && own.excerpt.commit.lineage == snapshot.commit.lineage;
+        for own in shares.iter().filter(follows) {
+            let new =
+                NewShare { snapshot: snapshot.clone(), path: own.path(), follows: true, expires: own.share.expires };
+            match self.put_share(offers, own.share.salt, new).await {
+                Ok(_) => offers += 1,
+                Err(gone) if gone.kind == repo::Kind::NotFound => tracing::warn!("{gone}: its share stays as it was"),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// How many offers were decided, and the shares that there are by them.
+    async fn shares_now(&self) -> Result<(u64, Vec<OwnShare>), Failure> {
+        let (wire::Shares { offers, shares, .. }, now) =
+            (self.link.call(wire::ListShares {}).await?, self.env.clock.now());
+        let own = shares.into_iter().filter(|share| share.expires > now).map(|share| {
+            let token = self.share_token(&share.salt)?;
+            Ok(OwnShare { excerpt: token.open(&share.sealed)?, token, share })
+        });
+        Ok((offers, own.collect::<Result<_, Failure>>()?))
+    }
+
+    async fn put_share(&mut self, offers: u64, salt: [u8; 16], new: NewShare) -> Result<ShareToken, RepoError> {
+        let NewShare { snapshot, path, follows, expires } = new;
+        let (context, segments) = (self.reading(&snapshot.client).await?, self.segments(&snapshot).await?);
+        let excerpt =
+            repo::excerpt(&context, ExcerptJob { snapshot: snapshot.commit.object, segments, path, follows }).await?;
+        let token = self.share_token(&salt)?;
+        self.offer(offers, &token, Some(Share { salt, expires, sealed: token.seal(&excerpt) })).await?;
+        Ok(token)
+    }
+
+    async fn offer(&self, offers: u64, token: &ShareToken, share: Option<Share>) -> Result<(), Failure> {
+        let (client, number) = (self.enrollment.client, offers.saturating_add(1));
+        let offer = Offer { client, number, guest: token.guest(), share, more: Default::default() };
+        let offer = Signed::new(&self.profile.commit_signer(), sign::OFFER, codec::encode(&offer));
+        self.link.call(wire::PutShare { offer }).await
+    }
+
+    fn share_token(&self, salt: &[u8; 16]) -> Result<ShareToken, Failure> {
+        let own = self.profile.present().author().own;
+        let newest = own.last().ok_or_else(|| Failure::internal("this client has no secret of its own"))?;
+        Ok(ShareToken(self.link.trust().token(ShareToken::secret(newest, salt))))
+    }
+}

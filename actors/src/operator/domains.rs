@@ -1,0 +1,307 @@
+//! A domain over the years: its secrets, which admins share and members are sent, their generations, and its escrow.
+//!
+//! Invariant: a generation is decided by the log before anybody is told of it, and has all before it in its record. The
+//! domain names it only once its members' copies are with most orchestrators.
+
+use control::RecordSet;
+use protocol::{
+    codec,
+    crypto::{
+        aead::Cipher,
+        sealed::SealingSecret,
+        sign::{self, Signer},
+    },
+    failure::Failure,
+    format::{
+        escrow::{Escrow, EscrowKey},
+        keys::{Generation, IndexKey, IndexKeys},
+    },
+    ids::{DomainId, PublicKey, SealingKey},
+    limits,
+    record::{
+        AdminSecrets, Chunker, Codec, Committed, Domain, Keyset, MemberSecrets, Payload, Record, SecretId,
+        SignedRecord, Storage, Subject, Trust, Version,
+    },
+    token::Welcome,
+    wire::{self, ClientStatus},
+};
+
+use super::{Operator, Roster, batches};
+
+/// How often another admin may come first.
+const ROTATIONS_MAX: u32 = 8;
+/// What a generation adds to the counter of its domain's record: more than all other changes that are made meanwhile, so
+/// that none of these brings back the index keys before it.
+const GENERATION_STEP: u64 = 1 << 16;
+/// Low bits of the counter of a member's secrets, which have the time: above them stands the generation.
+const TIME_BITS: u32 = 44;
+
+/// What came of sending a domain's secrets to its members.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Delivered {
+    /// The newest generation.
+    pub generation: u32,
+    /// To how many members it was sent.
+    pub members: usize,
+    /// The names of those that were left out, since they are revoked.
+    pub left_out: Vec<String>,
+}
+
+/// What most orchestrators know of a domain.
+struct Known {
+    roster: Roster,
+    records: RecordSet,
+    domain: Domain,
+}
+
+impl Known {
+    /// The version that replaces all that there is about a subject.
+    fn next(&self, subject: Subject) -> Result<Version, Failure> {
+        let present = self.records.winner(&subject).map(Record::version).unwrap_or_default();
+        super::next_version(present, self.roster.record.version().keyset)
+    }
+}
+
+impl Operator {
+    /// New secrets for a domain whose chunks are sealed so.
+    pub fn make_secrets(&self, cipher: Cipher) -> Welcome {
+        let first = Generation { number: 0, cipher, secret: self.env.rng.array() };
+        Welcome { generations: vec![first], index: IndexKeys::new(self.env.rng.array()), more: Default::default() }
+    }
+
+    /// Adds a domain whose secrets were made on this machine: all of them go sealed to the admins, its index key to the
+    /// orchestrators.
+    pub async fn add_domain(
+        &self,
+        name: &str,
+        storage: &Storage,
+        trust: Trust,
+        secrets: &Welcome,
+    ) -> Result<Domain, Failure> {
+        let id = DomainId(self.env.rng.array());
+        let (index_id, index) = (SecretId::DomainIndex(id), committed(secrets));
+        let domain = Domain {
+            id,
+            index: index.hash(&index_id),
+            name: name.into(),
+            repository: storage.repository,
+            trust,
+            chunker: Chunker::default(),
+            codec: Codec::default(),
+            generation: secrets.generation(),
+            more: Default::default(),
+        };
+        let index = Payload::Secret(self.seal(index_id, &index).await?);
+        let secrets = self.for_admins(&self.keyset().await?.1, id, secrets)?;
+        self.submit(vec![Payload::Domain(domain.clone()), secrets, index]).await?;
+        Ok(domain)
+    }
+
+    /// Seals the secrets of a domain to the admins, which one of them has from elsewhere.
+    pub async fn share_secrets(&self, domain: DomainId, secrets: &Welcome) -> Result<(), Failure> {
+        self.submit(vec![self.for_admins(&self.keyset().await?.1, domain, secrets)?]).await
+    }
+
+    /// The secrets of a domain. None if they were never sealed to admins.
+    pub async fn secrets(&self, domain: &Domain) -> Result<Option<Welcome>, Failure> {
+        let call = wire::GetRecords { all: true, ..wire::GetRecords::about(vec![Subject::AdminSecrets(domain.id)]) };
+        let mut records = self.trust().records();
+        records.insert_all(self.list_records(None, call).await?.into_iter().chain([self.keyset_record().await?]));
+        opened(&records, domain, &[self.signer.sealing()])
+    }
+
+    /// Seals the secrets of all domains to the admins and the root that there are now.
+    pub(super) async fn seal_for_admins(&self, root: &Signer) -> Result<(), Failure> {
+        let domains = self.records(Vec::new()).await?.into_iter().filter_map(|record| match record.subject() {
+            Subject::Domain(id) => Some(id),
+            _ => None,
+        });
+        for id in domains {
+            let known = self.known(&id).await?;
+            // One that nobody can open must not keep anybody from the others.
+            let secrets = opened(&known.records, &known.domain, &[root.sealing(), self.signer.sealing()]);
+            let Ok(Some(secrets)) = secrets else { continue };
+            let sealed = self.for_admins(&known.roster.keyset, id, &secrets)?;
+            self.submit_to_most(&known.roster, vec![self.sign(known.next(sealed.subject())?, sealed)]).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives a domain a new generation and a new index key, which who was revoked does not get.
+    pub async fn rotate(&self, id: &DomainId) -> Result<Delivered, Failure> {
+        let known = self.known(id).await?;
+        let mut secrets = self.own_copy(&known)?;
+        let mut last = secrets.generation();
+        for _ in 0..ROTATIONS_MAX {
+            let next = self.next_generation(&secrets, last)?;
+            let sealed = self.for_admins(&known.roster.keyset, *id, &next)?;
+            let proposed = self.sign(known.next(sealed.subject())?, sealed);
+            let decided = self.call(wire::Rotate { secrets: proposed.clone() }).await?;
+            if decided == proposed {
+                return self.publish(id, &next).await;
+            }
+            // It may have told some of its generation, or none: whatever was sealed under it has to stay readable.
+            probe::sometimes("another admin's rotation has come first");
+            let mut theirs = self.trust().records();
+            theirs.insert_all([known.roster.record.clone(), Record::open(decided, &self.cluster)?]);
+            let Some(Payload::AdminSecrets(sealed)) = theirs.winner(&Subject::AdminSecrets(*id)).map(Record::payload)
+            else {
+                return Err(Failure::retry("the admins have changed meanwhile: run this again"));
+            };
+            sealed.open(&self.signer.sealing()).iter().for_each(|theirs| secrets.add(theirs));
+            last = last.max(sealed.generation);
+        }
+        Err(Failure::retry("others keep rotating this domain: run this again when they are done"))
+    }
+
+    /// Sends a domain's newest secrets to the members that lack them.
+    pub async fn deliver(&self, id: &DomainId) -> Result<Delivered, Failure> {
+        self.publish(id, &self.own_copy(&self.known(id).await?)?).await
+    }
+
+    /// Has a domain's members seal what opens their backups to this key, or to none.
+    pub async fn set_escrow(&self, id: &DomainId, key: Option<EscrowKey>, root: &Signer) -> Result<(), Failure> {
+        let known = self.known(id).await?;
+        self.check_root(root)?;
+        let domain = self.with_escrow(&known.domain, key, root);
+        self.submit_to_most(&known.roster, vec![self.sign(known.next(Subject::Domain(*id))?, Payload::Domain(domain))])
+            .await
+    }
+
+    /// A domain that says this of escrow.
+    pub(super) fn with_escrow(&self, domain: &Domain, key: Option<EscrowKey>, root: &Signer) -> Domain {
+        let escrow = key.map(|key| Escrow { cluster: self.cluster, domain: domain.id, key, more: Default::default() });
+        let mut domain = domain.clone();
+        domain.set_escrow(escrow.map(|escrow| escrow.sign(root)));
+        domain
+    }
+
+    /// Tells of these secrets: admins, members, and then the domain's record and the orchestrators.
+    async fn publish(&self, id: &DomainId, secrets: &Welcome) -> Result<Delivered, Failure> {
+        let known = self.known(id).await?;
+        let (roster, generation) = (&known.roster, secrets.generation());
+        let sealed = self.for_admins(&roster.keyset, *id, secrets)?;
+        let counter = generation_counter(generation, self.env.clock.now().0);
+        // Of one admin's records the one with more generations stays, whichever comes last.
+        let version = known.next(sealed.subject())?.max(Version { keyset: roster.record.version().keyset, counter });
+        let mut records = vec![self.sign(version, sealed)];
+        let clients = self.clients().await?.into_iter().filter(|client| client.enrollment.domain == *id);
+        let (left_out, mut members): (Vec<_>, Vec<_>) = clients.partition(ClientStatus::is_ended);
+        members.retain(|member| member.custody().unwrap_or_default().generation < generation);
+        for member in &members {
+            records.push(self.for_member(member, secrets, Version { counter, ..version })?);
+        }
+        for batch in batches(records.into_iter()) {
+            self.submit_to_most(roster, batch).await?;
+        }
+        self.announce(id, secrets).await?;
+        let left_out = left_out.into_iter().map(|client| client.enrollment.name).collect();
+        Ok(Delivered { generation, members: members.len(), left_out })
+    }
+
+    /// Has the domain's record name the newest of these generations, unless it names that or a later one.
+    async fn announce(&self, id: &DomainId, secrets: &Welcome) -> Result<(), Failure> {
+        let known = self.known(id).await?;
+        let Some(steps @ 1..) = secrets.generation().checked_sub(known.domain.generation) else { return Ok(()) };
+        let (index_id, index) = (SecretId::DomainIndex(*id), committed(secrets));
+        let domain = Domain { generation: secrets.generation(), index: index.hash(&index_id), ..known.domain.clone() };
+        let raised = |version: Version| Version {
+            counter: version.counter.saturating_add(u64::from(steps) * GENERATION_STEP),
+            ..version
+        };
+        let mut records = Vec::new();
+        for payload in [Payload::Domain(domain), Payload::Secret(self.seal(index_id, &index).await?)] {
+            records.push(self.sign(raised(known.next(payload.subject())?), payload));
+        }
+        self.submit_to_most(&known.roster, records).await
+    }
+
+    async fn known(&self, id: &DomainId) -> Result<Known, Failure> {
+        let roster = self.roster().await?;
+        let subjects =
+            vec![Subject::Domain(*id), Subject::AdminSecrets(*id), Subject::Secret(SecretId::DomainIndex(*id))];
+        let mut records = self.trust().records();
+        records.insert_all(self.known_to_most(&roster, subjects).await?.into_iter().chain([roster.record.clone()]));
+        let domain = records.domain(id).cloned();
+        let domain = domain.ok_or_else(|| Failure::retry("most orchestrators do not know this domain yet"))?;
+        Ok(Known { roster, records, domain })
+    }
+
+    fn own_copy(&self, known: &Known) -> Result<Welcome, Failure> {
+        let secrets = opened(&known.records, &known.domain, &[self.signer.sealing()])?;
+        secrets.ok_or_else(|| Failure::not_found(format!("no admin was given the secrets of {:?}", known.domain.name)))
+    }
+
+    /// These secrets, and those of the generation after the `last`.
+    fn next_generation(&self, secrets: &Welcome, last: u32) -> Result<Welcome, Failure> {
+        let newest = secrets.generations.last().filter(|_| secrets.generations.len() < limits::GENERATIONS_MAX);
+        let (Some(newest), true) = (newest, last < 1 << (u64::BITS - TIME_BITS - 1)) else {
+            return Err(Failure::invalid("this domain has had as many generations as one can: make a new domain"));
+        };
+        let mut next = secrets.clone();
+        next.add_generations(&[Generation { number: last + 1, cipher: newest.cipher, secret: self.env.rng.array() }]);
+        IndexKeys::of(vec![IndexKey { number: last + 2, secret: self.env.rng.array() }])
+            .iter()
+            .for_each(|new| next.index.add(new));
+        Ok(next)
+    }
+
+    fn for_admins(&self, keyset: &Keyset, domain: DomainId, secrets: &Welcome) -> Result<Payload, Failure> {
+        let root = keyset.later_root().unwrap_or(self.trust().root);
+        let keys: Vec<PublicKey> = keyset.admins.iter().map(|admin| admin.key).chain([root]).collect();
+        // A key that was mistyped is nobody's.
+        let to: Vec<SealingKey> = keys.iter().filter_map(|key| sign::to_x25519(key).ok()).collect();
+        Ok(Payload::AdminSecrets(AdminSecrets::seal(domain, secrets, &to, &mut |bytes| self.env.rng.fill(bytes))?))
+    }
+
+    fn for_member(&self, member: &ClientStatus, secrets: &Welcome, version: Version) -> Result<SignedRecord, Failure> {
+        let (enrollment, fill) = (&member.enrollment, &mut |bytes: &mut [u8]| self.env.rng.fill(bytes));
+        // A machine that was stolen gets nothing; its kit does.
+        let to: Vec<SealingKey> =
+            (!member.revoked).then_some(enrollment.keys.sealing).into_iter().chain([enrollment.kit.opening]).collect();
+        // A member that has named keys to which nothing can be sealed keeps nobody else from the secrets.
+        let sealed = MemberSecrets::seal(enrollment.client, secrets, &to, fill)
+            .or_else(|_| MemberSecrets::seal(enrollment.client, secrets, &[], fill))?;
+        Ok(self.sign(version, Payload::MemberSecrets(sealed)))
+    }
+}
+
+/// A counter that is higher with a later generation, and within one at a later time.
+fn generation_counter(generation: u32, now_ms: u64) -> u64 {
+    u64::from(generation) << TIME_BITS | now_ms & ((1 << TIME_BITS) - 1)
+}
+
+/// The index keys, as a domain's record commits to them: the same for every admin who has these secrets.
+fn committed(secrets: &Welcome) -> Committed {
+    let salt = blake3::derive_key("nuthatch v2 index salt", &secrets.index.newest().secret);
+    Committed::new(salt, codec::encode(&secrets.index))
+}
+
+/// All that admins have sealed of a domain's secrets, as far as these keys open it. None if they have sealed nothing.
+fn opened(records: &RecordSet, domain: &Domain, keys: &[SealingSecret]) -> Result<Option<Welcome>, Failure> {
+    let sealed = records.about(Subject::AdminSecrets(domain.id)).filter_map(|record| match record.payload() {
+        Payload::AdminSecrets(sealed) => Some(sealed),
+        _ => None,
+    });
+    let sealed: Vec<&AdminSecrets> = sealed.collect();
+    let mut all: Vec<Welcome> =
+        sealed.iter().filter_map(|sealed| keys.iter().find_map(|key| sealed.open(key).ok())).collect();
+    // Where they differ, those count to which the domain's record commits.
+    all.sort_by_key(|secrets| committed(secrets).hash(&SecretId::DomainIndex(domain.id)) != domain.index);
+    let all = all.into_iter().reduce(|mut all, more| {
+        all.add(&more);
+        all
+    });
+    match all {
+        None if sealed.is_empty() => Ok(None),
+        Some(all) if all.generation() >= domain.generation => Ok(Some(all)),
+        _ if sealed.iter().all(|sealed| sealed.generation < domain.generation) => Err(Failure::retry(format!(
+            "the newest secrets of {:?} have not reached this orchestrator yet",
+            domain.name
+        ))),
+        _ => Err(Failure::denied(format!(
+            "the secrets of {:?} are not sealed to this admin: have `nuthatch admin add` run again for it",
+            domain.name
+        ))),
+    }
+}

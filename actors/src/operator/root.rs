@@ -1,0 +1,119 @@
+//! What only the root key does beside keysets: it names its successor, and lets its holder in when no admin is left.
+//!
+//! Invariant: each step may be interrupted and the whole repeated. A keyset is signed on top of the newest that a
+//! majority shows.
+
+use protocol::{
+    crypto::sign::Signer,
+    decided::levels,
+    failure::{Code, Failure},
+    ids::Hash,
+    record::{Admin, Payload, Record, Version},
+    wire,
+};
+
+use super::{ChangedAdmins, Operator, PATIENCE, roster::keyset_of};
+use crate::{AGENT, net::Pace};
+
+impl Operator {
+    /// Fails unless this is the root key of the newest keyset that was seen.
+    pub(super) fn check_root(&self, root: &Signer) -> Result<(), Failure> {
+        match root.public() == self.trust().newest_root() {
+            true => Ok(()),
+            false => Err(Failure::denied(format!(
+                "this is the root key {}, and the cluster's is {}: take the file root.json from whoever has made that",
+                root.public().short(),
+                self.trust().newest_root().short()
+            ))),
+        }
+    }
+
+    /// From now on `next` is the root key, and `root` is worth nothing to who hears of that. The number of the keyset.
+    pub async fn rotate_root(&self, root: &Signer, next: &Signer) -> Result<u64, Failure> {
+        let roster = self.roster().await?;
+        let mut number = roster.record.version().keyset;
+        // Else an earlier attempt came this far.
+        if *roster.record.author() != next.public() {
+            self.check_root(root)?;
+            if self.call(wire::Speak {}).await?.active < Some(levels::KEYS_CHANGE) {
+                return Err(Failure::invalid(
+                    "not all orchestrators know of later root keys: bring their programs up to date",
+                ));
+            }
+            let mut records = self.trust().records();
+            records
+                .insert_all(self.known_to_most(&roster, Vec::new()).await?.into_iter().chain([roster.record.clone()]));
+            number += 1;
+            // Clients believe no word about escrow but that of the newest root.
+            let escrowed = records.domains().filter_map(|domain| Some((domain, domain.escrow(&root.public())?)));
+            let renewed = escrowed.map(|(domain, key)| Payload::Domain(self.with_escrow(domain, Some(key), next)));
+            let renewed = renewed.map(|domain| self.sign(Version::first(number), domain)).collect();
+            let mut keyset = roster.keyset.clone();
+            keyset.follow_root(self.cluster, root, next.public())?;
+            self.sign_keyset(&roster, keyset, renewed, next).await?;
+        }
+        self.seal_for_admins(next).await?;
+        Ok(number)
+    }
+
+    /// Makes this operator an admin, who need not be one to do so.
+    pub async fn regain(&self, name: &str, root: &Signer) -> Result<ChangedAdmins, Failure> {
+        let newest = self.keyset_of_most().await?;
+        self.check_root(root)?;
+        let (admin, mut keyset) = (Admin::new(name, self.key()), keyset_of(&newest)?);
+        if keyset.admins.iter().all(|known| known.key != admin.key) {
+            super::admins::check_newcomer(&keyset, &admin)?;
+            keyset.admins.push(admin.clone());
+            keyset.founds = false;
+            let record =
+                Record::sign(root, self.cluster, Version::first(newest.version().keyset + 1), Payload::Keyset(keyset));
+            // An orchestrator takes a newer keyset from anybody.
+            let adopt =
+                wire::Adopt { keyset: record.signed().clone(), root: self.trust().root, proof: Hash::default() };
+            self.call(adopt).await?;
+            self.spread(&record).await?;
+        } else {
+            self.spread(&newest).await?;
+        }
+        self.add_admin(admin, root).await
+    }
+
+    /// Has most orchestrators keep a keyset that one of them has, and that names this operator.
+    async fn spread(&self, keyset: &Record) -> Result<(), Failure> {
+        let submit = wire::Submit { records: vec![keyset.signed().clone()] };
+        let submitted = self.link.exchange(|peer| {
+            let submit = submit.clone();
+            // To another one this operator is a stranger still.
+            async move {
+                peer.call(submit, 3 * PATIENCE).await.map_err(|failure| Failure::new(Code::Retry, failure.message))
+            }
+        });
+        submitted.await?;
+        self.link.learn_keyset(keyset.signed().clone())
+    }
+
+    /// The newest keyset that orchestrators show to anybody, if most of them answer.
+    async fn keyset_of_most(&self) -> Result<Record, Failure> {
+        // From the first that answers the link learns where the others are.
+        let hello = || wire::Hello { agent: AGENT.into() };
+        self.call(hello()).await?;
+        let (trust, mut records) = (self.trust(), self.trust().records());
+        let asked = trust.addresses.iter().map(|address| async move {
+            let peer = self.endpoint.dial(address, None, Pace::Busy, PATIENCE).await.ok()?;
+            let shown = peer.call(hello(), PATIENCE).await;
+            peer.close();
+            Some((*peer.key(), Record::open(shown.ok()?.keyset?, &self.cluster).ok()?))
+        });
+        let (keys, shown): (Vec<_>, Vec<_>) = futures_util::future::join_all(asked).await.into_iter().flatten().unzip();
+        records.insert_all(shown);
+        let roster = records.roster();
+        let answered = roster.iter().filter(|node| keys.contains(&node.key)).count();
+        match records.keyset_record().filter(|_| 2 * answered > roster.len()) {
+            Some(newest) => self.link.learn_keyset(newest.signed().clone()).map(|()| newest.clone()),
+            None => Err(Failure::retry(format!(
+                "only {answered} of {} orchestrators answer, and that is no majority",
+                roster.len()
+            ))),
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Keys that change: what clients leave for the day when their machine is gone, who takes its place then, and a
+//! domain's next secrets.
+
+use std::time::Duration;
+
+use protocol::{
+    crypto::sign,
+    decided::{Command, Decided, Enrollment, KitProof, Tenure, levels},
+    failure::Failure,
+    ids::ClientId,
+    record::{SecretId, SignedRecord, Subject},
+    wire,
+};
+
+use crate::{
+    consensus::unexpected,
+    orchestrator::{
+        configurations,
+        context::Context,
+        requests::{Caller, client_status, domain_of, not_here_yet},
+    },
+};
+
+/// Keeps the caller's key ring.
+pub async fn deposit(context: &Context, caller: &Caller<'_>, call: wire::Deposit) -> Result<(), Failure> {
+    let news = context.log.ledger().read().news_in(&call.deposition)?;
+    match news {
+        None => Ok(()),
+        Some(news) if news.client != caller.client()? => Err(Failure::denied("a client leaves its own key ring only")),
+        Some(_) => match decide(context, Command::Deposit { deposition: call.deposition }).await? {
+            Decided::Deposited => Ok(()),
+            other => Err(unexpected(&other)),
+        },
+    }
+}
+
+/// Tells whoever has a recovery kit what it takes to go on as its client.
+pub async fn find_client(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: &wire::FindClient,
+) -> Result<wire::Predecessor, Failure> {
+    let proof: KitProof = call.proof.open("proof of a recovery kit", sign::KIT_PROOF)?;
+    if proof.exporter != caller.incoming.exporter(wire::KIT_EXPORTER)? {
+        return Err(Failure::denied("the proof was made for another connection"));
+    }
+    context.log.sync().await?;
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let enrollment = ledger.client_of_kit(&call.proof.author, &proof)?;
+    let Enrollment { client, name, domain, .. } = enrollment;
+    if records.client_revoked(client) {
+        return Err(ended(name));
+    }
+    let ring = ledger.ring(client).cloned().ok_or_else(|| {
+        Failure::invalid(format!(
+            "{name:?} has never left its key ring with the orchestrators, as its program was older: {WITHOUT}"
+        ))
+    })?;
+    let mut told = configurations::configuration(domain, &records).ok_or_else(not_here_yet)?;
+    told.extend(records.winner(&Subject::MemberSecrets(*client)).map(|record| record.signed().clone()));
+    let copies = ledger.copies(client).filter(|copy| !records.client_revoked(&copy.client));
+    Ok(wire::Predecessor {
+        status: client_status(&records, &ledger, enrollment, false),
+        ring,
+        records: told,
+        machine: ledger.last_machine(client).cloned(),
+        copies: copies.map(|copy| (copy.client, copy.name.clone())).collect(),
+        more: Default::default(),
+    })
+}
+
+/// Gives a client the caller's keys.
+pub async fn succeed(context: &Context, caller: &Caller<'_>, call: wire::Succeed) -> Result<Enrollment, Failure> {
+    // Anybody may ask this, and the log has other work to do.
+    context.log.sync().await?;
+    let (keys, enrollment) = {
+        let ledger = context.log.ledger().read();
+        let (succession, _, enrollment) = ledger.judge_succession(&call.succession)?;
+        (succession.keys, enrollment.clone())
+    };
+    if keys.tls != caller.incoming.caller {
+        return Err(Failure::denied("the succession names another TLS key than the connection shows"));
+    }
+    if context.records.set().read().client_revoked(&enrollment.client) {
+        return Err(ended(&enrollment.name));
+    }
+    if keys == enrollment.keys {
+        probe::sometimes("a machine takes a client's place again, with the same keys");
+        return Ok(enrollment);
+    }
+    match decide(context, Command::Succeed { succession: call.succession }).await? {
+        Decided::Succeeded(enrollment) => Ok(enrollment),
+        other => Err(unexpected(&other)),
+    }
+}
+
+const WITHOUT: &str = "its kit still reads its snapshots: nuthatch restore --kit-file - --from-storage";
+
+fn ended(name: &str) -> Failure {
+    Failure::denied(format!("{name:?} was revoked for good, and nobody takes its place: {WITHOUT}"))
+}
+
+pub async fn list_tenures(context: &Context, call: &wire::ListTenures) -> Result<wire::Page<Tenure>, Failure> {
+    context.log.sync().await?;
+    let ledger = context.log.ledger().read();
+    Ok(wire::Page::of(ledger.tenures(&call.client).iter().filter(|tenure| tenure.number > call.after).cloned()))
+}
+
+/// What the caller's domain has got since it joined. Index keys are handed over by who has them: nobody can read
+/// without, also not who has joined while they were changed.
+pub fn secrets(context: &Context, caller: &Caller<'_>) -> Result<wire::LaterSecrets, Failure> {
+    let index = context.secrets.open(&SecretId::DomainIndex(domain_of(context, &caller.reads_as()?)?))?;
+    let records = context.records.set().read();
+    let sealed =
+        |client: ClientId| records.winner(&Subject::MemberSecrets(client)).map(|record| record.signed().clone());
+    Ok(wire::LaterSecrets { generations: caller.standing.client().and_then(sealed), index: index.to_bytes().to_vec() })
+}
+
+/// Has the log decide the next generation of a domain.
+pub async fn rotate(context: &Context, call: wire::Rotate) -> Result<SignedRecord, Failure> {
+    // Its author may have become an admin just now.
+    context.log.admit_newest(context.records.set()).await?;
+    match decide(context, Command::Rotate { secrets: call.secrets }).await? {
+        Decided::Rotated(newest) => Ok(newest),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Begins, renews or ends a share.
+pub async fn put_share(context: &Context, call: wire::PutShare) -> Result<(), Failure> {
+    match decide(context, Command::Offer { offer: call.offer }).await? {
+        Decided::Offered => Ok(()),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// The caller's shares, or the one that it may read.
+pub async fn list_shares(context: &Context, caller: &Caller<'_>) -> Result<wire::Shares, Failure> {
+    context.log.sync().await?;
+    let ledger = context.log.ledger().read();
+    if let Some(client) = caller.standing.client() {
+        return Ok(ledger.shares(&client));
+    }
+    let (owner, share) = ledger.share(&caller.incoming.caller).ok_or_else(|| Failure::denied("the share has ended"))?;
+    Ok(wire::Shares { owner, offers: 0, shares: vec![share.clone()] })
+}
+
+/// How often it is looked whether the log of a new cluster has come to its level, and how long to wait in between.
+const LEVEL_LOOKS: u32 = 30;
+const LEVEL_PAUSE: Duration = Duration::from_millis(100);
+
+/// Proposes a command about keys. A log that has just begun comes to their level within moments.
+async fn decide(context: &Context, command: Command) -> Result<Decided, Failure> {
+    for _ in 0..LEVEL_LOOKS {
+        if context.log.ledger().read().level() >= levels::KEYS_CHANGE || !context.levels.speaks(levels::KEYS_CHANGE) {
+            break;
+        }
+        context.env.clock.sleep(LEVEL_PAUSE).await;
+    }
+    context.log.sync().await?;
+    if context.log.ledger().read().level() < levels::KEYS_CHANGE {
+        return Err(Failure::invalid(
+            "not all orchestrators can do this yet: bring their programs up to date, and have all of them run once",
+        ));
+    }
+    context.log.propose(command).await
+}

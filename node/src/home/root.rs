@@ -1,0 +1,62 @@
+//! The root key in the operator's directory: made, brought from a copy, and followed by another.
+
+use env::Rng;
+use protocol::{crypto::sign::Signer, failure::Failure, ids::PublicKey};
+
+use super::{Home, SealedKey};
+
+const ROOT: &str = "root.json";
+const NEXT: &str = "root-next.json";
+
+impl Home {
+    /// The root key: made and sealed, or, after an attempt that was interrupted, opened again.
+    pub fn root_key(&self, passphrase: &str, rng: &dyn Rng) -> Result<Signer, Failure> {
+        self.key_in(ROOT, None, passphrase, rng)
+    }
+
+    /// The same for the one that is to follow it, in the cluster of this first root key.
+    pub fn next_root_key(&self, first: PublicKey, passphrase: &str, rng: &dyn Rng) -> Result<Signer, Failure> {
+        self.key_in(NEXT, Some(first), passphrase, rng).map_err(|failure| match self.disk.exists(NEXT) {
+            Ok(true) => {
+                Failure::new(failure.code, format!("{NEXT} is from an attempt that was interrupted: {failure}"))
+            }
+            _ => failure,
+        })
+    }
+
+    fn key_in(&self, name: &str, first: Option<PublicKey>, passphrase: &str, rng: &dyn Rng) -> Result<Signer, Failure> {
+        if let Some(sealed) = self.read::<SealedKey>(name)? {
+            return sealed.open(passphrase);
+        }
+        let seed = zeroize::Zeroizing::new(rng.array::<32>());
+        self.write(name, &SealedKey::seal(&seed, first, passphrase, rng)?)?;
+        Ok(Signer::from_seed(&seed))
+    }
+
+    /// The root key that is there.
+    pub fn open_root_key(&self, passphrase: &str) -> Result<Signer, Failure> {
+        let sealed = self.read::<SealedKey>(ROOT)?.ok_or_else(|| {
+            Failure::not_found(format!(
+                "the root key is not in {}: run this where the cluster was made, or put a copy of its {ROOT} here",
+                self.place()
+            ))
+        })?;
+        sealed.open(passphrase)
+    }
+
+    /// From now on this is the root key here. One that was stays beside it.
+    pub fn put_root_key(&self, sealed: &SealedKey) -> Result<(), Failure> {
+        if let Some(before) = self.read::<SealedKey>(ROOT)?
+            && before.public()? != sealed.public()?
+        {
+            self.write(&format!("root-{}.json", before.public()?.short()), &before)?;
+        }
+        self.write(ROOT, sealed)
+    }
+
+    /// The key that was to follow the root key has.
+    pub fn advance_root_key(&self) -> Result<(), Failure> {
+        self.read::<SealedKey>(NEXT)?.iter().try_for_each(|next| self.put_root_key(next))?;
+        self.disk.remove(NEXT).map_err(|error| self.failure("write", &error))
+    }
+}

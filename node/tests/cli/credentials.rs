@@ -1,0 +1,260 @@
+//! What somebody gains who has all that the centre has: the storage's credential, the orchestrators' disks and memory.
+//!
+//! The storage is the built-in one; with `NUTHATCH_TEST_S3` the one that `S3_ENDPOINT`, `S3_BUCKET`, `S3_ACCESS_KEY`
+//! and `S3_SECRET_KEY` name. `NUTHATCH_TEST_CLIENTS` says how many clients there are.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env::var,
+    fs,
+    os::unix::fs::FileExt as _,
+    sync::Arc,
+};
+
+use actors::client::Profile;
+use env::{ObjectStore, Storages as _};
+use node::{
+    env::{DataDir, SystemClock, ThreadPool},
+    s3::S3Storages,
+};
+use protocol::{
+    codec::{self, blob::Blob},
+    crypto::sign::Signer,
+    format::{
+        commit::{CommitBody, CommitObject},
+        kit::{Authority, Kit},
+    },
+    ids::{LeaseId, RepositoryId, Sha256},
+    names::{ObjectName, Place},
+    record::{Storage, StorageCredential},
+};
+
+use super::{
+    cluster::Cluster,
+    fleet::{Done, Fleet, nuthatch, put, run},
+    kits::keep,
+    recovery::recover,
+};
+
+/// As much of a secret as is looked for: half a key is too much already.
+const PIECE: usize = 16;
+const PAGE: usize = 4096;
+
+/// A storage, as whoever has its credential sees it.
+struct Bucket {
+    storage: Storage,
+    store: Arc<dyn ObjectStore>,
+}
+
+impl Bucket {
+    /// Gives a fleet the storage under test, and on it the domain `office`.
+    fn of(fleet: &Fleet) -> Self {
+        let given =
+            |name: &str, built_in: &str| var("NUTHATCH_TEST_S3").map_or(built_in.into(), |_| var(name).unwrap());
+        let (access, secret) = (given("S3_ACCESS_KEY", "the-access-key"), given("S3_SECRET_KEY", "the-secret-key"));
+        put(&fleet.path("access"), &access);
+        put(&fleet.path("secret"), &secret);
+        let storage = Storage {
+            repository: RepositoryId([0; 16]),
+            name: "attacked".into(),
+            endpoint: given("S3_ENDPOINT", &fleet.storage.said[0]),
+            region: "us-east-1".into(),
+            bucket: given("S3_BUCKET", "bucket"),
+            prefix: blake3::hash(fleet.file("").as_bytes()).to_hex()[..16].into(),
+            virtual_host: false,
+            authorities: Vec::new(),
+            credential: Default::default(),
+            more: Default::default(),
+        };
+        let storages = S3Storages::new(Arc::new(SystemClock::new()), Arc::new(ThreadPool::new().unwrap()));
+        let store = storages.store(&storage, &StorageCredential::new(&access, &secret)).unwrap();
+        let this = Self { storage, store };
+        this.command(fleet, &["storage", "add", "attacked", "--home", &fleet.file("home"), "--endpoint"]).well();
+        fleet.operator(&["domain", "create", "office", "--storage", "attacked"]).well();
+        this
+    }
+
+    /// A command whose last word asks for this storage's address.
+    fn command(&self, fleet: &Fleet, args: &[&str]) -> Done {
+        let Storage { endpoint, bucket, prefix, .. } = &self.storage;
+        let keys = ["--access-key-file", &fleet.file("access"), "--secret-key-file", &fleet.file("secret")];
+        run(nuthatch().args(args).args([endpoint, "--bucket", bucket, "--prefix", prefix, "--json"]).args(keys))
+    }
+
+    async fn objects(&self, below: &str) -> Vec<(String, Vec<u8>)> {
+        let mut objects = Vec::new();
+        for (path, _) in self.store.list(below).await.unwrap() {
+            let bytes = self.store.get(&path, usize::MAX).await.unwrap().to_vec();
+            objects.push((path, bytes));
+        }
+        objects
+    }
+}
+
+fn token(fleet: &Fleet, uses: usize) -> String {
+    let made = fleet.operator(&["token", "create", "--domain", "office", "--uses", &uses.to_string()]).well();
+    made["token"].as_str().unwrap().to_owned()
+}
+
+fn profile(fleet: &Fleet, machine: &str) -> Profile {
+    Profile::enrolled(&DataDir::open(&fleet.path(machine)).unwrap()).unwrap().0
+}
+
+/// What is looked for, each by its first bytes, and what it is.
+#[derive(Default)]
+struct Wanted(BTreeMap<[u8; PIECE], String>);
+
+impl Wanted {
+    fn add(&mut self, what: impl Into<String>, bytes: &[u8]) {
+        self.0.insert(*bytes.first_chunk().unwrap(), what.into());
+    }
+
+    /// All that a machine has of which the centre is to know nothing.
+    fn add_keys(&mut self, profile: &Profile) {
+        let (keys, author) = (profile.present(), profile.present().author());
+        // After the client's id: the secret halves of its three keys.
+        codec::encode(keys)[16..][..96].chunks(32).for_each(|seed| self.add("a private key", seed));
+        author.own.iter().for_each(|own| self.add("an own secret", &own.secret));
+        self.add("a ring key", &author.ring_key.0);
+        keys.kit().iter().for_each(|words| self.add("a recovery kit", &words.kit().0));
+        let generations = profile.welcome.iter().flat_map(|welcome| &welcome.generations);
+        generations.for_each(|generation| self.add("a convergence secret", &generation.secret));
+    }
+
+    fn found_in<'a>(&self, all: impl IntoIterator<Item = &'a Vec<u8>>) -> BTreeSet<&str> {
+        let mut begins = vec![false; 1 << 16];
+        let beginning = |bytes: &[u8]| usize::from(bytes[0]) << 8 | usize::from(bytes[1]);
+        self.0.keys().for_each(|piece| begins[beginning(piece)] = true);
+        let pieces = all.into_iter().flat_map(|bytes| bytes.windows(PIECE)).filter(|piece| begins[beginning(piece)]);
+        pieces.filter_map(|piece| self.0.get(piece)).map(String::as_str).collect()
+    }
+}
+
+/// The bytes without pages of zeros, which is most of what a process has mapped, and of a database.
+fn dense(bytes: &[u8]) -> Vec<u8> {
+    bytes.chunks(PAGE).filter(|page| **page != [0; PAGE]).collect::<Vec<_>>().concat()
+}
+
+/// All that a process can write to.
+fn memory(process: u32) -> Vec<Vec<u8>> {
+    let (maps, memory) =
+        (fs::read_to_string(format!("/proc/{process}/maps")), fs::File::open(format!("/proc/{process}/mem")));
+    let (maps, memory) = (maps.unwrap(), memory.unwrap());
+    let read = |line: &str| {
+        let (from, to) = line.split_once(" rw")?.0.split_once('-')?;
+        let [from, to] = [from, to].map(|address| u64::from_str_radix(address, 16).unwrap());
+        let mut bytes = vec![0; (to - from) as usize];
+        // It may have been given back meanwhile.
+        memory.read_exact_at(&mut bytes, from).ok().map(|()| dense(&bytes))
+    };
+    maps.lines().filter_map(read).collect()
+}
+
+fn files(fleet: &Fleet, directory: &str) -> Vec<Vec<u8>> {
+    super::rebuild::files_below(&fleet.path(directory))
+        .iter()
+        .filter_map(|path| fs::read(path).ok())
+        .map(|bytes| dense(&bytes))
+        .collect()
+}
+
+#[tokio::test]
+async fn nothing_at_the_centre_opens_a_backup() {
+    let cluster = Cluster::of_three();
+    let (fleet, bucket) = (&cluster.fleet, Bucket::of(&cluster.fleet));
+    let clients = var("NUTHATCH_TEST_CLIENTS").map_or(3, |count| count.parse().unwrap());
+    let key = run(nuthatch().args(["escrow", "create", "--json", "--output", &fleet.file("escrow")])).well();
+    fleet.rooted(&["escrow", "set", "office", key["key"].as_str().unwrap(), "--yes"]).well();
+    let (token, mut wanted) = (token(fleet, clients), Wanted::default());
+    for machine in (0..clients).map(|number| format!("machine number {number:04}")) {
+        let mut content = vec![0; 20_000];
+        blake3::Hasher::new().update(machine.as_bytes()).finalize_xof().fill(&mut content);
+        let name = format!("{machine}/{}", blake3::hash(&content).to_hex());
+        fs::create_dir_all(fleet.path(&format!("source/{machine}"))).unwrap();
+        fs::write(fleet.path(&format!("source/{name}")), &content).unwrap();
+        wanted.add("a file's name", blake3::hash(&content).to_hex().as_bytes());
+        wanted.add("a file's content", &content[9000..]);
+        fleet.enroll(&machine, &token).well();
+        fleet.client(&machine, &["snapshot", "create", &fleet.file(&format!("source/{machine}"))]).well();
+        wanted.add_keys(&profile(fleet, &machine));
+    }
+    // All by which keys pass through orchestrators.
+    let first = "machine number 0000";
+    fleet.operator(&["domain", "rotate", "office", "--yes"]).well();
+    let kit = keep(fleet, first, "kit");
+    fleet.typing("new", &["recover", "--orchestrator", &cluster.node("one").said[0], "--yes"], &kit).well();
+    fleet.back_up("new").well();
+    fleet.client("new", &["share", "create", "latest"]).well();
+    fleet.operator(&["escrow", "request", "--output", &fleet.file("request")]).well();
+    wanted.add_keys(&profile(fleet, "new"));
+    cluster.wait_status(|status| status["backup"]["clients"] == clients);
+
+    // The search finds what is there.
+    let on_a_client = wanted.found_in(&files(fleet, "new"));
+    assert_eq!(Vec::from_iter(on_a_client), ["a convergence secret", "a private key", "a ring key", "an own secret"]);
+    wanted.add("a client's name", first.as_bytes());
+    let mut searched = 0;
+    for name in ["one", "two", "three"] {
+        for all in [files(fleet, name), memory(cluster.node(name).id())] {
+            assert_eq!(Vec::from_iter(wanted.found_in(&all)), ["a client's name"], "{name}");
+            searched += all.iter().map(Vec::len).sum::<usize>();
+        }
+    }
+    let mut stored = Vec::new();
+    for below in ["client", "domain", "cluster"] {
+        let objects = bucket.objects(below).await;
+        assert!(!objects.is_empty(), "{below}");
+        stored.extend(objects.into_iter().map(|(_, bytes)| bytes));
+    }
+    assert_eq!(wanted.found_in(&stored), BTreeSet::new());
+    println!(
+        "{} things were looked for in {} objects, and {searched} bytes of orchestrators",
+        wanted.0.len(),
+        stored.len()
+    );
+}
+
+#[tokio::test]
+async fn who_writes_to_the_storage_gives_a_kit_neither_other_files_nor_other_keys() {
+    let fleet = Fleet::ready();
+    let (bucket, token) = (Bucket::of(&fleet), token(&fleet, 2));
+    for machine in ["member", "a"] {
+        put(&fleet.path("source/file"), &format!("that of {machine}\n").repeat(1000));
+        fleet.enroll(machine, &token).well();
+        fleet.back_up(machine).well();
+    }
+    let (kit, client) = (keep(&fleet, "a", "kit"), profile(&fleet, "a").client());
+    let (mut commits, member) = (Vec::new(), profile(&fleet, "member").client());
+    for whose in [client, member] {
+        let bytes = bucket.objects(&format!("client/{whose}")).await.remove(0).1;
+        commits.push((CommitBody::with_authority(&bytes, &whose).unwrap(), bytes));
+    }
+    let [((own, authority), _), ((members, _), as_it_is)] = &commits[..] else { unreachable!() };
+
+    // The next commit of the client: with its authority, and with that of another kit; a member's; and rubbish.
+    let (thief, thiefs_kit) = (Signer::from_seed(&[1; 32]), Kit([2; 32]));
+    let next =
+        CommitBody { sequence: 2, manifest: members.manifest.clone(), nodes: members.nodes.clone(), ..own.clone() };
+    let signed = thiefs_kit.authorize_next(authority, thief.public());
+    let (later, ring) = (Authority::open(&signed).unwrap(), profile(&fleet, "member").present().author());
+    let ring = Authority::open(&members.authority).unwrap().open_ring(&ring.ring_key, &members.ring.0).unwrap();
+    let ring = Blob(later.seal_ring(&thiefs_kit.ring_key(&later).unwrap(), &ring));
+    let forged =
+        [next.clone(), CommitBody { authority: signed, ring, ..next }].map(|body| CommitObject::seal(&body, &thief));
+    for bytes in forged.iter().chain([as_it_is, &vec![7; 500]]) {
+        for index in [0, own.lease.index + 1] {
+            let name = ObjectName { lease: LeaseId { index, ..own.lease }, hash: Sha256::of(bytes) };
+            bucket
+                .store
+                .put_new(&Place::Snapshot(client).object(name).to_string(), bytes.clone().into())
+                .await
+                .unwrap();
+        }
+    }
+
+    let by_kit = ["restore", "latest", &fleet.file("read"), "--kit-file", &fleet.file("kit"), "--from-storage"];
+    let read = bucket.command(&fleet, &by_kit);
+    assert!(read.stderr.contains("cannot be read"), "{read:?}");
+    recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
+    ["read", "back"].iter().for_each(|target| fleet.assert_restored("source", target));
+}

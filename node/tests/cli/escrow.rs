@@ -1,0 +1,93 @@
+//! The company opens a machine's backups, with a key that is offline; and cannot where it may not.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use super::{
+    fleet::{Done, Fleet, nuthatch, put, run},
+    kits::{by_kit, words},
+    recovery::recover,
+};
+
+/// A command on the machine that is offline.
+fn offline(fleet: &Fleet, args: &[&str]) -> Done {
+    run(nuthatch().env("HOME", "/nowhere").current_dir(fleet.path("")).arg("escrow").args(args).arg("--json"))
+}
+
+/// A key of which two of three parts in this directory make the private half.
+fn key(fleet: &Fleet, directory: &str) -> String {
+    let made = offline(fleet, &["create", "--parts", "3", "--needed", "2", "--output", directory]).well();
+    made["key"].as_str().unwrap().to_owned()
+}
+
+fn join(fleet: &Fleet, name: &str, owner: &str) -> Value {
+    fleet.typing(name, &["enroll", "--name", name, "--owner", owner], &fleet.token(&[])).well()
+}
+
+/// To which key a client has sealed once it has backed up.
+fn escrow_of(fleet: &Fleet, name: &str) -> Value {
+    fleet.back_up(name).well();
+    fleet.operator(&["client", "show", name]).well()["escrow"].clone()
+}
+
+#[test]
+fn two_of_three_parts_open_the_backups_of_a_machine_and_do_nothing_in_its_name() {
+    let fleet = Fleet::ready();
+    let (key, _) = (key(&fleet, "parts"), key(&fleet, "others"));
+    join(&fleet, "a", "company");
+    put(&fleet.path("source/file"), "first\n");
+    assert_eq!(fleet.back_up("a").well()["has_kit"], false);
+    fleet.rooted(&["escrow", "set", "laptops", &key, "--yes"]).well();
+    assert_eq!(fleet.back_up("a").well()["has_kit"], true);
+    // Its keys change, and the domain's.
+    let kit = words(&fleet, "a");
+    assert_eq!(recover(&fleet, "new", &kit, &["--yes"]).well()["in_escrow"], true);
+    fleet.operator(&["escrow", "request", "a", "--output", &fleet.file("request")]).well();
+    fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
+    put(&fleet.path("source/file"), &"second\n".repeat(1000));
+    fleet.back_up("new").well();
+
+    let open = |parts: [&str; 2]| {
+        offline(&fleet, &["recover", "request", "--part", parts[0], "--part", parts[1], "--output", "kit"])
+    };
+    open(["parts/part-1", "parts/part-1"]).fails(1, "invalid", &["takes 2 different parts"]);
+    open(["parts/part-1", "others/part-2"]).fails(1, "invalid", &["others/part-2", "another escrow key"]);
+    open(["others/part-1", "others/part-2"]).fails(1, "invalid", &["another escrow key", &key]);
+    assert_eq!(open(["parts/part-3", "parts/part-1"]).well()["closed"], 0);
+    assert_eq!(by_kit(&fleet, &["snapshot", "list"]).well()["snapshots"].as_array().map(Vec::len), Some(3));
+    by_kit(&fleet, &["restore", "latest", &fleet.file("back")]).well();
+    fleet.assert_restored("source", "back");
+    let answer = fs::read_to_string(fleet.path("kit")).unwrap();
+    recover(&fleet, "company", &answer, &["--yes"]).fails(1, "invalid", &["escrow"]);
+}
+
+#[test]
+fn a_persons_machine_seals_to_no_key_that_nobody_there_has_agreed_to() {
+    let fleet = Fleet::ready();
+    let (first, second) = (key(&fleet, "first"), key(&fleet, "second"));
+    put(&fleet.path("source/file"), "content\n");
+    assert_eq!(join(&fleet, "early", "personal")["escrow"], Value::Null);
+    join(&fleet, "firms", "company");
+    let shown = fleet.rooted(&["escrow", "set", "laptops", &first]).well();
+    assert_eq!((&shown["acted"], &shown["company"], &shown["personal"]), (&json!(false), &json!(1), &json!(1)));
+    fleet.rooted(&["escrow", "set", "laptops", &first, "--yes"]).well();
+    assert_eq!(join(&fleet, "late", "personal")["escrow"], json!(first));
+    let all = || json!(["early", "late", "firms"].map(|name| escrow_of(&fleet, name)));
+    assert_eq!(all(), json!([null, first, first]));
+    fleet.operator(&["escrow", "request", "early", "--output", &fleet.file("request")]).fails(
+        1,
+        "not_found",
+        &["never"],
+    );
+
+    // What a machine has agreed to when it joined is that key, and no other.
+    fleet.rooted(&["escrow", "set", "laptops", &second, "--yes"]).well();
+    assert_eq!(fleet.client("early", &["escrow", "consent"]).well()["acted"], false);
+    assert_eq!(all(), json!([null, null, second]));
+    fleet.client("early", &["escrow", "consent", "--yes"]).well();
+    fleet.client("firms", &["escrow", "consent", "--withdraw", "--yes"]).fails(1, "invalid", &["company's"]);
+    assert_eq!(all(), json!([second, null, second]));
+    fleet.rooted(&["escrow", "set", "laptops", "--off", "--yes"]).well();
+    assert_eq!(all(), json!([null, null, null]));
+}

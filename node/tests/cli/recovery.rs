@@ -1,0 +1,137 @@
+//! A machine is gone while the cluster lives: a client's, or the operator's.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::{
+    fleet::{Done, Fleet, put},
+    kits::{by_kit, keep, words},
+    shared::{number, plant},
+};
+
+/// A client `a` with a tag, a snapshot, and a kit in the file `kit`.
+pub fn at_work() -> (Fleet, String) {
+    let fleet = Fleet::ready();
+    fleet.enroll("a", &fleet.token(&["--tag", "desk"])).well();
+    plant(&fleet.path("source/films"), 2, 1);
+    put(&fleet.path("source/thesis/chapter"), "first\n");
+    fleet.back_up("a").well();
+    let kit = keep(&fleet, "a", "kit");
+    (fleet, kit)
+}
+
+/// `recover` on a machine, where this is typed.
+pub fn recover(fleet: &Fleet, machine: &str, kit: &str, more: &[&str]) -> Done {
+    fleet.typing(machine, &[&["recover", "--orchestrator", &fleet.orchestrator.said[0]], more].concat(), kit)
+}
+
+#[test]
+fn a_kit_takes_the_place_of_a_machine_and_its_thief_is_out() {
+    let (fleet, kit) = at_work();
+    let before = fleet.operator(&["client", "show", "a"]).well();
+    // The thief has all that is on the disk, and that gives him no new keys.
+    fleet.client("a", &["key", "rotate", "--yes"]).fails(1, "invalid", &["not on its disk"]);
+
+    let (back, thesis) = (fleet.file("back"), fleet.file("source/thesis"));
+    let shown = recover(&fleet, "new", &kit, &["--to", &back]).well();
+    assert_eq!((&shown["acted"], &shown["name"], &shown["snapshots"]), (&json!(false), &json!("a"), &json!(1)));
+    assert!(!fleet.path("back").exists() && !fleet.path("new/client").exists());
+    put(&fleet.path("source/thesis/chapter"), "second\n");
+    fleet.back_up("a").well();
+    let done = recover(&fleet, "new", &kit, &["--to", &back, "--first", &thesis, "--yes"]).well();
+    assert_eq!((&done["client"], &done["tags"], &done["has_kit"]), (&before["client"], &json!(["desk"]), &json!(true)));
+    assert!(done["first_seconds"].is_f64(), "{done}");
+    fleet.assert_restored("source", "back");
+    fleet.back_up("a").fails(1, "denied", &["other keys"]);
+    fleet.client("a", &["snapshot", "list"]).fails(1, "denied", &["other keys"]);
+
+    // The chain goes on, and what is stored is not stored again.
+    put(&fleet.path("source/thesis/chapter"), "third\n");
+    assert!(number(&fleet.back_up("new").well(), "bytes_new") < 100_000);
+    assert_eq!(fleet.client("new", &["verify", "--read-data"]).well()["damages"], 0);
+    assert_eq!(fleet.operator(&["client", "list"]).well()["clients"].as_array().map(Vec::len), Some(1));
+    assert_eq!(by_kit(&fleet, &["snapshot", "list"]).well()["snapshots"].as_array().map(Vec::len), Some(3));
+    by_kit(&fleet, &["restore", "latest", &fleet.file("last")]).well();
+    fleet.assert_restored("source", "last");
+
+    // The same again changes no keys, and overwrites nothing unasked.
+    put(&fleet.path("back/mine"), "since\n");
+    recover(&fleet, "new", &kit, &["--to", &back, "--yes"]).fails(1, "invalid", &["not empty", "--overwrite"]);
+    recover(&fleet, "new", &kit, &["--to", &back, "--overwrite", "if-changed", "--yes"]).well();
+    fleet.assert_restored("source", "back");
+    let trail = fleet.operator(&["audit"]).well().to_string();
+    assert_eq!(trail.matches("new keys").count(), 1, "{trail}");
+}
+
+#[test]
+fn a_kit_that_is_not_the_right_one_changes_nothing_and_says_why() {
+    let (fleet, kit) = at_work();
+    recover(&fleet, "new", &kit.replacen(' ', " abandno ", 1), &["--yes"]).fails(1, "invalid", &["word 2", "abandon"]);
+    let elsewhere = Fleet::ready();
+    recover(&elsewhere, "new", &kit, &["--yes"]).fails(1, "not_found", &["another cluster"]);
+    fleet.enroll("b", &fleet.token(&[])).well();
+    recover(&fleet, "b", &kit, &["--yes"]).fails(1, "invalid", &["another client", "another data directory"]);
+    fleet.typing("new", &["recover", "--yes"], &kit).fails(1, "invalid", &["--orchestrator"]);
+    fleet.back_up("a").well();
+}
+
+#[test]
+fn a_kit_that_was_found_by_somebody_is_replaced() {
+    let (fleet, old) = at_work();
+    // Who has found it takes the machine's place. Its owner takes it back, and leaves the old kit behind.
+    recover(&fleet, "finder", &old, &["--yes"]).well();
+    assert_eq!(recover(&fleet, "a", &old, &["--new-kit", "--yes"]).well()["has_kit"], false);
+    recover(&fleet, "finder", &old, &["--yes"]).fails(1, "denied", &["newer recovery kit"]);
+    fleet.back_up("finder").fails(1, "denied", &["other keys"]);
+    put(&fleet.path("source/thesis/chapter"), "second\n");
+    let later = fleet.back_up("a").well();
+    let later = later["snapshot"].as_str().unwrap();
+    assert_ne!(by_kit(&fleet, &["restore", later, &fleet.file("found")]).code, 0);
+
+    assert_ne!(keep(&fleet, "a", "kit"), old);
+    assert_eq!(by_kit(&fleet, &["snapshot", "list"]).well()["snapshots"].as_array().map(Vec::len), Some(2));
+    by_kit(&fleet, &["restore", later, &fleet.file("back")]).well();
+    fleet.assert_restored("source", "back");
+}
+
+#[test]
+fn keys_that_were_revoked_are_followed_by_others_and_a_client_is_not() {
+    let fleet = Fleet::ready();
+    fleet.enroll("a", &fleet.token(&[])).well();
+    put(&fleet.path("source/file"), "content\n");
+    // It has never backed up, and nobody has checked its kit.
+    let kit = words(&fleet, "a");
+    fleet.operator(&["client", "revoke", "a", "--keys-only", "--yes"]).well();
+    fleet.back_up("a").fails(1, "denied", &["revoked"]);
+    recover(&fleet, "new", &kit, &["--yes"]).well();
+    fleet.back_up("new").well();
+    fleet.operator(&["client", "revoke", "a", "--yes"]).well();
+    fleet.back_up("new").fails(1, "denied", &["revoked"]);
+    recover(&fleet, "third", &kit, &["--yes"]).fails(1, "denied", &["for good", "--from-storage"]);
+}
+
+#[test]
+fn the_root_key_alone_goes_on_when_the_operators_machine_is_gone() {
+    let (fleet, _) = at_work();
+    let lost = fleet.operator(&["admin", "list"]).well()["admins"][0]["name"].as_str().unwrap().to_owned();
+    fs::copy(fleet.path("home/root.json"), fleet.path("root.json")).unwrap();
+    fs::rename(fleet.path("home"), fleet.path("thief")).unwrap();
+    put(&fleet.path("wrong"), "battery staple\n");
+    let (key, at) = (fleet.file("root.json"), &fleet.orchestrator.said[0]);
+    let regain = ["admin", "recover", "ada", "--root-key", &key, "--orchestrator", at];
+    fleet.operator(&[&regain[..], &["--passphrase-file", &fleet.file("wrong")]].concat()).fails(
+        1,
+        "denied",
+        &["passphrase"],
+    );
+    assert!(!fleet.path("home/root.json").exists());
+    assert_eq!(fleet.rooted(&regain).well()["others"], json!([lost]));
+    fleet.rooted(&["admin", "remove", &lost, "--yes"]).well();
+    fleet.admin("thief", &["token", "create", "--domain", "laptops"]).fails(1, "denied", &[]);
+
+    // A machine that joins now shares what the first has stored: the domain is the one that it was.
+    fleet.enroll("b", &fleet.token(&[])).well();
+    super::shared::published(&fleet);
+    assert!(number(&fleet.back_up("b").well(), "bytes_new") < 100_000);
+}

@@ -1,0 +1,79 @@
+//! A domain's secrets and the root key are followed by others, and everything stays readable.
+
+use std::fs;
+
+use actors::client::Profile;
+use node::env::DataDir;
+use serde_json::json;
+
+use super::{
+    fleet::{Fleet, put},
+    kits::by_kit,
+    recovery::{at_work, recover},
+    shared::{number, plant, published},
+};
+
+/// The newest generation of which a machine has the secret.
+fn generation(fleet: &Fleet, machine: &str) -> u32 {
+    Profile::enrolled(&DataDir::open(&fleet.path(machine)).unwrap()).unwrap().2.generation()
+}
+
+#[test]
+fn who_has_left_a_domain_does_not_get_its_next_secret() {
+    let (fleet, kit) = at_work();
+    let token = fleet.token(&["--uses", "3"]);
+    ["away", "left"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
+    fleet.operator(&["client", "revoke", "left", "--yes"]).well();
+    let explained = || fleet.operator(&["domain", "explain", "laptops"]).well();
+    assert_eq!((&explained()["exposed"], &explained()["no_kit"]), (&json!(["left"]), &json!(["away"])));
+    let first = generation(&fleet, "a");
+    for round in 1..=2 {
+        assert_eq!(fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well()["members"], 2);
+        plant(&fleet.path(&format!("source/{round}")), 1, 10 + round);
+        assert!(number(&fleet.back_up("a").well(), "bytes_new") < 1_200_000, "what has not changed is stored again");
+    }
+    assert_eq!((&explained()["exposed"], &explained()["behind"]), (&json!([]), &json!(["away"])));
+    fleet.enroll("late", &token).fails(1, "denied", &["revoked"]);
+    fleet.back_up("left").fails(1, "denied", &["revoked"]);
+
+    // Those who were away, and those who join, share what was stored under the newest.
+    fleet.enroll("joined", &fleet.token(&[])).well();
+    published(&fleet);
+    for machine in ["away", "joined"] {
+        let made = fleet.client(machine, &["snapshot", "create", &fleet.file("source/2")]).well();
+        assert!(number(&made, "bytes_new") < 100_000, "{machine}: {made}");
+    }
+    assert_eq!(["a", "away", "joined", "left"].map(|machine| generation(&fleet, machine) - first), [2, 2, 2, 0]);
+
+    // The kit of the first day.
+    by_kit(&fleet, &["restore", "latest", &fleet.file("read")]).well();
+    recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
+    ["read", "back"].iter().for_each(|target| fleet.assert_restored("source", target));
+}
+
+#[test]
+fn a_root_key_that_was_followed_lets_nobody_in() {
+    let (fleet, kit) = at_work();
+    let (early, at) = (fleet.token(&[]), fleet.orchestrator.said[0].clone());
+    fs::copy(fleet.path("home/root.json"), fleet.path("old.json")).unwrap();
+    fs::copy(fleet.path("passphrase"), fleet.path("old")).unwrap();
+    put(&fleet.path("next"), "another horse altogether\n");
+    let rotate = ["cluster", "rotate-root", "--new-passphrase-file", &fleet.file("next"), "--yes"];
+    let root = fleet.rooted(&rotate).well()["root"].clone();
+    fs::rename(fleet.path("next"), fleet.path("passphrase")).unwrap();
+    assert_eq!(fleet.operator(&["admin", "list"]).well()["root"], root);
+
+    let regain = |home: &str, key: &str, passphrase: &str| {
+        let with = ["--root-key", &fleet.file(key), "--passphrase-file", &fleet.file(passphrase)];
+        fleet.admin(home, &[&["admin", "recover", home, "--orchestrator", &at][..], &with].concat())
+    };
+    regain("thief", "old.json", "old").fails(1, "denied", &["root key"]);
+    regain("ada", "home/root.json", "passphrase").well();
+    // Machines, tokens and kits of before go on, and new ones come.
+    let late = fleet.admin("ada", &["token", "create", "--domain", "laptops"]).well();
+    fleet.enroll("early", &early).well();
+    fleet.enroll("late", late["token"].as_str().unwrap()).well();
+    ["a", "early", "late"].iter().for_each(|machine| _ = fleet.back_up(machine).well());
+    recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
+    fleet.assert_restored("source", "back");
+}

@@ -1,0 +1,79 @@
+//! Values as one word of text, for people to hand over.
+//!
+//! A prefix that says what it is, and lower-case base32 (RFC 4648, no padding) of
+//! `version ‖ postcard ‖ first 4 bytes of BLAKE3 of all before`.
+
+use data_encoding::BASE32_NOPAD;
+use serde::{Serialize, de::DeserializeOwned};
+use zeroize::Zeroizing;
+
+const SUM_LEN: usize = 4;
+
+/// One kind of such words.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Text {
+    /// What a person calls it.
+    pub what: &'static str,
+    /// How it begins.
+    pub prefix: &'static str,
+}
+
+/// Why a text cannot be read. Never quotes it: it may be most of a secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TextError {
+    /// It does not begin as such words do.
+    #[error("this is no {}: that starts with \"{}\"", .0.what, .0.prefix)]
+    Other(Text),
+    /// Mistyped or cut short.
+    #[error("the {} is garbled: a character is wrong or missing; copy it again, whole", .0.what)]
+    Garbled(Text),
+    /// Made by a newer program.
+    #[error("the {} has version {}, which this program does not know: update nuthatch", .0.what, .1)]
+    UnknownVersion(Text, u8),
+}
+
+impl Text {
+    /// The word for a value.
+    pub fn write<T: Serialize>(self, version: u8, value: &T) -> String {
+        let mut bytes = Zeroizing::new([&[version], &Zeroizing::new(super::encode(value))[..], &[0; SUM_LEN]].concat());
+        let end = bytes.len() - SUM_LEN;
+        let sum = blake3::hash(&bytes[..end]);
+        bytes[end..].copy_from_slice(&sum.as_bytes()[..SUM_LEN]);
+        let mut digits = Zeroizing::new(BASE32_NOPAD.encode(&bytes));
+        digits.make_ascii_lowercase();
+        [self.prefix, &digits].concat()
+    }
+
+    /// Reads a value of which there is only version 1.
+    pub fn read<T: DeserializeOwned>(self, text: &str) -> Result<T, TextError> {
+        match self.open(text)? {
+            (1, body) => self.decode(&body),
+            (version, _) => Err(TextError::UnknownVersion(self, version)),
+        }
+    }
+
+    /// The version that a word has, and the bytes of its value.
+    pub fn open(self, text: &str) -> Result<(u8, Zeroizing<Vec<u8>>), TextError> {
+        let digits = text.trim().strip_prefix(self.prefix).ok_or(TextError::Other(self))?;
+        let bytes = BASE32_NOPAD.decode(Zeroizing::new(digits.to_ascii_uppercase()).as_bytes());
+        let bytes = Zeroizing::new(bytes.map_err(|_| TextError::Garbled(self))?);
+        let (body, sum) = bytes.split_last_chunk::<SUM_LEN>().ok_or(TextError::Garbled(self))?;
+        match body.split_first() {
+            Some((version, rest)) if blake3::hash(body).as_bytes().starts_with(sum) => {
+                Ok((*version, Zeroizing::new(rest.to_vec())))
+            }
+            _ => Err(TextError::Garbled(self)),
+        }
+    }
+
+    /// The value of these bytes.
+    pub fn decode<T: DeserializeOwned>(self, body: &[u8]) -> Result<T, TextError> {
+        super::decode(self.what, body).map_err(|_| TextError::Garbled(self))
+    }
+
+    /// The words of this kind in a text that has whatever else.
+    pub fn find(self, text: &str) -> impl Iterator<Item = &str> {
+        text.split(|letter: char| !letter.is_alphanumeric() && letter != '-')
+            .filter(move |word| word.starts_with(self.prefix))
+    }
+}

@@ -1,0 +1,123 @@
+//! A domain's secrets on their way through the orchestrators, who cannot open them: to admins, and to members.
+
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use super::Subject;
+use crate::{
+    codec::{self, DecodeError, extensions::Extensions},
+    crypto::{
+        sealed::{SealedToMany, SealingSecret},
+        siv,
+    },
+    format::keys::Generation,
+    ids::{ClientId, DomainId, SealingKey},
+    token::Welcome,
+};
+
+const WHAT: &str = "secrets of a domain";
+
+/// All secrets of a domain, sealed to its cluster's admins and root: no operator's machine is the only one that has them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdminSecrets {
+    /// Of which domain.
+    pub domain: DomainId,
+    /// The newest generation in it.
+    pub generation: u32,
+    /// A `Welcome`.
+    pub sealed: SealedToMany,
+    /// Room to grow.
+    pub more: Extensions,
+}
+
+impl AdminSecrets {
+    /// Seals them to these keys.
+    pub fn seal(
+        domain: DomainId,
+        secrets: &Welcome,
+        to: &[SealingKey],
+        fill: &mut dyn FnMut(&mut [u8]),
+    ) -> Result<Self, DecodeError> {
+        let info = codec::encode(&Subject::AdminSecrets(domain));
+        let sealed = SealedToMany::seal(to, &info, &Zeroizing::new(codec::encode(secrets)), fill)?;
+        Ok(Self { domain, generation: secrets.generation(), sealed, more: Extensions::default() })
+    }
+
+    /// Opens them.
+    pub fn open(&self, key: &SealingSecret) -> Result<Welcome, DecodeError> {
+        let secrets: Welcome =
+            codec::decode(WHAT, &self.sealed.open(key, &codec::encode(&Subject::AdminSecrets(self.domain)))?)?;
+        secrets.more.understood(WHAT, &[]).map(|()| secrets)
+    }
+}
+
+/// The generations of a domain, for one member and for its recovery kit.
+///
+/// Which keys these have, an admin hears from orchestrators. So it takes the domain's first secret, too, to open this:
+/// one that names keys of its own gains nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberSecrets {
+    /// For whom.
+    pub client: ClientId,
+    /// The newest generation in it.
+    pub generation: u32,
+    /// A sequence of `Generation`s, sealed once more under the first.
+    pub sealed: SealedToMany,
+    /// Room to grow.
+    pub more: Extensions,
+}
+
+impl MemberSecrets {
+    /// Seals the generations of a domain to a member's keys.
+    pub fn seal(
+        client: ClientId,
+        secrets: &Welcome,
+        to: &[SealingKey],
+        fill: &mut dyn FnMut(&mut [u8]),
+    ) -> Result<Self, DecodeError> {
+        let generations = Zeroizing::new(codec::encode(&secrets.generations));
+        let inner = siv::seal(&*members_key(secrets)?, &client.0, &generations);
+        let sealed = SealedToMany::seal(to, &codec::encode(&Subject::MemberSecrets(client)), &inner, fill)?;
+        Ok(Self { client, generation: secrets.generation(), sealed, more: Extensions::default() })
+    }
+
+    /// Opens them, for a member who has `known` these secrets so far.
+    pub fn open(&self, key: &SealingSecret, known: &Welcome) -> Result<Vec<Generation>, DecodeError> {
+        let inner = self.sealed.open(key, &codec::encode(&Subject::MemberSecrets(self.client)))?;
+        codec::decode(WHAT, &Zeroizing::new(siv::open(WHAT, &*members_key(known)?, &self.client.0, &inner)?))
+    }
+}
+
+/// What all have who ever were members.
+fn members_key(secrets: &Welcome) -> Result<Zeroizing<[u8; 32]>, DecodeError> {
+    let first = secrets.generations.first();
+    let first = first.ok_or_else(|| DecodeError::Malformed { what: WHAT, reason: "there are none".into() })?;
+    Ok(Zeroizing::new(blake3::derive_key("nuthatch v2 member secrets", &first.secret)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{crypto::aead::Cipher, format::keys::IndexKeys};
+
+    fn secrets(first: u8, count: u8) -> Welcome {
+        let generation =
+            |number: u8| Generation { number: number.into(), cipher: Cipher::Aes256Gcm, secret: [first + number; 32] };
+        let generations = (0..count).map(generation).collect();
+        Welcome { generations, index: IndexKeys::new([7; 32]), more: Extensions::default() }
+    }
+
+    #[test]
+    fn a_new_generation_takes_a_members_key_and_what_only_members_know() {
+        let [member, kit, other] = [1, 2, 3].map(|seed| SealingSecret::from_seed(&[seed; 32]));
+        let (all, to) = (secrets(10, 3), [member.public(), kit.public()]);
+        let sealed = MemberSecrets::seal(ClientId([4; 16]), &all, &to, &mut |bytes| bytes.fill(5)).unwrap();
+        for key in [&member, &kit] {
+            assert!(sealed.open(key, &secrets(10, 1)).unwrap() == all.generations);
+        }
+        assert!(sealed.open(&other, &secrets(10, 1)).is_err(), "a member that has left");
+        assert!(sealed.open(&member, &secrets(20, 1)).is_err(), "an orchestrator that named its own key");
+        let moved = MemberSecrets { client: ClientId([6; 16]), ..sealed };
+        assert!(moved.open(&member, &secrets(10, 1)).is_err());
+    }
+}

@@ -1,0 +1,211 @@
+//! What the two admins do.
+
+use std::collections::BTreeSet;
+
+use actors::{
+    client::{Guest, Reader, RingOpener, StorageReader},
+    operator::{Expect, Operator},
+};
+use anyhow::{Context, ensure};
+use protocol::{
+    crypto::{sealed::SealingSecret, sign::Signer},
+    format::escrow::{EscrowKey, OpenRing},
+    ids::{ClientId, SnapshotId},
+    record::{Admin, Domain, StorageCredential},
+    share::ShareToken,
+};
+
+use super::{AWAY, LAPTOP, LEAVER, SECOND, SPARE, Script, Step};
+use crate::{
+    history::{Outcome, What},
+    scenario::stage::{
+        MayRetry as _, Player, comeback,
+        founding::{self, Home, agree, found},
+    },
+};
+
+/// The storage's credential from the second day on.
+pub fn next_credential() -> StorageCredential {
+    StorageCredential::new("next", "the next secret")
+}
+
+/// What is made of the script's seeds.
+struct Keys {
+    second: Admin,
+    next_root: Signer,
+    escrow: SealingSecret,
+}
+
+impl Keys {
+    fn of(me: &Player<Script>) -> Self {
+        let [second, next_root, escrow] = *me.script().seeds;
+        let second = Admin::new("second", Signer::from_seed(&second).public());
+        Self { second, next_root: Signer::from_seed(&next_root), escrow: SealingSecret::from_seed(&escrow) }
+    }
+}
+
+async fn known(me: &Player<Script>) -> (Home, Domain) {
+    me.told(|script| script.home.0.clone().zip(script.domain.0.clone())).await
+}
+
+/// The operator.
+pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
+    let work = async |day| {
+        if day == 0 {
+            begin(&me).await?;
+        }
+        let ((home, domain), keys) = (known(&me).await, Keys::of(&me));
+        let operator = home.operator(&me.env)?;
+        match day {
+            0 => me.once(Step::EscrowSet, ask_for_escrow(&me, &operator, &home, &domain)).await?,
+            1 => renew_all(&me, &operator, &home, &domain).await?,
+            2 => {
+                me.once(Step::AdminRemoved, remove(&me, &operator, &keys)).await?;
+                me.after(Step::Succeeded).await;
+                rotate(&me, &operator, &domain).await?;
+                // It may have got new keys just then.
+                me.after(Step::Done(SPARE, day)).await;
+                me.decide(|| operator.deliver(&domain.id)).await.context("domain deliver")?;
+            }
+            _ => Box::pin(check(&me, &operator, &domain)).await?,
+        }
+        operator.close().await;
+        Ok(())
+    };
+    me.today(work).await
+}
+
+/// The other admin, who rotates the domain when the operator does.
+pub async fn assist(me: Player<Script>) -> anyhow::Result<()> {
+    let work = async |_| {
+        let ((home, domain), [seed, ..]) = (known(&me).await, *me.script().seeds);
+        let operator = Operator::new(&me.env, seed, home.trust)?;
+        me.persist(|| operator.keyset()).await?;
+        me.after(Step::LeaverRevoked).await;
+        rotate(&me, &operator, &domain).await?;
+        operator.close().await;
+        Ok(())
+    };
+    me.today(work).await
+}
+
+async fn begin(me: &Player<Script>) -> anyhow::Result<()> {
+    let founded = found(&me.env).await?;
+    let (root, second) = (founded.home().root(), Keys::of(me).second);
+    me.decide(|| founded.operator.add_admin(second.clone(), &root)).await.context("admin add")?;
+    let token = founded.token(me, "all", 3).await?;
+    // It would have the secrets of the first day.
+    me.info.copies.forget_token();
+    founded.operator.close().await;
+    let mut script = me.script();
+    (*script.home, *script.domain, *script.token) = (Some(founded.home()), Some(founded.domain), Some(token));
+    Ok(())
+}
+
+async fn ask_for_escrow(me: &Player<Script>, operator: &Operator, home: &Home, domain: &Domain) -> anyhow::Result<()> {
+    me.until(|script| script.clients.len() == 3).await;
+    let (key, root) = (EscrowKey(Keys::of(me).escrow.public()), home.root());
+    Ok(me.decide(|| operator.set_escrow(&domain.id, Some(key), &root)).await?)
+}
+
+/// A member leaves, and whatever it or anybody else may know is followed by something else.
+async fn renew_all(me: &Player<Script>, operator: &Operator, home: &Home, domain: &Domain) -> anyhow::Result<()> {
+    let leaver = me.script().clients[&LEAVER];
+    let revoke = async {
+        me.info.recorder.note(What::Revoke { client: leaver.to_string(), outcome: Outcome::Unclear });
+        me.persist(|| operator.revoke_client(leaver, "has left")).await?;
+        // Whoever rotates leaves out those of whom the orchestrator that it asks knows.
+        while agree(me, operator).await.is_err() {
+            me.pause().await;
+        }
+        Ok(())
+    };
+    me.once(Step::LeaverRevoked, revoke).await?;
+    rotate(me, operator, domain).await?;
+    let rotate_root = async {
+        let (root, next, [_, seed, _]) = (home.root(), Keys::of(me).next_root, *me.script().seeds);
+        me.decide(|| operator.rotate_root(&root, &next)).await?;
+        *me.script().home = Some(Home { root_seed: seed, trust: operator.trust(), ..home.clone() });
+        me.info.copies.keep_root(seed);
+        Ok(())
+    };
+    me.once(Step::RootRotated, rotate_root).await?;
+    let (storage, credential) = (founding::storage(domain.repository), next_credential());
+    let renew = async {
+        me.persist(|| operator.add_storage(storage.clone(), &credential, Expect::Itself)).await?;
+        Ok(())
+    };
+    me.once(Step::CredentialRenewed, renew).await
+}
+
+/// `domain rotate`, once a day.
+async fn rotate(me: &Player<Script>, operator: &Operator, domain: &Domain) -> anyhow::Result<()> {
+    let rotate = async {
+        let made = me.decide(|| operator.rotate(&domain.id)).await?.generation;
+        ensure!(me.script().generations.insert(made), "I8: generation {made} was given two secrets");
+        Ok(())
+    };
+    let day = me.script().day;
+    me.once(Step::Rotated(me.info.node, day), rotate).await
+}
+
+async fn remove(me: &Player<Script>, operator: &Operator, keys: &Keys) -> anyhow::Result<()> {
+    ensure!(me.has_happened(Step::Rotated(SECOND, 1)), "it has signed nothing");
+    let remove = || async {
+        operator.leaving(&keys.second).await?.again().await?.remove(&BTreeSet::new(), &keys.next_root).await
+    };
+    me.decide(remove).await?;
+    Ok(())
+}
+
+/// Who can read what after a year.
+async fn check(me: &Player<Script>, operator: &Operator, domain: &Domain) -> anyhow::Result<()> {
+    me.after(Step::Calm).await;
+    let (laptop, away, kit) = {
+        let script = me.script();
+        (script.clients[&LAPTOP], script.clients[&AWAY], script.kit.0.clone().context("the laptop has a kit")?)
+    };
+    let escrow = Keys::of(me).escrow;
+    let in_escrow = async |client| {
+        let rings = me.persist(|| operator.tenures(client)).await?.into_iter().filter_map(|tenure| tenure.ring);
+        anyhow::Ok(rings.filter_map(|ring| OpenRing::of(ring, &escrow)).collect::<Result<Vec<_>, _>>()?)
+    };
+    ensure!(in_escrow(laptop).await?.is_empty(), "I5: escrow opens a person's backups, and nobody has agreed to that");
+    for (client, opener) in [(laptop, RingOpener::Kit(kit)), (away, RingOpener::Escrow(in_escrow(away).await?))] {
+        let (storage, credential) = (founding::storage(domain.repository), next_credential());
+        let mut reader = me.persist(|| StorageReader::of_rings(&me.env, &storage, &credential, &opener)).await?;
+        let (decided, shown) = (me.persist(|| operator.snapshots(client)).await?, reader.snapshots().await?);
+        let shut = decided.iter().find(|snapshot| shown.iter().all(|other| other.id != snapshot.id));
+        ensure!(shut.is_none(), "I8: neither a kit nor escrow opens {shut:?}");
+        restore_all(me, client, &mut reader, |id| decided.iter().any(|snapshot| snapshot.id == *id)).await?;
+    }
+    let guest = me.persist(|| async { Guest::open(&me.env, &share(me)?).await.map_err(anyhow::Error::from) }).await;
+    ensure!(guest.is_err_and(|error| !error.may_retry()), "I4: what a stolen machine has shared can still be read");
+    agree(me, operator).await
+}
+
+/// What the laptop has shared.
+pub fn share(me: &Player<Script>) -> anyhow::Result<ShareToken> {
+    Ok(me.script().share.as_deref().context("the laptop has shared")?.parse()?)
+}
+
+/// Restores what a reader shows. The history's checker sees whether that is what was backed up.
+pub async fn restore_all(
+    me: &Player<Script>,
+    client: ClientId,
+    reader: &mut impl Reader,
+    is_wanted: impl Fn(&SnapshotId) -> bool,
+) -> anyhow::Result<()> {
+    let snapshots = me.persist(|| reader.snapshots()).await?;
+    for snapshot in snapshots.iter().filter(|snapshot| snapshot.commit.complete && is_wanted(&snapshot.id)) {
+        let digest = loop {
+            match comeback::restore_one(&me.env, &me.info, reader, snapshot).await {
+                Err(error) if error.may_retry() => me.pause().await,
+                done => break done.with_context(|| format!("I8: {}", snapshot.id))?,
+            }
+        };
+        let (client, snapshot) = (client.to_string(), snapshot.id.to_string());
+        me.info.recorder.note(What::Restore { client, snapshot, outcome: Outcome::Done, digest });
+    }
+    Ok(())
+}

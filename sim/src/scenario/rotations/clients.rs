@@ -1,0 +1,216 @@
+//! What the people at the clients do, and the thief of one.
+
+use std::{net::Ipv4Addr, time::Duration};
+
+use actors::{
+    client::{Client, Guest, NewShare, Profile, Reader, Recovery, Stamina, kit, profile::MachineKeys},
+    net::{Endpoint, Pace},
+};
+use anyhow::{Context, ensure};
+use control::keys::Consent;
+use protocol::{
+    codec::{self, blob::Blob},
+    crypto::sign::{self, Signed, Signer},
+    decided::{Custody, Deposition, Ownership},
+    failure::Code,
+    format::kit::{Authority, Kit, Ring, SealedRing},
+    wire,
+};
+
+use super::{
+    BETWEEN, LAPTOP, LAST_DAY, OPERATOR, SECOND, Script, Step,
+    admins::{restore_all, share},
+};
+use crate::{
+    points::sometimes,
+    scenario::stage::{MayRetry as _, ORCHESTRATORS, Player, founding::candidate, person, tree},
+    world::KeyCopy,
+};
+
+/// How long one orchestrator may take to answer the thief.
+const PATIENCE: Duration = Duration::from_secs(4);
+/// Between two backups of who backs up while keys change.
+const AGAIN: Duration = Duration::from_secs(1);
+
+/// Joins as somebody's machine, and backs up once its domain asks for escrow.
+async fn join(me: &Player<Script>, ownership: Ownership) -> anyhow::Result<Client> {
+    let token = me.told(|script| script.token.0.clone()).await;
+    let (_, enrollment) = person::join(me, &token, &person::name_of(me)).await?;
+    let mut client = person::open(me).await?;
+    client.consent(Consent { ownership, escrow: None }).await?;
+    me.script().clients.insert(me.info.node, enrollment.client);
+    me.after(Step::EscrowSet).await;
+    back_up(me, &mut client).await?;
+    Ok(client)
+}
+
+/// Backs up with something new, whatever it takes.
+async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
+    let round = u64::from_le_bytes(me.env.rng.array());
+    person::back_up_until(me, client, &mut (round >> 1..), |_, _| true).await
+}
+
+/// Backs up until the client has the newest secret that an admin was told of, and then once more.
+async fn back_up_under_newest(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
+    let newest = me.script().generations.last().copied();
+    loop {
+        let has_it = Some(Profile::enrolled(&*me.env.disk)?.2.generation()) >= newest;
+        back_up(me, client).await?;
+        if has_it {
+            return Ok(());
+        }
+        me.env.clock.sleep(AGAIN).await;
+    }
+}
+
+/// The laptop: backs up while keys change, shares, and is stolen.
+pub async fn be_stolen(me: Player<Script>) -> anyhow::Result<()> {
+    let work = async |day| {
+        let mut client =
+            if day == 0 { join(&me, Ownership::Personal).await? } else { Client::open(&me.env, Pace::Busy)? };
+        match day {
+            0 => keep_kit_and_share(&me, &mut client).await?,
+            1 => {
+                while ![OPERATOR, SECOND].iter().all(|admin| me.has_happened(Step::Done(*admin, day))) {
+                    back_up(&me, &mut client).await?;
+                    me.env.clock.sleep(AGAIN).await;
+                }
+                back_up_under_newest(&me, &mut client).await?;
+                let (token, own) = (share(&me)?, client.enrollment().client);
+                let mut guest = me.persist(|| Guest::open(&me.env, &token)).await.context("a guest")?;
+                restore_all(&me, own, &mut guest, |_| true).await?;
+                Box::new(guest).close().await?;
+            }
+            _ => {
+                me.once(Step::Spoilt, spoil(&me, &client)).await?;
+                me.after(Step::Succeeded).await;
+                // One orchestrator may lag for a while.
+                while !client.snapshots().await.is_err_and(|failure| failure.code == Code::Denied) {
+                    me.env.clock.sleep(AGAIN).await;
+                }
+                ensure!(person::back_up(&me, &mut client, Stamina::default()).await.is_err(), "I4: a thief backs up");
+            }
+        }
+        Ok(client.close().await?)
+    };
+    me.today(work).await
+}
+
+async fn keep_kit_and_share(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
+    if let Some(words) = client.profile().present().kit() {
+        *me.script().kit = Some(words.clone());
+        kit::check(&me.env, &[words]).await?;
+    }
+    let snapshot = me.persist(|| client.snapshots()).await?.pop().context("it has backed up")?;
+    let expires = me.env.clock.now().plus_secs(4 * BETWEEN.as_secs());
+    let new = NewShare { snapshot, path: tree::SOURCE.into(), follows: true, expires };
+    let token = loop {
+        match client.share(new.clone()).await {
+            Err(error) if error.may_retry() || error.kind == repo::Kind::Superseded => me.pause().await,
+            made => break made.context("share create")?,
+        }
+    };
+    *me.script().share = Some(token.to_text());
+    Ok(())
+}
+
+/// The thief leaves a key ring that opens nothing, and wants keys that no kit of the owner's ends.
+async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
+    let (profile, enrollment, secrets) = Profile::enrolled(&*me.env.disk)?;
+    let author = profile.present().author();
+    let ring = SealedRing { authority: author.authority.clone(), ring: Blob(vec![0; 64]), escrow: Vec::new() };
+    let custody = Custody { generation: secrets.generation().saturating_sub(1), ..Custody::default() };
+    let deposition = Deposition { client: enrollment.client, ring, custody, more: Default::default() };
+    let deposition = Signed::new(&author.signer, sign::DEPOSITION, codec::encode(&deposition));
+    me.persist(|| client.link().call(wire::Deposit { deposition: deposition.clone() })).await?;
+
+    let domain = me.script().domain.0.clone().context("there is a domain")?;
+    let (generations, index) = (secrets.generations.clone(), secrets.index.clone());
+    let ring = Ring { domain, generations, index, own: author.own.clone(), more: Default::default() };
+    let keys =
+        MachineKeys::next(&*me.env.rng, &Kit(me.env.rng.array()), &Authority::open(&author.authority)?, ring, false)?;
+    let succession = keys.succession().context("they follow others")?;
+    let endpoint = Endpoint::bind(&me.env, &keys.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
+    let ask = || async {
+        let peer = endpoint.dial(&candidate(0).address, None, Pace::Busy, PATIENCE).await?;
+        peer.call(wire::Succeed { succession: succession.clone() }, PATIENCE).await
+    };
+    ensure!(me.persist(ask).await.is_err(), "I4: a thief has given a client new keys");
+    Ok(())
+}
+
+/// The machine that takes the laptop's place, with the kit of the first day, and gets new keys once more.
+pub async fn take_over(me: Player<Script>) -> anyhow::Result<()> {
+    let work = async |day| {
+        if day < LAST_DAY {
+            me.after(Step::Spoilt).await;
+            me.once(Step::Succeeded, succeed(&me, 2)).await?;
+            let mut client = person::open(&me).await?;
+            back_up(&me, &mut client).await?;
+            client.close().await?;
+            return succeed(&me, 3).await;
+        }
+        let mut client = person::open(&me).await?;
+        back_up_under_newest(&me, &mut client).await?;
+        for snapshot in me.persist(|| client.snapshots()).await? {
+            while let Err(error) = person::restore(&me, &mut client, &snapshot, &format!("/{}", snapshot.id)).await {
+                ensure!(error.may_retry(), "I8: {error:#}");
+                me.pause().await;
+            }
+        }
+        Ok(client.close().await?)
+    };
+    me.today(work).await
+}
+
+/// `recover`, or `key rotate`, until this machine has the keys of this authority.
+async fn succeed(me: &Player<Script>, authority: u64) -> anyhow::Result<()> {
+    let words = me.script().kit.0.clone().context("the laptop has a kit")?;
+    let addresses: Vec<String> = (0..ORCHESTRATORS).map(|number| candidate(number).address).collect();
+    let attempt = || async {
+        if Recovery::resume(&me.env, "person").await?.is_some() {
+            sometimes("rotations: a succession is gone on with after an interruption");
+        }
+        if Profile::enrolled(&*me.env.disk).is_ok_and(|(_, enrollment, _)| enrollment.authority >= authority) {
+            return Ok(());
+        }
+        Recovery::find(&me.env, &words, &addresses).await?.succeed(&me.env, false, "person").await.map(drop)
+    };
+    me.persist(attempt).await.context("recover")?;
+    let client = me.script().clients[&LAPTOP].to_string();
+    me.info.copies.renew(&client, KeyCopy { node: me.info.node, keys: me.env.disk.read("client")? });
+    Ok(())
+}
+
+/// The company's machine, which is off for a year.
+pub async fn be_away(me: Player<Script>) -> anyhow::Result<()> {
+    let work = async |day| {
+        if day == 0 {
+            return Ok(join(&me, Ownership::Company).await?.close().await?);
+        }
+        let mut client = person::open(&me).await?;
+        back_up_under_newest(&me, &mut client).await?;
+        let [_, next_root, _] = *me.script().seeds;
+        let believed = client.link().trust().newest_root();
+        ensure!(believed == Signer::from_seed(&next_root).public(), "I1: it believes a root key that was followed");
+        Ok(client.close().await?)
+    };
+    me.today(work).await
+}
+
+/// The member that is revoked, and goes on asking.
+pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
+    let work = async |day| {
+        if day == 0 {
+            return Ok(join(&me, Ownership::Personal).await?.close().await?);
+        }
+        me.after(Step::Rotated(SECOND, day)).await;
+        let mut client = Client::open(&me.env, Pace::Busy)?;
+        let _ = client.refresh().await;
+        client.close().await?;
+        let has = Profile::enrolled(&*me.env.disk)?.2.generation();
+        ensure!(has == 0, "I4: who was revoked has got generation {has}");
+        Ok(())
+    };
+    me.today(work).await
+}

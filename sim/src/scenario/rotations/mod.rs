@@ -1,0 +1,214 @@
+//! A year in which everything is followed by something else: a domain's secrets, by two admins at once; an admin; the
+//! root key; the storage's credential; and a client's keys, after its machine was stolen. One client is away all the
+//! while. The year has four days on which anything runs, and on each of them machines are lost, hang and are cut off.
+//!
+//! What must hold: the kit of the first day opens the last snapshot, and all before it (I8). Who was away goes on, under
+//! the newest secret and the newest root (I1, I14). The thief and who has left get nothing (I4), and escrow only what
+//! it may.
+
+mod admins;
+mod clients;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use anyhow::{Context, ensure};
+use protocol::{ids::ClientId, record::Domain, words::KitWords};
+
+use super::{
+    Scenario,
+    stage::{ORCHESTRATORS, Player, Stage, Untold, founding::Home, tree},
+    swarm::{LAPSES_PASSING, Swarm, Trouble, millis, nodes},
+};
+use crate::{
+    history::What,
+    kernel::{
+        fault::{Fault, Node, Plan, Planned, Weather},
+        rng::Stream,
+    },
+    world::{Options, World},
+};
+
+/// The scenario.
+pub const SCENARIO: Scenario = Scenario {
+    name: "rotations",
+    about: "all keys are followed by others, in a year during which a client is away",
+    options,
+    plan,
+    panics: &[],
+    play,
+};
+
+const OPERATOR: Node = Node(ORCHESTRATORS);
+const SECOND: Node = Node(ORCHESTRATORS + 1);
+/// A person's own. It is stolen on the third day.
+const LAPTOP: Node = Node(ORCHESTRATORS + 2);
+/// It takes the laptop's place.
+const SPARE: Node = Node(ORCHESTRATORS + 3);
+/// The company's.
+const AWAY: Node = Node(ORCHESTRATORS + 4);
+/// It is revoked on the second day.
+const LEAVER: Node = Node(ORCHESTRATORS + 5);
+
+/// Whose machines are on, day by day.
+const DAYS: [&[Node]; 4] = [
+    &[OPERATOR, LAPTOP, AWAY, LEAVER],
+    &[OPERATOR, SECOND, LAPTOP, LEAVER],
+    &[OPERATOR, LAPTOP, SPARE],
+    &[OPERATOR, SPARE, AWAY],
+];
+const LAST_DAY: usize = DAYS.len() - 1;
+const BETWEEN: Duration = Duration::from_secs(122 * 86_400);
+/// When in a day trouble begins, and how long it lasts.
+const FAULTS: std::ops::Range<Duration> = millis(300, 12_000);
+const LASTS: std::ops::Range<Duration> = millis(300, 5_000);
+/// How long a day's work may take.
+const PATIENCE: Duration = Duration::from_secs(900);
+
+/// What happens once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    EscrowSet,
+    LeaverRevoked,
+    /// The domain, by this admin on this day.
+    Rotated(Node, usize),
+    RootRotated,
+    CredentialRenewed,
+    AdminRemoved,
+    /// The thief has done his worst.
+    Spoilt,
+    /// The spare machine has the laptop's place.
+    Succeeded,
+    Calm,
+    /// Whoever sits here has done all of this day.
+    Done(Node, usize),
+}
+
+/// What the machines tell each other and the checker.
+#[derive(Debug, Default)]
+struct Script {
+    day: usize,
+    done: BTreeSet<Step>,
+    /// The operator's directory.
+    home: Untold<Option<Home>>,
+    domain: Untold<Option<Domain>>,
+    token: Untold<Option<String>>,
+    /// Seeds of the second admin's key, the next root key and the escrow key.
+    seeds: Untold<[[u8; 32]; 3]>,
+    /// The laptop's recovery kit, and what it has shared.
+    kit: Untold<Option<KitWords>>,
+    share: Untold<Option<String>>,
+    clients: BTreeMap<Node, ClientId>,
+    /// The generations that admins were told they had made.
+    generations: BTreeSet<u32>,
+}
+
+impl Player<Script> {
+    /// Does something, unless an earlier life of this machine has.
+    async fn once(&self, step: Step, work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+        if !self.has_happened(step) {
+            Box::pin(work).await.with_context(|| format!("{step:?}"))?;
+            self.script().done.insert(step);
+        }
+        Ok(())
+    }
+
+    fn has_happened(&self, step: Step) -> bool {
+        self.script().done.contains(&step)
+    }
+
+    async fn after(&self, step: Step) {
+        self.until(|script| script.done.contains(&step)).await;
+    }
+
+    /// Does this machine's work of the day, if it has any.
+    async fn today(&self, work: impl AsyncFnOnce(usize) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let (node, day) = (self.info.node, self.script().day);
+        if DAYS[day].contains(&node) { self.once(Step::Done(node, day), work(day)).await } else { Ok(()) }
+    }
+}
+
+fn options(seed: u64) -> Options {
+    Options { weather: Weather::drawn(&mut Stream::new(seed, "rotations options", 0)), ..Options::default() }
+}
+
+fn morning(day: usize) -> Duration {
+    BETWEEN * day as u32
+}
+
+fn machines(day: usize) -> Vec<Node> {
+    [&nodes(0..ORCHESTRATORS), DAYS[day]].concat()
+}
+
+fn plan(seed: u64) -> Vec<Planned> {
+    use Trouble as T;
+    let (mut plan, mut stream) = (Plan::default(), Stream::new(seed, "rotations plan", 0));
+    for day in 0..DAYS.len() {
+        // Founding is in other scenarios.
+        let strikes: Vec<Node> = machines(day).into_iter().filter(|node| day > 0 || *node != OPERATOR).collect();
+        let swarm = Swarm {
+            strikes: &strikes,
+            machines: LEAVER.0 + 1,
+            times: 0..if day == 0 { 2 } else { 7 },
+            during: morning(day) + FAULTS.start..morning(day) + FAULTS.end,
+            lasts: LASTS,
+            allowed: &[T::Killed, T::Unpowered, T::UnpoweredAt, T::CutOff, T::CutOneWay, T::Paused, T::StorageLapses],
+            lapses: LAPSES_PASSING,
+        };
+        swarm.add(&mut plan, &mut stream);
+    }
+    plan.finish()
+}
+
+fn play(world: &mut World) -> anyhow::Result<()> {
+    let mut stage = Stage::<Script>::set(world, &SCENARIO, morning(DAYS.len()));
+    stage.world.store().allow(&admins::next_credential(), false);
+    stage.orchestrators();
+    stage.person("operator", admins::operate);
+    stage.person("second", admins::assist);
+    stage.person("laptop", clients::be_stolen);
+    stage.person("spare", clients::take_over);
+    stage.person("away", clients::be_away);
+    stage.person("leaver", clients::leave);
+    for node in [LAPTOP, SPARE, AWAY, LEAVER] {
+        tree::plant_little(&stage.world.files(node).context("a client has files")?, "kept for years")?;
+    }
+    let mut stream = stage.world.stream("rotations");
+    stage.script().seeds.iter_mut().for_each(|seed| stream.fill(seed));
+    for (day, people) in DAYS.iter().enumerate() {
+        stage.pass_until(morning(day))?;
+        stage.script().day = day;
+        machines(day).into_iter().for_each(|node| stage.world.strike(Fault::Boot(node)));
+        stage.pass_until(morning(day) + FAULTS.end + LASTS.end)?;
+        let is_done = |script: &Script, node: &Node| script.done.contains(&Step::Done(*node, day));
+        // The operator looks at it all when it is calm.
+        let work = |stage: &mut Stage<'_, Script>, people: &[Node]| {
+            let all = stage.reach(morning(day) + PATIENCE, |script| people.iter().all(|node| is_done(script, node)))?;
+            ensure!(all, "I14: stuck on day {day}: {:?}", stage.script());
+            Ok(())
+        };
+        if day == LAST_DAY {
+            work(&mut stage, &[SPARE, AWAY])?;
+            stage.world.strike(Fault::Calm);
+            stage.script().done.insert(Step::Calm);
+            return work(&mut stage, people);
+        }
+        work(&mut stage, people)?;
+        switch_off(&mut stage)?;
+    }
+    Ok(())
+}
+
+/// Until the next day. One that has just lost its power comes back by itself.
+fn switch_off(stage: &mut Stage<'_, Script>) -> anyhow::Result<()> {
+    stage.world.record(What::Trouble);
+    loop {
+        stage.world.nodes().into_iter().for_each(|node| stage.world.strike(Fault::Kill(node)));
+        stage.pass_until(stage.world.now() + 2 * LASTS.end)?;
+        if !stage.world.nodes().into_iter().any(|node| stage.world.is_up(node)) {
+            return Ok(());
+        }
+    }
+}
