@@ -315,7 +315,7 @@ impl RecordSet {
             let ((subject, _), mut winner) = heads.next()?;
             while let Some((_, other)) = heads.next_if(|((next, _), _)| next == subject) {
                 // The authors come in order: of equal versions the later one's counts.
-                if other.version() >= winner.version() {
+                if (reach(other), other.version()) >= (reach(winner), winner.version()) {
                     winner = other;
                 }
             }
@@ -422,10 +422,7 @@ impl RecordSet {
 
     /// Whether the keys were revoked that a client has under this authority.
     pub fn keys_revoked(&self, id: &ClientId, authority: u64) -> bool {
-        self.about(Subject::ClientRevocation(*id)).any(|record| match record.payload() {
-            Payload::ClientRevocation(revocation) => revocation.ends(authority),
-            _ => true,
-        })
+        self.winner(&Subject::ClientRevocation(*id)).is_some_and(|revocation| authority <= reach(revocation))
     }
 
     /// Whether a token was revoked.
@@ -436,12 +433,21 @@ impl RecordSet {
     }
 }
 
+/// The last authority whose keys a client's revocation ends. That counts before its version, so that none is ever
+/// taken back.
+fn reach(record: &Record) -> u64 {
+    match record.payload() {
+        Payload::ClientRevocation(revocation) => revocation.last_ended(),
+        _ => u64::MAX,
+    }
+}
+
 const LOWEST: PublicKey = PublicKey([0; 32]);
 const HIGHEST: PublicKey = PublicKey([u8::MAX; 32]);
 
 /// Of two records in one place, the higher is kept.
-fn rank(record: &Record) -> (Version, &Hash) {
-    (record.version(), record.hash())
+fn rank(record: &Record) -> (u64, Version, &Hash) {
+    (reach(record), record.version(), record.hash())
 }
 
 /// Whether a keyset lets this author decide on this subject.

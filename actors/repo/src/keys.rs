@@ -127,7 +127,8 @@ impl Keys {
     /// The keys in a key ring, which open what a client has signed with these, and make nothing.
     pub fn of_ring(ring: &Ring, client: ClientId, commit_keys: Vec<PublicKey>) -> Result<Self, RepoError> {
         let Ring { domain, generations, index, own, .. } = ring;
-        let (repository, secrets) = (domain.repository, Secrets::new(own, generations, index.clone())?);
+        let (repository, secrets) =
+            (domain.repository, Secrets::new(own, generations, index.clone().sealing_for(domain.generation))?);
         Ok(Self { repository, domain: domain.clone(), client, commit_keys, writing: None, excerpt: None, secrets })
     }
 
@@ -219,9 +220,10 @@ impl Keys {
         self.secrets.generations.iter().map(|(number, key)| (*number, key.cipher)).collect()
     }
 
-    /// Under what new chunks of files are sealed: a member that has not got its domain's newest secret backs up all the same.
+    /// Under what new chunks of files are sealed: what the domain names. A member that has not got its domain's newest secret backs up all the same.
     pub(crate) fn newest(&self) -> Under {
-        self.secrets.generations.keys().next_back().map_or(self.newest_own(), |newest| Under::Generation(*newest))
+        let mut named = self.secrets.generations.range(..=self.domain.generation);
+        named.next_back().map_or(self.newest_own(), |(newest, _)| Under::Generation(*newest))
     }
 
     /// Under what new nodes are sealed, and chunks that are not shared.

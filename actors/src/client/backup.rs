@@ -339,7 +339,9 @@ impl Run<'_> {
     async fn until_moved(&self) {
         loop {
             self.client.env.clock.sleep(LEASE_LOOK).await;
-            if self.progress.waiting().is_some() && self.has_moved().await {
+            if self.progress.waiting().is_some()
+                && self.news().await.is_some_and(|now| now.storage != self.configuration.storage)
+            {
                 return;
             }
         }
@@ -347,9 +349,13 @@ impl Run<'_> {
 
     /// Whether the storage is somewhere else than when this began, or its index under another key. Not, if nobody says so.
     async fn has_moved(&self) -> bool {
-        let Ok(signed) = self.client.link.call(wire::Configure {}).await else { return false };
-        let (before, now) = (&self.configuration, self.client.read_answer(signed));
-        now.is_ok_and(|(now, _)| now.storage != before.storage || now.domain.index != before.domain.index)
+        let before = &self.configuration;
+        self.news().await.is_some_and(|now| now.storage != before.storage || now.domain.index != before.domain.index)
+    }
+
+    async fn news(&self) -> Option<Configuration> {
+        let signed = self.client.link.call(wire::Configure {}).await.ok()?;
+        self.client.read_answer(signed).ok().map(|(now, _)| now)
     }
 
     /// Backs up under one lease, and commits.
@@ -363,6 +369,12 @@ impl Run<'_> {
         let writing = Writing { lease: lease.id, patience: request.stamina.patience, progress: progress.clone() };
         let mut context = client.context(&self.configuration, &client.enrollment.client, Some(writing))?;
         context.distrust = self.distrust.clone();
+        // What is published after a rotation is under another key, and a stream cannot begin anew.
+        if checkpoint.is_some()
+            && let Ok((_, _, Some(later))) = client.fetch_configuration().await
+        {
+            context.keys = Arc::new(client.keys_with(&self.configuration, &client.enrollment.client, &later)?);
+        }
         let keeper = context.keys.keeper();
         let wind_up = CancellationToken::new();
         let job = BackupJob {

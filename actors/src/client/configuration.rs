@@ -11,7 +11,10 @@ use protocol::{
     codec,
     crypto::sealed::SealingSecret,
     failure::Failure,
-    format::{escrow::EscrowKey, keys::IndexKeys},
+    format::{
+        escrow::EscrowKey,
+        keys::{self, IndexKeys},
+    },
     ids::{ClientId, DomainId},
     record::{Committed, Domain, Payload, Record, SecretId, SignedRecord, Storage, Subject, Version},
     token::Welcome,
@@ -59,9 +62,14 @@ impl Configuration {
         self.domain.escrow(self.records.root())
     }
 
-    /// Whether the domain has secrets that are not among these. A generation comes with the index key after its number.
+    /// The newest generation that is believed.
+    fn generation(&self) -> u32 {
+        self.domain.generation.min(keys::last_generation(self.records.keyset().map_or(0, |(number, _)| number)))
+    }
+
+    /// Whether the domain has secrets that are not among these.
     pub fn is_ahead_of(&self, known: &Welcome) -> bool {
-        known.generation() < self.domain.generation || known.index.newest().number <= self.domain.generation
+        known.generation() < self.generation() || known.index.newest().number < IndexKeys::number_of(self.generation())
     }
 
     /// Asks the orchestrator that has told this for the domain's index keys. What is sealed for the caller is among the
@@ -73,7 +81,11 @@ impl Configuration {
         self.records.insert_all(sealed);
         let id = SecretId::DomainIndex(self.domain.id);
         match Committed::from_bytes(&index).ok().filter(|index| index.hash(&id) == self.domain.index) {
-            Some(index) => Ok(codec::decode("index keys", index.secret())?),
+            Some(index) => {
+                let all: IndexKeys = codec::decode("index keys", index.secret())?;
+                let believed = all.iter().filter(|key| key.number <= IndexKeys::number_of(self.generation()));
+                IndexKeys::of(believed.cloned().collect()).ok_or_else(|| forged("the domain's index keys"))
+            }
             None => Err(Failure::retry("the orchestrator has other index keys than the domain's record names")),
         }
     }
@@ -82,8 +94,9 @@ impl Configuration {
     pub fn add_generations(&self, client: ClientId, key: &SealingSecret, known: &mut Welcome) {
         if let Some(Payload::MemberSecrets(sealed)) =
             self.records.winner(&Subject::MemberSecrets(client)).map(Record::payload)
-            && let Ok(generations) = sealed.open(key, known)
+            && let Ok(mut generations) = sealed.open(key, known)
         {
+            generations.retain(|generation| generation.number <= self.generation());
             known.add_generations(&generations);
         }
     }

@@ -9,7 +9,6 @@ use env::Env;
 use protocol::{
     decided::SnapshotRecord,
     failure::{Code, Failure},
-    ids::ClientId,
     share::ShareToken,
     wire,
 };
@@ -80,7 +79,7 @@ impl Reader for Guest {
         Ok(vec![self.snapshot.clone()])
     }
 
-    async fn reading(&mut self, _: &ClientId) -> Result<Context, RepoError> {
+    async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
         Ok(Context { distrust: Arc::default(), ..self.context.clone() })
     }
 

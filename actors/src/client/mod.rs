@@ -36,6 +36,7 @@ use env::Env;
 use protocol::{
     decided::{Custody, Enrollment},
     failure::Failure,
+    format::keys::IndexKeys,
     ids::{ClientId, Hash},
     record::{Orchestrator, SignedRecord, Subject, Version},
     token::Welcome,
@@ -190,9 +191,16 @@ impl Client {
     }
 
     fn keys(&self, configuration: &Configuration, whose: &ClientId) -> Result<Keys, RepoError> {
+        self.keys_with(configuration, whose, &self.welcome.index)
+    }
+
+    /// The same with these index keys, too.
+    fn keys_with(&self, configuration: &Configuration, whose: &ClientId, more: &IndexKeys) -> Result<Keys, RepoError> {
+        let mut index = self.welcome.index.clone();
+        index.add(more);
         let unknown = || RepoError::invalid(format!("this machine has no keys of client {}", whose.short()));
         let author = self.profile.author(whose).ok_or_else(unknown)?;
-        Keys::new(configuration.domain.clone(), author, &self.welcome.generations, self.welcome.index.clone())
+        Keys::new(configuration.domain.clone(), author, &self.welcome.generations, index)
     }
 
     /// Fetches and checks the records that the client works by, and keeps what was
@@ -227,15 +235,7 @@ impl Client {
     /// Fetches the records that the client works by, and checks them; and the secrets that its domain has got since.
     /// An orchestrator that lags or lies is left for another.
     async fn configure(&mut self) -> Result<Configuration, Failure> {
-        let (link, this) = (&self.link, &*self);
-        let fetched = link.exchange(|peer| async move {
-            let signed = peer.call(wire::Configure {}, configuration::PATIENCE).await?;
-            let (mut configuration, edition) = this.read_answer(signed)?;
-            let is_ahead = configuration.is_ahead_of(&this.welcome);
-            let index = if is_ahead { Some(configuration.ask_secrets(&peer).await?) } else { None };
-            Ok((configuration, edition, index))
-        });
-        let (configuration, edition, index) = fetched.await?;
+        let (configuration, edition, index) = self.fetch_configuration().await?;
         if let Some(index) = index {
             self.welcome.index.add(&index);
             configuration.add_generations(
@@ -246,6 +246,18 @@ impl Client {
         }
         self.take_over(&configuration, edition)?;
         Ok(configuration)
+    }
+
+    /// The same with its edition, and the index keys if there are new ones. Nothing of it is kept.
+    async fn fetch_configuration(&self) -> Result<(Configuration, Hash, Option<IndexKeys>), Failure> {
+        let fetched = self.link.exchange(|peer| async move {
+            let signed = peer.call(wire::Configure {}, configuration::PATIENCE).await?;
+            let (mut configuration, edition) = self.read_answer(signed)?;
+            let is_ahead = configuration.is_ahead_of(&self.welcome);
+            let index = if is_ahead { Some(configuration.ask_secrets(&peer).await?) } else { None };
+            Ok((configuration, edition, index))
+        });
+        fetched.await
     }
 
     /// A configuration as it came, if it is good, and its edition.

@@ -17,7 +17,7 @@ use protocol::{
     decided::{ClientAttest, Company, SnapshotRecord},
     failure::Failure,
     format::tree::Entry,
-    ids::{ClientId, RepositoryId},
+    ids::RepositoryId,
     names::ObjectKey,
     wire,
 };
@@ -53,9 +53,13 @@ pub type ChangeVisitor<'a> = dyn FnMut(&Change<'_>) -> bool + Send + 'a;
 pub trait Reader: Send + Sync {
     /// The client's snapshots, oldest first.
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure>;
-    /// What jobs are given that read what a client made: this one, or one that this machine was
-    /// before it became a client of its own.
-    async fn reading(&mut self, whose: &ClientId) -> Result<Context, RepoError>;
+    /// What jobs are given that read a snapshot, and those of its client before it: of this one, or of one that this
+    /// machine was before it became a client of its own.
+    async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError>;
+    /// Whether that is the same for both.
+    fn reads_alike(&self, one: &SnapshotRecord, other: &SnapshotRecord) -> bool {
+        one.client == other.client
+    }
     /// Where a snapshot's chunks are looked for.
     async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError>;
     /// What earlier jobs found damaged: it is tried last.
@@ -86,16 +90,17 @@ pub trait Reader: Send + Sync {
 
     /// Reads what a snapshot says of itself.
     async fn show(&mut self, snapshot: &SnapshotRecord) -> Result<Snapshot, RepoError> {
-        let context = self.reading(&snapshot.client).await?;
+        let context = self.reading(snapshot).await?;
         repo::show(&context, snapshot.commit.object).await
     }
 
     /// Reads what several snapshots say of themselves.
     async fn show_all(&mut self, snapshots: &[SnapshotRecord]) -> Result<Vec<Result<Snapshot, RepoError>>, RepoError> {
         let mut shown = Vec::new();
-        for some in snapshots.chunk_by(|one, next| one.client == next.client) {
+        let alike: Vec<_> = snapshots.chunk_by(|one, next| self.reads_alike(one, next)).collect();
+        for some in alike {
             let Some(first) = some.first() else { continue };
-            let context = self.reading(&first.client).await?;
+            let context = self.reading(first).await?;
             let objects: Vec<_> = some.iter().map(|snapshot| snapshot.commit.object).collect();
             shown.extend(repo::show_all(&context, &objects).await);
         }
@@ -110,7 +115,7 @@ pub trait Reader: Send + Sync {
         recursive: bool,
         visit: &mut EntryVisitor<'_>,
     ) -> Result<(), RepoError> {
-        let context = self.reading(&snapshot.client).await?;
+        let context = self.reading(snapshot).await?;
         let segments = self.segments(snapshot).await?;
         repo::ls(&context, ListJob { snapshot: snapshot.commit.object, segments, path, recursive }, visit).await
     }
@@ -122,7 +127,7 @@ pub trait Reader: Send + Sync {
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<RestoreOutcome, RepoError> {
-        let mut context = self.reading(&request.snapshot.client).await?;
+        let mut context = self.reading(&request.snapshot).await?;
         let (objects, clock) = (context.objects.clone(), context.clock.clone());
         context.objects = Arc::new(Patient { objects, clock, progress: progress.clone() });
         let (repository, distrust) = (request.snapshot.repository, context.distrust.clone());
@@ -159,7 +164,7 @@ pub trait Reader: Send + Sync {
                  compare two of one time",
             ));
         }
-        let context = self.reading(&after.client).await?;
+        let context = self.reading(if before.commit.lease > after.commit.lease { before } else { after }).await?;
         let segments = self.segments(after).await?;
         let job = DiffJob { before: before.commit.object, after: after.commit.object, segments, path };
         repo::diff(&context, job, visit).await
@@ -174,8 +179,8 @@ pub trait Reader: Send + Sync {
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<VerifyReport, RepoError> {
-        let Some(any) = snapshots.first() else { return Ok(VerifyReport::default()) };
-        let context = self.reading(&any.client).await?;
+        let (Some(any), Some(last)) = (snapshots.first(), snapshots.last()) else { return Ok(VerifyReport::default()) };
+        let context = self.reading(last).await?;
         let distrust = context.distrust.clone();
         let job = VerifyJob {
             snapshots: snapshots.iter().map(|snapshot| snapshot.commit.object).collect(),
@@ -252,9 +257,9 @@ impl Reader for Client {
         Ok(snapshots)
     }
 
-    async fn reading(&mut self, whose: &ClientId) -> Result<Context, RepoError> {
+    async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
         let configuration = self.configure().await?;
-        self.context(&configuration, whose, None)
+        self.context(&configuration, &snapshot.client, None)
     }
 
     /// What the client could reuse now.

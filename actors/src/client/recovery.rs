@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use control::{keys::Consent, network::addresses};
+use control::network::addresses;
 use env::Env;
 use protocol::{
     crypto::sign,
@@ -118,10 +118,12 @@ impl Recovery {
         Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| profile.keys().commit == self.authority.commit)
     }
 
-    /// What went into escrow from the machine that there was.
-    pub fn consent(&self) -> Consent {
-        let custody = self.found.status.custody().unwrap_or_default();
-        Consent { ownership: custody.ownership, escrow: custody.escrow }
+    /// Whether this machine has replaced this kit by a new one.
+    pub fn has_replaced(env: &Env, words: &KitWords) -> bool {
+        let by = |profile: &Profile| profile.present().succession().map(|signed| signed.author);
+        let has =
+            |profile: &Profile| profile.present().has_new_kit() && by(profile) == Some(words.kit().keys().signing);
+        Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| has(&profile))
     }
 
     /// Gives the client new keys, which this machine has, and with `new_kit` another recovery kit. `me` is who does it,
@@ -130,8 +132,13 @@ impl Recovery {
         let _locks = (turn(env, me)?, Profile::lock_soon(env).await?);
         let (mut ring, known) = (self.ring.clone(), Self::vacancy(env, &self.words)?);
         if let Some(profile) = &known {
-            ring.add_own(&profile.present().author().own);
-            profile.welcome.iter().for_each(|welcome| ring.add_welcome(welcome));
+            // What this machine has sealed with counts, whatever was left with the orchestrators since.
+            let told = ring.clone();
+            ring.own = profile.present().author().own;
+            if let Some(welcome) = &profile.welcome {
+                (ring.generations, ring.index) = (welcome.generations.clone(), welcome.index.clone());
+            }
+            ring.add(&told);
         }
         let secrets = ring.welcome();
         let mut next = MachineKeys::next(&*env.rng, &self.words.kit(), &self.authority, ring, new_kit)?;
@@ -139,11 +146,9 @@ impl Recovery {
         if !new_kit && known.as_ref().is_some_and(|profile| profile.present().kit().as_ref() == Some(&self.words)) {
             next.set_kit(Some(self.words.kit()));
         }
-        let mut profile = known.unwrap_or_else(|| {
-            let mut profile = Profile::of(next.clone(), self.found.status.enrollment.token, self.trust.clone());
-            profile.consent = self.consent();
-            profile
-        });
+        // It agrees to no escrow: what is said of the old machine, its thief may have said.
+        let new = || Profile::of(next.clone(), self.found.status.enrollment.token, self.trust.clone());
+        let mut profile = known.unwrap_or_else(new);
         profile.welcome = Some(secrets);
         profile.learn(self.trust.clone());
         profile.prepare(Some(next), &*env.disk)?;

@@ -6,21 +6,33 @@
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, path::PathBuf};
 
 use protocol::{
-    codec,
+    codec::{self, blob::Blob},
     crypto::sign::{self, Signed},
     decided::{Offer, Share, SnapshotRecord},
     failure::Failure,
-    ids::SnapshotId,
+    ids::{LineageId, PublicKey, SnapshotId},
     share::{Excerpt, ShareToken},
     time::UnixMillis,
     wire,
 };
 use repo::{ExcerptJob, RepoError};
+use serde::{Deserialize, Serialize};
 
-use super::{Client, Reader as _};
+use super::{Client, Profile, Reader as _};
+use crate::small_file;
 
-/// It is there once something was shared that follows later backups: only then these look what that is.
+/// The file with the shares that follow later backups.
 const FOLLOWING: &str = "shares";
+
+/// What such a share is to have. Of what orchestrators show of it nothing is believed: its guest can seal an excerpt, too.
+#[derive(Serialize, Deserialize)]
+struct Following {
+    guest: PublicKey,
+    salt: [u8; 16],
+    lineage: LineageId,
+    path: Blob,
+    expires: UnixMillis,
+}
 
 /// What a person wants to share.
 #[derive(Debug, Clone)]
@@ -56,12 +68,13 @@ impl OwnShare {
 impl Client {
     /// Shares something. Whoever has the token reads it, and needs nothing else.
     pub async fn share(&mut self, new: NewShare) -> Result<ShareToken, RepoError> {
+        let ((offers, _), salt) = (self.shares_now().await?, self.env.rng.array());
         if new.follows {
-            let noted = self.env.disk.replace(FOLLOWING, b"");
-            noted.map_err(|error| crate::small_file::failure("write", &*self.env.disk, &error))?;
+            let (guest, path) = (self.share_token(&salt)?.guest(), Blob(new.path.as_os_str().as_bytes().to_vec()));
+            let following = Following { guest, salt, lineage: new.snapshot.commit.lineage, path, expires: new.expires };
+            self.change_following(|all| all.push(following)).await?;
         }
-        let (offers, _) = self.shares_now().await?;
-        self.put_share(offers, self.env.rng.array(), new).await
+        self.put_share(offers, salt, new).await
     }
 
     /// All that has not expired.
@@ -71,35 +84,59 @@ impl Client {
 
     /// From now on orchestrators give its guests nothing.
     pub async fn end_share(&self, token: &ShareToken) -> Result<(), Failure> {
+        self.change_following(|all| all.retain(|following| following.guest != token.guest())).await?;
         let (offers, _) = self.shares_now().await?;
         self.offer(offers, token, None).await
     }
 
     /// Has the shares that follow later backups show this one. It is a backup, whatever comes of that.
     pub(super) async fn renew_shares(&mut self, made: &SnapshotId) {
-        if self.env.disk.exists(FOLLOWING).unwrap_or(true)
-            && let Err(error) = self.renew_all(made).await
-        {
+        if let Err(error) = self.renew_all(made).await {
             tracing::warn!(error = error.told(), "shares stay as they were until the next backup");
         }
     }
 
     async fn renew_all(&mut self, made: &SnapshotId) -> Result<(), RepoError> {
+        let following = self.following()?;
+        if following.is_empty() {
+            return Ok(());
+        }
         let (mut offers, shares) = self.shares_now().await?;
         let Some(snapshot) = self.snapshots().await?.into_iter().find(|snapshot| snapshot.id == *made) else {
             return Ok(());
         };
-        let follows = |own: &&OwnShare| own.excerpt.follows && own.excerpt.commit.lineage == snapshot.commit.lineage;
-        for own in shares.iter().filter(follows) {
-            let new =
-                NewShare { snapshot: snapshot.clone(), path: own.path(), follows: true, expires: own.share.expires };
-            match self.put_share(offers, own.share.salt, new).await {
+        let is_there = |following: &Following| shares.iter().any(|own| own.token.guest() == following.guest);
+        for Following { salt, lineage, path, expires, .. } in following.into_iter().filter(is_there) {
+            if lineage != snapshot.commit.lineage {
+                continue;
+            }
+            let new = NewShare {
+                snapshot: snapshot.clone(),
+                path: OsStr::from_bytes(&path.0).into(),
+                follows: true,
+                expires,
+            };
+            match self.put_share(offers, salt, new).await {
                 Ok(_) => offers += 1,
                 Err(gone) if gone.kind == repo::Kind::NotFound => tracing::warn!("{gone}: its share stays as it was"),
                 Err(error) => return Err(error),
             }
         }
         Ok(())
+    }
+
+    /// Those that have not expired.
+    fn following(&self) -> Result<Vec<Following>, Failure> {
+        let (all, now) = (small_file::read::<Vec<Following>>(&*self.env.disk, FOLLOWING)?, self.env.clock.now());
+        Ok(all.into_iter().flatten().filter(|following| following.expires > now).collect())
+    }
+
+    async fn change_following(&self, change: impl FnOnce(&mut Vec<Following>)) -> Result<(), Failure> {
+        let _guard = Profile::lock_soon(&self.env).await?;
+        // A file that is damaged must not keep anybody from ending a share.
+        let mut all = self.following().unwrap_or_default();
+        change(&mut all);
+        small_file::write(&*self.env.disk, FOLLOWING, &all)
     }
 
     /// How many offers were decided, and the shares that there are by them.
@@ -115,7 +152,7 @@ impl Client {
 
     async fn put_share(&mut self, offers: u64, salt: [u8; 16], new: NewShare) -> Result<ShareToken, RepoError> {
         let NewShare { snapshot, path, follows, expires } = new;
-        let (context, segments) = (self.reading(&snapshot.client).await?, self.segments(&snapshot).await?);
+        let (context, segments) = (self.reading(&snapshot).await?, self.segments(&snapshot).await?);
         let excerpt =
             repo::excerpt(&context, ExcerptJob { snapshot: snapshot.commit.object, segments, path, follows }).await?;
         let token = self.share_token(&salt)?;

@@ -32,8 +32,8 @@ use super::{Profile, Reader, presence::Memory, reading::record};
 
 /// A client's snapshots, as a storage shows them.
 pub struct StorageReader {
-    /// What it takes to read what each client made that this machine has been.
-    contexts: BTreeMap<ClientId, Context>,
+    /// What it takes to read each commit.
+    contexts: BTreeMap<ObjectName, Context>,
     objects: Arc<StoredObjects>,
     /// How the commits follow each other.
     chain: Chain,
@@ -66,10 +66,12 @@ impl StorageReader {
         let mut failed = None;
         for (client, commits) in clients {
             match opener.keys(&this.objects, client, &commits).await {
-                Ok(keys) => {
-                    let context = Context::new(env, this.objects.clone(), Arc::new(keys));
-                    this.chain = this.follow(&context, client, &commits).await?;
-                    this.contexts.insert(client, context);
+                Ok(all) => {
+                    let mut found = Vec::new();
+                    for (keys, commits) in all {
+                        found.extend(this.read(env, keys, &commits).await?);
+                    }
+                    this.chain = Chain::of(found);
                     return Ok(this);
                 }
                 // Others may have ids that begin like this one's.
@@ -123,8 +125,7 @@ impl StorageReader {
             // What the client signed says which repository this is, whatever became of its marker.
             let domain = domain(&enrollment, last.repository, secrets.generation());
             let keys = Keys::new(domain, author, &secrets.generations, secrets.index.clone())?;
-            let context = Context::new(env, this.objects.clone(), Arc::new(keys));
-            let mut chain = this.follow(&context, client, &commits).await?;
+            let mut chain = Chain::of(this.read(env, keys, &commits).await?);
             if client != profile.client() {
                 // Another machine has gone on as that one.
                 let until = enrollment.former.filter(|former| former.client == client).map(|former| former.until);
@@ -138,7 +139,6 @@ impl StorageReader {
             this.chain.snapshots.extend(chain.snapshots);
             this.chain.undecided.extend(chain.undecided);
             this.chain.missing.extend(chain.missing);
-            this.contexts.insert(client, context);
         }
         match failed.filter(|_| this.contexts.is_empty()) {
             Some(error) => Err(error),
@@ -146,15 +146,12 @@ impl StorageReader {
         }
     }
 
-    /// Reads a client's commits, and puts them in order.
-    async fn follow(
-        &mut self,
-        context: &Context,
-        client: ClientId,
-        commits: &[ObjectName],
-    ) -> Result<Chain, RepoError> {
+    /// Reads commits with these keys, and keeps the keys for them.
+    async fn read(&mut self, env: &Env, keys: Keys, commits: &[ObjectName]) -> Result<Vec<SnapshotRecord>, RepoError> {
+        let (client, context) = (keys.client(), Context::new(env, self.objects.clone(), Arc::new(keys)));
         let mut found = Vec::new();
-        for (object, shown) in commits.iter().zip(repo::show_all(context, commits).await) {
+        for (object, shown) in commits.iter().zip(repo::show_all(&context, commits).await) {
+            self.contexts.insert(*object, context.clone());
             match shown {
                 Ok(snapshot) => found.push(record(snapshot)),
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
@@ -163,12 +160,12 @@ impl StorageReader {
                 Err(error) => return Err(error),
             }
         }
-        Ok(Chain::of(found))
+        Ok(found)
     }
 
-    fn context(&self, whose: &ClientId) -> Result<&Context, RepoError> {
-        let unknown = || RepoError::invalid(format!("this machine has no keys of client {}", whose.short()));
-        self.contexts.get(whose).ok_or_else(unknown)
+    fn context(&self, snapshot: &SnapshotRecord) -> Result<&Context, RepoError> {
+        let unknown = || RepoError::invalid(format!("this machine has no keys of snapshot {}", snapshot.id.short()));
+        self.contexts.get(&snapshot.commit.object).ok_or_else(unknown)
     }
 
     /// Which snapshots there are, which are missing, and what was stored like them.
@@ -188,12 +185,16 @@ impl Reader for StorageReader {
         Ok(self.chain.snapshots.clone())
     }
 
-    async fn reading(&mut self, whose: &ClientId) -> Result<Context, RepoError> {
-        Ok(Context { distrust: Arc::default(), ..self.context(whose)?.clone() })
+    async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
+        Ok(Context { distrust: Arc::default(), ..self.context(snapshot)?.clone() })
+    }
+
+    fn reads_alike(&self, one: &SnapshotRecord, other: &SnapshotRecord) -> bool {
+        matches!((self.context(one), self.context(other)), (Ok(one), Ok(other)) if Arc::ptr_eq(&one.keys, &other.keys))
     }
 
     async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
-        let domain = self.context(&snapshot.client)?.keys.domain().id;
+        let domain = self.context(snapshot)?.keys.domain().id;
         let listing = Listing::new(self.objects.clone(), domain, snapshot.commit.segments.clone());
         Ok(Segments::default().reading(Arc::new(listing)))
     }

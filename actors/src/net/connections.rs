@@ -234,6 +234,9 @@ impl Entry {
             self.connection.close(CLOSE_DENIED, REVOKED);
         } else if self.rank == Rank::Member && rank == Rank::Stranger {
             self.connection.close(CLOSE_DENIED, REMOVED);
+        } else if self.rank == Rank::Client && rank == Rank::Stranger {
+            // Strangers are counted when they come.
+            self.connection.close(CLOSE_FULL, b"this key is no longer that of a client or a share");
         } else if rank != self.rank {
             rank.grant(&self.connection);
         }

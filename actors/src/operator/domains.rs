@@ -14,7 +14,7 @@ use protocol::{
     failure::Failure,
     format::{
         escrow::{Escrow, EscrowKey},
-        keys::{Generation, IndexKey, IndexKeys},
+        keys::{self, Generation, IndexKey, IndexKeys},
     },
     ids::{DomainId, PublicKey, SealingKey},
     limits,
@@ -25,6 +25,7 @@ use protocol::{
     token::Welcome,
     wire::{self, ClientStatus},
 };
+use zeroize::Zeroizing;
 
 use super::{Operator, Roster, batches};
 
@@ -131,13 +132,17 @@ impl Operator {
     pub async fn rotate(&self, id: &DomainId) -> Result<Delivered, Failure> {
         let known = self.known(id).await?;
         let mut secrets = self.own_copy(&known)?;
-        let mut last = secrets.generation();
+        let keyset = known.roster.record.version().keyset;
+        let (mut last, before) = (secrets.generation().max(keys::last_generation(keyset - 1)), self.applied().await?);
         for _ in 0..ROTATIONS_MAX {
-            let next = self.next_generation(&secrets, last)?;
+            let next = self.next_generation(&secrets, last, keyset)?;
             let sealed = self.for_admins(&known.roster.keyset, *id, &next)?;
             let proposed = self.sign(known.next(sealed.subject())?, sealed);
             let decided = self.call(wire::Rotate { secrets: proposed.clone() }).await?;
             if decided == proposed {
+                // Nothing is sealed under a secret that would be lost with the orchestrators.
+                self.tell_admins(&known, &next).await?;
+                self.wait_for_backup(before).await?;
                 return self.publish(id, &next).await;
             }
             // It may have told some of its generation, or none: whatever was sealed under it has to stay readable.
@@ -156,7 +161,14 @@ impl Operator {
 
     /// Sends a domain's newest secrets to the members that lack them.
     pub async fn deliver(&self, id: &DomainId) -> Result<Delivered, Failure> {
-        self.publish(id, &self.own_copy(&self.known(id).await?)?).await
+        let (known, before) = (self.known(id).await?, self.applied().await?);
+        let secrets = self.own_copy(&known)?;
+        if secrets.generation() > known.domain.generation {
+            // A rotation was interrupted.
+            self.tell_admins(&known, &secrets).await?;
+            self.wait_for_backup(before).await?;
+        }
+        self.publish(id, &secrets).await
     }
 
     /// Has a domain's members seal what opens their backups to this key, or to none.
@@ -176,20 +188,33 @@ impl Operator {
         domain
     }
 
-    /// Tells of these secrets: admins, members, and then the domain's record and the orchestrators.
+    /// Seals these secrets to the admins.
+    async fn tell_admins(&self, known: &Known, secrets: &Welcome) -> Result<(), Failure> {
+        let sealed = self.for_admins(&known.roster.keyset, known.domain.id, secrets)?;
+        // Of one admin's records the one with more generations stays, whichever comes last.
+        let version = known.next(sealed.subject())?.max(self.version_of(known, secrets));
+        self.submit_to_most(&known.roster, vec![self.sign(version, sealed)]).await
+    }
+
+    /// A version that is higher with a later generation, and within one at a later time.
+    fn version_of(&self, known: &Known, secrets: &Welcome) -> Version {
+        let keyset = known.roster.record.version().keyset;
+        let generation = secrets.generation().saturating_sub(keys::last_generation(keyset - 1));
+        Version {
+            keyset,
+            counter: u64::from(generation) << TIME_BITS | self.env.clock.now().0 & ((1 << TIME_BITS) - 1),
+        }
+    }
+
+    /// Tells of these secrets: members, and then the domain's record and the orchestrators.
     async fn publish(&self, id: &DomainId, secrets: &Welcome) -> Result<Delivered, Failure> {
         let known = self.known(id).await?;
-        let (roster, generation) = (&known.roster, secrets.generation());
-        let sealed = self.for_admins(&roster.keyset, *id, secrets)?;
-        let counter = generation_counter(generation, self.env.clock.now().0);
-        // Of one admin's records the one with more generations stays, whichever comes last.
-        let version = known.next(sealed.subject())?.max(Version { keyset: roster.record.version().keyset, counter });
-        let mut records = vec![self.sign(version, sealed)];
+        let (roster, generation, mut records) = (&known.roster, secrets.generation(), Vec::new());
         let clients = self.clients().await?.into_iter().filter(|client| client.enrollment.domain == *id);
         let (left_out, mut members): (Vec<_>, Vec<_>) = clients.partition(ClientStatus::is_ended);
-        members.retain(|member| member.custody().unwrap_or_default().generation < generation);
+        members.retain(|member| member.custody().unwrap_or_default().generation != generation);
         for member in &members {
-            records.push(self.for_member(member, secrets, Version { counter, ..version })?);
+            records.push(self.for_member(member, secrets, self.version_of(&known, secrets))?);
         }
         for batch in batches(records.into_iter()) {
             self.submit_to_most(roster, batch).await?;
@@ -233,14 +258,14 @@ impl Operator {
     }
 
     /// These secrets, and those of the generation after the `last`.
-    fn next_generation(&self, secrets: &Welcome, last: u32) -> Result<Welcome, Failure> {
+    fn next_generation(&self, secrets: &Welcome, last: u32, keyset: u64) -> Result<Welcome, Failure> {
         let newest = secrets.generations.last().filter(|_| secrets.generations.len() < limits::GENERATIONS_MAX);
-        let (Some(newest), true) = (newest, last < 1 << (u64::BITS - TIME_BITS - 1)) else {
+        let (Some(newest), true) = (newest, last < keys::last_generation(keyset)) else {
             return Err(Failure::invalid("this domain has had as many generations as one can: make a new domain"));
         };
         let mut next = secrets.clone();
         next.add_generations(&[Generation { number: last + 1, cipher: newest.cipher, secret: self.env.rng.array() }]);
-        IndexKeys::of(vec![IndexKey { number: last + 2, secret: self.env.rng.array() }])
+        IndexKeys::of(vec![IndexKey { number: IndexKeys::number_of(last + 1), secret: self.env.rng.array() }])
             .iter()
             .for_each(|new| next.index.add(new));
         Ok(next)
@@ -266,14 +291,10 @@ impl Operator {
     }
 }
 
-/// A counter that is higher with a later generation, and within one at a later time.
-fn generation_counter(generation: u32, now_ms: u64) -> u64 {
-    u64::from(generation) << TIME_BITS | now_ms & ((1 << TIME_BITS) - 1)
-}
-
-/// The index keys, as a domain's record commits to them: the same for every admin who has these secrets.
+/// The index keys, as a domain's record commits to them, and by the salt to all other secrets: the same for every admin
+/// who has these.
 fn committed(secrets: &Welcome) -> Committed {
-    let salt = blake3::derive_key("nuthatch v2 index salt", &secrets.index.newest().secret);
+    let salt = blake3::derive_key("nuthatch v2 index salt", &Zeroizing::new(codec::encode(secrets)));
     Committed::new(salt, codec::encode(&secrets.index))
 }
 

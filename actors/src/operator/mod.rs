@@ -6,6 +6,7 @@
 mod acts;
 mod admins;
 mod domains;
+mod durable;
 mod places;
 mod rebuild;
 mod root;

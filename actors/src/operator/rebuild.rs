@@ -83,6 +83,8 @@ pub struct Remains {
     /// Clients that have something in the storage, and of whom the backup does not know:
     /// they joined later, and have to join again.
     pub unknown: Vec<String>,
+    /// Names of clients that got new keys after it.
+    pub succeeded: Vec<String>,
     /// Commits that the storage has damaged, or does not give: if they were snapshots, these are lost.
     pub damaged: Vec<String>,
     /// Whether the lost orchestrators used the credential that was given as well.
@@ -201,6 +203,7 @@ impl Remains {
             remains.incarnation = remains.incarnation.max(roots.incarnation);
             remains.later += roots.snapshots;
             remains.unknown.extend(roots.unknown.iter().map(ToString::to_string));
+            remains.succeeded.extend(roots.succeeded.iter().cloned());
             remains.damaged.extend_from_slice(&roots.damaged);
             roots.add_to(&mut remains.items);
         }

@@ -17,11 +17,11 @@ use crate::{AGENT, net::Pace};
 
 impl Operator {
     /// Fails unless this is the root key of the newest keyset that was seen.
-    pub(super) fn check_root(&self, root: &Signer) -> Result<(), Failure> {
+    pub fn check_root(&self, root: &Signer) -> Result<(), Failure> {
         match root.public() == self.trust().newest_root() {
             true => Ok(()),
             false => Err(Failure::denied(format!(
-                "this is the root key {}, and the cluster's is {}: take the file root.json from whoever has made that",
+                "this is the root key {}, and the cluster's is {}: take the file root.json from whoever has made that, or have an interrupted `cluster rotate-root` run again",
                 root.public().short(),
                 self.trust().newest_root().short()
             ))),
@@ -31,6 +31,7 @@ impl Operator {
     /// From now on `next` is the root key, and `root` is worth nothing to who hears of that. The number of the keyset.
     pub async fn rotate_root(&self, root: &Signer, next: &Signer) -> Result<u64, Failure> {
         let roster = self.roster().await?;
+        let before = self.applied().await?;
         let mut number = roster.record.version().keyset;
         // Else an earlier attempt came this far.
         if *roster.record.author() != next.public() {
@@ -53,6 +54,10 @@ impl Operator {
             self.sign_keyset(&roster, keyset, renewed, next).await?;
         }
         self.seal_for_admins(next).await?;
+        // Until then only the old key opens a backup of the ledger.
+        if self.records(Vec::new()).await?.iter().any(|record| matches!(record.payload(), Payload::Storage(_))) {
+            self.wait_for_backup(before).await?;
+        }
         Ok(number)
     }
 

@@ -184,20 +184,22 @@ fn what(record: &Record) -> String {
 pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
     let session = OperatorSession::open(&home.path()?).await?;
     let keyset = session.operator.keyset().await.map_err(Trouble::from);
-    let (me, root) = (session.operator.key(), session.operator.trust().root);
+    let (me, Trust { root, later_root, .. }) = (session.operator.key(), session.operator.trust());
     let (number, keyset) = session.close(keyset).await?;
     let admins = keyset
         .admins
         .iter()
         .map(|admin| json!({ "name": admin.name, "key": admin.key.to_string(), "me": admin.key == me }));
-    let object = json!({ "keyset": number, "root": root.to_string(), "admins": admins.collect::<Vec<_>>() });
+    let object = json!({ "keyset": number, "root": root.to_string(), "later_root": later_root.map(|key| key.to_string()), "admins": admins.collect::<Vec<_>>() });
     output.result(object, || {
         let mut rows = vec![["NAME", "KEY", ""].map(String::from).to_vec()];
         rows.extend(keyset.admins.iter().map(|admin| {
             let me = if admin.key == me { "this directory" } else { "" };
             vec![text::safe(&admin.name).into_owned(), admin.key.to_string(), me.to_owned()]
         }));
-        format!("{}\n\nRoot key: {root}", human::columns(&rows, &[]))
+        let later =
+            later_root.map(|key| format!("\nIt names the cluster, and was followed by: {key}")).unwrap_or_default();
+        format!("{}\n\nRoot key: {root}{later}", human::columns(&rows, &[]))
     });
     Ok(())
 }

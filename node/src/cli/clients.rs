@@ -201,8 +201,8 @@ async fn revoke_in(session: &OperatorSession, args: &ClientRevoke, output: Outpu
     }
     object["acted"] = true.into();
     output.result(object, || format!("{name} ({}) is shut out.", id.short()));
-    if args.keys_only && !client.custody().unwrap_or_default().kit_kept {
-        output.note("Its kit was never checked, and so lies on its disk: whoever has that can take its place too. Have its owner run `nuthatch recover --new-kit` soon, or revoke it for good.");
+    if args.keys_only {
+        output.note("Its owner goes on with `nuthatch recover` on another machine. Unless `key check` had taken the kit off its disk before, whoever has that can do so too: then it has to be soon, and with --new-kit.");
     }
     if let Some(token) = token.filter(|_| !args.with_token) {
         output.note(&format!(

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use actors::client::Client;
+use actors::client::{Client, Profile};
 use control::keys::Consent;
 use protocol::{decided::Ownership, token::Token};
 use serde_json::json;
@@ -26,20 +26,28 @@ pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
     let path = args.data.path()?;
     let name = args.name.unwrap_or_else(host_name);
     let real = client_env(&path).await?;
+    let is_new = Profile::enrolled(&*real.env().disk).is_err();
     if let Err(failure) = actors::client::enroll(real.env(), &token, &name).await {
         real.close().await;
         return Err(failure.into());
     }
     let mut session = ClientSession::of(real)?;
-    let done = settle(&mut session.client, args.owner.map(Into::into), &path, output).await;
+    let done = settle(&mut session.client, (is_new, args.owner.map(Into::into)), &path, output).await;
     session.close(done).await
 }
 
-/// Pins what the domain says of escrow now, tells of it, and offers the recovery kit.
-async fn settle(client: &mut Client, ownership: Option<Ownership>, path: &Path, output: Output) -> Result<(), Trouble> {
+/// Pins what the domain says of escrow, if the machine has joined just now; tells of it, and offers the recovery kit.
+async fn settle(
+    client: &mut Client,
+    (is_new, ownership): (bool, Option<Ownership>),
+    path: &Path,
+    output: Output,
+) -> Result<(), Trouble> {
     let ownership = ownership.unwrap_or(client.profile().consent.ownership);
-    let escrow = client.escrow_asked().await.map_err(again)?;
-    client.consent(Consent { ownership, escrow }).await?;
+    let asked = client.escrow_asked().await.map_err(again)?;
+    let consent = Consent { ownership, escrow: if is_new { asked } else { client.profile().consent.escrow } };
+    client.consent(consent).await?;
+    let escrow = consent.seals_to(asked);
     escrow::deposit(client, output).await;
     let enrollment = client.enrollment();
     let object = json!({

@@ -32,9 +32,10 @@ async fn rebuild_in(real: &RealEnv, args: &ClusterRebuild, output: Output) -> Re
         home.admin()?;
     }
     let passphrase = input::passphrase(args.root.passphrase_file.as_deref())?;
-    let root = match &args.root_key {
-        Some(file) => root::furnish(env, &args.home.path()?, (file, &passphrase), &root::user(), &[])?,
-        None => home.open_root_key(&passphrase)?,
+    let (root, copy) = match &args.root_key {
+        Some(file) => root::furnish(env, &args.home.path()?, (file, &passphrase), &root::user(), &[])
+            .map(|(root, copy)| (root, Some(copy)))?,
+        None => (home.open_root_key(&passphrase)?, None),
     };
     let (admin_seed, cluster) = home.admin()?;
     let trust = cluster.trust()?;
@@ -54,6 +55,7 @@ async fn rebuild_in(real: &RealEnv, args: &ClusterRebuild, output: Output) -> Re
         remains.rebuild(env, &args.orchestrators, &root, (keys.0, &keys.1), &trust).await.map_err(|failure| {
             Trouble::from(failure).hint("Run the same command again: it goes on where this one stopped.")
         })?;
+    copy.iter().try_for_each(|copy| home.put_root_key(copy))?;
     home.save_cluster(&remains.keyset.1.name, &rebuilt.trust)?;
     let mut object = told(&remains, trust.keyset_floor);
     let voters = rebuilt.roster.voters().len();
@@ -148,6 +150,12 @@ fn advise(remains: &Remains, floor: u64, output: Output) {
             remains.unknown.join(", ")
         ));
     }
+    if !remains.succeeded.is_empty() {
+        output.note(&format!(
+            "Note: these got new keys after the backup, and have their old ones again: {}. Run `nuthatch recover` on each machine that had the new ones, and back up. What it has backed up since then, only `restore --from-storage` reads, by its id.",
+            text::safe(&remains.succeeded.join(", "))
+        ));
+    }
     if !remains.damaged.is_empty() {
         output.note(&format!(
             "Note: the storage does not give what may have been {} that came after the backup: {}",
@@ -173,6 +181,7 @@ fn told(remains: &Remains, floor: u64) -> Value {
         "snapshots": remains.snapshots(),
         "later": remains.later,
         "unknown": remains.unknown,
+        "succeeded": remains.succeeded,
         "damaged": remains.damaged,
         "skipped": remains.skipped,
     })

@@ -6,11 +6,11 @@ use std::{
     sync::Arc,
 };
 
-use actors::client::{Client, Means, Reader as _, Recovery, RestoreRequest};
+use actors::client::{Client, Means, Profile, Reader as _, Recovery, RestoreRequest};
 use control::keys::Consent;
 use env::Env;
 use protocol::{
-    decided::{Ownership, SnapshotRecord},
+    decided::{Enrollment, Ownership, SnapshotRecord},
     words::KitWords,
 };
 use repo::{CancellationToken, Kind, Overwrite, Progress, RestoreOptions, RestoreOutcome, Selection};
@@ -29,7 +29,7 @@ use super::{
     trouble::{Exit, Trouble},
 };
 
-const NEW_KIT: &str = "It has a new recovery kit, which lies only on this disk. Keep the old one until the next backup is made. Now: nuthatch key export";
+const NEW_KIT: &str = "It has a new recovery kit, which lies only on this disk. Keep the old one, too, until a backup is made and `nuthatch verify` finds all well. Now: nuthatch key export";
 
 /// `recover`.
 pub async fn recover(args: Recover, output: Output) -> Result<Exit, Trouble> {
@@ -66,10 +66,14 @@ pub async fn recover(args: Recover, output: Output) -> Result<Exit, Trouble> {
         output.note(&said);
         let seconds = || (env.clock.monotonic() - began).as_secs_f64();
         let overwrite = args.overwrite.map_or(Overwrite::IfChanged, Into::into);
-        let mut files = Files { env: &env, snapshots: newest(client).await?, client, target, overwrite, output };
-        files.first(&args.first).await?;
+        let mut snapshots = newest(client).await?;
+        if overwrite == Overwrite::Never {
+            snapshots.reverse();
+        }
+        let mut files = Files { env: &env, snapshots, client, target, overwrite, output };
+        let back = files.first(&args.first).await?;
         object["first_seconds"] = (!args.first.is_empty()).then(seconds).into();
-        let (restored, exit) = files.all().await?;
+        let (restored, exit) = files.all(back).await?;
         (object["restored"], object["seconds"]) = (restored.into(), seconds().into());
         output.result(object, || match exit {
             Exit::Well => format!("Its files are below {}.", safe_path(target)),
@@ -96,24 +100,27 @@ async fn take_place(
             "To go on after an interruption, or to restore over what is there, say --overwrite if-changed; with never, what is there is kept.",
         ));
     }
-    if Recovery::resume(env, &me()).await.map_err(again)?.is_some() {
-        return Ok(true);
+    Recovery::resume(env, &me()).await.map_err(again)?;
+    let mut recovery = None;
+    if !Recovery::has_replaced(env, words) {
+        let found = Recovery::find(env, words, &args.orchestrators).await?;
+        recovery = Some(found).filter(|found| !found.is_done(env) || args.new_kit);
     }
-    let recovery = Recovery::find(env, words, &args.orchestrators).await?;
-    let is_done = recovery.is_done(env) && !args.new_kit;
-    let mut would = if is_done { Vec::new() } else { would(&recovery, args) };
+    let mut would = recovery.as_ref().map(|recovery| would(recovery, args)).unwrap_or_default();
     would.extend(target.map(|target| {
         let over = if args.overwrite.is_some() { ", over what is there" } else { "" };
         format!("restore the newest snapshot of everything that it backed up below {}{over}", safe_path(target))
     }));
-    let status = &recovery.found.status;
-    let object = json!({ "name": status.enrollment.name, "client": status.enrollment.client.to_string(), "snapshots": status.snapshots });
+    let object = recovery.as_ref().map_or(json!({}), |Recovery { found, .. }| {
+        let Enrollment { name, client, .. } = &found.status.enrollment;
+        json!({ "name": name, "client": client.to_string(), "snapshots": found.status.snapshots })
+    });
     if !would.is_empty() && !choose::confirmed(output, args.yes, &would, object) {
         return Ok(false);
     }
-    if !is_done {
+    if let Some(recovery) = recovery {
         recovery.succeed(env, args.new_kit, &me()).await.map_err(again)?;
-        advise(&recovery, args.new_kit, output);
+        advise(&recovery, args, output);
     }
     Ok(true)
 }
@@ -136,23 +143,25 @@ fn would(recovery: &Recovery, args: &Recover) -> Vec<String> {
     would.extend(
         args.new_kit.then(|| "make a new recovery kit: this one opens nothing that is backed up from then on".into()),
     );
-    let consent = recovery.consent();
-    let ownership = args.owner.map_or(consent.ownership, Into::into);
-    if consent.escrow.is_some() || ownership == Ownership::Company {
-        would.push(escrow::would(ownership));
+    if args.owner.map(Ownership::from) == Some(Ownership::Company) {
+        would.push("make it the company's machine, whose backups that can open by escrow".into());
     }
     would
 }
 
 /// What a thief of the old machine can still do.
-fn advise(recovery: &Recovery, new_kit: bool, output: Output) {
-    let was_on_disk = !recovery.found.status.custody().unwrap_or_default().kit_kept;
-    match (new_kit, was_on_disk) {
-        (true, _) => output.note(NEW_KIT),
-        (false, true) => output.note(
-            "Note: this kit was never checked, and so lay on the old machine's disk. Whoever has that can do what you have just done. If it is in other hands: nuthatch key rotate --new-kit",
-        ),
-        (false, false) => {}
+fn advise(recovery: &Recovery, args: &Recover, output: Output) {
+    // What it has said of itself, he may have said.
+    let custody = recovery.found.status.custody().unwrap_or_default();
+    if !args.new_kit {
+        let when =
+            if custody.kit_kept { "until `key check` was run there" } else { "as `key check` was never run there" };
+        output.note(&format!(
+            "Note: this kit lay on the old machine's disk, {when}. If somebody may have got it so, he can do what you have just done: nuthatch key rotate --new-kit"
+        ));
+    }
+    if args.owner.is_none() && (custody.escrow.is_some() || custody.ownership == Ownership::Company) {
+        output.note("Note: the old machine was the company's, or in escrow. This one follows that only if you say so: nuthatch escrow consent, or this again with --owner company");
     }
     for (client, name) in &recovery.found.copies {
         output.note(&format!(
@@ -166,10 +175,12 @@ fn advise(recovery: &Recovery, new_kit: bool, output: Output) {
 /// `key rotate`.
 pub async fn rotate(args: KeyRotate, output: Output) -> Result<(), Trouble> {
     let (real, client) = args.data.open().await?.into_parts();
-    let (env, profile) = (real.env(), client.profile().clone());
+    let env = real.env();
     client.close().await?;
     let rotated = async {
-        if Recovery::resume(env, &me()).await.map_err(again)?.is_some() {
+        let is_resumed = Recovery::resume(env, &me()).await.map_err(again)?.is_some();
+        let (profile, ..) = Profile::enrolled(&*env.disk)?;
+        if is_resumed && (profile.present().has_new_kit() || !args.new_kit) {
             return Ok(true);
         }
         let words = key::own_kit(&profile, args.kit_file.as_deref(), output)?;
@@ -191,24 +202,25 @@ pub async fn rotate(args: KeyRotate, output: Output) -> Result<(), Trouble> {
     }
     let mut session = ClientSession::of(real)?;
     output.result(settle(&mut session.client, output).await, || {
-        "This machine has new keys, and goes on as it was.".into()
+        "This machine has new keys, and goes on as it was. If you keep a copy of its file `client`, make a new one."
+            .into()
     });
-    if args.new_kit {
-        output.note(NEW_KIT);
-    }
     session.close(Ok(())).await
 }
 
 /// Has the new keys go into escrow where the old ones were. What scripts are told of the client.
 async fn settle(client: &mut Client, output: Output) -> Value {
     let custody = escrow::deposit(client, output).await.unwrap_or_default();
-    let enrollment = client.enrollment();
+    let (enrollment, keys) = (client.enrollment(), client.profile().present());
+    if keys.has_new_kit() && !keys.is_kit_kept() {
+        output.note(NEW_KIT);
+    }
     json!({
         "acted": true,
         "name": enrollment.name,
         "client": enrollment.client.to_string(),
         "tags": enrollment.tags,
-        "has_kit": client.profile().present().is_kit_kept(),
+        "has_kit": keys.is_kit_kept(),
         "in_escrow": custody.escrow.is_some(),
     })
 }
@@ -236,7 +248,7 @@ async fn newest(client: &Client) -> Result<Vec<SnapshotRecord>, Trouble> {
 struct Files<'a> {
     env: &'a Env,
     client: &'a mut Client,
-    /// The oldest first: where two have a file, that of the newer one stays.
+    /// In such an order that where two have a file, that of the newer one stays.
     snapshots: Vec<SnapshotRecord>,
     target: &'a Path,
     overwrite: Overwrite,
@@ -244,39 +256,40 @@ struct Files<'a> {
 }
 
 impl Files<'_> {
-    /// Restores what is wanted most, each from the newest snapshot that has it.
-    async fn first(&mut self, paths: &[PathBuf]) -> Result<(), Trouble> {
-        'paths: for path in paths {
-            for snapshot in self.snapshots.clone().into_iter().rev() {
+    /// Restores what is wanted most. What of it is back whole, relative to the target.
+    async fn first(&mut self, paths: &[PathBuf]) -> Result<Vec<PathBuf>, Trouble> {
+        let mut back = Vec::new();
+        for path in paths {
+            let below: PathBuf = path.components().skip(1).collect();
+            let mut problems = None;
+            for snapshot in self.snapshots.clone() {
                 match self.client.ls(&snapshot, path.clone(), false, &mut |_, _| false).await {
                     Err(error) if error.kind == Kind::NotFound => continue,
                     found => found?,
                 }
-                let below = path.strip_prefix("/").unwrap_or(path).to_path_buf();
-                let (outcome, seconds) =
-                    self.restore(snapshot, Selection { paths: vec![below.clone()], ..Selection::default() }).await?;
-                self.output.note(&format!(
-                    "{} is back: {}",
-                    safe_path(&self.target.join(below)),
-                    restore::text(&outcome, seconds)
-                ));
-                continue 'paths;
+                let selection = Selection { paths: vec![below.clone()], except: back.clone(), ..Selection::default() };
+                *problems.get_or_insert(0) += self.restore(snapshot, selection).await?.0.problems.count;
             }
-            tracing::warn!("{} is in none of the newest snapshots", safe_path(path));
+            match problems {
+                Some(0) => {
+                    self.output
+                        .note(&format!("{} is back, and can be worked on.", safe_path(&self.target.join(&below))));
+                    back.push(below);
+                }
+                Some(_) => tracing::warn!("not all of {} is back: it is tried again with the rest", safe_path(path)),
+                None => tracing::warn!("{} is in none of the newest snapshots", safe_path(path)),
+            }
         }
-        Ok(())
+        Ok(back)
     }
 
-    /// Restores everything. What came of each snapshot, for scripts, and of all.
-    async fn all(&mut self) -> Result<(Vec<Value>, Exit), Trouble> {
+    /// Restores everything but what is `back`: somebody may work on that. What came of each snapshot, for scripts, and of all.
+    async fn all(&mut self, back: Vec<PathBuf>) -> Result<(Vec<Value>, Exit), Trouble> {
         let (mut restored, mut exit) = (Vec::new(), Exit::Well);
-        let mut snapshots = self.snapshots.clone();
-        if self.overwrite == Overwrite::Never {
-            snapshots.reverse();
-        }
-        for snapshot in snapshots {
+        let selection = Selection { except: back, ..Selection::default() };
+        for snapshot in self.snapshots.clone() {
             let (id, at) = (snapshot.id, snapshot.at);
-            let (outcome, seconds) = self.restore(snapshot, Selection::default()).await?;
+            let (outcome, seconds) = self.restore(snapshot, selection.clone()).await?;
             self.output.note(&format!(
                 "Snapshot {} of {}: {}",
                 id.short(),

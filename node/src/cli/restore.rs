@@ -55,6 +55,7 @@ fn options(args: &Restore, output: Output) -> RestoreOptions {
         overwrite: args.overwrite.map(Into::into).unwrap_or_default(),
         selection: Selection {
             paths: args.paths.iter().map(from_root).collect(),
+            except: Vec::new(),
             include: args.include.clone(),
             exclude: args.exclude.clone(),
         },

@@ -23,14 +23,14 @@ pub fn user() -> String {
 }
 
 /// Makes an operator's directory of a copy of the root key, or goes on with one that was made so. Nothing is written
-/// unless the passphrase opens the key.
+/// unless the passphrase opens the key, and the key itself is left to be put there once the cluster has taken it.
 pub fn furnish(
     env: &Env,
     path: &Path,
     (file, passphrase): (&Path, &str),
     name: &str,
     addresses: &[String],
-) -> Result<Signer, Trouble> {
+) -> Result<(Signer, SealedKey), Trouble> {
     let sealed: SealedKey = serde_json::from_str(&input::read_file(file)?).map_err(|_| {
         Trouble::invalid(format!("{} is no root key", text::safe_path(file)))
             .hint("It is the file root.json of an operator's directory.")
@@ -41,16 +41,15 @@ pub fn furnish(
         Ok((_, known)) if known.trust()?.root == trust.root => {
             let before = known.trust()?;
             (cluster, trust.keyset_floor) = (known.name, before.keyset_floor);
-            trust.later_root = trust.later_root.or(before.later_root);
+            trust.later_root = before.later_root;
             trust.addresses.extend(before.addresses.into_iter().filter(|address| !addresses.contains(address)));
         }
         _ => home.check_vacant()?,
     }
     home.protect(path)?;
-    home.put_root_key(&sealed)?;
     home.create_admin_key(name, &*env.rng)?;
     home.save_cluster(&cluster, &trust)?;
-    Ok(root)
+    Ok((root, sealed))
 }
 
 /// `admin recover`.
@@ -61,10 +60,11 @@ pub async fn recover(args: AdminRecover, output: Output) -> Result<(), Trouble> 
     let root = guard
         .and_then(|_guard| furnish(real.env(), &path, (&args.root_key, &passphrase), &args.name, &args.orchestrators));
     real.close().await;
-    let (root, session) = (root?, OperatorSession::open(&path).await?);
+    let ((root, sealed), session) = (root?, OperatorSession::open(&path).await?);
     let done = async {
         let _guard = session.home.lock()?;
         let changed = session.operator.regain(&args.name, &root).await.map_err(again)?;
+        session.home.put_root_key(&sealed)?;
         let (_, keyset) = session.operator.keyset().await?;
         session.home.save_cluster(&keyset.name, &session.operator.trust())?;
         Ok((changed, keyset))
@@ -114,6 +114,9 @@ async fn rotate_in(session: &OperatorSession, args: &ClusterRotateRoot, output: 
         return Ok(());
     }
     let root = root_key(session, args.root.passphrase_file.as_deref())?;
+    if !session.home.has_next_root_key() {
+        session.operator.check_root(&root)?;
+    }
     let passphrase = input::new_passphrase(args.new_passphrase_file.as_deref(), "the new root key")?;
     let next = session.home.next_root_key(trust.root, &passphrase, &*session.env().rng)?;
     let keyset = session.operator.rotate_root(&root, &next).await.map_err(again)?;

@@ -18,10 +18,15 @@ impl Home {
     pub fn next_root_key(&self, first: PublicKey, passphrase: &str, rng: &dyn Rng) -> Result<Signer, Failure> {
         self.key_in(NEXT, Some(first), passphrase, rng).map_err(|failure| match self.disk.exists(NEXT) {
             Ok(true) => {
-                Failure::new(failure.code, format!("{NEXT} is from an attempt that was interrupted: {failure}"))
+                Failure::new(failure.code, format!("{NEXT} is from an attempt that was interrupted, and has its passphrase: {failure}. If that is forgotten, and `admin list` still shows the old key, delete the file"))
             }
             _ => failure,
         })
+    }
+
+    /// Whether an attempt was interrupted that has made one.
+    pub fn has_next_root_key(&self) -> bool {
+        self.disk.exists(NEXT).unwrap_or(false)
     }
 
     fn key_in(&self, name: &str, first: Option<PublicKey>, passphrase: &str, rng: &dyn Rng) -> Result<Signer, Failure> {

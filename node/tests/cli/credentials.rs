@@ -22,7 +22,8 @@ use protocol::{
     crypto::sign::Signer,
     format::{
         commit::{CommitBody, CommitObject},
-        kit::{Authority, Kit},
+        keys::Generation,
+        kit::{Authority, Kit, OwnSecret},
     },
     ids::{LeaseId, RepositoryId, Sha256},
     names::{ObjectName, Place},
@@ -257,4 +258,37 @@ async fn who_writes_to_the_storage_gives_a_kit_neither_other_files_nor_other_key
     assert!(read.stderr.contains("cannot be read"), "{read:?}");
     recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
     ["read", "back"].iter().for_each(|target| fleet.assert_restored("source", target));
+}
+
+#[tokio::test]
+async fn who_had_a_machine_spoils_no_later_snapshot_by_a_key_ring_of_his_own() {
+    let fleet = Fleet::ready();
+    let bucket = Bucket::of(&fleet);
+    put(&fleet.path("source/file"), &"before\n".repeat(1000));
+    fleet.enroll("a", &token(&fleet, 1)).well();
+    fleet.back_up("a").well();
+    let (kit, stolen) = (keep(&fleet, "a", "kit"), profile(&fleet, "a"));
+    let (client, thief) = (stolen.client(), stolen.present().author());
+
+    // It has rubbish under every number that comes later. A ticket would do to store it.
+    let bytes = bucket.objects(&format!("client/{client}")).await.remove(0).1;
+    let (commit, authority) = CommitBody::with_authority(&bytes, &client).unwrap();
+    let mut ring = authority.open_ring(&thief.ring_key, &commit.ring.0).unwrap();
+    let cipher = ring.generations[0].cipher;
+    ring.own.extend((2..300).map(|number| OwnSecret { number, secret: [1; 32] }));
+    ring.generations.extend((1..300).map(|number| Generation { number, cipher, secret: [2; 32] }));
+    let bytes = CommitObject::seal(
+        &CommitBody { ring: Blob(authority.seal_ring(&thief.ring_key, &ring)), ..commit },
+        &thief.signer,
+    );
+    let name = ObjectName { lease: commit.lease, hash: Sha256::of(&bytes) };
+    bucket.store.put_new(&Place::Snapshot(client).object(name).to_string(), bytes.into()).await.unwrap();
+
+    recover(&fleet, "new", &kit, &["--yes"]).well();
+    fleet.operator(&["domain", "rotate", "office", "--yes"]).well();
+    put(&fleet.path("source/file"), &"after\n".repeat(1000));
+    fleet.back_up("new").well();
+    let by_kit = ["restore", "latest", &fleet.file("read"), "--kit-file", &fleet.file("kit"), "--from-storage"];
+    bucket.command(&fleet, &by_kit).well();
+    fleet.assert_restored("source", "read");
 }

@@ -37,12 +37,13 @@ fn two_of_three_parts_open_the_backups_of_a_machine_and_do_nothing_in_its_name()
     let (key, _) = (key(&fleet, "parts"), key(&fleet, "others"));
     join(&fleet, "a", "company");
     put(&fleet.path("source/file"), "first\n");
-    assert_eq!(fleet.back_up("a").well()["has_kit"], false);
+    assert_eq!(fleet.back_up("a").well()["in_escrow"], false);
     fleet.rooted(&["escrow", "set", "laptops", &key, "--yes"]).well();
-    assert_eq!(fleet.back_up("a").well()["has_kit"], true);
+    assert_eq!(fleet.back_up("a").well()["in_escrow"], true);
     // Its keys change, and the domain's.
     let kit = words(&fleet, "a");
-    assert_eq!(recover(&fleet, "new", &kit, &["--yes"]).well()["in_escrow"], true);
+    assert_eq!(recover(&fleet, "new", &kit, &["--yes"]).well()["in_escrow"], false, "only orchestrators say so");
+    assert_eq!(recover(&fleet, "new", &kit, &["--owner", "company", "--yes"]).well()["in_escrow"], true);
     fleet.operator(&["escrow", "request", "a", "--output", &fleet.file("request")]).well();
     fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
     put(&fleet.path("source/file"), &"second\n".repeat(1000));
@@ -67,12 +68,15 @@ fn a_persons_machine_seals_to_no_key_that_nobody_there_has_agreed_to() {
     let fleet = Fleet::ready();
     let (first, second) = (key(&fleet, "first"), key(&fleet, "second"));
     put(&fleet.path("source/file"), "content\n");
-    assert_eq!(join(&fleet, "early", "personal")["escrow"], Value::Null);
+    let token = fleet.token(&[]);
+    assert_eq!(fleet.enroll("early", &token).well()["escrow"], Value::Null);
     join(&fleet, "firms", "company");
     let shown = fleet.rooted(&["escrow", "set", "laptops", &first]).well();
     assert_eq!((&shown["acted"], &shown["company"], &shown["personal"]), (&json!(false), &json!(1), &json!(1)));
     fleet.rooted(&["escrow", "set", "laptops", &first, "--yes"]).well();
     assert_eq!(join(&fleet, "late", "personal")["escrow"], json!(first));
+    // A script that sets machines up runs again.
+    fleet.enroll("early", &token).well();
     let all = || json!(["early", "late", "firms"].map(|name| escrow_of(&fleet, name)));
     assert_eq!(all(), json!([null, first, first]));
     fleet.operator(&["escrow", "request", "early", "--output", &fleet.file("request")]).fails(

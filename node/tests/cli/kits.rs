@@ -12,7 +12,6 @@ use super::{
 /// The words of a client's kit, in a line.
 pub fn words(fleet: &Fleet, client: &str) -> String {
     let exported = fleet.client(client, &["key", "export"]).well();
-    assert_eq!(exported["storage"]["prefix"], "fleet", "{exported}");
     let words: Vec<&str> = exported["words"].as_array().unwrap().iter().map(|word| word.as_str().unwrap()).collect();
     assert_eq!(words.len(), 15);
     words.join(" ")
@@ -71,7 +70,8 @@ fn fifteen_words_bring_everything_back() {
     fleet.client("a", &print).well();
     let text = fs::read_to_string(&page).unwrap();
     assert!(kit.split(' ').all(|word| text.contains(&format!("<li>{word}</li>"))) && text.contains("<svg"), "{text}");
-    assert!(text.contains(&fleet.storage.said[0]), "{text}");
+    let places = [&fleet.storage.said[0], "--prefix fleet", &fleet.orchestrator.said[0]];
+    assert!(places.iter().all(|place| text.contains(place)), "{text}");
     assert_eq!(fs::metadata(&page).unwrap().mode() & 0o777, 0o600);
     fleet.client("a", &print).fails(1, "invalid", &["kit.html"]);
     fs::remove_file(fleet.path("kit")).unwrap();

@@ -82,6 +82,11 @@ fn a_kit_that_was_found_by_somebody_is_replaced() {
     // Who has found it takes the machine's place. Its owner takes it back, and leaves the old kit behind.
     recover(&fleet, "finder", &old, &["--yes"]).well();
     assert_eq!(recover(&fleet, "a", &old, &["--new-kit", "--yes"]).well()["has_kit"], false);
+    let new = words(&fleet, "a");
+    // The same goes on after an interruption, with the only kit that its owner has seen.
+    recover(&fleet, "a", &old, &["--new-kit", "--to", &fleet.file("again"), "--yes"]).well();
+    fleet.assert_restored("source", "again");
+    fleet.typing("finder", &["key", "check"], &old).fails(1, "denied", &["other keys"]);
     recover(&fleet, "finder", &old, &["--yes"]).fails(1, "denied", &["newer recovery kit"]);
     fleet.back_up("finder").fails(1, "denied", &["other keys"]);
     put(&fleet.path("source/thesis/chapter"), "second\n");
@@ -89,7 +94,7 @@ fn a_kit_that_was_found_by_somebody_is_replaced() {
     let later = later["snapshot"].as_str().unwrap();
     assert_ne!(by_kit(&fleet, &["restore", later, &fleet.file("found")]).code, 0);
 
-    assert_ne!(keep(&fleet, "a", "kit"), old);
+    assert!(keep(&fleet, "a", "kit") == new && new != old);
     assert_eq!(by_kit(&fleet, &["snapshot", "list"]).well()["snapshots"].as_array().map(Vec::len), Some(2));
     by_kit(&fleet, &["restore", later, &fleet.file("back")]).well();
     fleet.assert_restored("source", "back");

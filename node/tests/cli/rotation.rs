@@ -7,8 +7,9 @@ use node::env::DataDir;
 use serde_json::json;
 
 use super::{
+    cluster::Cluster,
     fleet::{Fleet, put},
-    kits::by_kit,
+    kits::{by_kit, keep},
     recovery::{at_work, recover},
     shared::{number, plant, published},
 };
@@ -27,10 +28,16 @@ fn who_has_left_a_domain_does_not_get_its_next_secret() {
     let explained = || fleet.operator(&["domain", "explain", "laptops"]).well();
     assert_eq!((&explained()["exposed"], &explained()["no_kit"]), (&json!(["left"]), &json!(["away"])));
     let first = generation(&fleet, "a");
-    for round in 1..=2 {
+    // Files that are younger are read again, and what is read is sealed under the newest secret.
+    std::thread::sleep(std::time::Duration::from_millis(2100));
+    fleet.back_up("a").well();
+    for round in 1..=2_u8 {
         assert_eq!(fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well()["members"], 2);
-        plant(&fleet.path(&format!("source/{round}")), 1, 10 + round);
-        assert!(number(&fleet.back_up("a").well(), "bytes_new") < 1_200_000, "what has not changed is stored again");
+        plant(&fleet.path(&format!("source/{round}")), 1, 10 + u64::from(round));
+        assert!(
+            number(&fleet.back_up("a").well(), "bytes_new") < u64::from(round) * 1_200_000,
+            "what has not changed is stored again"
+        );
     }
     assert_eq!((&explained()["exposed"], &explained()["behind"]), (&json!([]), &json!(["away"])));
     fleet.enroll("late", &token).fails(1, "denied", &["revoked"]);
@@ -61,13 +68,14 @@ fn a_root_key_that_was_followed_lets_nobody_in() {
     let rotate = ["cluster", "rotate-root", "--new-passphrase-file", &fleet.file("next"), "--yes"];
     let root = fleet.rooted(&rotate).well()["root"].clone();
     fs::rename(fleet.path("next"), fleet.path("passphrase")).unwrap();
-    assert_eq!(fleet.operator(&["admin", "list"]).well()["root"], root);
+    assert_eq!(fleet.operator(&["admin", "list"]).well()["later_root"], root);
 
     let regain = |home: &str, key: &str, passphrase: &str| {
         let with = ["--root-key", &fleet.file(key), "--passphrase-file", &fleet.file(passphrase)];
         fleet.admin(home, &[&["admin", "recover", home, "--orchestrator", &at][..], &with].concat())
     };
     regain("thief", "old.json", "old").fails(1, "denied", &["root key"]);
+    regain("home", "old.json", "old").fails(1, "denied", &["root key"]);
     regain("ada", "home/root.json", "passphrase").well();
     // Machines, tokens and kits of before go on, and new ones come.
     let late = fleet.admin("ada", &["token", "create", "--domain", "laptops"]).well();
@@ -76,4 +84,42 @@ fn a_root_key_that_was_followed_lets_nobody_in() {
     ["a", "early", "late"].iter().for_each(|machine| _ = fleet.back_up(machine).well());
     recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
     fleet.assert_restored("source", "back");
+}
+
+/// All orchestrators burn, and new ones begin from what the root key opens.
+fn burn_and_rebuild(cluster: &mut Cluster) {
+    let names = ["one", "two", "three"];
+    names.iter().for_each(|name| cluster.lose(name));
+    let (named, fleet) = (names.map(|name| cluster.again(name)), &cluster.fleet);
+    let (access, secret) = (fleet.file("access"), fleet.file("secret"));
+    let mut args = vec!["cluster", "rebuild", "--yes", "--bucket", "bucket", "--prefix", "fleet"];
+    args.extend(["--endpoint", &fleet.storage.said[0], "--access-key-file", &access, "--secret-key-file", &secret]);
+    named.iter().for_each(|name| args.extend(["--orchestrator", name]));
+    fleet.rooted(&args).well();
+}
+
+#[test]
+fn what_was_rotated_stays_so_if_all_orchestrators_burn_that_moment() {
+    let mut cluster = Cluster::of_three();
+    let fleet = &cluster.fleet;
+    fleet.enroll("a", &fleet.token(&[])).well();
+    let kit = keep(fleet, "a", "kit");
+    let made = fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well()["generation"].as_u64().unwrap();
+    plant(&fleet.path("source/first"), 1, 1);
+    fleet.back_up("a").well();
+    burn_and_rebuild(&mut cluster);
+
+    let fleet = &cluster.fleet;
+    let next = fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
+    assert!(next["generation"].as_u64() > Some(made + 1) && next["members"] == 1, "{next}");
+    fleet.rooted(&["cluster", "rotate-root", "--new-passphrase-file", &fleet.file("passphrase"), "--yes"]).well();
+    plant(&fleet.path("source/second"), 1, 2);
+    fleet.back_up("a").well();
+    burn_and_rebuild(&mut cluster);
+
+    let (fleet, at) = (&cluster.fleet, &cluster.node("one").said[0]);
+    fleet.back_up("a").well();
+    fleet.typing("new", &["recover", "--orchestrator", at, "--to", &fleet.file("back"), "--yes"], &kit).well();
+    by_kit(fleet, &["restore", "latest", &fleet.file("read")]).well();
+    ["read", "back"].iter().for_each(|target| fleet.assert_restored("source", target));
 }

@@ -22,7 +22,7 @@ fn a_guest_reads_what_is_shared_and_nothing_beside_it() {
     let following = share(&fleet, "source/films", "following", &["--follow"]);
     guest(&fleet, "once", &["restore", "latest", &fleet.file("first")]).well();
     fleet.assert_restored("source/films", "first");
-    let listed = guest(&fleet, "once", &["snapshot", "ls", &format!("latest:{}", fleet.file("source"))]);
+    let listed = guest(&fleet, "once", &["snapshot", "ls", "latest", &fleet.file("source")]);
     assert!(listed.stdout.contains("films") && !listed.stdout.contains("thesis"), "{listed:?}");
     let beside = format!("latest:{}", fleet.file("source/thesis"));
     guest(&fleet, "once", &["restore", &beside, &fleet.file("beside")]).fails(1, "not_found", &[]);

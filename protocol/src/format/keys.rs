@@ -76,6 +76,21 @@ impl IndexKeys {
         }
     }
 
+    /// The same keys, of which that of this generation seals what is new, or the last one before it.
+    pub fn sealing_for(mut self, generation: u32) -> Self {
+        if self.newest.number > Self::number_of(generation)
+            && let Some(named) = self.older.iter_mut().rfind(|key| key.number <= Self::number_of(generation))
+        {
+            std::mem::swap(named, &mut self.newest);
+        }
+        self
+    }
+
+    /// The number of the key that comes with a generation.
+    pub const fn number_of(generation: u32) -> u32 {
+        generation.saturating_add(1)
+    }
+
     /// All, the newest first.
     pub fn iter(&self) -> impl Iterator<Item = &IndexKey> {
         [&self.newest].into_iter().chain(self.older.iter().rev())
@@ -91,6 +106,12 @@ impl std::fmt::Debug for IndexKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "IndexKeys({}, ..)", self.newest.number)
     }
+}
+
+/// The last number that a generation may have under a keyset; under the next they begin above it. So none is given
+/// twice, whatever an admin has said who was removed, or a ledger has forgotten that was rebuilt.
+pub fn last_generation(keyset: u64) -> u32 {
+    u32::try_from(keyset.saturating_mul(crate::limits::GENERATIONS_MAX as u64)).unwrap_or(u32::MAX)
 }
 
 /// Adds those to a list whose numbers it lacks, and puts it in their order.

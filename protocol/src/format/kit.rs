@@ -92,7 +92,7 @@ pub struct SealedRing {
 /// A secret of the client alone, from which the keys of its trees and manifests come.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub struct OwnSecret {
-    /// Which one, from 1: each succession brings another.
+    /// Which one, from 1: each succession brings a higher one.
     pub number: u32,
     /// The secret.
     pub secret: [u8; 32],
@@ -125,7 +125,7 @@ impl Ring {
     }
 
     /// The same of own secrets.
-    pub fn add_own(&mut self, later: &[OwnSecret]) {
+    fn add_own(&mut self, later: &[OwnSecret]) {
         keys::add_missing(&mut self.own, later, |own| own.number);
     }
 

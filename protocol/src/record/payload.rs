@@ -66,9 +66,9 @@ impl Revocation<ClientId> {
         self
     }
 
-    /// Whether it ends the keys of this authority.
-    pub fn ends(&self, authority: u64) -> bool {
-        self.more.read::<u64>(WHAT, Self::THROUGH).ok().flatten().is_none_or(|through| authority <= through)
+    /// The last authority whose keys it ends.
+    pub fn last_ended(&self) -> u64 {
+        self.more.read(WHAT, Self::THROUGH).ok().flatten().unwrap_or(u64::MAX)
     }
 }
 

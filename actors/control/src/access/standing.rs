@@ -105,7 +105,7 @@ impl Standing {
             Self::Replaced => "one that a client had before",
             Self::Guest(_) => "that of a share",
             Self::Stranger => {
-                "not known to this cluster: a client has to be enrolled, and an admin's key added as `nuthatch admin create` printed it"
+                "not known to this cluster: a client has to be enrolled (if it got new keys just before a rebuild: `nuthatch recover` again), and an admin's key added as `nuthatch admin create` printed it"
             }
         }
     }

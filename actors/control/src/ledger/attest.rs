@@ -10,7 +10,7 @@ use std::{
 };
 
 use protocol::{
-    decided::{Attest, ClientAttest, SnapshotRecord},
+    decided::{Attest, ClientAttest, SnapshotRecord, levels},
     failure::Failure,
     format::keys::KeeperKey,
     ids::{ClientId, DomainId, RepositoryId, SnapshotId},
@@ -80,11 +80,15 @@ fn looked_at(chain: &Chain) -> impl DoubleEndedIterator<Item = &SnapshotRecord> 
 impl Ledger {
     /// Remembers what shows which chunks a client's snapshots need.
     pub(super) fn keep(&mut self, client: &ClientId, keeper: &KeeperKey) -> Result<(), Failure> {
-        let keepers = &mut self.holder(client)?.keeping.keepers;
+        let is_counted = self.level() >= levels::KEYS_CHANGE;
+        let holder = self.holder(client)?;
+        // One for each authority: a thief leaves room for the machine that takes this one's place.
+        let most = if is_counted { holder.enrollment.authority as usize } else { limits::KEEPERS_MAX };
+        let keepers = &mut holder.keeping.keepers;
         if keepers.contains(keeper) {
             return Ok(());
         }
-        if keepers.len() >= limits::KEEPERS_MAX {
+        if keepers.len() >= most {
             return Err(Failure::invalid(format!(
                 "this client has shown {} keeper keys, and may have no more",
                 keepers.len()

@@ -24,6 +24,8 @@ pub struct Selection {
     pub include: Vec<String>,
     /// Of that, all but what one of these matches.
     pub exclude: Vec<String>,
+    /// And all but these paths, and what is below them.
+    pub except: Vec<PathBuf>,
 }
 
 /// What becomes of a name.
@@ -42,6 +44,7 @@ pub struct Chooser {
     paths: Vec<PathBuf>,
     include: Option<Include>,
     exclude: Gitignore,
+    except: Vec<PathBuf>,
 }
 
 struct Include {
@@ -71,13 +74,18 @@ impl Chooser {
         // `./a` is `a`.
         let paths =
             selection.paths.iter().map(|path| path.components().filter(|name| *name != Component::CurDir).collect());
-        Ok(Self { paths: paths.collect(), include, exclude: compile(&selection.exclude)? })
+        Ok(Self {
+            paths: paths.collect(),
+            include,
+            exclude: compile(&selection.exclude)?,
+            except: selection.except.clone(),
+        })
     }
 
     /// What becomes of a name, and whether patterns choose it (and so, unless they say
     /// otherwise, what is below it): `above` says that of the directory it is in.
     pub fn look(&self, path: &Path, is_dir: bool, above: bool) -> (Verdict, bool) {
-        if self.exclude.matched(path, is_dir).is_ignore() {
+        if self.exclude.matched(path, is_dir).is_ignore() || self.except.iter().any(|left| path.starts_with(left)) {
             return (Verdict::Out, false);
         }
         let by_pattern = match &self.include {
@@ -169,6 +177,7 @@ mod tests {
             paths: paths.iter().map(Into::into).collect(),
             include: strings(include),
             exclude: strings(exclude),
+            except: vec!["back/already".into()],
         })
         .unwrap()
     }
@@ -179,6 +188,14 @@ mod tests {
 
     fn file(chooser: &Chooser, path: &str) -> Verdict {
         chooser.look(path.as_ref(), false, false).0
+    }
+
+    #[test]
+    fn what_is_excepted_is_out_with_all_below_it() {
+        let all = chooser(&[], &[], &[]);
+        let seen =
+            [dir(&all, "back"), dir(&all, "back/already"), file(&all, "back/already/a"), file(&all, "back/already2")];
+        assert_eq!(seen, [Verdict::In, Verdict::Out, Verdict::Out, Verdict::In]);
     }
 
     #[test]

@@ -82,8 +82,9 @@ impl MachineKeys {
         if probe::planted(probe::Plant::SecretsForgotten) {
             ring.own.clear();
         }
-        // After all that there are: a ledger that was rebuilt may not know of the last succession.
-        let number = ring.own.iter().map(|own| own.number).max().unwrap_or(1).saturating_add(1);
+        // Some way after all that there are: a ledger that was rebuilt may not know of the last succession.
+        let highest = ring.own.iter().map(|own| own.number).max().unwrap_or(1);
+        let number = highest.saturating_add(1 + u32::from(u8::from_le_bytes(rng.array())));
         ring.own.push(OwnSecret { number, secret: rng.array() });
         let succession = Succession {
             cluster: ClusterId::of_root(&last.root),
@@ -128,6 +129,11 @@ impl MachineKeys {
     /// The kit's word by which the client gets these keys, unless they are its first.
     pub fn succession(&self) -> Option<&Signed> {
         self.succession.as_ref()
+    }
+
+    /// Whether another recovery kit has come with them.
+    pub fn has_new_kit(&self) -> bool {
+        self.succession.as_ref().is_some_and(|succession| succession.author != self.authority.author)
     }
 
     /// Whether the recovery kit is not on this machine: somebody has shown that it is elsewhere.

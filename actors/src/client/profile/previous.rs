@@ -47,3 +47,24 @@ impl From<Previous> for Profile {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use protocol::{codec, crypto::sign::Signer, format::kit::Authority, ids::ClientId};
+
+    use super::*;
+
+    #[test]
+    fn an_old_file_has_the_keys_that_it_had() {
+        let (seeds, secret, kit, root) =
+            ([[1_u8; 32], [2; 32], [3; 32]], [4_u8; 32], Kit::new([5; 16]), PublicKey([7; 32]));
+        // No floors, enrollment, welcome, next or former keys.
+        let bytes = codec::encode(&(seeds, secret, &kit, [6_u8; 32], root, 3_u64, vec!["one:7300"], [0_u8; 5]));
+        let profile = Profile::from(codec::decode::<Previous>("client", &bytes).unwrap());
+        let (author, client) = (profile.present().author(), ClientId::of_key(&Signer::from_seed(&seeds[0]).public()));
+        assert_eq!((profile.client(), profile.trust()), (client, Trust::new(root, 3, vec!["one:7300".into()])));
+        assert_eq!(Authority::open(&author.authority).unwrap().commit, Signer::from_seed(&seeds[1]).public());
+        assert!(author.own[0].secret == secret && author.ring_key == kit.first_ring_key());
+        assert!(profile.present().kit().is_some_and(|words| words.kit() == kit));
+    }
+}

@@ -1,7 +1,7 @@
 //! Finding a client's keys in its commits, when its machine is gone.
 //!
-//! Invariant: what the earliest ring says of a key counts. Whoever had the machine last, a thief or malware, could seal
-//! any ring that he liked, and spoils by it nothing that was backed up before.
+//! Invariant: a snapshot is read with the ring in its own commit; other rings only add what that lacks. Whoever has had
+//! the machine, a thief or malware, could seal any ring that he liked, and spoils by it nothing but his own.
 
 use std::collections::BTreeSet;
 
@@ -34,17 +34,33 @@ pub enum RingOpener {
 /// What the rings so far have.
 #[derive(Default)]
 struct Gathered {
-    ring: Option<Ring>,
+    /// Each that differs from the one before it, with its commits.
+    rings: Vec<(Ring, Vec<ObjectName>)>,
+    /// Commits whose ring does not open.
+    others: Vec<ObjectName>,
     commit_keys: BTreeSet<PublicKey>,
 }
 
 impl Gathered {
-    fn add(&mut self, authority: &Authority, ring: Ring) {
+    fn add(&mut self, commit: Option<ObjectName>, opened: Option<(Authority, Ring)>) {
+        let Some((authority, ring)) = opened else { return self.others.extend(commit) };
         self.commit_keys.extend(authority.commit_keys());
-        match &mut self.ring {
-            Some(earlier) => earlier.add(&ring),
-            None => self.ring = Some(ring),
+        match self.rings.last_mut().filter(|(last, _)| *last == ring) {
+            Some((_, commits)) => commits.extend(commit),
+            None => self.rings.push((ring, commit.into_iter().collect())),
         }
+    }
+
+    /// Keys, and the commits that are read with them. None if no ring has opened.
+    fn keys(mut self, client: ClientId) -> Option<Vec<(Keys, Vec<ObjectName>)>> {
+        let mut all = self.rings.first()?.0.clone();
+        self.rings.iter().for_each(|(ring, _)| all.add(ring));
+        self.rings.push((all.clone(), self.others));
+        let keys = |(mut ring, commits): (Ring, _)| {
+            ring.add(&all);
+            Some((Keys::of_ring(&ring, client, self.commit_keys.iter().copied().collect()).ok()?, commits))
+        };
+        self.rings.into_iter().map(keys).collect()
     }
 }
 
@@ -75,38 +91,33 @@ impl RingOpener {
         }
     }
 
-    /// All keys that it finds in these commits, which are in the order of their names.
+    /// The keys that it finds for these commits, which are in the order of their names.
     pub(super) async fn keys(
         &self,
         objects: &StoredObjects,
         client: ClientId,
         commits: &[ObjectName],
-    ) -> Result<Keys, RepoError> {
+    ) -> Result<Vec<(Keys, Vec<ObjectName>)>, RepoError> {
         let (mut gathered, mut failed) = (Gathered::default(), None);
         self.opened()
             .filter(|(authority, _)| authority.client == client)
-            .for_each(|(authority, ring)| gathered.add(&authority, ring));
-        let get = |name: ObjectName| async move { objects.get(&Place::Snapshot(client).object(name), None).await };
+            .for_each(|ring| gathered.add(None, Some(ring)));
+        let get =
+            |name: ObjectName| async move { (name, objects.get(&Place::Snapshot(client).object(name), None).await) };
         let mut commits = stream::iter(commits.to_vec()).map(get).buffered(IN_FLIGHT);
-        while let Some(commit) = commits.next().await {
+        while let Some((name, commit)) = commits.next().await {
             match commit {
-                Ok(bytes) => {
-                    self.open(&bytes, &client).into_iter().for_each(|(authority, ring)| gathered.add(&authority, ring))
-                }
+                Ok(bytes) => gathered.add(Some(name), self.open(&bytes, &client)),
                 // One alone may be refused: it lies in an archive.
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Denied) => {
-                    failed = Some(error)
+                    gathered.add(Some(name), None);
+                    failed = Some(error);
                 }
                 Err(error) => return Err(error),
             }
         }
-        match gathered.ring {
-            Some(ring) => Keys::of_ring(&ring, client, gathered.commit_keys.into_iter().collect()),
-            None => {
-                Err(failed
-                    .unwrap_or_else(|| RepoError::corrupt("it opens the key ring of none of the client's commits")))
-            }
-        }
+        let none = || RepoError::corrupt("it opens the key ring of none of the client's commits");
+        gathered.keys(client).ok_or_else(|| failed.unwrap_or_else(none))
     }
 
     fn open(&self, commit: &[u8], client: &ClientId) -> Option<(Authority, Ring)> {

@@ -116,6 +116,7 @@ pub async fn read(
         skipped: Vec::new(),
         later: 0,
         unknown: Vec::new(),
+        succeeded: Vec::new(),
         damaged: Vec::new(),
         same_credential: false,
         moved: None,

@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use protocol::{
     decided::{Enrollment, SnapshotRecord, ledger::Item},
     failure::{Code, Failure},
-    format::commit::{CommitFacts, CommitObject},
+    format::commit::{CommitBody, CommitFacts, CommitObject},
     ids::{ClientId, LeaseId, PublicKey, RepositoryId, SnapshotId},
     names::{ObjectKey, ObjectName, Place},
     time::UnixMillis,
@@ -41,6 +41,8 @@ pub struct Roots {
     pub snapshots: usize,
     /// Clients that are not in the backup.
     pub unknown: BTreeSet<ClientId>,
+    /// Names of clients with commits under later keys than it has.
+    pub succeeded: BTreeSet<String>,
     /// Commits that cannot be read.
     pub damaged: Vec<String>,
     items: Vec<Item>,
@@ -135,7 +137,13 @@ pub async fn find(
                 let keys = earlier
                     .get(&enrollment.client)
                     .map_or(std::slice::from_ref(&enrollment.keys.commit), Vec::as_slice);
-                let Ok(body) = CommitObject::open(&bytes, keys) else { continue };
+                let Ok(body) = CommitObject::open(&bytes, keys) else {
+                    let later = CommitBody::with_authority(&bytes, &enrollment.client);
+                    if later.is_ok_and(|(_, authority)| authority.number > enrollment.authority) {
+                        roots.succeeded.insert(enrollment.name.clone());
+                    }
+                    continue;
+                };
                 let its = (enrollment.client, repository, enrollment.domain, name.lease);
                 // The log takes no others, either.
                 let is_own = body.segments.iter().all(|segment| segment.lease == name.lease);

@@ -135,6 +135,8 @@ async fn read(
     let opened = store.run(move || open(bytes, &index)).await;
     let (whole, rows) = match opened {
         Ok(opened) => opened,
+        // This orchestrator may not have heard of a rotation yet.
+        Err(error @ DecodeError::MissingKey { .. }) => return Err(Failure::invalid(format!("{key}: {error}"))),
         Err(error) if error.is_ours() => {
             tracing::warn!(%key, %error, "this program cannot read an index segment");
             return Ok(Own::Unknown);

@@ -22,6 +22,8 @@ const ROUNDS_PER_KEYSET: u64 = 8;
 const ROUNDS_PER_LEVEL: u64 = 4;
 /// In so many first rounds they are asked each time: clients wait for the log of a new cluster.
 const ROUNDS_EARLY: u64 = 16;
+/// Rounds after which all connections are looked at: by the log, too, keys and shares end.
+const ROUNDS_PER_REVIEW: u64 = 60;
 
 /// Starts it.
 pub async fn start(
@@ -93,6 +95,9 @@ impl Actor for Upkeep {
         }
         release_values::sweep(&state.context).await.map_err(|failure| failure.message)?;
         state.share(&myself).await;
+        if state.rounds.is_multiple_of(ROUNDS_PER_REVIEW) {
+            state.context.connections.review(&*state.service);
+        }
         state.tick_later(&myself);
         Ok(())
     }

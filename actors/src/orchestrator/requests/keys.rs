@@ -7,6 +7,7 @@ use protocol::{
     crypto::sign,
     decided::{Command, Decided, Enrollment, KitProof, Tenure, levels},
     failure::Failure,
+    format::escrow::EscrowKey,
     ids::ClientId,
     record::{SecretId, SignedRecord, Subject},
     wire,
@@ -27,11 +28,21 @@ pub async fn deposit(context: &Context, caller: &Caller<'_>, call: wire::Deposit
     match news {
         None => Ok(()),
         Some(news) if news.client != caller.client()? => Err(Failure::denied("a client leaves its own key ring only")),
+        // Boxes for keys of its own would take the room of those that count.
+        Some(news) if news.custody.escrow.is_some_and(|key| Some(key) != escrow_of(context, &news.client)) => {
+            Err(Failure::invalid("the domain has another escrow key now"))
+        }
         Some(_) => match decide(context, Command::Deposit { deposition: call.deposition }).await? {
             Decided::Deposited => Ok(()),
             other => Err(unexpected(&other)),
         },
     }
+}
+
+fn escrow_of(context: &Context, client: &ClientId) -> Option<EscrowKey> {
+    let domain = domain_of(context, client).ok()?;
+    let records = context.records.set().read();
+    records.domain(&domain)?.escrow(records.root())
 }
 
 /// Tells whoever has a recovery kit what it takes to go on as its client.

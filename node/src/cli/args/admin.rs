@@ -23,7 +23,7 @@ pub enum AdminCommand {
 Example:
   nuthatch admin list
 
-JSON: keyset, admins: [name, key, me]")]
+JSON: keyset, root, later_root, admins: [name, key, me]")]
     List(HomeArgs),
 }
 

@@ -134,7 +134,8 @@ Example:
     --orchestrator c=10.0.0.3:7300#nn4t-yq6s-2bga-5ejz
 
 JSON: acted, backup_ms, backup, backup_author, incarnation, moved, clients,
-snapshots, later, unknown: [id], damaged: [path], skipped: [text];
+snapshots, later, unknown: [id], succeeded: [name], damaged: [path],
+skipped: [text];
 without --yes also: would; else: keyset, voters")]
 pub struct ClusterRebuild {
     /// A node that is to be an orchestrator.

@@ -46,7 +46,7 @@ pub struct Recover {
     /// Make a new recovery kit, too: if others may have this one.
     #[arg(long)]
     pub new_kit: bool,
-    /// Whose this machine is. Default: whose the old one was.
+    /// Whose this machine is. Default: a person's own, which seals to no escrow key until somebody agrees here.
     #[arg(long, value_enum)]
     pub owner: Option<Owner>,
     /// Act, instead of only showing what would happen.

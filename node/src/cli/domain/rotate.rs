@@ -50,10 +50,7 @@ async fn rotate_in(session: &OperatorSession, args: &DomainRotate, output: Outpu
     (object["members"], object["left_out"]) = (delivered.members.into(), json!(delivered.left_out));
     output.result(object, || {
         let members = human::counted(delivered.members as u64, "member");
-        format!(
-            "{name} is in generation {}. Its secrets wait for {members}, however long they are away.",
-            delivered.generation
-        )
+        format!("{name} has new secrets. They wait for {members}, however long they are away.")
     });
     if !delivered.left_out.is_empty() {
         output.note(&format!("Left out: {}.", text::safe(&delivered.left_out.join(", "))));

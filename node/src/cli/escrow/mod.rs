@@ -150,17 +150,6 @@ pub async fn deposit(client: &mut Client, output: Output) -> Option<Custody> {
     deposited.inspect_err(note).ok()
 }
 
-/// What escrow means for a machine that takes another's place.
-pub fn would(ownership: Ownership) -> String {
-    match ownership {
-        Ownership::Company => {
-            "keep it the company's machine, whose backups that can open by escrow (else: --owner personal)"
-        }
-        Ownership::Personal => "keep its keys in escrow, as they were",
-    }
-    .into()
-}
-
 /// Who, beside the machine, can open a client's backups, in a word or two.
 pub fn recovery(custody: Option<Custody>) -> &'static str {
     match custody.map(|custody| (custody.kit_kept, custody.escrow.is_some())) {

@@ -8,7 +8,12 @@ use std::{path::Path, time::Duration};
 
 use actors::client::{Client, Profile, kit, profile::MachineKeys};
 use control::network::addresses;
-use protocol::{decided::Enrollment, failure::Failure, record::Storage, words::KitWords};
+use protocol::{
+    decided::Enrollment,
+    failure::{Code, Failure},
+    record::Storage,
+    words::KitWords,
+};
 use serde_json::{Value, json};
 
 pub use self::{
@@ -209,11 +214,16 @@ pub async fn check(args: KeyCheck, output: Output) -> Result<(), Trouble> {
             return Err(Trouble::invalid("this file lies on the disk of this machine, and is gone when that is")
                 .hint("Type the words from the paper, or read them from where they are kept: ssh OTHER cat KIT | nuthatch key check"));
         }
-        Ok(kit::check(session.env(), &read(Path::new("-"))?).await?)
+        let kits = read(Path::new("-"))?;
+        session.client.link().try_for(PATIENCE);
+        match session.client.refresh().await {
+            // Its kit may be another by now. If nobody answers, it is as good as can be known.
+            Err(failure) if failure.code == Code::Denied => Err(failure.into()),
+            _ => Ok(kit::check(session.env(), &kits).await?),
+        }
     };
     let checked = checked.await;
     if checked.is_ok() {
-        session.client.link().try_for(PATIENCE);
         escrow::deposit(&mut session.client, output).await;
     }
     let client = session.client.enrollment().clone();

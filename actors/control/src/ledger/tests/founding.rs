@@ -32,9 +32,14 @@ fn code(outcome: Outcome) -> Code {
 /// A ledger that began again with these.
 pub fn again(items: &[Item]) -> Ledger {
     let mut ledger = admitted();
-    found(&mut ledger, &charter_of(items, INCARNATION + 1)).unwrap();
-    assert_eq!(import(&mut ledger, 0, items), Ok(Decided::Imported(items.len() as u64)));
+    begin(&mut ledger, items);
     ledger
+}
+
+/// Has one that is empty begin with these.
+pub fn begin(ledger: &mut Ledger, items: &[Item]) {
+    found(ledger, &charter_of(items, INCARNATION + 1)).unwrap();
+    assert_eq!(import(ledger, 0, items), Ok(Decided::Imported(items.len() as u64)));
 }
 
 /// Two clients: one with snapshots and a lease that is open, one with a lease that ended.

@@ -4,7 +4,7 @@ use protocol::{
     codec::blob::Blob,
     crypto::sealed::{SealedBox, SealedToMany},
     decided::{ClientKeys, Custody, Deposition, KitProof, Offer, Share, Succession, levels},
-    format::{escrow::EscrowKey, kit::SealedRing},
+    format::{escrow::EscrowKey, keys::KeeperKey, kit::SealedRing},
     ids::SealingKey,
     limits,
     record::{AdminSecrets, Record, Revocation},
@@ -224,4 +224,38 @@ fn a_root_key_that_was_followed_signs_nothing_more() {
         assert_eq!(code(admit(&mut ledger, &thiefs)), Code::Denied);
         assert_eq!(standing(&ledger, &[followed.clone(), thiefs], &key(99)), Standing::Stranger);
     }
+}
+
+#[test]
+fn no_revocation_is_taken_back_by_a_later_one_that_ends_less() {
+    let less = |by| record(by, 9, Payload::ClientRevocation(Revocation::new(client(0), "stolen").through(0)));
+    for records in
+        ADMINS.into_iter().flat_map(|by| [[revocation(ADMINS[0], 0), less(by)], [less(by), revocation(ADMINS[0], 0)]])
+    {
+        assert_eq!(standing(&ledger(), &records, &keys(0).tls), Standing::Revoked);
+    }
+}
+
+#[test]
+fn a_thief_leaves_room_for_the_keeper_key_of_the_next_machine() {
+    let mut ledger = ledger();
+    let keep = |byte| Command::Keep { client: client(0), keeper: KeeperKey([byte; 32]) };
+    assert_eq!((0..100).filter(|byte| apply(&mut ledger, 1, keep(*byte)).is_ok()).count(), 1);
+    decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
+    decide(&mut ledger, keep(200)).unwrap();
+}
+
+#[test]
+fn keys_of_all_times_are_there_again_after_a_rebuild() {
+    let mut old = ledger();
+    decide(&mut old, deposit(0, 1, Some(1))).unwrap();
+    decide(&mut old, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
+    let mut new = admitted();
+    raise(&mut new);
+    super::founding::begin(&mut new, &old.items().collect::<Vec<_>>());
+    assert_eq!((new.tenures(&client(0)), new.custody(&client(0))), (old.tenures(&client(0)), old.custody(&client(0))));
+    assert_eq!(
+        [0, 7].map(|machine| standing(&new, &[], &keys(machine).tls)),
+        [Standing::Replaced, Standing::Client(client(0))]
+    );
 }
