@@ -1,13 +1,15 @@
-//! Tokens as text and as bytes with a right sum, and the welcomes sealed for them.
+//! Tokens, shares and what escrow hands over, as text and as bytes with a right sum, and the welcomes sealed for them.
 #![no_main]
 
 use data_encoding::BASE32_NOPAD;
 use fuzz::bounded;
 use libfuzzer_sys::fuzz_target;
 use protocol::{
-    crypto::siv,
+    crypto::{sealed::SealingSecret, siv},
+    format::escrow::{self, EscrowKey, KeyPart, OpenRing},
     ids::{DomainId, PublicKey},
-    token::{Token, Welcome},
+    share::{self, ShareToken},
+    token::{self, Token, Welcome},
 };
 
 const RELEASE: [u8; 32] = [9; 32];
@@ -18,11 +20,15 @@ fuzz_target!(|data: &[u8]| {
         if let Ok(text) = std::str::from_utf8(data) {
             read(text);
         }
-        let mut bytes = vec![0];
-        bytes.extend_from_slice(data);
-        let sum = blake3::hash(&bytes);
-        bytes.extend_from_slice(&sum.as_bytes()[..4]);
-        read(&format!("nuthatch-token-{}", BASE32_NOPAD.encode(&bytes).to_ascii_lowercase()));
+        for version in [1, 2] {
+            let mut bytes = [&[version], data].concat();
+            let sum = blake3::hash(&bytes);
+            bytes.extend_from_slice(&sum.as_bytes()[..4]);
+            let digits = BASE32_NOPAD.encode(&bytes).to_ascii_lowercase();
+            for kind in [token::TEXT, share::TEXT, escrow::KEY, escrow::PART, escrow::REQUEST, escrow::ANSWER] {
+                read(&[kind.prefix, &digits].concat());
+            }
+        }
 
         let token = Token::new([3; 32], PublicKey([1; 32]), 0, Vec::new());
         let _ = token.open_welcome(&RELEASE, &DOMAIN, data);
@@ -37,6 +43,9 @@ fuzz_target!(|data: &[u8]| {
 });
 
 fn read(text: &str) {
+    let _ = (text.parse::<ShareToken>(), text.parse::<EscrowKey>(), escrow::PART.read::<KeyPart>(text));
+    let _ = escrow::REQUEST.read(text).map(|ring| OpenRing::of(ring, &SealingSecret::from_seed(&[1; 32])));
+    let _ = escrow::ANSWER.read(text).map(|open: OpenRing| open.ring.open(&open.key));
     if let Ok(token) = text.parse::<Token>() {
         assert!(token.to_text().parse::<Token>() == Ok(token));
     }

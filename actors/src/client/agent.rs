@@ -132,6 +132,7 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration) -> Duration {
             // Each is told so at a moment of its own. One that did not wait is not asked in a loop.
             Ok(false) if now - asked < SPREAD => env.clock.sleep(SPREAD).await,
             Ok(false) => {}
+            Err(_) if client.is_replaced() => return Duration::ZERO,
             Err(failure) => {
                 tracing::debug!(%failure, "nobody tells of changes");
                 let again = failure.code == Code::Retry && now - began > SPREAD;

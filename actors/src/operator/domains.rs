@@ -133,7 +133,8 @@ impl Operator {
         let known = self.known(id).await?;
         let mut secrets = self.own_copy(&known)?;
         let keyset = known.roster.record.version().keyset;
-        let (mut last, before) = (secrets.generation().max(keys::last_generation(keyset - 1)), self.applied().await?);
+        let (mut last, before) =
+            (secrets.generation().max(keys::last_generation(keyset.saturating_sub(1))), self.applied().await?);
         for _ in 0..ROTATIONS_MAX {
             let next = self.next_generation(&secrets, last, keyset)?;
             let sealed = self.for_admins(&known.roster.keyset, *id, &next)?;
@@ -199,7 +200,7 @@ impl Operator {
     /// A version that is higher with a later generation, and within one at a later time.
     fn version_of(&self, known: &Known, secrets: &Welcome) -> Version {
         let keyset = known.roster.record.version().keyset;
-        let generation = secrets.generation().saturating_sub(keys::last_generation(keyset - 1));
+        let generation = secrets.generation().saturating_sub(keys::last_generation(keyset.saturating_sub(1)));
         Version {
             keyset,
             counter: u64::from(generation) << TIME_BITS | self.env.clock.now().0 & ((1 << TIME_BITS) - 1),

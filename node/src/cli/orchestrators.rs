@@ -214,7 +214,10 @@ pub fn root_key(session: &OperatorSession, file: Option<&std::path::Path>) -> Re
 
 /// What to do after an attempt that came to no end.
 pub fn again(failure: Failure) -> Trouble {
-    let retry = failure.code == Code::Retry;
-    let trouble = Trouble::from(failure);
-    if retry { trouble.hint("Run the same command again: it goes on where this one stopped.") } else { trouble }
+    let (code, trouble) = (failure.code, Trouble::from(failure));
+    match code {
+        Code::Retry => trouble.hint("Run the same command again: it goes on where this one stopped."),
+        Code::Superseded => trouble.hint("Somebody else has done the same just now."),
+        _ => trouble,
+    }
 }

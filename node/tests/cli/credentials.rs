@@ -254,8 +254,9 @@ async fn who_writes_to_the_storage_gives_a_kit_neither_other_files_nor_other_key
     }
 
     let by_kit = ["restore", "latest", &fleet.file("read"), "--kit-file", &fleet.file("kit"), "--from-storage"];
-    let read = bucket.command(&fleet, &by_kit);
-    assert!(read.stderr.contains("cannot be read"), "{read:?}");
+    bucket.command(&fleet, &by_kit).well();
+    let listed = bucket.command(&fleet, &["snapshot", "list", "--kit-file", &fleet.file("kit"), "--from-storage"]);
+    assert_eq!(listed.well()["snapshots"].as_array().map(Vec::len), Some(1), "{listed:?}");
     recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
     ["read", "back"].iter().for_each(|target| fleet.assert_restored("source", target));
 }

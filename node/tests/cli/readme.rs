@@ -207,11 +207,12 @@ fn the_walk_of_the_readme_works_as_it_is_printed() {
                 assert!(keys.iter().any(Result::is_ok), "{machine} had nothing to lose");
             }
             Step::Type { machine, command, shown } => {
+                let began = std::time::Instant::now();
                 let said = match command.starts_with("nuthatch node run") {
                     true => walk.start(machine),
                     false => walk.type_in(machine, command),
                 };
-                println!("{machine}$ {command}\n{said}");
+                println!("{machine}$ {command}\n{said}({:.1?})", began.elapsed());
                 let mut printed = said.lines().map(form);
                 for line in shown {
                     let line_form = form(line);

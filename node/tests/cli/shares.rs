@@ -37,7 +37,7 @@ fn a_guest_reads_what_is_shared_and_nothing_beside_it() {
     let ended = run(&mut fleet.client_command("a", &["share", "end", &following[..8]]));
     assert!(ended.stdout.contains("no later snapshot") && ended.stderr.contains("cannot be taken back"), "{ended:?}");
     guest(&fleet, "following", &["snapshot", "ls", "latest"]).fails(1, "denied", &["share"]);
-    guest(&fleet, "once", &["snapshot", "ls", "latest"]).well();
+    guest(&fleet, "once", &["snapshot", "show", "latest"]).well();
     // A thief of the machine may have made it.
     recover(&fleet, "new", &kit, &["--yes"]).well();
     guest(&fleet, "once", &["snapshot", "ls", "latest"]).fails(1, "denied", &["share"]);

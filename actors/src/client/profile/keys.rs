@@ -1,6 +1,7 @@
 //! The keys with which a machine is one client.
 
 use env::Rng;
+use probe::Plant;
 use protocol::{
     crypto::{
         sealed::SealingSecret,
@@ -79,7 +80,7 @@ impl MachineKeys {
         let authority = Authority::open(&signed)?;
         let ring_key =
             next_kit.ring_key(&authority).ok_or_else(|| Failure::internal("a kit does not know its word"))?;
-        if probe::planted(probe::Plant::SecretsForgotten) {
+        if probe::planted(Plant::SecretsForgotten) {
             ring.own.clear();
         }
         // Some way after all that there are: a ledger that was rebuilt may not know of the last succession.

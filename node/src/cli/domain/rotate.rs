@@ -22,7 +22,8 @@ pub async fn rotate(args: DomainRotate, output: Output) -> Result<(), Trouble> {
 async fn rotate_in(session: &OperatorSession, args: &DomainRotate, output: Output) -> Result<(), Trouble> {
     let _guard = session.home.lock()?;
     let (domain, now) = (session.domain(&args.named.name).await?, session.env().clock.now());
-    let (name, members) = (text::safe(&domain.name), session.members(&domain).await?.len() as u64);
+    let (name, members) = (text::safe(&domain.name), session.members(&domain).await?);
+    let (older, members) = (members.iter().filter(|member| member.custody().is_none()).count(), members.len() as u64);
     let mut open = session.operator.tokens().await?;
     open.retain(|token| token.domain == domain.id && tokens::left(token, now) > 0);
     let mut would = vec![
@@ -32,6 +33,12 @@ async fn rotate_in(session: &OperatorSession, args: &DomainRotate, output: Outpu
         ),
         "keep all that is stored readable; a file that changes is stored anew once, all of it".into(),
     ];
+    would.extend((older > 0).then(|| {
+        format!(
+            "stop the backups of {} whose program may be too old for that, until it is updated",
+            human::counted(older as u64, "member")
+        )
+    }));
     would
         .extend(open.iter().map(|token| format!("end the token {}, which has the old secrets", tokens::called(token))));
     let ended: Vec<String> = open.iter().map(|token| token.token.to_string()).collect();

@@ -41,7 +41,7 @@ pub fn page(exported: &Exported) -> Result<String, Trouble> {
 </style>
 <h1>Recovery kit of {name}</h1>
 <p>These words open everything that {name} has backed up with Nuthatch, and will back up. <b>Whoever has them can read
-it.</b> Keep this page where you keep what is dear to you, and not beside the machine. The words never change; if storage or orchestrators move, print a new page.</p>
+it, and take the machine's place.</b> Keep this page where you keep what is dear to you, and not beside the machine. The words never change; if storage or orchestrators move, print a new page.</p>
 {}{earlier}<p>{ABOUT_RECOVER}</p>
 <pre>{}</pre>
 <p>{ABOUT_RESTORE}</p>

@@ -47,7 +47,7 @@ async fn join(me: &Player<Script>, ownership: Ownership) -> anyhow::Result<Clien
 /// Backs up with something new, whatever it takes.
 async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
     let round = u64::from_le_bytes(me.env.rng.array());
-    person::back_up_until(me, client, &mut (round >> 1..), |_, _| true).await
+    Box::pin(person::back_up_until(me, client, &mut (round >> 1..), |_, _| true)).await
 }
 
 /// Backs up until the client has the newest secret that an admin was told of, and then once more.
@@ -93,7 +93,7 @@ pub async fn be_stolen(me: Player<Script>) -> anyhow::Result<()> {
         }
         Ok(client.close().await?)
     };
-    me.today(work).await
+    Box::pin(me.today(work)).await
 }
 
 async fn keep_kit_and_share(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
@@ -160,7 +160,7 @@ pub async fn take_over(me: Player<Script>) -> anyhow::Result<()> {
         }
         Ok(client.close().await?)
     };
-    me.today(work).await
+    Box::pin(me.today(work)).await
 }
 
 /// `recover`, or `key rotate`, until this machine has the keys of this authority.
@@ -195,7 +195,7 @@ pub async fn be_away(me: Player<Script>) -> anyhow::Result<()> {
         ensure!(believed == Signer::from_seed(&next_root).public(), "I1: it believes a root key that was followed");
         Ok(client.close().await?)
     };
-    me.today(work).await
+    Box::pin(me.today(work)).await
 }
 
 /// The member that is revoked, and goes on asking.
@@ -212,5 +212,5 @@ pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
         ensure!(has == 0, "I4: who was revoked has got generation {has}");
         Ok(())
     };
-    me.today(work).await
+    Box::pin(me.today(work)).await
 }

@@ -42,7 +42,7 @@ fn decide(ledger: &mut Ledger, command: Command) -> Outcome {
 
 fn standing(ledger: &Ledger, more: &[Record], key: &PublicKey) -> Standing {
     let mut records = RecordSet::new(cluster(), crate::testing::key(ROOT));
-    records.insert_all([keyset(1)].into_iter().chain(more.iter().cloned()));
+    [keyset(1)].iter().chain(more).for_each(|record| _ = records.insert(record.clone()));
     Standing::of(&records, ledger, key)
 }
 
