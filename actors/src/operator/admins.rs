@@ -96,12 +96,16 @@ impl Leaving<'_> {
         rest.insert_all(others.into_iter().filter(|record| *record.author() != self.admin.key));
         // Clients believe no version that is lower than one that they have seen, and he may sign until the last
         // moment: with the new keyset comes what is newer than all of that.
-        let is_followed = |record: &&Record| {
-            matches!(record.subject(), Subject::Domain(_) | Subject::Storage(_)) || except.contains(&record.subject())
+        let is_followed = |record: &&Record| match record.subject() {
+            Subject::Domain(_) | Subject::Storage(_) => true,
+            Subject::AdminSecrets(_) => false,
+            subject => except.contains(&subject),
         };
         let renewed = rest.winners().filter(is_followed);
         let renewed = renewed.filter_map(|record| operator.sign_again(record, Version::first(number + 1)));
-        let mut renewed = batches(renewed).into_iter();
+        let secrets = operator.gathered(&rest, &keyset, root).into_iter();
+        let secrets = secrets.map(|secrets| operator.sign(Version::first(number + 1), secrets));
+        let mut renewed = batches(secrets.chain(renewed)).into_iter();
         let with_keyset = renewed.next().unwrap_or_default();
         let record = operator.sign_keyset(&self.roster, keyset, with_keyset, root).await?;
         for batch in renewed {

@@ -111,8 +111,10 @@ impl Operator {
         opened(&records, domain, &[self.signer.sealing()])
     }
 
-    /// Seals the secrets of all domains to the admins and the root that there are now.
-    pub(super) async fn seal_for_admins(&self, root: &Signer) -> Result<(), Failure> {
+    /// Seals the secrets of all domains to the admins and the root that there are now. The domains whose record does not name
+    /// their newest.
+    pub(super) async fn seal_for_admins(&self, root: &Signer) -> Result<Vec<DomainId>, Failure> {
+        let mut behind = Vec::new();
         let domains = self.records(Vec::new()).await?.into_iter().filter_map(|record| match record.subject() {
             Subject::Domain(id) => Some(id),
             _ => None,
@@ -124,8 +126,17 @@ impl Operator {
             let Ok(Some(secrets)) = secrets else { continue };
             let sealed = self.for_admins(&known.roster.keyset, id, &secrets)?;
             self.submit_to_most(&known.roster, vec![self.sign(known.next(sealed.subject())?, sealed)]).await?;
+            behind.extend((secrets.generation() > known.domain.generation).then_some(id));
         }
-        Ok(())
+        Ok(behind)
+    }
+
+    /// All that admins have sealed of each domain in these records, sealed to those of a keyset: what one of them has
+    /// signed may have a generation that nobody else's has.
+    pub(super) fn gathered(&self, records: &RecordSet, keyset: &Keyset, root: &Signer) -> Vec<Payload> {
+        let keys = [root.sealing(), self.signer.sealing()];
+        let sealed = |domain: &Domain| self.for_admins(keyset, domain.id, &opened(records, domain, &keys).ok()??).ok();
+        records.domains().filter_map(sealed).collect()
     }
 
     /// Gives a domain a new generation and a new index key, which who was revoked does not get.
@@ -209,7 +220,9 @@ impl Operator {
 
     /// Tells of these secrets: members, and then the domain's record and the orchestrators.
     async fn publish(&self, id: &DomainId, secrets: &Welcome) -> Result<Delivered, Failure> {
-        let known = self.known(id).await?;
+        let (known, secrets) = (self.known(id).await?, &mut secrets.clone());
+        // Another admin may have rotated it under another keyset.
+        self.own_copy(&known).iter().for_each(|all| secrets.add(all));
         let (roster, generation, mut records) = (&known.roster, secrets.generation(), Vec::new());
         let clients = self.clients().await?.into_iter().filter(|client| client.enrollment.domain == *id);
         let (left_out, mut members): (Vec<_>, Vec<_>) = clients.partition(ClientStatus::is_ended);
@@ -220,15 +233,21 @@ impl Operator {
         for batch in batches(records.into_iter()) {
             self.submit_to_most(roster, batch).await?;
         }
-        self.announce(id, secrets).await?;
+        // Another admin may sign the domain's record at the same time, or a new keyset come with it.
+        let mut tries = 0..ROTATIONS_MAX;
+        while !self.announce(id, secrets).await? {
+            tries
+                .next()
+                .ok_or_else(|| Failure::retry("others keep changing this domain: run `nuthatch domain deliver`"))?;
+        }
         let left_out = left_out.into_iter().map(|client| client.enrollment.name).collect();
         Ok(Delivered { generation, members: members.len(), left_out })
     }
 
-    /// Has the domain's record name the newest of these generations, unless it names that or a later one.
-    async fn announce(&self, id: &DomainId, secrets: &Welcome) -> Result<(), Failure> {
+    /// Has the domain's record name the newest of these generations, unless it names that or a later one. Whether it did.
+    async fn announce(&self, id: &DomainId, secrets: &Welcome) -> Result<bool, Failure> {
         let known = self.known(id).await?;
-        let Some(steps @ 1..) = secrets.generation().checked_sub(known.domain.generation) else { return Ok(()) };
+        let Some(steps @ 1..) = secrets.generation().checked_sub(known.domain.generation) else { return Ok(true) };
         let (index_id, index) = (SecretId::DomainIndex(*id), committed(secrets));
         let domain = Domain { generation: secrets.generation(), index: index.hash(&index_id), ..known.domain.clone() };
         let raised = |version: Version| Version {
@@ -239,7 +258,7 @@ impl Operator {
         for payload in [Payload::Domain(domain), Payload::Secret(self.seal(index_id, &index).await?)] {
             records.push(self.sign(raised(known.next(payload.subject())?), payload));
         }
-        self.submit_to_most(&known.roster, records).await
+        self.submit_to_most(&known.roster, records).await.map(|()| false)
     }
 
     async fn known(&self, id: &DomainId) -> Result<Known, Failure> {

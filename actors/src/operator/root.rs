@@ -53,7 +53,10 @@ impl Operator {
             keyset.follow_root(self.cluster, root, next.public())?;
             self.sign_keyset(&roster, keyset, renewed, next).await?;
         }
-        self.seal_for_admins(next).await?;
+        // What was signed with the keyset may have come in the way of a rotation.
+        for domain in self.seal_for_admins(next).await? {
+            self.deliver(&domain).await?;
+        }
         // Until then only the old key opens a backup of the ledger.
         if self.records(Vec::new()).await?.iter().any(|record| matches!(record.payload(), Payload::Storage(_))) {
             self.wait_for_backup(before).await?;

@@ -67,7 +67,10 @@ impl Remains {
             Payload::Storage(_) | Payload::Domain(_) => operator.sign_again(record, version),
             _ => Some(record.signed().clone()),
         };
-        self.records.winners().filter(is_admins).filter_map(renewed).collect()
+        // Each admin's may have a generation that the others' lack.
+        let is_secrets = |record: &&Record| matches!(record.payload(), Payload::AdminSecrets(_));
+        let winners = self.records.winners().filter(|record| !is_secrets(record));
+        winners.chain(self.records.iter().filter(is_secrets)).filter(is_admins).filter_map(renewed).collect()
     }
 
     /// Has the nodes adopted by the next keyset. Its number.

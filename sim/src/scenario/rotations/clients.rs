@@ -67,7 +67,7 @@ async fn back_up_under_newest(me: &Player<Script>, client: &mut Client) -> anyho
 pub async fn be_stolen(me: Player<Script>) -> anyhow::Result<()> {
     let work = async |day| {
         let mut client =
-            if day == 0 { join(&me, Ownership::Personal).await? } else { Client::open(&me.env, Pace::Busy)? };
+            if day == 0 { Box::pin(join(&me, Ownership::Personal)).await? } else { Client::open(&me.env, Pace::Busy)? };
         match day {
             0 => keep_kit_and_share(&me, &mut client).await?,
             1 => {
@@ -186,7 +186,7 @@ async fn succeed(me: &Player<Script>, authority: u64) -> anyhow::Result<()> {
 pub async fn be_away(me: Player<Script>) -> anyhow::Result<()> {
     let work = async |day| {
         if day == 0 {
-            return Ok(join(&me, Ownership::Company).await?.close().await?);
+            return Ok(Box::pin(join(&me, Ownership::Company)).await?.close().await?);
         }
         let mut client = person::open(&me).await?;
         back_up_under_newest(&me, &mut client).await?;
@@ -202,7 +202,7 @@ pub async fn be_away(me: Player<Script>) -> anyhow::Result<()> {
 pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
     let work = async |day| {
         if day == 0 {
-            return Ok(join(&me, Ownership::Personal).await?.close().await?);
+            return Ok(Box::pin(join(&me, Ownership::Personal)).await?.close().await?);
         }
         me.after(Step::Rotated(SECOND, day)).await;
         let mut client = Client::open(&me.env, Pace::Busy)?;

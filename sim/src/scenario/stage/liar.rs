@@ -72,8 +72,6 @@ pub async fn lie<S>(me: &Player<S>, token: &str, contents: &[Vec<u8>]) -> anyhow
 /// stored.
 pub async fn is_found_out(hand: &Hand) -> anyhow::Result<()> {
     loop {
-        // Until all speak of it, nobody remembers that.
-        hand.ask(wire::Keep { keeper: KeeperKey([9; 32]) }).await.context("keep")?;
         let found = hand.ask(wire::ListAttests { after: None, lacking: true }).await.context("attests")?;
         if found.items.iter().flat_map(|one| &one.attest.lacking).any(|lacking| lacking.never_stored) {
             return Ok(());
@@ -100,6 +98,8 @@ fn chunks(hand: &Hand, mut content: &[u8]) -> anyhow::Result<Vec<(ChunkId, usize
 
 /// Says all that a member can say, none of it true or its business, until that is over.
 pub async fn pester<S>(me: &Player<S>, hand: &Hand, other: ClientId, is_over: impl Fn(&S) -> bool) {
+    // A client has one, and by a false one nothing could be told of its snapshots.
+    let _ = hand.ask(wire::Keep { keeper: KeeperKey([9; 32]) }).await;
     if hand.below(LOOPS_OF) == 0 {
         ask_in_a_loop(hand).await;
     }
@@ -174,6 +174,14 @@ fn untruths(hand: &Hand, lease: Option<&Lease>, other: ClientId) -> Vec<wire::Re
         wire::Keep { keeper: KeeperKey(rng.array()) }.into(),
         wire::ListAttests { after: Some((other, repository)), lacking: false }.into(),
         wire::Close { lease: invented }.into(),
+        wire::Deposit { deposition: noise.clone() }.into(),
+        wire::FindClient { proof: noise.clone() }.into(),
+        wire::Succeed { succession: noise.clone() }.into(),
+        wire::GetSecrets {}.into(),
+        wire::PutShare { offer: noise.clone() }.into(),
+        wire::ListShares {}.into(),
+        wire::ListTenures { client: other, after: 0 }.into(),
+        wire::Rotate { secrets: record.clone() }.into(),
         wire::Submit { records: vec![record.clone()] }.into(),
         wire::Push { records: vec![record] }.into(),
         wire::Propose { commands: vec![Command::Close { client: other, lease: invented }] }.into(),
