@@ -40,7 +40,7 @@ const TIME_BITS: u32 = 44;
 /// What came of sending a domain's secrets to its members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delivered {
-    /// The newest generation.
+    /// The generation that was made, or else the newest.
     pub generation: u32,
     /// To how many members it was sent.
     pub members: usize,
@@ -155,7 +155,7 @@ impl Operator {
                 // Nothing is sealed under a secret that would be lost with the orchestrators.
                 self.tell_admins(&known, &next).await?;
                 self.wait_for_backup(before).await?;
-                return self.publish(id, &next).await;
+                return Ok(Delivered { generation: next.generation(), ..self.publish(id, &next).await? });
             }
             // It may have told some of its generation, or none: whatever was sealed under it has to stay readable.
             probe::sometimes("another admin's rotation has come first");
