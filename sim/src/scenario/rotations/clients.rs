@@ -144,7 +144,9 @@ pub async fn take_over(me: Player<Script>) -> anyhow::Result<()> {
     let work = async |day| {
         if day < LAST_DAY {
             me.after(Step::Spoilt).await;
-            me.once(Step::Succeeded, succeed(&me, 2)).await?;
+            // In each life: it goes on with whichever was interrupted.
+            succeed(&me, 2).await?;
+            me.script().done.insert(Step::Succeeded);
             let mut client = person::open(&me).await?;
             back_up(&me, &mut client).await?;
             client.close().await?;
