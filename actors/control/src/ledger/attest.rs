@@ -95,6 +95,8 @@ impl Ledger {
             )));
         }
         keepers.push(*keeper);
+        // The machine that could show it again may be the next thing that is lost.
+        self.key_changes += u64::from(is_counted);
         Ok(())
     }
 

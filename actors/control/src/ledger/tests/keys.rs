@@ -242,7 +242,9 @@ fn a_thief_leaves_room_for_the_keeper_key_of_the_next_machine() {
     let keep = |byte| Command::Keep { client: client(0), keeper: KeeperKey([byte; 32]) };
     assert_eq!((0..100).filter(|byte| apply(&mut ledger, 1, keep(*byte)).is_ok()).count(), 1);
     decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
+    let changes = ledger.key_changes();
     decide(&mut ledger, keep(200)).unwrap();
+    assert!(ledger.key_changes() > changes, "without it, snapshots seem not to be whole after a rebuild");
 }
 
 #[test]
