@@ -32,7 +32,7 @@ fuzz_target!(|data: &[u8]| {
         for key in [chunk_key(&generation()).of(payload.get(1..).unwrap_or_default()), key] {
             let mut sealed = [&[0; NONCE_LEN], payload].concat();
             let id = chunk::seal(generation().cipher, &key, &mut sealed, 0);
-            for under in [Under::Generation(0), Under::Generation(1), Under::Own, Under::Hole] {
+            for under in [Under::Generation(0), Under::Generation(1), Under::Own(1), Under::Own(2)] {
                 for len in [len, payload.len() as u32, u32::MAX, limits::CHUNK_BYTES_MAX as u32] {
                     if let Ok(plain) = opener.open(&KEYS, &sealed, &ChunkRef { id, key, len, under }) {
                         assert_eq!(plain.len(), len as usize);
