@@ -155,7 +155,11 @@ impl Operator {
                 // Nothing is sealed under a secret that would be lost with the orchestrators.
                 self.tell_admins(&known, &next).await?;
                 self.wait_for_backup(before).await?;
-                return Ok(Delivered { generation: next.generation(), ..self.publish(id, &next).await? });
+                let before = self.applied().await?;
+                let delivered = self.publish(id, &next).await?;
+                // Else a rebuild would have orchestrators without the key of what is published from now on.
+                self.wait_for_backup(before).await?;
+                return Ok(Delivered { generation: next.generation(), ..delivered });
             }
             // It may have told some of its generation, or none: whatever was sealed under it has to stay readable.
             probe::sometimes("another admin's rotation has come first");
