@@ -14,6 +14,7 @@ mod admit;
 mod attest;
 mod audit;
 pub mod backup;
+mod caller;
 mod custody;
 pub mod difference;
 mod doubts;
@@ -180,6 +181,14 @@ impl Ledger {
             return Err(Failure::retry("the ledger is being rebuilt from its backup: try again when that is done"));
         }
         match command {
+            Command::Under { authority, command } => self.carry_out(place, &self.unwrap(*authority, command)?),
+            _ => self.check_first_keys(command).and_then(|()| self.carry_out(place, command)),
+        }
+    }
+
+    fn carry_out(&mut self, place: Place, command: &Command) -> Outcome {
+        match command {
+            Command::Under { .. } => Err(Failure::invalid("a command is made under one authority")),
             Command::Admit { keyset } => self.admit(keyset).map(Decided::Admitted),
             Command::Redeem { terms, redemption } => self.redeem(terms, redemption).map(Decided::Redeemed),
             Command::Grant { client, repository, lineage, attempt, after } => {

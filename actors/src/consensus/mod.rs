@@ -35,7 +35,7 @@ use protocol::{
     codec,
     decided::{Command, Decided, Entry, Lease, Outcome, View, levels::Levels},
     failure::Failure,
-    ids::{ClientId, NodeId},
+    ids::{ClientId, NodeId, PublicKey},
     limits,
     time::UnixMillis,
     wire,
@@ -188,12 +188,22 @@ impl Log {
 
     /// Has a command decided. One whose caller goes away may be decided or not.
     pub async fn propose(&self, command: Command) -> Result<Decided, Failure> {
+        self.decide(command.caller(), command).await
+    }
+
+    /// The same on the word of the client that has this TLS key.
+    pub async fn propose_for(&self, key: &PublicKey, command: Command) -> Result<Decided, Failure> {
+        let client = command.caller();
+        let command = self.ledger().read().under(key, command)?;
+        self.decide(client, command).await
+    }
+
+    async fn decide(&self, client: Option<ClientId>, command: Command) -> Result<Decided, Failure> {
         check_size(std::slice::from_ref(&command))?;
         let permit = self.credit.clone().try_acquire_owned().map_err(|_| {
             Failure::retry("too many decisions are waiting on this orchestrator: try again, or try another")
         })?;
         let busy = || Failure::retry("the log is restarting on this orchestrator: try again");
-        let client = if let Command::Grant { client, .. } = &command { Some(*client) } else { None };
         let decided =
             ractor::call!(self.actor, |reply| Message::Propose(Box::new(Pending::new(command, reply, permit))));
         let (index, outcome) = decided.map_err(|_| busy())??;

@@ -152,13 +152,10 @@ impl Operator {
             let proposed = self.sign(known.next(sealed.subject())?, sealed);
             let decided = self.call(wire::Rotate { secrets: proposed.clone() }).await?;
             if decided == proposed {
-                // Nothing is sealed under a secret that would be lost with the orchestrators.
+                // Nothing is sealed under a secret that would be lost with the orchestrators. A rebuild does the rest.
                 self.tell_admins(&known, &next).await?;
                 self.wait_for_backup(before).await?;
-                let before = self.applied().await?;
                 let delivered = self.publish(id, &next).await?;
-                // Else a rebuild would have orchestrators without the key of what is published from now on.
-                self.wait_for_backup(before).await?;
                 return Ok(Delivered { generation: next.generation(), ..delivered });
             }
             // It may have told some of its generation, or none: whatever was sealed under it has to stay readable.

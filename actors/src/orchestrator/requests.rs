@@ -23,7 +23,7 @@ use std::{
 use control::{Ledger, RecordSet, Standing, access::budget::Budgets, may};
 use probe::Plant;
 use protocol::{
-    decided::{Command, Enrollment},
+    decided::{Command, Decided, Enrollment},
     failure::Failure,
     ids::{ClientId, DomainId, RepositoryId},
     wire::{self, Answer, Reply, Request},
@@ -253,6 +253,11 @@ impl Caller<'_> {
     /// The client that calls, if it is one.
     pub fn client(&self) -> Result<ClientId, Failure> {
         self.standing.client().ok_or_else(|| Failure::denied("only an enrolled client may ask this"))
+    }
+
+    /// Has the log decide what the client asks, unless it has got other keys than the caller's by then.
+    pub async fn propose(&self, context: &Context, command: Command) -> Result<Decided, Failure> {
+        context.log.propose_for(&self.incoming.caller, command).await
     }
 
     /// The client that calls, or that shares with who calls.

@@ -123,3 +123,26 @@ fn what_was_rotated_stays_so_if_all_orchestrators_burn_that_moment() {
     by_kit(fleet, &["restore", "latest", &fleet.file("read")]).well();
     ["read", "back"].iter().for_each(|target| fleet.assert_restored("source", target));
 }
+
+#[test]
+fn a_rebuild_finishes_a_rotation_of_which_the_backup_has_the_beginning() {
+    let mut cluster = Cluster::of_three();
+    let fleet = &cluster.fleet;
+    fleet.enroll("a", &fleet.token(&[])).well();
+    let kit = keep(fleet, "a", "kit");
+    fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
+    // The next backup comes five seconds after the one that the command has waited for.
+    let directory = fleet.path("storage/objects/bucket/fleet").join(protocol::format::ledger::HEADS);
+    let heads = || fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path());
+    let early: Vec<_> = heads().collect();
+    plant(&fleet.path("source"), 1, 1);
+    fleet.back_up("a").well();
+    published(fleet);
+    ["one", "two", "three"].iter().for_each(|name| cluster.stop(name));
+    heads().filter(|head| !early.contains(head)).for_each(|head| fs::remove_file(head).unwrap());
+    burn_and_rebuild(&mut cluster);
+
+    let (fleet, at) = (&cluster.fleet, &cluster.node("one").said[0]);
+    fleet.typing("new", &["recover", "--orchestrator", at, "--to", &fleet.file("back"), "--yes"], &kit).well();
+    fleet.assert_restored("source", "back");
+}

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Attest, Company, Doubt, Enrollment, Lease, LedgerBackup, Presence, Publication, ledger::Item, levels};
 use crate::{
-    codec,
+    codec::{self, blob::Blob},
     crypto::sign::Signed,
     failure::Failure,
     format::{commit::CommitFacts, keys::KeeperKey},
@@ -196,9 +196,29 @@ pub enum Command {
         /// An `Offer`, signed by the client's commit key.
         offer: Signed,
     },
+    /// What a client asks with keys that are not its first: refused unless it still has those. Level 4.
+    Under {
+        /// The number of their authority.
+        authority: u64,
+        /// A command that has a `caller`, encoded.
+        command: Blob,
+    },
 }
 
 impl Command {
+    /// The client on whose word alone this is proposed. From level 4 on that is the word of its first keys, unless
+    /// `Under` names others.
+    pub fn caller(&self) -> Option<ClientId> {
+        match self {
+            Self::Grant { client, .. }
+            | Self::Commit { client, .. }
+            | Self::Appear { client, .. }
+            | Self::Separate { client, .. }
+            | Self::Keep { client, .. } => Some(*client),
+            _ => None,
+        }
+    }
+
     /// The level that a program has to speak to take this.
     pub fn level(&self) -> u8 {
         match self {
@@ -207,6 +227,7 @@ impl Command {
                 levels::KEYS_CHANGE
             }
             Self::Import { items, .. } if items.iter().any(Item::is_about_keys) => levels::KEYS_CHANGE,
+            Self::Under { .. } => levels::FLEET,
             Self::Raise { level, .. } => *level,
             _ => levels::FIRST,
         }

@@ -9,6 +9,7 @@
 //! - Level 1: all commands but those of later levels.
 //! - Level 2: `NoteBackup`. The ledger knows of its last backup.
 //! - Level 3: `Deposit`, `Succeed`, `Rotate`, `Offer`, and keysets of later root keys. Keys change.
+//! - Level 4: `Under`, `Amend`, `Tell`, `Order`, `Alert`. The fleet is looked after.
 
 use std::fmt;
 
@@ -26,6 +27,8 @@ pub const FIRST: u8 = 1;
 pub const BACKUPS_NOTED: u8 = 2;
 /// The level from which the keys of clients, of domains and of the root can be followed by others.
 pub const KEYS_CHANGE: u8 = 3;
+/// The level from which there are policies, reports, orders and alerts.
+pub const FLEET: u8 = 4;
 
 /// The levels that a program speaks: all from the first to the last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +41,7 @@ pub struct Levels {
 
 impl Levels {
     /// Those of this program.
-    pub const OWN: Self = Self { first: FIRST, last: KEYS_CHANGE };
+    pub const OWN: Self = Self { first: FIRST, last: FLEET };
 
     /// Whether this level is one of them.
     pub const fn speaks(&self, level: u8) -> bool {

@@ -122,7 +122,7 @@ impl Remains {
     async fn fill(&self, operator: &Operator, root: &Signer) -> Result<Roster, Failure> {
         if Self::is_done(operator).await? {
             probe::sometimes("a rebuild finds that an earlier one has handed over everything");
-            return operator.settled().await;
+            return Self::finish(operator, root).await;
         }
         for records in batches(self.handed_over(operator).into_iter()) {
             operator.call(wire::Submit { records }).await?;
@@ -148,9 +148,16 @@ impl Remains {
             payloads.push(Payload::Storage(storage));
             operator.submit(payloads).await?;
         }
-        operator.seal_for_admins(root).await?;
         self.await_level(operator).await?;
         self.import(operator, root).await?;
+        Self::finish(operator, root).await
+    }
+
+    /// A rotation may have come further than the backup says: what was stored under its keys has to be readable.
+    async fn finish(operator: &Operator, root: &Signer) -> Result<Roster, Failure> {
+        for domain in operator.seal_for_admins(root).await? {
+            operator.deliver(&domain).await?;
+        }
         operator.settled().await
     }
 

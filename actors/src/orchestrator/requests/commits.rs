@@ -70,7 +70,7 @@ pub async fn commit(
     }
     let store = context.secrets.store(&call.repository)?;
     if probe::planted(Plant::CommitUnread) || is_listed(&*store, &path).await {
-        return match context.log.propose(Command::Commit { client, commit: call.commit }).await? {
+        return match caller.propose(context, Command::Commit { client, commit: call.commit }).await? {
             Decided::Committed(snapshot) => Ok(snapshot),
             other => Err(unexpected(&other)),
         };
@@ -90,7 +90,7 @@ pub async fn commit(
         claimed: &call.commit,
     };
     check::agree(expected, &read)?;
-    match context.log.propose(Command::Commit { client, commit: call.commit }).await? {
+    match caller.propose(context, Command::Commit { client, commit: call.commit }).await? {
         Decided::Committed(snapshot) => Ok(snapshot),
         other => Err(unexpected(&other)),
     }

@@ -22,7 +22,7 @@ pub async fn grant(
     let client = caller.client()?;
     check_repository(context, &client, &call.repository)?;
     let wire::Grant { repository, lineage, attempt, after } = call;
-    match context.log.propose(Command::Grant { client, repository, lineage, attempt, after }).await? {
+    match caller.propose(context, Command::Grant { client, repository, lineage, attempt, after }).await? {
         Decided::Granted(lease) => Ok(lease),
         other => Err(unexpected(&other)),
     }
@@ -38,7 +38,7 @@ pub async fn close(context: &Context, caller: &Caller<'_>, call: wire::Close) ->
 
 pub async fn appear(context: &Context, caller: &Caller<'_>, call: wire::Appear) -> Result<Company, Failure> {
     let client = caller.client()?;
-    match context.log.propose(Command::Appear { client, presence: call.presence }).await? {
+    match caller.propose(context, Command::Appear { client, presence: call.presence }).await? {
         Decided::Appeared(company) => Ok(company),
         other => Err(unexpected(&other)),
     }
@@ -46,7 +46,7 @@ pub async fn appear(context: &Context, caller: &Caller<'_>, call: wire::Appear) 
 
 pub async fn separate(context: &Context, caller: &Caller<'_>, call: wire::Separate) -> Result<Enrollment, Failure> {
     let client = caller.client()?;
-    match context.log.propose(Command::Separate { client, separation: call.separation }).await? {
+    match caller.propose(context, Command::Separate { client, separation: call.separation }).await? {
         Decided::Separated(enrollment) => Ok(enrollment),
         other => Err(unexpected(&other)),
     }

@@ -49,7 +49,7 @@ pub async fn keep(context: &Context, caller: &Caller<'_>, call: wire::Keep) -> R
     if context.log.ledger().read().keepers(&client).contains(&call.keeper) {
         return Ok(());
     }
-    match context.log.propose(Command::Keep { client, keeper: call.keeper }).await? {
+    match caller.propose(context, Command::Keep { client, keeper: call.keeper }).await? {
         Decided::Kept => Ok(()),
         other => Err(unexpected(&other)),
     }

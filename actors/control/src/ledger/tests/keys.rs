@@ -26,7 +26,7 @@ fn ledger() -> Ledger {
 fn raise(ledger: &mut Ledger) {
     let statement = levels::Statement { cluster: cluster(), levels: levels::Levels::OWN, more: Default::default() };
     let statements: Vec<_> = ORCHESTRATORS.iter().map(|node| statement.sign(&signer(*node))).collect();
-    for level in ledger.level() + 1..=levels::KEYS_CHANGE {
+    for level in ledger.level() + 1..=levels::Levels::OWN.last {
         apply(ledger, 1, Command::Raise { level, statements: statements.clone() }).unwrap();
     }
 }
@@ -243,7 +243,8 @@ fn a_thief_leaves_room_for_the_keeper_key_of_the_next_machine() {
     assert_eq!((0..100).filter(|byte| apply(&mut ledger, 1, keep(*byte)).is_ok()).count(), 1);
     decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
     let changes = ledger.key_changes();
-    decide(&mut ledger, keep(200)).unwrap();
+    let next = ledger.under(&keys(7).tls, keep(200)).unwrap();
+    decide(&mut ledger, next).unwrap();
     assert!(ledger.key_changes() > changes, "without it, snapshots seem not to be whole after a rebuild");
 }
 
@@ -260,4 +261,22 @@ fn keys_of_all_times_are_there_again_after_a_rebuild() {
         [0, 7].map(|machine| standing(&new, &[], &keys(machine).tls)),
         [Standing::Replaced, Standing::Client(client(0))]
     );
+}
+
+#[test]
+fn an_orchestrator_that_lags_gets_nothing_decided_for_keys_that_were_replaced() {
+    let mut ledger = ledger();
+    decide(&mut ledger, deposit(0, 1, None)).unwrap();
+    let keep = Command::Keep { client: client(0), keeper: KeeperKey([1; 32]) };
+    for (authority, old, new) in [(1, 0, 7), (2, 7, 8)] {
+        let lagging = ledger.clone();
+        decide(&mut ledger, succeed(&KITS[0], authority, keys(new), &KITS[0])).unwrap();
+        let taken = lagging.under(&keys(old).tls, keep.clone()).unwrap();
+        assert_eq!(code(decide(&mut ledger, taken)), Code::Retry);
+        ledger.under(&keys(old).tls, keep.clone()).unwrap_err();
+        let taken = ledger.under(&keys(new).tls, keep.clone()).unwrap();
+        assert_eq!(decide(&mut ledger, taken), Ok(Decided::Kept));
+    }
+    let within = |command: &Command| Command::Under { authority: 3, command: Blob(codec::encode(command)) };
+    assert_eq!(code(decide(&mut ledger, within(&within(&keep)))), Code::Invalid);
 }
