@@ -109,6 +109,10 @@ id!(
     MarkId, 16, "mark id"
 );
 id!(
+    /// An order. Random.
+    OrderId, 16, "order id"
+);
+id!(
     /// One attempt to get a lease, however often its call is repeated. Random.
     AttemptId, 16, "attempt id"
 );

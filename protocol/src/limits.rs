@@ -339,3 +339,18 @@ pub const ESCROWS_MAX: usize = 8;
 pub const SHARES_MAX: usize = 32;
 /// One share, in bytes: some thousand, and room for a directory with many extended attributes.
 pub const SHARE_BYTES_MAX: usize = 32 << 10;
+
+/// Changes of the policies that the ledger remembers: each may be as long as a record.
+pub const AMENDMENTS_MAX: usize = 256;
+/// Bytes of a client's report: the ledger has one of each.
+pub const REPORT_BYTES_MAX: usize = 8 << 10;
+/// Orders of which a report tells. More than that do not wait for one client.
+pub const ANSWERS_MAX: usize = 32;
+/// Orders that the ledger keeps.
+pub const ORDERS_MAX: usize = 1024;
+/// How long an order may wait: clients remember that long that they have carried it out.
+pub const ORDER_SECS_MAX: u64 = 30 * 24 * 3600;
+/// Alerts that the ledger keeps: of more nobody would read another.
+pub const ALERTS_MAX: usize = 20_000;
+/// Changes of alerts in one command: it stays below `ENTRY_BYTES_MAX`.
+pub const ALERT_CHANGES_MAX: usize = 32;

@@ -12,11 +12,15 @@ pub mod reconcile;
 mod domain;
 mod domain_secrets;
 mod keyset;
+mod order;
 mod payload;
+mod person;
+mod policy;
 mod root;
 mod secret;
 mod storage;
 mod subject;
+mod target;
 mod token;
 
 use std::fmt;
@@ -34,11 +38,15 @@ pub use self::{
     domain::{Chunker, Codec, Domain, Trust},
     domain_secrets::{AdminSecrets, MemberSecrets},
     keyset::{Admin, Keyset, NodeAddress, Orchestrator, is_address},
+    order::{Order, Task},
     payload::{Payload, Revocation},
+    person::{Person, Role},
+    policy::{Layer, Policy, PolicyIndex, Selector, Setting, Value},
     root::NextRoot,
     secret::{Committed, SecretId, SharedSecret},
     storage::{Storage, StorageCredential},
     subject::{Authors, Subject, SubjectId},
+    target::{Channel, Matcher, Target},
     token::TokenTerms,
 };
 

@@ -22,6 +22,7 @@ use crate::{
     format::keys::{self, Generation, IndexKeys},
     ids::{ClusterId, DomainId, PublicKey, TokenId},
     limits,
+    record::Version,
 };
 
 /// A token that joins, as text.
@@ -139,7 +140,33 @@ pub struct Welcome {
     pub more: Extensions,
 }
 
+/// What who made a token says of the policies of those who join with it: no orchestrator can say otherwise.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PolicyTerms {
+    /// Their tags.
+    pub tags: Vec<String>,
+    /// The version of the policy index, if there is one: no older one is believed.
+    pub floor: Option<Version>,
+}
+
 impl Welcome {
+    /// The extension that has `PolicyTerms`.
+    const POLICY: u32 = 2;
+
+    /// The same, as a token carries it that says this.
+    pub fn with_terms(&self, terms: &PolicyTerms) -> Self {
+        let mut welcome = self.clone();
+        welcome.more.set(Self::POLICY, terms);
+        welcome
+    }
+
+    /// Takes out what a token has said, if it has.
+    pub fn take_terms(&mut self) -> Option<PolicyTerms> {
+        let terms = self.more.read("welcome", Self::POLICY).ok().flatten();
+        self.more.remove(Self::POLICY);
+        terms
+    }
+
     /// The number of the newest generation.
     pub fn generation(&self) -> u32 {
         self.generations.last().map_or(0, |newest| newest.number)

@@ -2,13 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Attest, Company, Doubt, Enrollment, Lease, LedgerBackup, Presence, Publication, ledger::Item, levels};
+use super::{
+    AlertChange, Attest, ClientReport, Company, Doubt, Enrollment, Lease, LedgerBackup, Presence, Publication,
+    ledger::Item, levels,
+};
 use crate::{
     codec::{self, blob::Blob},
     crypto::sign::Signed,
     failure::Failure,
     format::{commit::CommitFacts, keys::KeeperKey},
-    ids::{AttemptId, ClientId, DomainId, LeaseId, LineageId, NodeId, RepositoryId, SnapshotId, TokenId},
+    ids::{AttemptId, ClientId, DomainId, Hash, LeaseId, LineageId, NodeId, RepositoryId, SnapshotId, TokenId},
     limits,
     names::ObjectKey,
     record::SignedRecord,
@@ -203,6 +206,33 @@ pub enum Command {
         /// A command that has a `caller`, encoded.
         command: Blob,
     },
+    /// Puts a policy index in the place of another, unless a third has come between. Level 4.
+    Amend {
+        /// The hash of the record that was decided last, if there is one.
+        after: Option<Hash>,
+        /// A `PolicyIndex`, signed by an admin.
+        index: SignedRecord,
+    },
+    /// Keeps what a client says of its runs. Level 4.
+    Tell {
+        /// Which client.
+        client: ClientId,
+        /// What.
+        report: Box<ClientReport>,
+    },
+    /// Keeps an order until it has expired. Level 4.
+    Order {
+        /// The `Order`.
+        order: SignedRecord,
+        /// The `Person` that has signed it, unless an admin has.
+        person: Option<SignedRecord>,
+    },
+    /// Notes what is wrong, and who has heard of it. Level 4.
+    Alert {
+        /// In this order.
+        #[serde(deserialize_with = "codec::at_most::<{ limits::ALERT_CHANGES_MAX }, _, _>")]
+        changes: Vec<AlertChange>,
+    },
 }
 
 impl Command {
@@ -214,7 +244,8 @@ impl Command {
             | Self::Commit { client, .. }
             | Self::Appear { client, .. }
             | Self::Separate { client, .. }
-            | Self::Keep { client, .. } => Some(*client),
+            | Self::Keep { client, .. }
+            | Self::Tell { client, .. } => Some(*client),
             _ => None,
         }
     }
@@ -227,7 +258,9 @@ impl Command {
                 levels::KEYS_CHANGE
             }
             Self::Import { items, .. } if items.iter().any(Item::is_about_keys) => levels::KEYS_CHANGE,
-            Self::Under { .. } => levels::FLEET,
+            Self::Under { .. } | Self::Amend { .. } | Self::Tell { .. } | Self::Order { .. } | Self::Alert { .. } => {
+                levels::FLEET
+            }
             Self::Raise { level, .. } => *level,
             _ => levels::FIRST,
         }
@@ -286,4 +319,6 @@ pub enum Decided {
     Rotated(SignedRecord),
     /// The share is as its client says, now or since earlier.
     Offered,
+    /// The ledger has the index, report, order or changes of alerts.
+    Noted,
 }

@@ -8,16 +8,19 @@ pub mod audit;
 pub mod ledger;
 pub mod levels;
 
+mod alert;
 mod attest;
 mod client;
 mod command;
 mod custody;
 mod index;
 mod lease;
+mod report;
 mod share;
 mod snapshot;
 
 pub use self::{
+    alert::{Alert, AlertChange, Concern, Condition, Severity},
     attest::{Attest, ClientAttest, Lacking},
     client::{ClientKeys, Company, Enrollment, Former, Machine, Presence, Redemption, Separation},
     command::{Command, Decided, Entry, Outcome},
@@ -25,6 +28,7 @@ pub use self::{
     index::{Doubt, NewSegment, Publication},
     lease::{DoubtedObject, Lease, ParentSnapshot, SharedSegment, View},
     ledger::LedgerBackup,
+    report::{Cause, ClientReport, DETAILS, OrderAnswer, Run},
     share::{Offer, Share},
     snapshot::SnapshotRecord,
 };

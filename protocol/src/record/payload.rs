@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    AdminSecrets, Authors, Domain, Keyset, MemberSecrets, NodeAddress, SharedSecret, Storage, Subject, TokenTerms,
-    WHAT, root,
+    AdminSecrets, Authors, Domain, Keyset, MemberSecrets, NodeAddress, Order, Person, Policy, PolicyIndex,
+    SharedSecret, Storage, Subject, Target, TokenTerms, WHAT, root,
 };
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
@@ -34,6 +34,16 @@ pub enum Payload {
     Secret(SharedSecret),
     /// Where an orchestrator is reached.
     Address(NodeAddress),
+    /// Which policies there are.
+    Policies(PolicyIndex),
+    /// One of them.
+    Policy(Policy),
+    /// Where alerts go.
+    Target(Target),
+    /// What somebody may do who is no admin.
+    Person(Person),
+    /// What clients are to do once.
+    Order(Order),
     /// Something that only later programs understand.
     Unknown(Subject, Blob),
 }
@@ -86,6 +96,11 @@ impl Payload {
             Self::TokenRevocation(revocation) => Subject::TokenRevocation(revocation.id),
             Self::Secret(secret) => Subject::Secret(secret.id),
             Self::Address(address) => Subject::Address(address.node),
+            Self::Policies(_) => Subject::Policies,
+            Self::Policy(policy) => Subject::Policy(policy.hash()),
+            Self::Target(target) => Subject::Target(Target::id_of(&target.name)),
+            Self::Person(person) => Subject::Person(person.key),
+            Self::Order(order) => Subject::Order(order.id),
             Self::Unknown(subject, _) => *subject,
         }
     }
@@ -103,6 +118,11 @@ impl Payload {
             Self::TokenRevocation(revocation) => codec::encode(revocation),
             Self::Secret(secret) => codec::encode(secret),
             Self::Address(address) => codec::encode(address),
+            Self::Policies(index) => codec::encode(index),
+            Self::Policy(policy) => codec::encode(policy),
+            Self::Target(target) => codec::encode(target),
+            Self::Person(person) => codec::encode(person),
+            Self::Order(order) => codec::encode(order),
             Self::Unknown(_, body) => body.0.clone(),
         }
     }
@@ -112,7 +132,7 @@ impl Payload {
         match Self::known(subject, body) {
             // A later program may have said what this one has no word for, and others are to hear of it.
             Err(DecodeError::Malformed { .. } | DecodeError::Trailing { .. })
-                if matches!(subject.authors(), Authors::Root | Authors::Admins) =>
+                if matches!(subject.authors(), Authors::Root | Authors::Admins | Authors::Nobody) =>
             {
                 Ok(Self::Unknown(subject, Blob(body.to_vec())))
             }
@@ -132,6 +152,11 @@ impl Payload {
             Subject::TokenRevocation(_) => Self::TokenRevocation(read(body)?),
             Subject::Secret(_) => Self::Secret(read(body)?),
             Subject::Address(_) => Self::Address(read(body)?),
+            Subject::Policies => Self::Policies(read(body)?),
+            Subject::Policy(_) => Self::Policy(read(body)?),
+            Subject::Target(_) => Self::Target(read(body)?),
+            Subject::Person(_) => Self::Person(read(body)?),
+            Subject::Order(_) => Self::Order(read(body)?),
             Subject::Unknown { .. } => Self::Unknown(subject, Blob(body.to_vec())),
         };
         if payload.subject() != subject {
@@ -162,6 +187,11 @@ impl Payload {
             Self::TokenRevocation(revocation) => revocation.more.understood("revocation", &[]),
             Self::Secret(secret) => secret.more.understood("shared secret", &[]),
             Self::Address(address) => address.more.understood("address", &[]),
+            Self::Policies(index) => index.more.understood("policy index", &[]),
+            Self::Policy(policy) => policy.more.understood("policy", &[]),
+            Self::Target(target) => target.more.understood("target", &[]),
+            Self::Person(person) => person.more.understood("person", &[]),
+            Self::Order(order) => order.more.understood("order", &[]),
             Self::Unknown(..) => Ok(()),
         }
     }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::SecretId;
 use crate::{
     codec::blob::Blob,
-    ids::{ClientId, DomainId, NodeId, RepositoryId, TokenId},
+    ids::{ClientId, DomainId, Hash, NodeId, OrderId, PublicKey, RepositoryId, TokenId},
     limits,
 };
 
@@ -30,6 +30,14 @@ pub enum Subject {
     MemberSecrets(ClientId),
     /// A domain's secrets, for admins.
     AdminSecrets(DomainId),
+    /// Which policies there are.
+    Policies,
+    /// One of them.
+    Policy(Hash),
+    /// Where alerts go.
+    Target(Hash),
+    /// What somebody may do who is no admin.
+    Person(PublicKey),
     /// The end of a client. Terminal.
     ClientRevocation(ClientId),
     /// The end of a token. Terminal.
@@ -38,6 +46,8 @@ pub enum Subject {
     Secret(SecretId),
     /// Where an orchestrator is reached.
     Address(NodeId),
+    /// What clients are to do once.
+    Order(OrderId),
     /// Something that only later programs know.
     Unknown {
         /// Its kind's number: none of those above.
@@ -58,7 +68,7 @@ pub enum Authors {
     Orchestrators,
     /// The orchestrator whose id the subject is.
     Itself,
-    /// Nobody yet: such records are refused.
+    /// Nobody, for a set of records: it refuses them.
     Nobody,
 }
 
@@ -104,10 +114,15 @@ impl Subject {
             Self::Token(id) => (66, SubjectId::of(&id.0)),
             Self::MemberSecrets(id) => (67, SubjectId::of(&id.0)),
             Self::AdminSecrets(id) => (68, SubjectId::of(&id.0)),
+            Self::Policies => (72, SubjectId::of(&[])),
+            Self::Policy(id) => (73, SubjectId::of(&id.0)),
+            Self::Target(id) => (74, SubjectId::of(&id.0)),
+            Self::Person(id) => (75, SubjectId::of(&id.0)),
             Self::ClientRevocation(id) => (128, SubjectId::of(&id.0)),
             Self::TokenRevocation(id) => (130, SubjectId::of(&id.0)),
             Self::Secret(id) => (160, SubjectId::of(&id.to_bytes())),
             Self::Address(id) => (192, SubjectId::of(&id.0)),
+            Self::Order(id) => (240, SubjectId::of(&id.0)),
             Self::Unknown { kind, id } => (*kind, *id),
         }
     }
@@ -146,6 +161,10 @@ impl TryFrom<(u32, Blob)> for Subject {
             66 => Self::Token(TokenId(whole(&id)?)),
             67 => Self::MemberSecrets(ClientId(whole(&id)?)),
             68 => Self::AdminSecrets(DomainId(whole(&id)?)),
+            72 => whole(&id).map(|[]| Self::Policies)?,
+            73 => Self::Policy(Hash(whole(&id)?)),
+            74 => Self::Target(Hash(whole(&id)?)),
+            75 => Self::Person(PublicKey(whole(&id)?)),
             128 => Self::ClientRevocation(ClientId(whole(&id)?)),
             130 => Self::TokenRevocation(TokenId(whole(&id)?)),
             160 => match whole(&id).ok().and_then(SecretId::from_bytes) {
@@ -153,6 +172,7 @@ impl TryFrom<(u32, Blob)> for Subject {
                 None => Self::Unknown { kind, id: SubjectId::new(&id).ok_or(WRONG)? },
             },
             192 => Self::Address(NodeId(whole(&id)?)),
+            240 => Self::Order(OrderId(whole(&id)?)),
             _ => Self::Unknown { kind, id: SubjectId::new(&id).ok_or(WRONG)? },
         })
     }

@@ -151,6 +151,13 @@ impl ClientStatus {
     pub const CUSTODY: u32 = 2;
     /// The extension, empty, of a client that is revoked until its recovery kit gives it other keys.
     pub const RECOVERABLE: u32 = 4;
+    /// The extension that has its `Health`.
+    pub const HEALTH: u32 = 6;
+
+    /// Whether it is protected. None if it has ended, or the orchestrator is of an older program.
+    pub fn health(&self) -> Option<super::Health> {
+        self.more.read("health", Self::HEALTH).ok().flatten()
+    }
 
     /// Who, beside its machine, can open its backups. None if it has never said so.
     pub fn custody(&self) -> Option<Custody> {

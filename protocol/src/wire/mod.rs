@@ -10,16 +10,17 @@
 
 mod admin;
 mod client;
+mod fleet;
 mod joining;
 mod keys;
 mod peer;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{admin::*, client::*, joining::*, keys::*, peer::*};
+pub use self::{admin::*, client::*, fleet::*, joining::*, keys::*, peer::*};
 use crate::{
     codec,
-    decided::{ClientAttest, Company, Enrollment, Lease, SnapshotRecord, Tenure, View, audit::AuditEntry},
+    decided::{Alert, ClientAttest, Company, Enrollment, Lease, SnapshotRecord, Tenure, View, audit::AuditEntry},
     failure::Failure,
     ids::SnapshotId,
     limits,
@@ -220,6 +221,22 @@ calls! {
     PutShare => PuttedShare(()),
     /// A client's shares, from it; or the one that a guest may read, and whose that is.
     ListShares => Shares(Shares),
+    /// What the next change of the policies begins with. From an admin.
+    GetPolicies => Policies(PolicyBase),
+    /// Changes the policies, unless somebody else has since. From an admin.
+    Amend => Amended(()),
+    /// How the policies were changed, oldest first. From who may look.
+    ListAmendments => Amendments(Page<Amendment>),
+    /// Says how the caller's runs went. From a client.
+    Tell => Told(()),
+    /// Gives an order. From who may.
+    PutOrder => PuttedOrder(()),
+    /// The orders, and what came of them. From who may look.
+    ListOrders => Orders(Page<OrderStatus>),
+    /// What is wrong, and who has been told. From who may look.
+    ListAlerts => Alerts(Page<Alert>),
+    /// Tells a target of something that is no alert. From an admin or an operator.
+    TestAlert => Tested(()),
 }
 
 /// One page of a list. The next page is asked for with what is last on this one.

@@ -6,7 +6,7 @@ use protocol::{crypto::sign, limits, wire};
 const DOCUMENT: &str = include_str!("../../WIRE.md");
 
 /// The sources whose types travel.
-const SOURCES: [(&str, &str); 36] = [
+const SOURCES: [(&str, &str); 43] = [
     ("wire/mod.rs", include_str!("../../src/wire/mod.rs")),
     ("wire/joining.rs", include_str!("../../src/wire/joining.rs")),
     ("wire/client.rs", include_str!("../../src/wire/client.rs")),
@@ -40,6 +40,13 @@ const SOURCES: [(&str, &str); 36] = [
     ("record/domain_secrets.rs", include_str!("../../src/record/domain_secrets.rs")),
     ("decided/custody.rs", include_str!("../../src/decided/custody.rs")),
     ("decided/share.rs", include_str!("../../src/decided/share.rs")),
+    ("record/policy.rs", include_str!("../../src/record/policy.rs")),
+    ("record/person.rs", include_str!("../../src/record/person.rs")),
+    ("record/order.rs", include_str!("../../src/record/order.rs")),
+    ("record/target.rs", include_str!("../../src/record/target.rs")),
+    ("decided/report.rs", include_str!("../../src/decided/report.rs")),
+    ("decided/alert.rs", include_str!("../../src/decided/alert.rs")),
+    ("wire/fleet.rs", include_str!("../../src/wire/fleet.rs")),
     ("format/escrow.rs", include_str!("../../src/format/escrow.rs")),
     ("share.rs", include_str!("../../src/share.rs")),
     ("control/ledger/parts.rs", include_str!("../../../actors/control/src/ledger/parts.rs")),
@@ -137,7 +144,7 @@ fn every_identifier_stands_in_the_document() {
         let row = format!("| `{name}` | {len} |");
         assert!(DOCUMENT.contains(&row), "WIRE.md lacks the row of an identifier: {row}");
     }
-    assert_eq!(count, 15, "this test reads `id!` line by line");
+    assert_eq!(count, 16, "this test reads `id!` line by line");
 }
 
 #[test]
@@ -204,6 +211,13 @@ fn every_constant_stands_in_the_document() {
         ("AUTHORITIES_MAX", limits::AUTHORITIES_MAX as usize),
         ("DEPOSITION_BYTES_MAX", limits::DEPOSITION_BYTES_MAX),
         ("ESCROWS_MAX", limits::ESCROWS_MAX),
+        ("AMENDMENTS_MAX", limits::AMENDMENTS_MAX),
+        ("REPORT_BYTES_MAX", limits::REPORT_BYTES_MAX),
+        ("ANSWERS_MAX", limits::ANSWERS_MAX),
+        ("ORDERS_MAX", limits::ORDERS_MAX),
+        ("ORDER_SECS_MAX", limits::ORDER_SECS_MAX as usize),
+        ("ALERTS_MAX", limits::ALERTS_MAX),
+        ("ALERT_CHANGES_MAX", limits::ALERT_CHANGES_MAX),
         ("SHARES_MAX", limits::SHARES_MAX),
         ("SHARE_BYTES_MAX", limits::SHARE_BYTES_MAX),
     ];

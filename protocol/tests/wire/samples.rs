@@ -1,5 +1,6 @@
 //! One of everything that is sent, made from fixed keys and numbers.
 
+mod fleet;
 mod keys;
 
 use protocol::{
@@ -154,7 +155,7 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
             }),
         ),
     ];
-    [first, keys::payloads()].concat()
+    [first, keys::payloads(), fleet::payloads()].concat()
 }
 
 pub fn record_of(payload: Payload) -> Record {
@@ -250,7 +251,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Keep", Command::Keep { client, keeper: KeeperKey([0x91; 32]) }),
         ("Attest", Command::Attest { client, repository: RepositoryId([0x22; 16]), attest: attest() }),
     ];
-    [first, keys::commands()].concat()
+    [first, keys::commands(), fleet::commands()].concat()
 }
 
 fn doubt() -> Doubt {
@@ -409,7 +410,7 @@ pub fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("Kept", Ok(Decided::Kept)),
         ("Attested", Ok(Decided::Attested)),
     ];
-    [first, keys::outcomes()].concat()
+    [first, keys::outcomes(), vec![("Noted", Ok(Decided::Noted))]].concat()
 }
 
 pub fn failures() -> Vec<(&'static str, Failure)> {
@@ -545,7 +546,10 @@ pub fn calls() -> Vec<(Request, Reply)> {
     };
     let decision = wire::Decision { index: 258, outcomes: vec![Ok(Decided::Closed), Err(Failure::fenced("why"))] };
     let token_id = token().id();
-    let is_later = |subject: &Subject| matches!(subject, Subject::MemberSecrets(_) | Subject::AdminSecrets(_));
+    let is_later = |subject: &Subject| {
+        use Subject::{AdminSecrets, MemberSecrets, Order, Person, Policies, Policy, Target};
+        matches!(subject, MemberSecrets(_) | AdminSecrets(_) | Policies | Policy(_) | Target(_) | Person(_) | Order(_))
+    };
     let first_subjects = subjects().into_iter().filter(|subject| !is_later(subject)).collect();
     let first = vec![
         (
@@ -649,7 +653,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
             }),
         ),
     ];
-    [first, keys::calls()].concat()
+    [first, keys::calls(), fleet::calls()].concat()
 }
 
 pub fn envelope(request: Request) -> Envelope {
@@ -684,7 +688,7 @@ pub fn all() -> Vec<(String, Vec<u8>)> {
     for (name, outcome) in outcomes() {
         add("outcome", name, codec::encode(&outcome));
     }
-    for (name, bytes) in keys::others() {
+    for (name, bytes) in keys::others().into_iter().chain(fleet::others()) {
         add("keys", name, bytes);
     }
     for (name, failure) in failures() {

@@ -1,0 +1,126 @@
+//! What is asked where a fleet is looked after: policies, reports, orders and alerts.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    codec::extensions::Extensions,
+    decided::{ClientReport, Concern, OrderAnswer},
+    ids::{ClientId, Hash, OrderId},
+    record::SignedRecord,
+    time::UnixMillis,
+};
+
+/// Asks which policies there are, as a majority knows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetPolicies {}
+
+/// What the next change of the policies begins with.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PolicyBase {
+    /// The hash of the index that was decided last.
+    pub decided: Option<Hash>,
+    /// The one that counts: that, or what was signed again since.
+    pub index: Option<SignedRecord>,
+}
+
+/// Changes the policies.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Amend {
+    /// The `decided` of its base.
+    pub after: Option<Hash>,
+    /// A `PolicyIndex`, signed by an admin, whose policies were submitted.
+    pub index: SignedRecord,
+}
+
+/// Asks how the policies were changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListAmendments {
+    /// Only what came after the change of this `entry`.
+    pub after: u64,
+}
+
+/// A change of the policies.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Amendment {
+    /// Counts them in this ledger, from 1.
+    pub entry: u64,
+    /// When, by decided time.
+    pub at: UnixMillis,
+    /// The `PolicyIndex`.
+    pub index: SignedRecord,
+}
+
+/// Says how the caller's runs went.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tell {
+    /// What it says.
+    pub report: Box<ClientReport>,
+}
+
+/// Gives an order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutOrder {
+    /// The `Order`.
+    pub order: SignedRecord,
+}
+
+/// Asks for the orders.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListOrders {
+    /// Only this one.
+    pub only: Option<OrderId>,
+    /// Only those that come after this one.
+    pub after: Option<OrderId>,
+}
+
+/// An order, and what came of it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderStatus {
+    /// Its id.
+    pub id: OrderId,
+    /// The `Order`.
+    pub order: SignedRecord,
+    /// How many of those for whom it is have done it.
+    pub done: u64,
+    /// How many have failed.
+    pub failed: u64,
+    /// How many have not answered.
+    pub waiting: u64,
+    /// Some of them with their names: those first that have failed, and then those that have not answered.
+    pub clients: Vec<(ClientId, String, Option<OrderAnswer>)>,
+}
+
+/// Asks for the alerts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListAlerts {
+    /// Only those whose condition's key comes after this.
+    pub after: Option<Hash>,
+}
+
+/// Has the callee tell a target of something that is no alert.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TestAlert {
+    /// Its name.
+    pub target: String,
+}
+
+/// Whether a client is protected, as an orchestrator judges it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Health {
+    /// Its tags, after what its own policy says of them.
+    pub tags: Vec<String>,
+    /// When its newest snapshot was decided that is complete and not known to lack anything.
+    pub newest: Option<UnixMillis>,
+    /// Whether orchestrators have found all that this needs.
+    pub is_present: bool,
+    /// How many of its snapshots cannot be restored whole.
+    pub lacking: u64,
+    /// How old the newest may be, in seconds. None: any age.
+    pub overdue_secs: Option<u64>,
+    /// What is wrong, the worst first.
+    pub concerns: Vec<Concern>,
+    /// What it has said last, but for its answers; and when, by decided time.
+    pub report: Option<(UnixMillis, ClientReport)>,
+    /// What later programs add.
+    pub more: Extensions,
+}
