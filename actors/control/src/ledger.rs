@@ -18,6 +18,7 @@ mod caller;
 mod custody;
 pub mod difference;
 mod doubts;
+mod fleet;
 mod found;
 mod lease;
 mod level;
@@ -36,8 +37,10 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use admit::Admitted;
 use attest::Keeping;
-pub use attest::Unattested;
+pub use attest::{Protection, Unattested};
 use audit::Audit;
+use fleet::Fleet;
+pub use fleet::{KeptOrder, Reported, check_report};
 use found::Import;
 pub use lease::OpenLease;
 use lease::{Chain, Wish};
@@ -93,6 +96,8 @@ pub struct Ledger {
     rotations: BTreeMap<DomainId, Rotation>,
     /// How many depositions and successions were decided.
     key_changes: u64,
+    /// Policies, orders and alerts.
+    fleet: Fleet,
 }
 
 /// One enrolled client.
@@ -112,13 +117,15 @@ struct Client {
     custody: Option<Custody>,
     /// What it lets others read.
     shares: Shares,
+    /// What it has said of its runs.
+    reported: Option<Reported>,
 }
 
 impl Client {
     /// One that has nothing yet.
     fn new(enrollment: Enrollment, welcomed: bool) -> Self {
-        let (machines, keeping, tenures, custody, shares) = Default::default();
-        Self { enrollment, welcomed, chains: BTreeMap::new(), machines, keeping, tenures, custody, shares }
+        let (machines, keeping, tenures, custody, shares, reported) = Default::default();
+        Self { enrollment, welcomed, chains: BTreeMap::new(), machines, keeping, tenures, custody, shares, reported }
     }
 }
 
@@ -150,6 +157,7 @@ impl Ledger {
             guests: BTreeMap::new(),
             rotations: BTreeMap::new(),
             key_changes: 0,
+            fleet: Fleet::default(),
         }
     }
 
@@ -229,6 +237,13 @@ impl Ledger {
             Command::Succeed { succession } => self.succeed(succession).map(Decided::Succeeded),
             Command::Rotate { secrets } => self.rotate(secrets).map(Decided::Rotated),
             Command::Offer { offer } => self.offer(offer).map(|()| Decided::Offered),
+            Command::Amend { after, index } => self.amend(*after, index).map(|()| Decided::Noted),
+            Command::Tell { client, report } => self.tell(client, report).map(|()| Decided::Noted),
+            Command::Order { order, person } => self.order(order, person.as_ref()).map(|()| Decided::Noted),
+            Command::Alert { changes } => {
+                changes.iter().for_each(|change| self.alert(place.index, change));
+                Ok(Decided::Noted)
+            }
         }
     }
 
@@ -358,6 +373,11 @@ impl Ledger {
     /// The newest complete snapshot of a client.
     pub fn snapshot_newest(&self, client: &ClientId) -> Option<&SnapshotRecord> {
         self.chains(client).filter_map(Chain::newest_whole).max_by_key(|snapshot| (snapshot.at, snapshot.commit.lease))
+    }
+
+    /// Whether members of a domain have stored anything in a repository.
+    pub fn has_stored(&self, repository: &RepositoryId, domain: &DomainId) -> bool {
+        self.reuse.contains_key(&(*repository, *domain))
     }
 
     /// A client that is to change.

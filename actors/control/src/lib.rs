@@ -5,13 +5,19 @@
 //! and every run replays.
 
 pub mod access;
+pub mod alerts;
 pub mod clocks;
 pub mod commits;
+pub mod health;
 pub mod index;
 pub mod keys;
 pub mod ledger;
 pub mod network;
+pub mod orders;
+pub mod policy;
 pub mod records;
+pub mod schedule;
+pub mod units;
 pub mod voting;
 
 pub use access::standing::{Standing, may};

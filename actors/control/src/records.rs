@@ -25,8 +25,8 @@ use protocol::{
     codec::DecodeError,
     ids::{ClientId, ClusterId, DomainId, Hash, NodeId, PublicKey, RepositoryId, TokenId},
     record::{
-        Authors, Domain, Keyset, NodeAddress, Orchestrator, Payload, Record, SecretId, SignedRecord, Storage, Subject,
-        TokenTerms, Version,
+        Authors, Domain, Keyset, NodeAddress, Orchestrator, Payload, Person, Record, SecretId, SignedRecord, Storage,
+        Subject, TokenTerms, Version,
     },
 };
 
@@ -413,6 +413,14 @@ impl RecordSet {
         let mut sealed: Vec<&Record> = self.about(subject).chain(left).collect();
         sealed.sort_by_key(|record| std::cmp::Reverse(record.version()));
         sealed
+    }
+
+    /// What somebody may do who is no admin. It may have expired.
+    pub fn person(&self, key: &PublicKey) -> Option<&Person> {
+        match self.winner(&Subject::Person(*key))?.payload() {
+            Payload::Person(person) => Some(person),
+            _ => None,
+        }
     }
 
     /// Whether a client was revoked for good.

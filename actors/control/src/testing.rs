@@ -256,3 +256,26 @@ pub fn commit_of(lease: &Lease, complete: bool) -> CommitFacts {
         bytes_stored: 1000,
     }
 }
+
+/// The records of these policies in their order, and last that of their index.
+pub fn policy_records(number: u64, policies: &crate::policy::Policies) -> Vec<Record> {
+    use protocol::record::{Policy, PolicyIndex};
+    let (mut index, mut records) = (PolicyIndex { number, ..PolicyIndex::default() }, Vec::new());
+    for (salt, (selector, layer)) in (0..).zip(policies) {
+        let policy = Policy { salt: [salt; 16], layer: layer.clone(), more: Default::default() };
+        index.policies.insert(selector.clone(), policy.hash());
+        records.push(record(ADMINS[0], 0, Payload::Policy(policy)));
+    }
+    records.push(record(ADMINS[0], number, Payload::Policies(index)));
+    records
+}
+
+/// Takes a ledger to the last level.
+pub fn raise(ledger: &mut Ledger) {
+    use protocol::decided::levels::{Levels, Statement};
+    let statement = Statement { cluster: cluster(), levels: Levels::OWN, more: Default::default() };
+    let statements: Vec<_> = ORCHESTRATORS.iter().map(|node| statement.sign(&signer(*node))).collect();
+    for level in ledger.level() + 1..=Levels::OWN.last {
+        apply(ledger, 1, Command::Raise { level, statements: statements.clone() }).unwrap();
+    }
+}

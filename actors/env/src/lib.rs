@@ -10,7 +10,9 @@ pub mod cache;
 pub mod clock;
 pub mod disk;
 pub mod files;
+pub mod host;
 pub mod net;
+pub mod notifier;
 pub mod store;
 
 use std::sync::Arc;
@@ -20,7 +22,9 @@ pub use cache::Cache;
 pub use clock::{Clock, Rng};
 pub use disk::Disk;
 pub use files::Files;
+pub use host::Host;
 pub use net::Net;
+pub use notifier::Notifier;
 pub use store::{ObjectStore, Storages, TicketedStore};
 
 /// Everything a node is given at its start.
@@ -42,4 +46,8 @@ pub struct Env {
     pub cache: Arc<dyn Cache>,
     /// Threads for work that computes or waits for a disk.
     pub blocking: Arc<dyn Blocking>,
+    /// Time zone, battery and actions.
+    pub host: Arc<dyn Host>,
+    /// Mail and webhooks.
+    pub notifier: Arc<dyn Notifier>,
 }

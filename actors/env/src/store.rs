@@ -79,12 +79,24 @@ pub trait TicketedStore: Send + Sync {
     /// One attempt to store `body` as the ticket says. The caller guarantees that
     /// the body has the ticket's hash; the length is checked here.
     async fn put(&self, ticket: &PutTicket, body: Bytes) -> Result<(), StoreError>;
+    /// The same, no faster than a throttle lets it.
+    async fn put_slowly(&self, ticket: &PutTicket, body: Bytes, throttle: Arc<dyn Throttle>) -> Result<(), StoreError> {
+        throttle.admit(body.len()).await;
+        self.put(ticket, body).await
+    }
     /// The path of the object that a request's address stands for: a `PutTicket`'s path, or a
     /// `ReadTicket`'s URL. None if it leads out of the repository.
     fn object_at(&self, address: &str) -> Option<String>;
     /// One attempt to read an object, or the bytes `range` of it. The result has
     /// exactly the length of the range, or is shorter only if the object is.
     async fn get(&self, ticket: &ReadTicket, range: Option<Range<u64>>) -> Result<Bytes, StoreError>;
+}
+
+/// Keeps all that is sent through it to a rate.
+#[async_trait]
+pub trait Throttle: Send + Sync {
+    /// Waits until so many bytes may go.
+    async fn admit(&self, bytes: usize);
 }
 
 /// The orchestrator's half: holds the credential.

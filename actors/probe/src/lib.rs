@@ -36,6 +36,8 @@ pub const ALWAYS_PPM: u32 = 1_000_000;
 pub const PATHS: &[&str] = &[
     "a client fails over",
     "another admin's rotation has come first",
+    "another admin's change of the policies has come first",
+    "an order was interrupted by a restart",
     "a chunk is waited for that is in no index segment yet",
     "a commit comes after its lease has ended",
     "a commit is proposed again after it was decided",

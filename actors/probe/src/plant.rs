@@ -176,5 +176,16 @@ named! {
         EscrowUnasked,
         /// A client goes on believing a root key that was followed by another.
         RootStays,
+        // The fleet.
+        /// A change of the policies is decided though another has come between.
+        EditOverwrites,
+        /// A client follows what is left when a policy is kept back.
+        PolicyWithheld,
+        /// A client carries out an order again after a restart.
+        OrderRepeated,
+        /// A client's word for its last backup counts as a snapshot.
+        ReportBelieved,
+        /// A target counts as told before it has been.
+        AlertNotedFirst,
     }
 }

@@ -11,7 +11,7 @@ use probe::Plant;
 use protocol::{
     failure::Failure,
     ids::{ClientId, NodeId, PublicKey},
-    record::Keyset,
+    record::{Keyset, Role, Subject},
     wire::{ListSnapshots, Request},
 };
 
@@ -26,6 +26,8 @@ pub enum Standing {
     Client(ClientId),
     /// An admin of the newest keyset.
     Admin(PublicKey),
+    /// Somebody to whom an admin has given a role. It may have expired.
+    Person(Role),
     /// A client that was revoked. It hears why, and nothing else.
     Revoked,
     /// Keys that a client had until its recovery kit gave it others. Likewise.
@@ -49,6 +51,9 @@ impl Standing {
             }
         }
         let Some(holder) = ledger.holder_of(key) else {
+            if let Some(role) = records.person(key).and_then(|person| person.role) {
+                return Self::Person(role);
+            }
             let owner = ledger.share(key).and_then(|(owner, _)| ledger.enrollment(&owner));
             return match owner.filter(|owner| !records.keys_revoked(&owner.client, owner.authority)) {
                 Some(owner) => Self::Guest(owner.client),
@@ -101,6 +106,9 @@ impl Standing {
             Self::Orchestrator(_) => "an orchestrator's",
             Self::Client(_) => "an enrolled client's",
             Self::Admin(_) => "an admin's",
+            Self::Person(Role::Viewer) => "a viewer's",
+            Self::Person(Role::Operator) => "an operator's",
+            Self::Person(Role::Owner(_)) => "that of one machine's owner",
             Self::Revoked => "a revoked client's",
             Self::Replaced => "one that a client had before",
             Self::Guest(_) => "that of a share",
@@ -122,10 +130,13 @@ fn newest_keyset<'a>(records: &'a RecordSet, ledger: &'a Ledger) -> Option<&'a K
 /// Whether someone of this standing may ask for this. What it may be given is
 /// looked at where the request is carried out.
 pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
-    use Standing::{Admin, Client, Guest, Orchestrator, Stranger};
+    use Standing::{Admin, Client, Guest, Orchestrator, Person, Stranger};
     if let Some(why) = standing.refusal() {
         return Err(Failure::denied(why));
     }
+    let may_look = matches!(standing, Admin(_) | Person(Role::Viewer | Role::Operator));
+    let may_run = matches!(standing, Admin(_) | Person(Role::Operator));
+    let is_owner = matches!(standing, Person(Role::Owner(_)));
     let (allowed, whom) = match request {
         // `Adopt` is proved by what is in it, not by who calls.
         Request::Hello(_) | Request::Adopt(_) | Request::Speak(_) => (true, "anyone"),
@@ -152,24 +163,32 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::Separate(_)
         | Request::Keep(_)
         | Request::Deposit(_)
-        | Request::PutShare(_) => (matches!(standing, Client(_)), "enrolled clients"),
-        Request::ListAttests(_) => (matches!(standing, Client(_) | Admin(_)), "clients and admins"),
+        | Request::PutShare(_)
+        | Request::Tell(_) => (matches!(standing, Client(_)), "enrolled clients"),
+        Request::ListAttests(_) => (may_look || matches!(standing, Client(_)), "clients and who may look"),
         Request::ListSnapshots(list) => (may_list(standing, list), "that client and admins"),
-        Request::Submit(_)
-        | Request::Status(_)
-        | Request::ListClients(_)
+        Request::ListClients(_) | Request::ListOrders(_) => (may_look || is_owner, "admins and people with a role"),
+        Request::GetRecords(_) => {
+            (matches!(standing, Admin(_) | Orchestrator(_) | Person(_)), "admins and people with a role")
+        }
+        Request::PutOrder(_) => (may_run || is_owner, "admins, operators and owners"),
+        Request::TestAlert(_) => (may_run, "admins and operators"),
+        Request::Status(_)
         | Request::ListTokens(_)
-        | Request::Found(_)
-        | Request::Import(_)
         | Request::Inspect(_)
         | Request::Examine(_)
+        | Request::ListAmendments(_)
+        | Request::ListAlerts(_) => (may_look, "admins, operators and viewers"),
+        Request::Submit(_)
+        | Request::Found(_)
+        | Request::Import(_)
+        | Request::GetPolicies(_)
+        | Request::Amend(_)
         | Request::ListAudit(_)
         | Request::SetTime(_)
         | Request::ListTenures(_)
         | Request::Rotate(_) => (matches!(standing, Admin(_)), "admins"),
-        Request::PutRelease(_) | Request::GetRecords(_) => {
-            (matches!(standing, Admin(_) | Orchestrator(_)), "admins and orchestrators")
-        }
+        Request::PutRelease(_) => (matches!(standing, Admin(_) | Orchestrator(_)), "admins and orchestrators"),
         Request::Raft(_)
         | Request::Propose(_)
         | Request::ReadIndex(_)
@@ -188,8 +207,20 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
 fn may_list(standing: &Standing, list: &ListSnapshots) -> bool {
     match (standing, list.client) {
         (Standing::Client(_) | Standing::Guest(_), None) => true,
-        (Standing::Client(caller), Some(client)) => *caller == client,
-        (Standing::Admin(_), _) => true,
+        (Standing::Client(own) | Standing::Person(Role::Owner(own)), Some(client)) => *own == client,
+        (Standing::Admin(_) | Standing::Person(Role::Viewer | Role::Operator), _) => true,
+        _ => false,
+    }
+}
+
+/// Whether someone of this standing who asks for records is shown those about a subject: people see no secret, sealed or not.
+pub fn may_see(standing: &Standing, subject: &Subject) -> bool {
+    match (standing, subject) {
+        (Standing::Admin(_) | Standing::Orchestrator(_), _) | (_, Subject::Keyset | Subject::Address(_)) => true,
+        (Standing::Person(Role::Viewer | Role::Operator), _) => matches!(
+            subject,
+            Subject::Domain(_) | Subject::Storage(_) | Subject::Policies | Subject::Policy(_) | Subject::Person(_)
+        ),
         _ => false,
     }
 }

@@ -15,6 +15,7 @@ use protocol::{
     format::keys::KeeperKey,
     ids::{ClientId, DomainId, RepositoryId, SnapshotId},
     limits,
+    time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 
@@ -69,6 +70,19 @@ pub struct Unattested {
     pub fresh: Vec<SnapshotRecord>,
     /// Those that lacked something and may not any more, the newest first.
     pub again: Vec<SnapshotRecord>,
+}
+
+/// What a client would get back.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Protection {
+    /// When its newest snapshot was decided that is complete and not known to lack anything, by right clocks.
+    pub newest: Option<UnixMillis>,
+    /// Whether all that this needs was found to be there.
+    pub is_present: bool,
+    /// How many of its snapshots lack something.
+    pub lacking: u64,
+    /// Whether a later one than the newest is among them.
+    pub is_behind: bool,
 }
 
 /// The snapshots that are looked at: the newest, as many as can be named as lacking something.
@@ -165,6 +179,34 @@ impl Ledger {
             });
             attests.collect::<Vec<_>>()
         })
+    }
+
+    /// What a client would get back.
+    pub fn protection(&self, client: &ClientId) -> Protection {
+        let (mut protection, mut newest_lacking) = (Protection::default(), None);
+        let Some(holder) = self.clients.get(client) else { return protection };
+        for (repository, chain) in &holder.chains {
+            let attest = holder.keeping.attests.get(repository);
+            let lacking = attest.map_or(&[][..], |attest| &attest.lacking);
+            protection.lacking += lacking.len() as u64;
+            for snapshot in chain.snapshots.values().rev().filter(|snapshot| snapshot.commit.complete) {
+                let at = Some(self.time.corrected(snapshot.at));
+                if lacking.iter().any(|lacking| lacking.snapshot == snapshot.id) {
+                    newest_lacking = newest_lacking.max(at);
+                    continue;
+                }
+                let reuse = self.reuse.get(&(*repository, holder.enrollment.domain));
+                let counts =
+                    |attest: &Attest| reuse.is_none_or(|it| it.has_room() && attest.epoch >= it.doubts.newest_shared());
+                if at > protection.newest {
+                    protection.newest = at;
+                    protection.is_present =
+                        attest.is_some_and(|it| counts(it) && it.through >= snapshot.commit.sequence);
+                }
+                break;
+            }
+        }
+        Protection { is_behind: newest_lacking > protection.newest, ..protection }
     }
 
     /// Of which clients, from this one on, snapshots are to be looked at. Not while what they have stored waits to be

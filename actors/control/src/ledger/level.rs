@@ -98,7 +98,12 @@ impl Ledger {
 
     /// Notes whether an entry is more than notes of backups.
     pub(super) fn note_changed(&mut self, index: u64, entry: &Entry) {
-        let quiet = |command: &Command| matches!(command, Command::NoteBackup { .. } | Command::Attest { .. });
+        let quiet = |command: &Command| {
+            matches!(
+                command,
+                Command::NoteBackup { .. } | Command::Attest { .. } | Command::Tell { .. } | Command::Alert { .. }
+            )
+        };
         if self.level() >= levels::BACKUPS_NOTED && !entry.commands.iter().all(quiet) {
             self.later.changed = Some(index);
         }

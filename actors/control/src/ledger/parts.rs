@@ -15,7 +15,7 @@ use std::{
 use protocol::{
     codec::{self, DecodeError},
     decided::{SnapshotRecord, audit::AuditEntry, levels},
-    ids::{ClientId, ClusterId, DomainId, LeaseId, RepositoryId, TokenId},
+    ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, OrderId, RepositoryId, TokenId},
     names::ObjectName,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -56,6 +56,12 @@ pub enum PartKey {
     KeyChanges,
     /// The newest generation of a domain. Level 3.
     Rotation(DomainId),
+    /// A change of the policies. Level 4.
+    Amendment(u64),
+    /// An order. Level 4.
+    Order(OrderId),
+    /// An alert. Level 4.
+    Alert(Hash),
 }
 
 /// What there is of a client.
@@ -75,6 +81,8 @@ pub enum OfClient {
     Custody,
     /// What it shares. Level 3.
     Shares,
+    /// What it has said of its runs. Level 4.
+    Reported,
 }
 
 /// What there is of what is shared. Objects are divided by the first byte of their SHA-256, lost leases by that of
@@ -106,8 +114,7 @@ impl Ledger {
         &'a self,
         before: Option<&'a Self>,
     ) -> impl Iterator<Item = (PartKey, Option<Vec<u8>>)> + 'a {
-        let tokens = differing(before.map(|before| &before.tokens), &self.tokens);
-        let tokens = tokens.map(|(id, _, now)| (PartKey::Token(*id), now.map(codec::encode)));
+        let tokens = each(before.map(|before| &before.tokens), &self.tokens, PartKey::Token);
         let clients = differing(before.map(|before| &before.clients), &self.clients);
         let clients = clients.flat_map(|(id, before, now)| {
             let parts = |client: Option<&Arc<Client>>| client.map(|client| client.parts(*id)).unwrap_or_default();
@@ -121,7 +128,11 @@ impl Ledger {
         });
         let of_cluster = before.map(Self::of_cluster).unwrap_or_default();
         let of_keys = changed(before.map(Self::of_keys).unwrap_or_default(), self.of_keys());
-        changed(of_cluster, self.of_cluster()).into_iter().chain(tokens).chain(clients).chain(reuse).chain(of_keys)
+        let fleet = each(before.map(|before| &before.fleet.amendments), &self.fleet.amendments, PartKey::Amendment)
+            .chain(each(before.map(|before| &before.fleet.orders), &self.fleet.orders, PartKey::Order))
+            .chain(each(before.map(|before| &before.fleet.alerts), &self.fleet.alerts, PartKey::Alert));
+        let first = changed(of_cluster, self.of_cluster()).into_iter().chain(tokens);
+        first.chain(clients).chain(reuse).chain(of_keys).chain(fleet)
     }
 
     /// Takes a part of another ledger. All of them make an empty one equal to that, if those of a client come in order.
@@ -157,6 +168,10 @@ impl Ledger {
             PartKey::Client(id, OfClient::Tenure(_)) => self.put_tenure(&id, read(bytes)?).ok_or_else(no_client)?,
             PartKey::Client(id, OfClient::Custody) => self.client_mut(&id)?.custody = Some(read(bytes)?),
             PartKey::Client(id, OfClient::Shares) => self.put_shares(&id, read(bytes)?).ok_or_else(no_client)?,
+            PartKey::Client(id, OfClient::Reported) => self.client_mut(&id)?.reported = Some(read(bytes)?),
+            PartKey::Amendment(entry) => _ = self.fleet.amendments.insert(entry, read(bytes)?),
+            PartKey::Order(id) => _ = self.fleet.orders.insert(id, read(bytes)?),
+            PartKey::Alert(key) => _ = self.fleet.alerts.insert(key, read(bytes)?),
             PartKey::KeyChanges => self.key_changes = read(bytes)?,
             PartKey::Rotation(domain) => _ = self.rotations.insert(domain, read(bytes)?),
             PartKey::Reuse(repository, domain, part) => {
@@ -192,7 +207,7 @@ impl Ledger {
 
 impl Client {
     fn parts(&self, id: ClientId) -> Parts {
-        let Self { enrollment, welcomed, machines, chains, keeping, tenures, custody, shares } = self;
+        let Self { enrollment, welcomed, machines, chains, keeping, tenures, custody, shares, reported } = self;
         let enrollment = codec::encode(&(enrollment, welcomed, machines));
         let mut parts = Parts::from([(PartKey::Client(id, OfClient::Enrollment), enrollment)]);
         if !keeping.is_empty() {
@@ -202,6 +217,7 @@ impl Client {
         parts.extend(tenures.iter().map(|tenure| part(OfClient::Tenure(tenure.number), codec::encode(tenure))));
         parts.extend(custody.iter().map(|custody| part(OfClient::Custody, codec::encode(custody))));
         parts.extend((*shares != Shares::default()).then(|| part(OfClient::Shares, codec::encode(shares))));
+        parts.extend(reported.iter().map(|reported| part(OfClient::Reported, codec::encode(reported))));
         for (repository, Chain { lease, snapshots, left, attempts }) in chains {
             let chain = codec::encode(&(lease, left, attempts));
             parts.insert(PartKey::Client(id, OfClient::Chain(*repository)), chain);
@@ -274,6 +290,15 @@ fn differing<'a, K: Ord, V: PartialEq>(
     let gone = gone.map(|(key, was)| (key, Some(was), None));
     let there = now.iter().map(move |(key, is)| (key, before.and_then(|before| before.get(key)), Some(is)));
     gone.chain(there.filter(|(_, was, is)| was != is))
+}
+
+/// The same where each is a part.
+fn each<'a, K: Ord + Copy, V: PartialEq + Serialize>(
+    before: Option<&'a BTreeMap<K, V>>,
+    now: &'a BTreeMap<K, V>,
+    key: fn(K) -> PartKey,
+) -> impl Iterator<Item = (PartKey, Option<Vec<u8>>)> {
+    differing(before, now).map(move |(id, _, now)| (key(*id), now.map(codec::encode)))
 }
 
 fn changed(mut before: Parts, now: Parts) -> Vec<(PartKey, Option<Vec<u8>>)> {

@@ -1,6 +1,7 @@
 mod attest;
 mod audit;
 mod events;
+mod fleet;
 mod founding;
 mod keys;
 mod level;

@@ -168,6 +168,11 @@ impl Ledger {
         self.time.decided()
     }
 
+    /// The date that something should have to which the log gave this one.
+    pub fn corrected(&self, date: UnixMillis) -> UnixMillis {
+        self.time.corrected(date)
+    }
+
     /// When a lease ends, by the clocks.
     pub(super) fn expires(&self, lease: &OpenLease) -> UnixMillis {
         let lasts = lease.expires.since(lease.granted);

@@ -12,7 +12,7 @@
 use std::{
     ffi::{OsStr, OsString},
     io::{self, Read as _},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use env::files::{Directory, Kind, Metadata, Name, SourceFile, Xattr};
@@ -45,12 +45,52 @@ pub struct Rules {
     pub if_present: Vec<OsString>,
     /// Whether files named `.nuthatchignore` mean nothing.
     pub no_ignore_files: bool,
+    /// Files that are longer than this, in bytes.
+    pub largest_file: Option<u64>,
+    /// What else is left out at and below some paths, each after those that it is in: the deepest counts. Their patterns
+    /// are tried on absolute paths, where those above say nothing.
+    pub places: Vec<(PathBuf, Rules)>,
+}
+
+/// The rules of places, ready to be tried.
+pub(crate) struct Places(Vec<(PathBuf, Rules, Matcher)>);
+
+impl Places {
+    /// Those that hold at a path.
+    pub fn at(&self, path: &Path) -> Option<(&Rules, &Matcher)> {
+        self.0.iter().rfind(|(place, ..)| path.starts_with(place)).map(|(_, rules, matcher)| (rules, matcher))
+    }
+
+    /// What their patterns say of an absolute path: whether it is left out, and by which.
+    pub fn decide(&self, path: &Path, is_dir: bool) -> Option<(bool, &str)> {
+        match self.at(path)?.1.patterns.matched(path.strip_prefix("/").ok()?, is_dir) {
+            Match::None => None,
+            Match::Ignore(pattern) => Some((true, pattern.original())),
+            Match::Whitelist(pattern) => Some((false, pattern.original())),
+        }
+    }
 }
 
 impl Rules {
     /// Refuses patterns that make no sense, and more than can be tried on every name.
     pub fn check(&self) -> Result<(), RepoError> {
-        self.matcher().map(drop)
+        self.matcher().and_then(|_| self.ready()).map(drop)
+    }
+
+    /// The pattern of a place that decides on a path within a source, and whether it leaves it out. What is in a
+    /// directory that is left out is not looked at.
+    pub fn pattern_on(&self, source: &Path, path: &Path, is_dir: bool) -> Result<Option<(bool, String)>, RepoError> {
+        let places = self.ready()?;
+        let way: Vec<&Path> = path.ancestors().take_while(|above| *above != source).collect();
+        let mut said = way.iter().rev().map(|step| places.decide(step, is_dir || *step != path));
+        let last = said.clone().next_back().flatten();
+        let decided = said.find(|said| said.is_some_and(|(is_out, _)| is_out)).unwrap_or(last);
+        Ok(decided.map(|(is_out, pattern)| (is_out, pattern.into())))
+    }
+
+    pub(crate) fn ready(&self) -> Result<Places, RepoError> {
+        let ready = |(path, rules): &(PathBuf, Self)| Ok((path.clone(), rules.clone(), rules.matcher()?));
+        self.places.iter().map(ready).collect::<Result<_, _>>().map(Places)
     }
 
     pub(crate) fn matcher(&self) -> Result<Matcher, RepoError> {
@@ -79,6 +119,14 @@ impl Rules {
         ];
         all.extend(options.iter().filter(|(asked, _)| *asked).map(|(_, option)| (*option).into()));
         all.extend(self.if_present.iter().map(|name| format!("--exclude-if-present {}", name.to_string_lossy())));
+        all.extend(self.largest_file.map(|bytes| format!("largest_file={bytes}B")));
+        let mut above = Vec::new();
+        for (path, rules) in &self.places {
+            // Most of it is said of the first already.
+            let said: Vec<String> = rules.describe().into_iter().filter(|one| !above.contains(one)).collect();
+            all.extend((!said.is_empty()).then(|| format!("[{}: {}]", path.display(), said.join(" "))));
+            above.extend(said.into_iter().filter(|_| path.parent().is_none()));
+        }
         all
     }
 }

@@ -63,7 +63,8 @@ fn the_newest_keyset_counts_whichever_way_it_came() {
     }
 }
 
-/// Whom the table lets through: O orchestrators, C clients, G guests, A admins, S strangers.
+/// Whom the table lets through: O orchestrators, C clients, G guests, A admins, S strangers; and of people with a role
+/// V viewers, U operators, W the owner of client 0.
 fn table() -> Vec<(Request, &'static str)> {
     let token = TokenId([1; 32]);
     let lease = LeaseId { incarnation: 0, index: 1 };
@@ -82,9 +83,9 @@ fn table() -> Vec<(Request, &'static str)> {
     };
     let list = |client| Request::from(ListSnapshots { client, after: None });
     vec![
-        (Hello { agent: "test".into() }.into(), "OCGAS"),
-        (Adopt { keyset: signed.clone(), root: key(ROOT), proof: Hash::default() }.into(), "OCGAS"),
-        (Speak {}.into(), "OCGAS"),
+        (Hello { agent: "test".into() }.into(), "OCGASVUW"),
+        (Adopt { keyset: signed.clone(), root: key(ROOT), proof: Hash::default() }.into(), "OCGASVUW"),
+        (Speak {}.into(), "OCGASVUW"),
         (Redeem { redemption: signed.head.clone() }.into(), "CS"),
         (Release { token }.into(), "C"),
         (Acknowledge { token }.into(), "C"),
@@ -101,16 +102,16 @@ fn table() -> Vec<(Request, &'static str)> {
         (Appear { presence: Presence { last: None, next: MarkId([1; 16]), host: "host".into() } }.into(), "C"),
         (Separate { separation: signed.head.clone() }.into(), "C"),
         (Keep { keeper: protocol::format::keys::KeeperKey([1; 32]) }.into(), "C"),
-        (ListAttests { after: None, lacking: false }.into(), "CA"),
-        (list(None), "CGA"),
-        (list(Some(client(0))), "CA"),
-        (list(Some(client(1))), "A"),
+        (ListAttests { after: None, lacking: false }.into(), "CAVU"),
+        (list(None), "CGAVU"),
+        (list(Some(client(0))), "CAVUW"),
+        (list(Some(client(1))), "AVU"),
         (Submit { records: vec![signed.clone()] }.into(), "A"),
         (PutRelease { token, value: [0; 32], expires: UnixMillis(1) }.into(), "OA"),
-        (Status {}.into(), "A"),
-        (ListClients { after: None }.into(), "A"),
-        (ListTokens { after: None }.into(), "A"),
-        (GetRecords::about(vec![]).into(), "OA"),
+        (Status {}.into(), "AVU"),
+        (ListClients { after: None }.into(), "AVUW"),
+        (ListTokens { after: None }.into(), "AVU"),
+        (GetRecords::about(vec![]).into(), "OAVUW"),
         (Raft { to: 1, message: vec![] }.into(), "O"),
         (Propose { commands: vec![] }.into(), "O"),
         (ReadIndex {}.into(), "O"),
@@ -121,8 +122,8 @@ fn table() -> Vec<(Request, &'static str)> {
         (Moved { to: "192.0.2.9:7300".into() }.into(), "O"),
         (Found { charter: signed.head.clone() }.into(), "A"),
         (Import { from: 0, items: vec![] }.into(), "A"),
-        (Inspect {}.into(), "A"),
-        (Examine {}.into(), "A"),
+        (Inspect {}.into(), "AVU"),
+        (Examine {}.into(), "AVU"),
         (ListAudit { after: 0 }.into(), "A"),
         (SetTime { check: signed.head.clone() }.into(), "A"),
         (Deposit { deposition: signed.head.clone() }.into(), "C"),
@@ -133,6 +134,14 @@ fn table() -> Vec<(Request, &'static str)> {
         (Rotate { secrets: signed.clone() }.into(), "A"),
         (PutShare { offer: signed.head.clone() }.into(), "C"),
         (ListShares {}.into(), "CG"),
+        (GetPolicies {}.into(), "A"),
+        (Amend { after: None, index: signed.clone() }.into(), "A"),
+        (ListAmendments { after: 0 }.into(), "AVU"),
+        (Tell { report: Box::default() }.into(), "C"),
+        (PutOrder { order: signed.clone() }.into(), "AUW"),
+        (ListOrders { only: None, after: None }.into(), "AVUW"),
+        (ListAlerts { after: None }.into(), "AVU"),
+        (TestAlert { target: "ops".into() }.into(), "AU"),
     ]
 }
 
@@ -144,6 +153,9 @@ fn everyone_may_what_the_table_says_and_nothing_else() {
         ('A', Standing::Admin(key(ADMINS[0]))),
         ('S', Standing::Stranger),
         ('G', Standing::Guest(client(0))),
+        ('V', Standing::Person(Role::Viewer)),
+        ('U', Standing::Person(Role::Operator)),
+        ('W', Standing::Person(Role::Owner(client(0)))),
         ('R', Standing::Revoked),
         ('P', Standing::Replaced),
     ];
@@ -182,7 +194,7 @@ fn the_document_has_the_same_table() {
         let row =
             document.lines().map(|line| line.split(" | ").collect::<Vec<_>>()).find(|row| row.get(1) == Some(&&*call));
         match row.unwrap_or_else(|| panic!("WIRE.md has no row of {name}"))[3] {
-            "all" => "OCGAS".chars().collect(),
+            "all" => "OCGASVUW".chars().collect(),
             letters => letters.chars().filter(|letter| *letter != ' ').collect(),
         }
     };

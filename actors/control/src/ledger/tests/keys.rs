@@ -3,7 +3,7 @@
 use protocol::{
     codec::blob::Blob,
     crypto::sealed::{SealedBox, SealedToMany},
-    decided::{ClientKeys, Custody, Deposition, KitProof, Offer, Share, Succession, levels},
+    decided::{ClientKeys, Custody, Deposition, KitProof, Offer, Share, Succession},
     format::{escrow::EscrowKey, keys::KeeperKey, kit::SealedRing},
     ids::SealingKey,
     limits,
@@ -11,7 +11,7 @@ use protocol::{
 };
 
 use super::*;
-use crate::{RecordSet, Standing};
+use crate::{RecordSet, Standing, testing::raise};
 
 /// The kit of every client of the tests, and another.
 const KITS: [Kit; 2] = [Kit([5; 32]), Kit([6; 32])];
@@ -23,16 +23,8 @@ fn ledger() -> Ledger {
     ledger
 }
 
-fn raise(ledger: &mut Ledger) {
-    let statement = levels::Statement { cluster: cluster(), levels: levels::Levels::OWN, more: Default::default() };
-    let statements: Vec<_> = ORCHESTRATORS.iter().map(|node| statement.sign(&signer(*node))).collect();
-    for level in ledger.level() + 1..=levels::Levels::OWN.last {
-        apply(ledger, 1, Command::Raise { level, statements: statements.clone() }).unwrap();
-    }
-}
-
 /// Applies a command, and sees that a disk which is told what has changed has the same ledger.
-fn decide(ledger: &mut Ledger, command: Command) -> Outcome {
+pub(super) fn decide(ledger: &mut Ledger, command: Command) -> Outcome {
     let (before, mut stored) = (ledger.clone(), Stored::new(ledger));
     let outcome = apply(ledger, 1, command);
     stored.follow(Some(&before), ledger);

@@ -9,6 +9,7 @@
 
 mod former;
 mod frame;
+mod leaving;
 mod links;
 mod reading;
 mod settling;
@@ -51,7 +52,7 @@ use crate::{
         known::KnownChunks,
         parent::Parents,
         plan::Plan,
-        rules::{Matcher, Rules},
+        rules::{Matcher, Places, Rules},
     },
     buffers::Buffers,
     chunker::Cutter,
@@ -128,6 +129,7 @@ pub struct Scanner {
     progress: Arc<Progress>,
     rules: Rules,
     matcher: Matcher,
+    places: Places,
     /// The directory being walked.
     path: PathBuf,
     stack: Vec<Frame>,
@@ -161,6 +163,7 @@ impl Scanner {
             buffers,
             progress,
             matcher: rules.matcher()?,
+            places: rules.ready()?,
             rules,
             path: PathBuf::from("/"),
             stack: Vec::new(),

@@ -18,7 +18,8 @@ use protocol::{
 
 use super::{
     Need, Scanner, Step, describe,
-    frame::{Frame, Patterns, Told, Waiting, Within, below},
+    frame::{Frame, Told, Waiting, Within},
+    leaving::ANY_NAME,
     taking::{Taking, unchanged},
     xattrs_len,
 };
@@ -27,20 +28,14 @@ use crate::{
         batch::Item,
         parent::{Before, Parents},
         plan::Plan,
-        rules::{self, IGNORE_FILE, Matcher},
     },
     paths,
 };
 
-/// The longest that all patterns may be that hold at one place: ready to be tried, they take ten times
-/// as much memory.
-const PATTERNS_BYTES_MAX: usize = 4 * limits::EXCLUDES_BYTES_MAX;
 /// Names of one directory by which nothing is found, and that are looked for again.
 const UNFOUND_MAX: usize = 1000;
 /// Why something is not backed up that is there until it is opened, as what is mounted on demand.
 const AWAY: &str = "it cannot be opened: is its disk, or the machine that has it, away?";
-/// A name that only patterns match that mean every name.
-const ANY_NAME: &str = "\u{1}\u{2}\u{1}\u{2}\u{1}";
 
 impl Scanner {
     /// Opens the root directory.
@@ -104,7 +99,7 @@ impl Scanner {
                 self.visit_named(&*here, path, name, plan, metadata, before);
             }
             (Ok((here, metadata)), told) => {
-                let is_left_out = self.is_left_out(&path, metadata.kind == Kind::Directory);
+                let is_left_out = self.is_left_out(&path, &metadata);
                 self.skipped.excluded += u64::from(is_left_out);
                 match told.map(|told| told.plan) {
                     // It leads to a source, which is walked all the same.
@@ -343,82 +338,6 @@ impl Scanner {
             self.problem(path, "the directories are nested too deeply");
         }
         fits
-    }
-
-    /// The names in a directory that are to be visited, sorted. The next frame is to be this
-    /// directory's.
-    fn list(&mut self, path: &Path, directory: &dyn Directory, metadata: &Metadata) -> io::Result<Names> {
-        // A source that is one itself is meant. Only directories tell: an overlay shows its files with the
-        // devices of its layers.
-        let is_elsewhere = self.within.last().is_some_and(|within| within.device != metadata.device);
-        if is_elsewhere && (self.rules.one_file_system || directory.is_virtual().unwrap_or(false)) {
-            self.skipped.excluded += 1;
-            return Ok(Names::default());
-        }
-        let mut names = directory.names()?;
-        names.sort();
-        if let Some(tag) = rules::tag(&self.rules, directory, metadata, |name| names.has(name)) {
-            self.skipped.excluded += names.len() as u64 - 1;
-            names = [tag].into_iter().collect();
-        }
-        if !self.rules.no_ignore_files && names.has(IGNORE_FILE.as_ref()) {
-            self.read_patterns(path, directory, metadata);
-        }
-        Ok(names)
-    }
-
-    fn read_patterns(&mut self, above: &Path, directory: &dyn Directory, metadata: &Metadata) {
-        let path = above.join(IGNORE_FILE);
-        let held: usize = self.patterns.iter().map(|patterns| patterns.matcher.len).sum();
-        match Matcher::of_file(directory, metadata, IGNORE_FILE) {
-            Ok((matcher, _)) if held + matcher.len > PATTERNS_BYTES_MAX => {
-                self.problem(
-                    &path,
-                    "its patterns are not used: those of the directories above it are too long already",
-                );
-            }
-            Ok((matcher, wrong)) => {
-                wrong.into_iter().for_each(|reason| self.problem(&path, reason));
-                let path_len = above.as_os_str().len();
-                self.patterns.push(Patterns { depth: self.stack.len() + 1, path_len, matcher });
-            }
-            Err(error) => self.problem(&path, format!("its patterns are not used: {}", describe(&error))),
-        }
-    }
-
-    /// Whether the rules leave out something within a source.
-    fn is_left_out(&self, path: &Path, is_dir: bool) -> bool {
-        let general = || {
-            // One source may be within another: the patterns are relative to the outer one in both.
-            let path = below(path, self.within.first()?.path_len);
-            let pattern = self.matcher.pattern_against(path, is_dir)?;
-            let mut overruled = self.within.iter().flat_map(|source| &source.overruled);
-            Some(overruled.all(|overruled| overruled != pattern))
-        };
-        self.said_by_files(path, is_dir).or_else(general).unwrap_or(false)
-    }
-
-    /// Whether patterns in files leave something out. None if they say nothing.
-    fn said_by_files(&self, path: &Path, is_dir: bool) -> Option<bool> {
-        let from = self.within.iter().rfind(|source| source.is_apart).map_or(0, |source| source.depth);
-        let holding = self.patterns.iter().rev().take_while(|patterns| patterns.depth >= from);
-        let mut said = holding.map(|patterns| patterns.matcher.leaves_out(below(path, patterns.path_len), is_dir));
-        said.find_map(|said| said)
-    }
-
-    /// The general patterns that leave out a source which is within another, a directory on the way to it, or all
-    /// that is in it.
-    fn overruled_by(&self, source: &Path) -> Vec<String> {
-        let Some(outer) = self.within.first() else { return Vec::new() };
-        let source = below(source, outer.path_len);
-        let mut looks: Vec<(PathBuf, bool)> =
-            source.ancestors().filter(|way| !way.as_os_str().is_empty()).map(|way| (way.into(), true)).collect();
-        // Of patterns that mean the same names, only the last is told.
-        for content in [ANY_NAME.into(), format!(".{ANY_NAME}"), format!("{ANY_NAME}/{ANY_NAME}")] {
-            looks.extend([true, false].map(|is_dir| (source.join(&content), is_dir)));
-        }
-        let patterns = looks.iter().filter_map(|(path, is_dir)| self.matcher.pattern_against(path, *is_dir));
-        patterns.map(str::to_owned).collect()
     }
 
     fn file(&mut self, path: PathBuf, name: Blob, metadata: Metadata, mut before: Vec<Entry>) {

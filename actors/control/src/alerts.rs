@@ -1,0 +1,150 @@
+//! What becomes of alerts, and who has to hear of them.
+//!
+//! Invariant: a target has heard of something only once the log says so. So whoever leads next tells it again, rather
+//! than nobody; and an alert goes only when all have heard that it is over, or have not answered for a week.
+
+use std::collections::BTreeMap;
+
+use protocol::{
+    decided::{Alert, AlertChange, Condition},
+    ids::Hash,
+    limits,
+    record::{Channel, Payload, Subject, Target},
+    time::UnixMillis,
+};
+
+use crate::{Ledger, RecordSet};
+
+/// How long it is tried to tell that an alert is over.
+const OVER_SECS: u64 = 7 * 24 * 3600;
+
+impl RecordSet {
+    /// Where alerts and heartbeats go.
+    pub fn targets(&self) -> impl Iterator<Item = (&Target, &Channel)> {
+        let all = Subject::Target(Hash([0; 32]))..=Subject::Target(Hash([u8::MAX; 32]));
+        self.winners_in(all).filter_map(|record| match record.payload() {
+            Payload::Target(target) => Some((target, target.channel.as_ref()?)),
+            _ => None,
+        })
+    }
+}
+
+/// Whether a target is to hear of a condition.
+pub fn hears(target: &Target, condition: &Condition) -> bool {
+    let (matcher, concern) = (&target.matcher, &condition.concern);
+    let is_anybodys = condition.client.is_none() || condition.notify.iter().any(|name| name == "*");
+    !matches!(target.channel, None | Some(Channel::Heartbeat { .. }))
+        && concern.severity >= matcher.severity
+        && (matcher.kinds.is_empty() || matcher.kinds.contains(&concern.kind))
+        && (matcher.tags.is_empty() || matcher.tags.iter().any(|tag| condition.tags.contains(tag)))
+        && (condition.notify.contains(&target.name) || is_anybodys && !matcher.only_named)
+}
+
+/// Whether a target has yet to hear how an alert is now.
+pub fn is_owed(target: &Target, alert: &Alert) -> bool {
+    hears(target, &alert.condition) && !alert.told.contains(&target.name)
+}
+
+/// What has to change for the ledger's alerts to be of these conditions, which are by their keys. Of the kinds that are
+/// `unknown` just now none is over.
+pub fn changes(
+    ledger: &Ledger,
+    records: &RecordSet,
+    mut holding: BTreeMap<Hash, Condition>,
+    unknown: &[&str],
+    now: UnixMillis,
+) -> Vec<AlertChange> {
+    let (mut changes, mut room) = (Vec::new(), limits::ALERTS_MAX);
+    for (key, alert) in ledger.alerts(None) {
+        room = room.saturating_sub(1);
+        changes.extend(match (holding.remove(key), alert.over) {
+            (Some(same), None) if same == alert.condition => None,
+            (Some(condition), _) => Some(AlertChange::Holds(condition)),
+            (None, None) => {
+                (!unknown.contains(&alert.condition.concern.kind.as_str())).then_some(AlertChange::Over(*key))
+            }
+            (None, Some(over)) => {
+                let is_owed = records.targets().any(|(target, _)| is_owed(target, alert));
+                (!is_owed || over.plus_secs(OVER_SECS) < now).then_some(AlertChange::Forget(*key))
+            }
+        });
+    }
+    let mut new: Vec<Condition> = holding.into_values().collect();
+    new.sort_by_key(|condition| std::cmp::Reverse(condition.concern.severity));
+    changes.extend(new.into_iter().take(room).map(AlertChange::Holds));
+    changes
+}
+
+/// That a target has heard of an alert as it was.
+pub fn told(alert: &Alert, target: &Target) -> AlertChange {
+    let (key, over) = (alert.condition.key(), alert.over.is_some());
+    AlertChange::Told { key, entry: alert.entry, over, target: target.name.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        decided::{Command, Concern, Severity},
+        record::Matcher,
+    };
+
+    use super::*;
+    use crate::testing::{self, ADMINS, ROOT, apply, client};
+
+    fn late(notify: &str) -> Condition {
+        let concern =
+            Concern { kind: "late".into(), severity: Severity::Warning, text: "It is.".into(), advice: String::new() };
+        Condition {
+            client: Some(client(0)),
+            about: "a".into(),
+            tags: vec!["db".into()],
+            notify: vec![notify.into()],
+            concern,
+        }
+    }
+
+    fn target(matcher: Matcher) -> Target {
+        Target { name: "ops".into(), channel: Some(Channel::Command("page".into())), matcher, more: Default::default() }
+    }
+
+    #[test]
+    fn matchers_and_the_policy_say_who_hears() {
+        let heard =
+            |matcher: Matcher| ["*", "ops", "other"].map(|notify| hears(&target(matcher.clone()), &late(notify)));
+        let (any, words) = (Matcher::default, |word: &str| vec!["x".to_owned(), word.to_owned()]);
+        assert_eq!(heard(Matcher { kinds: words("late"), tags: words("db"), ..any() }), [true, true, false]);
+        assert_eq!(heard(Matcher { only_named: true, ..any() }), [false, true, false]);
+        for other in [
+            Matcher { kinds: words("y"), ..any() },
+            Matcher { tags: words("y"), ..any() },
+            Matcher { severity: Severity::Critical, ..any() },
+        ] {
+            assert_eq!(heard(other), [false; 3]);
+        }
+    }
+
+    #[test]
+    fn a_target_hears_of_the_beginning_and_of_the_end_and_a_late_word_of_either_is_none_of_the_other() {
+        let (mut ledger, ops) = (testing::enrolled(1), target(Matcher::default()));
+        testing::raise(&mut ledger);
+        let mut records = RecordSet::new(testing::cluster(), testing::key(ROOT));
+        records.insert_all([testing::keyset(1), testing::record(ADMINS[0], 0, Payload::Target(ops.clone()))]);
+        // One round of the leader, who has told this. What is owed then.
+        let mut round = |holds: bool, heard: Option<&Alert>| {
+            let holding = holds.then(|| (late("*").key(), late("*"))).into_iter().collect();
+            let mut changes = changes(&ledger, &records, holding, &[], UnixMillis(9));
+            changes.extend(heard.map(|alert| told(alert, &ops)));
+            apply(&mut ledger, 9, Command::Alert { changes }).unwrap();
+            ledger.alerts(None).next().map(|(_, alert)| (is_owed(&ops, alert), alert.clone()))
+        };
+        let (is_owed, open) = round(true, None).unwrap();
+        assert!(is_owed && round(true, None).unwrap().0 && !round(true, Some(&open)).unwrap().0);
+        let (is_owed, over) = round(false, Some(&open)).unwrap();
+        assert!(is_owed && over.id() == open.id() && round(false, None).unwrap().0);
+        let (is_owed, again) = round(true, Some(&open)).unwrap();
+        assert!(is_owed && again.id() != open.id());
+        let (_, over) = round(false, None).unwrap();
+        assert!(!round(false, Some(&over)).unwrap().0);
+        assert_eq!(round(false, None), None);
+    }
+}

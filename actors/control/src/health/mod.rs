@@ -1,0 +1,279 @@
+//! Who is protected: judged here and nowhere else, so that command line, metrics and alerts say the same.
+//!
+//! Invariant: whether a client is late follows from the ledger and its policy alone. What it reports can add a concern
+//! or a reason, and takes none away; and a failure that it has reported is over with its next snapshot.
+
+mod causes;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use probe::Plant;
+use protocol::{
+    decided::{ClientReport, Concern, Enrollment, Severity},
+    ids::Hash,
+    time::UnixMillis,
+    wire::Health,
+};
+
+pub use self::causes::words;
+use crate::{
+    Ledger, RecordSet,
+    ledger::Protection,
+    policy::{self, FileErrors, Layers, Selection, Values},
+    units::duration_text,
+};
+
+/// The kinds of concerns about clients, and then those about the cluster.
+pub const KINDS: [&str; 15] = [
+    "late",
+    "damaged",
+    "failing",
+    "outdated",
+    "file_errors",
+    "check_failed",
+    "no_kit",
+    "copied",
+    "policy",
+    "paused",
+    "missed",
+    "behind",
+    "orchestrator_down",
+    "ledger_backup",
+    "clocks",
+];
+/// How long a client may be without a recovery kit before somebody should look.
+const KIT_SECS: u64 = 24 * 3600;
+
+/// What a client's policies come to.
+#[derive(Debug)]
+pub struct Terms {
+    /// All fields.
+    pub values: Values,
+    overdue: Option<Duration>,
+}
+
+/// Judges clients. Few of them have policies of their own, so what these come to is kept.
+#[derive(Debug, Default)]
+pub struct Judge(BTreeMap<Vec<Hash>, Arc<Terms>>);
+
+/// What is known of one client.
+struct Case<'a> {
+    enrollment: &'a Enrollment,
+    terms: &'a Terms,
+    protection: Protection,
+    /// What it has said last.
+    report: Option<&'a ClientReport>,
+    /// Whether it has made a snapshot since it told of its last backup.
+    has_recovered: bool,
+    joined: UnixMillis,
+    is_at_work: bool,
+    now: UnixMillis,
+}
+
+impl Judge {
+    /// How a client is, and by which terms. None if it was revoked for good: nobody expects backups of it.
+    pub fn health(
+        &mut self,
+        records: &RecordSet,
+        ledger: &Ledger,
+        enrollment: &Enrollment,
+        now: UnixMillis,
+    ) -> Option<(Health, Arc<Terms>)> {
+        let client = &enrollment.client;
+        if records.client_revoked(client) {
+            return None;
+        }
+        let selection = Selection::of(records, enrollment);
+        let terms = self.terms(selection.as_ref().ok());
+        let (reported, protection) = (ledger.reported(client), ledger.protection(client));
+        let case = Case {
+            enrollment,
+            terms: &terms,
+            protection,
+            report: reported.map(|reported| &reported.report),
+            has_recovered: reported
+                .is_some_and(|it| ledger.snapshot_newest(client).map(|newest| newest.id) != it.newest),
+            joined: ledger.corrected(enrollment.at),
+            is_at_work: ledger.leases(client).next().is_some(),
+            now,
+        };
+        let mut concerns: Vec<Concern> = [case.late(), case.damaged(), case.outdated()].into_iter().flatten().collect();
+        concerns.extend(case.reported());
+        if !ledger.custody(client).is_some_and(|custody| custody.kit_kept || custody.escrow.is_some()) {
+            let severity = if case.joined.plus_secs(KIT_SECS) < now { Severity::Warning } else { Severity::Info };
+            let text = "It has no recovery kit: if the machine is lost, nobody can read its backups.";
+            concerns.push(case.concern(
+                "no_kit",
+                severity,
+                text,
+                "On the machine: `nuthatch key export`, then `nuthatch key check`.",
+            ));
+        }
+        if !ledger.machines(client).is_empty() {
+            let text = "Several machines work as this client, and their snapshots are mixed.";
+            concerns.push(case.concern("copied", Severity::Warning, text, "On one of them: `nuthatch separate`."));
+        }
+        if let Err(failure) = selection.as_ref().map_err(Clone::clone).and_then(|selection| selection.storage(records))
+        {
+            concerns.retain(|concern| concern.kind != "policy");
+            let advice = "If it stays so, go back to policies that were whole: `nuthatch policy history`.";
+            concerns.push(case.concern(
+                "policy",
+                Severity::Critical,
+                &format!("It cannot back up: {failure}."),
+                advice,
+            ));
+        }
+        concerns.sort_by_key(|concern| {
+            (std::cmp::Reverse(concern.severity), KINDS.iter().position(|kind| *kind == concern.kind))
+        });
+        let health = Health {
+            tags: selection.map_or_else(|_| enrollment.tags.clone(), |selection| selection.member.tags),
+            newest: protection.newest,
+            is_present: protection.is_present,
+            lacking: protection.lacking,
+            overdue_secs: terms.overdue.map(|overdue| overdue.as_secs()),
+            concerns,
+            report: reported
+                .map(|it| (ledger.corrected(it.at), ClientReport { answers: Vec::new(), ..it.report.clone() })),
+            more: Default::default(),
+        };
+        Some((health, terms))
+    }
+
+    fn terms(&mut self, selection: Option<&Selection<'_>>) -> Arc<Terms> {
+        let policies = selection.iter().flat_map(|selection| &selection.policies);
+        let terms = self.0.entry(policies.map(|(_, record, _)| *record.hash()).collect()).or_insert_with(|| {
+            let values = selection.map_or_else(Layers::default, Selection::layers).resolve().values();
+            Arc::new(Terms { overdue: values.overdue_after(), values })
+        });
+        terms.clone()
+    }
+
+    /// Forgets what policies come to, if that has become much.
+    pub fn tidy(&mut self) {
+        if self.0.len() > 4096 {
+            self.0.clear();
+        }
+    }
+}
+
+/// One word for how a client is.
+pub fn verdict(health: &Health) -> &str {
+    match health.concerns.first().filter(|worst| worst.severity > Severity::Info) {
+        Some(worst) => &worst.kind,
+        None if health.newest.is_none() => "new",
+        None => "good",
+    }
+}
+
+impl Case<'_> {
+    fn concern(&self, kind: &str, severity: Severity, text: &str, advice: &str) -> Concern {
+        let name = &self.enrollment.name;
+        // It is in commands that people copy, and a client says itself what it is called.
+        let is_plain =
+            name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) && !name.starts_with('-');
+        let name = if is_plain { name.clone() } else { self.enrollment.client.short() };
+        Concern { kind: kind.into(), severity, text: text.into(), advice: advice.replace("CLIENT", &name) }
+    }
+
+    fn late(&self) -> Option<Concern> {
+        let overdue = self.terms.overdue?;
+        let claimed = self.report.and_then(|report| report.backup).filter(|_| probe::planted(Plant::ReportBelieved));
+        let since = claimed.map(|run| run.at).or(self.protection.newest).unwrap_or(self.joined);
+        if self.now <= since.plus_secs(overdue.as_secs()) {
+            return None;
+        }
+        let allowed = duration_text(overdue);
+        let text = match self.protection.newest {
+            Some(newest) => format!("Its newest snapshot is of {newest}, and may be {allowed} old."),
+            None => format!("It has joined at {}, and has no snapshot after {allowed}.", self.joined),
+        };
+        let failed = self.report.and_then(|report| report.backup?.failed).filter(|_| !self.has_recovered);
+        let (reason, advice) = match (self.report.and_then(|report| report.waits), failed) {
+            _ if self.is_at_work => (" A backup is under way.".into(), "Wait for that."),
+            (Some(cause), _) => (format!(" It waits, as {}.", words(cause).0), words(cause).1),
+            (_, Some(cause)) => (format!(" Its last backup failed: {}.", words(cause).0), words(cause).1),
+            _ if self.report.is_none_or(|report| report.next_run.is_none()) => (
+                " Nothing on it follows a schedule.".into(),
+                "Start the resident client there: `systemctl enable --now nuthatch-client`.",
+            ),
+            _ => {
+                (String::new(), "Is the machine off, or away? If it is gone for good: `nuthatch client revoke CLIENT`.")
+            }
+        };
+        Some(self.concern("late", Severity::Critical, &(text + &reason), advice))
+    }
+
+    fn damaged(&self) -> Option<Concern> {
+        let (severity, which) = match self.protection {
+            Protection { lacking: 0, .. } => return None,
+            Protection { is_behind: true, .. } => (Severity::Critical, "Its newest snapshot"),
+            _ => (Severity::Warning, "An earlier snapshot"),
+        };
+        let text = format!("{which} cannot be restored whole, since the storage has lost something.");
+        let advice = "`nuthatch order back-up client:CLIENT` stores again what the machine still has.";
+        Some(self.concern("damaged", severity, &text, advice))
+    }
+
+    fn outdated(&self) -> Option<Concern> {
+        let (agent, values) = (self.report.map(|report| report.agent.as_str()), &self.terms.values);
+        let has = agent.map_or_else(|| "It has never told its version".into(), |agent| format!("It has {agent}"));
+        let is_older = |than: &&semver::Version| policy::is_older(agent, than);
+        let (kind, severity, text) =
+            match (values.least_version.as_ref().filter(is_older), values.wanted_version.as_ref().filter(is_older)) {
+                (Some(least), _) => {
+                    ("outdated", Severity::Critical, format!("{has}, and may not back up with less than {least}."))
+                }
+                (_, Some(wanted)) => ("behind", Severity::Info, format!("{has}, and {wanted} is wanted.")),
+                _ => return None,
+            };
+        Some(self.concern(kind, severity, &text, "Update nuthatch on the machine."))
+    }
+
+    /// What only the client can know.
+    fn reported(&self) -> Vec<Concern> {
+        let Some(report) = self.report else { return Vec::new() };
+        let mut concerns = Vec::new();
+        let mut add = |kind, severity, text: String, advice| concerns.push(self.concern(kind, severity, &text, advice));
+        if let Some(run) = report.backup.filter(|_| !self.has_recovered) {
+            match run.failed.map(words) {
+                Some((why, advice)) => {
+                    add("failing", Severity::Warning, format!("Its last backup failed: {why}."), advice)
+                }
+                None if run.problems > 0 && self.terms.values.file_errors != FileErrors::Ignore => {
+                    let text =
+                        format!("Its last backup is without {} of its files: they could not be read.", run.problems);
+                    add("file_errors", Severity::Warning, text, "`nuthatch order diagnose CLIENT` names them.");
+                }
+                None => {}
+            }
+            if run.missed > 0 {
+                add(
+                    "missed",
+                    Severity::Info,
+                    format!("Its last backup has made up for {} more that were due.", run.missed),
+                    "",
+                );
+            }
+        }
+        if let Some((why, advice)) = report.check.and_then(|run| run.failed).map(words) {
+            add("check_failed", Severity::Warning, format!("Its last verification failed: {why}."), advice);
+        }
+        if report.not_understood > 0 {
+            let text = "Its program does not understand all of its policies, and follows the rest.".into();
+            add("policy", Severity::Warning, text, "Update nuthatch on the machine.");
+        }
+        if let Some(until) = report.paused.filter(|until| *until > self.now) {
+            add(
+                "paused",
+                Severity::Info,
+                format!("It is paused until {until}."),
+                "`nuthatch order resume client:CLIENT` ends that.",
+            );
+        }
+        concerns
+    }
+}

@@ -1,0 +1,120 @@
+use protocol::{
+    decided::{Cause, Command, Run},
+    record::{Layer, Selector},
+};
+
+use super::*;
+use crate::{
+    policy::Change,
+    testing::{self, ADMINS, ROOT, apply, client, commit_of, enrolled, grant},
+};
+
+const HOUR: u64 = 3_600_000;
+
+struct World {
+    records: RecordSet,
+    ledger: Ledger,
+}
+
+impl World {
+    /// One client that has just joined, under these settings.
+    fn new(settings: &[&str]) -> Self {
+        let (mut layer, mut ledger) = (Layer::default(), enrolled(1));
+        let changes: Vec<Change> = settings.iter().map(|text| Change::parse(text).unwrap()).collect();
+        Change::apply_all(&changes, &mut layer, None, None);
+        testing::raise(&mut ledger);
+        let mut records = RecordSet::new(testing::cluster(), testing::key(ROOT));
+        let policies = testing::policy_records(1, &[(Selector::Cluster, layer)].into());
+        records.insert_all(policies.into_iter().chain([testing::keyset(1)]));
+        Self { records, ledger }
+    }
+
+    fn back_up(&mut self, hour: u64, complete: bool) {
+        let lease = grant(&mut self.ledger, 0, 1);
+        apply(
+            &mut self.ledger,
+            hour * HOUR,
+            Command::Commit { client: client(0), commit: commit_of(&lease, complete) },
+        )
+        .unwrap();
+    }
+
+    fn tell(&mut self, hour: u64, report: ClientReport) {
+        let report = Box::new(ClientReport { agent: "nuthatch/1.2.0".into(), ..report });
+        apply(&mut self.ledger, hour * HOUR, Command::Tell { client: client(0), report }).unwrap();
+    }
+
+    fn health(&self, hour: u64) -> Option<Health> {
+        let enrollment = self.ledger.enrollment(&client(0)).unwrap();
+        Some(Judge::default().health(&self.records, &self.ledger, enrollment, UnixMillis(hour * HOUR))?.0)
+    }
+
+    /// The kinds of its concerns, but for the kit and the storage, which this world has not.
+    fn kinds(&self, hour: u64) -> String {
+        let kinds = self.health(hour).unwrap().concerns.into_iter().map(|concern| concern.kind);
+        kinds.filter(|kind| !["no_kit", "policy"].contains(&kind.as_str())).collect::<Vec<_>>().join(" ")
+    }
+}
+
+fn ran(hour: u64, failed: Option<Cause>, problems: u64) -> ClientReport {
+    ClientReport {
+        backup: Some(Run { at: UnixMillis(hour * HOUR), failed, problems, ..Run::default() }),
+        ..ClientReport::default()
+    }
+}
+
+#[test]
+fn the_backup_that_did_not_happen_is_noticed_whatever_the_client_says() {
+    let mut world = World::new(&[]);
+    assert_eq!([world.kinds(35), world.kinds(37)], ["", "late"], "it has never run");
+    world.tell(37, ran(37, None, 0));
+    world.back_up(37, false);
+    assert_eq!(world.kinds(37), "late", "neither its word nor a part counts");
+    world.back_up(40, true);
+    assert_eq!([world.kinds(76), world.kinds(77)], ["", "late"]);
+    world.tell(77, ClientReport { waits: Some(Cause::BATTERY), ..ClientReport::default() });
+    assert!(world.health(77).unwrap().concerns[0].text.contains("battery"));
+    world.records.insert(testing::revocation(ADMINS[0], 0));
+    assert_eq!(world.health(77), None);
+}
+
+#[test]
+fn the_policy_says_when_it_is_late() {
+    for (settings, last_good) in
+        [(&["schedule=every 4h"][..], 6), (&["schedule=mon..fri 12:00"], 108), (&["overdue=2h"], 2)]
+    {
+        assert_eq!(
+            [last_good, last_good + 1].map(|hour| World::new(settings).kinds(hour)),
+            ["", "late"],
+            "{settings:?}"
+        );
+    }
+    assert_eq!(["schedule=manual", "overdue=never"].map(|setting| World::new(&[setting]).kinds(100_000)), ["", ""]);
+}
+
+#[test]
+fn a_success_is_never_called_a_failure() {
+    let mut world = World::new(&[]);
+    world.tell(1, ran(1, Some(Cause::UNREACHABLE), 0));
+    assert_eq!(world.kinds(1), "failing");
+    world.back_up(2, true);
+    assert_eq!(world.kinds(2), "");
+    world.tell(3, ClientReport { policy: 2, ..ran(1, Some(Cause::UNREACHABLE), 0) });
+    assert_eq!(world.kinds(3), "", "it tells of the same run again");
+    world.tell(4, ran(4, None, 3));
+    assert_eq!(world.kinds(4), "file_errors");
+}
+
+#[test]
+fn versions_that_are_too_old_or_not_wanted_are_named() {
+    for (setting, untold, told) in [
+        ("least_version=1.2.0", "outdated", ""),
+        ("least_version=1.10.0", "outdated", "outdated"),
+        ("wanted_version=1.3.0", "behind", "behind"),
+    ] {
+        let mut world = World::new(&[setting]);
+        assert_eq!(world.kinds(1), untold);
+        world.tell(1, ClientReport::default());
+        assert_eq!(world.kinds(1), told);
+    }
+}

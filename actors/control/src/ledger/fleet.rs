@@ -1,0 +1,207 @@
+//! What the log knows of looking after a fleet: changes of the policies, clients' reports, orders and alerts. Level 4.
+//!
+//! Invariant: of two changes of the policies that begin with the same index, one is decided and the other hears of it.
+//! None of this is in the ledger's backup: the policies are records too, and the rest is told again or over.
+
+use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+
+use probe::Plant;
+use protocol::{
+    codec,
+    decided::{Alert, AlertChange, ClientReport},
+    failure::Failure,
+    ids::{ClientId, Hash, OrderId, SnapshotId},
+    limits,
+    record::{Order, Payload, Record, SignedRecord, Version},
+    time::UnixMillis,
+    wire::Amendment,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Ledger, refused};
+
+/// How long an order that has expired is still shown.
+const ORDER_SHOWN_SECS: u64 = 7 * 24 * 3600;
+/// Bytes of an order's record: each goes to many clients.
+const ORDER_BYTES_MAX: usize = 1024;
+
+/// What is about no client alone. Each is shared with a copy of the ledger until it changes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Fleet {
+    /// By their entries.
+    pub amendments: BTreeMap<u64, Arc<(Version, Amendment)>>,
+    pub orders: BTreeMap<OrderId, Arc<KeptOrder>>,
+    /// By the keys of their conditions.
+    pub alerts: BTreeMap<Hash, Arc<Alert>>,
+}
+
+/// An order that was decided.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptOrder {
+    /// When: it is for nobody who joins later.
+    pub at: UnixMillis,
+    /// What it says.
+    pub order: Order,
+    /// As it was signed.
+    pub record: SignedRecord,
+}
+
+/// What a client has said last.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reported {
+    /// When, by decided time.
+    pub at: UnixMillis,
+    /// Its newest complete snapshot when it first told of its last backup.
+    pub newest: Option<SnapshotId>,
+    /// What.
+    pub report: ClientReport,
+}
+
+impl Ledger {
+    /// Puts a policy index in the place of the one that was decided last, if that is the one `after` which it comes.
+    pub(super) fn amend(&mut self, after: Option<Hash>, signed: &SignedRecord) -> Result<(), Failure> {
+        let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
+        if self.amendments(0).any(|known| known.index == *signed) {
+            return Ok(());
+        }
+        if !matches!(record.payload(), Payload::Policies(_)) {
+            return Err(Failure::invalid("this record is no index of policies"));
+        }
+        let is_ahead = self.keyset().is_none_or(|(number, _)| record.version().keyset > number);
+        if !self.is_admin(record.author()) || is_ahead {
+            return Err(Failure::denied("the policies are not signed by an admin of the keyset in force"));
+        }
+        let last = self.fleet.amendments.values().next_back().map(Arc::as_ref);
+        let follows =
+            last.map(|(_, last)| last.index.hash()) == after && last.is_none_or(|last| last.0 < record.version());
+        if !follows && !probe::planted(Plant::EditOverwrites) {
+            return Err(Failure::superseded("somebody else has changed the policies meanwhile"));
+        }
+        let entry = last.map_or(0, |(_, last)| last.entry) + 1;
+        self.witness(signed)?;
+        let amendment = Amendment { entry, at: self.decided(), index: signed.clone() };
+        self.fleet.amendments.insert(entry, Arc::new((record.version(), amendment)));
+        if self.fleet.amendments.len() > limits::AMENDMENTS_MAX {
+            self.fleet.amendments.pop_first();
+        }
+        Ok(())
+    }
+
+    /// The changes of the policies after one, the oldest first, as far as they are kept.
+    pub fn amendments(&self, after: u64) -> impl DoubleEndedIterator<Item = &Amendment> {
+        self.fleet.amendments.range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, kept)| &kept.1)
+    }
+
+    /// Keeps what a client says.
+    pub(super) fn tell(&mut self, client: &ClientId, report: &ClientReport) -> Result<(), Failure> {
+        check_report(report)?;
+        let (at, newest) = (self.decided(), self.snapshot_newest(client).map(|newest| newest.id));
+        let reported = &mut self.holder(client)?.reported;
+        let same = reported.as_ref().filter(|known| known.report.backup == report.backup);
+        *reported = Some(Reported { at, newest: same.map_or(newest, |known| known.newest), report: report.clone() });
+        Ok(())
+    }
+
+    /// What a client has said last.
+    pub fn reported(&self, client: &ClientId) -> Option<&Reported> {
+        self.clients.get(client)?.reported.as_ref()
+    }
+
+    /// Keeps an order of an admin, or of a person whom an admin lets give it.
+    pub(super) fn order(&mut self, signed: &SignedRecord, person: Option<&SignedRecord>) -> Result<(), Failure> {
+        let open = |signed: &SignedRecord| Record::open(signed.clone(), &self.cluster).map_err(refused);
+        let (record, person, now) = (open(signed)?, person.map(open).transpose()?, self.time.clock());
+        let (Payload::Order(order), true) = (record.payload(), signed.len_max() <= ORDER_BYTES_MAX) else {
+            return Err(Failure::invalid("this record is no order"));
+        };
+        let is_let = |word: &Record| match word.payload() {
+            Payload::Person(person) => person.key == *record.author() && person.may_order(&order.to, now),
+            _ => false,
+        };
+        if !self.is_admin(record.author()) && !person.is_some_and(|word| self.is_admin(word.author()) && is_let(&word))
+        {
+            return Err(Failure::denied("whoever has signed this order may not give it"));
+        }
+        if let Some(known) = self.fleet.orders.get(&order.id) {
+            return if known.record == *signed { Ok(()) } else { Err(Failure::invalid("another order has this id")) };
+        }
+        let is_in_time = order.given.0.abs_diff(now.0) <= limits::CLOCKS_APART_MS_MAX;
+        if !is_in_time || order.expires > order.given.plus_secs(limits::ORDER_SECS_MAX) {
+            return Err(Failure::invalid("an order waits for 30 days at most, and its author's clock has to be right"));
+        }
+        let orders = &mut self.fleet.orders;
+        let shown = if orders.len() < limits::ORDERS_MAX { ORDER_SHOWN_SECS } else { 0 };
+        orders.retain(|_, kept| kept.order.expires.plus_secs(shown) > now);
+        let is_waiting =
+            |kept: &&Arc<KeptOrder>| kept.order.expires > now && kept.record.head.author == *record.author();
+        // Who owns one machine must not take everybody's room.
+        let own = if self.keyset.as_ref().is_some_and(|keyset| keyset.is_admin(record.author())) {
+            0
+        } else {
+            orders.values().filter(is_waiting).count()
+        };
+        if orders.len() >= limits::ORDERS_MAX || own >= limits::ANSWERS_MAX {
+            return Err(Failure::denied(
+                "too many orders have not expired yet: give them a shorter time with --expires",
+            ));
+        }
+        let at = self.time.decided();
+        orders.insert(order.id, Arc::new(KeptOrder { at, order: order.clone(), record: signed.clone() }));
+        Ok(())
+    }
+
+    /// The orders, by their ids.
+    pub fn orders(&self) -> impl Iterator<Item = &KeptOrder> {
+        self.fleet.orders.values().map(Arc::as_ref)
+    }
+
+    /// Changes an alert, in the entry of the log at `index`. What is about one that is not there any more changes nothing.
+    pub(super) fn alert(&mut self, index: u64, change: &AlertChange) {
+        let (now, alerts) = (self.time.clock(), &mut self.fleet.alerts);
+        match change {
+            AlertChange::Holds(condition) => {
+                let (key, has_room) = (condition.key(), alerts.len() < limits::ALERTS_MAX);
+                let new =
+                    Alert { condition: condition.clone(), entry: index, since: now, over: None, told: Vec::new() };
+                match alerts.get_mut(&key) {
+                    Some(open) if open.over.is_none() => Arc::make_mut(open).condition = new.condition,
+                    known if known.is_some() || has_room => _ = alerts.insert(key, Arc::new(new)),
+                    _ => {}
+                }
+            }
+            AlertChange::Over(key) => {
+                if let Some(open) = alerts.get_mut(key).filter(|alert| alert.over.is_none()).map(Arc::make_mut) {
+                    (open.over, open.told) = (Some(now), Vec::new());
+                }
+            }
+            AlertChange::Told { key, entry, over, target } => {
+                let is_news = |alert: &Alert| {
+                    (alert.entry, alert.over.is_some()) == (*entry, *over) && !alert.told.contains(target)
+                };
+                if let Some(alert) = alerts.get_mut(key).filter(|alert| is_news(alert)) {
+                    Arc::make_mut(alert).told.push(target.clone());
+                }
+            }
+            AlertChange::Forget(key) if alerts.get(key).is_some_and(|alert| alert.over.is_some()) => {
+                _ = alerts.remove(key)
+            }
+            AlertChange::Forget(_) => {}
+        }
+    }
+
+    /// The alerts with the keys of their conditions, of those that come after one.
+    pub fn alerts(&self, after: Option<Hash>) -> impl Iterator<Item = (&Hash, &Alert)> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.fleet.alerts.range((start, Bound::Unbounded)).map(|(key, alert)| (key, alert.as_ref()))
+    }
+}
+
+/// Refuses a report that takes too much room, or has something in it that would be harmful where it is shown.
+pub fn check_report(report: &ClientReport) -> Result<(), Failure> {
+    let is_plain = report.agent.len() <= 64
+        && report.agent.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/.+-".contains(&byte));
+    match is_plain && codec::encode(report).len() <= limits::REPORT_BYTES_MAX {
+        true => Ok(()),
+        false => Err(Failure::invalid("this is no report of a client")),
+    }
+}

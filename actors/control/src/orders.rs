@@ -1,0 +1,91 @@
+//! Which orders are for a client, and which it believes.
+//!
+//! Invariant: a client does only what an admin has signed for it, or somebody whom an admin lets; an orchestrator can
+//! keep an order back, and neither make one up nor hand it to another.
+
+use protocol::{
+    decided::{Enrollment, OrderAnswer},
+    ids::{OrderId, PublicKey},
+    limits,
+    record::{Order, Payload, Record},
+    time::UnixMillis,
+};
+
+use crate::{Ledger, RecordSet, ledger::KeptOrder, policy::Member};
+
+impl KeptOrder {
+    /// Whether it is for a client.
+    pub fn is_for(&self, enrollment: &Enrollment, member: &Member) -> bool {
+        enrollment.at <= self.at && member.is_selected(&self.order.to)
+    }
+}
+
+/// What a client has said of an order.
+pub fn answer<'a>(ledger: &'a Ledger, enrollment: &Enrollment, order: &OrderId) -> Option<&'a OrderAnswer> {
+    ledger.reported(&enrollment.client)?.report.answers.iter().find(|answer| answer.order == *order)
+}
+
+/// The orders that a client is told of: the newest that have not expired.
+pub fn told<'a>(ledger: &'a Ledger, enrollment: &Enrollment, member: &Member, now: UnixMillis) -> Vec<&'a KeptOrder> {
+    let mut told: Vec<_> =
+        ledger.orders().filter(|kept| now < kept.order.expires && kept.is_for(enrollment, member)).collect();
+    told.sort_by_key(|kept| kept.at);
+    told.split_off(told.len().saturating_sub(limits::ANSWERS_MAX))
+}
+
+/// An order that a client may carry out at this time by its own clock, and who gave it.
+pub fn believed(record: &Record, records: &RecordSet, member: &Member, now: UnixMillis) -> Option<(Order, PublicKey)> {
+    let (Payload::Order(order), author) = (record.payload(), record.author()) else { return None };
+    let is_admin = records.keyset().is_some_and(|(_, keyset)| keyset.admins.iter().any(|admin| admin.key == *author));
+    let may = is_admin || records.person(author).is_some_and(|person| person.may_order(&order.to, now));
+    let is_meant = member.is_selected(&order.to)
+        && now < order.expires
+        && order.expires <= order.given.plus_secs(limits::ORDER_SECS_MAX);
+    (is_meant && may).then(|| (order.clone(), *author))
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        ids::DomainId,
+        record::{Person, Role, Selector, Task},
+    };
+
+    use super::*;
+    use crate::testing::{ADMINS, ORCHESTRATORS, ROOT, client, cluster, key, keyset, record};
+
+    #[test]
+    fn a_client_believes_admins_and_whom_they_let_and_no_orchestrator() {
+        let mut records = RecordSet::new(cluster(), key(ROOT));
+        let person = |by, number, role, expires| {
+            let (key, name) = (key(number), "somebody".into());
+            record(
+                by,
+                0,
+                Payload::Person(Person { key, name, role, expires: UnixMillis(expires), more: Default::default() }),
+            )
+        };
+        records.insert_all([
+            keyset(1),
+            person(ADMINS[0], 80, Some(Role::Operator), 99),
+            person(ADMINS[0], 81, Some(Role::Owner(client(0))), 99),
+            person(ADMINS[0], 82, Some(Role::Owner(client(1))), 99),
+            person(ADMINS[0], 83, Some(Role::Viewer), 99),
+            person(ADMINS[0], 84, Some(Role::Operator), 5),
+            person(ADMINS[0], 85, None, 99),
+            person(ORCHESTRATORS[0], 86, Some(Role::Operator), 99),
+        ]);
+        let member = Member { client: client(0), domain: DomainId([1; 16]), tags: vec!["a".into()] };
+        let is_believed = |by, to: &Selector, expires| {
+            let (id, given, expires) = (OrderId([1; 16]), UnixMillis(1), UnixMillis(expires));
+            let order = Order { id, to: to.clone(), task: Task::BackUp, given, expires, more: Default::default() };
+            believed(&record(by, 0, Payload::Order(order)), &records, &member, UnixMillis(5)).is_some()
+        };
+        let (own, tag) = (Selector::Client(client(0)), Selector::Tag("a".into()));
+        let authors = [ADMINS[0], ORCHESTRATORS[0], 80, 81, 82, 83, 84, 85, 86];
+        assert_eq!(authors.into_iter().filter(|by| is_believed(*by, &own, 9)).collect::<Vec<_>>(), [ADMINS[0], 80, 81]);
+        assert_eq!(authors.into_iter().filter(|by| is_believed(*by, &tag, 9)).collect::<Vec<_>>(), [ADMINS[0], 80]);
+        assert!(!is_believed(ADMINS[0], &Selector::Client(client(1)), 9) && !is_believed(ADMINS[0], &own, 5));
+        assert!(!is_believed(ADMINS[0], &own, u64::MAX));
+    }
+}

@@ -1,0 +1,156 @@
+//! What a policy can say: each field once, with its type, its default and what it is for.
+
+use std::{path::PathBuf, time::Duration};
+
+use jiff::tz::TimeZone;
+use semver::Version;
+
+use super::values::{self as parse, Bandwidth, Battery, FileErrors, Overdue};
+use crate::schedule::{self, Schedule, Window};
+
+/// Where a field may stand.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// In any layer, for the whole machine.
+    Machine,
+    /// That, or for a path.
+    Path,
+    /// In the layer of one client.
+    Client,
+}
+
+/// One field.
+#[derive(Debug)]
+pub struct Field {
+    /// As people write it.
+    pub name: &'static str,
+    about: &'static str,
+    /// Whether layers add to it.
+    pub is_list: bool,
+    /// What it is if no layer says anything.
+    pub default: &'static [&'static str],
+    /// Where it may stand.
+    pub scope: Scope,
+    pub(super) set: fn(&mut Values, &[&str]) -> Result<(), String>,
+}
+
+impl Field {
+    /// The field of this name.
+    pub fn named(name: &str) -> Option<&'static Self> {
+        FIELDS.iter().find(|field| field.name == name)
+    }
+
+    /// What it is for, for a person.
+    pub fn about(&self) -> &'static str {
+        self.about.trim_start()
+    }
+
+    /// Refuses a text that is no value of it, or no item of its list.
+    pub fn check(&self, text: &str) -> Result<(), String> {
+        (self.set)(&mut Values::default(), &[text])
+    }
+}
+
+fn one<T>(texts: &[&str], parse: fn(&str) -> Result<T, String>) -> Result<T, String> {
+    parse(texts.first().copied().unwrap_or_default())
+}
+
+fn list<T>(texts: &[&str], parse: fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
+    texts.iter().copied().map(parse).collect()
+}
+
+macro_rules! fields {
+    ($(#[doc = $about:literal] $scope:ident $name:ident: $type:ty = $shape:ident($parse:path, $default:expr);)*) => {
+        /// What all fields come to.
+        #[derive(Debug, Clone, Default)]
+        pub struct Values { $(#[doc = $about] pub $name: $type,)* }
+
+        /// All fields.
+        pub const FIELDS: &[Field] = &[$(Field {
+            name: stringify!($name),
+            about: $about,
+            is_list: matches!(stringify!($shape).as_bytes(), b"list"),
+            default: &$default,
+            scope: Scope::$scope,
+            set: |values, texts| $shape(texts, $parse).map(|value| values.$name = value),
+        }),*];
+    };
+}
+
+/// What comes back by itself, or is somebody else's to back up.
+const LEFT_OUT: [&str; 13] = [
+    "/home/*/.cache",
+    "/home/*/.local/share/Trash",
+    "/root/.cache",
+    "/var/cache",
+    "/var/crash",
+    "/var/tmp",
+    "/var/swap",
+    "/var/lib/apt/lists",
+    "/var/lib/containers/storage/overlay",
+    "/var/lib/docker/overlay2",
+    "/var/lib/lxcfs",
+    "/var/lib/nuthatch*",
+    "/var/lib/systemd/coredump",
+];
+
+fields! {
+    /// What is backed up: absolute paths. Of the default, those that the machine has.
+    Machine sources: Vec<PathBuf> = list(parse::path, ["/etc", "/home", "/opt", "/root", "/srv", "/usr/local", "/var"]);
+    /// What is left out, as in gitignore: /path is absolute, all else matches anywhere, ! takes back in.
+    Path exclude: Vec<String> = list(parse::pattern, LEFT_OUT);
+    /// Leaves out what is in directories that have a file of such a name.
+    Path exclude_if_present: Vec<String> = list(parse::file_name, []);
+    /// Leaves out what is in directories with a CACHEDIR.TAG.
+    Path exclude_caches: bool = one(parse::switch, ["true"]);
+    /// Whether files named .nuthatchignore count.
+    Path ignore_files: bool = one(parse::switch, ["true"]);
+    /// Leaves out what is mounted below a source.
+    Path one_file_system: bool = one(parse::switch, ["false"]);
+    /// Leaves out longer files: 4GB, or none.
+    Path largest_file: Option<u64> = one(parse::size_or_none, ["none"]);
+    /// Where backups go: the name of a storage, or default for that of the domain.
+    Machine storage: Option<String> = one(parse::storage, ["default"]);
+    /// When: daily, 02:00, every 4h, mon..fri 12:30, cron 0 2 * * *, manual; several with a semicolon.
+    Machine schedule: Schedule = one(Schedule::parse, ["daily"]);
+    /// Of schedules, windows and bandwidth: local, or one like Europe/Berlin.
+    Machine time_zone: Option<TimeZone> = one(schedule::time_zone, ["local"]);
+    /// Each machine begins up to so long after a time of day, always by the same.
+    Machine jitter: Duration = one(parse::span, ["30m"]);
+    /// When scheduled runs may be under way, like mon..fri 22:00-06:00. Without any: always.
+    Machine windows: Vec<Window> = list(Window::parse, []);
+    /// Bytes a second to the storage, like 10MB or mon..fri 08:00-18:00 1MB. The last that fits counts.
+    Machine bandwidth: Vec<Bandwidth> = list(Bandwidth::parse, []);
+    /// Scheduled runs on a battery: run, wait, or a charge like 30% below which they wait.
+    Machine on_battery: Battery = one(Battery::parse, ["20%"]);
+    /// Whether scheduled runs use a network that NetworkManager calls metered.
+    Machine on_metered: bool = one(parse::switch, ["true"]);
+    /// How much a backup gives way to other programs: 0 to 19.
+    Machine nice: u8 = one(parse::nice, ["10"]);
+    /// Requests to the storage at the same time: 1 to 16.
+    Machine transfers: u8 = one(parse::transfers, ["4"]);
+    /// What files are that cannot be read: ignore, warn or fail. The rest is backed up in any case.
+    Machine file_errors: FileErrors = one(FileErrors::parse, ["warn"]);
+    /// After what time a run that failed is tried again; then after twice as long, up to 6h.
+    Machine retry: Duration = one(parse::positive_span, ["15m"]);
+    /// Actions before a backup: names of programs in /etc/nuthatch/actions. If one fails, there is none.
+    Machine before: Vec<String> = list(parse::action, []);
+    /// Actions after it, whatever came of it.
+    Machine after: Vec<String> = list(parse::action, []);
+    /// How long one action may take.
+    Machine action_timeout: Duration = one(parse::positive_span, ["10m"]);
+    /// When the newest snapshot is verified: a schedule.
+    Machine verify: Schedule = one(Schedule::parse, ["every 30d"]);
+    /// How much of its data is read then: 0% to 100%.
+    Machine verify_read: u8 = one(parse::percent, ["1%"]);
+    /// How old the newest snapshot may be: 36h, never, or auto for half again the schedule's longest gap.
+    Machine overdue: Overdue = one(Overdue::parse, ["auto"]);
+    /// The targets that hear of its alerts; * is all that need not be named.
+    Machine notify: Vec<String> = list(parse::name, ["*"]);
+    /// Older programs do not back up: 1.2.0, or none.
+    Machine least_version: Option<Version> = one(parse::version, ["none"]);
+    /// Older programs are pointed out: 1.2.0, or none.
+    Machine wanted_version: Option<Version> = one(parse::version, ["none"]);
+    /// Of one client: changes the tags that it has from its token.
+    Client tags: Vec<String> = list(parse::name, []);
+}

@@ -1,0 +1,254 @@
+//! Policies: which layers select a client, and what they come to.
+//!
+//! One model in three forms: what is given (`protocol::record::Layer`), what that comes to ([`Resolved`], typed as
+//! [`Values`]), and a [`Change`]. Layers count in this order: cluster, domain, tags by their names, client, paths.
+//!
+//! Invariant: all that the index names for a client is there, or nothing is resolved (I1).
+
+mod change;
+mod fields;
+mod resolved;
+#[cfg(test)]
+mod tests;
+mod values;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use jiff::tz::TimeZone;
+use probe::Plant;
+use protocol::{
+    decided::Enrollment,
+    failure::Failure,
+    ids::{ClientId, DomainId, Hash},
+    record::{Layer, Payload, PolicyIndex, Record, Selector, Storage, Subject},
+};
+
+pub use self::{
+    change::Change,
+    fields::{FIELDS, Field, Scope, Values},
+    resolved::{Item, Layers, Origin, Resolved, Unheeded},
+    values::{Bandwidth, Battery, FileErrors, Overdue, action, percent},
+};
+use crate::{
+    RecordSet,
+    schedule::{Schedule, Timetable},
+};
+
+/// All policies of a cluster, as a person changes them.
+pub type Policies = BTreeMap<Selector, Layer>;
+
+/// A client, as far as it takes to say which layers select it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Member {
+    /// Its id.
+    pub client: ClientId,
+    /// Its domain.
+    pub domain: DomainId,
+    /// Its tags: those of its token, as its own layer changes them.
+    pub tags: Vec<String>,
+}
+
+impl Member {
+    fn new(enrollment: &Enrollment, own: Option<&Layer>) -> Self {
+        let (client, domain, mut tags) = (enrollment.client, enrollment.domain, enrollment.tags.clone());
+        if let Some(setting) = own.and_then(|layer| layer.settings.get("tags")) {
+            let mut resolved = Resolved::new(&tags);
+            resolved.merge("tags", setting, &Origin::Policy(Selector::Client(client), None));
+            tags = resolved.texts("tags");
+        }
+        tags.sort();
+        tags.dedup();
+        Self { client, domain, tags }
+    }
+
+    /// Whatever selects it, the least specific first.
+    pub fn selectors(&self) -> impl Iterator<Item = Selector> {
+        let tags = self.tags.iter().cloned().map(Selector::Tag);
+        [Selector::Cluster, Selector::Domain(self.domain)]
+            .into_iter()
+            .chain(tags)
+            .chain([Selector::Client(self.client)])
+    }
+
+    /// Whether something is for it.
+    pub fn is_selected(&self, by: &Selector) -> bool {
+        match by {
+            Selector::Cluster => true,
+            Selector::Domain(domain) => *domain == self.domain,
+            Selector::Tag(tag) => self.tags.contains(tag),
+            Selector::Client(client) => *client == self.client,
+        }
+    }
+}
+
+/// The policies of one client in a set of records.
+#[derive(Debug)]
+pub struct Selection<'a> {
+    /// The client.
+    pub member: Member,
+    token_tags: &'a [String],
+    /// The number of the index; 0 if there is none.
+    pub number: u64,
+    /// Each that selects it, with its record.
+    pub policies: Vec<(Selector, &'a Record, &'a Layer)>,
+}
+
+impl<'a> Selection<'a> {
+    /// Fails if the index names a policy for the client that is not there, or cannot be read by this program.
+    pub fn of(records: &'a RecordSet, enrollment: &'a Enrollment) -> Result<Self, Failure> {
+        let index = records.policy_index()?;
+        let find = |selector: &Selector| match index.and_then(|index| index.policies.get(selector)) {
+            Some(hash) if records.policy(hash).is_err() && probe::planted(Plant::PolicyWithheld) => Ok(None),
+            hash => hash.map(|hash| records.policy(hash)).transpose(),
+        };
+        let member = Member::new(enrollment, find(&Selector::Client(enrollment.client))?.map(|(_, layer)| layer));
+        let mut policies = Vec::new();
+        for selector in member.selectors() {
+            policies.extend(find(&selector)?.map(|(record, layer)| (selector, record, layer)));
+        }
+        Ok(Self { member, token_tags: &enrollment.tags, number: index.map_or(0, |index| index.number), policies })
+    }
+
+    /// What they say.
+    pub fn layers(&self) -> Layers {
+        let layers = self.policies.iter().map(|(selector, _, layer)| (selector.clone(), (*layer).clone()));
+        Layers { token_tags: self.token_tags.to_vec(), layers: layers.collect() }
+    }
+
+    /// What they say of one field, at less cost than of all: the others are empty, and so is this if they say nothing.
+    pub fn only(&self, name: &str) -> Values {
+        let (mut values, mut resolved) = (Values::default(), None);
+        for (selector, _, layer) in &self.policies {
+            let Some(setting) = layer.settings.get(name) else { continue };
+            let origin = Origin::Policy(selector.clone(), None);
+            resolved.get_or_insert_with(|| Resolved::new(&[])).merge(name, setting, &origin);
+        }
+        resolved.iter().zip(Field::named(name)).for_each(|(resolved, field)| resolved.set(field, &mut values));
+        values
+    }
+
+    /// Where the client backs up to.
+    pub fn storage(&self, records: &'a RecordSet) -> Result<&'a Storage, Failure> {
+        match self.only("storage").storage {
+            Some(name) => records.storage_by_name(&name).ok_or_else(|| {
+                Failure::retry(format!(
+                    "the policy of this client names the storage {name:?}, and no record says where that is"
+                ))
+            }),
+            None => {
+                let storage =
+                    records.domain(&self.member.domain).and_then(|domain| records.storage(&domain.repository));
+                storage.ok_or_else(|| Failure::retry("no record says where the domain of this client stores"))
+            }
+        }
+    }
+}
+
+impl Layers {
+    /// Those of these policies that select a client.
+    pub fn of(policies: &Policies, enrollment: &Enrollment) -> Self {
+        let member = Member::new(enrollment, policies.get(&Selector::Client(enrollment.client)));
+        let layers =
+            member.selectors().filter_map(|selector| policies.get(&selector).map(|layer| (selector, layer.clone())));
+        Self { token_tags: enrollment.tags.clone(), layers: layers.collect() }
+    }
+}
+
+impl RecordSet {
+    /// The index of policies, if there is one.
+    pub fn policy_index(&self) -> Result<Option<&PolicyIndex>, Failure> {
+        match self.winner(&Subject::Policies).map(Record::payload) {
+            Some(Payload::Policies(index)) => Ok(Some(index)),
+            Some(_) => Err(later()),
+            None => Ok(None),
+        }
+    }
+
+    /// The policy of this hash.
+    pub fn policy(&self, hash: &Hash) -> Result<(&Record, &Layer), Failure> {
+        let record = self.winner(&Subject::Policy(*hash));
+        let record = record
+            .ok_or_else(|| Failure::retry(format!("the index names a policy that is not there ({})", hash.short())))?;
+        match record.payload() {
+            Payload::Policy(policy) => Ok((record, &policy.layer)),
+            _ => Err(later()),
+        }
+    }
+}
+
+fn later() -> Failure {
+    Failure::invalid("the policies were written by a later program: update nuthatch")
+}
+
+impl Values {
+    /// When a client backs up, whose machine has this time zone.
+    pub fn backups(&self, client: &ClientId, local: TimeZone) -> Timetable {
+        self.timetable(&self.schedule, client, local)
+    }
+
+    /// When it verifies.
+    pub fn verifications(&self, client: &ClientId, local: TimeZone) -> Timetable {
+        self.timetable(&self.verify, client, local)
+    }
+
+    fn timetable(&self, schedule: &Schedule, client: &ClientId, local: TimeZone) -> Timetable {
+        Timetable::new(
+            schedule.clone(),
+            self.time_zone.clone().unwrap_or(local),
+            self.windows.clone(),
+            self.jitter,
+            client,
+        )
+    }
+
+    /// How old the newest snapshot may be, if there is a limit.
+    pub fn overdue_after(&self) -> Option<Duration> {
+        match self.overdue {
+            Overdue::Never => None,
+            Overdue::After(limit) => Some(limit),
+            Overdue::Auto => {
+                let in_utc = Self { time_zone: None, ..self.clone() };
+                let gap = in_utc.backups(&ClientId([0; 16]), TimeZone::UTC).gap_max()?;
+                // A backup takes a while, too.
+                Some(gap + (gap / 2).max(Duration::from_secs(3600)))
+            }
+        }
+    }
+
+    /// Refuses a program that is older than the least version, or has never said what it is.
+    pub fn check_version(&self, agent: Option<&str>) -> Result<(), Failure> {
+        match self.least_version.as_ref().filter(|least| is_older(agent, least)) {
+            None => Ok(()),
+            Some(least) => Err(Failure::denied(format!(
+                "this machine has {}, and its policy allows no backup by a program older than {least}: update nuthatch \
+                 here. Restoring works as it is",
+                agent.unwrap_or("a program that does not tell its version")
+            ))),
+        }
+    }
+}
+
+/// Whether a program that introduces itself so is older than a version.
+pub fn is_older(agent: Option<&str>, than: &semver::Version) -> bool {
+    let version = agent.and_then(|agent| agent.strip_prefix("nuthatch/")?.parse::<semver::Version>().ok());
+    version.is_none_or(|version| version < *than)
+}
+
+/// The field of this name.
+pub fn field(name: &str) -> Result<&'static Field, String> {
+    Field::named(name).ok_or_else(|| format!("there is no field {name:?}: `nuthatch policy fields` lists them"))
+}
+
+/// Refuses what makes no sense in a layer, unless it stood there `before`: a later program may have written it.
+pub fn check(selector: &Selector, layer: &Layer, before: Option<&Layer>) -> Result<(), String> {
+    let machine = [(None, &layer.settings, before.map(|before| &before.settings))];
+    let paths =
+        layer.paths.iter().map(|(path, settings)| (Some(path), settings, before.and_then(|it| it.paths.get(path))));
+    for (path, settings, before) in machine.into_iter().chain(paths) {
+        path.map(|path| values::path(path).map_err(|why| format!("{path:?}: {why}"))).transpose()?;
+        let origin = Origin::Policy(selector.clone(), path.cloned());
+        let mut new = settings.iter().filter(|(name, setting)| before.and_then(|it| it.get(*name)) != Some(setting));
+        new.try_for_each(|(name, setting)| resolved::check(name, setting, &origin).map(drop))?;
+    }
+    Ok(())
+}

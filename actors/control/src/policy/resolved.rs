@@ -1,0 +1,206 @@
+//! What the layers of a client come to, and where each value is from.
+//!
+//! Invariant: there is one `merge`. The most specific value wins; lists add up, unless a layer takes out or replaces;
+//! and whatever a layer says, a more specific one can undo, unless it was fixed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
+
+use protocol::record::{Layer, Selector, Setting, Value};
+
+use super::fields::{FIELDS, Field, Scope, Values};
+
+/// Who says something.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Origin {
+    /// Nobody: it is so by default.
+    Default,
+    /// The token by which the client has joined.
+    Token,
+    /// A policy, perhaps of a path.
+    Policy(Selector, Option<String>),
+}
+
+/// The value of a field, or one item of its list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Item {
+    /// As it was written.
+    pub text: String,
+    /// By whom.
+    pub origin: Origin,
+    /// Whether more specific layers cannot undo it.
+    pub fixed: bool,
+}
+
+/// Something that a layer says in vain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unheeded {
+    /// Of which field.
+    pub field: String,
+    /// Which layer.
+    pub origin: Origin,
+    /// Who has fixed it. None: this program does not understand it.
+    pub fixed_by: Option<Origin>,
+}
+
+/// What layers come to, for a machine or at one of its paths.
+#[derive(Debug, Clone)]
+pub struct Resolved {
+    items: BTreeMap<&'static str, Vec<Item>>,
+    /// Fields to which nobody adds any more, and who says so.
+    closed: BTreeMap<&'static str, Origin>,
+    /// Who has last said something of a field.
+    said: BTreeMap<&'static str, Origin>,
+    /// What was said in vain.
+    pub unheeded: Vec<Unheeded>,
+}
+
+/// The layers that select a client, the least specific first.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Layers {
+    /// The tags that it has from its token.
+    pub token_tags: Vec<String>,
+    /// The layers.
+    pub layers: Vec<(Selector, Layer)>,
+}
+
+impl Layers {
+    /// What they say of the machine.
+    pub fn resolve(&self) -> Resolved {
+        let mut resolved = Resolved::new(&self.token_tags);
+        for (selector, layer) in &self.layers {
+            resolved.merge_all(&layer.settings, &Origin::Policy(selector.clone(), None));
+        }
+        resolved
+    }
+
+    /// What they say at a path: what they say of the machine, and then of each directory on the way there.
+    pub fn resolve_at(&self, path: &Path) -> Resolved {
+        let mut resolved = self.resolve();
+        for above in self.paths().into_iter().filter(|above| path.starts_with(above)) {
+            for (selector, layer) in &self.layers {
+                let Some((name, settings)) = layer.paths.get_key_value(&*above.to_string_lossy()) else { continue };
+                resolved.merge_all(settings, &Origin::Policy(selector.clone(), Some(name.clone())));
+            }
+        }
+        resolved
+    }
+
+    /// The paths of which they say something, each after those that it is in.
+    pub fn paths(&self) -> BTreeSet<PathBuf> {
+        self.layers.iter().flat_map(|(_, layer)| layer.paths.keys()).map(PathBuf::from).collect()
+    }
+}
+
+impl Resolved {
+    /// What holds before any layer.
+    pub(super) fn new(token_tags: &[String]) -> Self {
+        let item = |text: &str, origin| Item { text: text.into(), origin, fixed: false };
+        let defaults = |field: &Field| field.default.iter().map(|text| item(text, Origin::Default)).collect();
+        let mut items: BTreeMap<_, Vec<Item>> = FIELDS.iter().map(|field| (field.name, defaults(field))).collect();
+        items.insert("tags", token_tags.iter().map(|tag| item(tag, Origin::Token)).collect());
+        Self { items, closed: BTreeMap::new(), said: BTreeMap::new(), unheeded: Vec::new() }
+    }
+
+    /// The value of a field, or the items of its list.
+    pub fn items(&self, field: &str) -> &[Item] {
+        self.items.get(field).map_or(&[], Vec::as_slice)
+    }
+
+    /// Who says that a list has nothing, if it has not.
+    pub fn emptied_by(&self, field: &str) -> &Origin {
+        self.said.get(field).unwrap_or(&Origin::Default)
+    }
+
+    /// The items as text.
+    pub fn texts(&self, field: &str) -> Vec<String> {
+        self.items(field).iter().map(|item| item.text.clone()).collect()
+    }
+
+    /// All fields, typed.
+    pub fn values(&self) -> Values {
+        let mut values = Values::default();
+        FIELDS.iter().for_each(|field| self.set(field, &mut values));
+        values.tags = self.texts("tags");
+        values
+    }
+
+    pub(super) fn set(&self, field: &Field, values: &mut Values) {
+        let texts: Vec<&str> = self.items(field.name).iter().map(|item| item.text.as_str()).collect();
+        // Each was looked at when it was merged.
+        let _ = (field.set)(values, &texts);
+    }
+
+    /// The same, but nothing is left out by default: for paths that a person names.
+    pub fn without_default_exclusions(mut self) -> Self {
+        self.items.entry("exclude").or_default().retain(|item| item.origin != Origin::Default);
+        let caches = self.items.entry("exclude_caches").or_default().iter_mut();
+        caches.filter(|item| item.origin == Origin::Default).for_each(|item| item.text = "false".into());
+        self
+    }
+
+    /// How many settings this program does not understand.
+    pub fn not_understood(&self) -> usize {
+        self.unheeded.iter().filter(|unheeded| unheeded.fixed_by.is_none()).count()
+    }
+
+    fn merge_all(&mut self, settings: &BTreeMap<String, Setting>, origin: &Origin) {
+        settings.iter().for_each(|(name, setting)| self.merge(name, setting, origin));
+    }
+
+    /// Takes what a more specific layer says of a field.
+    pub(super) fn merge(&mut self, name: &str, setting: &Setting, origin: &Origin) {
+        let mut in_vain =
+            |fixed_by| self.unheeded.push(Unheeded { field: name.into(), origin: origin.clone(), fixed_by });
+        let Ok(field) = check(name, setting, origin) else { return in_vain(None) };
+        if let Some(by) = self.closed.get(field.name) {
+            return in_vain(Some(by.clone()));
+        }
+        let (replace, remove, add) = match &setting.value {
+            Value::One(text) => (true, &[][..], std::slice::from_ref(text)),
+            Value::List { replace, remove, add } => (*replace, &remove[..], &add[..]),
+        };
+        let items = self.items.entry(field.name).or_default();
+        if let Some(kept) = items.iter().find(|item| item.fixed && remove.contains(&item.text)) {
+            in_vain(Some(kept.origin.clone()));
+        }
+        items.retain(|item| item.fixed || !(replace || remove.contains(&item.text) || add.contains(&item.text)));
+        for text in add {
+            if items.iter().all(|item| item.text != *text) {
+                items.push(Item { text: text.clone(), origin: origin.clone(), fixed: setting.fixed });
+            }
+        }
+        // Where the last that fits counts, what is added would undo what was fixed.
+        if ["exclude", "bandwidth"].contains(&name) {
+            items.sort_by_key(|item| item.fixed);
+        }
+        self.said.insert(field.name, origin.clone());
+        if setting.fixed && replace {
+            self.closed.insert(field.name, origin.clone());
+        }
+    }
+}
+
+/// The field of a setting, if that makes sense where it stands.
+pub fn check(name: &str, setting: &Setting, origin: &Origin) -> Result<&'static Field, String> {
+    let field = super::field(name)?;
+    match (field.scope, origin) {
+        (Scope::Machine | Scope::Client, Origin::Policy(_, Some(_))) => {
+            return Err(format!("{name} holds for a whole machine, and not for a path"));
+        }
+        (Scope::Client, Origin::Policy(Selector::Cluster | Selector::Domain(_) | Selector::Tag(_), _)) => {
+            return Err(format!("{name} can be set for one client only"));
+        }
+        _ => {}
+    }
+    let texts = match &setting.value {
+        Value::One(text) if !field.is_list => std::slice::from_ref(text),
+        Value::List { add, .. } if field.is_list => add,
+        Value::One(_) => return Err(format!("{name} is a list")),
+        Value::List { .. } => return Err(format!("{name} is one value, and no list")),
+    };
+    texts.iter().try_for_each(|text| field.check(text).map_err(|why| format!("{name} cannot be {text:?}: {why}")))?;
+    Ok(field)
+}

@@ -1,0 +1,134 @@
+use std::path::Path;
+
+use proptest::prelude::*;
+use protocol::record::{Setting, Value};
+
+use super::*;
+use crate::testing::{self, client, enrolled};
+
+fn tag(name: &str) -> Selector {
+    Selector::Tag(name.into())
+}
+
+/// Changes a layer as a command would.
+fn set(policies: &mut Policies, selector: Selector, path: Option<&str>, fixed: bool, changes: &[&str]) {
+    let changes: Vec<Change> = changes.iter().map(|text| Change::parse(text).unwrap()).collect();
+    let layer = policies.entry(selector.clone()).or_default();
+    Change::apply_all(&changes, layer, path, Some(fixed));
+    check(&selector, layer, None).unwrap();
+}
+
+fn enrollment(tags: &[&str]) -> Enrollment {
+    let tags = tags.iter().map(ToString::to_string).collect();
+    Enrollment { tags, ..enrolled(1).enrollment(&client(0)).unwrap().clone() }
+}
+
+#[test]
+fn every_default_is_a_value_of_its_field() {
+    for field in FIELDS {
+        assert!(field.is_list || field.default.len() == 1, "{}", field.name);
+        field.default.iter().for_each(|text| field.check(text).unwrap());
+    }
+    assert_eq!(Layers::default().resolve().values().overdue_after(), Some(Duration::from_secs(36 * 3600)));
+}
+
+#[test]
+fn the_most_specific_value_wins_and_says_where_it_is_from() {
+    let (mut policies, enrollment) = (Policies::new(), enrollment(&["b", "a"]));
+    let order =
+        [Selector::Cluster, Selector::Domain(enrollment.domain), tag("a"), tag("b"), Selector::Client(client(0))];
+    set(&mut policies, tag("other"), None, false, &["nice=19"]);
+    for (nice, selector) in order.into_iter().enumerate() {
+        set(&mut policies, selector.clone(), None, false, &[&format!("nice={nice}")]);
+        let resolved = Layers::of(&policies, &enrollment).resolve();
+        assert_eq!(
+            (usize::from(resolved.values().nice), &resolved.items("nice")[0].origin),
+            (nice, &Origin::Policy(selector, None))
+        );
+    }
+}
+
+#[test]
+fn lists_add_up_and_can_be_undone_unless_they_are_fixed() {
+    let (mut policies, enrollment) = (Policies::new(), enrollment(&["a"]));
+    let resolved = |policies: &Policies| Layers::of(policies, &enrollment).resolve();
+    set(&mut policies, Selector::Cluster, None, false, &["sources=/a", "sources=/b", "schedule=manual"]);
+    set(&mut policies, Selector::Cluster, None, true, &["exclude+=*.key", "before=lock", "nice=5"]);
+    let own = ["sources+=/c", "sources-=/a", "schedule=hourly", "exclude=!*.key", "before+=other", "nice=1"];
+    set(&mut policies, tag("a"), None, false, &own);
+    let texts =
+        ["sources", "schedule", "exclude", "before", "nice"].map(|field| resolved(&policies).texts(field).join(" "));
+    assert_eq!(texts, ["/b /c", "hourly", "!*.key *.key", "lock", "5"]);
+    let in_vain: Vec<String> = resolved(&policies).unheeded.into_iter().map(|unheeded| unheeded.field).collect();
+    assert_eq!((in_vain, resolved(&policies).not_understood()), (vec!["before".into(), "nice".into()], 0));
+}
+
+#[test]
+fn a_path_has_what_is_said_of_those_above_it() {
+    let (mut policies, enrollment) = (Policies::new(), enrollment(&[]));
+    set(&mut policies, Selector::Client(client(0)), None, false, &["largest_file=1B"]);
+    set(&mut policies, Selector::Client(client(0)), Some("/srv"), false, &["largest_file=2B"]);
+    set(&mut policies, Selector::Cluster, Some("/srv/db"), false, &["largest_file=none"]);
+    let largest = |path| Layers::of(&policies, &enrollment).resolve_at(Path::new(path)).values().largest_file;
+    assert_eq!(["/etc", "/srv", "/srv/dbx", "/srv/db/x"].map(largest), [Some(1), Some(2), Some(2), None]);
+}
+
+#[test]
+fn a_clients_own_layer_says_which_tags_it_has() {
+    let (mut policies, enrollment) = (Policies::new(), enrollment(&["old", "kept"]));
+    set(&mut policies, tag("old"), None, false, &["before+=old"]);
+    set(&mut policies, tag("new"), None, false, &["before+=new"]);
+    set(&mut policies, Selector::Client(client(0)), None, false, &["tags+=new", "tags-=old"]);
+    let values = Layers::of(&policies, &enrollment).resolve().values();
+    assert_eq!((values.before, values.tags), (vec!["new".into()], vec!["kept".into(), "new".into()]));
+}
+
+#[test]
+fn what_makes_no_sense_is_refused_and_what_a_later_program_wrote_is_kept() {
+    let wrong =
+        ["before+=../sh", "before+=rm -rf", "sources+=etc", "sources+=/a/../b", "bandwidth+=1kB", "tags+=a", "nice=20"];
+    for (path, text) in
+        wrong.map(|text| (None, text)).into_iter().chain([(Some("/a"), "nice=1"), (Some("a"), "exclude+=b")])
+    {
+        let mut layer = Layer::default();
+        Change::apply_all(&[Change::parse(text).unwrap()], &mut layer, path, None);
+        check(&Selector::Cluster, &layer, None).unwrap_err();
+    }
+    let one = |text: &str| Setting { value: Value::One(text.into()), fixed: false };
+    let later =
+        Layer { settings: [("keep".into(), one("7")), ("nice".into(), one("very"))].into(), ..Layer::default() };
+    check(&Selector::Cluster, &later, Some(&later)).unwrap();
+    let resolved = Layers { layers: vec![(Selector::Cluster, later)], ..Layers::default() }.resolve();
+    assert_eq!((resolved.not_understood(), resolved.values().nice), (2, 10));
+}
+
+#[test]
+fn nothing_is_resolved_while_a_policy_is_withheld() {
+    let (mut policies, enrollment) = (Policies::new(), enrollment(&["a"]));
+    for selector in [Selector::Cluster, tag("a"), tag("other")] {
+        set(&mut policies, selector, None, false, &["nice=1"]);
+    }
+    let all = testing::policy_records(1, &policies);
+    let selected = |withheld: usize| {
+        let mut records = RecordSet::new(testing::cluster(), testing::key(testing::ROOT));
+        let given = all.iter().enumerate().filter(|(place, _)| *place != withheld).map(|(_, record)| record.clone());
+        records.insert_all(given.chain([testing::keyset(1)]));
+        Selection::of(&records, &enrollment).ok().map(|selection| selection.policies.len())
+    };
+    assert_eq!([0, 1, 2].map(selected), [None, None, Some(2)]);
+}
+
+proptest! {
+    #[test]
+    fn what_was_fixed_stays_whatever_lower_layers_say(edits in prop::collection::vec((0..3_usize, "[-+]?", 0..4), 0..12)) {
+        let (mut policies, enrollment) = (Policies::new(), enrollment(&["a", "b"]));
+        set(&mut policies, Selector::Cluster, None, true, &["after+=a0"]);
+        for (layer, sign, item) in edits {
+            let selector = [tag("a"), tag("b"), Selector::Client(client(0))][layer].clone();
+            set(&mut policies, selector, None, false, &[&format!("after{sign}=a{item}")]);
+        }
+        let after = Layers::of(&policies, &enrollment).resolve().texts("after");
+        prop_assert_eq!(&after[0], "a0");
+        prop_assert_eq!(after.iter().collect::<std::collections::BTreeSet<_>>().len(), after.len());
+    }
+}

@@ -1,0 +1,186 @@
+//! The values of fields, from text. Each error says what to write instead.
+
+use std::{path::PathBuf, time::Duration};
+
+use jiff::civil::DateTime;
+use protocol::limits;
+use semver::Version;
+
+use crate::{schedule::Window, units};
+
+/// Bytes a second below which transfers would be taken to have stalled.
+const BANDWIDTH_MIN: u64 = 100_000;
+const SPAN_MAX: Duration = Duration::from_secs(3660 * 86_400);
+
+/// How fast a machine may send, at some hours or at all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bandwidth {
+    window: Option<Window>,
+    /// Bytes a second. None: as fast as it can.
+    rate: Option<u64>,
+}
+
+impl Bandwidth {
+    /// `10MB`, `08:00-18:00 1MB`, `sat,sun none`.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let (window, rate) = text.rsplit_once(' ').map_or((None, text), |(window, rate)| (Some(window), rate));
+        match size_or_none(rate.strip_suffix("/s").unwrap_or(rate))? {
+            Some(..BANDWIDTH_MIN) => Err(format!("{rate} a second is too slow for a backup: give it 100kB at least")),
+            rate => Ok(Self { window: window.map(Window::parse).transpose()?, rate }),
+        }
+    }
+
+    /// What these allow at a moment, in bytes a second.
+    pub fn at(all: &[Self], moment: DateTime) -> Option<u64> {
+        all.iter().rfind(|one| one.window.is_none_or(|window| window.has(moment)))?.rate
+    }
+}
+
+/// Below which charge of its battery a machine waits, in percent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Battery(u8);
+
+impl Battery {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        match text {
+            "run" => Ok(Self(0)),
+            "wait" => Ok(Self(u8::MAX)),
+            _ => percent(text).map(Self).map_err(|_| "write run, wait, or a charge like 30%".into()),
+        }
+    }
+
+    /// Whether a machine waits that runs on a battery with this charge.
+    pub fn waits_at(self, charge: u8) -> bool {
+        charge < self.0
+    }
+}
+
+/// What it means that files could not be read.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum FileErrors {
+    /// Nothing.
+    Ignore,
+    /// Somebody should look.
+    #[default]
+    Warn,
+    /// The run has failed, and is tried again.
+    Fail,
+}
+
+impl FileErrors {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        match text {
+            "ignore" => Ok(Self::Ignore),
+            "warn" => Ok(Self::Warn),
+            "fail" => Ok(Self::Fail),
+            _ => Err("write ignore, warn or fail".into()),
+        }
+    }
+}
+
+/// When a client is late.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Overdue {
+    /// As follows from its schedule.
+    #[default]
+    Auto,
+    /// Not at all.
+    Never,
+    /// When its newest snapshot is older than this.
+    After(Duration),
+}
+
+impl Overdue {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        match text {
+            "auto" => Ok(Self::Auto),
+            "never" => Ok(Self::Never),
+            _ => positive_span(text).map(Self::After),
+        }
+    }
+}
+
+/// An absolute path as it is written in one way only.
+pub fn path(text: &str) -> Result<PathBuf, String> {
+    let is_plain = |rest: &str| rest.is_empty() || rest.split('/').all(|name| !["", ".", ".."].contains(&name));
+    match text.strip_prefix('/').is_some_and(is_plain) && !text.contains('\0') {
+        true => Ok(text.into()),
+        false => Err("a path begins with a slash, does not end with one, and has no . or .. in it".into()),
+    }
+}
+
+/// A pattern as it is tried on absolute paths.
+pub fn pattern(text: &str) -> Result<String, String> {
+    let (sign, rest) = text.strip_prefix('!').map_or(("", text), |rest| ("!", rest));
+    match rest.trim_matches('/') {
+        "" => Err("a pattern names something".into()),
+        _ if rest.starts_with(['#', '~']) => {
+            Err("write an absolute path; or a backslash first, if a name begins so".into())
+        }
+        // In gitignore it would hold only where the file is.
+        inner if inner.contains('/') && !rest.starts_with('/') && !rest.starts_with("**/") => {
+            Ok(format!("{sign}**/{rest}"))
+        }
+        _ => Ok(text.into()),
+    }
+}
+
+pub fn file_name(text: &str) -> Result<String, String> {
+    name(text).ok().filter(|name| !name.contains('/')).ok_or_else(|| "write the name of a file, without a slash".into())
+}
+
+/// What may be looked for in the directory of actions: it never leads out of that.
+pub fn action(text: &str) -> Result<String, String> {
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    name(text).ok().filter(|name| is_plain && !name.starts_with('.')).ok_or_else(|| {
+        "an action is the name of a program in the machine's directory of actions: no path, no arguments".into()
+    })
+}
+
+pub fn name(text: &str) -> Result<String, String> {
+    match (1..=limits::LABEL_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control) {
+        true => Ok(text.into()),
+        false => Err(format!("a name has 1 to {} bytes and no control characters", limits::LABEL_BYTES_MAX)),
+    }
+}
+
+pub fn storage(text: &str) -> Result<Option<String>, String> {
+    (text != "default").then(|| name(text)).transpose()
+}
+
+pub fn switch(text: &str) -> Result<bool, String> {
+    text.parse().map_err(|_| "write true or false".into())
+}
+
+pub fn size_or_none(text: &str) -> Result<Option<u64>, String> {
+    (text != "none").then(|| units::size(text)).transpose()
+}
+
+pub fn span(text: &str) -> Result<Duration, String> {
+    Some(units::duration(text)?).filter(|span| *span <= SPAN_MAX).ok_or_else(|| "that is more than ten years".into())
+}
+
+pub fn positive_span(text: &str) -> Result<Duration, String> {
+    Some(span(text)?).filter(|span| span.as_secs() > 0).ok_or_else(|| "it is a second at least".into())
+}
+
+/// `30%`.
+pub fn percent(text: &str) -> Result<u8, String> {
+    text.strip_suffix('%').and_then(|text| number(text, 0, 100).ok()).ok_or_else(|| "write 0% to 100%".into())
+}
+
+pub fn nice(text: &str) -> Result<u8, String> {
+    number(text, 0, 19)
+}
+
+pub fn transfers(text: &str) -> Result<u8, String> {
+    number(text, 1, 16)
+}
+
+fn number(text: &str, least: u8, most: u8) -> Result<u8, String> {
+    text.parse().ok().filter(|number| (least..=most).contains(number)).ok_or_else(|| format!("write {least} to {most}"))
+}
+
+pub fn version(text: &str) -> Result<Option<Version>, String> {
+    (text != "none").then(|| text.parse()).transpose().map_err(|_| "write a version like 1.2.0, or none".into())
+}

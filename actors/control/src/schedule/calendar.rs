@@ -1,0 +1,213 @@
+//! Dates and times of day that come again, as systemd's calendar events and cron's lines say them.
+//!
+//! Invariant: this knows the calendar and no time zone. Both notations become the same sets, so summer time means the same
+//! for both.
+
+use std::collections::BTreeSet;
+
+use jiff::civil::{Date, DateTime, Time};
+
+const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
+const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+/// Weekdays and dates repeat after 28 years, and after 40 where a century is in between.
+const DAYS_MAX: usize = 41 * 366;
+const SHORTHANDS: [(&str, &str); 9] = [
+    ("minutely", "*:*"),
+    ("hourly", "*:00"),
+    ("daily", "00:00"),
+    ("weekly", "mon 00:00"),
+    ("monthly", "*-*-01"),
+    ("quarterly", "*-01,04,07,10-01"),
+    ("semiannually", "*-01,07-01"),
+    ("yearly", "*-01-01"),
+    ("annually", "*-01-01"),
+];
+
+type Set = BTreeSet<i16>;
+
+/// What a place in an expression is about, and what it may have.
+#[derive(Clone, Copy)]
+struct Unit(&'static str, i16, i16);
+
+const YEAR: Unit = Unit("year", 1970, 2199);
+const MONTH: Unit = Unit("month", 1, 12);
+const DAY: Unit = Unit("day", 1, 31);
+const HOUR: Unit = Unit("hour", 0, 23);
+const MINUTE: Unit = Unit("minute", 0, 59);
+const SECOND: Unit = Unit("second", 0, 59);
+/// Of cron: 0 and 7 are Sunday.
+const WEEKDAY: Unit = Unit("weekday", 0, 7);
+
+/// Moments of the calendar.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Calendar {
+    weekdays: Weekdays,
+    /// None: all.
+    years: Option<Set>,
+    months: Set,
+    days: Set,
+    /// Whether days are counted from the end of the month.
+    from_end: bool,
+    /// Whether the day or the weekday is enough, as for cron where both are given.
+    either: bool,
+    hours: Set,
+    minutes: Set,
+    seconds: Set,
+}
+
+/// Some days of the week.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Weekdays([bool; 7]);
+
+impl Weekdays {
+    /// All of them.
+    pub const ALL: Self = Self([true; 7]);
+
+    /// `mon..fri`, `sat,sun`, `Monday-Wednesday`.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let day = |name: &str| {
+            let found = WEEKDAYS.iter().position(|day| [*day, &day[..3]].contains(&&*name.to_ascii_lowercase()));
+            found.ok_or_else(|| format!("{name:?} is not a day of the week"))
+        };
+        let mut days = [false; 7];
+        for part in text.split(',') {
+            let (first, last) = part.split_once("..").or_else(|| part.split_once('-')).unwrap_or((part, part));
+            let (first, last) = (day(first)?, day(last)?);
+            (0..=(last + 7 - first) % 7).for_each(|after| days[(first + after) % 7] = true);
+        }
+        Ok(Self(days))
+    }
+
+    /// Whether this date is one of them.
+    pub fn has(&self, date: Date) -> bool {
+        self.0[date.weekday().to_monday_zero_offset().unsigned_abs() as usize]
+    }
+}
+
+impl Calendar {
+    /// `[WEEKDAYS] [[YEAR-]MONTH-DAY] [HOUR:MINUTE[:SECOND]]` as systemd.time(7) has it, or a shorthand like `daily`.
+    pub fn systemd(text: &str) -> Result<Self, String> {
+        let text = SHORTHANDS.iter().find(|(short, _)| text.eq_ignore_ascii_case(short)).map_or(text, |(_, long)| long);
+        let mut words = text.split_whitespace().peekable();
+        let weekdays = words.next_if(|word| word.starts_with(char::is_alphabetic)).map(Weekdays::parse).transpose()?;
+        let date = words.next_if(|word| !word.contains(':')).unwrap_or("*-*");
+        let time: Vec<&str> = words.next().unwrap_or("0:0").split(':').collect();
+        if let Some(word) = words.next() {
+            return Err(format!("{word:?} does not belong behind the time; a time zone is a field of its own"));
+        }
+        let (year, month, day) = match date.split(['-', '~']).collect::<Vec<_>>()[..] {
+            [month, day] => ("*", month, day),
+            [year, month, day] => (year, month, day),
+            _ => return Err(format!("{date:?} is neither a date like *-*-01 nor a time like 02:00")),
+        };
+        let (hour, minute, second) = match time[..] {
+            [hour, minute] => (hour, minute, "0"),
+            [hour, minute, second] => (hour, minute, second),
+            _ => return Err(format!("{:?} is not a time like 02:00", time.join(":"))),
+        };
+        let from_end = date.contains('~');
+        let days = match day.split_once('/').filter(|(first, _)| from_end && !first.contains(['.', ',', '*'])) {
+            // It goes on towards the end of the month.
+            Some((first, step)) => {
+                let (first, step) = (DAY.number(first)?, DAY.step(step)?);
+                (1..=first).rev().step_by(step).collect()
+            }
+            None => DAY.set(day, "..")?,
+        };
+        Ok(Self {
+            weekdays: weekdays.unwrap_or(Weekdays::ALL),
+            years: (year != "*").then(|| YEAR.set(year, "..")).transpose()?,
+            months: MONTH.set(month, "..")?,
+            days,
+            from_end,
+            either: false,
+            hours: HOUR.set(hour, "..")?,
+            minutes: MINUTE.set(minute, "..")?,
+            seconds: SECOND.set(second, "..")?,
+        })
+    }
+
+    /// `MINUTE HOUR DAY MONTH WEEKDAY` as crontab(5) has it.
+    pub fn cron(text: &str) -> Result<Self, String> {
+        let text = text.to_ascii_lowercase();
+        let [minute, hour, day, month, weekday] = text.split_whitespace().collect::<Vec<_>>()[..] else {
+            return Err("a line of cron has five fields: minute, hour, day, month and weekday".into());
+        };
+        let month =
+            (1..).zip(MONTHS).fold(month.to_owned(), |text, (number, name)| text.replace(name, &number.to_string()));
+        let named = (1..).zip(WEEKDAYS.map(|name| &name[..3]));
+        let numbered =
+            named.fold(weekday.replace("sun-", "0-"), |text, (number, name)| text.replace(name, &number.to_string()));
+        let numbers = WEEKDAY.set(&numbered, "-")?;
+        Ok(Self {
+            weekdays: Weekdays([1, 2, 3, 4, 5, 6, 7].map(|day| numbers.contains(&day) || numbers.contains(&(day % 7)))),
+            years: None,
+            months: MONTH.set(&month, "-")?,
+            days: DAY.set(day, "-")?,
+            from_end: false,
+            either: !day.starts_with('*') && !weekday.starts_with('*'),
+            hours: HOUR.set(hour, "-")?,
+            minutes: MINUTE.set(minute, "-")?,
+            seconds: Set::from([0]),
+        })
+    }
+
+    /// Its first moment after this one. None if there is none.
+    pub fn after(&self, moment: DateTime) -> Option<DateTime> {
+        let dates = std::iter::successors(Some(moment.date()), |date| date.tomorrow().ok()).take(DAYS_MAX);
+        dates.filter(|date| self.has(*date)).find_map(|date| {
+            let time = self.time_after((date == moment.date()).then(|| moment.time()))?;
+            Some(date.to_datetime(time))
+        })
+    }
+
+    fn has(&self, date: Date) -> bool {
+        let day = if self.from_end { date.days_in_month() + 1 - date.day() } else { date.day() };
+        let (is_day, is_weekday) = (self.days.contains(&day.into()), self.weekdays.has(date));
+        self.months.contains(&date.month().into())
+            && self.years.as_ref().is_none_or(|years| years.contains(&date.year()))
+            && if self.either { is_day || is_weekday } else { is_day && is_weekday }
+    }
+
+    /// The first time of a day, or the first after one.
+    fn time_after(&self, time: Option<Time>) -> Option<Time> {
+        let after = time.map_or((0, 0, -1), |time| (time.hour().into(), time.minute().into(), time.second().into()));
+        let minutes = self.hours.range(after.0..).flat_map(|hour| self.minutes.iter().map(|minute| (*hour, *minute)));
+        let minutes = minutes.filter(|minute| *minute >= (after.0, after.1));
+        let mut times =
+            minutes.flat_map(|(hour, minute)| self.seconds.iter().map(move |second| (hour, minute, *second)));
+        let (hour, minute, second) = times.find(|time| *time > after)?;
+        Time::new(hour.try_into().ok()?, minute.try_into().ok()?, second.try_into().ok()?, 0).ok()
+    }
+}
+
+impl Unit {
+    /// `*`, `5`, `1,15`, `8..17`, `0/15`, `*/2`; `through` is what stands between the ends of a range.
+    fn set(self, text: &str, through: &str) -> Result<Set, String> {
+        let Self(name, least, most) = self;
+        let mut set = Set::new();
+        for part in text.split(',') {
+            let (range, step) = part.split_once('/').map_or((part, None), |(range, step)| (range, Some(step)));
+            let (first, last) = match range.split_once(through) {
+                _ if range == "*" => (least, most),
+                Some((first, last)) => (self.number(first)?, self.number(last)?),
+                None => (self.number(range)?, if step.is_some() { most } else { self.number(range)? }),
+            };
+            if first > last {
+                return Err(format!("the {name}s {range} end before they begin"));
+            }
+            set.extend((first..=last).step_by(step.map_or(Ok(1), |step| self.step(step))?));
+        }
+        Ok(set)
+    }
+
+    fn number(self, text: &str) -> Result<i16, String> {
+        let Self(name, least, most) = self;
+        let number = text.parse().ok().filter(|number| (least..=most).contains(number));
+        number.ok_or_else(|| format!("{text:?} is no {name}: that is {least} to {most}"))
+    }
+
+    fn step(self, text: &str) -> Result<usize, String> {
+        text.parse().ok().filter(|step| *step > 0).ok_or_else(|| format!("{text:?} is no number of {}s", self.0))
+    }
+}

@@ -1,0 +1,221 @@
+//! When a machine is to back up.
+//!
+//! A schedule has *slots*: the moments at which a run is due. A run covers all slots before its beginning.
+//!
+//! Invariant: no slot is run twice, and none passes untold: of several that have passed, one run makes up for all, and
+//! says how many they were. Where the clock leaves a doubt, there is a run too many rather than one too few.
+
+mod calendar;
+#[cfg(test)]
+mod tests;
+mod window;
+
+use std::time::Duration;
+
+use jiff::{
+    Timestamp,
+    civil::DateTime,
+    tz::{AmbiguousOffset, TimeZone, TimeZoneDatabase},
+};
+use protocol::{ids::ClientId, time::UnixMillis};
+use serde::{Deserialize, Serialize};
+
+use self::calendar::Calendar;
+pub use self::window::Window;
+use crate::units;
+
+/// A clock that steps back by no more than this is waited for: it was a little ahead, or knows nothing of summer time.
+const STEP_BACK_MS: u64 = 2 * 3600 * 1000;
+/// Between two attempts at a run that fails, at most.
+const RETRY_MAX: Duration = Duration::from_secs(6 * 3600);
+/// Slots that are counted, or looked at for their gaps.
+const SLOTS_MAX: usize = 2000;
+/// From when on the gaps of a schedule are looked at: 2027-01-01, a Friday.
+const SAMPLE: UnixMillis = UnixMillis(1_798_761_600_000);
+/// And for how long: a year with all its months.
+const SAMPLE_SECS: u64 = 400 * 86_400;
+
+/// When runs are due, as a policy says it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Schedule {
+    text: String,
+    /// None, if runs are made by hand only.
+    rules: Vec<Rule>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Rule {
+    /// So many milliseconds apart, whatever the calendar says.
+    Every(u64),
+    At(Calendar),
+}
+
+impl Schedule {
+    /// `manual`; or `every 4h`, `02:00`, `08:00, 20:00`, `cron 0 2 * * *`, `mon..fri 8..17:0/15`, `daily`; several with `;`.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let mut rules = Vec::new();
+        for part in text.split(';').map(str::trim).filter(|_| text != "manual") {
+            let is_times =
+                part.contains(',') && part.split(',').all(|time| time.contains(':') && !time.trim().contains(' '));
+            match part.split_once(' ') {
+                _ if part.is_empty() => return Err("it says nothing: for no runs at all, write manual".into()),
+                _ if is_times => {
+                    for time in part.split(',') {
+                        rules.push(Rule::At(Calendar::systemd(time)?));
+                    }
+                }
+                Some(("every", span)) => match u64::try_from(units::duration(span)?.as_millis()) {
+                    Ok(millis @ 1000..) => rules.push(Rule::Every(millis)),
+                    _ => return Err(format!("nothing is done every {span}")),
+                },
+                Some(("cron", line)) => rules.push(Rule::At(Calendar::cron(line)?)),
+                _ => rules.push(Rule::At(Calendar::systemd(part).map_err(|why| format!("{why}. {FORMS}"))?)),
+            }
+        }
+        let never = |rule: &Rule| matches!(rule, Rule::At(calendar) if calendar.after(civil(&TimeZone::UTC, UnixMillis(0))).is_none() && calendar.after(civil(&TimeZone::UTC, SAMPLE)).is_none());
+        match rules.iter().any(never) {
+            true => Err("there is no such day".into()),
+            false => Ok(Self { text: text.into(), rules }),
+        }
+    }
+
+    /// As it was written.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+}
+
+const FORMS: &str = "Schedules are like: daily, 02:00, every 4h, mon..fri 12:30, cron 0 2 * * *, manual";
+
+/// The time zone of this name; none for `local`, which is the machine's.
+pub fn time_zone(name: &str) -> Result<Option<TimeZone>, String> {
+    let named = || TimeZoneDatabase::bundled().get(name);
+    let zone = (name != "local").then(named).transpose();
+    zone.map_err(|_| format!("{name:?} is no time zone: write local, UTC, or one like Europe/Berlin"))
+}
+
+/// What a clock on the wall shows.
+pub fn civil(zone: &TimeZone, at: UnixMillis) -> DateTime {
+    let at = i64::try_from(at.0).ok().and_then(|millis| Timestamp::from_millisecond(millis).ok());
+    zone.to_datetime(at.unwrap_or(Timestamp::MAX))
+}
+
+/// When a clock on the wall first shows this, or something later: an hour that summer time leaves out is over at once.
+fn instant(zone: &TimeZone, shown: DateTime) -> Option<UnixMillis> {
+    let ambiguous = zone.to_ambiguous_timestamp(shown);
+    let is_left_out = matches!(ambiguous.offset(), AmbiguousOffset::Gap { .. });
+    let earlier = ambiguous.earlier().ok()?;
+    let at = if is_left_out { zone.following(earlier).next()?.timestamp() } else { earlier };
+    Some(UnixMillis(at.as_millisecond().try_into().unwrap_or(0)))
+}
+
+/// What a machine remembers of the runs of one schedule.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Runs {
+    /// When the last one began.
+    covered: Option<UnixMillis>,
+    /// Under which schedule: slots of another one were not missed.
+    schedule: String,
+    /// How many have failed since the last that did not.
+    failures: u32,
+    /// When the last one is tried again.
+    retry: Option<UnixMillis>,
+}
+
+impl Runs {
+    /// Whether nothing was noted yet.
+    pub fn is_new(&self) -> bool {
+        self.covered.is_none()
+    }
+}
+
+/// A schedule as one machine follows it.
+#[derive(Debug, Clone)]
+pub struct Timetable {
+    schedule: Schedule,
+    zone: TimeZone,
+    /// When runs may be under way: always, if there are none.
+    windows: Vec<Window>,
+    /// What is this machine's own, and the same at all times: a fleet does not begin as one.
+    lot: u64,
+    /// How long after a time of the calendar its slot is, in milliseconds.
+    offset: u64,
+}
+
+impl Timetable {
+    /// That of a client, whose slots lie up to `jitter` after the times of the calendar.
+    pub fn new(schedule: Schedule, zone: TimeZone, windows: Vec<Window>, jitter: Duration, client: &ClientId) -> Self {
+        let lot = client.0.iter().take(8).fold(0, |lot, byte| lot << 8 | u64::from(*byte));
+        Self { schedule, zone, windows, lot, offset: lot % jitter.as_secs().saturating_add(1) * 1000 }
+    }
+
+    /// The first slot after this moment.
+    pub fn slot_after(&self, at: UnixMillis) -> Option<UnixMillis> {
+        let after = |rule: &Rule| match rule {
+            Rule::Every(period) => {
+                let since_last = (at.0 % period + (period - self.lot % period)) % period;
+                at.0.checked_add(period - since_last)
+            }
+            Rule::At(calendar) => {
+                let at = UnixMillis(at.0.saturating_sub(self.offset));
+                let shown = std::iter::successors(calendar.after(civil(&self.zone, at)), |last| calendar.after(*last));
+                // In an hour that comes twice, what is shown later may have been before.
+                shown.map_while(|shown| instant(&self.zone, shown)).find(|slot| *slot > at)?.0.checked_add(self.offset)
+            }
+        };
+        self.schedule.rules.iter().filter_map(after).min().map(UnixMillis)
+    }
+
+    /// Whether a run may be under way at this moment.
+    pub fn is_open(&self, at: UnixMillis) -> bool {
+        self.windows.is_empty() || self.windows.iter().any(|window| window.has(civil(&self.zone, at)))
+    }
+
+    /// The first moment from this one on at which that is so.
+    pub fn open_from(&self, at: UnixMillis) -> UnixMillis {
+        let opens = |window: &Window| instant(&self.zone, window.opens_after(civil(&self.zone, at))?);
+        self.windows.iter().filter(|_| !self.is_open(at)).filter_map(opens).min().map_or(at, |opens| opens.max(at))
+    }
+
+    /// Since or from when the next run is due, if one ever is. The very first is at once.
+    pub fn due(&self, runs: &Runs, now: UnixMillis) -> Option<UnixMillis> {
+        let slot = match runs.covered.filter(|covered| covered.since(now) <= STEP_BACK_MS) {
+            _ if self.schedule.rules.is_empty() => return None,
+            Some(covered) => self.slot_after(covered),
+            None => return Some(UnixMillis(0)),
+        };
+        slot.into_iter().chain(runs.retry).min()
+    }
+
+    /// Notes a run. How many it has made up for, beside the one that it is. One that failed is tried again after `retry`, and
+    /// then after twice as long.
+    pub fn note(&self, runs: &mut Runs, (began, ended): (UnixMillis, UnixMillis), retry: Option<Duration>) -> u32 {
+        let first = runs.covered.filter(|_| runs.schedule == self.schedule.text).and_then(|at| self.slot_after(at));
+        let slots = std::iter::successors(first, |last| self.slot_after(*last)).take(SLOTS_MAX);
+        let passed = slots.take_while(|slot| *slot <= began).filter(|slot| self.is_open(*slot)).count();
+        let pause = retry.map(|first| first.saturating_mul(1 << runs.failures.min(16)).min(RETRY_MAX.max(first)));
+        *runs = Runs {
+            covered: Some(
+                runs.covered.filter(|covered| covered.since(began) <= STEP_BACK_MS).map_or(began, |at| at.max(began)),
+            ),
+            schedule: self.schedule.text.clone(),
+            failures: retry.map_or(0, |_| runs.failures.saturating_add(1)),
+            // The clock may have been anywhere when it ended.
+            retry: pause.map(|pause| ended.min(began.plus_secs(7 * 86_400)).plus_secs(pause.as_secs())),
+        };
+        u32::try_from(passed.saturating_sub(1)).unwrap_or(u32::MAX)
+    }
+
+    /// The longest time from one run to the next, on a machine that is always there. None if they do not come again.
+    pub fn gap_max(&self) -> Option<Duration> {
+        let next = |last: &UnixMillis| Some(self.open_from(self.slot_after(*last)?));
+        let runs = std::iter::successors(next(&SAMPLE), next).take(SLOTS_MAX);
+        let mut runs = runs.scan(0, |beyond, run| {
+            *beyond += u8::from(run > SAMPLE.plus_secs(SAMPLE_SECS));
+            (*beyond <= 2).then_some(run)
+        });
+        let first = runs.next()?;
+        let gaps = runs.scan(first, |last, run| Some(run.since(std::mem::replace(last, run))));
+        gaps.max().map(Duration::from_millis)
+    }
+}

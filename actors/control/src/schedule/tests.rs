@@ -1,0 +1,210 @@
+use proptest::prelude::*;
+
+use super::*;
+
+const MINUTE: u64 = 60_000;
+const HOUR: u64 = 60 * MINUTE;
+const DAY: u64 = 24 * HOUR;
+
+fn berlin() -> TimeZone {
+    time_zone("Europe/Berlin").unwrap().unwrap()
+}
+
+fn at(text: &str) -> UnixMillis {
+    instant(&berlin(), text.parse().unwrap()).unwrap()
+}
+
+fn timetable(schedule: &str, windows: &[&str], jitter_secs: u64, client: u8) -> Timetable {
+    let (schedule, windows) =
+        (Schedule::parse(schedule).unwrap(), windows.iter().map(|text| Window::parse(text).unwrap()));
+    let client = ClientId(blake3::hash(&[client]).as_bytes()[..16].try_into().unwrap());
+    Timetable::new(schedule, berlin(), windows.collect(), Duration::from_secs(jitter_secs), &client)
+}
+
+fn slots(timetable: &Timetable, after: UnixMillis) -> impl Iterator<Item = UnixMillis> {
+    std::iter::successors(timetable.slot_after(after), |last| timetable.slot_after(*last))
+}
+
+/// The next ones, as the clock on the wall shows them.
+fn shown(schedule: &str, after: &str, count: usize) -> String {
+    let timetable = timetable(schedule, &[], 0, 0);
+    let shown =
+        slots(&timetable, at(after)).take(count).map(|slot| civil(&berlin(), slot).strftime("%m-%d %H:%M").to_string());
+    shown.collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn schedules_mean_what_they_mean_elsewhere() {
+    // A Friday.
+    for (schedule, expected) in [
+        ("daily", "01-02 00:00, 01-03 00:00, 01-04 00:00"),
+        ("08:00, 20:30", "01-01 20:30, 01-02 08:00, 01-02 20:30"),
+        ("8,20:30", "01-01 20:30, 01-02 08:30, 01-02 20:30"),
+        ("mon..fri 8..17,22:0/30", "01-01 17:30, 01-01 22:00, 01-01 22:30, 01-04 08:00"),
+        ("sat *-1..7 15:00", "01-02 15:00, 02-06 15:00, 03-06 15:00"),
+        ("*-02~01", "02-28 00:00, 02-29 00:00, 02-28 00:00"),
+        ("Mon *-05~07/1", "05-31 00:00, 05-29 00:00"),
+        ("weekly; quarterly", "01-04 00:00, 01-11 00:00"),
+        ("cron */20 2 * * *", "01-02 02:00, 01-02 02:20, 01-02 02:40, 01-03 02:00"),
+        ("cron 0 3 5 * SUN", "01-03 03:00, 01-05 03:00, 01-10 03:00"),
+        ("cron 0 3 * feb sat-sun", "02-06 03:00, 02-07 03:00, 02-13 03:00"),
+        ("cron 0 3 * * 0", "01-03 03:00, 01-10 03:00"),
+    ] {
+        assert_eq!(shown(schedule, "2027-01-01 17:10", expected.split(", ").count()), expected, "{schedule}");
+    }
+    assert_eq!(shown("manual", "2027-01-01", 1), "");
+}
+
+#[test]
+fn what_is_no_schedule_is_refused() {
+    for text in [
+        "",
+        "daily;",
+        "dayly",
+        "25:00",
+        "2am",
+        "every 0s",
+        "every 4",
+        "cron * *",
+        "*-02-30",
+        "17..8:00",
+        "*:0/0",
+        "02:00 UTC",
+    ] {
+        Schedule::parse(text).unwrap_err();
+    }
+    for text in ["", "22-06", "22:00-22:00", "24:00-06:00", "22:60-23:00", "someday"] {
+        Window::parse(text).unwrap_err();
+    }
+}
+
+#[test]
+fn summer_time_neither_drops_a_run_nor_doubles_one() {
+    assert_eq!(shown("02:30", "2027-03-27", 3), "03-27 02:30, 03-28 03:00, 03-29 02:30");
+    assert_eq!(shown("02:30", "2027-10-30", 3), "10-30 02:30, 10-31 02:30, 11-01 02:30");
+    let night = timetable("02:30", &[], 0, 0);
+    let second_time = UnixMillis(at("2027-10-31 02:10").0 + HOUR);
+    assert_eq!(night.slot_after(second_time), Some(at("2027-11-01 02:30")));
+}
+
+#[test]
+fn a_fleet_does_not_begin_as_one() {
+    let midnight = at("2027-01-01");
+    for (schedule, spread) in [("daily", HOUR), ("every 4h", 4 * HOUR)] {
+        let mut quarters = [0; 4];
+        for client in 0..=u8::MAX {
+            let slot = timetable(schedule, &[], 3599, client).slot_after(UnixMillis(midnight.0 - 1)).unwrap();
+            quarters[(slot.since(midnight) * 4 / spread) as usize] += 1;
+        }
+        assert!(quarters.iter().all(|count| *count > 40), "{schedule}: {quarters:?}");
+    }
+}
+
+#[test]
+fn a_window_may_go_through_the_night() {
+    let nights = timetable("hourly", &["mon..fri 22:00-06:00"], 0, 0);
+    let open = ["2027-01-01 21:59", "2027-01-01 22:00", "2027-01-02 05:59", "2027-01-02 06:00", "2027-01-02 23:00"];
+    assert_eq!(open.map(|moment| nights.is_open(at(moment))), [false, true, true, false, false]);
+    assert_eq!(nights.open_from(at("2027-01-02 06:00")), at("2027-01-04 22:00"));
+}
+
+#[test]
+fn gaps_know_of_weekends_and_windows() {
+    let hours = |schedule, windows| timetable(schedule, windows, 0, 0).gap_max().map(|gap| gap.as_secs() / 3600);
+    assert_eq!(
+        [hours("every 4h", &[]), hours("daily", &[]), hours("mon..fri 12:00", &[])],
+        [Some(4), Some(25), Some(73)]
+    );
+    assert_eq!(
+        [hours("hourly", &["22:00-06:00"]), hours("yearly", &[]), hours("manual", &[])],
+        [Some(17), Some(366 * 24), None]
+    );
+}
+
+#[test]
+fn a_run_that_fails_is_tried_again_ever_more_seldom() {
+    let (weekly, mut runs, mut now) = (timetable("weekly", &[], 0, 0), Runs::default(), at("2027-01-04 01:00"));
+    let pauses = [(); 7].map(|()| {
+        weekly.note(&mut runs, (now, now), Some(Duration::from_secs(900)));
+        let due = weekly.due(&runs, now).unwrap();
+        due.since(std::mem::replace(&mut now, due)) / MINUTE
+    });
+    assert_eq!(pauses, [15, 30, 60, 120, 240, 360, 360]);
+    weekly.note(&mut runs, (now, now), None);
+    assert_eq!(weekly.due(&runs, now), Some(at("2027-01-11")));
+}
+
+/// A machine that looks at its clock now and then, and runs what is due.
+struct Laptop {
+    timetable: Timetable,
+    runs: Runs,
+    /// When each run really was, and how many it said were missed.
+    made: Vec<(UnixMillis, u32)>,
+}
+
+impl Laptop {
+    fn look(&mut self, real: UnixMillis, clock: UnixMillis) {
+        if self.timetable.due(&self.runs, clock).is_some_and(|due| due <= clock) && self.timetable.is_open(clock) {
+            self.made.push((real, self.timetable.note(&mut self.runs, (clock, clock), None)));
+        }
+    }
+}
+
+#[test]
+fn a_year_of_a_laptop_has_each_due_run_once_and_each_missed_one_told() {
+    let (first, last) = (at("2027-01-01 08:00"), at("2027-12-31 20:00"));
+    let away = at("2027-07-01")..at("2027-08-01");
+    for schedule in ["02:30", "12:30", "every 4h", "mon..fri 9..17:00", "cron 0 */6 * * *"] {
+        let mut laptop =
+            Laptop { timetable: timetable(schedule, &[], 1800, 7), runs: Runs::default(), made: Vec::new() };
+        let is_awake = |real: &UnixMillis| (8..22).contains(&civil(&berlin(), *real).hour()) && !away.contains(real);
+        let looks: Vec<UnixMillis> =
+            (first.0..=last.0).step_by(5 * MINUTE as usize).map(UnixMillis).filter(is_awake).collect();
+        looks.iter().for_each(|real| laptop.look(*real, *real));
+
+        // Each slot belongs to the first look that is not before it.
+        let mut expected = std::collections::BTreeMap::<UnixMillis, u32>::new();
+        for slot in slots(&laptop.timetable, first).take_while(|slot| *slot <= last) {
+            *expected.entry(looks[looks.partition_point(|look| *look < slot)]).or_default() += 1;
+        }
+        let expected = expected.into_iter().map(|(look, slots)| (look, slots - 1));
+        assert_eq!(laptop.made, [(first, 0)].into_iter().chain(expected).collect::<Vec<_>>(), "{schedule}");
+        assert!(laptop.made.iter().any(|(_, missed)| *missed >= 30), "{schedule}: a month away");
+    }
+}
+
+#[test]
+fn a_wrong_clock_costs_a_run_too_many_at_most() {
+    let (first, wrong_from) = (at("2027-02-01 08:00").0, at("2027-02-10 13:00").0);
+    for (off, lasts, more) in
+        [(3650 * DAY as i64, MINUTE, 2), (-(first as i64), 3 * DAY, 2), (-(HOUR as i64), 30 * DAY, 0)]
+    {
+        let mut laptop = Laptop { timetable: timetable("12:30", &[], 0, 0), runs: Runs::default(), made: Vec::new() };
+        for real in (first..first + 20 * DAY).step_by(MINUTE as usize) {
+            let is_wrong = (wrong_from..wrong_from + lasts).contains(&real);
+            laptop.look(UnixMillis(real), UnixMillis(real.saturating_add_signed(if is_wrong { off } else { 0 })));
+        }
+        assert!((21..=21 + more).contains(&laptop.made.len()), "{off}: {:?}", laptop.made);
+        assert!(laptop.made.windows(2).all(|pair| pair[1].0.since(pair[0].0) <= DAY + HOUR), "{off}");
+    }
+}
+
+#[test]
+fn slots_of_another_schedule_were_not_missed() {
+    let (mut runs, (then, now)) = (Runs::default(), (at("2027-01-01"), at("2027-01-01 20:00")));
+    timetable("daily", &[], 0, 0).note(&mut runs, (then, then), None);
+    assert_eq!(timetable("hourly", &[], 0, 0).note(&mut runs, (now, now), None), 0);
+}
+
+proptest! {
+    #[test]
+    fn whatever_is_written_and_whatever_the_clock_shows_slots_lie_ahead(
+        text in "(cron |every |mon,sat )?[0-9*]{1,2}([-:,/~ ]|\\.\\.)[0-9*]{1,2}([-:,/~ d][0-9*]{0,2}){0,4}",
+        now in prop_oneof![0..4_000_000_000_000_u64, any::<u64>()],
+    ) {
+        if Schedule::parse(&text).is_ok() {
+            let slot = timetable(&text, &["22:00-06:00"], 60, 1).slot_after(UnixMillis(now));
+            prop_assert!(slot.is_none_or(|slot| slot.0 > now));
+        }
+    }
+}
