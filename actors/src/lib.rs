@@ -6,6 +6,7 @@ pub mod client;
 pub mod consensus;
 pub mod db;
 pub mod identity;
+pub mod metrics;
 pub mod net;
 pub mod operator;
 pub mod orchestrator;

@@ -140,6 +140,8 @@ pub fn env(disk: Arc<MemoryDisk>) -> Env {
         storages: Arc::new(Nothing),
         cache: Arc::new(Nothing),
         blocking: Arc::new(Nothing),
+        host: Arc::new(Nothing),
+        notifier: Arc::new(Nothing),
     }
 }
 
@@ -223,5 +225,35 @@ impl Blocking for Nothing {
     }
     fn parallelism(&self) -> usize {
         1
+    }
+}
+
+#[async_trait]
+impl env::Host for Nothing {
+    fn name(&self) -> String {
+        "nothing".into()
+    }
+    fn time_zone(&self) -> jiff::tz::TimeZone {
+        jiff::tz::TimeZone::UTC
+    }
+    async fn battery(&self) -> Option<u8> {
+        None
+    }
+    async fn is_metered(&self) -> bool {
+        false
+    }
+    fn be_nice(&self, _: u8) {}
+    async fn run(&self, _: env::host::Action<'_>) -> Result<(), String> {
+        Err("there are no actions".into())
+    }
+    fn scratch(&self) -> io::Result<std::path::PathBuf> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+#[async_trait]
+impl env::Notifier for Nothing {
+    async fn send(&self, _: &protocol::record::Channel, _: &env::notifier::Notice) -> Result<(), String> {
+        Err("there is nobody".into())
     }
 }

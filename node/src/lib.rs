@@ -7,6 +7,8 @@ pub mod cli;
 pub mod demo;
 pub mod env;
 pub mod home;
+mod metrics;
+pub mod notify;
 mod passphrase;
 pub mod program;
 pub mod s3;

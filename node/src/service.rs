@@ -1,7 +1,7 @@
 //! `nuthatch node run`: the roles of one node, until it is told to stop.
 //!
 //! Invariant: stdout carries only the lines that others rely on, each once:
-//! `listening on ADDRESS`, `key HEX`, `serving http[s]://ADDRESS`, `client ID`.
+//! `listening on ADDRESS`, `key HEX`, `serving http[s]://ADDRESS`, `client ID`, `metrics URL`.
 
 use std::{
     net::SocketAddr,
@@ -11,12 +11,15 @@ use std::{
 
 use ::env::{Env, disk::Guard, run_blocking};
 use actors::{
-    client, orchestrator,
+    client::{self, AgentSettings},
+    metrics::Metrics,
+    orchestrator,
     system::{self, Role, StartRole, System},
     tasks::start_error,
 };
 use protocol::{failure::Failure, record::StorageCredential};
 use ractor::Actor as _;
+use tokio::net::TcpListener;
 use tracing_subscriber::EnvFilter;
 
 use crate::{
@@ -28,7 +31,7 @@ use crate::{
 
 /// How much libraries may say.
 const QUIET: &str = "openraft=off,foyer=off,foyer_storage=off,foyer_memory=off,chitchat=warn,quinn=warn,s3s=off";
-/// Index pages that a node keeps in memory, in bytes: it reads none.
+/// Index pages that a node keeps in memory, in bytes, if it reads none.
 const CACHE_BYTES: usize = 1 << 20;
 
 /// Runs a node until a signal, or until it cannot go on.
@@ -40,8 +43,11 @@ pub async fn run(args: NodeRun) -> Result<(), Trouble> {
     start_log(&settings)?;
     let mut signals = StopSignals::listen()
         .map_err(|error| Trouble::new("internal", format!("cannot listen for signals: {error}")))?;
-    // A resident client leaves the cache on disk to the commands that read.
-    let cache = CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 };
+    let cache = match settings.roles.contains(&RoleName::Client) && settings.client_schedule {
+        // One of its own: commands have theirs while it runs.
+        true => cli::client_cache(&settings.data_dir.join("cache-resident")),
+        false => CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 },
+    };
     let real = RealEnv::open(&EnvSettings { data: settings.data_dir.clone(), cache }).await;
     let real = real.map_err(|error| Trouble::file("use the data directory", &settings.data_dir, &error))?;
     let done = serve(real.env(), &settings, &mut signals).await;
@@ -79,16 +85,23 @@ async fn serve(env: &Env, settings: &Settings, signals: &mut StopSignals) -> Res
     let _guard = hold(env, settings)?;
     let mut roles = Vec::new();
     let mut lines = Vec::new();
+    let metrics = Metrics::default();
     for name in &settings.roles {
         match name {
             RoleName::Orchestrator => {
-                let told = orchestrator::Settings { address: settings.address.clone(), ..Default::default() };
+                let told = orchestrator::Settings {
+                    address: settings.address.clone(),
+                    metrics: metrics.clone(),
+                    ..Default::default()
+                };
                 let bound = system::orchestrator(env, settings.listen, told)?;
                 lines.extend([format!("listening on {}", bound.address), format!("code {}", bound.code)]);
                 roles.push(bound.role);
             }
             RoleName::Client => {
-                let (id, role) = client::agent(env, settings.client_refresh)?;
+                let (refresh, schedule) = (settings.client_refresh, settings.client_schedule);
+                let told = AgentSettings { refresh, schedule, metrics: metrics.clone() };
+                let (id, role) = client::agent(env, told)?;
                 lines.push(format!("client {id}"));
                 roles.push(role);
             }
@@ -97,6 +110,20 @@ async fn serve(env: &Env, settings: &Settings, signals: &mut StopSignals) -> Res
             }
         }
     }
+    let mut listener = None;
+    if let Some(address) = settings.metrics_listen {
+        let bound = TcpListener::bind(address).await.and_then(|bound| Ok((bound.local_addr()?, bound)));
+        let (address, bound) =
+            bound.map_err(|error| Trouble::invalid(format!("cannot serve metrics on {address}: {error}")))?;
+        lines.push(format!("metrics http://{address}/metrics"));
+        listener = Some(bound);
+    }
+    let measured = async {
+        match &listener {
+            Some(listener) => crate::metrics::serve(env, listener, &metrics).await,
+            None => std::future::pending().await,
+        }
+    };
     let mut system = System::start(env, roles).await?;
     for text in &lines {
         line(text);
@@ -104,6 +131,7 @@ async fn serve(env: &Env, settings: &Settings, signals: &mut StopSignals) -> Res
     tracing::info!(roles = ?settings.roles, data_dir = %settings.data_dir.display(), "the node runs");
     let told = tokio::select! {
         () = system.ended() => false,
+        () = measured => false,
         () = signals.next() => true,
     };
     if told {

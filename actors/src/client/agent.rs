@@ -3,8 +3,7 @@
 //! It is told of changes as they happen (`Watch`), and asks from time to time where nobody
 //! tells it.
 //!
-//! Invariant: it writes nothing to the repository; backups are commands of their own. It is
-//! one of very many: what all of them do on the same occasion, each does at a random moment.
+//! Invariant: it is one of very many: what all of them do on the same occasion, each does at a random moment.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,25 +13,51 @@ use protocol::{
     ids::ClientId,
 };
 use ractor::{Actor, ActorProcessingErr, ActorRef};
+use repo::CancellationToken;
+use tokio::sync::watch;
 
-use super::{Client, Link, Profile};
+use super::{
+    Client, Link, Profile,
+    policy::Followed,
+    runs::RunLog,
+    scheduler::{self, Scheduler},
+};
 use crate::{
+    metrics::{Metrics, Page},
     net::Pace,
     system::{Role, StartRole},
     tasks::{Tasks, start_error},
 };
 
+/// How long the actions after a backup may take when the node is to stop.
+const STOP_PATIENCE: Duration = Duration::from_secs(20);
 /// Over which time a fleet spreads what it does after one event: a change that all hear of,
 /// an orchestrator that all lose.
 const SPREAD: Duration = Duration::from_secs(2);
 
-/// Makes the role. Fails if this machine is not enrolled. `refresh` is how often it
-/// asks for news where nobody tells it.
-pub fn agent(env: &Env, refresh: Duration) -> Result<(ClientId, Role), Failure> {
+/// What a resident client is told at its start.
+#[derive(Debug, Clone)]
+pub struct AgentSettings {
+    /// How often it asks for news where nobody tells it.
+    pub refresh: Duration,
+    /// Whether it follows its schedule, and orders. If not, it is present and informed, and that is all.
+    pub schedule: bool,
+    /// Where it says how its runs went.
+    pub metrics: Metrics,
+}
+
+/// Whether a resident client follows the schedule of this data directory.
+pub fn is_scheduled(env: &Env) -> bool {
+    env.disk.lock(scheduler::LOCK).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+}
+
+/// Makes the role. Fails if this machine is not enrolled.
+pub fn agent(env: &Env, settings: AgentSettings) -> Result<(ClientId, Role), Failure> {
     let (_, enrollment, _) = Profile::enrolled(&*env.disk)?;
-    let env = env.clone();
+    let (env, measured) = (env.clone(), env.clone());
+    settings.metrics.set("client", move |page| measure(&RunLog::load(&measured), page));
     let start: StartRole = Arc::new(move |supervisor| {
-        let arguments = (env.clone(), refresh);
+        let arguments = (env.clone(), settings.clone());
         Box::pin(async move {
             let (actor, _) = Actor::spawn_linked(None, Agent, arguments, supervisor)
                 .await
@@ -43,38 +68,59 @@ pub fn agent(env: &Env, refresh: Duration) -> Result<(ClientId, Role), Failure> 
     Ok((enrollment.client, Role { name: "client", start }))
 }
 
+type Told = watch::Sender<Option<Arc<Followed>>>;
+
 struct Agent;
 
 struct State {
     link: Link,
     tasks: Tasks,
+    stop: CancellationToken,
+    /// Says that the scheduler has ended.
+    stopped: CancellationToken,
 }
 
 impl Actor for Agent {
     type Msg = ();
     type State = State;
-    type Arguments = (Env, Duration);
+    type Arguments = (Env, AgentSettings);
 
     async fn pre_start(
         &self,
         myself: ActorRef<()>,
-        (env, refresh): (Env, Duration),
+        (env, settings): (Env, AgentSettings),
     ) -> Result<State, ActorProcessingErr> {
         let client = Client::open(&env, Pace::Idle)?;
         let (link, tasks) = (client.link().clone(), Tasks::new());
+        let ((told, news), stop, stopped) = (watch::channel(None), CancellationToken::new(), CancellationToken::new());
+        let scheduler = Scheduler::new(env.clone(), link.clone(), news, stop.clone());
+        let working = stopped.clone().drop_guard();
+        if settings.schedule {
+            tasks.spawn(async move {
+                Box::pin(scheduler.work()).await;
+                drop(working);
+            });
+        }
+        let (is_scheduled, end, has_ended) = (settings.schedule, stop.clone(), stopped.clone());
         tasks.spawn(async move {
-            attend(env, client, refresh).await;
+            tokio::select! {
+                () = attend(env, client, settings.refresh, &told) => end.cancel(),
+                () = has_ended.cancelled(), if is_scheduled => {}
+            }
+            has_ended.cancelled().await;
             let _ = myself.cast(());
         });
-        Ok(State { link, tasks })
+        Ok(State { link, tasks, stop, stopped })
     }
 
     /// Its supervisor starts it again, with the keys that there are now.
     async fn handle(&self, _: ActorRef<()>, (): (), _: &mut State) -> Result<(), ActorProcessingErr> {
-        Err("this machine has got other keys".into())
+        Err("this machine has got other keys, or its scheduler has ended".into())
     }
 
     async fn post_stop(&self, _: ActorRef<()>, state: &mut State) -> Result<(), ActorProcessingErr> {
+        state.stop.cancel();
+        let _ = tokio::time::timeout(STOP_PATIENCE, state.stopped.cancelled()).await;
         state.tasks.abort_all();
         state.link.close().await;
         Ok(())
@@ -83,7 +129,7 @@ impl Actor for Agent {
 
 /// Asks how things are, and then waits to be told of every change. When that ends, it
 /// asks again. Returns if this machine has got other keys.
-async fn attend(env: Env, mut client: Client, refresh: Duration) {
+async fn attend(env: Env, mut client: Client, refresh: Duration, told: &Told) {
     let mut reached = true;
     while !client.is_replaced() {
         let refreshed = client.refresh().await;
@@ -95,8 +141,9 @@ async fn attend(env: Env, mut client: Client, refresh: Duration) {
         reached = client.link().report().connected.is_some();
         let pause = match refreshed {
             Ok(()) => {
-                deposit(&mut client).await;
-                follow(&env, &mut client, refresh).await
+                told.send_replace(client.followed());
+                deposit(&mut client, told).await;
+                follow(&env, &mut client, refresh, told).await
             }
             Err(_) => refresh,
         };
@@ -105,16 +152,18 @@ async fn attend(env: Env, mut client: Client, refresh: Duration) {
 }
 
 /// Takes up a domain's new secrets and follows its escrow, without waiting for the next backup.
-async fn deposit(client: &mut Client) {
+/// That asks for the configuration once more, so it may bring news, too.
+async fn deposit(client: &mut Client, told: &Told) {
     if let Err(failure) = client.deposit().await {
         tracing::debug!(%failure, "the orchestrators have not got the key ring");
     }
+    told.send_replace(client.followed());
 }
 
 /// Waits to be told of changes for as long as there is somebody who does. After which
 /// time to ask instead: soon, if the orchestrator in use is gone; if it never told
 /// anything, since it is of an older version or refuses, not sooner than before.
-async fn follow(env: &Env, client: &mut Client, refresh: Duration) -> Duration {
+async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Told) -> Duration {
     let began = env.clock.monotonic();
     loop {
         if client.is_replaced() {
@@ -126,8 +175,9 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration) -> Duration {
         match watched {
             Ok(true) => {
                 tracing::info!("the orchestrators have news for this client, and it works by them");
+                told.send_replace(client.followed());
                 env.clock.sleep(env.rng.part_of(SPREAD)).await;
-                deposit(client).await;
+                deposit(client, told).await;
             }
             // Each is told so at a moment of its own. One that did not wait is not asked in a loop.
             Ok(false) if now - asked < SPREAD => env.clock.sleep(SPREAD).await,
@@ -139,5 +189,16 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration) -> Duration {
                 return if again { env.rng.part_of(SPREAD.min(refresh)) } else { refresh };
             }
         }
+    }
+}
+
+fn measure(log: &RunLog, page: &mut Page) {
+    page.time("next_run_timestamp_seconds", "When the next backup of this machine is due.", &[], log.outlook.next_run);
+    for (kind, last) in [("backup", &log.backup), ("check", &log.check)] {
+        let (run, labels) = (last.as_ref().map(|last| last.run), [("kind", kind)]);
+        page.time("run_timestamp_seconds", "When the last run of this machine began.", &labels, run.map(|run| run.at));
+        page.gauge("run_failed", "Whether it failed.", &labels, run.map(|run| run.failed.is_some().into()));
+        page.gauge("run_files", "Files that it has done.", &labels, run.map(|run| run.files));
+        page.gauge("run_problems", "Files that it could not do.", &labels, run.map(|run| run.problems));
     }
 }

@@ -7,21 +7,22 @@
 //! it. Only this process gets itself a further lease, and only while no other backup of this
 //! client has begun.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
+use env::store::Throttle;
 use protocol::{
     decided::Lease,
     failure::{Code, Failure},
-    ids::{AttemptId, LeaseId, RepositoryId},
+    ids::{LeaseId, RepositoryId},
     time::UnixMillis,
     wire::{self, Call},
 };
-use repo::{BackupJob, CancellationToken, Checkpoint, Distrust, Kind, Outcome, Progress, RepoError, Rules, Stream};
+use repo::{BackupJob, CancellationToken, Checkpoint, Distrust, Kind, Outcome, Progress, RepoError};
 
 use super::{
-    Client, Configuration, Means, damage,
+    BackupRequest, Client, Configuration, Stamina, damage,
     journal::Journal,
-    lock::{self, Contention},
+    lock::Contention,
     objects::Writing,
     parts::{Parts, Standstill},
 };
@@ -36,187 +37,28 @@ const POISONED_MAX: u32 = 8;
 const COMMIT_LOOKS: u32 = 5;
 /// An answer that took no longer than this tells how things are now.
 const PROMPT: Duration = Duration::from_secs(1);
-/// How often a backup begins anew since its storage has moved.
-const MOVES_MAX: u32 = 4;
 /// Between two calls of which the first came to nothing.
-const PERSIST_PAUSE: Duration = Duration::from_secs(1);
+pub const PERSIST_PAUSE: Duration = Duration::from_secs(1);
 /// How long it tries to give a lease back.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(3);
 
-/// What a person asks to be backed up.
-#[derive(Debug, Clone)]
-pub struct BackupRequest {
-    /// Absolute paths.
-    pub sources: Vec<PathBuf>,
-    /// What is left out of them.
-    pub rules: Rules,
-    /// What is backed up in their place; then the only source is the path it is stored under.
-    pub stream: Option<Stream>,
-    /// The machine's name.
-    pub host: String,
-    /// For people.
-    pub description: String,
-    /// For people and policies.
-    pub tags: Vec<String>,
-    /// How much it may use.
-    pub means: Means,
-    /// How it bears what comes in its way.
-    pub stamina: Stamina,
-}
-
-/// How a backup bears what comes in its way.
-#[derive(Debug, Clone)]
-pub struct Stamina {
-    /// Who backs up, for someone else who wants to: `process 4711`.
-    pub me: String,
-    /// What to do if someone else does.
-    pub contention: Contention,
-    /// How long it waits for a storage, or orchestrators, that do not answer.
-    pub patience: Duration,
-    /// After what time it commits what it has, as a part, and goes on with the next.
-    pub part_after: Duration,
-    /// The same, by bytes read.
-    pub part_bytes: u64,
-}
-
-impl Default for Stamina {
-    fn default() -> Self {
-        Self {
-            me: "a process".into(),
-            contention: Contention::Refuse,
-            patience: Duration::from_secs(3600),
-            // A lease is open for two hours; half of one more is for what is on its way.
-            part_after: Duration::from_secs(45 * 60),
-            part_bytes: u64::MAX,
-        }
-    }
-}
-
 /// One backup under way.
-struct Run<'a> {
-    client: &'a Client,
-    configuration: Configuration,
-    request: BackupRequest,
-    journal: Journal,
-    progress: Arc<Progress>,
-    started: UnixMillis,
+pub struct Run<'a> {
+    pub client: &'a Client,
+    pub configuration: Configuration,
+    pub request: BackupRequest,
+    pub throttle: Option<Arc<dyn Throttle>>,
+    pub journal: Journal,
+    pub progress: Arc<Progress>,
+    pub started: UnixMillis,
     /// They, and what this backup found lost, damaged or false in all its parts.
-    distrust: Arc<Distrust>,
-    cancel: CancellationToken,
-}
-
-impl Client {
-    /// Backs up, in as many parts as it takes. One backup of a client runs at a time.
-    pub async fn backup(
-        &mut self,
-        request: BackupRequest,
-        progress: Arc<Progress>,
-        cancel: CancellationToken,
-    ) -> Result<Outcome, RepoError> {
-        let (env, stamina) = (self.env.clone(), request.stamina.clone());
-        let _lock = match lock::try_take(&env, &stamina.me)? {
-            Some(lock) => lock,
-            None => {
-                match stamina.contention {
-                    Contention::Refuse => return Err(lock::taken(&env)),
-                    Contention::Wait => {}
-                    Contention::TakeOver => {
-                        // This lease ends the other's, and the other ends itself once it notices.
-                        // It is for nothing else: the other's wish for one may be under way, and
-                        // end this one.
-                        let configuration = self.configure().await?;
-                        self.link.call(self.wish(&configuration, &request, None)?).await?;
-                    }
-                }
-                lock::take(&env, &stamina.me, &progress, &cancel).await?
-            }
-        };
-        let started = env.clock.now();
-        let mut moves = 0;
-        loop {
-            let configuration = self.configure_patiently(&stamina, &progress, &cancel).await?;
-            if self.welcome.generation() < configuration.domain.generation {
-                tracing::warn!(
-                    "this machine has not got the newest secret of its domain, and backs up with an older one: an admin \
-                     mends that with `nuthatch domain deliver`"
-                );
-            }
-            let journal = Journal::open(&env, configuration.storage.repository).await;
-            let (request, progress, cancel) = (request.clone(), progress.clone(), cancel.clone());
-            let can_begin_anew = request.stream.is_none() && moves < MOVES_MAX;
-            let distrust = Arc::<Distrust>::default();
-            damage::warn_of(&env, configuration.storage.repository, &distrust);
-            let run = Run { client: self, configuration, request, journal, progress, started, distrust, cancel };
-            let done = tokio::select! {
-                // It holds a whole checkpoint.
-                done = Box::pin(run.whole()) => done,
-                () = run.until_moved() => Err(RepoError::new(Kind::Retry, "the storage has moved: run this again")),
-            };
-            run.journal.flush().await;
-            let is_hindered =
-                done.as_ref().is_err_and(|error| !matches!(error.kind, Kind::Cancelled | Kind::Superseded));
-            if is_hindered && can_begin_anew && run.has_moved().await {
-                tracing::warn!(
-                    "the storage has moved, or the domain has new keys: this backup goes on as things are now"
-                );
-                run.progress.wait_for(None);
-                run.progress.walk_again();
-                moves += 1;
-                continue;
-            }
-            run.report(damage::BRIEF_PATIENCE).await;
-            drop(run);
-            if let Ok(outcome) = &done {
-                self.renew_shares(&outcome.snapshot).await;
-            }
-            return done;
-        }
-    }
-
-    /// What this works by. Who waits for other backups waits for orchestrators as well: a machine
-    /// may wake up before its network.
-    async fn configure_patiently(
-        &mut self,
-        stamina: &Stamina,
-        progress: &Progress,
-        cancel: &CancellationToken,
-    ) -> Result<Configuration, RepoError> {
-        let clock = self.env.clock.clone();
-        let patience = if stamina.contention == Contention::Wait { stamina.patience } else { Duration::ZERO };
-        let give_up = clock.monotonic() + patience;
-        loop {
-            match self.configure().await {
-                Err(failure) if failure.code == Code::Retry && clock.monotonic() < give_up => {
-                    progress.wait_for(Some(failure.message));
-                }
-                configured => {
-                    progress.wait_for(None);
-                    return Ok(configured?);
-                }
-            }
-            tokio::select! {
-                () = clock.sleep(PERSIST_PAUSE) => {}
-                () = cancel.cancelled() => return Err(RepoError::cancelled()),
-            }
-        }
-    }
-
-    /// The call for a lease, and its attempt: the same for all its repetitions.
-    fn wish(
-        &self,
-        configuration: &Configuration,
-        request: &BackupRequest,
-        after: Option<LeaseId>,
-    ) -> Result<wire::Grant, RepoError> {
-        let lineage = self.keys(configuration, &self.enrollment.client)?.lineage(&request.sources);
-        let attempt = AttemptId(self.env.rng.array());
-        Ok(wire::Grant { repository: configuration.storage.repository, lineage, attempt, after })
-    }
+    pub distrust: Arc<Distrust>,
+    pub cancel: CancellationToken,
 }
 
 impl Run<'_> {
     /// Goes on from lease to lease until all is committed.
-    async fn whole(&self) -> Result<Outcome, RepoError> {
+    pub async fn whole(&self) -> Result<Outcome, RepoError> {
         let Stamina { part_after, part_bytes, .. } = self.request.stamina;
         let mut parts = Parts::new(part_after, part_bytes);
         let mut checkpoint = None;
@@ -284,7 +126,7 @@ impl Run<'_> {
     }
 
     /// Tells of what it found lost, damaged or false, and nobody before it.
-    async fn report(&self, patience: Duration) {
+    pub async fn report(&self, patience: Duration) {
         self.client.report(self.configuration.storage.repository, &self.distrust.found(), patience).await;
     }
 
@@ -336,7 +178,7 @@ impl Run<'_> {
     }
 
     /// Returns when nothing gets on, as the storage is somewhere else now.
-    async fn until_moved(&self) {
+    pub async fn until_moved(&self) {
         loop {
             self.client.env.clock.sleep(LEASE_LOOK).await;
             if self.progress.waiting().is_some()
@@ -348,7 +190,7 @@ impl Run<'_> {
     }
 
     /// Whether the storage is somewhere else than when this began, or its index under another key. Not, if nobody says so.
-    async fn has_moved(&self) -> bool {
+    pub async fn has_moved(&self) -> bool {
         let before = &self.configuration;
         self.news().await.is_some_and(|now| now.storage != before.storage || now.domain.index != before.domain.index)
     }
@@ -366,14 +208,20 @@ impl Run<'_> {
         checkpoint: &mut Option<Checkpoint>,
     ) -> Result<Outcome, RepoError> {
         let Self { client, request, progress, .. } = self;
-        let writing = Writing { lease: lease.id, patience: request.stamina.patience, progress: progress.clone() };
-        let mut context = client.context(&self.configuration, &client.enrollment.client, Some(writing))?;
+        let writing = Writing {
+            lease: lease.id,
+            patience: request.stamina.patience,
+            progress: progress.clone(),
+            throttle: self.throttle.clone(),
+        };
+        let whose = (&client.enrollment.client, &lease.repository);
+        let mut context = client.context(&self.configuration, whose, Some(writing))?;
         context.distrust = self.distrust.clone();
         // What is published after a rotation is under another key, and a stream cannot begin anew.
         if checkpoint.is_some()
             && let Ok((_, _, Some(later))) = client.fetch_configuration().await
         {
-            context.keys = Arc::new(client.keys_with(&self.configuration, &client.enrollment.client, &later)?);
+            context.keys = Arc::new(client.keys_with(&self.configuration, whose, &later)?);
         }
         let keeper = context.keys.keeper();
         let wind_up = CancellationToken::new();

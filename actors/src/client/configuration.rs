@@ -3,25 +3,30 @@
 //! Invariant: nothing is in it that the newest root key that was seen, or an admin of its keyset, has not signed; and
 //! no secret that one of them has not sealed, or committed to (I1).
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use control::RecordSet;
+use control::{
+    RecordSet, orders,
+    policy::{Layers, Member, Selection},
+};
 use probe::Plant;
 use protocol::{
     codec,
     crypto::sealed::SealingSecret,
+    decided::Enrollment,
     failure::Failure,
     format::{
         escrow::EscrowKey,
         keys::{self, IndexKeys},
     },
-    ids::{ClientId, DomainId},
+    ids::{ClientId, DomainId, RepositoryId},
     record::{Committed, Domain, Payload, Record, SecretId, SignedRecord, Storage, Subject, Version},
+    time::UnixMillis,
     token::Welcome,
     wire,
 };
 
-use super::Trust;
+use super::{Trust, policy::Followed};
 use crate::net::Peer;
 
 /// How long an orchestrator may take to show its records: it looks them up in memory.
@@ -31,30 +36,65 @@ pub const PATIENCE: Duration = Duration::from_secs(5);
 pub struct Configuration {
     /// Its domain.
     pub domain: Domain,
-    /// Where that stores.
+    /// Where it backs up to.
     pub storage: Storage,
+    /// Its policy and orders.
+    pub followed: Arc<Followed>,
     /// All that it was told.
     pub records: RecordSet,
 }
 
 impl Configuration {
-    /// Reads that of a domain's members.
+    /// Reads that of a domain's members, without any policy.
     pub fn read(signed: Vec<SignedRecord>, trust: &Trust, domain: &DomainId) -> Result<Self, Failure> {
+        Self::of(open(signed, trust)?, trust, domain)
+    }
+
+    fn of(opened: Vec<Record>, trust: &Trust, domain: &DomainId) -> Result<Self, Failure> {
         let mut records = trust.records();
-        records.insert_all(signed.into_iter().map(|record| records.open(record)).collect::<Result<Vec<_>, _>>()?);
+        records.insert_all(opened);
         let is_old = |number| number < trust.keyset_floor && !probe::planted(Plant::KeysetRollsBack);
         if records.keyset().is_none_or(|(number, _)| is_old(number)) {
             return Err(Failure::denied("the orchestrator answered with an old keyset: it lags, or lies"));
         }
         let domain = records.domain(domain).cloned().ok_or_else(|| forged("the domain of this client"))?;
         let storage = records.storage(&domain.repository).cloned().ok_or_else(|| forged("the domain's storage"))?;
-        Ok(Self { domain, storage, records })
+        let member = Member { client: ClientId([0; 16]), domain: domain.id, tags: Vec::new() };
+        let followed = Arc::new(Followed { number: 0, member, layers: Layers::default(), orders: Vec::new() });
+        Ok(Self { domain, storage, followed, records })
     }
 
-    /// The versions of domain and storage.
-    pub fn versions(&self) -> [(Subject, Version); 2] {
-        let subjects = [Subject::Domain(self.domain.id), Subject::Storage(self.storage.repository)];
-        subjects.map(|subject| (subject, self.records.winner(&subject).map(Record::version).unwrap_or_default()))
+    /// The same for a client, with all of its policies, and the orders that it believes at this time.
+    pub fn of_client(
+        signed: Vec<SignedRecord>,
+        trust: &Trust,
+        enrollment: &Enrollment,
+        now: UnixMillis,
+    ) -> Result<Self, Failure> {
+        let (records, orders) =
+            open(signed, trust)?.into_iter().partition(|record| !matches!(record.subject(), Subject::Order(_)));
+        let (Self { domain, records, .. }, orders): (_, Vec<Record>) =
+            (Self::of(records, trust, &enrollment.domain)?, orders);
+        let selection = Selection::of(&records, enrollment)?;
+        let orders =
+            orders.iter().filter_map(|order| orders::believed(order, &records, &selection.member, now)).collect();
+        let (storage, layers) = (selection.storage(&records)?.clone(), selection.layers());
+        let followed = Arc::new(Followed { number: selection.number, member: selection.member, layers, orders });
+        Ok(Self { domain, storage, followed, records })
+    }
+
+    /// Where a repository lies in which the client has stored, or is to.
+    pub fn storage_of(&self, repository: &RepositoryId) -> Result<&Storage, Failure> {
+        self.records.storage(repository).ok_or_else(|| forged("the storage in which this snapshot lies"))
+    }
+
+    /// The versions of domain, policy index and storages: the least there is, of an index that is not there.
+    pub fn versions(&self) -> Vec<(Subject, Version)> {
+        let storages = self.records.storages().map(|storage| Subject::Storage(storage.repository));
+        let subjects = [Subject::Domain(self.domain.id), Subject::Policies].into_iter().chain(storages);
+        subjects
+            .map(|subject| (subject, self.records.winner(&subject).map(Record::version).unwrap_or_default()))
+            .collect()
     }
 
     /// The key to which the root wants members to seal what opens their backups.
@@ -100,6 +140,10 @@ impl Configuration {
             known.add_generations(&generations);
         }
     }
+}
+
+fn open(signed: Vec<SignedRecord>, trust: &Trust) -> Result<Vec<Record>, Failure> {
+    Ok(signed.into_iter().map(|record| Record::open(record, &trust.cluster())).collect::<Result<_, _>>()?)
 }
 
 fn forged(what: &str) -> Failure {

@@ -7,7 +7,8 @@ use protocol::{
     crypto::sign::{self, Signed},
     decided::{Enrollment, Redemption},
     failure::{Code, Failure},
-    token::Token,
+    record::Subject,
+    token::{PolicyTerms, Token},
     wire,
 };
 
@@ -86,7 +87,9 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
     if (enrollment.keys, enrollment.token) != (keys, token.id()) {
         return Err(Failure::new(Code::Corrupt, "the orchestrator answered with the enrollment of another client"));
     }
-    profile.enrollment = Some(enrollment.clone());
+    if profile.welcome.is_none() {
+        profile.enrollment = Some(enrollment.clone());
+    }
     profile.save(&*env.disk)?;
 
     if profile.welcome.is_none() {
@@ -97,7 +100,13 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
             let opened = token.open_welcome(&released.value, &enrollment.domain, &released.terms.welcome);
             opened.map_err(|error| Failure::retry(format!("what the token has for this client does not open: {error}")))
         });
-        profile.welcome = Some(welcome.await?);
+        let mut welcome = welcome.await?;
+        if let Some(PolicyTerms { tags, floor }) = welcome.take_terms() {
+            // Which policies are its own is no orchestrator's to say.
+            profile.enrollment = Some(Enrollment { tags, ..enrollment.clone() });
+            profile.raise_floors(&[(Subject::Policies, floor.unwrap_or_default())])?;
+        }
+        profile.welcome = Some(welcome);
     }
     profile.learn(link.trust());
     // On disk before the acknowledgement: after it the release value may be gone.

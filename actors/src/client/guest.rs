@@ -9,6 +9,7 @@ use env::Env;
 use protocol::{
     decided::SnapshotRecord,
     failure::{Code, Failure},
+    record::Domain,
     share::ShareToken,
     wire,
 };
@@ -64,7 +65,9 @@ impl Guest {
             let mut configuration = read.map_err(|failure| Failure::retry(failure.message))?;
             Ok((configuration.ask_secrets(&peer).await?, configuration))
         });
-        let (index, Configuration { domain, storage, .. }) = fetched.await?;
+        let (index, configuration) = fetched.await?;
+        let storage = configuration.storage_of(&excerpt.commit.repository)?.clone();
+        let domain = Domain { repository: storage.repository, ..configuration.domain };
         let snapshot = reading::record(Snapshot::of_excerpt(&excerpt)?);
         let objects =
             TicketedObjects::new(env, link.clone(), env.storages.ticketed(&storage)?, storage.repository, None);

@@ -5,6 +5,7 @@
 
 mod agent;
 mod backup;
+mod check;
 mod configuration;
 mod damage;
 pub mod enroll;
@@ -15,15 +16,21 @@ pub mod link;
 mod lock;
 mod objects;
 mod parts;
+pub mod policy;
 mod presence;
 pub mod profile;
 mod reach;
 mod readable;
 pub(crate) mod reading;
 mod recovery;
+mod request;
+mod run;
+pub mod runs;
+mod scheduler;
 mod separate;
 mod shares;
 mod storage;
+mod throttle;
 
 use std::{
     collections::BTreeMap,
@@ -37,16 +44,15 @@ use protocol::{
     decided::{Custody, Enrollment},
     failure::Failure,
     format::keys::IndexKeys,
-    ids::{ClientId, Hash},
-    record::{Orchestrator, SignedRecord, Subject, Version},
+    ids::{ClientId, Hash, RepositoryId},
+    record::{Domain, Orchestrator, SignedRecord, Subject, Version},
     token::Welcome,
     wire,
 };
 use repo::{Context, Keys, RepoError};
 
 pub use self::{
-    agent::agent,
-    backup::{BackupRequest, Stamina},
+    agent::{AgentSettings, agent, is_scheduled},
     enroll::enroll,
     guest::Guest,
     link::{Link, LinkReport, Trust},
@@ -54,6 +60,8 @@ pub use self::{
     profile::Profile,
     reading::{Reader, RestoreRequest},
     recovery::Recovery,
+    request::{BackupRequest, Stamina},
+    run::Ran,
     shares::{NewShare, OwnShare},
     storage::{RingOpener, StorageReader},
 };
@@ -61,6 +69,7 @@ use self::{
     configuration::Configuration,
     link::Remedy,
     objects::{TicketedObjects, Writing},
+    policy::Followed,
 };
 use crate::{
     net::{Endpoint, Pace},
@@ -90,6 +99,8 @@ pub struct Client {
     link: Link,
     /// The edition of the newest configuration that it has seen.
     seen: Hash,
+    /// The policy in that.
+    followed: Option<Arc<Followed>>,
     /// Who can open its backups, as orchestrators have last confirmed.
     deposited: Shared<Option<Custody>>,
 }
@@ -124,6 +135,7 @@ impl Client {
             welcome,
             link,
             seen: Hash([0; 32]),
+            followed: None,
             deposited: Shared::new(None),
         })
     }
@@ -155,6 +167,11 @@ impl Client {
         self.profile.works_by()
     }
 
+    /// Its policy, as an orchestrator has told it last.
+    pub fn followed(&self) -> Option<Arc<Followed>> {
+        self.followed.clone()
+    }
+
     /// Its connection to the orchestrators.
     pub fn link(&self) -> &Link {
         &self.link
@@ -180,27 +197,33 @@ impl Client {
     fn context(
         &self,
         configuration: &Configuration,
-        whose: &ClientId,
+        (whose, repository): (&ClientId, &RepositoryId),
         writing: Option<Writing>,
     ) -> Result<Context, RepoError> {
-        let keys = self.keys(configuration, whose)?;
-        let storage = &configuration.storage;
+        let keys = self.keys_with(configuration, (whose, repository), &self.welcome.index)?;
+        let storage = configuration.storage_of(repository)?;
         let ticketed = self.env.storages.ticketed(storage)?;
         let objects = TicketedObjects::new(&self.env, self.link.clone(), ticketed, storage.repository, writing);
         Ok(Context::new(&self.env, Arc::new(objects), Arc::new(keys)))
     }
 
     fn keys(&self, configuration: &Configuration, whose: &ClientId) -> Result<Keys, RepoError> {
-        self.keys_with(configuration, whose, &self.welcome.index)
+        self.keys_with(configuration, (whose, &configuration.storage.repository), &self.welcome.index)
     }
 
-    /// The same with these index keys, too.
-    fn keys_with(&self, configuration: &Configuration, whose: &ClientId, more: &IndexKeys) -> Result<Keys, RepoError> {
+    /// The same for any repository that its policy has named, and with these index keys, too.
+    fn keys_with(
+        &self,
+        configuration: &Configuration,
+        (whose, repository): (&ClientId, &RepositoryId),
+        more: &IndexKeys,
+    ) -> Result<Keys, RepoError> {
         let mut index = self.welcome.index.clone();
         index.add(more);
         let unknown = || RepoError::invalid(format!("this machine has no keys of client {}", whose.short()));
         let author = self.profile.author(whose).ok_or_else(unknown)?;
-        Keys::new(configuration.domain.clone(), author, &self.welcome.generations, index)
+        let domain = Domain { repository: *repository, ..configuration.domain.clone() };
+        Keys::new(domain, author, &self.welcome.generations, index)
     }
 
     /// Fetches and checks the records that the client works by, and keeps what was
@@ -264,7 +287,8 @@ impl Client {
     fn read_answer(&self, signed: Vec<SignedRecord>) -> Result<(Configuration, Hash), Failure> {
         let edition = wire::Watch::edition(&signed);
         let read = || {
-            let configuration = Configuration::read(signed, &self.link.trust(), &self.enrollment.domain)?;
+            let configuration =
+                Configuration::of_client(signed, &self.link.trust(), &self.enrollment, self.env.clock.now())?;
             // A connection may outlive every orchestrator that it began with.
             self.link.learn(&configuration.records)?;
             self.profile.check_floors(&configuration.versions()).map(|()| (configuration, edition))
@@ -279,7 +303,7 @@ impl Client {
         if self.profile.learn(self.link.trust()) || is_new || has_more {
             self.keep_profile();
         }
-        self.seen = edition;
+        (self.seen, self.followed) = (edition, Some(configuration.followed.clone()));
         Ok(())
     }
 }

@@ -16,7 +16,10 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use env::{Env, TicketedStore, store::StoreError};
+use env::{
+    Env, TicketedStore,
+    store::{StoreError, Throttle},
+};
 use probe::{Plant, Point};
 use protocol::{
     failure::{Code, Failure},
@@ -55,6 +58,8 @@ pub struct Writing {
     pub patience: Duration,
     /// Where it says that it waits.
     pub progress: Arc<Progress>,
+    /// What holds it back.
+    pub throttle: Option<Arc<dyn Throttle>>,
 }
 
 /// Objects of one repository, reached with tickets from orchestrators.
@@ -96,7 +101,11 @@ impl TicketedObjects {
             return Ok(());
         }
         let ticket = tickets.first().ok_or_else(|| self.failed(no_ticket()))?;
-        match self.ticketed.put(ticket, body.clone()).await {
+        let stored = match self.writing.as_ref().and_then(|writing| writing.throttle.clone()) {
+            Some(throttle) => self.ticketed.put_slowly(ticket, body.clone(), throttle).await,
+            None => self.ticketed.put(ticket, body.clone()).await,
+        };
+        match stored {
             Ok(()) => Ok(()),
             Err(StoreError::Exists { .. }) if probe::planted(Plant::ExistsIsStored) => Ok(()),
             Err(StoreError::Exists { .. }) => self.look(&key, body).await,

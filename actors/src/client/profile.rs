@@ -165,7 +165,9 @@ impl Profile {
             next.ok_or_else(|| Failure::corrupt("the orchestrator answered with the enrollment of another client"))?;
         let before = std::mem::replace(&mut self.keys, next);
         self.former.extend(Some(before).filter(|before| before.client() != enrollment.client));
-        self.enrollment = Some(enrollment);
+        // What a machine knows of its tags, no orchestrator changes.
+        let tags = self.enrollment.take().map_or_else(|| enrollment.tags.clone(), |known| known.tags);
+        self.enrollment = Some(Enrollment { tags, ..enrollment });
         self.save(disk)
     }
 

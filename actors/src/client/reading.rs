@@ -58,7 +58,7 @@ pub trait Reader: Send + Sync {
     async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError>;
     /// Whether that is the same for both.
     fn reads_alike(&self, one: &SnapshotRecord, other: &SnapshotRecord) -> bool {
-        one.client == other.client
+        (one.client, one.repository) == (other.client, other.repository)
     }
     /// Where a snapshot's chunks are looked for.
     async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError>;
@@ -164,6 +164,9 @@ pub trait Reader: Send + Sync {
                  compare two of one time",
             ));
         }
+        if before.repository != after.repository {
+            return Err(RepoError::invalid("these snapshots lie in two storages: compare two of one"));
+        }
         let context = self.reading(if before.commit.lease > after.commit.lease { before } else { after }).await?;
         let segments = self.segments(after).await?;
         let job = DiffJob { before: before.commit.object, after: after.commit.object, segments, path };
@@ -259,7 +262,7 @@ impl Reader for Client {
 
     async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
         let configuration = self.configure().await?;
-        self.context(&configuration, &snapshot.client, None)
+        self.context(&configuration, (&snapshot.client, &snapshot.repository), None)
     }
 
     /// What the client could reuse now.

@@ -11,9 +11,9 @@ use protocol::{
     ids::{ClusterId, DomainId, RepositoryId},
     limits,
     names::MARKER,
-    record::{Payload, SecretId, Storage, StorageCredential, Subject, TokenTerms},
+    record::{Payload, Record, SecretId, Storage, StorageCredential, Subject, TokenTerms},
     time::UnixMillis,
-    token::{Token, Welcome},
+    token::{PolicyTerms, Token, Welcome},
     wire,
 };
 
@@ -96,6 +96,9 @@ impl Operator {
     pub async fn add_token(&self, new: NewToken, secrets: &Welcome) -> Result<Token, Failure> {
         let token = self.trust().token(self.env.rng.array());
         let release: [u8; 32] = self.env.rng.array();
+        let index = self.believed(self.records(vec![Subject::Policies]).await?).await?;
+        let floor = index.winner(&Subject::Policies).map(Record::version);
+        let secrets = secrets.with_terms(&PolicyTerms { tags: new.tags.clone(), floor });
         let terms = TokenTerms {
             token: token.id(),
             name: new.name,
@@ -103,7 +106,7 @@ impl Operator {
             expires: new.expires,
             domain: new.domain,
             tags: new.tags,
-            welcome: token.seal_welcome(&release, &new.domain, secrets),
+            welcome: token.seal_welcome(&release, &new.domain, &secrets),
             more: Default::default(),
         };
         self.call(wire::PutRelease { token: token.id(), value: release, expires: new.expires }).await?;

@@ -13,7 +13,7 @@ use protocol::{
     crypto::sign::Signer,
     failure::Failure,
     ids::PublicKey,
-    record::{Admin, Keyset, Orchestrator, Record, SignedRecord, Subject, Version},
+    record::{Admin, Keyset, Orchestrator, Payload, PolicyIndex, Record, SignedRecord, Subject, Version},
     wire,
 };
 
@@ -58,7 +58,8 @@ impl Leaving<'_> {
 
     /// What counts and is this admin's word.
     pub fn signed(&self) -> impl Iterator<Item = &Record> {
-        self.known.winners().filter(|record| self.is_theirs(record))
+        // A policy says nothing unless an index names it.
+        self.known.winners().filter(|record| self.is_theirs(record) && !matches!(record.subject(), Subject::Policy(_)))
     }
 
     /// Shared secrets are none of it: whoever has one seals it again.
@@ -97,13 +98,16 @@ impl Leaving<'_> {
         // Clients believe no version that is lower than one that they have seen, and he may sign until the last
         // moment: with the new keyset comes what is newer than all of that.
         let is_followed = |record: &&Record| match record.subject() {
-            Subject::Domain(_) | Subject::Storage(_) => true,
+            Subject::Domain(_) | Subject::Storage(_) | Subject::Policies => true,
             Subject::AdminSecrets(_) => false,
             subject => except.contains(&subject),
         };
         let renewed = rest.winners().filter(is_followed);
         let renewed = renewed.filter_map(|record| operator.sign_again(record, Version::first(number + 1)));
         let secrets = operator.gathered(&rest, &keyset, root).into_iter();
+        // Clients that have followed his policies take no word that there are none but this.
+        let is_gone = except.contains(&Subject::Policies) && rest.winner(&Subject::Policies).is_none();
+        let secrets = secrets.chain(is_gone.then(|| Payload::Policies(PolicyIndex::default())));
         let secrets = secrets.map(|secrets| operator.sign(Version::first(number + 1), secrets));
         let mut renewed = batches(secrets.chain(renewed)).into_iter();
         let with_keyset = renewed.next().unwrap_or_default();

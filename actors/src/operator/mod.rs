@@ -7,7 +7,9 @@ mod acts;
 mod admins;
 mod domains;
 mod durable;
+mod fleet;
 mod places;
+mod policies;
 mod rebuild;
 mod root;
 mod roster;
@@ -46,6 +48,7 @@ use crate::{
 pub use acts::{Expect, NewToken, mark};
 pub use admins::{ChangedAdmins, Leaving};
 pub use domains::Delivered;
+pub use policies::{Amended, Revision};
 pub use rebuild::{Rebuilt, Remains, Without, survivor};
 pub use roster::{Changed, Roster};
 

@@ -4,12 +4,15 @@
 
 use std::sync::{Arc, atomic::AtomicBool};
 
-use control::{Ledger, Standing};
+use control::{Inserted, Ledger, Standing};
 use env::Env;
 use protocol::{
     crypto::sign::Signed,
     decided::levels::Levels,
+    failure::Failure,
     ids::{NodeId, PublicKey},
+    record::{Record, SignedRecord},
+    time::UnixMillis,
     wire::BackupStatus,
 };
 use tokio::sync::watch;
@@ -78,6 +81,29 @@ impl Context {
     /// Who the holder of a key is, as far as this replica knows.
     pub fn standing(&self, key: &PublicKey) -> Standing {
         Standing::of(&self.records.set().read(), &self.log.ledger().read(), key)
+    }
+
+    /// What time it is by a majority of the clocks; by this one, if they disagree.
+    pub fn now(&self) -> UnixMillis {
+        self.log.time().unwrap_or_else(|| self.env.clock.now())
+    }
+
+    /// Wakes the clients that wait, if policies or orders have changed.
+    pub fn tell_fleet(&self) {
+        self.configurations.update_fleet(&self.records.set().read(), &self.log.ledger().read());
+    }
+
+    /// Makes the policy index that was decided last a record here, unless it is one. Returns it.
+    pub async fn serve_decided(&self) -> Result<Option<SignedRecord>, Failure> {
+        let decided = self.log.ledger().read().amendments(0).next_back().map(|last| last.index.clone());
+        let Some(index) = decided else { return Ok(None) };
+        if self.records.set().read().get(&index.hash()).is_none() {
+            let record = Record::reopen(index.clone(), self.log.ledger().read().cluster())?;
+            if self.records.set().read().judge(&record) == Inserted::New {
+                self.records.insert(vec![record]).await?;
+            }
+        }
+        Ok(Some(index))
     }
 
     /// Whether a lost ledger is to begin again here, and that has not begun.

@@ -89,7 +89,8 @@ impl Gate {
         let _ = visits.acquire_many(VISITS_MAX).await;
     }
 
-    fn context(&self) -> Option<Context> {
+    /// What it passes calls on with, if it does.
+    pub fn context(&self) -> Option<Context> {
         self.open.read().as_ref().map(|open| open.requests.context.clone())
     }
 
@@ -199,7 +200,7 @@ impl Ranks for Gate {
         let standing = self.open.read().as_ref().map(|open| open.requests.context.standing(key))?;
         Some(match standing {
             Standing::Orchestrator(_) | Standing::Admin(_) => Rank::Member,
-            Standing::Client(_) | Standing::Guest(_) => Rank::Client,
+            Standing::Client(_) | Standing::Guest(_) | Standing::Person(_) => Rank::Client,
             Standing::Revoked => Rank::Refused,
             // It hears of each call why not.
             Standing::Stranger | Standing::Replaced => Rank::Stranger,

@@ -16,6 +16,7 @@ mod gossip;
 mod index;
 mod jobs;
 mod marked;
+mod metrics;
 mod records;
 mod release_values;
 mod requests;
@@ -43,6 +44,7 @@ use crate::{
         disk::{self, Verdict},
     },
     identity::Identity,
+    metrics::Metrics,
     net::{Connections, Endpoint, Handshakes, Meter, server},
     small_file,
     tasks::{Tasks, start_error},
@@ -66,11 +68,19 @@ pub struct Settings {
     pub address: Option<String>,
     /// By which code its operator adopts it. None: one that is drawn with its empty disk.
     pub code: Option<AdoptionCode>,
+    /// Where it says what it measures.
+    pub metrics: Metrics,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { levels: Levels::OWN, handshakes: limits::HANDSHAKES_MAX, address: None, code: None }
+        Self {
+            levels: Levels::OWN,
+            handshakes: limits::HANDSHAKES_MAX,
+            address: None,
+            code: None,
+            metrics: Metrics::default(),
+        }
     }
 }
 
@@ -157,6 +167,10 @@ impl Actor for Orchestrator {
         let handshakes = Handshakes::new(settings.handshakes);
         let client_bytes = Arc::new(Meter::default());
         let gate = Arc::new(Gate::new(identity.clone(), &settings, client_bytes.clone(), myself.clone()));
+        let measured = Arc::downgrade(&gate);
+        settings.metrics.set("orchestrator", move |page| {
+            metrics::measure(measured.upgrade().and_then(|gate| gate.context()), page)
+        });
         let mut state = State {
             membership: small_file::read(&*env.disk, CLUSTER_FILE)?,
             env,

@@ -8,6 +8,7 @@ mod admin;
 mod commits;
 mod configuration;
 mod damage;
+mod fleet;
 mod joining;
 mod keys;
 mod leases;
@@ -18,18 +19,24 @@ mod tickets;
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
-use control::{Ledger, RecordSet, Standing, access::budget::Budgets, may};
+use control::{Ledger, RecordSet, Standing, access::budget::Budgets, may, policy::Selection};
 use probe::Plant;
 use protocol::{
     decided::{Command, Decided, Enrollment},
     failure::Failure,
     ids::{ClientId, DomainId, RepositoryId},
+    record::Role,
     wire::{self, Answer, Reply, Request},
 };
 
 use crate::{net::Incoming, orchestrator::context::Context};
+
+/// How often it is looked whether the log of a new cluster has come to a level, and how long to wait in between.
+const LEVEL_LOOKS: u32 = 50;
+const LEVEL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Answers calls. Clones share what is under way.
 #[derive(Clone)]
@@ -107,9 +114,17 @@ impl Requests {
                 admin::decide_import(context, Command::Import { from, items }).await.map(Reply::Imported)
             }
             Request::SetTime(call) => admin::set_time(context, call).await.map(Reply::TimeSet),
-            Request::ListClients(call) => admin::list_clients(context, &call).await.map(Reply::Clients),
+            Request::ListClients(call) => admin::list_clients(context, &caller, &call).await.map(Reply::Clients),
             Request::ListTokens(call) => admin::list_tokens(context, &call).await.map(Reply::Tokens),
-            Request::GetRecords(call) => Ok(Reply::Records(admin::get_records(context, &call))),
+            Request::GetRecords(call) => Ok(Reply::Records(admin::get_records(context, &caller, &call))),
+            Request::GetPolicies(_) => fleet::policies(context).await.map(Reply::Policies),
+            Request::Amend(call) => fleet::amend(context, call).await.map(Reply::Amended),
+            Request::ListAmendments(call) => fleet::list_amendments(context, &call).await.map(Reply::Amendments),
+            Request::Tell(call) => fleet::tell(context, &caller, call).await.map(Reply::Told),
+            Request::PutOrder(call) => fleet::put_order(context, &caller, call).await.map(Reply::PuttedOrder),
+            Request::ListOrders(call) => fleet::list_orders(context, &caller, &call).await.map(Reply::Orders),
+            Request::ListAlerts(call) => fleet::list_alerts(context, &call).await.map(Reply::Alerts),
+            Request::TestAlert(call) => fleet::test_alert(context, &call).await.map(Reply::Tested),
             Request::Raft(call) => peers::take_raft(context, &caller, &call).await.map(Reply::Rafted),
             Request::Recall(call) => Ok(Reply::Recalled(context.log.recall(call.voter))),
             Request::Propose(call) => context.log.take_proposals(call.commands).await.map(Reply::Proposed),
@@ -150,6 +165,7 @@ fn is_decided(request: &Request) -> bool {
             | Request::Keep(_)
             | Request::Deposit(_)
             | Request::PutShare(_)
+            | Request::Tell(_)
     )
 }
 
@@ -185,6 +201,13 @@ async fn permit(context: &Context, incoming: &Incoming) -> Result<Standing, Fail
             return Err(Failure::denied("the share has expired"));
         }
     }
+    if let Standing::Person(_) = permitted {
+        context.log.check_clock()?;
+        let expires = context.records.set().read().person(&incoming.caller).map(|person| person.expires);
+        if expires.is_none_or(|expires| expires <= context.env.clock.now()) {
+            return Err(Failure::denied("your role has expired: an admin renews it with `nuthatch person add`"));
+        }
+    }
     Ok(permitted)
 }
 
@@ -197,15 +220,55 @@ pub async fn checked(context: &Context, check: impl Fn() -> Result<(), Failure>)
     check()
 }
 
-/// A client writes into its domain's repository and no other.
+/// A client reads where members of its domain have stored, or it is to.
 pub fn check_repository(context: &Context, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
-    let domain = context.log.ledger().read().enrollment(client).map(|enrollment| enrollment.domain);
-    let records = context.records.set().read();
-    let own = domain.and_then(|id| records.domain(&id)).map(|domain| domain.repository).ok_or_else(not_here_yet)?;
-    if own == *repository {
-        return Ok(());
+    let domain = domain_of(context, client)?;
+    let is_used = {
+        let ledger = context.log.ledger().read();
+        ledger.has_stored(repository, &domain) || ledger.lease(client, repository).is_some()
+    };
+    if is_used { Ok(()) } else { check_storage_of(context, client, repository) }
+}
+
+/// A client writes where its policy says, and nowhere else.
+pub fn check_storage_of(context: &Context, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let selection = Selection::of(&records, ledger.enrollment(client).ok_or_else(not_here_yet)?)?;
+    let storage = selection.storage(&records)?;
+    match selection.number {
+        _ if storage.repository == *repository => Ok(()),
+        0 if records.storage(repository).is_none() => {
+            Err(Failure::denied(format!("repository {repository} is not the one of this client's domain")))
+        }
+        // Either of the two may not have heard of a change yet.
+        _ => Err(Failure::retry(format!(
+            "the policy of this client names another storage, {:?}: if it stays so, update nuthatch on it",
+            storage.name
+        ))),
     }
-    Err(Failure::denied(format!("repository {repository} is not the one of this client's domain")))
+}
+
+/// Proposes a command of a later level than the first. A log that has just begun comes to the last within moments.
+pub async fn decide(context: &Context, command: Command) -> Result<Decided, Failure> {
+    await_level(context, command.level()).await?;
+    context.log.propose(command).await
+}
+
+/// Catches up, and fails unless the log is at a level then.
+pub async fn await_level(context: &Context, level: u8) -> Result<(), Failure> {
+    for _ in 0..LEVEL_LOOKS {
+        if context.log.ledger().read().level() >= level || !context.levels.speaks(level) {
+            break;
+        }
+        context.env.clock.sleep(LEVEL_PAUSE).await;
+    }
+    context.log.sync().await?;
+    match context.log.ledger().read().level() >= level {
+        true => Ok(()),
+        false => Err(Failure::invalid(
+            "not all orchestrators can do this yet: bring their programs up to date, and have all of them run once",
+        )),
+    }
 }
 
 /// The domain of a client.
@@ -258,6 +321,14 @@ impl Caller<'_> {
     /// Has the log decide what the client asks, unless it has got other keys than the caller's by then.
     pub async fn propose(&self, context: &Context, command: Command) -> Result<Decided, Failure> {
         context.log.propose_for(&self.incoming.caller, command).await
+    }
+
+    /// The only client that it may look at, if it is the owner of one.
+    pub fn owns(&self) -> Option<ClientId> {
+        match self.standing {
+            Standing::Person(Role::Owner(client)) => Some(client),
+            _ => None,
+        }
     }
 
     /// The client that calls, or that shares with who calls.

@@ -144,6 +144,9 @@ impl State {
         jobs::address::start(context.clone(), &supervisor)
             .await
             .map_err(|error| Failure::internal(format!("cannot start the telling of the address: {error}")))?;
+        jobs::alerts::start(context.clone(), &supervisor)
+            .await
+            .map_err(|error| Failure::internal(format!("cannot start the alerts: {error}")))?;
         if let Some(keyset) = founding {
             let members: BTreeMap<u64, NodeId> =
                 keyset.orchestrators.iter().map(|member| (member.voter, member.id())).collect();

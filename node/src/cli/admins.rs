@@ -40,10 +40,10 @@ pub async fn create(args: AdminCreate, output: Output) -> Result<(), Trouble> {
     let key = made?;
     output.result(json!({ "name": args.name, "key": key.to_string(), "home": path }), || {
         format!(
-            "Made a key for {}, in {}.\nWhoever has the root key lets it in: nuthatch admin add {} {key}",
+            "Made a key for {}, in {}.\nWhoever has the root key lets it in: nuthatch admin add {word} {key}\nOr an admin gives it a role: nuthatch person add {word} {key} --role viewer",
             text::safe(&args.name),
             path.display(),
-            text::word(&args.name)
+            word = text::word(&args.name)
         )
     });
     Ok(())
@@ -155,6 +155,7 @@ fn id(record: &Record) -> String {
     match record.subject() {
         Subject::Secret(SecretId::StorageMinting(id)) => id.to_string(),
         Subject::Secret(SecretId::DomainIndex(id)) => id.to_string(),
+        Subject::Policies => "policies".into(),
         subject => format!("{:?}", subject.parts().1),
     }
 }
@@ -176,7 +177,14 @@ fn what(record: &Record) -> String {
             SecretId::StorageMinting(_) => "the credential of a storage".into(),
             SecretId::DomainIndex(_) => "the index key of a domain".into(),
         },
-        Payload::Keyset(_) | Payload::Address(_) | Payload::Unknown(..) => "something".into(),
+        Payload::Policies(index) => {
+            format!("the policies of number {}: look at `nuthatch policy history`", index.number)
+        }
+        Payload::Target(target) => format!("the target {} of alerts", text::safe(&target.name)),
+        Payload::Person(person) => format!("{} as {}", text::safe(&person.name), super::people::role(person)),
+        Payload::Keyset(_) | Payload::Address(_) | Payload::Policy(_) | Payload::Order(_) | Payload::Unknown(..) => {
+            "something".into()
+        }
     }
 }
 

@@ -158,7 +158,13 @@ fn described(record: &Record, first: bool) -> (&'static str, String) {
         Payload::ClientRevocation(ended) => {
             ("client revoked", format!("{}{}", ended.id.short(), because(&ended.reason)))
         }
-        Payload::Address(_) | Payload::Unknown(..) => subject_only(&record.subject()),
+        Payload::Policies(index) => ("policies changed", format!("number {}{}", index.number, because(&index.message))),
+        Payload::Target(target) if target.channel.is_none() => ("target removed", target.name.clone()),
+        Payload::Target(target) => ("target set", target.name.clone()),
+        Payload::Person(person) => ("role given", format!("{}: {}", person.name, super::people::role(person))),
+        Payload::Address(_) | Payload::Policy(_) | Payload::Order(_) | Payload::Unknown(..) => {
+            subject_only(&record.subject())
+        }
     }
 }
 
@@ -176,6 +182,11 @@ fn subject_only(subject: &Subject) -> (&'static str, String) {
         Subject::TokenRevocation(id) => ("token revoked", id.short()),
         Subject::ClientRevocation(id) => ("client revoked", id.short()),
         Subject::Address(node) => ("orchestrator moved", node.short()),
+        Subject::Policies => ("policies changed", String::new()),
+        Subject::Policy(id) => ("policy signed", id.short()),
+        Subject::Target(id) => ("target set", id.short()),
+        Subject::Person(key) => ("role given", key.short()),
+        Subject::Order(id) => ("order given", id.short()),
         Subject::Unknown { kind, id } => {
             ("signed", format!("something that only later programs know ({kind}: {id:?})"))
         }

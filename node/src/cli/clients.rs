@@ -1,9 +1,10 @@
 //! Who has joined, and who is shut out.
 
 use protocol::{
-    decided::{ClientAttest, Ownership, SnapshotRecord},
+    decided::{Ownership, SnapshotRecord},
     ids::ClientId,
     limits::{PUT_TICKET_SECS, READ_TICKET_SECS},
+    time::UnixMillis,
     wire::ClientStatus,
 };
 use serde_json::{Value, json};
@@ -14,6 +15,7 @@ use super::{
     domain::domains,
     escrow, human,
     output::Output,
+    protection,
     separate::machines_json,
     session::OperatorSession,
     text, tokens,
@@ -24,79 +26,20 @@ const LIST: &str = "nuthatch client list";
 
 /// `client list`.
 pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
-    let session = OperatorSession::open(&home.path()?).await?;
-    let found = async {
-        let clients = session.operator.clients().await?;
-        Ok((clients, session.operator.lacking().await))
-    }
-    .await;
-    let (mut clients, lacking) = session.close(found).await?;
-    // Orchestrators that are not up to date do not know.
-    let unasked = lacking.as_ref().err().map(ToString::to_string);
-    let lacking = lacking.unwrap_or_default();
+    let (mut clients, now) =
+        OperatorSession::with(home, async |it| Ok((it.operator.clients().await?, it.env().clock.now()))).await?;
     clients.sort_by(|a, b| a.enrollment.name.cmp(&b.enrollment.name));
-    let objects = clients.iter().map(|client| {
-        let mut object = object(client);
-        object["snapshots_lacking"] = unasked.is_none().then(|| lacks(client, &lacking)).into();
-        object
-    });
-    output.result(json!({ "clients": objects.collect::<Vec<_>>() }), || {
+    output.result(json!({ "clients": clients.iter().map(object).collect::<Vec<_>>() }), || {
         if clients.is_empty() {
             return "No machine has joined yet: nuthatch token create".into();
         }
-        let mut rows =
-            vec![["NAME", "CLIENT", "STATE", "SNAPSHOTS", "NEWEST", "RECOVERY", "TAGS"].map(String::from).to_vec()];
-        rows.extend(clients.iter().map(row));
-        let is_whole = lacking.iter().all(|one| one.attest.lacking.is_empty());
-        let told = if is_whole && unasked.is_none() { "\nNo backup is known to lack anything." } else { "" };
-        format!("{}{told}", human::columns(&rows, &[3]))
+        let head = ["NAME", "CLIENT", "HEALTH", "NEWEST", "NEXT", "STATE", "SNAPSHOTS", "RECOVERY", "TAGS"];
+        let mut rows = vec![head.map(String::from).to_vec()];
+        rows.extend(clients.iter().map(|client| row(client, now)));
+        format!("{}\n{}", human::columns(&rows, &[6]), protection::summary(&protection::counts(&clients)))
     });
-    for client in clients.iter().filter(|client| !client.revoked && !client.machines.is_empty()) {
-        output.note(&format!("Note: {}", shared(client)));
-    }
-    for warning in incomplete(&clients, &lacking).into_iter().chain(unasked.as_ref().map(|why| untold(why))) {
-        output.note(&format!("Note: {warning}"));
-    }
+    protection::notes(&clients).iter().for_each(|note| output.note(note));
     Ok(())
-}
-
-/// Nobody said whether backups lack anything.
-pub fn untold(why: &str) -> String {
-    format!("Whether backups lack anything could not be asked: {why}")
-}
-
-/// How many snapshots of a client cannot be restored whole.
-fn lacks(client: &ClientStatus, lacking: &[ClientAttest]) -> u64 {
-    let of_it = lacking.iter().filter(|one| one.client == client.enrollment.client);
-    of_it.map(|one| one.attest.lacking.len() as u64).sum()
-}
-
-/// Whose backups cannot be restored whole, and what to do. Who was revoked backs up no more.
-pub fn incomplete(clients: &[ClientStatus], lacking: &[ClientAttest]) -> Vec<String> {
-    let concerned = clients.iter().filter(|client| !client.revoked && lacks(client, lacking) > 0);
-    let warnings = concerned.map(|client| {
-        format!(
-            "{} of {} cannot be restored whole, since the storage has lost something. The next backup there stores \
-             again what that machine still has; `nuthatch snapshot list` there says which it is about.",
-            human::counted(lacks(client, lacking), "backup"),
-            text::safe(&client.enrollment.name)
-        )
-    });
-    warnings.collect()
-}
-
-/// What to do about a client that is several machines.
-fn shared(client: &ClientStatus) -> String {
-    let (name, machines) = (text::safe(&client.enrollment.name), &client.machines);
-    let machines: Vec<String> = machines
-        .iter()
-        .map(|machine| format!("{} (last heard of at {})", text::safe(&machine.host), human::time(machine.seen)))
-        .collect();
-    format!(
-        "{name} is {} with the same keys: {}. One is a copy of the other, and their snapshots are mixed. On one of them run: nuthatch separate",
-        human::counted(machines.len() as u64, "machine"),
-        machines.join(", ")
-    )
 }
 
 /// `client show`.
@@ -106,10 +49,10 @@ pub async fn show(args: ClientShow, output: Output) -> Result<(), Trouble> {
         let client = find(&session, &args.client).await?;
         let snapshots = session.operator.snapshots(client.enrollment.client).await?;
         let domain = domains(&session).await?.into_iter().find(|domain| domain.id == client.enrollment.domain);
-        Ok((client, snapshots, domain.map(|domain| domain.name)))
+        Ok((client, snapshots, domain.map(|domain| domain.name), session.env().clock.now()))
     }
     .await;
-    let (client, snapshots, domain) = session.close(found).await?;
+    let (client, snapshots, domain, now) = session.close(found).await?;
     let enrollment = &client.enrollment;
     let mut shown = object(&client);
     shown["key"] = enrollment.keys.tls.to_string().into();
@@ -118,12 +61,29 @@ pub async fn show(args: ClientShow, output: Output) -> Result<(), Trouble> {
     shown["snapshot_list"] = snapshots.iter().map(snapshot_json).collect();
     output.result(shown, || {
         let domain = domain.unwrap_or_else(|| enrollment.domain.short());
+        let (health, [verdict, newest, next]) = (client.health().unwrap_or_default(), protection::cells(&client, now));
+        let told = health.report.as_ref().map(|(at, it)| {
+            format!("{}: {}, policies of number {}", human::time(*at), text::safe(&it.agent), it.policy)
+        });
+        let machines = client
+            .machines
+            .iter()
+            .map(|it| format!("{} (last heard of at {})", text::safe(&it.host), human::time(it.seen)));
         let mut rows: Vec<Vec<String>> = [
             ("name", text::safe(&enrollment.name).into_owned()),
             ("client", enrollment.client.to_string()),
+            ("health", verdict),
+            ("newest", newest),
+            (
+                "late after",
+                health.overdue_secs.map(|seconds| human::roughly(seconds.saturating_mul(1000))).unwrap_or_default(),
+            ),
+            ("next run", next),
+            ("reported", told.unwrap_or_default()),
             ("state", state(&client).into()),
+            ("machines", machines.collect::<Vec<_>>().join(", ")),
             ("domain", text::safe(&domain).into_owned()),
-            ("tags", text::safe(&enrollment.tags.join(", ")).into_owned()),
+            ("tags", text::safe(&tags(&client).join(", ")).into_owned()),
             ("joined", format!("{} with token {}", human::time(enrollment.at), enrollment.token.short())),
             ("owner", owner(&client).into()),
             ("recovery", escrow::recovery(client.custody()).into()),
@@ -134,6 +94,9 @@ pub async fn show(args: ClientShow, output: Output) -> Result<(), Trouble> {
         if let Some(former) = enrollment.former {
             rows.push(vec!["was".into(), format!("{}, until it separated from that", former.client)]);
         }
+        rows.extend(
+            health.concerns.iter().map(|concern| vec![text::safe(&concern.kind).into(), protection::told(concern)]),
+        );
         rows.retain(|row| !row[1].is_empty());
         let mut table = vec![["SNAPSHOT", "TIME", "STORED", ""].map(String::from).to_vec()];
         table.extend(snapshots.iter().rev().map(|snapshot| {
@@ -245,13 +208,22 @@ async fn revoke_in(session: &OperatorSession, args: &ClientRevoke, output: Outpu
 
 /// The client that a person means.
 pub async fn find(session: &OperatorSession, wanted: &str) -> Result<ClientStatus, Trouble> {
-    let clients = session.operator.clients().await?;
+    among(&session.operator.clients().await?, wanted).cloned()
+}
+
+/// The same of these.
+pub fn among<'a>(clients: &'a [ClientStatus], wanted: &str) -> Result<&'a ClientStatus, Trouble> {
     // A name that was given again after a revocation means the machine that is there.
-    let there: Vec<ClientStatus> =
-        clients.iter().filter(|client| !client.is_ended() && client.enrollment.name == wanted).cloned().collect();
-    let among = if there.is_empty() { &clients } else { &there };
-    let id = |client: &ClientStatus| client.enrollment.client.to_string();
-    choose::choose(among, wanted, "client", LIST, |client| &client.enrollment.name, id).cloned()
+    let there: Vec<_> =
+        clients.iter().filter(|client| !client.is_ended() && client.enrollment.name == wanted).collect();
+    let among = if there.is_empty() { clients.iter().collect() } else { there };
+    choose::choose(&among, wanted, "client", LIST, |it| &it.enrollment.name, |it| it.enrollment.client.to_string())
+        .copied()
+}
+
+/// Its tags, after what its own policy says of them.
+fn tags(client: &ClientStatus) -> Vec<String> {
+    client.health().map_or_else(|| client.enrollment.tags.clone(), |health| health.tags)
 }
 
 fn state(client: &ClientStatus) -> &'static str {
@@ -265,15 +237,18 @@ fn state(client: &ClientStatus) -> &'static str {
     }
 }
 
-fn row(client: &ClientStatus) -> Vec<String> {
+fn row(client: &ClientStatus, now: UnixMillis) -> Vec<String> {
+    let [health, newest, next] = protection::cells(client, now);
     vec![
         text::safe(&client.enrollment.name).into_owned(),
         client.enrollment.client.short(),
+        health,
+        newest,
+        next,
         state(client).into(),
         human::count(client.snapshots),
-        client.newest.map_or_else(|| "-".into(), human::time),
         escrow::recovery(client.custody()).into(),
-        text::safe(&client.enrollment.tags.join(",")).into_owned(),
+        text::safe(&tags(client).join(",")).into_owned(),
     ]
 }
 
@@ -295,11 +270,11 @@ fn owner(client: &ClientStatus) -> &'static str {
 
 fn object(client: &ClientStatus) -> Value {
     let custody = client.custody().unwrap_or_default();
-    json!({
+    let own = json!({
         "name": client.enrollment.name,
         "client": client.enrollment.client.to_string(),
         "domain": client.enrollment.domain.to_string(),
-        "tags": client.enrollment.tags,
+        "tags": tags(client),
         "enrolled_ms": client.enrollment.at.0,
         "revoked": client.revoked,
         "recoverable": !client.is_ended(),
@@ -313,5 +288,10 @@ fn object(client: &ClientStatus) -> Value {
         "lease": client.lease.map(|lease| lease.to_string()),
         "machines": machines_json(&client.machines),
         "was": client.enrollment.former.map(|former| former.client.to_string()),
-    })
+    });
+    [own, protection::object(client.health().as_ref())]
+        .into_iter()
+        .filter_map(|part| part.as_object().cloned())
+        .flatten()
+        .collect()
 }

@@ -16,11 +16,10 @@ use serde_json::{Value, json};
 
 use super::{
     args::{ClusterInit, HomeArgs},
-    clients,
     health::{self, Answers, Findings},
     human, input, orchestrators,
     output::Output,
-    root,
+    protection, root,
     session::{OperatorSession, operator_env},
     text, time,
     trouble::{Exit, Trouble},
@@ -125,22 +124,21 @@ pub async fn status(home: &HomeArgs, output: Output) -> Result<Exit, Trouble> {
     let session = OperatorSession::open(&home.path()?).await?;
     let asked = async {
         let mut look = look_twice(&session).await?;
-        // Without a majority nobody can tell, and each question would wait for one.
+        let mut clients = None;
+        // Without a majority nobody can tell, and the question would wait for one.
         if !look.findings.undecided {
-            // Orchestrators that are not up to date do not know.
-            let lacking = session.operator.lacking().await.unwrap_or_else(|failure| {
-                look.findings.warnings.push(clients::untold(&failure.to_string()));
-                Vec::new()
-            });
-            let clients =
-                if lacking.is_empty() { Vec::new() } else { session.operator.clients().await.unwrap_or_default() };
-            look.findings.warnings.extend(clients::incomplete(&clients, &lacking));
+            let untold = |failure: &Failure| {
+                look.findings.warnings.push(format!("Who is protected could not be asked: {failure}"))
+            };
+            clients = session.operator.clients().await.inspect_err(untold).ok();
         }
-        Ok(look)
+        Ok((look, clients))
     }
     .await;
     let trust = session.operator.trust();
-    let Look { roster, answers, findings } = session.close(asked).await?;
+    let (Look { roster, answers, findings }, clients) = session.close(asked).await?;
+    let (counts, concerns) =
+        (clients.as_deref().map(protection::counts), protection::notes(&clients.unwrap_or_default()));
     // Who was added later has not been told it.
     let name = roster.keyset.name.clone();
     let Answers { inspections, speeches, examinations } = &answers;
@@ -154,6 +152,9 @@ pub async fn status(home: &HomeArgs, output: Output) -> Result<Exit, Trouble> {
         "level": health::level(speeches),
         "problems": findings.problems,
         "warnings": findings.warnings,
+        "clients": counts,
+        "concerns": concerns,
+        "may_lose_one": health::may_lose_one(&roster, &findings),
         "time": time_json(&roster),
         "backup": health::backup(inspections).map(|backup| json!({
             "at_ms": backup.at.map(|at| at.0),
@@ -177,14 +178,20 @@ pub async fn status(home: &HomeArgs, output: Output) -> Result<Exit, Trouble> {
         let mut rows = vec![["NAME", "ADDRESS", "STATE", "APPLIED", "RECORDS", "CLIENTS"].map(String::from).to_vec()];
         rows.extend(roster.nodes.iter().map(|(node, status)| node_row(node, status, voters.contains(&node.id()))));
         let table = human::columns(&rows, &[3, 4, 5]);
-        let verdict = findings.verdict();
+        let verdict = if findings.problems.is_empty() && findings.warnings.is_empty() && !concerns.is_empty() { "Backups work, and some machines need a look." } else { findings.verdict() };
+        let counts = counts.as_ref().map(|counts| protection::summary(counts) + "\n").unwrap_or_default();
+        let spare = match (voters.len(), health::may_lose_one(&roster, &findings)) {
+            (_, true) => "Any one orchestrator may be stopped now, for an upgrade.",
+            (..3, _) => "While one orchestrator is stopped, nothing is backed up; restoring needs none. Of three, one may be lost.",
+            _ => "Stop no orchestrator now, if you can help it.",
+        };
         let backed_up =
             health::backup(inspections).and_then(|backup| Some((backup.at?, backup.clients, backup.snapshots)));
         let backed_up = backed_up.map(|(at, clients, snapshots)| {
             let (clients, snapshots) = (human::counted(clients, "client"), human::counted(snapshots, "snapshot"));
             format!("The ledger was last backed up at {}, with {clients} and {snapshots}.\n", human::time(at))
         });
-        format!("Cluster {name:?}, keyset {keyset}. {verdict}\n{}\n{table}", backed_up.unwrap_or_default())
+        format!("Cluster {name:?}, keyset {keyset}. {verdict}\n{counts}{}\n{table}\n{spare}", backed_up.unwrap_or_default())
     });
     for problem in &findings.problems {
         output.note(&format!("Problem: {problem}"));
@@ -192,6 +199,7 @@ pub async fn status(home: &HomeArgs, output: Output) -> Result<Exit, Trouble> {
     for warning in &findings.warnings {
         output.note(&format!("Note: {warning}"));
     }
+    concerns.iter().for_each(|concern| output.note(concern));
     Ok(if works { Exit::Well } else { Exit::Failed })
 }
 

@@ -15,6 +15,7 @@ use super::{
     session::{ClientSession, client_env},
     trouble::Trouble,
 };
+use crate::env::host_name;
 
 /// `enroll`.
 pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
@@ -68,7 +69,7 @@ async fn settle(
     };
     output.result(object, || {
         format!(
-            "This machine has joined as {:?}, client {}, on {}.\nIts keys, in {}, and its recovery kit open its backups. {others}\nNext: nuthatch snapshot create PATH\nThen: nuthatch key export",
+            "This machine has joined as {:?}, client {}, on {}.\nIts keys, in {}, and its recovery kit open its backups. {others}\nNext: systemctl enable --now nuthatch-client, which backs up as the policy says; or nuthatch snapshot create PATH\nThen: nuthatch key export",
             enrollment.name,
             enrollment.client.short(),
             human::time(enrollment.at),
@@ -76,10 +77,4 @@ async fn settle(
         )
     });
     key::offer(client, output).await
-}
-
-/// What the machine calls itself.
-pub fn host_name() -> String {
-    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    if name.is_empty() { "client".into() } else { name }
 }

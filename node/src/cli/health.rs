@@ -66,6 +66,15 @@ impl Findings {
     }
 }
 
+/// Whether the others would go on, and have all that was decided, if any one orchestrator were stopped now.
+pub fn may_lose_one(roster: &Roster, findings: &Findings) -> bool {
+    let (voters, first) = (roster.voters(), roster.statuses().map(|(_, status)| status.applied).max().unwrap_or(0));
+    let in_step = roster
+        .statuses()
+        .filter(|(node, status)| voters.contains(&node.id()) && status.applied + LAG_ENTRIES_MAX >= first);
+    !findings.undecided && in_step.count() > voters.len() / 2 + 1
+}
+
 /// Looks at what the orchestrators said of the cluster, and each of itself.
 /// `now` is what this machine's clock shows.
 pub fn look(roster: &Roster, answers: &Answers, now: UnixMillis) -> Findings {

@@ -62,6 +62,16 @@ pub fn span(ms: u64) -> String {
     }
 }
 
+/// `40 s`, `12 min`, `30 h`, `3 days`, of milliseconds.
+pub fn roughly(ms: u64) -> String {
+    match ms / 1000 {
+        seconds @ 0..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
+        _ => span(ms),
+    }
+}
+
 /// `12.3%`, `<0.1%`.
 pub fn percent(part: u64, whole: u64) -> String {
     let share = part as f64 * 100.0 / whole as f64;

@@ -1,8 +1,10 @@
 //! The command line: what can be asked, what is done then, and how it went.
 
 pub(crate) mod admins;
+pub(crate) mod alert;
 pub(crate) mod args;
 pub(crate) mod audit;
+pub(crate) mod backup;
 mod choose;
 pub mod clients;
 pub mod cluster;
@@ -16,14 +18,20 @@ pub mod human;
 mod input;
 pub(crate) mod key;
 pub(crate) mod orchestrators;
+pub(crate) mod order;
 mod output;
+pub(crate) mod people;
+pub(crate) mod policy;
 mod progress;
+mod protection;
 mod reader;
 pub(crate) mod rebuild;
 pub(crate) mod reconnect;
 pub(crate) mod recover;
 pub(crate) mod restore;
 pub(crate) mod root;
+pub(crate) mod schedule;
+mod selectors;
 pub(crate) mod separate;
 mod session;
 pub(crate) mod share;
@@ -49,7 +57,7 @@ pub use self::{
     input::{read_file, read_secret},
     output::{Output, line, say},
     progress::{Shown, follow, watch},
-    session::{ClientSession, OperatorSession, client_env},
+    session::{ClientSession, OperatorSession, client_cache, client_env},
     signals::StopSignals,
     storage::{NewStorage, read_authorities, read_credential},
     token::NewToken,

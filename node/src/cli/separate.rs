@@ -4,9 +4,8 @@ use actors::client::Reader;
 use protocol::decided::{Company, Machine};
 use serde_json::{Value, json};
 
-use super::{
-    args::Separate, choose, enroll::host_name, human, output::Output, session::ClientSession, text, trouble::Trouble,
-};
+use super::{args::Separate, choose, human, output::Output, session::ClientSession, text, trouble::Trouble};
+use crate::env::host_name;
 
 /// Finds out who else works as this client, and warns of it.
 pub async fn warn(reader: &dyn Reader) -> Company {

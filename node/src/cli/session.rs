@@ -40,12 +40,12 @@ pub async fn operator_env(path: &Path) -> Result<RealEnv, Trouble> {
 
 /// The environment of a client's command.
 pub async fn client_env(path: &Path) -> Result<RealEnv, Trouble> {
-    let cache = CacheSettings {
-        directory: Some(path.join("cache")),
-        memory_bytes: CACHE_MEMORY_BYTES,
-        disk_bytes: CACHE_DISK_BYTES,
-    };
-    open(EnvSettings { data: path.to_path_buf(), cache }).await
+    open(EnvSettings { data: path.to_path_buf(), cache: client_cache(&path.join("cache")) }).await
+}
+
+/// The cache of who backs up, in this directory.
+pub fn client_cache(directory: &Path) -> CacheSettings {
+    CacheSettings { directory: Some(directory.into()), memory_bytes: CACHE_MEMORY_BYTES, disk_bytes: CACHE_DISK_BYTES }
 }
 
 /// The environment of who only reads, with keys that may be a copy: nothing is written
@@ -118,6 +118,13 @@ pub fn absolute(path: &Path) -> Result<PathBuf, Trouble> {
 }
 
 impl OperatorSession {
+    /// Does something in the operator's directory.
+    pub async fn with<T>(home: &HomeArgs, work: impl AsyncFnOnce(&Self) -> Result<T, Trouble>) -> Result<T, Trouble> {
+        let session = Self::open(&home.path()?).await?;
+        let done = Box::pin(work(&session)).await;
+        session.close(done).await
+    }
+
     /// Opens the operator's directory; connects when there is something to ask.
     pub async fn open(path: &Path) -> Result<Self, Trouble> {
         if !path.is_dir() {

@@ -1,8 +1,7 @@
-//! Backing up, and looking at what was backed up.
+//! Looking at what was backed up.
 
-use std::{path::Path, sync::Arc};
+use std::path::Path;
 
-use actors::client::{BackupRequest, Contention, Means, Stamina};
 use protocol::{
     codec::blob::Blob,
     decided::{ClientAttest, Company, SnapshotRecord},
@@ -12,82 +11,19 @@ use protocol::{
     },
     ids::SnapshotId,
 };
-use repo::{CancellationToken, Outcome, Problems, Progress, RepoError, Snapshot};
+use repo::{Problems, RepoError, Snapshot};
 use serde_json::{Value, json};
 
 use super::{
-    args::{ReadArgs, SnapshotCreate, SnapshotLs, SnapshotShow, StaminaArgs},
-    enroll::host_name,
+    args::{ReadArgs, SnapshotLs, SnapshotShow},
     human,
     output::{Output, line},
-    progress::{Shown, follow},
     separate,
-    sources::sources,
     trouble::{Exit, Trouble},
 };
 
 /// Problems that are printed; the rest are counted, and all that were named stand in the JSON.
 const PROBLEMS_PRINTED_MAX: usize = 20;
-
-/// `snapshot create`.
-pub async fn create(args: SnapshotCreate, output: Output) -> Result<Exit, Trouble> {
-    let mut session = args.data.open().await?;
-    let source = match sources(args.source, &*session.env().clock, output) {
-        Ok(source) => source,
-        Err(trouble) => return session.close(Err(trouble)).await,
-    };
-    let request = BackupRequest {
-        sources: source.paths,
-        rules: source.rules,
-        stream: source.stream,
-        host: host_name(),
-        description: args.description,
-        tags: args.tags,
-        means: Means::default(),
-        stamina: stamina(&args.stamina),
-    };
-    let (clock, progress, cancel) =
-        (session.env().clock.clone(), Arc::new(Progress::default()), CancellationToken::new());
-    session.client.link().try_for(args.stamina.retry_for);
-    separate::warn(&session.client).await;
-    let started = clock.monotonic();
-    let shown = Shown { verb: "backing up", moved: "stored", bytes_total: None };
-    let backup = Box::pin(session.client.backup(request, progress.clone(), cancel.clone()));
-    let done = follow(output, clock.clone(), shown, &progress, &cancel, backup).await;
-    let done = done.and_then(|done| {
-        done.map_err(stopped(
-            "backup",
-            "The snapshots that there are stay as they were. Run it again: it goes on from what is stored.",
-        ))
-    });
-    let has_kit = session.client.profile().present().is_kit_kept();
-    let is_in_escrow = session.client.deposited().is_some_and(|custody| custody.escrow.is_some());
-    let outcome = session.close(done).await?;
-    let seconds = (clock.monotonic() - started).as_secs_f64();
-    let mut object = outcome_json(&outcome, seconds);
-    object["has_kit"] = has_kit.into();
-    object["in_escrow"] = is_in_escrow.into();
-    output.result(object, || outcome_text(&outcome, seconds));
-    if !has_kit && !is_in_escrow {
-        output.note("No recovery kit: if this machine is lost, nobody can read this. Make one: nuthatch key export");
-    }
-    Ok(finish(&outcome.problems, "could not be backed up", output))
-}
-
-fn stamina(args: &StaminaArgs) -> Stamina {
-    let contention = match (args.wait, args.take_over) {
-        (true, _) => Contention::Wait,
-        (_, true) => Contention::TakeOver,
-        _ => Contention::Refuse,
-    };
-    Stamina {
-        me: format!("process {}", std::process::id()),
-        contention,
-        patience: args.retry_for,
-        part_after: args.part_after,
-        part_bytes: args.part_size.unwrap_or(u64::MAX),
-    }
-}
 
 /// A stopped job says what remains of it.
 pub fn stopped(job: &'static str, remains: impl Into<String>) -> impl FnOnce(RepoError) -> Trouble {
@@ -120,16 +56,7 @@ pub fn problems_json(problems: &Problems) -> Value {
     problems.named.iter().map(|problem| json!({ "path": problem.path, "reason": problem.reason })).collect()
 }
 
-fn outcome_json(outcome: &Outcome, seconds: f64) -> Value {
-    let mut object = stats_json(&outcome.stats);
-    object["snapshot"] = outcome.snapshot.to_string().into();
-    object["seconds"] = seconds.into();
-    object["problems"] = outcome.problems.count.into();
-    object["problem_list"] = problems_json(&outcome.problems);
-    object
-}
-
-fn stats_json(stats: &protocol::format::manifest::Stats) -> Value {
+pub fn stats_json(stats: &protocol::format::manifest::Stats) -> Value {
     json!({
         "files": stats.files,
         "files_unchanged": stats.files_unchanged,
@@ -147,21 +74,7 @@ fn stats_json(stats: &protocol::format::manifest::Stats) -> Value {
     })
 }
 
-fn outcome_text(outcome: &Outcome, seconds: f64) -> String {
-    let stats = &outcome.stats;
-    format!(
-        "Snapshot {}\n{}\nRead {}, new {}, stored {} in {} ({})",
-        outcome.snapshot.short(),
-        contents_text(stats),
-        human::bytes(stats.bytes_read),
-        human::bytes(stats.bytes_new),
-        human::bytes(stats.bytes_stored),
-        human::seconds(seconds),
-        human::speed(stats.bytes_source, seconds),
-    )
-}
-
-fn contents_text(stats: &protocol::format::manifest::Stats) -> String {
+pub fn contents_text(stats: &protocol::format::manifest::Stats) -> String {
     let mut text = format!(
         "{} ({} unchanged), {} directories, {} others, {}",
         human::counted(stats.files, "file"),

@@ -90,6 +90,7 @@ fn rules(args: RuleArgs) -> Result<Rules, Trouble> {
         caches: args.exclude_caches,
         if_present: args.exclude_if_present,
         no_ignore_files: args.no_ignore_files,
+        ..Rules::default()
     };
     rules.check().map_err(|error| Trouble::usage(error.message))?;
     Ok(rules)

@@ -32,11 +32,12 @@ pub async fn verify(args: Verify, output: Output) -> Result<Exit, Trouble> {
 async fn run(session: &mut ReaderSession, args: &Verify, output: Output) -> Result<Exit, Trouble> {
     let (snapshots, others) = match &args.snapshot {
         Some(wanted) => (vec![session.choose(wanted).await?], Vec::new()),
-        // What this machine made as another client, until it became one of its own, has other keys.
+        // What this machine made as another client, until it became one of its own, has other keys; and what it made
+        // before its policy named another storage lies elsewhere.
         None => {
             let all = session.reader.snapshots().await?;
-            let last = all.last().map(|newest| newest.client);
-            all.into_iter().partition(|snapshot| Some(snapshot.client) == last)
+            let last = all.last().map(|newest| (newest.client, newest.repository));
+            all.into_iter().partition(|snapshot| Some((snapshot.client, snapshot.repository)) == last)
         }
     };
     let (clock, progress, cancel) =
@@ -68,7 +69,7 @@ async fn run(session: &mut ReaderSession, args: &Verify, output: Output) -> Resu
     if let Some(newest) = others.last() {
         let count = human::counted(others.len() as u64, "snapshot");
         output.note(&format!(
-            "Not looked at: {count} that this machine made before it became a client of its own. The newest: nuthatch verify {}",
+            "Not looked at: {count} that this machine made before it became a client of its own, or in another storage. The newest: nuthatch verify {}",
             newest.id.short()
         ));
     }

@@ -270,6 +270,7 @@ fn request(sources: &[PathBuf], description: &str) -> BackupRequest {
         tags: Vec::new(),
         means: Means::default(),
         stamina: client::Stamina::default(),
+        overrides: Default::default(),
     }
 }
 

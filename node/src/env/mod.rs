@@ -3,12 +3,14 @@
 //! Invariant: each file implements one trait and keeps no state that another
 //! needs; `RealEnv` only puts them together.
 
+mod actions;
 mod blocking;
 mod cache;
 mod clock;
 mod directory;
 mod disk;
 mod files;
+mod host;
 mod net;
 mod secrets;
 
@@ -17,15 +19,17 @@ use std::{io, path::PathBuf, sync::Arc};
 use ::env::{Clock, Env};
 
 pub use self::{
+    actions::Actions,
     blocking::ThreadPool,
     cache::{CacheSettings, PageCache},
     clock::{OsRandom, SystemClock},
     directory::{FileLock, give_to_owner, lock_file, private_dir, sync_dir},
     disk::DataDir,
     files::HostFiles,
+    host::{ThisHost, host_name},
     net::UdpNet,
 };
-use crate::s3::S3Storages;
+use crate::{notify::Notifiers, s3::S3Storages};
 
 /// What has to be known to make an `Env`.
 #[derive(Debug, Clone)]
@@ -49,6 +53,7 @@ impl RealEnv {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let blocking = Arc::new(ThreadPool::new()?);
         let cache = Arc::new(PageCache::open(&settings.cache).await?);
+        let notifier = Arc::new(Notifiers { clock: clock.clone(), actions: Actions::default() });
         let env = Env {
             clock: clock.clone(),
             rng: Arc::new(OsRandom),
@@ -58,6 +63,8 @@ impl RealEnv {
             storages: Arc::new(S3Storages::new(clock, blocking.clone())),
             cache: cache.clone(),
             blocking,
+            host: Arc::new(ThisHost { data: settings.data.clone(), actions: Actions::default() }),
+            notifier,
         };
         Ok(Self { env, cache })
     }

@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use ::env::store::StoreError;
+use ::env::store::{StoreError, Throttle};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use protocol::limits::STORE_ERROR_BYTES_MAX;
@@ -21,12 +21,22 @@ use super::{answer::unclear, line::Line};
 /// How much of a body is handed to the connection at once: what a stall is told by.
 const SLICE_BYTES: usize = 64 << 10;
 
-/// The body in slices that share its memory, counting what was taken.
-pub fn slices(body: Bytes, taken: Arc<AtomicUsize>) -> impl stream::Stream<Item = Result<Bytes, Infallible>> {
+/// The body in slices that share its memory, each when a throttle lets it, counting what was taken.
+pub fn slices(
+    body: Bytes,
+    taken: Arc<AtomicUsize>,
+    throttle: Option<Arc<dyn Throttle>>,
+) -> impl stream::Stream<Item = Result<Bytes, Infallible>> {
     stream::unfold(body, move |mut rest| {
         let slice = rest.split_to(rest.len().min(SLICE_BYTES));
-        taken.fetch_add(slice.len(), Relaxed);
-        std::future::ready((!slice.is_empty()).then_some((Ok(slice), rest)))
+        let (taken, throttle) = (taken.clone(), throttle.clone());
+        Box::pin(async move {
+            if let Some(throttle) = throttle {
+                throttle.admit(slice.len()).await;
+            }
+            taken.fetch_add(slice.len(), Relaxed);
+            (!slice.is_empty()).then_some((Ok(slice), rest))
+        })
     })
 }
 

@@ -9,7 +9,10 @@ use std::{
     sync::{Arc, atomic::AtomicUsize},
 };
 
-use ::env::{TicketedStore, store::StoreError};
+use ::env::{
+    TicketedStore,
+    store::{StoreError, Throttle},
+};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::{Either, select};
@@ -54,6 +57,38 @@ impl S3TicketedStore {
             (206, Some(range)) => part_of(&self.0, what, response, &range, len_max).await,
             (416, Some(_)) => Ok(Bytes::new()),
             (status, _) => Err(failure_in(what, status, &error_of(&self.0, what, response).await)),
+        }
+    }
+
+    async fn write(
+        &self,
+        ticket: &PutTicket,
+        body: Bytes,
+        throttle: Option<Arc<dyn Throttle>>,
+    ) -> Result<(), StoreError> {
+        let what = self.check_put(ticket, &body)?;
+        let time = time_for(ticket.len);
+        let mut request = self
+            .0
+            .http
+            .put(ticket.path.clone())
+            .timeout(time)
+            .total_timeout(time)
+            .max_response_body_bytes(STORE_ERROR_BYTES_MAX);
+        for (name, value) in &ticket.headers {
+            request = request.try_header(name, value).map_err(|error| StoreError::Invalid {
+                reason: format!("the ticket for {what} is damaged: {error}"),
+            })?;
+        }
+        let (sent, len) = (Arc::new(AtomicUsize::new(0)), body.len());
+        let send = request.body_stream(slices(body, sent.clone(), throttle)).send_response();
+        let response = match select(Box::pin(send), Box::pin(self.0.stalled(&sent, len))).await {
+            Either::Left((response, _)) => response.map_err(|error| self.0.broken(what, &error))?,
+            Either::Right(_) => return Err(silent(what)),
+        };
+        match response.status() {
+            status if status.is_success() => Ok(()),
+            status => Err(failure_in(what, status.as_u16(), response.body())),
         }
     }
 
@@ -108,30 +143,11 @@ impl S3TicketedStore {
 #[async_trait]
 impl TicketedStore for S3TicketedStore {
     async fn put(&self, ticket: &PutTicket, body: Bytes) -> Result<(), StoreError> {
-        let what = self.check_put(ticket, &body)?;
-        let time = time_for(ticket.len);
-        let mut request = self
-            .0
-            .http
-            .put(ticket.path.clone())
-            .timeout(time)
-            .total_timeout(time)
-            .max_response_body_bytes(STORE_ERROR_BYTES_MAX);
-        for (name, value) in &ticket.headers {
-            request = request.try_header(name, value).map_err(|error| StoreError::Invalid {
-                reason: format!("the ticket for {what} is damaged: {error}"),
-            })?;
-        }
-        let (sent, len) = (Arc::new(AtomicUsize::new(0)), body.len());
-        let send = request.body_stream(slices(body, sent.clone())).send_response();
-        let response = match select(Box::pin(send), Box::pin(self.0.stalled(&sent, len))).await {
-            Either::Left((response, _)) => response.map_err(|error| self.0.broken(what, &error))?,
-            Either::Right(_) => return Err(silent(what)),
-        };
-        match response.status() {
-            status if status.is_success() => Ok(()),
-            status => Err(failure_in(what, status.as_u16(), response.body())),
-        }
+        self.write(ticket, body, None).await
+    }
+
+    async fn put_slowly(&self, ticket: &PutTicket, body: Bytes, throttle: Arc<dyn Throttle>) -> Result<(), StoreError> {
+        self.write(ticket, body, Some(throttle)).await
     }
 
     fn object_at(&self, address: &str) -> Option<String> {

@@ -57,6 +57,10 @@ pub struct Settings {
     pub storage: Option<StorageRole>,
     /// How often a client asks for news.
     pub client_refresh: Duration,
+    /// Whether it follows its schedule, and orders.
+    pub client_schedule: bool,
+    /// Where metrics are served, TCP.
+    pub metrics_listen: Option<SocketAddr>,
     /// What is logged: a level, or `tracing` directives.
     pub log_level: String,
     /// How log lines look.
@@ -94,6 +98,7 @@ struct File {
     roles: Vec<RoleName>,
     listen: Option<SocketAddr>,
     address: Option<String>,
+    metrics_listen: Option<SocketAddr>,
     storage: Option<StorageFile>,
     #[serde(default)]
     client: ClientFile,
@@ -117,6 +122,7 @@ struct StorageFile {
 #[serde(deny_unknown_fields)]
 struct ClientFile {
     refresh: Option<Span>,
+    schedule: Option<bool>,
 }
 
 #[derive(Default, Deserialize)]
@@ -174,6 +180,8 @@ impl Settings {
         Ok(Self {
             storage,
             client_refresh,
+            client_schedule: file.client.schedule.unwrap_or(true),
+            metrics_listen: file.metrics_listen,
             address: file.address,
             data_dir: file.data_dir,
             roles: file.roles,
@@ -232,6 +240,8 @@ mod tests {
             "listen",
             "address",
             "refresh",
+            "schedule",
+            "metrics_listen",
             "dir",
             "bucket",
             "certificate_file",

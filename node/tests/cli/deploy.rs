@@ -34,10 +34,10 @@ fn value<'a>(unit: &'a str, key: &str) -> Option<&'a str> {
 #[test]
 fn units_run_commands_that_there_are_with_examples_that_fit() {
     let units = units();
-    assert_eq!(units.len(), 5, "{units:?}");
+    assert_eq!(units.len(), 3, "{units:?}");
     for (name, unit) in units.iter().filter(|(name, _)| name.ends_with(".service")) {
         let command = value(unit, "ExecStart").unwrap();
-        let words: Vec<OsString> = command.split(' ').map(|word| word.replace("%f", "/home").into()).collect();
+        let words: Vec<OsString> = command.split(' ').map(OsString::from).collect();
         cli::parse(words).unwrap_or_else(|_| panic!("{name}: {command:?} is not a command"));
         assert_eq!(value(unit, "NoNewPrivileges"), Some("yes"), "{name}");
         let Some(config) = command.split_once("--config ").map(|(_, path)| path) else { continue };
@@ -56,7 +56,7 @@ fn systemd_takes_the_units() {
     for (name, unit) in units() {
         // It looks for the program, which is not installed here.
         let unit = unit.replace("/usr/local/bin/nuthatch", env!("CARGO_BIN_EXE_nuthatch"));
-        put(&dir.path().join(name.replace("@.", "@home.")), &unit);
+        put(&dir.path().join(name), &unit);
     }
     let files = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
     let verify = Command::new("systemd-analyze").args(["verify", "--man=no"]).args(files).output();

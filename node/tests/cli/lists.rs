@@ -78,7 +78,13 @@ fn a_revoked_client_is_cut_off_and_hears_why() {
 
     // A resident client has an open connection.
     let config = fleet.path("lost.toml");
-    put(&config, &format!("data_dir = {:?}\nroles = [\"client\"]\n[client]\nrefresh = \"1s\"\n", fleet.path("lost")));
+    put(
+        &config,
+        &format!(
+            "data_dir = {:?}\nroles = [\"client\"]\n[client]\nschedule = false\nrefresh = \"1s\"\n",
+            fleet.path("lost")
+        ),
+    );
     let resident = Node::start(&config, &["client "]);
     while !fleet.operator(&["client", "show", "lost"]).well()["connected"].as_bool().unwrap() {}
 

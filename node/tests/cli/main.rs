@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test says by a panic that it failed")]
 
 mod admins;
+mod alerts;
 mod alone;
 mod attest;
 mod bad_input;
@@ -21,14 +22,20 @@ mod kits;
 mod lists;
 mod main_job;
 mod mapped;
+mod metrics;
 mod moves;
+mod orders;
 mod outages;
+mod people;
+mod policies;
 mod readme;
 mod rebuild;
 mod recovery;
+mod resident;
 mod restored;
 mod returns;
 mod rotation;
+mod schedules;
 mod sealed;
 mod shared;
 mod shares;

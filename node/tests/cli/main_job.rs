@@ -108,7 +108,7 @@ fn nodes_stop_cleanly_and_a_resident_client_is_seen() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let config = fleet.path("client.toml");
-    put(&config, &format!("data_dir = {:?}\nroles = [\"client\"]\n", fleet.path("c")));
+    put(&config, &format!("data_dir = {:?}\nroles = [\"client\"]\n[client]\nschedule = false\n", fleet.path("c")));
     let resident = super::fleet::Node::start(&config, &["client "]);
     let status = fleet.operator(&["cluster", "status"]).well();
     assert_eq!(status["orchestrators"][0]["reachable"], true, "{status}");

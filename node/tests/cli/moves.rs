@@ -51,7 +51,7 @@ fn all_move_at_once_and_one_new_address_is_enough() {
     back_up(&cluster, "first\n").well();
     let config = cluster.fleet.path("c.toml");
     let data = cluster.fleet.path("c");
-    put(&config, &format!("data_dir = {data:?}\nroles = [\"client\"]\n[client]\nrefresh = \"1s\"\n"));
+    put(&config, &format!("data_dir = {data:?}\nroles = [\"client\"]\n[client]\nschedule = false\nrefresh = \"1s\"\n"));
     let _resident = Node::start(&config, &["client "]);
 
     ALL.iter().for_each(|name| cluster.stop(name));

@@ -87,7 +87,7 @@ fn a_root_key_that_was_followed_lets_nobody_in() {
 }
 
 /// All orchestrators burn, and new ones begin from what the root key opens.
-fn burn_and_rebuild(cluster: &mut Cluster) {
+pub fn burn_and_rebuild(cluster: &mut Cluster) {
     let names = ["one", "two", "three"];
     names.iter().for_each(|name| cluster.lose(name));
     let (named, fleet) = (names.map(|name| cluster.again(name)), &cluster.fleet);
@@ -132,7 +132,7 @@ fn a_rebuild_finishes_a_rotation_of_which_the_backup_has_the_beginning() {
     let kit = keep(fleet, "a", "kit");
     fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
     // The next backup comes five seconds after the one that the command has waited for.
-    let directory = fleet.path("storage/objects/bucket/fleet").join(protocol::format::ledger::HEADS);
+    let directory = fleet.path("storage/objects/buckets/bucket/fleet").join(protocol::format::ledger::HEADS);
     let heads = || fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path());
     let early: Vec<_> = heads().collect();
     plant(&fleet.path("source"), 1, 1);

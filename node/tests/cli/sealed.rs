@@ -51,7 +51,7 @@ fn sealed_keys_work_with_their_passphrase_and_with_nothing_else() {
 
     // One that runs has them.
     let config = fleet.path("client.toml");
-    put(&config, &format!("data_dir = {data:?}\nroles = [\"client\"]\n"));
+    put(&config, &format!("data_dir = {data:?}\nroles = [\"client\"]\n[client]\nschedule = false\n"));
     let mut program = nuthatch();
     program.env(FILE, file("one"));
     let node = Node::start_as(program, &config, &["client "]);

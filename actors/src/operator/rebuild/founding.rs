@@ -14,7 +14,10 @@ use protocol::{
     failure::{Code, Failure},
     ids::PublicKey,
     limits,
-    record::{Admin, Committed, Keyset, Orchestrator, Payload, Record, SecretId, SignedRecord, Storage, Version},
+    record::{
+        Admin, Committed, Keyset, Orchestrator, Payload, PolicyIndex, Record, SecretId, SignedRecord, Storage, Subject,
+        Version,
+    },
     wire,
 };
 
@@ -64,13 +67,16 @@ impl Remains {
         // Clients believe none that is older than one that they have seen: of the new keyset, all are newer.
         let version = Version::first(operator.trust().keyset_floor);
         let renewed = |record: &Record| match record.payload() {
-            Payload::Storage(_) | Payload::Domain(_) => operator.sign_again(record, version),
+            Payload::Storage(_) | Payload::Domain(_) | Payload::Policies(_) => operator.sign_again(record, version),
             _ => Some(record.signed().clone()),
         };
         // Each admin's may have a generation that the others' lack.
         let is_secrets = |record: &&Record| matches!(record.payload(), Payload::AdminSecrets(_));
         let winners = self.records.winners().filter(|record| !is_secrets(record));
-        winners.chain(self.records.iter().filter(is_secrets)).filter(is_admins).filter_map(renewed).collect()
+        let all = winners.chain(self.records.iter().filter(is_secrets)).filter(is_admins).filter_map(renewed);
+        // The first policies may have reached clients, and not the backup.
+        let none = self.records.winner(&Subject::Policies).is_none().then(PolicyIndex::default);
+        all.chain(none.map(|index| operator.sign(version, Payload::Policies(index)))).collect()
     }
 
     /// Has the nodes adopted by the next keyset. Its number.

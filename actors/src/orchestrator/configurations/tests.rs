@@ -114,5 +114,5 @@ fn a_domain_that_is_not_here_yet_is_waited_for_and_one_for_which_nobody_waits_is
     assert!(waits.borrow().is_some());
     drop(waits);
     configurations.update(&set);
-    assert!(configurations.0.lock().unwrap().is_empty());
+    assert!(configurations.domains.lock().unwrap().is_empty());
 }

@@ -1,6 +1,7 @@
 //! What an orchestrator does without being asked.
 
 pub mod address;
+pub mod alerts;
 pub mod attest;
 pub mod ledger_backup;
 pub mod release_values;

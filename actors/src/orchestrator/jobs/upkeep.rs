@@ -65,6 +65,17 @@ impl Actor for Upkeep {
             while changes.changed().await.is_ok() {
                 context.connections.review(&*service);
                 context.configurations.update(&context.records.set().read());
+                context.tell_fleet();
+            }
+        });
+        // Likewise: what the log has decided for clients reaches them, whoever has proposed it.
+        let context = state.context.clone();
+        state.tasks.spawn(async move {
+            loop {
+                // What fails is tried again.
+                let _ = context.serve_decided().await;
+                context.tell_fleet();
+                context.env.clock.sleep(INTERVAL).await;
             }
         });
         // Likewise: it waits for a majority, and nothing waits for it.

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use control::{Ledger, Standing};
+use control::{Ledger, Standing, access::standing::may_see, health::Judge};
 use env::{run_blocking, store::StoreError};
 use futures_util::{StreamExt as _, stream};
 use protocol::{
@@ -23,7 +23,7 @@ use crate::{
     consensus::unexpected,
     orchestrator::{
         context::Context,
-        requests::{client_status, not_here_yet},
+        requests::{Caller, client_status, not_here_yet},
     },
 };
 
@@ -35,7 +35,9 @@ const STORAGES_AT_A_TIME: usize = 16;
 /// Takes records from an admin, and passes them on.
 pub async fn submit(context: &Context, call: wire::Submit) -> Result<(), Failure> {
     let records = context.records.open(call.records)?;
-    let is_act = |record: &&Record| !matches!(record.payload(), Payload::Address(_) | Payload::MemberSecrets(_));
+    let is_act = |record: &&Record| {
+        !matches!(record.payload(), Payload::Address(_) | Payload::MemberSecrets(_) | Payload::Policy(_))
+    };
     let acts = records.iter().filter(is_act).map(|record| record.signed().clone()).collect();
     check_authors(context, &records)?;
     let push = wire::Push { records: records.iter().map(|record| record.signed().clone()).collect() };
@@ -82,15 +84,22 @@ fn check_authors(context: &Context, records: &[Record]) -> Result<(), Failure> {
 
 pub async fn list_clients(
     context: &Context,
+    caller: &Caller<'_>,
     call: &wire::ListClients,
 ) -> Result<wire::Page<wire::ClientStatus>, Failure> {
     context.log.sync().await?;
     let connected: BTreeSet<PublicKey> = context.connections.open().into_iter().map(|(key, _)| key).collect();
     let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let (mut judge, now) = (Judge::default(), context.now());
     let status = |enrollment: &Enrollment| {
-        client_status(&records, &ledger, enrollment, connected.contains(&enrollment.keys.tls))
+        let mut status = client_status(&records, &ledger, enrollment, connected.contains(&enrollment.keys.tls));
+        if let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) {
+            status.more.set(wire::ClientStatus::HEALTH, &health);
+        }
+        status
     };
-    Ok(wire::Page::of(ledger.enrollments_after(call.after).map(status)))
+    let is_shown = |enrollment: &&Enrollment| caller.owns().is_none_or(|own| own == enrollment.client);
+    Ok(wire::Page::of(ledger.enrollments_after(call.after).filter(is_shown).map(status)))
 }
 
 pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<wire::Page<wire::TokenStatus>, Failure> {
@@ -115,7 +124,7 @@ pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<w
     Ok(wire::Page::of(records.tokens_after(&after).map(status)))
 }
 
-pub fn get_records(context: &Context, call: &wire::GetRecords) -> wire::Page<SignedRecord> {
+pub fn get_records(context: &Context, caller: &Caller<'_>, call: &wire::GetRecords) -> wire::Page<SignedRecord> {
     let records = context.records.set().read();
     let is_rest = |record: &&Record| match call.after {
         Some(after) if call.all => record.place() > after,
@@ -124,18 +133,23 @@ pub fn get_records(context: &Context, call: &wire::GetRecords) -> wire::Page<Sig
         None => true,
     };
     let page = |found: &mut dyn Iterator<Item = &Record>| {
-        wire::Page::of(found.filter(is_rest).map(|record| record.signed().clone()))
+        wire::Page::of(
+            found
+                .filter(is_rest)
+                .filter(|record| may_see(&caller.standing, &record.subject()))
+                .map(|record| record.signed().clone()),
+        )
     };
     if call.subjects.is_empty() {
         let is_public = |record: &&Record| !matches!(record.subject(), Subject::Secret(SecretId::StorageMinting(_)));
         return match call.all {
             true => page(&mut records.iter().filter(is_public)),
-            // There is one for each client.
+            // There is one for each client, and for each change of a policy.
             false => page(
                 &mut records
                     .winners()
                     .filter(is_public)
-                    .filter(|record| !matches!(record.subject(), Subject::MemberSecrets(_))),
+                    .filter(|record| !matches!(record.subject(), Subject::MemberSecrets(_) | Subject::Policy(_))),
             ),
         };
     }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use protocol::{failure::Failure, record::SignedRecord, wire};
+use protocol::{failure::Failure, ids::ClientId, record::SignedRecord, wire};
 
 use crate::orchestrator::{
     configurations,
@@ -17,8 +17,18 @@ use crate::orchestrator::{
 const MARGIN: Duration = Duration::from_secs(5);
 
 pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRecord>, Failure> {
-    let domain = domain_of(context, &caller.reads_as()?)?;
-    configurations::configuration(&domain, &context.records.set().read()).ok_or_else(not_here_yet)
+    let client = caller.reads_as()?;
+    let domain = domain_of(context, &client)?;
+    let mut told = configurations::configuration(&domain, &context.records.set().read()).ok_or_else(not_here_yet)?;
+    if caller.standing.client().is_some() {
+        told.extend(of_member(context, &client)?);
+    } else {
+        let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+        let storages =
+            configurations::storages(&domain, &records, &ledger).filter_map(|subject| records.winner(&subject));
+        told.extend(storages.map(|record| record.signed().clone()));
+    }
+    Ok(told)
 }
 
 /// Waits for another configuration than the caller has.
@@ -27,16 +37,34 @@ pub async fn watch(
     caller: &Caller<'_>,
     call: &wire::Watch,
 ) -> Result<Option<Vec<SignedRecord>>, Failure> {
-    let domain = domain_of(context, &caller.client()?)?;
-    let mut edition = context.configurations.follow(domain, &context.records.set().read());
+    let client = caller.client()?;
+    let domain = domain_of(context, &client)?;
+    let mut common = context.configurations.follow(domain, &context.records.set().read());
+    let mut fleet = context.configurations.follow_fleet();
     // Half of the patience, and a part of the rest: clients that were told something at
     // the same moment do not all come back at the same moment.
     let half = caller.incoming.patience.saturating_sub(MARGIN) / 2;
     let wait = half + context.env.rng.part_of(half);
-    let news = edition.wait_for(|newest| newest.as_ref().is_some_and(|newest| newest.hash != call.seen));
-    match tokio::time::timeout(wait, news).await {
-        Ok(Ok(newest)) => Ok(newest.as_ref().map(|newest| newest.records.to_vec())),
-        Ok(Err(_)) => Err(Failure::retry("this orchestrator is shutting down")),
-        Err(_) => Ok(None),
-    }
+    let news = async {
+        loop {
+            let newest = common.borrow_and_update().clone();
+            let told =
+                newest.zip(of_member(context, &client).ok()).map(|(common, own)| [&common.records[..], &own].concat());
+            if let Some(told) = told.filter(|told| wire::Watch::edition(told) != call.seen) {
+                return Ok(told);
+            }
+            let changed = tokio::select! {
+                changed = common.changed() => changed,
+                changed = fleet.changed() => changed,
+            };
+            changed.map_err(|_| Failure::retry("this orchestrator is shutting down"))?;
+        }
+    };
+    tokio::time::timeout(wait, news).await.ok().transpose()
+}
+
+fn of_member(context: &Context, client: &ClientId) -> Result<Vec<SignedRecord>, Failure> {
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let enrollment = ledger.enrollment(client).ok_or_else(not_here_yet)?;
+    configurations::of_member(enrollment, &records, &ledger, context.env.clock.now())
 }

@@ -1,11 +1,9 @@
 //! Keys that change: what clients leave for the day when their machine is gone, who takes its place then, and a
 //! domain's next secrets.
 
-use std::time::Duration;
-
 use protocol::{
     crypto::sign,
-    decided::{Command, Decided, Enrollment, KitProof, Tenure, levels},
+    decided::{Command, Decided, Enrollment, KitProof, Tenure},
     failure::Failure,
     format::escrow::EscrowKey,
     ids::ClientId,
@@ -18,7 +16,7 @@ use crate::{
     orchestrator::{
         configurations,
         context::Context,
-        requests::{Caller, client_status, domain_of, not_here_yet},
+        requests::{Caller, client_status, decide, domain_of, not_here_yet},
     },
 };
 
@@ -154,25 +152,4 @@ pub async fn list_shares(context: &Context, caller: &Caller<'_>) -> Result<wire:
     }
     let (owner, share) = ledger.share(&caller.incoming.caller).ok_or_else(|| Failure::denied("the share has ended"))?;
     Ok(wire::Shares { owner, offers: 0, shares: vec![share.clone()] })
-}
-
-/// How often it is looked whether the log of a new cluster has come to its level, and how long to wait in between.
-const LEVEL_LOOKS: u32 = 30;
-const LEVEL_PAUSE: Duration = Duration::from_millis(100);
-
-/// Proposes a command about keys. A log that has just begun comes to their level within moments.
-async fn decide(context: &Context, command: Command) -> Result<Decided, Failure> {
-    for _ in 0..LEVEL_LOOKS {
-        if context.log.ledger().read().level() >= levels::KEYS_CHANGE || !context.levels.speaks(levels::KEYS_CHANGE) {
-            break;
-        }
-        context.env.clock.sleep(LEVEL_PAUSE).await;
-    }
-    context.log.sync().await?;
-    if context.log.ledger().read().level() < levels::KEYS_CHANGE {
-        return Err(Failure::invalid(
-            "not all orchestrators can do this yet: bring their programs up to date, and have all of them run once",
-        ));
-    }
-    context.log.propose(command).await
 }

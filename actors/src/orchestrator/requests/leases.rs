@@ -1,8 +1,10 @@
 //! The right to write, and whose it is.
 
+use control::policy::Selection;
 use protocol::{
     decided::{Command, Company, Decided, Enrollment},
     failure::Failure,
+    ids::ClientId,
     wire,
 };
 
@@ -10,7 +12,7 @@ use crate::{
     consensus::unexpected,
     orchestrator::{
         context::Context,
-        requests::{Caller, check_repository},
+        requests::{Caller, check_storage_of, checked, not_here_yet},
     },
 };
 
@@ -20,12 +22,22 @@ pub async fn grant(
     call: wire::Grant,
 ) -> Result<protocol::decided::Lease, Failure> {
     let client = caller.client()?;
-    check_repository(context, &client, &call.repository)?;
+    check_storage_of(context, &client, &call.repository)?;
+    checked(context, || check_version(context, &client)).await?;
     let wire::Grant { repository, lineage, attempt, after } = call;
     match caller.propose(context, Command::Grant { client, repository, lineage, attempt, after }).await? {
         Decided::Granted(lease) => Ok(lease),
         other => Err(unexpected(&other)),
     }
+}
+
+/// A program that is older than its policy allows gets no lease.
+fn check_version(context: &Context, client: &ClientId) -> Result<(), Failure> {
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let selection = Selection::of(&records, ledger.enrollment(client).ok_or_else(not_here_yet)?)?;
+    selection
+        .only("least_version")
+        .check_version(ledger.reported(client).map(|reported| reported.report.agent.as_str()))
 }
 
 pub async fn close(context: &Context, caller: &Caller<'_>, call: wire::Close) -> Result<(), Failure> {

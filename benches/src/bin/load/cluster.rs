@@ -7,18 +7,19 @@ use std::{
 
 use actors::{
     client::Trust as Trusted,
-    operator::{Expect, NewToken, Operator, init},
+    operator::{Expect, NewToken, Operator, Revision, init},
 };
 use benches::{
     cluster::{Nodes, credential},
     machine::{Machine, Seeded},
     trouble::Trouble,
 };
+use control::policy::Change;
 use env::Env;
 use protocol::{
     crypto::{aead::Cipher, sign::Signer},
     ids::RepositoryId,
-    record::{Codec, Domain, Payload, Subject, Trust, Version},
+    record::{Layer, Selector, Subject, Trust, Version},
     token::Token,
 };
 
@@ -33,8 +34,6 @@ pub struct Cluster {
     pub env: Env,
     /// Lets the whole fleet join.
     pub token: Token,
-    /// The fleet's domain.
-    pub domain: Domain,
     operator: Operator,
     nodes: Nodes,
     _machine: Machine,
@@ -60,7 +59,7 @@ impl Cluster {
         let expires = env.clock.now().plus_secs(TOKEN_SECS);
         let new = NewToken { name: "fleet".into(), uses: clients, expires, domain: domain.id, tags: Vec::new() };
         let token = operator.add_token(new, &secrets).await?;
-        Ok(Self { env, token, domain, operator, nodes, _machine: machine })
+        Ok(Self { env, token, operator, nodes, _machine: machine })
     }
 
     /// The processes of the orchestrators.
@@ -93,14 +92,13 @@ impl Cluster {
         }
     }
 
-    /// Signs another record of the domain, as an operator does who changes something.
-    /// Returns its version.
+    /// Changes the policy of all, as an operator does. Returns the version of the index.
     pub async fn change_policy(&self, number: u32) -> Result<Version, Trouble> {
-        // Levels 1 to 9, each another one than before.
-        let codec = Codec::Zstd(i32::try_from(number % 9).unwrap_or_default() + 1);
-        self.operator.submit(vec![Payload::Domain(Domain { codec, ..self.domain.clone() })]).await?;
-        let records = self.operator.records(vec![Subject::Domain(self.domain.id)]).await?;
+        let mut layer = Layer::default();
+        Change::apply_all(&[Change::parse(&format!("jitter={number}m")).map_err(Trouble)?], &mut layer, None, None);
+        self.operator.amend("", Revision::All([(Selector::Cluster, layer)].into())).await?;
+        let records = self.operator.records(vec![Subject::Policies]).await?;
         let version = records.first().map(|record| record.version());
-        version.ok_or_else(|| Trouble("the domain that was just changed is not there".into()))
+        version.ok_or_else(|| Trouble("the policies that were just changed are not there".into()))
     }
 }

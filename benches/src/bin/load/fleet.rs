@@ -10,13 +10,12 @@ use std::{
 };
 
 use actors::{
-    client::{Profile, agent, enroll},
+    client::{AgentSettings, Profile, agent, enroll},
     system::System,
 };
 use benches::{machine::Seeded, trouble::Trouble};
 use env::Env;
 use protocol::{
-    ids::DomainId,
     record::{Subject, Version},
     token::Token,
 };
@@ -153,7 +152,8 @@ impl Fleet {
                 // It fails only if the semaphore is closed, which nobody does.
                 let _turn = credit.acquire().await;
                 let before = drive.0.replaced();
-                let (_, role) = agent(&env, REFRESH)?;
+                let (_, role) =
+                    agent(&env, AgentSettings { refresh: REFRESH, schedule: false, metrics: Default::default() })?;
                 let system = System::start(&env, vec![role]).await?;
                 let began = Instant::now();
                 // It keeps the versions of the records that it is given first.
@@ -177,16 +177,10 @@ impl Fleet {
         Ok(())
     }
 
-    /// Waits until all live clients work by this version of their domain's record, which
+    /// Waits until all live clients work by this version of the policy index, which
     /// was signed at `began` and taken by the orchestrators `decided` later.
-    pub async fn await_policy(
-        &self,
-        domain: DomainId,
-        version: Version,
-        began: Instant,
-        decided: Duration,
-    ) -> Result<Change, Trouble> {
-        let subject = Subject::Domain(domain);
+    pub async fn await_policy(&self, version: Version, began: Instant, decided: Duration) -> Result<Change, Trouble> {
+        let subject = Subject::Policies;
         let mut waiting: Vec<&Drive> = self.crew.drives.iter().collect();
         let mut took: Vec<Duration> = Vec::new();
         while !waiting.is_empty() {

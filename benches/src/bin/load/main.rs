@@ -120,7 +120,7 @@ async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<
         let began = Instant::now();
         let version = cluster.change_policy(number).await?;
         let decided = began.elapsed();
-        changes.push(fleet.await_policy(cluster.domain.id, version, began, decided).await?);
+        changes.push(fleet.await_policy(version, began, decided).await?);
     }
     tokio::time::sleep(SETTLE).await;
     let idle_live = idle(&cluster, arguments.idle).await?;

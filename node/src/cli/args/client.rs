@@ -3,6 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
+use control::policy::Change;
 
 use super::{
     DataArgs, ReadArgs,
@@ -118,9 +119,14 @@ then so many chunks are not in the storage as `lacks` says, and it exits with
 /// Stopping a backup harms no snapshot that there is: run it again, and it goes on
 /// from what it has stored. A very long one commits what it has now and then; these
 /// parts are listed as partial snapshots.
+///
+/// With a PATH, the policy's limits hold, and what admins have it leave out; its sources,
+/// actions and default exclusions do not. What is said here wins, for this run.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
+  nuthatch snapshot create
+  nuthatch snapshot create --set bandwidth=none --set before=
   nuthatch snapshot create /home /etc
   nuthatch snapshot create /srv --description 'before the upgrade' --tag keep
   nuthatch snapshot create / --one-file-system --exclude-caches \\
@@ -135,7 +141,7 @@ outer one. Files named .nuthatchignore hold such patterns for where they are.
 
 JSON: snapshot, files, files_unchanged, directories, others, bytes_source,
 bytes_read, bytes_new, bytes_stored, chunks_new, packs, excluded, vanished,
-seconds, problems, problem_list: [path, reason], has_kit")]
+seconds, problems, problem_list: [path, reason], has_kit, overridden: [text]")]
 pub struct SnapshotCreate {
     #[command(flatten)]
     #[allow(missing_docs)]
@@ -146,6 +152,9 @@ pub struct SnapshotCreate {
     /// A tag. May be given several times.
     #[arg(long = "tag", value_name = "TAG", value_parser = label)]
     pub tags: Vec<String>,
+    /// For this run, have a field of the policy be something else, as `policy set` takes it.
+    #[arg(long = "set", value_name = "FIELD=VALUE", value_parser = Change::parse)]
+    pub overrides: Vec<Change>,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub stamina: StaminaArgs,

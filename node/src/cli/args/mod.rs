@@ -1,6 +1,7 @@
 //! The command line: what can be asked, and how it is explained.
 
 mod admin;
+mod alert;
 mod client;
 mod domain;
 mod escrow;
@@ -8,6 +9,9 @@ mod generate;
 mod key;
 mod operator;
 mod orchestrator;
+mod order;
+mod person;
+mod policy;
 mod reading;
 mod recover;
 mod share;
@@ -20,6 +24,7 @@ use clap::{Args, Parser, Subcommand};
 
 pub use self::{
     admin::{AdminAdd, AdminCommand, AdminCreate, AdminRecover, AdminRemove},
+    alert::{AlertAdd, AlertCommand, AlertTarget},
     client::{Enroll, Reconnect, Separate, SnapshotCommand, SnapshotCreate, SnapshotLs, SnapshotShow, StaminaArgs},
     domain::{DomainCommand, DomainCreate, DomainNamed, DomainRotate},
     escrow::{EscrowCommand, EscrowConsent, EscrowCreate, EscrowRecover, EscrowRequest, EscrowSet},
@@ -30,6 +35,12 @@ pub use self::{
         ClusterRotateRoot, ClusterSetTime, TokenCommand, TokenCreate, TokenRevoke,
     },
     orchestrator::{OrchestratorAdd, OrchestratorCommand, OrchestratorRemove},
+    order::{OrderArgs, OrderCommand, OrderShow, ScheduleCommand},
+    person::{PersonAdd, PersonCommand, PersonRemove},
+    policy::{
+        AmendArgs, ClientTag, PolicyApply, PolicyCommand, PolicyDiff, PolicyEdit, PolicyExplain, PolicyExport,
+        PolicyGet, PolicyRollback, PolicySet, PolicyTest,
+    },
     reading::{ReadArgs, Restore, SnapshotDiff, Verify},
     recover::Recover,
     share::{ShareCommand, ShareCreate, ShareEnd},
@@ -52,6 +63,8 @@ Environment:
                      root, ~/.local/share/nuthatch for others)
   NUTHATCH_PASSPHRASE_FILE, NUTHATCH_PASSPHRASE_COMMAND
                      where the passphrase is that `key change-passphrase` set
+  NUTHATCH_ACTIONS_DIR
+                     where actions are (default: /etc/nuthatch/actions)
   NUTHATCH_LOG       what is logged to stderr: error, warn (default), info";
 
 /// Backs up a fleet of machines, encrypted, straight to object storage.
@@ -86,6 +99,9 @@ pub enum Command {
     /// Say whose signatures count.
     #[command(subcommand)]
     Admin(AdminCommand),
+    /// Let others look, or give orders, without changing anything.
+    #[command(subcommand)]
+    Person(PersonCommand),
     /// List who did what to the cluster, and when.
     ///
     /// What people decided, by whose signature, also what was replaced or revoked since,
@@ -108,6 +124,15 @@ JSON: entries: [number, at_ms, who, act, about, key, version, hash, verified]")]
     /// Look at the machines that have joined, and shut them out.
     #[command(subcommand)]
     Client(ClientCommand),
+    /// Say what machines back up, when, and where to.
+    #[command(subcommand)]
+    Policy(PolicyCommand),
+    /// Have machines back up, pause, verify or say what is wrong, now.
+    #[command(subcommand)]
+    Order(OrderCommand),
+    /// Have people told when a backup did not happen.
+    #[command(subcommand)]
+    Alert(AlertCommand),
     /// Let the company open machines' backups, with a key that is offline.
     #[command(subcommand)]
     Escrow(EscrowCommand),
@@ -121,6 +146,9 @@ JSON: entries: [number, at_ms, who, act, about, key, version, hash, verified]")]
     /// Back up, and look at what was backed up.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// See when this machine backs up next, and pause that.
+    #[command(subcommand)]
+    Schedule(ScheduleCommand),
     Restore(Restore),
     Verify(Verify),
     /// Let others read a snapshot, or one path of it.

@@ -281,19 +281,22 @@ pub struct TokenCreate {
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "what has arguments is explained there")]
 pub enum ClientCommand {
-    /// List the machines that have joined.
+    /// List the machines that have joined, and whether they are protected.
     #[command(after_long_help = "\
 Example:
   nuthatch client list
 
 JSON: clients: [name, client, domain, tags, enrolled_ms, revoked, connected,
 snapshots, snapshots_lacking, newest_ms, lease, machines: [host, since_ms,
-seen_ms], was]. `snapshots_lacking` cannot be restored whole.
+seen_ms], was, health, concerns: [kind, severity, text, advice], sure,
+overdue_secs, next_run_ms, reported_ms, policy, agent]. `health` is good, new,
+or the worst concern's kind. `snapshots_lacking` cannot be restored whole.
 `connected` is as seen by one orchestrator. `machines` are those that work as
 the client, if they are several; `was` is the client that it was before it
 separated from another machine.")]
     List(HomeArgs),
     Show(ClientShow),
+    Tag(super::ClientTag),
     Revoke(ClientRevoke),
 }
 
@@ -303,7 +306,7 @@ separated from another machine.")]
 Example:
   nuthatch client show laptop
 
-JSON: what `client list` says of it, but for snapshots_lacking; key, token,
+JSON: what `client list` says of it; key, token,
 domain_name, and snapshot_list: [id, at_ms, complete, bytes_stored]")]
 pub struct ClientShow {
     /// Its name, or the first digits of its id.

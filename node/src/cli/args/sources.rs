@@ -7,8 +7,8 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 /// What is backed up.
 #[derive(Debug, Args)]
 pub struct SourceArgs {
-    /// What to back up; with --stdin-from-command: the command.
-    #[arg(required_unless_present = "stdin", value_name = "PATH")]
+    /// What to back up; with --stdin-from-command: the command. Without any: what the policy says, with its actions.
+    #[arg(value_name = "PATH")]
     pub paths: Vec<PathBuf>,
     #[command(flatten)]
     #[allow(missing_docs)]

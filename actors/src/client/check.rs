@@ -1,0 +1,148 @@
+//! Finding out, on the machine that can open it, whether the newest snapshot is any good.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use env::{Files, files::SourceFile, run_blocking};
+use protocol::{
+    decided::{Cause, SnapshotRecord},
+    format::tree::{Entry, What},
+    ids::Hash,
+};
+use repo::{CancellationToken, ReadData, RepoError};
+
+use super::{Client, Means, Reader, RestoreRequest, run::cause, runs::Finished};
+
+/// Files of a test restore, and how long each may be.
+const SAMPLE_FILES: usize = 16;
+const SAMPLE_BYTES_MAX: u64 = 64 << 20;
+
+/// How a snapshot is looked at.
+#[derive(Debug, Clone, Copy)]
+pub enum Check {
+    /// Its structure, and so many of a hundred packs.
+    Verify(u8),
+    /// Some files are restored to a scratch place, and compared with those that have not changed since.
+    Restore,
+}
+
+impl Client {
+    /// Looks at the newest complete snapshot.
+    pub async fn check(&mut self, check: Check, cancel: &CancellationToken) -> Finished {
+        let mut finished = Finished::at(self.env.clock.now());
+        let done = async {
+            let Some(newest) = self.snapshots().await?.into_iter().rfind(|snapshot| snapshot.commit.complete) else {
+                finished.fail(Cause::NO_SNAPSHOT, "there is no snapshot yet");
+                return Ok(());
+            };
+            match check {
+                Check::Verify(percent) => self.verify_one(newest, percent, &mut finished, cancel).await,
+                Check::Restore => self.restore_sample(newest, &mut finished, cancel).await,
+            }
+        };
+        if let Err(error) = Box::pin(done).await {
+            finished.fail(cause(&error), &error.told());
+        }
+        finished
+    }
+
+    async fn verify_one(
+        &mut self,
+        snapshot: SnapshotRecord,
+        percent: u8,
+        finished: &mut Finished,
+        cancel: &CancellationToken,
+    ) -> Result<(), RepoError> {
+        let read = match percent {
+            0 => ReadData::Nothing,
+            1..100 => ReadData::Sample(f64::from(percent) / 100.0),
+            _ => ReadData::All,
+        };
+        let report = self.verify(&[snapshot], read, Means::default(), Arc::default(), cancel.clone()).await?;
+        (finished.run.files, finished.run.problems) = (report.entries, report.damages_count);
+        for damage in &report.damages {
+            finished.fail(Cause::DAMAGED, &format!("{}: {} {}", damage.object, damage.reason, damage.files.join(" ")));
+        }
+        Ok(())
+    }
+
+    async fn restore_sample(
+        &mut self,
+        snapshot: SnapshotRecord,
+        finished: &mut Finished,
+        cancel: &CancellationToken,
+    ) -> Result<(), RepoError> {
+        let env = self.env.clone();
+        let scratch = || {
+            let host = env.host.clone();
+            run_blocking(&*env.blocking, move || host.scratch())
+        };
+        for (path, entry) in self.sample(&snapshot, cancel).await? {
+            let target =
+                scratch().await.map_err(|error| RepoError::internal("there is no scratch place").because(error))?;
+            let copy = target.join(path.file_name().unwrap_or_default());
+            let (snapshot, options, means) = (snapshot.clone(), Default::default(), Means::default());
+            let request = RestoreRequest { snapshot, path: Some(path.clone()), target, options, means };
+            let restored = self.restore(request, Arc::default(), cancel.clone()).await;
+            let (files, original) = (env.files.clone(), path.clone());
+            let is_same = run_blocking(&*env.blocking, move || is_same(&*files, &copy, &original, &entry)).await;
+            // What cannot be removed now is the next time.
+            let _ = scratch().await;
+            let restored = restored?;
+            finished.run.files += 1;
+            if !is_same {
+                finished.run.problems += 1;
+                let reason =
+                    restored.problems.named.first().map_or("it differs from the original", |problem| &problem.reason);
+                finished.fail(Cause::DAMAGED, &format!("{}: {reason}", path.display()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Some files, each as likely as any other (Vitter's algorithm R). None that could not be removed again.
+    async fn sample(
+        &mut self,
+        snapshot: &SnapshotRecord,
+        cancel: &CancellationToken,
+    ) -> Result<Vec<(PathBuf, Entry)>, RepoError> {
+        let (mut sample, mut seen, rng) = (Vec::new(), 0_u64, self.env.rng.clone());
+        let mut visit = |path: &Path, entry: &Entry| {
+            if matches!(entry.what, What::File { len: 1..=SAMPLE_BYTES_MAX, .. })
+                && entry.flags == 0
+                && !entry.unsettled
+            {
+                seen += 1;
+                if sample.len() < SAMPLE_FILES {
+                    sample.push((path.to_owned(), entry.clone()));
+                } else if let Some(place) = sample.get_mut((u64::from_le_bytes(rng.array()) % seen) as usize) {
+                    *place = (path.to_owned(), entry.clone());
+                }
+            }
+            !cancel.is_cancelled()
+        };
+        self.ls(snapshot, "/".into(), true, &mut visit).await?;
+        if cancel.is_cancelled() { Err(RepoError::cancelled()) } else { Ok(sample) }
+    }
+}
+
+/// Whether a copy is whole, and has what the original has unless that has changed since.
+fn is_same(files: &dyn Files, copy: &Path, original: &Path, entry: &Entry) -> bool {
+    let read = |path| files.place(path).and_then(|(directory, name)| directory.file(name)).and_then(digest);
+    let Ok((len, restored)) = read(copy) else { return false };
+    let times = (entry.attributes.mtime, entry.attributes.ctime);
+    let is_unchanged = || files.look(original).is_ok_and(|now| (now.mtime, now.ctime) == times);
+    let differs = is_unchanged() && read(original).is_ok_and(|(_, there)| there != restored) && is_unchanged();
+    matches!(entry.what, What::File { len: stored, .. } if stored == len) && !differs
+}
+
+fn digest(mut file: Box<dyn SourceFile>) -> io::Result<(u64, Hash)> {
+    let (mut hasher, mut buffer) = (blake3::Hasher::new(), vec![0; 64 << 10]);
+    while let read @ 1.. = file.read(&mut buffer)? {
+        hasher.update(&buffer[..read]);
+    }
+    Ok((hasher.count(), Hash(*hasher.finalize().as_bytes())))
+}

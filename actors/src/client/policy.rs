@@ -1,0 +1,113 @@
+//! The policy that a client follows, as the data plane takes it.
+
+use std::{
+    ffi::OsString,
+    path::{Component, Path, PathBuf},
+};
+
+use control::policy::{Layers, Member, Origin, Resolved};
+use env::{Files, files::Kind};
+use protocol::{
+    ids::PublicKey,
+    record::{Layer, Order, Selector},
+};
+use repo::Rules;
+
+/// Links that are followed from a source.
+const LINKS_MAX: usize = 8;
+
+/// What admins have signed for one client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Followed {
+    /// The number of the policy index; 0 if there is none.
+    pub number: u64,
+    /// The client.
+    pub member: Member,
+    /// Its policies.
+    pub layers: Layers,
+    /// The orders that it believes, each with its author, the oldest first.
+    pub orders: Vec<(Order, PublicKey)>,
+}
+
+impl Followed {
+    /// Its policies, and last what a person says for one run.
+    pub fn with(&self, overrides: &Layer) -> Layers {
+        let mut layers = self.layers.clone();
+        layers.layers.push((Selector::Client(self.member.client), overrides.clone()));
+        layers
+    }
+}
+
+/// What policies leave out, from the root down. `adjust` has the last word on what they come to at each place.
+pub fn places(layers: &Layers, adjust: impl Fn(Resolved) -> Resolved) -> Vec<(PathBuf, Rules)> {
+    let mut paths = layers.paths();
+    paths.insert("/".into());
+    let rules = |path: &Path| {
+        let values = adjust(layers.resolve_at(path)).values();
+        Rules {
+            patterns: values.exclude,
+            one_file_system: values.one_file_system,
+            caches: values.exclude_caches,
+            if_present: values.exclude_if_present.into_iter().map(OsString::from).collect(),
+            no_ignore_files: !values.ignore_files,
+            largest_file: values.largest_file,
+            places: Vec::new(),
+        }
+    };
+    let places: Vec<(PathBuf, Rules)> = paths.into_iter().map(|path| (path.clone(), rules(&path))).collect();
+    if places.iter().all(|(_, rules)| *rules == Rules::default()) { Vec::new() } else { places }
+}
+
+/// A pattern that means this path and no other.
+pub(super) fn pattern_of(path: &str) -> String {
+    let is_special = |letter: char| "\\*?[]{} ".contains(letter);
+    path.chars().flat_map(|letter| is_special(letter).then_some('\\').into_iter().chain([letter])).collect()
+}
+
+/// What a policy names on a machine.
+#[derive(Debug, Default)]
+pub(super) struct Sources {
+    /// What is there. Of a link, what it leads to: whoever names `/home` means the homes.
+    pub found: Vec<PathBuf>,
+    /// What somebody has named, and is not there.
+    pub missing: Vec<String>,
+}
+
+impl Sources {
+    /// Looks for them. Blocks.
+    pub fn find(files: &dyn Files, resolved: &Resolved) -> Self {
+        let mut sources = Self::default();
+        for item in resolved.items("sources") {
+            match follow(files, item.text.as_ref()) {
+                Some(path) => sources.found.push(path),
+                None if item.origin == Origin::Default => {}
+                None => sources.missing.push(item.text.clone()),
+            }
+        }
+        sources.found.sort();
+        sources.found.dedup();
+        sources
+    }
+}
+
+/// Where a path leads. None if to nothing; what else is wrong with it, the backup says.
+fn follow(files: &dyn Files, path: &Path) -> Option<PathBuf> {
+    let mut path = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        match files.look(&path) {
+            Ok(found) if found.kind == Kind::Symlink => {}
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
+            _ => return Some(path),
+        }
+        let target = files.place(&path).and_then(|(directory, name)| directory.read_link(name)).ok()?;
+        path.pop();
+        for part in Path::new(&target).components() {
+            match part {
+                Component::ParentDir => _ = path.pop(),
+                Component::CurDir => {}
+                part => path.push(part),
+            }
+        }
+    }
+    None
+}

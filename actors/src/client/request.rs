@@ -1,0 +1,235 @@
+//! What a person asks to be backed up, and what comes before the first lease: whose turn it is, and what the policy adds.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use control::policy::{Origin, Resolved};
+use env::{disk::Guard, store::Throttle};
+use protocol::{
+    failure::Code,
+    ids::{AttemptId, LeaseId},
+    record::Layer,
+    wire,
+};
+use repo::{CancellationToken, Distrust, Kind, Outcome, Progress, RepoError, Rules, Stream};
+
+use super::{
+    Client, Configuration, Means,
+    backup::{PERSIST_PAUSE, Run},
+    damage,
+    journal::Journal,
+    lock::{self, Contention},
+    policy, throttle,
+};
+use crate::AGENT;
+
+/// How often a backup begins anew since its storage has moved.
+const MOVES_MAX: u32 = 4;
+
+/// What a person asks to be backed up.
+#[derive(Debug, Clone)]
+pub struct BackupRequest {
+    /// Absolute paths.
+    pub sources: Vec<PathBuf>,
+    /// What is left out of them.
+    pub rules: Rules,
+    /// What is backed up in their place; then the only source is the path it is stored under.
+    pub stream: Option<Stream>,
+    /// The machine's name.
+    pub host: String,
+    /// For people.
+    pub description: String,
+    /// For people and policies.
+    pub tags: Vec<String>,
+    /// How much it may use.
+    pub means: Means,
+    /// How it bears what comes in its way.
+    pub stamina: Stamina,
+    /// What a person says for this run in the place of the policy.
+    pub overrides: Layer,
+}
+
+impl BackupRequest {
+    /// One that says nothing but the machine's name, for `Client::run`.
+    pub fn by_policy(host: String) -> Self {
+        let (sources, rules, stream, description, tags, means, stamina, overrides) = Default::default();
+        Self { sources, rules, stream, host, description, tags, means, stamina, overrides }
+    }
+}
+
+/// How a backup bears what comes in its way.
+#[derive(Debug, Clone)]
+pub struct Stamina {
+    /// Who backs up, for someone else who wants to: `process 4711`.
+    pub me: String,
+    /// What to do if someone else does.
+    pub contention: Contention,
+    /// How long it waits for a storage, or orchestrators, that do not answer.
+    pub patience: Duration,
+    /// After what time it commits what it has, as a part, and goes on with the next.
+    pub part_after: Duration,
+    /// The same, by bytes read.
+    pub part_bytes: u64,
+}
+
+impl Default for Stamina {
+    fn default() -> Self {
+        Self {
+            me: "a process".into(),
+            contention: Contention::Refuse,
+            patience: Duration::from_secs(3600),
+            // A lease is open for two hours; half of one more is for what is on its way.
+            part_after: Duration::from_secs(45 * 60),
+            part_bytes: u64::MAX,
+        }
+    }
+}
+
+impl Client {
+    /// Backs up, in as many parts as it takes. One backup of a client runs at a time.
+    pub async fn backup(
+        &mut self,
+        request: BackupRequest,
+        progress: Arc<Progress>,
+        cancel: CancellationToken,
+    ) -> Result<Outcome, RepoError> {
+        let _turn = self.take_turn(&request, &progress, &cancel).await?;
+        self.back_up_in_turn(request, progress, cancel).await
+    }
+
+    /// Waits until no other backup of this client is under way, or has that one stop, or fails.
+    pub(super) async fn take_turn(
+        &mut self,
+        request: &BackupRequest,
+        progress: &Progress,
+        cancel: &CancellationToken,
+    ) -> Result<Box<dyn Guard>, RepoError> {
+        if let Some(lock) = lock::try_take(&self.env, &request.stamina.me)? {
+            return Ok(lock);
+        }
+        match request.stamina.contention {
+            Contention::Refuse => return Err(lock::taken(&self.env)),
+            Contention::Wait => {}
+            Contention::TakeOver => {
+                // This lease ends the other's, and the other ends itself once it notices. It is for nothing else: the
+                // other's wish for one may be under way, and end this one.
+                let configuration = self.configure().await?;
+                self.link.call(self.wish(&configuration, request, None)?).await?;
+            }
+        }
+        lock::take(&self.env, &request.stamina.me, progress, cancel).await
+    }
+
+    pub(super) async fn back_up_in_turn(
+        &mut self,
+        request: BackupRequest,
+        progress: Arc<Progress>,
+        cancel: CancellationToken,
+    ) -> Result<Outcome, RepoError> {
+        let (env, stamina) = (self.env.clone(), request.stamina.clone());
+        let started = env.clock.now();
+        let mut moves = 0;
+        loop {
+            let configuration = self.configure_patiently(&stamina, &progress, &cancel).await?;
+            if self.welcome.generation() < configuration.domain.generation {
+                tracing::warn!(
+                    "this machine has not got the newest secret of its domain, and backs up with an older one: an admin \
+                     mends that with `nuthatch domain deliver`"
+                );
+            }
+            let journal = Journal::open(&env, configuration.storage.repository).await;
+            let (request, throttle) = self.under_policy(&configuration, request.clone()).await?;
+            let (progress, cancel) = (progress.clone(), cancel.clone());
+            let can_begin_anew = request.stream.is_none() && moves < MOVES_MAX;
+            let distrust = Arc::<Distrust>::default();
+            damage::warn_of(&env, configuration.storage.repository, &distrust);
+            let run =
+                Run { client: self, configuration, request, throttle, journal, progress, started, distrust, cancel };
+            let done = tokio::select! {
+                // It holds a whole checkpoint.
+                done = Box::pin(run.whole()) => done,
+                () = run.until_moved() => Err(RepoError::new(Kind::Retry, "the storage has moved: run this again")),
+            };
+            run.journal.flush().await;
+            let is_hindered =
+                done.as_ref().is_err_and(|error| !matches!(error.kind, Kind::Cancelled | Kind::Superseded));
+            if is_hindered && can_begin_anew && run.has_moved().await {
+                tracing::warn!(
+                    "the storage has moved, or the domain has new keys: this backup goes on as things are now"
+                );
+                run.progress.wait_for(None);
+                run.progress.walk_again();
+                moves += 1;
+                continue;
+            }
+            run.report(damage::BRIEF_PATIENCE).await;
+            drop(run);
+            if let Ok(outcome) = &done {
+                self.renew_shares(&outcome.snapshot).await;
+            }
+            return done;
+        }
+    }
+
+    /// A request with what the policy adds to it. Of paths that a person names, nothing is left out by default.
+    async fn under_policy(
+        &self,
+        configuration: &Configuration,
+        mut request: BackupRequest,
+    ) -> Result<(BackupRequest, Option<Arc<dyn Throttle>>), RepoError> {
+        let layers = configuration.followed.with(&request.overrides);
+        let resolved = layers.resolve();
+        let values = resolved.values();
+        if values.least_version.is_some() {
+            // Orchestrators give a lease to who has told its version.
+            self.tell_runs().await?;
+            values.check_version(Some(AGENT))?;
+        }
+        if request.rules.places.is_empty() {
+            request.rules.places = policy::places(&layers, Resolved::without_default_exclusions);
+        }
+        if resolved.items("transfers").iter().any(|item| item.origin != Origin::Default) {
+            request.means.transfers = values.transfers.into();
+        }
+        Ok((request, throttle::of(&self.env, &values)))
+    }
+
+    /// What this works by. Who waits for other backups waits for orchestrators as well: a machine
+    /// may wake up before its network.
+    pub(super) async fn configure_patiently(
+        &mut self,
+        stamina: &Stamina,
+        progress: &Progress,
+        cancel: &CancellationToken,
+    ) -> Result<Configuration, RepoError> {
+        let clock = self.env.clock.clone();
+        let patience = if stamina.contention == Contention::Wait { stamina.patience } else { Duration::ZERO };
+        let give_up = clock.monotonic() + patience;
+        loop {
+            match self.configure().await {
+                Err(failure) if failure.code == Code::Retry && clock.monotonic() < give_up => {
+                    progress.wait_for(Some(failure.message));
+                }
+                configured => {
+                    progress.wait_for(None);
+                    return Ok(configured?);
+                }
+            }
+            tokio::select! {
+                () = clock.sleep(PERSIST_PAUSE) => {}
+                () = cancel.cancelled() => return Err(RepoError::cancelled()),
+            }
+        }
+    }
+
+    /// The call for a lease, and its attempt: the same for all its repetitions.
+    pub(super) fn wish(
+        &self,
+        configuration: &Configuration,
+        request: &BackupRequest,
+        after: Option<LeaseId>,
+    ) -> Result<wire::Grant, RepoError> {
+        let lineage = self.keys(configuration, &self.enrollment.client)?.lineage(&request.sources);
+        let attempt = AttemptId(self.env.rng.array());
+        Ok(wire::Grant { repository: configuration.storage.repository, lineage, attempt, after })
+    }
+}

@@ -1,0 +1,372 @@
+//! What the resident client does by itself: runs that are due, orders, and telling of both.
+//!
+//! Invariant: the clock is looked at every few seconds and never slept on, so suspend and steps need no care of their
+//! own. An order is on disk as begun before it is, so it is carried out once at most.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use control::{health, policy::Values};
+use env::Env;
+use probe::Plant;
+use protocol::{
+    crypto::{sealed, sign},
+    decided::{Cause, DETAILS, OrderAnswer, Run},
+    ids::PublicKey,
+    record::{Order, Task},
+    time::UnixMillis,
+    wire,
+};
+use repo::{CancellationToken, RepoError};
+use tokio::sync::{Notify, watch};
+
+use super::{
+    BackupRequest, Client, Link,
+    check::Check,
+    policy::Followed,
+    run::cause,
+    runs::{Finished, Outlook, RunLog},
+};
+use crate::{AGENT, net::Pace};
+
+/// Between two looks at the clock, the machine and the file of runs.
+const LOOK: Duration = Duration::from_secs(5);
+/// After what could not be begun, or not be remembered.
+const HINDERED: Duration = Duration::from_secs(30);
+const UNREMEMBERED: Duration = Duration::from_secs(3600);
+/// After so long the same is told again: orchestrators may have lost it.
+const TELL_AGAIN: Duration = Duration::from_secs(6 * 3600);
+/// It is held while a scheduler works.
+pub const LOCK: &str = "scheduler";
+
+/// The policy, once an orchestrator has told it.
+pub type News = watch::Receiver<Option<Arc<Followed>>>;
+
+/// Follows a policy.
+pub struct Scheduler {
+    env: Env,
+    /// That of the resident client.
+    link: Link,
+    news: News,
+    stop: CancellationToken,
+    /// There is something to tell.
+    changed: Notify,
+}
+
+/// What takes long.
+#[derive(Debug, Clone, Copy)]
+enum Work {
+    Backup,
+    Check(Check),
+}
+
+impl Scheduler {
+    pub fn new(env: Env, link: Link, news: News, stop: CancellationToken) -> Self {
+        Self { env, link, news, stop, changed: Notify::new() }
+    }
+
+    /// Works until it is stopped, and then until the actions after a backup have run.
+    pub async fn work(&self) {
+        let _guard = loop {
+            match self.env.disk.lock(LOCK) {
+                Ok(guard) => break guard,
+                // Somebody looks whether there is one.
+                Err(_) if !self.stop.is_cancelled() => self.env.clock.sleep(Duration::from_secs(1)).await,
+                Err(_) => return,
+            }
+        };
+        let run = Run { at: self.env.clock.now(), failed: Some(Cause::INTERRUPTED), ..Run::default() };
+        self.note(|log| {
+            for order in log.unanswered.clone() {
+                probe::sometimes("an order was interrupted by a restart");
+                match probe::planted(Plant::OrderRepeated) {
+                    true => log.give_back(&order),
+                    false => log.answer(OrderAnswer { order, run, details: None }),
+                }
+            }
+        })
+        .await;
+        tokio::select! {
+            () = Box::pin(self.run_what_is_due()) => {}
+            () = self.attend() => {}
+        }
+    }
+
+    async fn run_what_is_due(&self) {
+        let mut news = self.news.clone();
+        while !self.stop.is_cancelled() {
+            let followed = news.borrow_and_update().clone();
+            let pause = match followed {
+                Some(followed) => self.turn(&followed).await,
+                None => LOOK,
+            };
+            tokio::select! {
+                () = self.env.clock.sleep(pause) => {}
+                Ok(()) = news.changed(), if pause < UNREMEMBERED => {}
+                () = self.stop.cancelled() => {}
+            }
+        }
+    }
+
+    /// Does the next thing that is to be done. How long to wait then.
+    async fn turn(&self, followed: &Followed) -> Duration {
+        let (log, now, values) = (RunLog::load(&self.env), self.env.clock.now(), followed.layers.resolve().values());
+        let (client, zone) = (&followed.member.client, self.env.host.time_zone());
+        let (backups, verifications) = (values.backups(client, zone.clone()), values.verifications(client, zone));
+        let ordered = open_orders(followed, &log, now).find_map(|(order, _)| Some((order, work_of(order.task)?)));
+        if let Some((order, work)) = ordered.filter(|_| self.is_connected()) {
+            return self.carry_out(order, work).await;
+        }
+        let due = backups.due(&log.backups, now);
+        let is_due = due.is_some_and(|due| due <= now);
+        let waits = if is_due {
+            self.hindrance(followed).await.or((!self.is_connected()).then_some(Cause::UNREACHABLE))
+        } else {
+            None
+        };
+        // What is due at once stays so, and is not news at each look.
+        let since =
+            |due: UnixMillis| if due.0 > 0 { due } else { log.outlook.next_run.filter(|at| *at <= now).unwrap_or(now) };
+        let next_run = match waits {
+            _ if !is_due => due.map(|due| backups.open_from(due)),
+            Some(Cause::WINDOW) => Some(backups.open_from(now)),
+            _ => due.map(since),
+        };
+        let outlook = Outlook { next_run, waits };
+        if log.outlook != outlook {
+            waits.iter().for_each(|cause| tracing::info!("a backup is due, and waits as {}", health::words(*cause).0));
+            self.note(|log| log.outlook = outlook).await;
+        }
+        if is_due && waits.is_none() {
+            return self.perform(Work::Backup, true).await.map_or(HINDERED, |(_, pause)| pause);
+        }
+        if !is_due && verifications.due(&log.verifications, now).is_some_and(|due| due <= now) {
+            let mut retry = None;
+            // The first is not made at once: a backup looks at what it has stored.
+            if !log.verifications.is_new() {
+                if !self.is_connected() || self.hindrance(followed).await.is_some() {
+                    return LOOK;
+                }
+                let Some((checked, _)) = self.perform(Work::Check(Check::Verify(values.verify_read)), true).await
+                else {
+                    return HINDERED;
+                };
+                match checked.run.failed {
+                    Some(Cause::INTERRUPTED) => return HINDERED,
+                    failed => retry = (failed == Some(Cause::UNREACHABLE)).then_some(values.retry),
+                }
+            }
+            let span = (now, self.env.clock.now());
+            return self
+                .note(|log| verifications.note(&mut log.verifications, span, retry))
+                .await
+                .map_or(UNREMEMBERED, |_| LOOK);
+        }
+        due.filter(|_| !is_due).map_or(LOOK, |due| LOOK.min(Duration::from_millis(due.since(now))))
+    }
+
+    async fn carry_out(&self, order: &Order, work: Work) -> Duration {
+        if self.note(|log| log.begin(order.id)).await != Some(true) {
+            return HINDERED;
+        }
+        tracing::info!(order = order.id.short(), "an order is carried out");
+        let performed = self.perform(work, false).await;
+        let pause = if performed.is_some() { Duration::ZERO } else { HINDERED };
+        self.note(|log| match performed {
+            Some((finished, _)) => log.answer(OrderAnswer { order: order.id, run: finished.run, details: None }),
+            None => log.give_back(&order.id),
+        })
+        .await;
+        pause
+    }
+
+    /// Does something, and stops it if the policy wants a scheduled run to wait, or somebody pauses. None if it was not begun.
+    /// With it, how long to wait then.
+    async fn perform(&self, work: Work, is_scheduled: bool) -> Option<(Finished, Duration)> {
+        let (cancel, paused) = (self.stop.child_token(), RunLog::load(&self.env).paused);
+        let mut performed = pin!(self.perform_until(work, cancel.clone()));
+        let hindered = async {
+            loop {
+                self.env.clock.sleep(LOOK).await;
+                let (log, followed) = (RunLog::load(&self.env), self.news.borrow().clone());
+                let cause = match followed.filter(|_| is_scheduled) {
+                    Some(followed) => self.hindrance(&followed).await,
+                    None => (log.paused != paused && log.is_paused(self.env.clock.now())).then_some(Cause::PAUSED),
+                };
+                if let Some(cause) = cause {
+                    return cause;
+                }
+            }
+        };
+        let performed = tokio::select! {
+            performed = &mut performed => performed,
+            cause = hindered => {
+                tracing::info!("the run is stopped, as {}: what it has stored is used later", health::words(cause).0);
+                cancel.cancel();
+                performed.await
+            }
+        };
+        self.changed.notify_one();
+        match performed {
+            Ok(performed) => Some(performed),
+            Err(error) => {
+                tracing::warn!(error = error.told(), "a run could not begin, and is tried again");
+                self.note(|log| log.outlook.waits = Some(cause(&error))).await;
+                None
+            }
+        }
+    }
+
+    async fn perform_until(&self, work: Work, cancel: CancellationToken) -> Result<(Finished, Duration), RepoError> {
+        let mut client = Client::open(&self.env, Pace::Busy)?;
+        let performed = match work {
+            Work::Backup => {
+                let mut request = BackupRequest::by_policy(self.env.host.name());
+                request.stamina.me = "the resident client".into();
+                client.appear(&request.host).await;
+                Box::pin(client.run(request, Arc::default(), cancel)).await.map(|ran| {
+                    let is_stopped = ran.finished.run.failed == Some(Cause::INTERRUPTED);
+                    let pause = if ran.is_noted {
+                        Duration::ZERO
+                    } else if is_stopped {
+                        LOOK
+                    } else {
+                        UNREMEMBERED
+                    };
+                    (ran.finished, pause)
+                })
+            }
+            Work::Check(check) => {
+                let checked = client.check(check, &cancel).await;
+                if !matches!(checked.run.failed, Some(Cause::INTERRUPTED | Cause::NO_SNAPSHOT)) {
+                    self.note(|log| log.check = Some(checked.clone())).await;
+                }
+                Ok((checked, Duration::ZERO))
+            }
+        };
+        client.close().await?;
+        if let Ok((Finished { run: Run { failed, files, problems, missed, .. }, details }, _)) = &performed {
+            match failed {
+                None => tracing::info!(?work, files, problems, missed, "a run has ended"),
+                Some(cause) => tracing::warn!(?work, details, "a run has failed: {}", health::words(*cause).0),
+            }
+        }
+        performed
+    }
+
+    /// Why no scheduled run may be under way now.
+    async fn hindrance(&self, followed: &Followed) -> Option<Cause> {
+        let (values, host, now): (Values, _, _) =
+            (followed.layers.resolve().values(), &self.env.host, self.env.clock.now());
+        if RunLog::load(&self.env).is_paused(now) {
+            Some(Cause::PAUSED)
+        } else if !values.backups(&followed.member.client, host.time_zone()).is_open(now) {
+            Some(Cause::WINDOW)
+        } else if host.battery().await.is_some_and(|charge| values.on_battery.waits_at(charge)) {
+            Some(Cause::BATTERY)
+        } else {
+            (!values.on_metered && host.is_metered().await).then_some(Cause::METERED)
+        }
+    }
+
+    fn is_connected(&self) -> bool {
+        self.link.report().connected.is_some()
+    }
+
+    /// Changes what is remembered, and has that told. None if it cannot be written.
+    async fn note<T>(&self, change: impl FnOnce(&mut RunLog) -> T) -> Option<T> {
+        let noted = RunLog::change(&self.env, change).await;
+        self.changed.notify_one();
+        noted.inspect_err(|failure| tracing::warn!(%failure, "the runs of this machine are not remembered")).ok()
+    }
+
+    /// Beside whatever takes long: carries out the orders that do not, and tells how things are when that has changed.
+    async fn attend(&self) {
+        let (mut news, mut told, mut has_changed) = (self.news.clone(), None, false);
+        let mut look = self.env.clock.monotonic() + self.env.rng.part_of(LOOK);
+        loop {
+            let (followed, now) = (news.borrow_and_update().clone(), self.env.clock.monotonic());
+            // A change of the policies reaches all at once, and each tells of it at a look of its own.
+            let is_time = has_changed || look <= now;
+            if look <= now {
+                look = now + LOOK;
+            }
+            if let Some(followed) = followed {
+                self.carry_out_at_once(&followed).await;
+                let report =
+                    RunLog::load(&self.env).report(followed.number, followed.layers.resolve().not_understood());
+                let state = (report, self.link.report().failovers);
+                let is_known = told.as_ref().is_some_and(|(known, until)| *known == state && now < *until);
+                if is_time && !is_known && self.is_connected() {
+                    let done = self.link.call(wire::Tell { report: Box::new(state.0.clone()) }).await;
+                    let done =
+                        done.inspect_err(|failure| tracing::debug!(%failure, "the orchestrators have no report"));
+                    told = Some((state, now + if done.is_ok() { TELL_AGAIN } else { HINDERED }));
+                }
+            }
+            has_changed = tokio::select! {
+                () = self.env.clock.sleep(look.saturating_sub(self.env.clock.monotonic())) => false,
+                Ok(()) = news.changed() => false,
+                () = self.changed.notified() => true,
+            };
+        }
+    }
+
+    async fn carry_out_at_once(&self, followed: &Followed) {
+        let (log, now) = (RunLog::load(&self.env), self.env.clock.now());
+        for (order, author) in open_orders(followed, &log, now).filter(|(order, _)| work_of(order.task).is_none()) {
+            let details = (order.task == Task::Diagnose).then(|| self.diagnose(&log, author)).flatten();
+            self.note(|log| {
+                let pause = match order.task {
+                    Task::Pause(until) => Some(Some(until)),
+                    task => (task == Task::Resume).then_some(None),
+                };
+                if log.begin(order.id) {
+                    if let Some(pause) = pause.filter(|_| log.pause_ordered <= order.given) {
+                        (log.paused, log.pause_ordered) = (pause, order.given);
+                    }
+                    log.answer(OrderAnswer { order: order.id, run: Finished::at(now).run, details });
+                }
+            })
+            .await;
+        }
+    }
+
+    /// What went wrong lately, sealed to who asks.
+    fn diagnose(&self, log: &RunLog, author: &PublicKey) -> Option<sealed::SealedBox> {
+        let (host, now) = (&self.env.host, self.env.clock.now());
+        let zone = host.time_zone().iana_name().unwrap_or("without a name").to_owned();
+        let mut text = format!("{AGENT} on {}. Its clock shows {now}; time zone {zone}.\n", host.name());
+        text.extend(
+            self.env
+                .disk
+                .room()
+                .ok()
+                .map(|room| format!("{} MB are free for {}.\n", room.free / 1_000_000, self.env.disk.place())),
+        );
+        for (what, last) in [("backup", &log.backup), ("verification", &log.check)] {
+            let Some(Finished { run, details }) = last else { continue };
+            let how = run.failed.map_or("it went well", |cause| health::words(cause).0);
+            text += &format!("Last {what} at {}: {how}; {} done, {} not.\n{details}", run.at, run.files, run.problems);
+        }
+        sealed::seal_to(&sign::to_x25519(author).ok()?, DETAILS, text.as_bytes(), &mut |bytes| self.env.rng.fill(bytes))
+            .ok()
+    }
+}
+
+/// The orders that are yet to be begun.
+fn open_orders<'a>(
+    followed: &'a Followed,
+    log: &'a RunLog,
+    now: UnixMillis,
+) -> impl Iterator<Item = &'a (Order, PublicKey)> {
+    followed.orders.iter().filter(move |(order, _)| now < order.expires && !log.has_begun(&order.id))
+}
+
+fn work_of(task: Task) -> Option<Work> {
+    match task {
+        Task::BackUp => Some(Work::Backup),
+        Task::Verify(percent) => Some(Work::Check(Check::Verify(percent))),
+        Task::TestRestore => Some(Work::Check(Check::Restore)),
+        Task::Pause(_) | Task::Resume | Task::Diagnose => None,
+    }
+}

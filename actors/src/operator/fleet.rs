@@ -1,0 +1,72 @@
+//! Orders, alerts and their targets, and people who are no admins.
+
+use std::time::Duration;
+
+use protocol::{
+    crypto::sealed::SealedBox,
+    decided::{Alert, DETAILS},
+    failure::Failure,
+    ids::OrderId,
+    record::{Orchestrator, Order, Payload, Person, Record, Selector, Target, Task, Version},
+    wire,
+};
+
+use super::Operator;
+
+impl Operator {
+    /// Gives an order, which waits so long for who is away.
+    pub async fn order(&self, to: Selector, task: Task, waits: Duration) -> Result<Order, Failure> {
+        let (id, given) = (OrderId(self.env.rng.array()), self.env.clock.now());
+        let order = Order { id, to, task, given, expires: given.plus_secs(waits.as_secs()), more: Default::default() };
+        self.call(wire::PutOrder { order: self.sign(Version::default(), Payload::Order(order.clone())) }).await?;
+        Ok(order)
+    }
+
+    /// The orders, or one; and what came of them.
+    pub async fn orders(&self, only: Option<OrderId>) -> Result<Vec<(Order, wire::OrderStatus)>, Failure> {
+        let page = |last: Option<&wire::OrderStatus>| wire::ListOrders { only, after: last.map(|last| last.id) };
+        let mut all = Vec::new();
+        for status in self.link.list(page).await? {
+            if let Payload::Order(order) = Record::open(status.order.clone(), &self.cluster)?.payload() {
+                all.push((order.clone(), status));
+            }
+        }
+        all.sort_by_key(|(order, _)| order.given);
+        Ok(all)
+    }
+
+    /// What a client has sealed in answer to an order, if this operator gave that.
+    pub fn details(&self, sealed: &SealedBox) -> Option<String> {
+        self.signer.sealing().open(sealed, DETAILS).ok().map(|text| String::from_utf8_lossy(&text).into_owned())
+    }
+
+    /// What is wrong, or was and has not been told.
+    pub async fn alerts(&self) -> Result<Vec<Alert>, Failure> {
+        self.link.list(|last: Option<&Alert>| wire::ListAlerts { after: last.map(|last| last.condition.key()) }).await
+    }
+
+    /// Where alerts go. Only admins see any.
+    pub async fn targets(&self) -> Result<Vec<Target>, Failure> {
+        let records = self.believed(self.records(Vec::new()).await?).await?;
+        Ok(records.targets().map(|(target, _)| target.clone()).collect())
+    }
+
+    /// Has each orchestrator tell a target of something that is no alert: any of them may lead one day.
+    pub async fn test_alert(&self, target: &str) -> Result<Vec<(Orchestrator, Result<(), Failure>)>, Failure> {
+        let nodes = self.roster().await?.nodes.into_iter().map(|(node, _)| async move {
+            let sent = self.ask_much(&node, wire::TestAlert { target: target.into() }).await;
+            (node, sent)
+        });
+        Ok(futures_util::future::join_all(nodes).await)
+    }
+
+    /// Those who have a role, also if it has expired.
+    pub async fn people(&self) -> Result<Vec<Person>, Failure> {
+        let records = self.believed(self.records(Vec::new()).await?).await?;
+        let people = records.winners().filter_map(|record| match record.payload() {
+            Payload::Person(person) if person.role.is_some() => Some(person.clone()),
+            _ => None,
+        });
+        Ok(people.collect())
+    }
+}

@@ -1,0 +1,165 @@
+//! Reading and changing the policies.
+//!
+//! Invariant: a change is made to the newest index that any of a majority has and an admin has signed; its policies are
+//! with a majority before the log hears of it; and where no majority answers, nothing is signed.
+
+use std::time::Duration;
+
+use control::{RecordSet, policy::Policies};
+use protocol::{
+    codec,
+    failure::{Code, Failure},
+    limits,
+    record::{Payload, Policy, PolicyIndex, Record, Subject, Version},
+    wire,
+};
+
+use super::{Operator, batches, next_version};
+
+/// How long it may take to find an orchestrator that has a majority.
+const MAJORITY_PATIENCE: Duration = Duration::from_secs(5);
+/// How often another admin may come first.
+const TRIES_MAX: u32 = 8;
+
+/// What a change came to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Amended {
+    /// The number of the index in force.
+    pub number: u64,
+    /// The policies before it.
+    pub before: Policies,
+    /// Those now.
+    pub after: Policies,
+}
+
+/// What a change does with the policies that there are.
+pub enum Revision<'a> {
+    /// It makes others of them. That may be asked for again, if somebody else has changed them meanwhile.
+    Of(&'a mut (dyn FnMut(&Policies) -> Result<Policies, Failure> + Send)),
+    /// These take their place, also if some of them are lost.
+    All(Policies),
+}
+
+impl Operator {
+    /// The policies in force and the number of their index, as one orchestrator knows them.
+    pub async fn policies(&self) -> Result<(u64, Policies), Failure> {
+        let records = self.believed(self.records(vec![Subject::Policies]).await?).await?;
+        let index = records.policy_index()?.cloned().unwrap_or_default();
+        Ok((index.number, self.policies_of(&index).await?))
+    }
+
+    /// The policies that an index names.
+    pub async fn policies_of(&self, index: &PolicyIndex) -> Result<Policies, Failure> {
+        let found = if index.policies.is_empty() { Vec::new() } else { self.records(subjects(index)).await? };
+        all_of(index, &self.believed(found).await?)
+    }
+
+    /// The changes that the ledger remembers, the oldest first.
+    pub async fn amendments(&self) -> Result<Vec<(wire::Amendment, PolicyIndex)>, Failure> {
+        let page = |last: Option<&wire::Amendment>| wire::ListAmendments { after: last.map_or(0, |last| last.entry) };
+        let mut all = Vec::new();
+        for amendment in self.link.list(page).await? {
+            if let Payload::Policies(index) = Record::open(amendment.index.clone(), &self.cluster)?.payload() {
+                all.push((amendment, index.clone()));
+            }
+        }
+        Ok(all)
+    }
+
+    /// Changes the policies. `Unavailable` says that no majority answers, and that nothing was changed.
+    pub async fn amend(&self, message: &str, mut revision: Revision<'_>) -> Result<Amended, Failure> {
+        for _ in 0..TRIES_MAX {
+            match self.amend_once(message, &mut revision).await? {
+                Some(amended) => return Ok(amended),
+                None => probe::sometimes("another admin's change of the policies has come first"),
+            }
+        }
+        Err(Failure::retry("others keep changing the policies: run this again when they are done"))
+    }
+
+    /// What a change would begin with. `Unavailable`, soon, if no majority answers.
+    pub async fn policy_base(&self) -> Result<wire::PolicyBase, Failure> {
+        match tokio::time::timeout(MAJORITY_PATIENCE, self.call(wire::GetPolicies {})).await {
+            Ok(Err(Failure { code: Code::Retry, .. })) | Err(_) => {
+                Err(Failure::new(Code::Unavailable, "no majority of the orchestrators answers: nothing was changed"))
+            }
+            Ok(base) => base,
+        }
+    }
+
+    /// None if another change has come first.
+    async fn amend_once(&self, message: &str, revision: &mut Revision<'_>) -> Result<Option<Amended>, Failure> {
+        let base = self.policy_base().await?;
+        let (roster, mut records) = (self.roster().await?, self.trust().records());
+        let shown = base.index.map(|signed| Record::open(signed, &self.cluster)).transpose()?;
+        records.insert_all(
+            self.known_to_most(&roster, vec![Subject::Policies])
+                .await?
+                .into_iter()
+                .chain(shown)
+                .chain([roster.record.clone()]),
+        );
+        let last = records.policy_index()?.cloned().unwrap_or_default();
+        if !last.policies.is_empty() {
+            records.insert_all(self.records(subjects(&last)).await?);
+        }
+        if all_of(&last, &records).is_err() {
+            records.insert_all(self.known_to_most(&roster, subjects(&last)).await?);
+        }
+        let (before, mut after) = match (revision, all_of(&last, &records)) {
+            (Revision::All(all), before) => (before.ok(), all.clone()),
+            (Revision::Of(change), before) => {
+                before.and_then(|before| change(&before).map(|after| (Some(before), after)))?
+            }
+        };
+        after.retain(|_, layer| !layer.is_empty());
+        if before.as_ref() == Some(&after) {
+            return Ok(Some(Amended { number: last.number, before: after.clone(), after }));
+        }
+        let (before, keyset) = (before.unwrap_or_default(), roster.record.version().keyset);
+        let (mut index, mut fresh) = (
+            PolicyIndex { number: last.number.saturating_add(1), message: message.into(), ..last.clone() },
+            Vec::new(),
+        );
+        index.policies.retain(|selector, _| after.contains_key(selector));
+        for (selector, layer) in after.iter().filter(|(selector, layer)| before.get(selector) != Some(layer)) {
+            control::policy::check(selector, layer, before.get(selector)).map_err(Failure::invalid)?;
+            let policy = Policy { salt: self.env.rng.array(), layer: layer.clone(), more: Default::default() };
+            check_len(&policy, "a policy is too long: divide it among tags")?;
+            index.policies.insert(selector.clone(), policy.hash());
+            fresh.push(self.sign(Version::first(keyset), Payload::Policy(policy)));
+        }
+        check_len(&index, "there are too many policies: give machines tags instead of policies of their own")?;
+        for batch in batches(fresh.into_iter()) {
+            self.submit_to_most(&roster, batch).await?;
+        }
+        let version =
+            next_version(records.winner(&Subject::Policies).map(Record::version).unwrap_or_default(), keyset)?;
+        let number = index.number;
+        match self.call(wire::Amend { after: base.decided, index: self.sign(version, Payload::Policies(index)) }).await
+        {
+            Err(failure) if failure.code == Code::Superseded => Ok(None),
+            decided => decided.map(|()| Some(Amended { number, before, after })),
+        }
+    }
+
+    /// Those of these records that the newest keyset admits.
+    pub(super) async fn believed(&self, found: Vec<Record>) -> Result<RecordSet, Failure> {
+        let keyset = self.keyset_record().await?;
+        let mut records = self.trust().records();
+        records.insert_all(found.into_iter().chain([keyset]));
+        Ok(records)
+    }
+}
+
+fn subjects(index: &PolicyIndex) -> Vec<Subject> {
+    index.policies.values().map(|hash| Subject::Policy(*hash)).collect()
+}
+
+fn all_of(index: &PolicyIndex, records: &RecordSet) -> Result<Policies, Failure> {
+    index.policies.iter().map(|(selector, hash)| Ok((selector.clone(), records.policy(hash)?.1.clone()))).collect()
+}
+
+fn check_len(body: &impl serde::Serialize, refusal: &str) -> Result<(), Failure> {
+    if codec::encode(body).len() <= limits::RECORD_BYTES_MAX { Ok(()) } else { Err(Failure::invalid(refusal)) }
+}

@@ -1,0 +1,249 @@
+//! Noticing what is wrong, and telling people: the leader's job.
+//!
+//! Invariant: the log hears that a target was told after the target has said so. A leader that is lost in between costs a
+//! message too many, with the same ids.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use control::{
+    alerts,
+    health::{Judge, KINDS},
+};
+use env::notifier::Notice;
+use futures_util::future::join_all;
+use probe::Plant;
+use protocol::{
+    decided::{Alert, AlertChange, Command, Concern, Condition, Severity, levels},
+    failure::Failure,
+    ids::{Hash, NodeId},
+    limits,
+    record::{Channel, Target},
+    time::UnixMillis,
+};
+use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
+
+use crate::{orchestrator::context::Context, tasks::Tasks};
+
+/// Between two rounds, at least; and so many times as long as judging everybody took.
+const INTERVAL: Duration = Duration::from_secs(3);
+const REST_FACTOR: u32 = 20;
+/// Clients that are judged without letting the log go on.
+const AT_ONCE: usize = 500;
+/// How long an orchestrator may be gone: it may be restarting.
+const DOWN: Duration = Duration::from_secs(60);
+/// How long a target may take, and how long one that fails is left alone at first and at most.
+const PATIENCE: Duration = Duration::from_secs(30);
+const PAUSE_FIRST: Duration = Duration::from_secs(5);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// Alerts in one message: a fleet that fails as one is a few messages.
+const NOTICE_MAX: usize = 1000;
+
+/// Starts it.
+pub async fn start(context: Context, supervisor: &ActorCell) -> Result<(), ractor::SpawnErr> {
+    Actor::spawn_linked(None, Alerts, context, supervisor.clone()).await.map(|_| ())
+}
+
+struct Alerts;
+
+impl Actor for Alerts {
+    type Msg = ();
+    type State = Tasks;
+    type Arguments = Context;
+
+    async fn pre_start(&self, myself: ActorRef<()>, context: Context) -> Result<Tasks, ActorProcessingErr> {
+        let (tasks, ended) = (Tasks::new(), Ended(myself));
+        tasks.spawn(async move {
+            let _ended = ended;
+            let mut watch = Watch { context, judge: Judge::default(), gone: BTreeMap::new(), rests: BTreeMap::new() };
+            loop {
+                let rest =
+                    watch.round().await.inspect_err(|failure| tracing::warn!(%failure, "alerts are not up to date"));
+                watch.context.env.clock.sleep(rest.unwrap_or_default().max(INTERVAL)).await;
+            }
+        });
+        Ok(tasks)
+    }
+
+    async fn handle(&self, _: ActorRef<()>, (): (), _: &mut Tasks) -> Result<(), ActorProcessingErr> {
+        Err("the rounds of alerts have ended".into())
+    }
+
+    async fn post_stop(&self, _: ActorRef<()>, tasks: &mut Tasks) -> Result<(), ActorProcessingErr> {
+        tasks.abort_all();
+        Ok(())
+    }
+}
+
+/// Has the actor fail if its task does: nobody would notice that alerts do not come.
+struct Ended(ActorRef<()>);
+
+impl Drop for Ended {
+    fn drop(&mut self) {
+        let _ = self.0.cast(());
+    }
+}
+
+struct Watch {
+    context: Context,
+    judge: Judge,
+    /// Since when an orchestrator is not heard of.
+    gone: BTreeMap<NodeId, Duration>,
+    /// Until when a target is left alone, and for how long after its next failure.
+    rests: BTreeMap<String, (Duration, Duration)>,
+}
+
+impl Watch {
+    /// How long to rest after it.
+    async fn round(&mut self) -> Result<Duration, Failure> {
+        let context = self.context.clone();
+        let (began, alive) = (context.env.clock.monotonic(), context.gossip.alive());
+        let gone = context.peers.others().into_iter().map(|node| node.id()).filter(|node| !alive.contains(node));
+        self.gone = gone.map(|node| (node, self.gone.get(&node).copied().unwrap_or(began))).collect();
+        let is_wanted = {
+            let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+            let has_any = records.targets().next().is_some() || ledger.alerts(None).next().is_some();
+            has_any && ledger.level() >= levels::FLEET && !ledger.is_importing() && !context.is_rebuilt_later(&ledger)
+        };
+        if !is_wanted || !context.log.leads() {
+            return Ok(Duration::ZERO);
+        }
+        context.log.sync().await?;
+        let began = context.env.clock.monotonic();
+        let (mut holding, mut unknown) = self.of_cluster();
+        match context.log.time() {
+            Some(now) => holding.extend(self.of_clients(now).await),
+            None => unknown.extend(KINDS),
+        }
+        let holding = holding.into_iter().map(|condition| (condition.key(), condition)).collect();
+        let changes = alerts::changes(
+            &context.log.ledger().read(),
+            &context.records.set().read(),
+            holding,
+            &unknown,
+            context.now(),
+        );
+        let took = context.env.clock.monotonic() - began;
+        self.decide(&changes).await?;
+        self.deliver().await;
+        Ok(took * REST_FACTOR)
+    }
+
+    async fn of_clients(&mut self, now: UnixMillis) -> Vec<Condition> {
+        let (mut holding, mut after) = (Vec::new(), None);
+        self.judge.tidy();
+        loop {
+            let before = after;
+            {
+                let (records, ledger) = (self.context.records.set().read(), self.context.log.ledger().read());
+                for enrollment in ledger.enrollments_after(before).take(AT_ONCE) {
+                    after = Some(enrollment.client);
+                    let Some((health, terms)) = self.judge.health(&records, &ledger, enrollment, now) else { continue };
+                    let conditions = health.concerns.into_iter().map(|concern| {
+                        let (tags, notify) = (health.tags.iter(), terms.values.notify.iter());
+                        let (tags, notify) = (tags.take(16).cloned().collect(), notify.take(16).cloned().collect());
+                        Condition { client: after, about: enrollment.name.clone(), tags, notify, concern }
+                    });
+                    let is_heard =
+                        |condition: &Condition| records.targets().any(|(target, _)| alerts::hears(target, condition));
+                    holding.extend(conditions.filter(|it| it.concern.severity > Severity::Info || is_heard(it)));
+                }
+            }
+            if after == before {
+                return holding;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// What is wrong with the cluster, and of which kinds this node cannot tell.
+    fn of_cluster(&self) -> (Vec<Condition>, Vec<&'static str>) {
+        let (context, mut holding, mut unknown) = (&self.context, Vec::new(), Vec::new());
+        let (cluster, now) = (self.cluster(), context.env.clock.monotonic());
+        let condition = |kind: &str, severity, about: &str, text: &str| {
+            let concern = Concern {
+                kind: kind.into(),
+                severity,
+                text: text.into(),
+                advice: "`nuthatch cluster status` says what to do.".into(),
+            };
+            Condition { client: None, about: about.into(), tags: Vec::new(), notify: Vec::new(), concern }
+        };
+        for (node, since) in context.peers.others().iter().filter_map(|node| Some((node, self.gone.get(&node.id())?))) {
+            let down =
+                condition("orchestrator_down", Severity::Warning, &node.name, "This orchestrator does not answer.");
+            let is_open =
+                context.log.ledger().read().alerts(None).any(|(key, it)| *key == down.key() && it.over.is_none());
+            holding.extend((now >= *since + DOWN || is_open).then_some(down));
+        }
+        match context.backups.borrow().as_ref().map(|status| (status.trouble.is_some(), status.at)) {
+            Some((true, _)) => {
+                let text = "The ledger is not backed up to every storage: backups of clients may fail as well.";
+                holding.push(condition("ledger_backup", Severity::Critical, &cluster, text));
+            }
+            Some((false, Some(_))) => {}
+            _ => unknown.push("ledger_backup"),
+        }
+        if context.log.time().is_none() {
+            let text = "The orchestrators' clocks disagree: nobody can tell who is late.";
+            holding.push(condition("clocks", Severity::Critical, &cluster, text));
+        }
+        (holding, unknown)
+    }
+
+    fn cluster(&self) -> String {
+        self.context.records.set().read().keyset().map(|(_, keyset)| keyset.name.clone()).unwrap_or_default()
+    }
+
+    async fn decide(&self, changes: &[AlertChange]) -> Result<(), Failure> {
+        for some in changes.chunks(limits::ALERT_CHANGES_MAX) {
+            self.context.log.propose(Command::Alert { changes: some.to_vec() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Tells each target what it has not heard, all at the same time.
+    async fn deliver(&mut self) {
+        let now = self.context.env.clock.monotonic();
+        let targets: Vec<(Target, Channel)> =
+            self.context.records.set().read().targets().map(|(it, to)| (it.clone(), to.clone())).collect();
+        self.rests.retain(|name, _| targets.iter().any(|(target, _)| target.name == *name));
+        let due: Vec<_> = targets
+            .iter()
+            .filter(|(target, _)| self.rests.get(&target.name).is_none_or(|rest| rest.0 <= now))
+            .collect();
+        let told = join_all(due.iter().map(|(target, channel)| self.tell(target, channel))).await;
+        for ((target, channel), told) in due.into_iter().zip(told) {
+            let pause = self.rests.get(&target.name).map_or(PAUSE_FIRST, |rest| rest.1);
+            let rest = match (told, channel) {
+                (Ok(()), Channel::Heartbeat { every_secs, .. }) => {
+                    (now + Duration::from_secs((*every_secs).into()), PAUSE_FIRST)
+                }
+                (Ok(()), _) => (now, PAUSE_FIRST),
+                (Err(why), _) => {
+                    tracing::warn!(to = target.name, why, "an alert has not arrived, and is sent again");
+                    (self.context.env.clock.monotonic() + pause, PAUSE_MAX.min(2 * pause))
+                }
+            };
+            self.rests.insert(target.name.clone(), rest);
+        }
+    }
+
+    async fn tell(&self, target: &Target, channel: &Channel) -> Result<(), String> {
+        let owed = |(_, alert): (&Hash, &Alert)| alerts::is_owed(target, alert).then(|| alert.clone());
+        let mut owed: Vec<Alert> =
+            self.context.log.ledger().read().alerts(None).filter_map(owed).take(NOTICE_MAX).collect();
+        if owed.is_empty() && !matches!(channel, Channel::Heartbeat { .. }) {
+            return Ok(());
+        }
+        owed.sort_by_key(|alert| (alert.over.is_some(), std::cmp::Reverse(alert.condition.concern.severity)));
+        let changes: Vec<AlertChange> = owed.iter().map(|alert| alerts::told(alert, target)).collect();
+        if probe::planted(Plant::AlertNotedFirst) {
+            self.decide(&changes).await.map_err(|failure| failure.message)?;
+        }
+        let id = format!("{:.32}", Hash::of(&protocol::codec::encode(&changes)).to_string());
+        let notice = Notice { id, cluster: self.cluster(), alerts: owed };
+        let sent = tokio::time::timeout(PATIENCE, self.context.env.notifier.send(channel, &notice)).await;
+        sent.map_err(|_| "it did not answer in time")??;
+        self.decide(&changes).await.map_err(|failure| failure.message)
+    }
+}

@@ -1,0 +1,75 @@
+//! What an orchestrator measures: itself, and every client as the ledger that it has applied shows it.
+
+use control::{alerts, health::Judge};
+
+use super::context::Context;
+use crate::metrics::Page;
+
+/// Clients that are judged without letting the log go on.
+const AT_ONCE: usize = 500;
+
+/// Adds all of it. Without a context the node takes no part in a cluster.
+pub fn measure(context: Option<Context>, page: &mut Page) {
+    page.gauge("orchestrator_ready", "Whether this node takes part in a cluster.", &[], Some(context.is_some().into()));
+    let Some(context) = context else { return };
+    let log = context.log.status();
+    page.gauge("orchestrator_leads", "Whether it leads the log.", &[], Some(context.log.leads().into()));
+    page.gauge("orchestrator_applied_index", "How far it has applied the log.", &[], Some(log.applied));
+    page.gauge("orchestrator_voters", "Orchestrators that vote.", &[], Some(log.voters.len() as u64));
+    let alive = context.gossip.alive();
+    let alive = log.voters.iter().filter(|voter| **voter == context.me || alive.contains(voter)).count();
+    page.gauge("orchestrator_voters_alive", "Those that it hears of, and itself.", &[], Some(alive as u64));
+    page.gauge("orchestrator_connections", "Connections to it.", &[], Some(context.connections.open().len() as u64));
+    {
+        let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+        page.time(
+            "ledger_backup_timestamp_seconds",
+            "When the ledger was last backed up.",
+            &[],
+            ledger.backup().map(|last| last.at),
+        );
+        let index = records.policy_index().ok().flatten();
+        page.gauge("policy_number", "The number of the policies in force.", &[], index.map(|index| index.number));
+        let doubted = ledger.reuses().map(|(_, reuse)| reuse.doubted().count() as u64).sum();
+        page.gauge("objects_doubted", "Objects that were found lost or damaged.", &[], Some(doubted));
+        for (target, _) in records.targets() {
+            let owed = ledger.alerts(None).filter(|(_, alert)| alerts::is_owed(target, alert)).count() as u64;
+            page.gauge(
+                "alerts_untold",
+                "Alerts that a target has not heard of.",
+                &[("target", &target.name)],
+                Some(owed),
+            );
+        }
+    }
+    clients(&context, page);
+}
+
+fn clients(context: &Context, page: &mut Page) {
+    let (mut judge, now, mut after) = (Judge::default(), context.now(), None);
+    loop {
+        let (records, ledger, before) = (context.records.set().read(), context.log.ledger().read(), after);
+        for enrollment in ledger.enrollments_after(before).take(AT_ONCE) {
+            after = Some(enrollment.client);
+            let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) else { continue };
+            let (id, tags) = (enrollment.client.to_string(), health.tags.join(","));
+            let (who, report) = ([("client", &*id), ("name", &enrollment.name)], health.report.as_ref());
+            let (domain, agent) = (records.domain(&enrollment.domain), report.map_or("", |(_, report)| &report.agent));
+            let info =
+                [who[0], who[1], ("domain", domain.map_or("", |it| &it.name)), ("tags", &tags), ("agent", agent)];
+            page.gauge("client_info", "A client of which backups are expected.", &info, Some(1));
+            let help = "When its newest snapshot was decided that is complete and not known to lack anything.";
+            page.time("client_last_success_timestamp_seconds", help, &who, health.newest);
+            page.gauge("client_overdue_after_seconds", "How old that may be.", &who, health.overdue_secs);
+            let next_run = report.and_then(|(_, report)| report.next_run);
+            page.time("client_next_run_timestamp_seconds", "When it says that its next backup is due.", &who, next_run);
+            for concern in &health.concerns {
+                let labels = [who[0], who[1], ("kind", &concern.kind), ("severity", concern.severity.name())];
+                page.gauge("client_concern", "Something that is wrong with it.", &labels, Some(1));
+            }
+        }
+        if after == before {
+            return;
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Looking after a fleet: changes of the policies, clients' reports, orders and alerts.
+
+use std::time::Duration;
+
+use control::{
+    ledger::{KeptOrder, check_report},
+    orders,
+    policy::Selection,
+};
+use env::notifier::Notice;
+use protocol::{
+    decided::{Alert, Command, Concern, Condition, Enrollment, Severity, levels},
+    failure::Failure,
+    record::{Channel, Selector, Subject},
+    wire,
+};
+
+use crate::orchestrator::{
+    context::Context,
+    requests::{Caller, await_level, decide},
+};
+
+/// How long a person waits to hear that this orchestrator has no majority: another may have.
+const MAJORITY_PATIENCE: Duration = Duration::from_secs(2);
+/// Less than who asks waits.
+const TEST_PATIENCE: Duration = Duration::from_secs(25);
+/// How old a report may be that is not decided again when a client says the same.
+const REPORT_SECS: u64 = 5 * 3600;
+/// Clients that are named for one order.
+const NAMED_MAX: usize = 50;
+
+/// What the next change of the policies begins with.
+pub async fn policies(context: &Context) -> Result<wire::PolicyBase, Failure> {
+    let synced = tokio::time::timeout(MAJORITY_PATIENCE, context.log.sync()).await;
+    synced.map_err(|_| Failure::retry("this orchestrator reaches no majority"))??;
+    let decided = context.serve_decided().await?.map(|index| index.hash());
+    let index = context.records.set().read().winner(&Subject::Policies).map(|record| record.signed().clone());
+    Ok(wire::PolicyBase { decided, index })
+}
+
+/// Has the log decide a policy index, and serves it.
+pub async fn amend(context: &Context, call: wire::Amend) -> Result<(), Failure> {
+    // Its author may have become an admin just now.
+    context.log.admit_newest(context.records.set()).await?;
+    decide(context, Command::Amend { after: call.after, index: call.index }).await?;
+    let records = context.serve_decided().await?.into_iter().collect();
+    context.peers.tell_all(wire::Push { records }).await;
+    Ok(())
+}
+
+pub async fn list_amendments(
+    context: &Context,
+    call: &wire::ListAmendments,
+) -> Result<wire::Page<wire::Amendment>, Failure> {
+    context.log.sync().await?;
+    Ok(wire::Page::of(context.log.ledger().read().amendments(call.after).cloned()))
+}
+
+/// Keeps what a client says of its runs, unless that is known.
+pub async fn tell(context: &Context, caller: &Caller<'_>, call: wire::Tell) -> Result<(), Failure> {
+    let client = caller.client()?;
+    check_report(&call.report)?;
+    await_level(context, levels::FLEET).await?;
+    let known = context
+        .log
+        .ledger()
+        .read()
+        .reported(&client)
+        .filter(|known| known.report == *call.report)
+        .map(|known| known.at);
+    if known.is_some_and(|at| context.now() < at.plus_secs(REPORT_SECS)) {
+        return Ok(());
+    }
+    caller.propose(context, Command::Tell { client, report: call.report }).await.map(drop)
+}
+
+/// Has the log keep an order of the caller.
+pub async fn put_order(context: &Context, caller: &Caller<'_>, call: wire::PutOrder) -> Result<(), Failure> {
+    if call.order.head.author != caller.incoming.caller {
+        return Err(Failure::denied("an order is given by who has signed it"));
+    }
+    let person =
+        context.records.set().read().winner(&Subject::Person(caller.incoming.caller)).map(|word| word.signed().clone());
+    context.log.admit_newest(context.records.set()).await?;
+    decide(context, Command::Order { order: call.order, person }).await?;
+    context.tell_fleet();
+    Ok(())
+}
+
+pub async fn list_orders(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: &wire::ListOrders,
+) -> Result<wire::Page<wire::OrderStatus>, Failure> {
+    context.log.sync().await?;
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let status = |kept: &KeptOrder| {
+        let one = caller.owns().or(if let Selector::Client(client) = kept.order.to { Some(client) } else { None });
+        let among: Vec<&Enrollment> =
+            one.map_or_else(|| ledger.enrollments().collect(), |one| ledger.enrollment(&one).into_iter().collect());
+        let is_for = |enrollment: &&Enrollment| {
+            let is_selected = Selection::of(&records, enrollment).is_ok_and(|it| kept.is_for(enrollment, &it.member));
+            is_selected && !records.client_revoked(&enrollment.client)
+        };
+        // Those that have failed, those that have not answered, and the rest.
+        let mut groups = [(); 3].map(|()| Vec::new());
+        for enrollment in among.into_iter().filter(is_for) {
+            let answer = orders::answer(&ledger, enrollment, &kept.order.id);
+            groups[answer.map_or(1, |answer| if answer.run.failed.is_some() { 0 } else { 2 })]
+                .push((enrollment, answer));
+        }
+        let [failed, waiting, done] = groups.each_ref().map(|group| group.len() as u64);
+        let named = groups.iter().flatten().take(NAMED_MAX);
+        let clients: Vec<_> = named.map(|(who, answer)| (who.client, who.name.clone(), answer.cloned())).collect();
+        let is_shown = caller.owns().is_none() || !clients.is_empty();
+        is_shown.then(|| wire::OrderStatus {
+            id: kept.order.id,
+            order: kept.record.clone(),
+            done,
+            failed,
+            waiting,
+            clients,
+        })
+    };
+    let is_asked =
+        |kept: &&KeptOrder| call.only.is_none_or(|id| id == kept.order.id) && call.after < Some(kept.order.id);
+    Ok(wire::Page::of(ledger.orders().filter(is_asked).filter_map(status)))
+}
+
+pub async fn list_alerts(context: &Context, call: &wire::ListAlerts) -> Result<wire::Page<Alert>, Failure> {
+    context.log.sync().await?;
+    Ok(wire::Page::of(context.log.ledger().read().alerts(call.after).map(|(_, alert)| alert.clone())))
+}
+
+/// Tells a target of something that is no alert, from here.
+pub async fn test_alert(context: &Context, call: &wire::TestAlert) -> Result<(), Failure> {
+    let (channel, cluster, me) = {
+        let records = context.records.set().read();
+        let channel =
+            records.targets().find(|(target, _)| target.name == call.target).map(|(_, channel)| channel.clone());
+        let channel = channel.ok_or_else(|| Failure::not_found(format!("there is no target {:?}", call.target)))?;
+        let me = records.roster().into_iter().find(|node| node.id() == context.me).map(|node| node.name);
+        (channel, records.keyset().map(|(_, keyset)| keyset.name.clone()).unwrap_or_default(), me.unwrap_or_default())
+    };
+    let text = "Somebody has asked this orchestrator to show that alerts arrive.".into();
+    let concern = Concern { kind: "test".into(), severity: Severity::Info, text, advice: "Nothing is wrong.".into() };
+    let (condition, since) =
+        (Condition { client: None, about: me, tags: Vec::new(), notify: Vec::new(), concern }, context.now());
+    let alert = Alert { condition, entry: since.0, since, over: None, told: Vec::new() };
+    let (id, is_heartbeat) = (alert.id(), matches!(channel, Channel::Heartbeat { .. }));
+    let notice = Notice { id, cluster, alerts: if is_heartbeat { Vec::new() } else { vec![alert] } };
+    let sent = tokio::time::timeout(TEST_PATIENCE, context.env.notifier.send(&channel, &notice)).await;
+    sent.unwrap_or_else(|_| Err("it did not answer in time".into())).map_err(Failure::invalid)
+}

@@ -1,0 +1,27 @@
+# promtool test rules alerts.test.yml
+rule_files: [alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      # One orchestrator of two says so.
+      - series: 'nuthatch_client_concern{instance="two", client="3fa9", name="ada", kind="late", severity="critical"}'
+        values: "_x9 1x20"
+      - series: 'nuthatch_orchestrator_leads{instance="one"}'
+        values: "1x15 0x15"
+    alert_rule_test:
+      - { eval_time: 8m, alertname: NuthatchClientNotProtected }
+      - eval_time: 20m
+        alertname: NuthatchClientNotProtected
+        exp_alerts:
+          - exp_labels: { client: "3fa9", name: ada, kind: late, severity: critical }
+            exp_annotations:
+              summary: "ada is not protected: late"
+              description: "`nuthatch client show 3fa9` says why, and what to do."
+      - { eval_time: 15m, alertname: NuthatchNoLeader }
+      - eval_time: 25m
+        alertname: NuthatchNoLeader
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: No orchestrator leads, so nothing is backed up
+              description: "`nuthatch cluster status` says what to do."

@@ -1,0 +1,170 @@
+//! A policy as text: in TOML, and a line for each thing that it says.
+//!
+//! Invariant: what is written is read as the same. A list says whether it adds or replaces: a plain one would be taken for
+//! either, and what is backed up depends on that.
+
+use std::{collections::BTreeMap, fmt::Write as _};
+
+use protocol::record::{Layer, Setting, Value};
+use toml::{Table, Value as Toml};
+
+type Settings = BTreeMap<String, Setting>;
+
+/// The ready-made policies.
+pub const PRESETS: [(&str, &str); 3] = [
+    ("laptop", include_str!("../../../../deploy/policies/laptop.toml")),
+    ("server", include_str!("../../../../deploy/policies/server.toml")),
+    ("database", include_str!("../../../../deploy/policies/database.toml")),
+];
+
+/// Reads TOML. Whether there are such fields and values is not asked here.
+pub fn read(text: &str) -> Result<Layer, String> {
+    let mut table: Table = text.parse().map_err(|error: toml::de::Error| error.to_string())?;
+    let mut paths = BTreeMap::new();
+    for (path, settings) in table.remove("path").map(|paths| section("path", paths)).transpose()?.unwrap_or_default() {
+        paths.insert(path.clone(), read_settings(section(&path, settings)?)?);
+    }
+    paths.retain(|_, settings: &mut Settings| !settings.is_empty());
+    Ok(Layer { settings: read_settings(table)?, paths })
+}
+
+fn section(name: &str, value: Toml) -> Result<Table, String> {
+    value.try_into().map_err(|_| format!("{name} is no section like [path.\"/srv\"]"))
+}
+
+fn read_settings(mut table: Table) -> Result<Settings, String> {
+    let texts = |name: &str, value: Option<Toml>| -> Result<Vec<String>, String> {
+        value.map_or(Ok(Vec::new()), |value| value.try_into().map_err(|_| format!("{name} is no list of texts")))
+    };
+    let fixed = texts("fixed", table.remove("fixed"))?;
+    if let Some(name) = fixed.iter().find(|name| !table.contains_key(*name)) {
+        return Err(format!("{name} is fixed, and not set"));
+    }
+    let setting = |(name, value): (String, Toml)| {
+        let value = match value {
+            Toml::String(text) => Value::One(text),
+            Toml::Array(_) => {
+                return Err(format!(
+                    "say {name}.add = [..] to add to what less specific layers say, or {name}.only = [..] to replace that"
+                ));
+            }
+            Toml::Table(mut parts) => {
+                let only = parts.remove("only");
+                let (replace, add) = (only.is_some(), texts(&name, only.or_else(|| parts.remove("add")))?);
+                let remove = texts(&name, if replace { None } else { parts.remove("remove") })?;
+                if !parts.is_empty() {
+                    return Err(format!("{name} has either only, or add and remove"));
+                }
+                Value::List { replace, remove, add }
+            }
+            other => Value::One(other.to_string()),
+        };
+        let fixed = fixed.contains(&name);
+        Ok((name, Setting { value, fixed }))
+    };
+    table.into_iter().map(setting).collect()
+}
+
+/// Writes TOML.
+pub fn write(layer: &Layer) -> String {
+    let mut text = write_settings(&layer.settings);
+    for (path, settings) in &layer.paths {
+        // Writing into a string does not fail.
+        let _ = write!(text, "\n[path.{}]\n{}", quoted(path), write_settings(settings));
+    }
+    text.trim_start().into()
+}
+
+fn quoted(text: &str) -> String {
+    // JSON's strings are TOML's, and stay on one line.
+    serde_json::Value::from(text).to_string().replace('\u{7f}', "\\u007f")
+}
+
+fn write_settings(settings: &Settings) -> String {
+    let list = |texts: &[String]| match texts.iter().map(|text| quoted(text)).collect::<Vec<_>>() {
+        few if few.len() <= 2 => format!("[{}]", few.join(", ")),
+        many => format!("[\n    {},\n]", many.join(",\n    ")),
+    };
+    let mut lines = Vec::new();
+    for (name, Setting { value, .. }) in settings {
+        let name = if name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
+            name.clone()
+        } else {
+            quoted(name)
+        };
+        match value {
+            Value::One(text)
+                if text == "true"
+                    || text == "false"
+                    || text.parse::<u8>().is_ok_and(|number| number.to_string() == *text) =>
+            {
+                lines.push(format!("{name} = {text}\n"));
+            }
+            Value::One(text) => lines.push(format!("{name} = {}\n", quoted(text))),
+            Value::List { replace: true, add, .. } => lines.push(format!("{name}.only = {}\n", list(add))),
+            Value::List { remove, add, .. } => {
+                lines.extend((!remove.is_empty()).then(|| format!("{name}.remove = {}\n", list(remove))));
+                lines.extend((!add.is_empty() || remove.is_empty()).then(|| format!("{name}.add = {}\n", list(add))));
+            }
+        }
+    }
+    let fixed: Vec<String> =
+        settings.iter().filter(|(_, setting)| setting.fixed).map(|(name, _)| name.clone()).collect();
+    lines.extend((!fixed.is_empty()).then(|| format!("fixed = {}\n", list(&fixed))));
+    lines.concat()
+}
+
+/// A line for each value and item, as `policy set` would take it.
+pub fn lines(layer: &Layer) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (path, settings) in
+        [(None, &layer.settings)].into_iter().chain(layer.paths.iter().map(|(path, all)| (Some(path), all)))
+    {
+        let at = path.map(|path| format!("{path}: ")).unwrap_or_default();
+        for (name, Setting { value, fixed }) in settings {
+            let mut say = |sign: &str, text: &str| {
+                lines.push(format!("{at}{name}{sign}={text}{}", if *fixed { " (fixed)" } else { "" }))
+            };
+            match value {
+                Value::One(text) => say("", text),
+                Value::List { replace: true, add, .. } if add.is_empty() => say("", ""),
+                Value::List { replace, remove, add } => {
+                    remove.iter().for_each(|item| say("-", item));
+                    add.iter().for_each(|item| say(if *replace { "" } else { "+" }, item));
+                }
+            }
+        }
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::record::Selector;
+
+    use super::*;
+
+    #[test]
+    fn what_is_written_is_read_as_the_same() {
+        let odd = "nice = 5\nwindows.only = []\nfixed = ['nice']\n[path.'/a \"b\"']\nexclude = { add = ['\\#x'], remove = ['y'] }";
+        for text in PRESETS.map(|(_, text)| text).into_iter().chain([odd]) {
+            let layer = read(text).unwrap();
+            control::policy::check(&Selector::Cluster, &layer, None).unwrap();
+            assert_eq!(read(&write(&layer)).as_ref(), Ok(&layer), "{}", write(&layer));
+        }
+        assert_eq!(
+            lines(&read(odd).unwrap()),
+            ["nice=5 (fixed)", "windows=", "/a \"b\": exclude-=y", "/a \"b\": exclude+=\\#x"]
+        );
+        for wrong in [
+            "exclude = ['a']",
+            "exclude.ad = ['a']",
+            "a = { only = [], add = [] }",
+            "fixed = ['nice']",
+            "path = 1",
+            "a.add = [1]",
+        ] {
+            read(wrong).unwrap_err();
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Whom a policy or an order is for, as people write it.
+
+use protocol::{
+    failure::Failure,
+    record::{Domain, Selector},
+    wire::ClientStatus,
+};
+use tokio::sync::OnceCell;
+
+use super::{clients, domain::domains, session::OperatorSession, trouble::Trouble};
+
+/// The names of domains and clients, asked for when one is needed: those of clients take a majority.
+pub struct Names<'a> {
+    session: &'a OperatorSession,
+    domains: OnceCell<Vec<Domain>>,
+    /// A failure is kept, too: each takes long.
+    clients: OnceCell<Result<Vec<ClientStatus>, Failure>>,
+}
+
+impl<'a> Names<'a> {
+    pub fn new(session: &'a OperatorSession) -> Self {
+        Self { session, domains: OnceCell::new(), clients: OnceCell::new() }
+    }
+
+    /// Everyone who is enrolled.
+    pub async fn clients(&self) -> Result<&[ClientStatus], Trouble> {
+        Ok(self.clients.get_or_init(|| self.session.operator.clients()).await.as_ref().map_err(Failure::clone)?)
+    }
+
+    async fn domains(&self) -> Result<&[Domain], Trouble> {
+        Ok(self.domains.get_or_try_init(|| domains(self.session)).await?)
+    }
+
+    /// What `cluster`, `domain:NAME`, `tag:NAME` or `client:NAME` means.
+    pub async fn parse(&self, text: &str) -> Result<Selector, Trouble> {
+        match text.split_once(':') {
+            None if text == "cluster" => Ok(Selector::Cluster),
+            Some(("tag", tag)) if !tag.is_empty() => Ok(Selector::Tag(tag.into())),
+            Some(("client", name)) => {
+                Ok(Selector::Client(clients::among(self.clients().await?, name)?.enrollment.client))
+            }
+            Some(("domain", name)) => {
+                let domain =
+                    self.domains().await?.iter().find(|domain| domain.name == name || domain.id.to_string() == name);
+                let unknown = || {
+                    Trouble::not_found(format!("there is no domain {name:?}"))
+                        .hint("`nuthatch domain list` shows them.")
+                };
+                domain.map(|domain| Selector::Domain(domain.id)).ok_or_else(unknown)
+            }
+            _ => Err(Trouble::usage(format!("{text:?} does not say whom this is for"))
+                .hint("Write cluster, domain:NAME, tag:NAME or client:NAME.")),
+        }
+    }
+
+    /// What `parse` reads as this: with an id, where no name means it.
+    pub async fn show(&self, selector: &Selector) -> String {
+        match selector {
+            Selector::Cluster => "cluster".into(),
+            Selector::Tag(tag) => format!("tag:{tag}"),
+            Selector::Domain(id) => {
+                let domain = self.domains().await.unwrap_or_default().iter().find(|domain| domain.id == *id);
+                format!("domain:{}", domain.map_or_else(|| id.to_string(), |domain| domain.name.clone()))
+            }
+            Selector::Client(id) => {
+                let all = self.clients().await.unwrap_or_default();
+                let name =
+                    all.iter().find(|client| client.enrollment.client == *id).map(|client| &client.enrollment.name);
+                let name =
+                    name.filter(|name| clients::among(all, name).is_ok_and(|meant| meant.enrollment.client == *id));
+                format!("client:{}", name.cloned().unwrap_or_else(|| id.to_string()))
+            }
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Telling people: by mail, by HTTP, or through an action of this machine.
+
+mod mail;
+pub mod message;
+mod webhook;
+
+use std::{sync::Arc, time::Duration};
+
+use ::env::{Clock, Notifier, host::Action, notifier::Notice};
+use async_trait::async_trait;
+use protocol::record::Channel;
+
+use crate::env::Actions;
+
+/// How long a command may take: less than whoever sends waits.
+const COMMAND_PATIENCE: Duration = Duration::from_secs(20);
+
+/// All channels.
+pub struct Notifiers {
+    /// Dates mail.
+    pub clock: Arc<dyn Clock>,
+    /// What commands name.
+    pub actions: Actions,
+}
+
+#[async_trait]
+impl Notifier for Notifiers {
+    async fn send(&self, channel: &Channel, notice: &Notice) -> Result<(), String> {
+        match channel {
+            Channel::Mail { server, login, from, to } => {
+                mail::send(server, login.as_ref(), mail::compose(from, to, notice, self.clock.now())?).await
+            }
+            Channel::Webhook { url, headers, template } => {
+                webhook::send(url, &notice.id, headers, Some(message::render(template, notice)?)).await
+            }
+            Channel::Heartbeat { url, .. } => webhook::send(url, &notice.id, &[], None).await,
+            Channel::Command(name) => {
+                let variables = [("NUTHATCH_TITLE", message::title(notice)), ("NUTHATCH_TEXT", message::text(notice))];
+                let input = message::object(notice).to_string();
+                self.actions
+                    .run(Action { name, variables: &variables, input: input.as_bytes(), patience: COMMAND_PATIENCE })
+                    .await
+            }
+        }
+    }
+}
+
+/// Where a channel leads, without its secrets; or why nothing could ever be sent through it.
+pub fn describe(channel: &Channel) -> Result<String, String> {
+    match channel {
+        Channel::Mail { server, from, to, .. } => {
+            mail::server(server)?;
+            mail::compose(from, to, &message::sample(), Default::default())
+                .map(|_| format!("{} by {server}", to.join(", ")))
+        }
+        Channel::Webhook { url, template, .. } => {
+            message::render(template, &message::sample()).and_then(|_| webhook::origin(url))
+        }
+        Channel::Heartbeat { url, every_secs } => {
+            webhook::origin(url).map(|origin| format!("{origin}, every {every_secs} s"))
+        }
+        Channel::Command(name) => control::policy::action(name),
+    }
+}

@@ -1,0 +1,140 @@
+//! The backup that did not happen is told by mail and by HTTP, whichever orchestrator lives to do so.
+
+use std::{
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    net::{TcpListener, TcpStream},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use serde_json::Value;
+
+use super::{cluster::Cluster, fleet::put, resident::eventually};
+
+/// Somebody who listens on a port of this machine until the tests end, and keeps what arrives.
+#[derive(Clone)]
+struct Receiver {
+    address: String,
+    got: Arc<Mutex<Vec<String>>>,
+    /// Whether it takes what arrives, and never answers.
+    hangs: Arc<AtomicBool>,
+}
+
+impl Receiver {
+    fn new(serve: fn(&Self, &TcpStream) -> std::io::Result<()>) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let receiver =
+            Self { address: listener.local_addr().unwrap().to_string(), got: Arc::default(), hangs: Arc::default() };
+        let serving = receiver.clone();
+        std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| _ = serve(&serving, &stream)));
+        receiver
+    }
+
+    /// The last of so many that have all of these in them, once there are.
+    #[track_caller]
+    fn wait_for(&self, words: &[&str], count: usize) -> String {
+        let fitting = || {
+            self.got
+                .lock()
+                .unwrap()
+                .iter()
+                .filter(|got| words.iter().all(|word| got.contains(word)))
+                .cloned()
+                .collect::<Vec<_>>()
+        };
+        eventually(fitting, |all| all.len() >= count).swap_remove(count - 1)
+    }
+
+    fn http(&self, mut stream: &TcpStream) -> std::io::Result<()> {
+        let (mut reader, mut request) = (BufReader::new(stream), String::new());
+        while reader.read_line(&mut request)? > 2 {}
+        let len = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        reader.by_ref().take(len.unwrap_or(0)).read_to_string(&mut request)?;
+        let hangs = self.hangs.load(Relaxed) && request.starts_with("POST");
+        self.got.lock().unwrap().push(request);
+        if hangs {
+            reader.read_to_end(&mut Vec::new()).map(drop)
+        } else {
+            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+        }
+    }
+
+    fn smtp(&self, mut stream: &TcpStream) -> std::io::Result<()> {
+        let (mut lines, mut mail) = (BufReader::new(stream).lines(), String::new());
+        stream.write_all(b"220 here\r\n")?;
+        while let Some(line) = lines.next().transpose()? {
+            mail += &format!("{line}\n");
+            if line == "DATA" {
+                stream.write_all(b"354 go on\r\n")?;
+                mail.extend(
+                    lines.by_ref().map_while(Result::ok).take_while(|line| line != ".").map(|line| line + "\n"),
+                );
+                self.got.lock().unwrap().push(std::mem::take(&mut mail).replace("=\n", ""));
+            }
+            stream.write_all(if line == "QUIT" { b"221 bye\r\n" } else { b"250 yes\r\n" })?;
+        }
+        Ok(())
+    }
+}
+
+fn alert_in(request: &str) -> Value {
+    serde_json::from_str::<Value>(request.split_once("\r\n\r\n").unwrap().1).unwrap()["alerts"][0].clone()
+}
+
+#[test]
+fn a_late_machine_is_told_of_though_the_leader_dies_telling_and_so_is_the_end_of_that() {
+    let (mut cluster, web, mail) = (Cluster::of_three(), Receiver::new(Receiver::http), Receiver::new(Receiver::smtp));
+    let (fleet, url) = (&cluster.fleet, |path: &str| format!("http://{}/{path}", web.address));
+    let add = |args: &[&str]| fleet.operator(&[&["alert", "add"], args].concat());
+    put(&fleet.path("headers"), "Authorization: Bearer hush\n");
+    add(&["hook", "--webhook", &url("hook"), "--header-file", &fleet.file("headers"), "--kind", "late"]).well();
+    add(&["others", "--webhook", &url("others"), "--tag", "web"]).well();
+    add(&["room", "--webhook", &url("room/{id}"), "--template", "matrix", "--only-named"]).well();
+    add(&["alive", "--heartbeat", &url("alive"), "--every", "1s"]).well();
+    add(&[
+        "ops",
+        "--mail",
+        "ops@example.org",
+        "--from",
+        "n@example.org",
+        "--smtp",
+        &format!("smtp://{}", mail.address),
+    ])
+    .well();
+    add(&["wrong", "--mail", "ops", "--from", "n@example.org", "--smtp", "smtp://localhost"]).fails(
+        2,
+        "usage",
+        &["no mail address"],
+    );
+    add(&["gone", "--webhook", "http://127.0.0.1:9/hush"]).well();
+    let unsent = fleet.operator(&["alert", "test", "gone"]);
+    unsent.fails(1, "invalid", &["no answer from http://127.0.0.1:9"]);
+    assert!(!(unsent.stdout + &fleet.operator(&["alert", "targets"]).stdout).contains("hush"));
+    fleet.operator(&["alert", "remove", "gone"]).well();
+    fleet.operator(&["alert", "test", "ops"]).well();
+    mail.wait_for(&["RCPT TO:<ops@example.org>", "test (info)"], 3);
+
+    web.hangs.store(true, Relaxed);
+    fleet.enroll("a", &fleet.token(&[])).well();
+    fleet.set("cluster", &["overdue=1s", "notify+=room"]);
+    let first = alert_in(&web.wait_for(&["POST /hook", "Bearer hush"], 1));
+    let status = cluster.wait_status(|status| status["ok"] == true);
+    let leader = status["orchestrators"].as_array().unwrap().iter().find(|node| node["leader"] == true).unwrap();
+    web.hangs.store(false, Relaxed);
+    cluster.stop(leader["name"].as_str().unwrap());
+    assert_eq!(alert_in(&web.wait_for(&["POST /hook"], 2)), first);
+    assert_eq!([&first["about"], &first["kind"], &first["state"]], ["a", "late", "open"]);
+    let id = first["id"].as_str().unwrap();
+    mail.wait_for(&["a: late (critical)", id], 1);
+    web.wait_for(&["PUT /room/", "m.text", id], 1);
+    let beats = web.got.lock().unwrap().iter().filter(|got| got.starts_with("GET /alive")).count();
+    web.wait_for(&["GET /alive"], beats + 1);
+
+    let fleet = &cluster.fleet;
+    fleet.set("cluster", &["overdue=1h"]);
+    assert_eq!(alert_in(&web.wait_for(&["POST /hook", "\"over\""], 1))["id"], id);
+    mail.wait_for(&["a: late (over)", id], 1);
+    assert!(web.got.lock().unwrap().iter().all(|got| !got.contains("/others")));
+}

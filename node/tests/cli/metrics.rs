@@ -1,0 +1,76 @@
+//! Metrics say what the command line says, and the rules and the dashboard in `deploy/` know them.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    path::Path,
+    process::Command,
+};
+
+use super::{
+    fleet::{Fleet, Node, put, run, stay},
+    resident::eventually,
+    shared::number,
+};
+
+fn scrape(url: &str) -> String {
+    let (address, _) = url.trim_start_matches("http://").split_once('/').unwrap();
+    let (mut stream, mut answer) = (TcpStream::connect(address).unwrap(), String::new());
+    stream
+        .write_all(b"GET /metrics HTTP/1.1\r\nhost: here\r\n\r\n")
+        .and_then(|()| stream.read_to_string(&mut answer))
+        .unwrap();
+    answer.split_once("\r\n\r\n").unwrap().1.into()
+}
+
+#[test]
+fn metrics_say_who_is_protected_and_nothing_of_what_is_not_known() {
+    let mut fleet = Fleet::ready().with_source(&[]);
+    let config = fleet.path("orchestrator.toml");
+    stay(&config, &fleet.orchestrator.said[0]);
+    put(&config, &(fs::read_to_string(&config).unwrap() + "metrics_listen = \"127.0.0.1:0\"\n"));
+    fleet.orchestrator.kill();
+    fleet.orchestrator = Node::start(&config, &["listening on ", "code ", "metrics "]);
+    let token = fleet.token(&["--uses", "2"]);
+    ["a", "ne\"ver"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
+    fleet.set("client:ne\"ver", &["overdue=1s"]);
+    fleet.operator(&["alert", "add", "ops", "--command", "absent"]).well();
+    let resident = fleet.resident("a");
+    let newest = number(&fleet.shown_once("a", |shown| shown["snapshots"] == 1), "newest_ms") / 1000;
+    let expected = [
+        &format!("name=\"a\"}} {newest}\n"),
+        r#"name="ne\"ver",kind="late",severity="critical"} 1"#,
+        "nuthatch_ledger_backup",
+    ];
+    let text =
+        eventually(|| scrape(&fleet.orchestrator.said[2]), |text| expected.iter().all(|part| text.contains(part)));
+    assert_eq!(text.lines().filter(|line| line.starts_with("nuthatch_client_last_success")).count(), 1, "{text}");
+    let own = eventually(|| scrape(&resident.said[1]), |text| text.contains("nuthatch_run_failed{kind=\"backup\"} 0"));
+    assert!(!own.contains("kind=\"check\""), "{own}");
+
+    let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/prometheus");
+    let [rules, dashboard] =
+        ["alerts.yml", "dashboard.json"].map(|name| fs::read_to_string(deploy.join(name)).unwrap());
+    let words = rules
+        .split(|it: char| !it.is_ascii_lowercase() && it != '_')
+        .chain(dashboard.split(|it: char| !it.is_ascii_lowercase() && it != '_'));
+    for metric in words.filter(|word| word.starts_with("nuthatch_")).collect::<BTreeSet<_>>() {
+        assert!(text.contains(&format!("# TYPE {metric} ")), "there is no metric {metric}");
+    }
+    if Command::new("promtool").arg("--version").output().is_err() {
+        return eprintln!("skipped: the rest needs promtool");
+    }
+    let panels = serde_json::from_str::<serde_json::Value>(&dashboard).unwrap()["panels"].as_array().unwrap().clone();
+    let queries = panels
+        .iter()
+        .map(|panel| format!("  - {{ record: \"panel:p{}\", expr: {} }}\n", panel["id"], panel["targets"][0]["expr"]));
+    put(&fleet.path("queries.yml"), &format!("groups:\n- name: dashboard\n  rules:\n{}", queries.collect::<String>()));
+    put(&fleet.path("orchestrator.prom"), &text);
+    put(&fleet.path("client.prom"), &own);
+    let checks = r#"promtool check metrics <"$0/orchestrator.prom" && promtool check metrics <"$0/client.prom" &&
+                    promtool check rules alerts.yml "$0/queries.yml" && promtool test rules alerts.test.yml"#;
+    let checked = run(Command::new("sh").args(["-c", checks]).arg(fleet.dir.path()).current_dir(deploy));
+    assert_eq!(checked.code, 0, "{checked:?}");
+}

@@ -1,0 +1,52 @@
+//! People who are no admins do what their role allows, for as long as it lasts.
+
+use serde_json::json;
+
+use super::{fleet::Fleet, resident::eventually};
+
+/// Makes a directory with a key for somebody.
+pub fn key_of(fleet: &Fleet, name: &str) -> String {
+    let root = fleet.operator(&["admin", "list"]).well()["root"].as_str().unwrap().to_owned();
+    let made =
+        fleet.admin(name, &["admin", "create", name, "--root", &root, "--orchestrator", &fleet.orchestrator.said[0]]);
+    made.well()["key"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn each_role_may_what_it_says_and_sees_no_secret() {
+    let fleet = Fleet::ready().with_source(&["schedule=manual"]);
+    let token = fleet.token(&["--uses", "2"]);
+    ["a", "b"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
+    let _resident = fleet.resident("a");
+    fleet.operator(&["alert", "add", "chat", "--webhook", "http://127.0.0.1:9/secret"]).well();
+    let add = |name: &str, key: &str, role: &[&str]| {
+        fleet.operator(&[&["person", "add", name, key, "--role"], role].concat()).well()
+    };
+    let keys = ["viewer", "operator", "owner"].map(|name| key_of(&fleet, name));
+    add("viewer", &keys[0], &["viewer"]);
+    add("operator", &keys[1], &["operator"]);
+    add("owner", &keys[2], &["owner", "--client", "a"]);
+    for (command, allowed) in [
+        ("client show a", [true, true, true]),
+        ("client show b", [true, true, false]),
+        ("cluster status", [true, true, false]),
+        ("policy explain b", [true, true, false]),
+        ("alert list", [true, true, false]),
+        ("order back-up client:a --wait 2m", [false, true, true]),
+        ("order pause cluster --wait 0s", [false, true, false]),
+        ("policy set cluster nice=1", [false; 3]),
+        ("alert targets", [false; 3]),
+        ("audit", [false; 3]),
+        ("client revoke a --yes", [false; 3]),
+        (&format!("person add viewer {} --role operator", keys[0]), [false; 3]),
+    ] {
+        let done =
+            ["viewer", "operator", "owner"].map(|name| fleet.admin(name, &command.split(' ').collect::<Vec<_>>()));
+        assert_eq!(done.each_ref().map(|done| done.code == 0), allowed, "{command}: {done:?}");
+    }
+    assert_eq!(fleet.operator(&["client", "show", "a"]).well()["snapshots"], json!(2));
+    add("viewer", &keys[0], &["viewer", "--expires", "1s"]);
+    eventually(|| fleet.admin("viewer", &["client", "list"]), |done| done.code != 0).fails(1, "denied", &["expired"]);
+    fleet.operator(&["person", "remove", "operator"]).well();
+    fleet.admin("operator", &["client", "list"]).fails(1, "denied", &["not known"]);
+}

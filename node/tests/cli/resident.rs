@@ -1,0 +1,86 @@
+//! Resident clients, their actions, and waiting for what they do by themselves.
+
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt as _,
+    time::{Duration, Instant},
+};
+
+use serde_json::Value;
+
+use super::fleet::{Fleet, Node, nuthatch, put};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Looks until something is so, and returns what it saw then.
+#[track_caller]
+pub fn eventually<T: std::fmt::Debug>(mut look: impl FnMut() -> T, is_so: impl Fn(&T) -> bool) -> T {
+    let give_up = Instant::now() + PATIENCE;
+    loop {
+        let seen = look();
+        if is_so(&seen) {
+            return seen;
+        }
+        assert!(Instant::now() < give_up, "it stays {seen:?}");
+        std::thread::sleep(Duration::from_millis(250));
+    }
+}
+
+impl Fleet {
+    /// `policy set`, which has to go well.
+    #[track_caller]
+    pub fn set(&self, who: &str, changes: &[&str]) -> Value {
+        self.operator(&[&["policy", "set", who], changes].concat()).well()
+    }
+
+    /// Has every machine back up the directory `source`, which has a file, and nothing of this machine else.
+    pub fn with_source(self, more: &[&str]) -> Self {
+        put(&self.path("source/note"), &"worth keeping ".repeat(100));
+        self.set("cluster", &[&[&*format!("sources={}", self.file("source")), "on_battery=run"], more].concat());
+        self
+    }
+
+    /// Starts the resident client of a machine. It has said its id, and where its metrics are.
+    pub fn resident(&self, name: &str) -> Node {
+        let config = self.path(&format!("{name}.toml"));
+        let data = self.path(name);
+        put(
+            &config,
+            &format!(
+                "data_dir = {data:?}\nroles = [\"client\"]\nmetrics_listen = \"127.0.0.1:0\"\n[client]\nrefresh = \"1s\"\n"
+            ),
+        );
+        let mut program = nuthatch();
+        program.env("NUTHATCH_ACTIONS_DIR", self.path("actions"));
+        Node::start_as(program, &config, &["client ", "metrics "])
+    }
+
+    /// Makes an action that writes its name to the file `acted`, and then does this.
+    pub fn action(&self, name: &str, script: &str) {
+        let (draft, path) = (self.path("draft"), self.path(&format!("actions/{name}")));
+        put(&draft, &format!("#!/bin/sh\necho {name} $NUTHATCH_RESULT >>{:?}\n{script}\n", self.path("acted")));
+        // By another process: a child of this one that had it open for a moment would make it busy.
+        assert!(std::process::Command::new("install").arg("-D").args([&draft, &path]).status().unwrap().success());
+        fs::set_permissions(self.dir.path(), fs::Permissions::from_mode(0o700)).unwrap();
+    }
+
+    /// The actions that have run.
+    pub fn acted(&self) -> Vec<String> {
+        fs::read_to_string(self.path("acted")).unwrap_or_default().lines().map(str::to_owned).collect()
+    }
+
+    /// What `client show` says of a machine, once something is so.
+    #[track_caller]
+    pub fn shown_once(&self, name: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+        eventually(|| self.operator(&["client", "show", name]).well(), is_so)
+    }
+
+    /// What is in a machine's newest snapshot below `source`.
+    pub fn stored(&self, name: &str) -> Vec<String> {
+        let listed = self.client(name, &["snapshot", "ls", "latest", &self.file("source"), "--recursive"]);
+        let entries = listed.stdout.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let paths =
+            entries.filter(|entry| entry["kind"] == "file").map(|entry| entry["path"].as_str().unwrap().to_owned());
+        paths.map(|path| path[self.file("source/").len()..].to_owned()).collect()
+    }
+}
