@@ -19,6 +19,7 @@ pub const POINTS: &[&str] = &[
     "power is lost between a sync and what follows it",
     "power is lost between a write and its sync",
     "cluster: a failover in mid-backup",
+    "fleet: a change of the policies is refused for want of a majority",
     "hostile: a client joins while all orchestrators are besieged",
     "hostile: a stranger wants to adopt a node before its owner",
     "hostile: a vote in another's name is answered",

@@ -8,6 +8,7 @@ pub mod cache;
 pub mod clock;
 pub mod disk;
 pub mod files;
+pub mod host;
 pub mod net;
 pub mod store;
 
@@ -37,6 +38,8 @@ pub fn assemble(life: &Life, belongings: &Belongings, store: &Arc<store::Storage
         storages: Arc::new(store::SimStorages::new(life.clone(), Arc::clone(store))),
         cache: belongings.cache.clone(),
         blocking: Arc::new(Inline),
+        host: Arc::new(host::Plain),
+        notifier: Arc::new(host::Plain),
     }
 }
 

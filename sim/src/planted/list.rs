@@ -7,8 +7,8 @@
 use probe::Plant::{self, *};
 
 use crate::scenario::{
-    Scenario, cluster, decay, excess, hostile, interruptions, joins, leases, minority, rebuilds, removals, residents,
-    restores, returns, roster, rotations, sharing, split, upgrades,
+    Scenario, cluster, decay, excess, fleet, hostile, interruptions, joins, leases, minority, rebuilds, removals,
+    residents, restores, returns, roster, rotations, sharing, split, upgrades,
 };
 
 /// One planted fault.
@@ -499,6 +499,36 @@ pub const ALL: &[Fault] = &[
         wrong: "a machine goes on believing a root key that was followed by another",
         breaks: "I1",
         scenarios: &[&rotations::SCENARIO],
+    },
+    Fault {
+        plant: EditOverwrites,
+        wrong: "of two changes of the policies at once, one vanishes",
+        breaks: "I3",
+        scenarios: &[&fleet::SCENARIO],
+    },
+    Fault {
+        plant: PolicyWithheld,
+        wrong: "a client follows what is left when a policy is kept back",
+        breaks: "I1",
+        scenarios: &[&fleet::SCENARIO],
+    },
+    Fault {
+        plant: OrderRepeated,
+        wrong: "an order that a restart has interrupted is carried out again",
+        breaks: "I1",
+        scenarios: &[&fleet::SCENARIO],
+    },
+    Fault {
+        plant: ReportBelieved,
+        wrong: "a client that says that it backs up is not late",
+        breaks: "I15",
+        scenarios: &[&fleet::SCENARIO],
+    },
+    Fault {
+        plant: AlertNotedFirst,
+        wrong: "an alert is lost with the leader that was about to send it",
+        breaks: "I3",
+        scenarios: &[&fleet::SCENARIO],
     },
 ];
 

@@ -6,6 +6,7 @@
 pub mod cluster;
 pub mod decay;
 pub mod excess;
+pub mod fleet;
 pub mod hostile;
 pub mod interruptions;
 pub mod joins;
@@ -69,10 +70,14 @@ pub const ALL: &[&Scenario] = &[
     &residents::SCENARIO,
     &decay::SCENARIO,
     &rotations::SCENARIO,
+    &fleet::SCENARIO,
 ];
 
 /// Scenarios that must fail, or the checks are blind.
 pub const CONTROLS: &[&Scenario] = &[&network::LYING_DISKS];
+
+/// Scenarios that take minutes, and are played only if they are named.
+pub const LONG: &[&Scenario] = &[&fleet::WEEK];
 
 /// The scenario that a seed plays if none is named: all have their turn.
 pub fn of(seed: u64) -> &'static Scenario {
@@ -86,5 +91,5 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
 
 /// The scenario of this name.
 pub fn find(name: &str) -> Option<&'static Scenario> {
-    all().find(|scenario| scenario.name == name)
+    all().chain(LONG.iter().copied()).find(|scenario| scenario.name == name)
 }

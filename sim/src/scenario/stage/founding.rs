@@ -72,7 +72,8 @@ pub async fn start<S>(me: &Player<S>) -> anyhow::Result<System> {
 
 /// Starts an orchestrator that speaks these levels, as another version of the program does.
 pub async fn start_as<S>(me: &Player<S>, levels: Levels) -> anyhow::Result<System> {
-    let settings = Settings { levels, handshakes: HANDSHAKES, address: None, code: Some(code()) };
+    let settings =
+        Settings { levels, handshakes: HANDSHAKES, address: None, code: Some(code()), ..Settings::default() };
     let bound = system::orchestrator(&me.env, (me.info.address, PORT).into(), settings)?;
     Ok(System::start(&me.env, vec![bound.role]).await?)
 }

@@ -42,7 +42,7 @@ pub const ORCHESTRATORS: u32 = 3;
 const MAY_DELETE_PPM: u32 = 300_000;
 
 /// What the machines of a run tell each other and the checker, outside the simulated world.
-type Shared<S> = Arc<Mutex<S>>;
+pub type Shared<S> = Arc<Mutex<S>>;
 
 /// A world with a cluster in it, and the script of what is played.
 pub struct Stage<'w, S> {

@@ -104,6 +104,7 @@ pub async fn back_up<S>(me: &Player<S>, client: &mut Client, stamina: Stamina) -
         tags: Vec::new(),
         means: Means { memory_bytes: 32 << 20, transfers: 4 },
         stamina,
+        overrides: Default::default(),
     };
     let done = client.backup(request, Arc::new(Progress::default()), CancellationToken::new()).await;
     asking.came_of(match &done {

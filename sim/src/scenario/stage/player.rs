@@ -32,6 +32,11 @@ impl<S> Player<S> {
         lock(&self.script)
     }
 
+    /// The script, for what outlives a look.
+    pub fn shared(&self) -> Shared<S> {
+        self.script.clone()
+    }
+
     /// Adds a line to the trace.
     pub fn note(&self, what: fmt::Arguments<'_>) {
         self.info.tracer.note(what);

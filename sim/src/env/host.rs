@@ -1,0 +1,43 @@
+//! A simulated machine as a policy asks about it: plugged in, without actions, and with nobody to tell. A scenario that is
+//! about these gives its machines others.
+
+use std::{io, path::PathBuf};
+
+use async_trait::async_trait;
+use env::{Host, Notifier, host::Action, notifier::Notice};
+use jiff::tz::TimeZone;
+use protocol::record::Channel;
+
+/// It.
+#[derive(Debug)]
+pub struct Plain;
+
+#[async_trait]
+impl Host for Plain {
+    fn name(&self) -> String {
+        "client".into()
+    }
+    fn time_zone(&self) -> TimeZone {
+        TimeZone::UTC
+    }
+    async fn battery(&self) -> Option<u8> {
+        None
+    }
+    async fn is_metered(&self) -> bool {
+        false
+    }
+    fn be_nice(&self, _: u8) {}
+    async fn run(&self, action: Action<'_>) -> Result<(), String> {
+        Err(format!("there is no action {}", action.name))
+    }
+    fn scratch(&self) -> io::Result<PathBuf> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+#[async_trait]
+impl Notifier for Plain {
+    async fn send(&self, _: &Channel, _: &Notice) -> Result<(), String> {
+        Err("nobody listens".into())
+    }
+}

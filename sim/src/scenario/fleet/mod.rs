@@ -1,0 +1,172 @@
+//! Resident clients follow their schedules and orders, and two admins change the policies at once, while machines are lost,
+//! hang and are cut off. Then one client only says that it backs up, and the leader dies as it is about to tell of that.
+//!
+//! What must hold: every change that an admin was told is made is in the policies, and none that was refused (I3). No order is
+//! carried out twice, and nothing of policies of which one is kept back (I1). Once it is calm, schedules go on (I14), and what
+//! they made is restored (I15). The backup that does not happen is told, and so is the end of that.
+
+mod roles;
+mod seams;
+mod week;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use anyhow::{Context as _, ensure};
+use protocol::ids::ClientId;
+
+pub use self::week::WEEK;
+use super::{
+    Scenario,
+    stage::{ORCHESTRATORS, Stage, Untold, founding::Home, tree},
+    swarm::{LAPSES_PASSING, OF_MACHINES, Swarm, millis, nodes},
+};
+use crate::{
+    kernel::{
+        fault::{Fault, Node, Plan, Planned, Weather},
+        rng::Stream,
+    },
+    world::{Options, World},
+};
+
+/// The scenario.
+pub const SCENARIO: Scenario = Scenario {
+    name: "fleet",
+    about: "schedules, orders and changes of the policies under trouble; then an alert that its sender does not survive",
+    options,
+    plan,
+    panics: &[],
+    play,
+};
+
+/// Two admins come after the orchestrators, and then the clients.
+const FIRST_CLIENT: u32 = ORCHESTRATORS + 2;
+/// Backs up by a schedule.
+const SCHEDULED: Node = Node(FIRST_CLIENT);
+/// Backs up when it is ordered to.
+const ORDERED: Node = Node(FIRST_CLIENT + 1);
+const FAULTS: std::ops::Range<Duration> = millis(10_000, 50_000);
+/// Between two rounds of the admins.
+const BETWEEN: Duration = Duration::from_secs(8);
+/// How long a client is given to follow what it must not.
+const TEMPTED: Duration = Duration::from_secs(25);
+const DEADLINE: Duration = Duration::from_secs(900);
+
+/// How far it has come.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    #[default]
+    Trouble,
+    /// An index names a policy that nobody has.
+    Withheld,
+    /// The policies are whole again, and the scheduled client only says that it backs up.
+    Lying,
+    /// It does again.
+    Honest,
+    /// It restores.
+    Restoring,
+    Checked,
+}
+
+/// What the machines tell each other and the checker.
+#[derive(Debug, Default)]
+struct Script {
+    step: Step,
+    /// The step for which the first admin has done its part.
+    ruled: Option<Step>,
+    home: Untold<Option<Home>>,
+    token: Untold<Option<String>>,
+    clients: BTreeMap<Node, ClientId>,
+    /// Rounds that the admins are to have made, and that each has.
+    wanted: u32,
+    made: [u32; 2],
+    /// What admins were told is in the policies, and what they were told is not.
+    added: BTreeSet<String>,
+    refused: BTreeSet<String>,
+    /// Orders that may have been given.
+    orders: usize,
+    /// The actions that have run, in their order.
+    actions: Untold<Vec<(Node, String)>>,
+    /// Who is sending an alert just now.
+    sending: Option<Node>,
+    /// Alerts about late clients that have arrived, by their ids, and whether as over.
+    heard: Vec<(String, bool)>,
+}
+
+impl Script {
+    fn ran(&self, node: Node, action: &str) -> usize {
+        self.actions.iter().filter(|(who, name)| *who == node && name == action).count()
+    }
+}
+
+fn options(seed: u64) -> Options {
+    Options { weather: Weather::drawn(&mut Stream::new(seed, "fleet options", 0)), ..Options::default() }
+}
+
+fn plan(seed: u64) -> Vec<Planned> {
+    let machines = ORDERED.0 + 1;
+    let strikes = [nodes(0..ORCHESTRATORS), nodes(FIRST_CLIENT..machines)].concat();
+    let (during, lasts) = (FAULTS, millis(300, 12_000));
+    let swarm =
+        Swarm { strikes: &strikes, machines, times: 1..8, during, lasts, allowed: OF_MACHINES, lapses: LAPSES_PASSING };
+    let mut plan = Plan::default();
+    swarm.add(&mut plan, &mut Stream::new(seed, "fleet plan", 0));
+    plan.finish()
+}
+
+fn play(world: &mut World) -> anyhow::Result<()> {
+    let mut stage = Stage::<Script>::set(world, &SCENARIO, DEADLINE);
+    for _ in 0..ORCHESTRATORS {
+        stage.orchestrator(roles::orchestrate);
+    }
+    stage.person("first", roles::rule);
+    stage.person("second", roles::help);
+    for name in ["scheduled", "ordered"] {
+        let client = stage.person(name, roles::reside);
+        tree::plant_little(&stage.world.files(client).context("a client has files")?, name)?;
+    }
+    stage.world.boot_all();
+    while stage.world.now() < FAULTS.end {
+        stage.script().wanted += 1;
+        stage.pass_until(stage.world.now() + BETWEEN)?;
+    }
+    stage.world.strike(Fault::Calm);
+    stage.wait("last change under trouble", |script| script.made == [script.wanted; 2])?;
+
+    // The last order is interrupted.
+    let (given, begun) = (stage.script().orders, stage.script().ran(ORDERED, "before"));
+    stage.script().wanted += 1;
+    stage.wait("order", |script| script.ran(ORDERED, "before") > begun && script.orders > given)?;
+    stage.restart(ORDERED);
+    stage.wait("last change", |script| script.made == [script.wanted; 2])?;
+    let runs = stage.script().ran(SCHEDULED, "after");
+    stage.wait("scheduled runs", |script| script.ran(SCHEDULED, "after") >= runs + 2)?;
+
+    go_on(&mut stage, Step::Withheld)?;
+    stage.pass_until(stage.world.now() + TEMPTED)?;
+    go_on(&mut stage, Step::Lying)?;
+    stage.wait("alert", |script| script.sending.is_some())?;
+    let sender = stage.script().sending.take().context("somebody sends")?;
+    stage.restart(sender);
+    stage.wait("alert that arrives", |script| script.heard.iter().any(|(_, is_over)| !is_over))?;
+    go_on(&mut stage, Step::Honest)?;
+    stage.wait("end of the alert", |script| {
+        script.heard.iter().all(|(id, _)| script.heard.contains(&(id.clone(), true)))
+    })?;
+    go_on(&mut stage, Step::Restoring)?;
+    stage.wait("restore", |script| script.step == Step::Checked)?;
+    tree::compare_restored(&stage.world.files(SCHEDULED).context("a client has files")?)?;
+
+    let script = stage.script();
+    let (begun, given) = (script.ran(ORDERED, "before"), script.orders);
+    ensure!(begun <= given, "I1: {given} orders were given, and {begun} backups begun");
+    ensure!(script.ran(SCHEDULED, "forbidden") == 0, "I1: a client has followed policies of which one was kept back");
+    Ok(())
+}
+
+fn go_on(stage: &mut Stage<'_, Script>, step: Step) -> anyhow::Result<()> {
+    stage.script().step = step;
+    stage.wait("word of the admin", |script| script.ruled == Some(step))
+}

@@ -1,0 +1,192 @@
+//! What admins and clients do.
+
+use std::time::Duration;
+
+use actors::{
+    client::{AgentSettings, Reader as _, RestoreRequest, agent},
+    operator::{Operator, Revision},
+    system::System,
+};
+use anyhow::{Context, anyhow, ensure};
+use control::policy::{Change, Policies};
+use protocol::{
+    decided::{ClientReport, Run},
+    failure::{Code, Failure},
+    ids::Hash,
+    record::{Channel, Layer, Matcher, Payload, Policy, PolicyIndex, Selector, Target, Task},
+    wire,
+};
+
+use super::{ORDERED, SCHEDULED, Script, Step, seams};
+use crate::{
+    points::sometimes,
+    scenario::stage::{Player, founding, person, tree},
+};
+
+const REFRESH: Duration = Duration::from_secs(10);
+/// Longer than the play lasts.
+const WAITS: Duration = Duration::from_secs(86_400);
+
+pub async fn orchestrate(mut me: Player<Script>) -> anyhow::Result<()> {
+    seams::fit(&mut me);
+    founding::orchestrate(me).await
+}
+
+/// Changes one policy as `policy set` does.
+pub async fn set(operator: &Operator, who: &Selector, changes: &[&str]) -> Result<(), Failure> {
+    let changes =
+        changes.iter().map(|text| Change::parse(text)).collect::<Result<Vec<_>, _>>().map_err(Failure::invalid)?;
+    let mut change = |before: &Policies| {
+        let mut after = before.clone();
+        Change::apply_all(&changes, after.entry(who.clone()).or_default(), None, None);
+        Ok(after)
+    };
+    operator.amend("", Revision::Of(&mut change)).await.map(drop)
+}
+
+/// The first admin: makes the cluster, changes the policies, and gives the orders.
+pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
+    let founded = founding::found(&me.env).await?;
+    let (operator, all) = (&founded.operator, Selector::Cluster);
+    let first = ["sources=/data", "schedule=manual", "retry=2s", "before+=before", "after+=after", "overdue=never"];
+    me.decide(|| set(operator, &all, &first)).await.context("policy set")?;
+    let token = me.persist(|| founded.token(&me, "all", 2)).await?;
+    *me.script().token = Some(token);
+    let [scheduled, ordered] =
+        [SCHEDULED, ORDERED].map(|node| me.told(move |script| script.clients.get(&node).copied()));
+    let (scheduled, ordered) = (Selector::Client(scheduled.await), Selector::Client(ordered.await));
+    me.decide(|| set(operator, &scheduled, &["schedule=every 10s"])).await?;
+    *me.script().home = Some(founded.home());
+    while let Some(round) = next_round(&me, 0).await {
+        add(&me, operator, format!("first-{round}")).await?;
+        me.script().orders += 1;
+        if let Err(failure) = operator.order(ordered.clone(), Task::BackUp, WAITS).await {
+            me.note(format_args!("an order may not have been given: {failure}"));
+        }
+        me.script().made[0] = round;
+    }
+
+    let (_, policies) = me.persist(|| operator.policies()).await?;
+    let said = control::policy::Layers { layers: policies.clone().into_iter().collect(), ..Default::default() }
+        .resolve()
+        .texts("exclude");
+    {
+        let script = me.script();
+        ensure!(script.added.iter().all(|item| said.contains(item)), "I3: a change is gone: {script:?} and {said:?}");
+        ensure!(
+            script.refused.iter().all(|item| !said.contains(item)),
+            "a change was refused, and made: {script:?} and {said:?}"
+        );
+    }
+    withhold(&me, operator, &scheduled).await?;
+    me.script().ruled = Some(Step::Withheld);
+
+    me.until(|script| script.step == Step::Lying).await;
+    me.decide(|| operator.amend("", Revision::All(policies.clone()))).await.context("policy apply")?;
+    me.decide(|| set(operator, &scheduled, &["overdue=20s"])).await?;
+    let matcher = Matcher { kinds: vec!["late".into()], ..Matcher::default() };
+    let target = Target {
+        name: "ops".into(),
+        channel: Some(Channel::Command("tell".into())),
+        matcher,
+        more: Default::default(),
+    };
+    me.persist(|| operator.submit(vec![Payload::Target(target.clone())])).await?;
+    for step in [Step::Lying, Step::Honest, Step::Restoring] {
+        me.until(|script| script.step >= step).await;
+        me.script().ruled = Some(step);
+    }
+    Ok(())
+}
+
+/// Has the orchestrators serve an index of which they lack a policy: the one that would take an action out again.
+async fn withhold(me: &Player<Script>, operator: &Operator, client: &Selector) -> anyhow::Result<()> {
+    let mut layer = Layer::default();
+    let changes = ["sources=/data", "schedule=every 5s", "before+=forbidden"].map(Change::parse).into_iter();
+    Change::apply_all(&changes.collect::<Result<Vec<_>, _>>().map_err(|why| anyhow!(why))?, &mut layer, None, None);
+    let policy = Policy { salt: me.env.rng.array(), layer, more: Default::default() };
+    let policies = [(Selector::Cluster, policy.hash()), (client.clone(), Hash(me.env.rng.array()))].into();
+    let records =
+        vec![Payload::Policy(policy), Payload::Policies(PolicyIndex { number: 1000, policies, ..Default::default() })];
+    Ok(me.persist(|| operator.submit(records.clone())).await?)
+}
+
+/// The second admin changes the policies at the same moments.
+pub async fn help(me: Player<Script>) -> anyhow::Result<()> {
+    let operator = me.told(|script| script.home.0.clone()).await.operator(&me.env)?;
+    while let Some(round) = next_round(&me, 1).await {
+        add(&me, &operator, format!("second-{round}")).await?;
+        me.script().made[1] = round;
+    }
+    Ok(())
+}
+
+/// Waits until an admin is to make another round. None if there are no more.
+async fn next_round(me: &Player<Script>, admin: usize) -> Option<u32> {
+    me.until(|script| script.wanted > script.made[admin] || script.step > Step::Trouble).await;
+    let script = me.script();
+    (script.step == Step::Trouble).then_some(script.wanted)
+}
+
+/// One attempt at adding something to what all leave out.
+async fn add(me: &Player<Script>, operator: &Operator, item: String) -> anyhow::Result<()> {
+    match set(operator, &Selector::Cluster, &[&format!("exclude+={item}")]).await {
+        Ok(()) => _ = me.script().added.insert(item),
+        Err(failure) if failure.code == Code::Unavailable => {
+            sometimes("fleet: a change of the policies is refused for want of a majority");
+            me.script().refused.insert(item);
+        }
+        Err(failure) => ensure!(failure.code == Code::Retry, "policy set: {failure}"),
+    }
+    Ok(())
+}
+
+/// Starts the resident client of a machine that has joined.
+pub async fn resident(me: &Player<Script>) -> anyhow::Result<System> {
+    let (_, role) = agent(&me.env, AgentSettings { refresh: REFRESH, schedule: true, metrics: Default::default() })?;
+    Ok(System::start(&me.env, vec![role]).await?)
+}
+
+/// Joins, with actions that stand in the script.
+pub async fn join(me: &mut Player<Script>) -> anyhow::Result<()> {
+    seams::fit(me);
+    let token = me.told(|script| script.token.0.clone()).await;
+    let (_, enrollment) = person::join(me, &token, &me.info.node.to_string()).await?;
+    me.script().clients.insert(me.info.node, enrollment.client);
+    Ok(())
+}
+
+pub async fn reside(mut me: Player<Script>) -> anyhow::Result<()> {
+    join(&mut me).await?;
+    let system = resident(&me).await?;
+    me.until(|script| script.step >= Step::Lying && me.info.node == SCHEDULED).await;
+    system.stop().await;
+    let client = person::open(&me).await?;
+    while me.script().step == Step::Lying {
+        let report =
+            ClientReport { backup: Some(Run { at: me.env.clock.now(), ..Run::default() }), ..ClientReport::default() };
+        me.persist(|| client.link().call(wire::Tell { report: Box::new(report.clone()) })).await?;
+        me.env.clock.sleep(Duration::from_secs(5)).await;
+    }
+    let system = resident(&me).await?;
+    me.until(|script| script.step == Step::Restoring).await;
+    system.stop().await;
+    restore_newest(&me).await
+}
+
+/// Restores what the schedule has made last.
+pub async fn restore_newest(me: &Player<Script>) -> anyhow::Result<()> {
+    let mut client = person::open(me).await?;
+    let snapshot = me.persist(|| client.snapshots()).await?.pop().context("I14: the schedule has made no snapshot")?;
+    let request = RestoreRequest {
+        snapshot,
+        path: None,
+        target: tree::TARGET.into(),
+        options: Default::default(),
+        means: Default::default(),
+    };
+    let restored = client.restore(request, Default::default(), Default::default()).await?;
+    ensure!(restored.problems.count == 0, "I15: {:?}", restored.problems);
+    me.script().step = Step::Checked;
+    Ok(())
+}

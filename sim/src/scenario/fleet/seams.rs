@@ -1,0 +1,67 @@
+//! Actions and alerts that stand in the script.
+
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use env::{Clock, Host, Notifier, host::Action, notifier::Notice};
+use jiff::tz::TimeZone;
+use protocol::record::Channel;
+
+use super::{Script, Step};
+use crate::{
+    kernel::{fault::Node, lock},
+    scenario::stage::{Player, Shared},
+};
+
+/// How long an action or a message takes: long enough to die meanwhile.
+const TAKES: Duration = Duration::from_secs(1);
+
+struct Scripted {
+    node: Node,
+    clock: Arc<dyn Clock>,
+    script: Shared<Script>,
+}
+
+/// Gives a machine these.
+pub fn fit(me: &mut Player<Script>) {
+    let scripted = Arc::new(Scripted { node: me.info.node, clock: me.env.clock.clone(), script: me.shared() });
+    (me.env.host, me.env.notifier) = (scripted.clone(), scripted);
+}
+
+#[async_trait]
+impl Host for Scripted {
+    fn name(&self) -> String {
+        self.node.to_string()
+    }
+    fn time_zone(&self) -> TimeZone {
+        TimeZone::UTC
+    }
+    async fn battery(&self) -> Option<u8> {
+        None
+    }
+    async fn is_metered(&self) -> bool {
+        false
+    }
+    fn be_nice(&self, _: u8) {}
+    async fn run(&self, action: Action<'_>) -> Result<(), String> {
+        lock(&self.script).actions.push((self.node, action.name.into()));
+        self.clock.sleep(TAKES).await;
+        Ok(())
+    }
+    fn scratch(&self) -> io::Result<PathBuf> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+#[async_trait]
+impl Notifier for Scripted {
+    async fn send(&self, _: &Channel, notice: &Notice) -> Result<(), String> {
+        let is_awaited = lock(&self.script).step == Step::Lying;
+        lock(&self.script).sending = is_awaited.then_some(self.node);
+        self.clock.sleep(TAKES).await;
+        let mut script = lock(&self.script);
+        script.heard.extend(notice.alerts.iter().map(|alert| (alert.id(), alert.over.is_some())));
+        script.sending = None;
+        Ok(())
+    }
+}
