@@ -51,6 +51,11 @@ pub struct Bound {
     pub code: AdoptionCode,
 }
 
+/// Binds an address at which an orchestrator takes people's commands.
+pub fn for_people(env: &Env, listen: SocketAddr) -> Result<Endpoint, Failure> {
+    Endpoint::bind(env, &Identity::load_or_create(&*env.disk, &*env.rng)?, listen, true)
+}
+
 /// Binds `listen`, and makes the orchestrator role.
 pub fn orchestrator(env: &Env, listen: SocketAddr, settings: orchestrator::Settings) -> Result<Bound, Failure> {
     let identity = Identity::load_or_create(&*env.disk, &*env.rng)?;

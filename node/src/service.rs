@@ -91,6 +91,7 @@ async fn serve(env: &Env, settings: &Settings, signals: &mut StopSignals) -> Res
             RoleName::Orchestrator => {
                 let told = orchestrator::Settings {
                     address: settings.address.clone(),
+                    for_people: settings.admin_listen.map(|listen| system::for_people(env, listen)).transpose()?,
                     metrics: metrics.clone(),
                     ..Default::default()
                 };

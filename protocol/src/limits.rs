@@ -348,6 +348,8 @@ pub const REPORT_BYTES_MAX: usize = 8 << 10;
 pub const ANSWERS_MAX: usize = 32;
 /// Orders that the ledger keeps.
 pub const ORDERS_MAX: usize = 1024;
+/// Those of one author who is no admin.
+pub const ORDERS_OF_ONE_MAX: usize = 128;
 /// How long an order may wait: clients remember that long that they have carried it out.
 pub const ORDER_SECS_MAX: u64 = 30 * 24 * 3600;
 /// Alerts that the ledger keeps: of more nobody would read another.

@@ -17,6 +17,8 @@ use crate::{Ledger, RecordSet};
 
 /// How long it is tried to tell that an alert is over.
 const OVER_SECS: u64 = 7 * 24 * 3600;
+/// Targets that one alert names.
+const NOTIFIED_MAX: usize = 16;
 
 impl RecordSet {
     /// Where alerts and heartbeats go.
@@ -27,6 +29,13 @@ impl RecordSet {
             _ => None,
         })
     }
+}
+
+/// Whom alerts go to if a policy names these: anybody rather than nobody, if none of them is a target any more.
+pub fn notified(records: &RecordSet, names: &[String]) -> Vec<String> {
+    let is_there = |name: &&String| *name == "*" || records.targets().any(|(target, _)| target.name == **name);
+    let there: Vec<String> = names.iter().filter(is_there).take(NOTIFIED_MAX).cloned().collect();
+    if there.is_empty() && !names.is_empty() { vec!["*".into()] } else { there }
 }
 
 /// Whether a target is to hear of a condition.
@@ -57,7 +66,12 @@ pub fn changes(
     let (mut changes, mut room) = (Vec::new(), limits::ALERTS_MAX);
     for (key, alert) in ledger.alerts(None) {
         room = room.saturating_sub(1);
-        changes.extend(match (holding.remove(key), alert.over) {
+        let mut holds = holding.remove(key);
+        if let Some(Condition { concern, .. }) = holds.as_mut().filter(|_| alert.over.is_none()) {
+            // Who has heard of it at its worst has to hear that it is over.
+            concern.severity = concern.severity.max(alert.condition.concern.severity);
+        }
+        changes.extend(match (holds, alert.over) {
             (Some(same), None) if same == alert.condition => None,
             (Some(condition), _) => Some(AlertChange::Holds(condition)),
             (None, None) => {
@@ -121,6 +135,24 @@ mod tests {
         ] {
             assert_eq!(heard(other), [false; 3]);
         }
+    }
+
+    #[test]
+    fn what_gets_worse_is_told_again_and_stays_so_for_who_has_heard() {
+        let (mut ledger, ops) = (testing::enrolled(1), target(Matcher::default()));
+        testing::raise(&mut ledger);
+        let records = RecordSet::new(testing::cluster(), testing::key(ROOT));
+        assert_eq!(notified(&records, &["opps".into()]), ["*"]);
+        let rounds = [Severity::Warning, Severity::Warning, Severity::Critical, Severity::Warning].map(|severity| {
+            let mut condition = late("*");
+            condition.concern.severity = severity;
+            let changes = changes(&ledger, &records, [(condition.key(), condition)].into(), &[], UnixMillis(9));
+            apply(&mut ledger, 9, Command::Alert { changes }).unwrap();
+            let alert = ledger.alerts(None).next().unwrap().1.clone();
+            apply(&mut ledger, 9, Command::Alert { changes: vec![told(&alert, &ops)] }).unwrap();
+            (is_owed(&ops, &alert), alert.condition.concern.severity == Severity::Critical)
+        });
+        assert_eq!(rounds, [(true, false), (false, false), (true, true), (false, true)]);
     }
 
     #[test]

@@ -45,10 +45,21 @@ pub struct Progress {
     pub bytes_moved: Tally,
     /// Files that could not be done.
     pub problems: Tally,
+    /// Zero if nothing is known.
+    bytes_expected: AtomicU64,
     waiting: Mutex<Option<String>>,
 }
 
 impl Progress {
+    /// How many bytes there were the last time.
+    pub fn bytes_expected(&self) -> Option<u64> {
+        Some(self.bytes_expected.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
+    }
+
+    pub(crate) fn expect(&self, bytes: u64) {
+        self.bytes_expected.fetch_max(bytes, Ordering::Relaxed);
+    }
+
     /// The same walk begins again: what it goes through once more counts once.
     pub fn walk_again(&self) {
         for tally in [&self.files, &self.directories, &self.files_unchanged, &self.bytes, &self.problems] {

@@ -254,6 +254,25 @@ async fn a_source_that_is_mounted_on_demand_is_not_left_out() {
 }
 
 #[tokio::test]
+async fn a_disk_below_a_source_that_is_not_mounted_is_told_until_somebody_says_that_it_is_meant() {
+    let mut world = World::new();
+    let mount = |world: &World, paths: &[&str], device| {
+        paths.iter().for_each(|path| world.files.change(path, |metadata| metadata.device = device));
+    };
+    world.files.write("/src/disk/file", "x");
+    mount(&world, &["/src/disk", "/src/disk/file"], 8);
+    assert_eq!(backup(&mut world, &["/src"], Rules::default()).await.problems.count, 0);
+    world.files.unlink("/src/disk/file");
+    mount(&world, &["/src/disk"], 7);
+    for _ in 0..3 {
+        let unmounted = backup(&mut world, &["/src"], Rules::default()).await.problems;
+        assert!(unmounted.count == 1 && unmounted.named[0].reason.contains("touch it"), "{unmounted:?}");
+    }
+    world.files.change("/src/disk", |metadata| metadata.ctime.secs += 1);
+    assert_eq!(backup(&mut world, &["/src"], Rules::default()).await.problems.count, 0);
+}
+
+#[tokio::test]
 async fn a_source_whose_disk_is_not_mounted_is_told_until_it_is() {
     let mut world = World::new();
     world.files.write("/src/disk/file", "x");

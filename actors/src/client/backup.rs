@@ -20,7 +20,7 @@ use protocol::{
 use repo::{BackupJob, CancellationToken, Checkpoint, Distrust, Kind, Outcome, Progress, RepoError};
 
 use super::{
-    BackupRequest, Client, Configuration, Stamina, damage,
+    BackupRequest, Client, Configuration, Need, Stamina, damage,
     journal::Journal,
     lock::Contention,
     objects::Writing,
@@ -197,7 +197,7 @@ impl Run<'_> {
 
     async fn news(&self) -> Option<Configuration> {
         let signed = self.client.link.call(wire::Configure {}).await.ok()?;
-        self.client.read_answer(signed).ok().map(|(now, _)| now)
+        self.client.read_answer(signed, Need::Policy).ok().map(|(now, _)| now)
     }
 
     /// Backs up under one lease, and commits.
@@ -219,7 +219,7 @@ impl Run<'_> {
         context.distrust = self.distrust.clone();
         // What is published after a rotation is under another key, and a stream cannot begin anew.
         if checkpoint.is_some()
-            && let Ok((_, _, Some(later))) = client.fetch_configuration().await
+            && let Ok((_, _, Some(later))) = client.fetch_configuration(Need::Storage).await
         {
             context.keys = Arc::new(client.keys_with(&self.configuration, whose, &later)?);
         }

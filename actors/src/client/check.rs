@@ -111,10 +111,7 @@ impl Client {
     ) -> Result<Vec<(PathBuf, Entry)>, RepoError> {
         let (mut sample, mut seen, rng) = (Vec::new(), 0_u64, self.env.rng.clone());
         let mut visit = |path: &Path, entry: &Entry| {
-            if matches!(entry.what, What::File { len: 1..=SAMPLE_BYTES_MAX, .. })
-                && entry.flags == 0
-                && !entry.unsettled
-            {
+            if matches!(entry.what, What::File { len: 1..=SAMPLE_BYTES_MAX, .. }) && entry.flags == 0 {
                 seen += 1;
                 if sample.len() < SAMPLE_FILES {
                     sample.push((path.to_owned(), entry.clone()));
@@ -135,7 +132,10 @@ fn is_same(files: &dyn Files, copy: &Path, original: &Path, entry: &Entry) -> bo
     let Ok((len, restored)) = read(copy) else { return false };
     let times = (entry.attributes.mtime, entry.attributes.ctime);
     let is_unchanged = || files.look(original).is_ok_and(|now| (now.mtime, now.ctime) == times);
-    let differs = is_unchanged() && read(original).is_ok_and(|(_, there)| there != restored) && is_unchanged();
+    let differs = !entry.unsettled
+        && is_unchanged()
+        && read(original).is_ok_and(|(_, there)| there != restored)
+        && is_unchanged();
     matches!(entry.what, What::File { len: stored, .. } if stored == len) && !differs
 }
 

@@ -40,6 +40,8 @@ pub struct Configuration {
     pub storage: Storage,
     /// Its policy and orders.
     pub followed: Arc<Followed>,
+    /// Why its policy is not known, if it is not: then it can only read.
+    pub lacks: Option<Failure>,
     /// All that it was told.
     pub records: RecordSet,
 }
@@ -61,7 +63,7 @@ impl Configuration {
         let storage = records.storage(&domain.repository).cloned().ok_or_else(|| forged("the domain's storage"))?;
         let member = Member { client: ClientId([0; 16]), domain: domain.id, tags: Vec::new() };
         let followed = Arc::new(Followed { number: 0, member, layers: Layers::default(), orders: Vec::new() });
-        Ok(Self { domain, storage, followed, records })
+        Ok(Self { domain, storage, followed, lacks: None, records })
     }
 
     /// The same for a client, with all of its policies, and the orders that it believes at this time.
@@ -73,14 +75,24 @@ impl Configuration {
     ) -> Result<Self, Failure> {
         let (records, orders) =
             open(signed, trust)?.into_iter().partition(|record| !matches!(record.subject(), Subject::Order(_)));
-        let (Self { domain, records, .. }, orders): (_, Vec<Record>) =
-            (Self::of(records, trust, &enrollment.domain)?, orders);
-        let selection = Selection::of(&records, enrollment)?;
+        let this = Self::of(records, trust, &enrollment.domain)?;
+        Ok(match this.select(enrollment, orders, now) {
+            Ok((storage, followed)) => Self { storage, followed: Arc::new(followed), ..this },
+            Err(failure) => Self { lacks: Some(failure), ..this },
+        })
+    }
+
+    fn select(
+        &self,
+        enrollment: &Enrollment,
+        orders: Vec<Record>,
+        now: UnixMillis,
+    ) -> Result<(Storage, Followed), Failure> {
+        let (records, selection) = (&self.records, Selection::of(&self.records, enrollment)?);
         let orders =
-            orders.iter().filter_map(|order| orders::believed(order, &records, &selection.member, now)).collect();
-        let (storage, layers) = (selection.storage(&records)?.clone(), selection.layers());
-        let followed = Arc::new(Followed { number: selection.number, member: selection.member, layers, orders });
-        Ok(Self { domain, storage, followed, records })
+            orders.iter().filter_map(|order| orders::believed(order, records, &selection.member, now)).collect();
+        let (storage, layers) = (selection.storage(records)?.clone(), selection.layers());
+        Ok((storage, Followed { number: selection.number, member: selection.member, layers, orders }))
     }
 
     /// Where a repository lies in which the client has stored, or is to.

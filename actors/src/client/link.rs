@@ -20,6 +20,7 @@ use control::network::{
 use env::{Disk, Env};
 use probe::Point;
 use protocol::{
+    decided::Enrollment,
     failure::{Code, Failure},
     ids::{ClusterId, PublicKey},
     limits,
@@ -151,10 +152,14 @@ impl Link {
 
     /// Like `call`, where too much depends on the answer to believe one orchestrator: another has to give it as well, if
     /// there is one.
-    pub(super) async fn call_twice<C: Call + Sync>(&self, call: C) -> Result<C::Reply, Failure> {
-        self.call(call.clone()).await?;
+    pub(super) async fn call_twice<C: Call<Reply = Enrollment> + Sync>(&self, call: C) -> Result<Enrollment, Failure> {
+        let first = self.call(call.clone()).await?;
         self.look_elsewhere(&self.report()).await;
-        self.call(call).await
+        let second = self.call(call).await?;
+        match first.tags == second.tags {
+            true => Ok(second),
+            false => Err(Failure::retry("two orchestrators differ in the tags of this client: one of them lies")),
+        }
     }
 
     /// Like `call`, where the storage must be looked into for an answer.

@@ -51,6 +51,7 @@ use protocol::{
 };
 use repo::{Context, Keys, RepoError};
 
+pub(crate) use self::configuration::Configuration;
 pub use self::{
     agent::{AgentSettings, agent, is_scheduled},
     enroll::enroll,
@@ -66,7 +67,6 @@ pub use self::{
     storage::{RingOpener, StorageReader},
 };
 use self::{
-    configuration::Configuration,
     link::Remedy,
     objects::{TicketedObjects, Writing},
     policy::Followed,
@@ -118,6 +118,14 @@ impl Default for Means {
     fn default() -> Self {
         Self { memory_bytes: 96 << 20, transfers: 4 }
     }
+}
+
+/// What a configuration has to have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// Enough to read: no policy that is lost, or of a later program, is in the way of a restore.
+    Storage,
+    Policy,
 }
 
 impl Client {
@@ -241,7 +249,7 @@ impl Client {
         let (link, this) = (&self.link, &*self);
         let watched = link.once(|peer| async move {
             let news = peer.call(wire::Watch { seen: this.seen }, WATCH_PATIENCE).await?;
-            news.map(|signed| this.read_answer(signed)).transpose()
+            news.map(|signed| this.read_answer(signed, Need::Policy)).transpose()
         });
         let Some((configuration, edition)) = watched.await? else { return Ok(false) };
         self.take_over(&configuration, edition)?;
@@ -258,7 +266,11 @@ impl Client {
     /// Fetches the records that the client works by, and checks them; and the secrets that its domain has got since.
     /// An orchestrator that lags or lies is left for another.
     async fn configure(&mut self) -> Result<Configuration, Failure> {
-        let (configuration, edition, index) = self.fetch_configuration().await?;
+        self.configure_for(Need::Policy).await
+    }
+
+    async fn configure_for(&mut self, need: Need) -> Result<Configuration, Failure> {
+        let (configuration, edition, index) = self.fetch_configuration(need).await?;
         if let Some(index) = index {
             self.welcome.index.add(&index);
             configuration.add_generations(
@@ -272,10 +284,10 @@ impl Client {
     }
 
     /// The same with its edition, and the index keys if there are new ones. Nothing of it is kept.
-    async fn fetch_configuration(&self) -> Result<(Configuration, Hash, Option<IndexKeys>), Failure> {
+    async fn fetch_configuration(&self, need: Need) -> Result<(Configuration, Hash, Option<IndexKeys>), Failure> {
         let fetched = self.link.exchange(|peer| async move {
             let signed = peer.call(wire::Configure {}, configuration::PATIENCE).await?;
-            let (mut configuration, edition) = self.read_answer(signed)?;
+            let (mut configuration, edition) = self.read_answer(signed, need)?;
             let is_ahead = configuration.is_ahead_of(&self.welcome);
             let index = if is_ahead { Some(configuration.ask_secrets(&peer).await?) } else { None };
             Ok((configuration, edition, index))
@@ -284,11 +296,12 @@ impl Client {
     }
 
     /// A configuration as it came, if it is good, and its edition.
-    fn read_answer(&self, signed: Vec<SignedRecord>) -> Result<(Configuration, Hash), Failure> {
+    fn read_answer(&self, signed: Vec<SignedRecord>, need: Need) -> Result<(Configuration, Hash), Failure> {
         let edition = wire::Watch::edition(&signed);
         let read = || {
             let configuration =
                 Configuration::of_client(signed, &self.link.trust(), &self.enrollment, self.env.clock.now())?;
+            configuration.lacks.clone().filter(|_| need == Need::Policy).map_or(Ok(()), Err)?;
             // A connection may outlive every orchestrator that it began with.
             self.link.learn(&configuration.records)?;
             self.profile.check_floors(&configuration.versions()).map(|()| (configuration, edition))
@@ -303,7 +316,9 @@ impl Client {
         if self.profile.learn(self.link.trust()) || is_new || has_more {
             self.keep_profile();
         }
-        (self.seen, self.followed) = (edition, Some(configuration.followed.clone()));
+        if configuration.lacks.is_none() {
+            (self.seen, self.followed) = (edition, Some(configuration.followed.clone()));
+        }
         Ok(())
     }
 }

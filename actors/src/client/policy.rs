@@ -6,7 +6,10 @@ use std::{
 };
 
 use control::policy::{Layers, Member, Origin, Resolved};
-use env::{Files, files::Kind};
+use env::{
+    Files,
+    files::{Kind, Metadata},
+};
 use protocol::{
     ids::PublicKey,
     record::{Layer, Order, Selector},
@@ -69,7 +72,7 @@ pub(super) fn pattern_of(path: &str) -> String {
 pub(super) struct Sources {
     /// What is there. Of a link, what it leads to: whoever names `/home` means the homes.
     pub found: Vec<PathBuf>,
-    /// What somebody has named, and is not there.
+    /// Of each that cannot be backed up, why not.
     pub missing: Vec<String>,
 }
 
@@ -79,9 +82,10 @@ impl Sources {
         let mut sources = Self::default();
         for item in resolved.items("sources") {
             match follow(files, item.text.as_ref()) {
-                Some(path) => sources.found.push(path),
-                None if item.origin == Origin::Default => {}
-                None => sources.missing.push(item.text.clone()),
+                Ok(Some(path)) => sources.found.push(path),
+                Ok(None) if item.origin == Origin::Default => {}
+                Ok(None) => sources.missing.push(format!("{} is not there", item.text)),
+                Err(why) => sources.missing.push(format!("{} {why}", item.text)),
             }
         }
         sources.found.sort();
@@ -90,16 +94,24 @@ impl Sources {
     }
 }
 
-/// Where a path leads. None if to nothing; what else is wrong with it, the backup says.
-fn follow(files: &dyn Files, path: &Path) -> Option<PathBuf> {
+/// Where a path leads. None if it is not there; what else is wrong with it, the backup says.
+fn follow(files: &dyn Files, path: &Path) -> Result<Option<PathBuf>, &'static str> {
+    const NOWHERE: &str = "is a link that leads to nothing";
     let mut path = path.to_owned();
-    for _ in 0..LINKS_MAX {
-        match files.look(&path) {
-            Ok(found) if found.kind == Kind::Symlink => {}
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
-            _ => return Some(path),
+    for links in 0..LINKS_MAX {
+        let link = match files.look(&path) {
+            Ok(found) if found.kind == Kind::Symlink => found,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                return if links == 0 { Ok(None) } else { Err(NOWHERE) };
+            }
+            _ => return Ok(Some(path)),
+        };
+        let target = files.place(&path).and_then(|(directory, name)| directory.read_link(name)).map_err(|_| NOWHERE)?;
+        // Or any user could have root back up, in the place of his files, what he may not read.
+        let is_same = |now: Metadata| (now.inode, now.ctime) == (link.inode, link.ctime);
+        if files.may_set_owner() && (link.uid != 0 || !files.look(&path).is_ok_and(is_same)) {
+            return Err("is a link that is not root's: name what it leads to");
         }
-        let target = files.place(&path).and_then(|(directory, name)| directory.read_link(name)).ok()?;
         path.pop();
         for part in Path::new(&target).components() {
             match part {
@@ -109,5 +121,5 @@ fn follow(files: &dyn Files, path: &Path) -> Option<PathBuf> {
             }
         }
     }
-    None
+    Err(NOWHERE)
 }

@@ -261,7 +261,7 @@ impl Reader for Client {
     }
 
     async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
-        let configuration = self.configure().await?;
+        let configuration = self.configure_for(super::Need::Storage).await?;
         self.context(&configuration, (&snapshot.client, &snapshot.repository), None)
     }
 

@@ -1,20 +1,24 @@
 //! A backup by policy: its actions, its sources, and the note of how it went.
 //!
 //! Invariant: once an action before it has begun, those after it run: when it has ended in whatever way, or if this
-//! process has, before anything else of the next run.
+//! process has, by the resident client or before anything else of the next run.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use control::policy::{FileErrors, Values};
-use env::{host::Action, run_blocking};
+use control::policy::{FileErrors, Layers, Values};
+use env::{Env, host::Action, run_blocking};
 use protocol::{decided::Cause, failure::Failure, wire};
 use repo::{CancellationToken, Kind, Outcome, Progress, RepoError};
 
 use super::{
-    BackupRequest, Client,
-    policy::{self, Followed, Sources},
+    BackupRequest, Client, Configuration, lock,
+    policy::{self, Sources},
     runs::{Finished, RunLog},
 };
+
+/// After so many looks, so far apart, at a backup that has not got on and waits for nothing, it is given up.
+const STALL_LOOKS: u32 = 12;
+const STALL_PAUSE: Duration = Duration::from_secs(600);
 
 /// A backup by policy that was begun.
 #[derive(Debug)]
@@ -25,6 +29,13 @@ pub struct Ran {
     pub made: Result<Outcome, RepoError>,
     /// Whether the machine will remember it.
     pub is_noted: bool,
+}
+
+/// Why a run has made no snapshot.
+type Failed = (Cause, RepoError);
+
+fn failed(error: RepoError) -> Failed {
+    (cause(&error), error)
 }
 
 /// What an error is to orchestrators.
@@ -50,17 +61,18 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<Ran, RepoError> {
         let _turn = self.take_turn(&request, &progress, &cancel).await?;
-        let followed = self.configure_patiently(&request.stamina, &progress, &cancel).await?.followed;
-        let (env, values) = (self.env.clone(), followed.with(&request.overrides).resolve().values());
+        let configuration = self.configure_patiently(&request.stamina, &progress, &cancel).await?;
+        let (env, values) = (self.env.clone(), configuration.followed.with(&request.overrides).resolve().values());
         let is_plain = request.overrides.is_empty() && request.rules == repo::Rules::default();
         let mut finished = Finished::at(env.clock.now());
         env.host.be_nice(values.nice);
-        self.act_after(&RunLog::load(&env).owed, &values, None, &mut Finished::default()).await;
-        let made = match values.check_version(Some(crate::AGENT)) {
-            Err(refusal) => Err((Cause::OUTDATED, refusal.into())),
+        act_after(&env, &RunLog::load(&env).owed, &values, None, &mut Finished::default()).await;
+        let made = match self.may_begin(&configuration, &values, &cancel).await {
+            Err(refusal) => Err(refusal),
             Ok(()) => {
-                let made = Box::pin(self.act_and_back_up(&followed, request, &mut finished, progress, cancel)).await;
-                self.act_after(&values.after, &values, made.as_ref().ok(), &mut finished).await;
+                let made =
+                    Box::pin(self.act_and_back_up(&configuration, request, &mut finished, progress, cancel)).await;
+                act_after(&env, &values.after, &values, made.as_ref().ok(), &mut finished).await;
                 made
             }
         };
@@ -100,30 +112,63 @@ impl Client {
         self.link.call(wire::Tell { report: Box::new(RunLog::load(&self.env).report(number, not_understood)) }).await
     }
 
+    /// What is known to fail is not begun: an action may stop a database for as long as the backup takes.
+    async fn may_begin(
+        &self,
+        configuration: &Configuration,
+        values: &Values,
+        cancel: &CancellationToken,
+    ) -> Result<(), Failed> {
+        values.check_version(Some(crate::AGENT)).map_err(|refusal| (Cause::OUTDATED, refusal.into()))?;
+        if values.before.is_empty() {
+            return Ok(());
+        }
+        let look = self.link.call_to_look(wire::CheckStorage { repository: configuration.storage.repository });
+        let looked = cancel.run_until_cancelled(look).await.ok_or_else(|| failed(RepoError::cancelled()))?;
+        looked.map(drop).map_err(|failure| failed(failure.into()))
+    }
+
     async fn act_and_back_up(
         &mut self,
-        followed: &Followed,
-        mut request: BackupRequest,
+        configuration: &Configuration,
+        request: BackupRequest,
         finished: &mut Finished,
         progress: Arc<Progress>,
         cancel: CancellationToken,
-    ) -> Result<Outcome, (Cause, RepoError)> {
-        let (env, layers) = (self.env.clone(), followed.with(&request.overrides));
-        let (resolved, failed) = (layers.resolve(), |error: RepoError| (cause(&error), error));
-        let values = resolved.values();
+    ) -> Result<Outcome, Failed> {
+        let (env, layers) = (self.env.clone(), configuration.followed.with(&request.overrides));
+        let values = layers.resolve().values();
         // A full disk must not keep a machine from being backed up.
         let _ = RunLog::change(&env, |log| log.owed.clone_from(&values.after)).await;
         for name in &values.before {
             let action = Action { name, variables: &[], input: &[], patience: values.action_timeout };
-            tokio::select! {
-                done = env.host.run(action) => done.map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))?,
-                () = cancel.cancelled() => return Err(failed(RepoError::cancelled())),
+            let done = cancel.run_until_cancelled(env.host.run(action)).await;
+            done.ok_or_else(|| failed(RepoError::cancelled()))?
+                .map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))?;
+        }
+        let cancel = cancel.child_token();
+        let _given_up = cancel.clone().drop_guard();
+        tokio::select! {
+            made = Box::pin(self.back_up_sources(&layers, request, finished, progress.clone(), cancel)) => made,
+            () = until_stalled(&env, &progress) => {
+                Err((Cause::STALLED, RepoError::invalid("the backup has not got on for two hours: does a mount hang?")))
             }
         }
-        // An action may have mounted them.
-        let files = env.files.clone();
-        let Sources { found, missing } = run_blocking(&*env.blocking, move || Sources::find(&*files, &resolved)).await;
-        missing.iter().for_each(|source| finished.fail(Cause::SOURCE_MISSING, &format!("{source} is not there")));
+    }
+
+    async fn back_up_sources(
+        &mut self,
+        layers: &Layers,
+        mut request: BackupRequest,
+        finished: &mut Finished,
+        progress: Arc<Progress>,
+        cancel: CancellationToken,
+    ) -> Result<Outcome, Failed> {
+        let (env, files, resolved) = (self.env.clone(), self.env.files.clone(), layers.resolve());
+        let look = run_blocking(&*env.blocking, move || Sources::find(&*files, &resolved));
+        let Sources { found, missing } =
+            cancel.run_until_cancelled(look).await.ok_or_else(|| failed(RepoError::cancelled()))?;
+        missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
         if found.is_empty() {
             return Err((
                 Cause::SOURCE_MISSING,
@@ -131,26 +176,46 @@ impl Client {
             ));
         }
         request.sources = found;
-        request.rules.places = policy::places(&layers, |resolved| resolved);
+        request.rules.places = policy::places(layers, |resolved| resolved);
         // Its keys are not for whoever may open its backups, and its cache is of no use to anybody.
         let own = policy::pattern_of(&env.disk.place());
         request.rules.places.resize_with(request.rules.places.len().max(1), || ("/".into(), Default::default()));
         request.rules.places.iter_mut().for_each(|(_, rules)| rules.patterns.push(own.clone()));
         self.back_up_in_turn(request, progress, cancel).await.map_err(failed)
     }
+}
 
-    /// Runs all of these, whatever comes of each.
-    async fn act_after(&self, names: &[String], values: &Values, made: Option<&Outcome>, finished: &mut Finished) {
-        let mut variables = vec![("NUTHATCH_RESULT", if made.is_some() { "stored" } else { "failed" }.to_owned())];
-        variables.extend(made.map(|made| ("NUTHATCH_SNAPSHOT", made.snapshot.to_string())));
-        for name in names {
-            let action = Action { name, variables: &variables, input: &[], patience: values.action_timeout };
-            if let Err(why) = self.env.host.run(action).await {
-                tracing::warn!("{why}");
-                finished.fail(Cause::AFTER, &why);
-            }
+/// Runs the actions that a process owes which has died, unless a backup is under way. False if that cannot be remembered.
+pub(super) async fn settle(env: &Env, values: &Values) -> bool {
+    if RunLog::load(env).owed.is_empty() {
+        return true;
+    }
+    let Ok(Some(_turn)) = lock::try_take(env, "the resident client") else { return true };
+    act_after(env, &RunLog::load(env).owed, values, None, &mut Finished::default()).await;
+    RunLog::load(env).owed.is_empty()
+}
+
+/// Runs all of these, whatever comes of each.
+async fn act_after(env: &Env, names: &[String], values: &Values, made: Option<&Outcome>, finished: &mut Finished) {
+    let mut variables = vec![("NUTHATCH_RESULT", if made.is_some() { "stored" } else { "failed" }.to_owned())];
+    variables.extend(made.map(|made| ("NUTHATCH_SNAPSHOT", made.snapshot.to_string())));
+    for name in names {
+        let action = Action { name, variables: &variables, input: &[], patience: values.action_timeout };
+        if let Err(why) = env.host.run(action).await {
+            tracing::warn!("{why}");
+            finished.fail(Cause::AFTER, &why);
         }
-        // If this is lost, they run once more.
-        let _ = RunLog::change(&self.env, |log| log.owed.clear()).await;
+    }
+    // If this is lost, they run once more.
+    let _ = RunLog::change(env, |log| log.owed.clear()).await;
+}
+
+async fn until_stalled(env: &Env, progress: &Progress) {
+    let done = || [&progress.files, &progress.directories, &progress.bytes, &progress.bytes_moved].map(|it| it.get());
+    let mut looks = 0;
+    while looks < STALL_LOOKS {
+        let before = done();
+        env.clock.sleep(STALL_PAUSE).await;
+        looks = if done() == before && progress.waiting().is_none() { looks + 1 } else { 0 };
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: it is changed under a lock, as it is on disk. One that is lost or damaged costs a backup too many.
 
-use std::{fmt::Write as _, time::Duration};
+use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
 
 use control::schedule::Runs;
 use env::{Env, run_blocking};
@@ -11,6 +11,7 @@ use protocol::{
     failure::Failure,
     ids::OrderId,
     limits,
+    record::Order,
     time::UnixMillis,
 };
 use repo::Problems;
@@ -21,8 +22,6 @@ use crate::{AGENT, small_file};
 const FILE: &str = "runs";
 const LOCK_TRIES: u32 = 100;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
-/// Orders of which it is remembered that they were begun.
-const ORDERS_MAX: usize = 512;
 /// Bytes of what is said of one run.
 const DETAILS_BYTES_MAX: usize = 1800;
 
@@ -84,8 +83,8 @@ pub struct RunLog {
     pub(super) pause_ordered: UnixMillis,
     /// Actions that have to run, as those before them have.
     pub(super) owed: Vec<String>,
-    /// The orders that were begun, the oldest first.
-    begun: Vec<OrderId>,
+    /// The orders that were begun, by when they expire.
+    begun: BTreeSet<(UnixMillis, OrderId)>,
     /// Those of them that have not ended.
     pub(super) unanswered: Vec<OrderId>,
     answers: Vec<OrderAnswer>,
@@ -124,23 +123,26 @@ impl RunLog {
     }
 
     pub(super) fn has_begun(&self, order: &OrderId) -> bool {
-        self.begun.contains(order)
+        self.begun.iter().any(|(_, begun)| begun == order)
     }
 
     /// Notes that an order is begun. False if it was before.
-    pub(super) fn begin(&mut self, order: OrderId) -> bool {
-        let is_new = !self.has_begun(&order);
+    pub(super) fn begin(&mut self, order: &Order) -> bool {
+        let is_new = !self.has_begun(&order.id);
         if is_new {
-            self.begun.drain(..self.begun.len().saturating_sub(ORDERS_MAX));
-            self.begun.push(order);
-            self.unanswered.push(order);
+            if self.begun.len() > limits::ORDERS_MAX {
+                self.begun.pop_first();
+            }
+            self.begun.insert((order.expires, order.id));
+            self.unanswered.push(order.id);
         }
         is_new
     }
 
     /// Forgets an order of which nothing was done.
     pub(super) fn give_back(&mut self, order: &OrderId) {
-        [&mut self.begun, &mut self.unanswered].into_iter().for_each(|all| all.retain(|other| other != order));
+        self.begun.retain(|(_, other)| other != order);
+        self.unanswered.retain(|other| other != order);
     }
 
     pub(super) fn answer(&mut self, answer: OrderAnswer) {

@@ -12,6 +12,7 @@ use protocol::{
     crypto::{sealed, sign},
     decided::{Cause, DETAILS, OrderAnswer, Run},
     ids::PublicKey,
+    limits,
     record::{Order, Task},
     time::UnixMillis,
     wire,
@@ -23,7 +24,7 @@ use super::{
     BackupRequest, Client, Link,
     check::Check,
     policy::Followed,
-    run::cause,
+    run::{cause, settle},
     runs::{Finished, Outlook, RunLog},
 };
 use crate::{AGENT, net::Pace};
@@ -92,9 +93,12 @@ impl Scheduler {
     }
 
     async fn run_what_is_due(&self) {
-        let mut news = self.news.clone();
+        let (mut news, mut may_settle) = (self.news.clone(), true);
         while !self.stop.is_cancelled() {
             let followed = news.borrow_and_update().clone();
+            // Whatever else waits: a database may be stopped.
+            let layers = followed.as_ref().map(|followed| followed.layers.clone()).unwrap_or_default();
+            may_settle = may_settle && settle(&self.env, &layers.resolve().values()).await;
             let pause = match followed {
                 Some(followed) => self.turn(&followed).await,
                 None => LOOK,
@@ -113,7 +117,10 @@ impl Scheduler {
         let (client, zone) = (&followed.member.client, self.env.host.time_zone());
         let (backups, verifications) = (values.backups(client, zone.clone()), values.verifications(client, zone));
         let ordered = open_orders(followed, &log, now).find_map(|(order, _)| Some((order, work_of(order.task)?)));
-        if let Some((order, work)) = ordered.filter(|_| self.is_connected()) {
+        // One that cannot be noted, as on a full disk, keeps no scheduled run waiting.
+        if let Some((order, work)) = ordered.filter(|_| self.is_connected())
+            && self.note(|log| log.begin(order)).await == Some(true)
+        {
             return self.carry_out(order, work).await;
         }
         let due = backups.due(&log.backups, now);
@@ -152,7 +159,8 @@ impl Scheduler {
                 };
                 match checked.run.failed {
                     Some(Cause::INTERRUPTED) => return HINDERED,
-                    failed => retry = (failed == Some(Cause::UNREACHABLE)).then_some(values.retry),
+                    None | Some(Cause::DAMAGED | Cause::NO_SNAPSHOT) => {}
+                    Some(_) => retry = Some(values.retry),
                 }
             }
             let span = (now, self.env.clock.now());
@@ -165,9 +173,6 @@ impl Scheduler {
     }
 
     async fn carry_out(&self, order: &Order, work: Work) -> Duration {
-        if self.note(|log| log.begin(order.id)).await != Some(true) {
-            return HINDERED;
-        }
         tracing::info!(order = order.id.short(), "an order is carried out");
         let performed = self.perform(work, false).await;
         let pause = if performed.is_some() { Duration::ZERO } else { HINDERED };
@@ -237,7 +242,10 @@ impl Scheduler {
             }
             Work::Check(check) => {
                 let checked = client.check(check, &cancel).await;
-                if !matches!(checked.run.failed, Some(Cause::INTERRUPTED | Cause::NO_SNAPSHOT)) {
+                // That a few files come back says nothing against damage that was found.
+                let is_damaged = RunLog::load(&self.env).check.is_some_and(|it| it.run.failed == Some(Cause::DAMAGED));
+                let is_news = !matches!(checked.run.failed, Some(Cause::INTERRUPTED | Cause::NO_SNAPSHOT));
+                if is_news && !(is_damaged && matches!(check, Check::Restore)) {
                     self.note(|log| log.check = Some(checked.clone())).await;
                 }
                 Ok((checked, Duration::ZERO))
@@ -317,12 +325,12 @@ impl Scheduler {
             let details = (order.task == Task::Diagnose).then(|| self.diagnose(&log, author)).flatten();
             self.note(|log| {
                 let pause = match order.task {
-                    Task::Pause(until) => Some(Some(until)),
+                    Task::Pause(until) => Some(Some(until.min(now.plus_secs(limits::ORDER_SECS_MAX)))),
                     task => (task == Task::Resume).then_some(None),
                 };
-                if log.begin(order.id) {
+                if log.begin(order) {
                     if let Some(pause) = pause.filter(|_| log.pause_ordered <= order.given) {
-                        (log.paused, log.pause_ordered) = (pause, order.given);
+                        (log.paused, log.pause_ordered) = (pause, order.given.min(now));
                     }
                     log.answer(OrderAnswer { order: order.id, run: Finished::at(now).run, details });
                 }

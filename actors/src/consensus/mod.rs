@@ -225,11 +225,17 @@ impl Log {
     }
 
     /// Has another orchestrator's commands decided, if this node leads.
-    pub async fn take_proposals(&self, commands: Vec<Command>) -> Result<wire::Decision, Failure> {
+    pub async fn take_proposals(&self, mut commands: Vec<Command>) -> Result<wire::Decision, Failure> {
         if commands.len() > limits::COMMANDS_PER_ENTRY_MAX {
             return Err(Failure::invalid(format!("{} commands in one proposal are too many", commands.len())));
         }
         check_size(&commands)?;
+        // These are the leader's alone: or a follower that was taken over could say of each alert that it was told.
+        for command in &mut commands {
+            if let Command::Alert { changes } = command {
+                changes.clear();
+            }
+        }
         self.core.write(commands).await
     }
 

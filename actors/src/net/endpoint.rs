@@ -63,6 +63,7 @@ pub struct Endpoint {
     quinn: quinn::Endpoint,
     credentials: Arc<Credentials>,
     env: Env,
+    is_persons: bool,
 }
 
 impl Endpoint {
@@ -89,7 +90,12 @@ impl Endpoint {
         let socket = env.net.bind(listen).map_err(refuse)?;
         let quinn =
             quinn::Endpoint::new_with_abstract_socket(config, server, socket, env.net.runtime()).map_err(refuse)?;
-        Ok(Self { quinn, credentials, env: env.clone() })
+        Ok(Self { quinn, credentials, env: env.clone(), is_persons: false })
+    }
+
+    /// The same for a person: it goes where orchestrators take people's commands.
+    pub fn of_person(self) -> Self {
+        Self { is_persons: true, ..self }
     }
 
     /// The address it is bound to.
@@ -123,7 +129,28 @@ impl Endpoint {
         pace: Pace,
         patience: Duration,
     ) -> Result<Peer, Failure> {
-        first_of(addresses::each(address).map(|single| self.dial_single(single, expected, pace, patience))).await
+        let dials = addresses::each(address).map(|single| self.dial_single(single, expected, pace, patience));
+        let peer = first_of(dials).await?;
+        if self.is_persons { self.follow(peer, pace, patience).await } else { Ok(peer) }
+    }
+
+    /// The same node, where it takes people's commands.
+    async fn follow(&self, peer: Peer, pace: Pace, patience: Duration) -> Result<Peer, Failure> {
+        let mut to: SocketAddr = match peer.call(wire::Refer {}, patience).await {
+            Ok(Some(to)) => to.parse().map_err(|_| Failure::retry("an orchestrator refers people to no address"))?,
+            // An older program has one address.
+            Ok(None) | Err(Failure { code: Code::Invalid, .. }) => return Ok(peer),
+            Err(failure) => return Err(failure),
+        };
+        if to.ip().is_unspecified() {
+            to.set_ip(peer.connection().remote_address().ip());
+        }
+        peer.close();
+        let dialed = tokio::time::timeout(patience, self.dial_one(to, Some(*peer.key()), pace)).await;
+        let connection = dialed.unwrap_or_else(|_| Err("no answer".into())).map_err(|reason| {
+            Failure::retry(format!("cannot reach {to}, where {} takes people's commands: {reason}", peer.address()))
+        })?;
+        Peer::of(connection, peer.address())
     }
 
     /// Dials `host:port`, trying each of its addresses, no longer than `patience` in all.

@@ -96,7 +96,12 @@ impl Operator {
     pub async fn add_token(&self, new: NewToken, secrets: &Welcome) -> Result<Token, Failure> {
         let token = self.trust().token(self.env.rng.array());
         let release: [u8; 32] = self.env.rng.array();
-        let index = self.believed(self.records(vec![Subject::Policies]).await?).await?;
+        let shown = match self.known_to_most(&self.roster().await?, vec![Subject::Policies]).await {
+            Ok(shown) => shown,
+            // A token can be made where no majority answers.
+            Err(_) => self.records(vec![Subject::Policies]).await?,
+        };
+        let index = self.believed(shown).await?;
         let floor = index.winner(&Subject::Policies).map(Record::version);
         let secrets = secrets.with_terms(&PolicyTerms { tags: new.tags.clone(), floor });
         let terms = TokenTerms {

@@ -87,7 +87,7 @@ pub async fn init(
 ) -> Result<Record, Failure> {
     let addresses: Vec<String> = candidates.iter().map(|candidate| candidate.address.clone()).collect();
     let identity = Identity::of_operator(admin_seed);
-    let endpoint = Endpoint::bind(env, &identity, any_port(&addresses), false)?;
+    let endpoint = Endpoint::bind(env, &identity, any_port(&addresses), false)?.of_person();
     let made = async {
         let mut orchestrators = Vec::new();
         let mut adopted = None;
@@ -256,7 +256,7 @@ impl Operator {
     /// Connects when it is first needed.
     pub fn new(env: &Env, admin_seed: [u8; 32], trust: Trust) -> Result<Self, Failure> {
         let identity = Identity::of_operator(admin_seed);
-        let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?;
+        let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?.of_person();
         let cluster = trust.cluster();
         let link = Link::new(env, endpoint.clone(), trust, Pace::Busy, places::REMEDY);
         Ok(Self { env: env.clone(), signer: Signer::from_seed(&admin_seed), cluster, endpoint, link })

@@ -165,6 +165,7 @@ impl Service for Gate {
         match &incoming.request {
             Request::Hello(_) => self.welcome(&incoming).map(Reply::Welcome),
             Request::Speak(_) => Ok(Reply::Speaks(self.speech())),
+            Request::Refer(_) => Ok(Reply::Referred(None)),
             Request::Adopt(adopt) => self.adopt(&incoming, adopt.clone()).await.map(Reply::Adopted),
             Request::Inspect(_) if self.open.read().is_none() => {
                 let (readiness, why) = self.readiness();

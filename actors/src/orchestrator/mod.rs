@@ -1,6 +1,6 @@
 //! The orchestrator role.
 //!
-//! Before its adoption a node answers `Hello`, `Speak`, `Adopt` and `Inspect` only. Adopted, it opens its parts:
+//! Before its adoption a node answers `Hello`, `Speak`, `Refer`, `Adopt` and `Inspect` only. Adopted, it opens its parts:
 //! records, log, gossip and jobs, and answers with them. A keyset that does not name it any more
 //! closes them for good.
 //!
@@ -18,6 +18,7 @@ mod jobs;
 mod marked;
 mod metrics;
 mod records;
+mod referral;
 mod release_values;
 mod requests;
 mod scrub;
@@ -45,7 +46,7 @@ use crate::{
     },
     identity::Identity,
     metrics::Metrics,
-    net::{Connections, Endpoint, Handshakes, Meter, server},
+    net::{Connections, Endpoint, Handshakes, Meter, Service, server},
     small_file,
     tasks::{Tasks, start_error},
 };
@@ -66,6 +67,8 @@ pub struct Settings {
     pub handshakes: usize,
     /// Where it is reached, if a person says so: `host:port`.
     pub address: Option<String>,
+    /// Where it takes people's commands, if not where it serves all others.
+    pub for_people: Option<Endpoint>,
     /// By which code its operator adopts it. None: one that is drawn with its empty disk.
     pub code: Option<AdoptionCode>,
     /// Where it says what it measures.
@@ -78,6 +81,7 @@ impl Default for Settings {
             levels: Levels::OWN,
             handshakes: limits::HANDSHAKES_MAX,
             address: None,
+            for_people: None,
             code: None,
             metrics: Metrics::default(),
         }
@@ -189,7 +193,13 @@ impl Actor for Orchestrator {
         if state.membership.is_some() {
             state.open_parts(&myself).await?;
         }
-        state.tasks.spawn(server::serve(endpoint, gate, state.connections.clone(), handshakes));
+        let mut public: Arc<dyn Service> = gate.clone();
+        if let Some(private) = state.settings.for_people.clone() {
+            public = Arc::new(referral::Referral { gate: gate.clone(), to: private.address()? });
+            let handshakes = Handshakes::new(state.settings.handshakes);
+            state.tasks.spawn(server::serve(private, gate, state.connections.clone(), handshakes));
+        }
+        state.tasks.spawn(server::serve(endpoint, public, state.connections.clone(), handshakes));
         Ok(state)
     }
 
@@ -244,7 +254,9 @@ impl Actor for Orchestrator {
 
     async fn post_stop(&self, myself: ActorRef<Message>, state: &mut State) -> Result<(), ActorProcessingErr> {
         state.close_parts(&myself).await;
-        state.endpoint.close().await;
+        for endpoint in state.settings.for_people.iter().chain([&state.endpoint]) {
+            endpoint.close().await;
+        }
         Ok(())
     }
 }

@@ -63,7 +63,7 @@ impl Requests {
         self.check_budget(&standing, &incoming.request)?;
         let caller = Caller { standing, incoming: &incoming };
         match incoming.request.clone() {
-            Request::Hello(_) | Request::Adopt(_) | Request::Speak(_) => {
+            Request::Hello(_) | Request::Adopt(_) | Request::Speak(_) | Request::Refer(_) => {
                 Err(Failure::internal("first words are answered at the gate"))
             }
             Request::Redeem(call) => joining::redeem(context, &caller, call).await.map(Reply::Redeemed),

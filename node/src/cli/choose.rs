@@ -22,9 +22,12 @@ pub fn choose<'a, T>(
     name: impl Fn(&T) -> &str,
     id: impl Fn(&T) -> String,
 ) -> Result<&'a T, Trouble> {
-    let by_name: Vec<&T> = items.iter().filter(|item| name(item) == wanted).collect();
-    let begins = |item: &&T| wanted.len() >= DIGITS_MIN && id(item).starts_with(wanted);
-    let found = if by_name.is_empty() { items.iter().filter(begins).collect() } else { by_name };
+    // A client says itself what it is called: that may be another's id.
+    if let Some(one) = items.iter().find(|item| id(item) == wanted) {
+        return Ok(one);
+    }
+    let is_meant = |item: &&T| name(item) == wanted || wanted.len() >= DIGITS_MIN && id(item).starts_with(wanted);
+    let found: Vec<&T> = items.iter().filter(is_meant).collect();
     match found.as_slice() {
         [one] => Ok(one),
         [] => Err(Trouble::not_found(format!("there is no {kind} {wanted:?}")).hint(format!(
@@ -72,16 +75,22 @@ mod tests {
     use super::*;
 
     fn find(wanted: &str) -> Result<&'static str, Trouble> {
-        const ALL: [(&str, &str); 4] =
-            [("ada", "aaaa00000000"), ("bob", "abcd00000000"), ("bob", "abce00000000"), ("abce", "ffff00000000")];
+        const ALL: [(&str, &str); 5] = [
+            ("aaaa00000000", "eeee00000000"),
+            ("ada", "aaaa00000000"),
+            ("bob", "abcd00000000"),
+            ("bob", "abce00000000"),
+            ("abce", "ffff00000000"),
+        ];
         choose(&ALL, wanted, "client", "nuthatch client list", |one| one.0, |one| one.1.into()).map(|one| one.1)
     }
 
     #[test]
-    fn names_come_before_ids_and_doubt_is_refused() {
+    fn no_name_hides_an_id_and_doubt_is_refused() {
         assert_eq!(find("ada").unwrap(), "aaaa00000000");
         assert_eq!(find("abcd").unwrap(), "abcd00000000");
-        assert_eq!(find("abce").unwrap(), "ffff00000000");
+        assert_eq!(find("abce").unwrap_err().code, "invalid");
+        assert_eq!(find("aaaa00000000").unwrap(), "aaaa00000000");
         assert_eq!(find("bob").unwrap_err().code, "invalid");
         assert_eq!(find("abc").unwrap_err().code, "not_found", "too short to mean an id");
         assert_eq!(find("eve").unwrap_err().code, "not_found");

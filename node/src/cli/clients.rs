@@ -214,9 +214,9 @@ pub async fn find(session: &OperatorSession, wanted: &str) -> Result<ClientStatu
 /// The same of these.
 pub fn among<'a>(clients: &'a [ClientStatus], wanted: &str) -> Result<&'a ClientStatus, Trouble> {
     // A name that was given again after a revocation means the machine that is there.
-    let there: Vec<_> =
-        clients.iter().filter(|client| !client.is_ended() && client.enrollment.name == wanted).collect();
-    let among = if there.is_empty() { clients.iter().collect() } else { there };
+    let is_named = |client: &ClientStatus| client.enrollment.name == wanted;
+    let is_there = clients.iter().any(|client| is_named(client) && !client.is_ended());
+    let among: Vec<_> = clients.iter().filter(|client| !(is_there && is_named(client) && client.is_ended())).collect();
     choose::choose(&among, wanted, "client", LIST, |it| &it.enrollment.name, |it| it.enrollment.client.to_string())
         .copied()
 }

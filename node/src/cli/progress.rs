@@ -126,6 +126,7 @@ impl View {
         if problems > 0 {
             text.push_str(&format!(", {}", human::counted(problems, "problem")));
         }
+        text.extend(left(done, bytes_total.or(progress.bytes_expected()), now - self.started));
         match &self.bar {
             Some(bar) => {
                 bar.set_message(if bytes_total.is_some() { text } else { format!("{verb}: {text}") });
@@ -152,10 +153,31 @@ impl View {
     }
 }
 
+/// How much is left and for how long, at the speed so far. Nothing if there is more than was thought.
+fn left(done: u64, total: Option<u64>, took: Duration) -> Option<String> {
+    let bytes = total?.checked_sub(done).filter(|bytes| *bytes > 0 && done > 0 && took >= LINE)?;
+    let ms = took.as_millis() as f64 * bytes as f64 / done as f64;
+    Some(format!("; {} left, about {}", human::bytes(bytes), human::roughly(ms as u64)))
+}
+
 impl Drop for View {
     fn drop(&mut self) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_left_is_told_once_that_is_more_than_a_guess() {
+        let told = |done, total, secs| left(done, total, Duration::from_secs(secs));
+        assert!(told(100, Some(400), 600).unwrap().ends_with("300 B left, about 30 min"));
+        let untold =
+            [told(100, Some(400), 1), told(0, Some(400), 600), told(500, Some(400), 600), told(100, None, 600)];
+        assert_eq!(untold, [None, None, None, None]);
     }
 }

@@ -32,6 +32,8 @@ use crate::cli::{
 
 const DOMAIN: &str = "demo";
 const STEPS: u32 = 8;
+/// After which time a file that was changed is taken to have stopped changing, and a little more.
+const SETTLES: Duration = Duration::from_millis(2200);
 /// Long enough for the longest demo.
 const TOKEN_LASTS: Duration = Duration::from_secs(3600);
 
@@ -53,6 +55,7 @@ pub async fn play(args: &Demo, output: Output, stage: &mut Stage) -> Result<Repo
     let extra = sample::place(&stage.path(""), own.is_none());
     step(if own.is_none() { "making a sample tree" } else { "making a few files to change later, beside yours" });
     player.make(&extra, own.is_none()).await?;
+    let settled = player.env.clock.monotonic() + SETTLES;
 
     step(&match stage.elsewhere() {
         None => "starting three orchestrators and a storage, each a process of its own".into(),
@@ -65,6 +68,7 @@ pub async fn play(args: &Demo, output: Output, stage: &mut Stage) -> Result<Repo
 
     step("enrolling a client with a token that is good once");
     client::enroll(&player.env, &token, "demo-client").await?;
+    player.env.clock.sleep(settled.saturating_sub(player.env.clock.monotonic())).await;
 
     step("backing up; in the middle, killing the orchestrator that the client uses");
     let (client, first, loss) = player.first_backup(&sources, stage).await?;

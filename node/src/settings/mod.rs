@@ -59,6 +59,8 @@ pub struct Settings {
     pub client_refresh: Duration,
     /// Whether it follows its schedule, and orders.
     pub client_schedule: bool,
+    /// Where an orchestrator takes people's commands, UDP; if not at `listen`.
+    pub admin_listen: Option<SocketAddr>,
     /// Where metrics are served, TCP.
     pub metrics_listen: Option<SocketAddr>,
     /// What is logged: a level, or `tracing` directives.
@@ -98,6 +100,7 @@ struct File {
     roles: Vec<RoleName>,
     listen: Option<SocketAddr>,
     address: Option<String>,
+    admin_listen: Option<SocketAddr>,
     metrics_listen: Option<SocketAddr>,
     storage: Option<StorageFile>,
     #[serde(default)]
@@ -181,6 +184,7 @@ impl Settings {
             storage,
             client_refresh,
             client_schedule: file.client.schedule.unwrap_or(true),
+            admin_listen: file.admin_listen,
             metrics_listen: file.metrics_listen,
             address: file.address,
             data_dir: file.data_dir,
@@ -241,6 +245,7 @@ mod tests {
             "address",
             "refresh",
             "schedule",
+            "admin_listen",
             "metrics_listen",
             "dir",
             "bucket",

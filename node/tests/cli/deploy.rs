@@ -80,3 +80,26 @@ fn completions_and_manual_pages_know_every_command() {
     assert!(page.contains(".TH") && page.contains("orchestrator"), "{page}");
     assert_eq!(done["pages"], std::fs::read_dir(&pages).unwrap().count());
 }
+
+/// Where dpkg is installed. `.ci/run` installs it, too.
+#[test]
+fn the_package_has_the_program_and_the_configuration_that_its_units_name() {
+    if Command::new("dpkg").arg("--version").output().is_err() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let mut make = Command::new(deploy().join("package"));
+    let made = run(make.arg(env!("CARGO_BIN_EXE_nuthatch")).arg(dir.path()).env("COMPRESSION", "none"));
+    assert_eq!(made.code, 0, "{made:?}");
+    let root = dir.path().join("root");
+    let unpacked = run(Command::new("dpkg-deb").args(["--extract", made.stdout.trim()]).arg(&root));
+    assert_eq!(unpacked.code, 0, "{unpacked:?}");
+    let unit = std::fs::read_to_string(root.join("usr/lib/systemd/system/nuthatch-orchestrator.service")).unwrap();
+    let words: Vec<&str> = value(&unit, "ExecStart").unwrap().split(' ').collect();
+    let [program, config] = [words[0], words[words.len() - 1]].map(|path| root.join(&path[1..]));
+    assert!(run(Command::new(&program).arg("--version")).stdout.contains(env!("CARGO_PKG_VERSION")));
+    Settings::load(&config).unwrap();
+    for path in ["usr/share/man/man1/nuthatch-policy-set.1.gz", "usr/share/bash-completion/completions/nuthatch"] {
+        assert!(root.join(path).exists(), "{path}");
+    }
+}

@@ -2,7 +2,10 @@
 
 use serde_json::json;
 
-use super::{fleet::Fleet, resident::eventually};
+use super::{
+    fleet::{Fleet, Node, put, stay},
+    resident::eventually,
+};
 
 /// Makes a directory with a key for somebody.
 pub fn key_of(fleet: &Fleet, name: &str) -> String {
@@ -49,4 +52,30 @@ fn each_role_may_what_it_says_and_sees_no_secret() {
     eventually(|| fleet.admin("viewer", &["client", "list"]), |done| done.code != 0).fails(1, "denied", &["expired"]);
     fleet.operator(&["person", "remove", "operator"]).well();
     fleet.admin("operator", &["client", "list"]).fails(1, "denied", &["not known"]);
+}
+
+#[test]
+fn people_are_served_at_an_address_of_their_own_and_clients_where_they_were() {
+    let mut fleet = Fleet::waiting();
+    let config = fleet.path("orchestrator.toml");
+    stay(&config, &fleet.orchestrator.said[0]);
+    let public = std::fs::read_to_string(&config).unwrap();
+    let restart = |fleet: &mut Fleet, admin_listen: &str| {
+        fleet.orchestrator.kill();
+        put(&config, &format!("{public}admin_listen = {admin_listen:?}\n"));
+        fleet.orchestrator = Node::start(&config, &["listening on ", "code "]);
+    };
+    restart(&mut fleet, "0.0.0.0:0");
+    fleet.init(&fleet.orchestrator.said[1]).well();
+    fleet.add_storage("main", &[]).well();
+    fleet.operator(&["domain", "create", "laptops", "--storage", "main"]).well();
+    let mut fleet = fleet.with_source(&[]);
+    fleet.enroll("a", &fleet.token(&[])).well();
+
+    // The operator's socket is of the other kind, and so as good as behind a firewall.
+    if std::net::UdpSocket::bind("[::1]:0").is_ok() {
+        restart(&mut fleet, "[::1]:0");
+        fleet.client("a", &["snapshot", "create"]).well();
+        fleet.operator(&["client", "list"]).fails(1, "retry", &["takes people's commands"]);
+    }
 }

@@ -68,7 +68,7 @@ fn a_machine_backs_up_what_its_layers_come_to_as_the_centre_explains_it() {
     assert!(made.stderr.contains("largest_file is \"none\"; the policy says \"4kB\""), "{made:?}");
     assert_eq!(fleet.stored("a"), ["a.tmp", "big", "deep/cache/old/f", "films/big", "keep.tmp"]);
     fleet.client("a", &["snapshot", "create", &source, "--exclude", "!note"]).well();
-    assert_eq!(fleet.stored("a"), ["films/big", "note"]);
+    assert_eq!(fleet.stored("a"), ["films/big", "keep.tmp", "note"]);
 }
 
 #[test]

@@ -85,8 +85,11 @@ fn a_run_that_fails_says_why_and_its_actions_are_undone_whatever_ends_it() {
     last_are(&["hold"]);
     resident.kill();
     fleet.set("cluster", &["before=", &format!("sources+={}", fleet.file("unmounted"))]);
+    fleet.client("a", &["schedule", "pause"]).well();
     let count = fleet.acted().len();
     let _resident = fleet.resident("a");
+    last_are(&["hold", "close failed"]);
+    fleet.client("a", &["schedule", "resume"]).well();
     let missing = fleet.shown_once("a", |shown| shown["concerns"][0]["text"].as_str().unwrap().contains("source"));
     assert_eq!(fleet.acted()[count..count + 2], ["close failed", "close stored"]);
     assert!(missing["health"] == "failing" && number(&missing, "snapshots") > 0, "the rest is backed up: {missing}");
@@ -97,6 +100,13 @@ fn a_run_that_fails_says_why_and_its_actions_are_undone_whatever_ends_it() {
     fleet.shown_once("a", |shown| shown["health"] == "good");
     fleet.client("a", &["restore", "latest", &fleet.file("back")]).well();
     fleet.assert_restored("volume", "back");
+
+    // Unless a user could have root read something else by it.
+    if rustix::process::geteuid().is_root() {
+        std::os::unix::fs::lchown(fleet.path("unmounted"), Some(1000), None).unwrap();
+        let refused = fleet.client("a", &["snapshot", "create", "--wait"]);
+        assert!(refused.code == 1 && refused.stdout.contains("is a link that is not root's"), "{refused:?}");
+    }
 }
 
 #[test]

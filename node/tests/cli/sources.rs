@@ -144,5 +144,5 @@ fn streams_are_backed_up_if_they_end_well() {
     output_of("printf half; exit 7").fails(1, "invalid", &["exit status: 7"]);
     assert_eq!(count(), before, "half of an output is no snapshot");
     fleet.client("c", &["snapshot", "create", "--stdin", "--stdin-filename", "a/b"]).fails(2, "usage", &["a/b"]);
-    fleet.client("c", &["snapshot", "create"]).fails(2, "usage", &["PATH"]);
+    fleet.client("c", &["snapshot", "create", "--stdin-from-command"]).fails(2, "usage", &["PATH"]);
 }

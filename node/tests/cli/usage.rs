@@ -8,7 +8,7 @@ fn wrong_usage_ends_with_2() {
         &["snapshoot"][..],
         &[],
         &["restore", "latest"],
-        &["snapshot", "create"],
+        &["snapshot", "create", "--stdin-from-command"],
         &["token", "create", "--domain", "d", "--expires", "10"],
     ] {
         let done = run(nuthatch().args(args));

@@ -97,4 +97,6 @@ impl Cause {
     pub const METERED: Self = Self(14);
     /// Another backup of it is under way.
     pub const BUSY: Self = Self(15);
+    /// It did not get on, and was given up.
+    pub const STALLED: Self = Self(16);
 }

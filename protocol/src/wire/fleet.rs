@@ -104,6 +104,10 @@ pub struct TestAlert {
     pub target: String,
 }
 
+/// Asks where else the callee takes people's commands, if it does not here.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refer {}
+
 /// Whether a client is protected, as an orchestrator judges it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {

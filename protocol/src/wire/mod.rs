@@ -237,6 +237,8 @@ calls! {
     ListAlerts => Alerts(Page<Alert>),
     /// Tells a target of something that is no alert. From an admin or an operator.
     TestAlert => Tested(()),
+    /// Where else people's commands are taken. From anyone.
+    Refer => Referred(Option<String>),
 }
 
 /// One page of a list. The next page is asked for with what is last on this one.

@@ -139,7 +139,7 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
     let is_owner = matches!(standing, Person(Role::Owner(_)));
     let (allowed, whom) = match request {
         // `Adopt` is proved by what is in it, not by who calls.
-        Request::Hello(_) | Request::Adopt(_) | Request::Speak(_) => (true, "anyone"),
+        Request::Hello(_) | Request::Adopt(_) | Request::Speak(_) | Request::Refer(_) => (true, "anyone"),
         // A client that lost the answer asks again.
         Request::Redeem(_) => (matches!(standing, Stranger | Client(_)), "clients that join"),
         Request::FindClient(_) | Request::Succeed(_) => {

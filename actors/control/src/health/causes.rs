@@ -17,7 +17,7 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
         }
         Cause::DAMAGED => (
             "something that is stored is damaged or missing",
-            "`nuthatch order back-up client:CLIENT` stores it again; `nuthatch verify` on the machine names the files.",
+            "`nuthatch order back-up client:CLIENT` stores it again, and `nuthatch order verify client:CLIENT` looks once more.",
         ),
         Cause::SOURCE_MISSING => (
             "a source that the policy names is not there",
@@ -36,6 +36,9 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
         Cause::BATTERY => ("the machine runs on its battery", "Plug it in, or change `on_battery`."),
         Cause::METERED => ("its network is metered", "Connect it to another one, or change `on_metered`."),
         Cause::BUSY => ("another backup of the machine is under way", "Wait for that."),
+        Cause::STALLED => {
+            ("it did not get on for hours", "Look on the machine for a mount that hangs, and leave that out.")
+        }
         _ => ("something went wrong on the machine", DIAGNOSE),
     }
 }

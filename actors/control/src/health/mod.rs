@@ -1,7 +1,7 @@
 //! Who is protected: judged here and nowhere else, so that command line, metrics and alerts say the same.
 //!
 //! Invariant: whether a client is late follows from the ledger and its policy alone. What it reports can add a concern
-//! or a reason, and takes none away; and a failure that it has reported is over with its next snapshot.
+//! or a reason, and takes none away; and a failure that it has reported is over with the next snapshot that shows so.
 
 mod causes;
 #[cfg(test)]
@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use probe::Plant;
 use protocol::{
-    decided::{ClientReport, Concern, Enrollment, Severity},
+    decided::{Cause, ClientReport, Concern, Enrollment, Severity},
     ids::Hash,
     time::UnixMillis,
     wire::Health,
@@ -65,8 +65,10 @@ struct Case<'a> {
     protection: Protection,
     /// What it has said last.
     report: Option<&'a ClientReport>,
-    /// Whether it has made a snapshot since it told of its last backup.
+    /// Whether it has made a snapshot since it told of its last backup, and that shows that what it told is over.
     has_recovered: bool,
+    /// Since when its backups by policy fail.
+    failing: Option<UnixMillis>,
     joined: UnixMillis,
     is_at_work: bool,
     now: UnixMillis,
@@ -93,8 +95,10 @@ impl Judge {
             terms: &terms,
             protection,
             report: reported.map(|reported| &reported.report),
-            has_recovered: reported
-                .is_some_and(|it| ledger.snapshot_newest(client).map(|newest| newest.id) != it.newest),
+            has_recovered: reported.is_some_and(|it| {
+                ledger.snapshot_newest(client).map(|newest| newest.id) != it.newest && !is_of_policy(&it.report)
+            }),
+            failing: reported.and_then(|it| it.failing).map(|since| ledger.corrected(since)),
             joined: ledger.corrected(enrollment.at),
             is_at_work: ledger.leases(client).next().is_some(),
             now,
@@ -158,6 +162,12 @@ impl Judge {
             self.0.clear();
         }
     }
+}
+
+/// Whether a client that goes on trying has failed for something that a snapshot of other paths says nothing of.
+fn is_of_policy(report: &ClientReport) -> bool {
+    let own = [Cause::SOURCE_MISSING, Cause::FILE_ERRORS, Cause::BEFORE, Cause::AFTER, Cause::STALLED];
+    report.next_run.is_some() && report.backup.and_then(|run| run.failed).is_some_and(|cause| own.contains(&cause))
 }
 
 /// One word for how a client is.
@@ -241,7 +251,11 @@ impl Case<'_> {
         if let Some(run) = report.backup.filter(|_| !self.has_recovered) {
             match run.failed.map(words) {
                 Some((why, advice)) => {
-                    add("failing", Severity::Warning, format!("Its last backup failed: {why}."), advice)
+                    // Snapshots of the rest keep it from being late.
+                    let limit = self.failing.zip(self.terms.overdue).map(|(since, it)| since.plus_secs(it.as_secs()));
+                    let is_overdue = limit.is_some_and(|limit| limit < self.now);
+                    let severity = if is_overdue { Severity::Critical } else { Severity::Warning };
+                    add("failing", severity, format!("Its last backup failed: {why}."), advice)
                 }
                 None if run.problems > 0 && self.terms.values.file_errors != FileErrors::Ignore => {
                     let text =

@@ -118,3 +118,16 @@ fn versions_that_are_too_old_or_not_wanted_are_named() {
         assert_eq!(world.kinds(1), told);
     }
 }
+
+#[test]
+fn a_dump_that_fails_each_night_is_not_made_good_by_snapshots_of_something_else() {
+    let mut world = World::new(&[]);
+    for (hour, severity) in [(1, Severity::Warning), (25, Severity::Warning), (49, Severity::Critical)] {
+        world.tell(hour, ClientReport { next_run: Some(UnixMillis(1)), ..ran(hour, Some(Cause::BEFORE), 0) });
+        world.back_up(hour + 1, true);
+        let failing = world.health(hour + 1).unwrap().concerns.into_iter().find(|concern| concern.kind == "failing");
+        assert_eq!(failing.map(|concern| concern.severity), Some(severity));
+    }
+    world.tell(51, ran(51, None, 0));
+    assert_eq!(world.kinds(51), "");
+}

@@ -55,7 +55,7 @@ impl Ledger {
     }
 
     /// Whether an admin of the keyset in force has this key.
-    pub(super) fn is_admin(&self, key: &PublicKey) -> bool {
+    pub(crate) fn is_admin(&self, key: &PublicKey) -> bool {
         self.keyset.as_ref().is_some_and(|admitted| admitted.is_admin(key))
     }
 

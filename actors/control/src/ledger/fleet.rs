@@ -12,7 +12,7 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, Hash, OrderId, SnapshotId},
     limits,
-    record::{Order, Payload, Record, SignedRecord, Version},
+    record::{Order, Payload, Record, SignedRecord, Task, Version},
     time::UnixMillis,
     wire::Amendment,
 };
@@ -53,6 +53,8 @@ pub struct Reported {
     pub at: UnixMillis,
     /// Its newest complete snapshot when it first told of its last backup.
     pub newest: Option<SnapshotId>,
+    /// Since when its backups by policy have failed, by decided time.
+    pub failing: Option<UnixMillis>,
     /// What.
     pub report: ClientReport,
 }
@@ -98,7 +100,12 @@ impl Ledger {
         let (at, newest) = (self.decided(), self.snapshot_newest(client).map(|newest| newest.id));
         let reported = &mut self.holder(client)?.reported;
         let same = reported.as_ref().filter(|known| known.report.backup == report.backup);
-        *reported = Some(Reported { at, newest: same.map_or(newest, |known| known.newest), report: report.clone() });
+        let failing = report
+            .backup
+            .and_then(|run| run.failed)
+            .map(|_| reported.as_ref().and_then(|known| known.failing).unwrap_or(at));
+        *reported =
+            Some(Reported { at, newest: same.map_or(newest, |known| known.newest), failing, report: report.clone() });
         Ok(())
     }
 
@@ -126,23 +133,20 @@ impl Ledger {
             return if known.record == *signed { Ok(()) } else { Err(Failure::invalid("another order has this id")) };
         }
         let is_in_time = order.given.0.abs_diff(now.0) <= limits::CLOCKS_APART_MS_MAX;
-        if !is_in_time || order.expires > order.given.plus_secs(limits::ORDER_SECS_MAX) {
-            return Err(Failure::invalid("an order waits for 30 days at most, and its author's clock has to be right"));
+        let last = if let Task::Pause(until) = order.task { until.max(order.expires) } else { order.expires };
+        if !is_in_time || last > order.given.plus_secs(limits::ORDER_SECS_MAX) {
+            return Err(Failure::invalid(
+                "an order waits, and a pause lasts, for 30 days at most; and its author's clock has to be right",
+            ));
         }
-        let orders = &mut self.fleet.orders;
+        let (is_admin, orders) = (self.is_admin(record.author()), &mut self.fleet.orders);
         let shown = if orders.len() < limits::ORDERS_MAX { ORDER_SHOWN_SECS } else { 0 };
         orders.retain(|_, kept| kept.order.expires.plus_secs(shown) > now);
-        let is_waiting =
-            |kept: &&Arc<KeptOrder>| kept.order.expires > now && kept.record.head.author == *record.author();
-        // Who owns one machine must not take everybody's room.
-        let own = if self.keyset.as_ref().is_some_and(|keyset| keyset.is_admin(record.author())) {
-            0
-        } else {
-            orders.values().filter(is_waiting).count()
-        };
-        if orders.len() >= limits::ORDERS_MAX || own >= limits::ANSWERS_MAX {
+        // Who owns one machine must not take everybody's room, nor have the log decide in a loop.
+        let own = orders.values().filter(|kept| !is_admin && kept.record.head.author == *record.author()).count();
+        if orders.len() >= limits::ORDERS_MAX || own >= limits::ORDERS_OF_ONE_MAX {
             return Err(Failure::denied(
-                "too many orders have not expired yet: give them a shorter time with --expires",
+                "there are too many orders: each counts until a week after it has expired, so give them less time with --expires",
             ));
         }
         let at = self.time.decided();
@@ -164,7 +168,13 @@ impl Ledger {
                 let new =
                     Alert { condition: condition.clone(), entry: index, since: now, over: None, told: Vec::new() };
                 match alerts.get_mut(&key) {
-                    Some(open) if open.over.is_none() => Arc::make_mut(open).condition = new.condition,
+                    Some(open) if open.over.is_none() => {
+                        let open = Arc::make_mut(open);
+                        if new.condition.concern.severity > open.condition.concern.severity {
+                            open.told.clear();
+                        }
+                        open.condition = new.condition;
+                    }
                     known if known.is_some() || has_room => _ = alerts.insert(key, Arc::new(new)),
                     _ => {}
                 }

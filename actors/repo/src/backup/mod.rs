@@ -174,6 +174,7 @@ async fn run(
     check(&context, &job, checkpoint.is_some()).await?;
     let index = Arc::new(Index::new(context.clone(), Segments::of_view(&job.lease.view)));
     let parent = Parent::load(&context, &job, &index, checkpoint.as_ref().and_then(Checkpoint::commit)).await?;
+    progress.expect(parent.bytes);
     let needed = checkpoint.as_ref().map_or(&[][..], |checkpoint| checkpoint.left(&job.lease));
     let recovered = recover::recover(&context, &job, needed, &index).await?;
     if recovered.segments.len() >= limits::SEGMENTS_WIND_UP {
@@ -342,6 +343,8 @@ struct Parent {
     roots: Vec<Directory>,
     /// Where the newest snapshot's file systems were.
     volumes: Vec<Blob>,
+    /// Bytes of the files of the complete one.
+    bytes: u64,
     /// The newest commit that is built upon.
     newest: Option<ObjectName>,
     /// Chunks that were lost since: what needs them is read, and stored, again.
@@ -378,6 +381,9 @@ impl Parent {
                     all.newest.get_or_insert(parent.object);
                     if all.roots.is_empty() {
                         all.volumes.clone_from(&snapshot.manifest.volumes);
+                    }
+                    if snapshot.commit.complete {
+                        all.bytes = snapshot.manifest.stats.bytes_source;
                     }
                     all.roots.push(snapshot.manifest.directory());
                 }

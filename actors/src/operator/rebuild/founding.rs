@@ -50,7 +50,7 @@ impl Remains {
     ) -> Result<Rebuilt, Failure> {
         let addresses: Vec<String> = candidates.iter().map(|candidate| candidate.address.clone()).collect();
         let identity = Identity::of_operator(admin_seed);
-        let endpoint = Endpoint::bind(env, &identity, any_port(&addresses), false)?;
+        let endpoint = Endpoint::bind(env, &identity, any_port(&addresses), false)?.of_person();
         let founded = self.adopt(env, &endpoint, candidates, root, (identity.key(), admin_name), known).await;
         endpoint.close().await;
         let trust = Trust { later_root: self.keyset.1.later_root(), ..Trust::new(known.root, founded?, addresses) };
@@ -251,7 +251,7 @@ fn fitting(rest: &[Item], most: usize) -> &[Item] {
 /// one is left, nothing is lost.
 pub async fn survivor(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<Option<String>, Failure> {
     let identity = Identity::of_operator(admin_seed);
-    let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?;
+    let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?.of_person();
     let looks = trust.addresses.iter().map(|address| async {
         let peer = endpoint.dial(address, None, Pace::Busy, PATIENCE).await.ok()?;
         let at_work = match peer.call(wire::Inspect {}, PATIENCE).await {

@@ -1,8 +1,13 @@
-use control::RecordSet;
+use control::{RecordSet, policy::Change};
 use protocol::{
     crypto::sign::Signer,
-    ids::{ClientId, ClusterId, DomainId, RepositoryId},
-    record::{Admin, Chunker, Codec, Domain, Keyset, Payload, Record, Revocation, Storage, Trust, Version},
+    decided::ClientKeys,
+    format::kit::KitKeys,
+    ids::{ClientId, ClusterId, DomainId, RepositoryId, TokenId},
+    record::{
+        Admin, Chunker, Codec, Domain, Keyset, Layer, Payload, Policy, PolicyIndex, Record, Revocation, Selector,
+        Storage, Trust, Version,
+    },
 };
 
 use super::*;
@@ -115,4 +120,42 @@ fn a_domain_that_is_not_here_yet_is_waited_for_and_one_for_which_nobody_waits_is
     drop(waits);
     configurations.update(&set);
     assert!(configurations.domains.lock().unwrap().is_empty());
+}
+
+#[test]
+fn a_client_follows_no_policy_of_an_orchestrator_and_can_read_while_one_is_withheld() {
+    let (trust, cluster) =
+        (crate::client::Trust::new(root().public(), 1, Vec::new()), ClusterId::of_root(&root().public()));
+    let (key, node) = (admin().public(), Signer::from_seed(&[3; 32]));
+    let keys = ClientKeys { tls: key, commit: key, sealing: admin().sealing().public() };
+    let enrollment = Enrollment {
+        client: ClientId([1; 16]),
+        kit: KitKeys { signing: key, opening: keys.sealing },
+        keys,
+        authority: 1,
+        name: "a".into(),
+        token: TokenId([1; 32]),
+        domain: OURS,
+        tags: Vec::new(),
+        at: UnixMillis(1),
+        former: None,
+        more: Default::default(),
+    };
+    let mut layer = Layer::default();
+    Change::apply_all(&[Change::parse("before+=wipe").unwrap()], &mut layer, None, None);
+    let policy = Policy { salt: [0; 16], layer, more: Default::default() };
+    let index = PolicyIndex { number: 1, policies: [(Selector::Cluster, policy.hash())].into(), ..Default::default() };
+    // The actions that it would run; none at all, if it only reads.
+    let actions = |index_by: &Signer, policy_by: &Signer| {
+        let own = [(index_by, Payload::Policies(index.clone())), (policy_by, Payload::Policy(policy.clone()))];
+        let mut told = configuration(&OURS, &records()).unwrap();
+        told.extend(own.map(|(by, payload)| Record::sign(by, cluster, Version::first(1), payload).signed().clone()));
+        let read = crate::client::Configuration::of_client(told, &trust, &enrollment, UnixMillis(2)).unwrap();
+        read.lacks.is_none().then(|| read.followed.layers.resolve().values().before.len())
+    };
+    assert_eq!(
+        [actions(&admin(), &admin()), actions(&node, &admin()), actions(&node, &node)],
+        [Some(1), Some(0), Some(0)]
+    );
+    assert_eq!(actions(&admin(), &node), None);
 }

@@ -35,6 +35,8 @@ const DOWN: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE_FIRST: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// Tags that one alert names.
+const TAGS_MAX: usize = 16;
 /// Alerts in one message: a fleet that fails as one is a few messages.
 const NOTICE_MAX: usize = 1000;
 
@@ -139,8 +141,8 @@ impl Watch {
                     after = Some(enrollment.client);
                     let Some((health, terms)) = self.judge.health(&records, &ledger, enrollment, now) else { continue };
                     let conditions = health.concerns.into_iter().map(|concern| {
-                        let (tags, notify) = (health.tags.iter(), terms.values.notify.iter());
-                        let (tags, notify) = (tags.take(16).cloned().collect(), notify.take(16).cloned().collect());
+                        let tags = health.tags.iter().take(TAGS_MAX).cloned().collect();
+                        let notify = alerts::notified(&records, &terms.values.notify);
                         Condition { client: after, about: enrollment.name.clone(), tags, notify, concern }
                     });
                     let is_heard =
@@ -207,8 +209,13 @@ impl Watch {
         let targets: Vec<(Target, Channel)> =
             self.context.records.set().read().targets().map(|(it, to)| (it.clone(), to.clone())).collect();
         self.rests.retain(|name, _| targets.iter().any(|(target, _)| target.name == *name));
+        // No heartbeat while alerts have not got through for minutes: it is the one way left to say so.
+        let is_beat = |channel: &Channel| matches!(channel, Channel::Heartbeat { .. });
+        let is_deaf = |target: &Target| self.rests.get(&target.name).is_some_and(|rest| rest.1 == PAUSE_MAX);
+        let is_well = !targets.iter().any(|(target, channel)| !is_beat(channel) && is_deaf(target));
         let due: Vec<_> = targets
             .iter()
+            .filter(|(_, channel)| is_well || !is_beat(channel))
             .filter(|(target, _)| self.rests.get(&target.name).is_none_or(|rest| rest.0 <= now))
             .collect();
         let told = join_all(due.iter().map(|(target, channel)| self.tell(target, channel))).await;
@@ -240,7 +247,8 @@ impl Watch {
         if probe::planted(Plant::AlertNotedFirst) {
             self.decide(&changes).await.map_err(|failure| failure.message)?;
         }
-        let id = format!("{:.32}", Hash::of(&protocol::codec::encode(&changes)).to_string());
+        let severities: Vec<Severity> = owed.iter().map(|alert| alert.condition.concern.severity).collect();
+        let id = format!("{:.32}", Hash::of(&protocol::codec::encode(&(&changes, severities))).to_string());
         let notice = Notice { id, cluster: self.cluster(), alerts: owed };
         let sent = tokio::time::timeout(PATIENCE, self.context.env.notifier.send(channel, &notice)).await;
         sent.map_err(|_| "it did not answer in time")??;

@@ -4,7 +4,12 @@
 
 use std::time::Duration;
 
-use protocol::{failure::Failure, ids::ClientId, record::SignedRecord, wire};
+use protocol::{
+    failure::Failure,
+    ids::ClientId,
+    record::{SignedRecord, Subject},
+    wire,
+};
 
 use crate::orchestrator::{
     configurations,
@@ -20,13 +25,14 @@ pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRec
     let client = caller.reads_as()?;
     let domain = domain_of(context, &client)?;
     let mut told = configurations::configuration(&domain, &context.records.set().read()).ok_or_else(not_here_yet)?;
-    if caller.standing.client().is_some() {
-        told.extend(of_member(context, &client)?);
-    } else {
-        let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
-        let storages =
-            configurations::storages(&domain, &records, &ledger).filter_map(|subject| records.winner(&subject));
-        told.extend(storages.map(|record| record.signed().clone()));
+    match caller.standing.client().map(|_| of_member(context, &client)) {
+        Some(Ok(own)) => told.extend(own),
+        // By the index a client sees that a policy is lacking, and can restore all the same.
+        other => {
+            let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+            let subjects = configurations::storages(&domain, &records, &ledger).chain(other.map(|_| Subject::Policies));
+            told.extend(subjects.filter_map(|subject| records.winner(&subject)).map(|record| record.signed().clone()));
+        }
     }
     Ok(told)
 }

@@ -9,7 +9,7 @@ use actors::{
 use control::policy::{self, Change, Layers, Policies};
 use protocol::{
     failure::{Code, Failure},
-    record::{Layer, Selector, Storage, Value as Given},
+    record::{Layer, Selector, Value as Given},
 };
 use repo::Rules;
 use serde_json::{Value, json};
@@ -32,7 +32,13 @@ pub struct Amendment<'a> {
     args: &'a AmendArgs,
     /// Whom policies are for.
     pub names: Names<'a>,
-    storages: Vec<Storage>,
+    known: Known,
+}
+
+/// The names that policies can refer to.
+struct Known {
+    storages: Vec<String>,
+    targets: Vec<String>,
 }
 
 impl<'a> Amendment<'a> {
@@ -41,7 +47,9 @@ impl<'a> Amendment<'a> {
         if !args.dry_run {
             session.operator.policy_base().await.map_err(repeat)?;
         }
-        Ok(Self { session, args, names: Names::new(session), storages: storages(session).await? })
+        let storages = storages(session).await?.into_iter().map(|storage| storage.name).collect();
+        let targets = session.operator.targets().await?.into_iter().map(|target| target.name).collect();
+        Ok(Self { session, args, names: Names::new(session), known: Known { storages, targets } })
     }
 
     /// Changes one policy.
@@ -67,15 +75,15 @@ impl<'a> Amendment<'a> {
         change: impl Fn(&Policies) -> Result<Policies, Failure> + Sync,
         output: Output,
     ) -> Result<(), Trouble> {
-        let storages = &self.storages;
+        let known = &self.known;
         let mut checked =
-            |before: &Policies| change(before).and_then(|after| check(before, &after, storages).map(|()| after));
+            |before: &Policies| change(before).and_then(|after| check(before, &after, known).map(|()| after));
         self.make(Revision::Of(&mut checked), output).await
     }
 
     /// Puts these in the place of all that there are, or were.
     pub async fn replace(&self, policies: Policies, output: Output) -> Result<(), Trouble> {
-        check(&self.session.operator.policies().await.unwrap_or_default().1, &policies, &self.storages)?;
+        check(&self.session.operator.policies().await.unwrap_or_default().1, &policies, &self.known)?;
         self.make(Revision::All(policies), output).await
     }
 
@@ -113,17 +121,26 @@ impl<'a> Amendment<'a> {
 }
 
 /// Refuses what clients could not follow.
-fn check(before: &Policies, after: &Policies, storages: &[Storage]) -> Result<(), Failure> {
+fn check(before: &Policies, after: &Policies, known: &Known) -> Result<(), Failure> {
     for (selector, layer) in after.iter().filter(|(selector, layer)| before.get(selector) != Some(layer)) {
         policy::check(selector, layer, before.get(selector)).map_err(Failure::invalid)?;
         let layers = Layers { layers: vec![(selector.clone(), layer.clone())], ..Layers::default() };
         Rules { places: places(&layers, |resolved| resolved), ..Rules::default() }.check()?;
         if let Some(Given::One(name)) = layer.settings.get("storage").map(|setting| &setting.value)
             && name != "default"
-            && storages.iter().all(|storage| storage.name != *name)
+            && !known.storages.contains(name)
         {
             return Err(Failure::not_found(format!(
                 "there is no storage {name:?}: `nuthatch storage list` shows them"
+            )));
+        }
+        let notify = layer.settings.get("notify");
+        if let Some(Given::List { add, .. }) = notify.map(|setting| &setting.value)
+            && notify != before.get(selector).and_then(|layer| layer.settings.get("notify"))
+            && let Some(name) = add.iter().find(|name| *name != "*" && !known.targets.contains(name))
+        {
+            return Err(Failure::not_found(format!(
+                "there is no target {name:?}: `nuthatch alert targets` shows them"
             )));
         }
     }

@@ -140,7 +140,13 @@ async fn history(session: &Session, output: Output) -> Result<(), Trouble> {
 
 /// The policies of a number.
 async fn numbered(session: &Session, number: u64) -> Result<Policies, Trouble> {
+    let (_, keyset) = session.operator.keyset().await?;
     match session.operator.amendments().await?.iter().rfind(|(_, index)| index.number == number) {
+        // Or an orchestrator could make up what an admin is about to sign.
+        Some((amendment, _)) if keyset.admins.iter().all(|admin| admin.key != amendment.index.head.author) => Err(
+            Trouble::invalid(format!("who has signed the policies of number {number} is no admin, or none any more"))
+                .hint("Say what they are to be with `nuthatch policy set` or `nuthatch policy apply`."),
+        ),
         Some((_, index)) => Ok(session.operator.policies_of(index).await?),
         None if number == 0 => Ok(Policies::new()),
         None => Err(Trouble::not_found(format!("the policies of number {number} are not remembered"))

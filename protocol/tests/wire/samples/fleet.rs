@@ -141,6 +141,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         (wire::ListOrders { only: Some(ORDER), after: None }.into(), Reply::Orders(page(status))),
         (wire::ListAlerts { after: Some(KEY) }.into(), Reply::Alerts(page(alert))),
         (wire::TestAlert { target: "ops".into() }.into(), Reply::Tested(())),
+        (wire::Refer {}.into(), Reply::Referred(Some("10.0.0.1:7301".into()))),
     ]
 }
 

@@ -142,6 +142,7 @@ fn table() -> Vec<(Request, &'static str)> {
         (ListOrders { only: None, after: None }.into(), "AVUW"),
         (ListAlerts { after: None }.into(), "AVU"),
         (TestAlert { target: "ops".into() }.into(), "AU"),
+        (Refer {}.into(), "OCGASVUW"),
     ]
 }
 

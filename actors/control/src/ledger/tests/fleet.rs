@@ -71,6 +71,6 @@ fn who_owns_a_machine_gives_orders_to_that_alone_and_not_without_end() {
         decide(&mut ledger, Command::Order { order: order.signed().clone(), person }).is_ok()
     };
     assert_eq!([order(80, ADMINS[0], 0, 1), order(81, ADMINS[0], 0, 0), order(80, 80, 0, 0)], [false; 3]);
-    assert_eq!((0..100).filter(|id| order(80, ADMINS[0], *id, 0)).count(), limits::ANSWERS_MAX);
+    assert_eq!((0..199).filter(|id| order(80, ADMINS[0], *id, 0)).count(), limits::ORDERS_OF_ONE_MAX);
     assert_eq!([order(ADMINS[0], 80, 0, 1), order(ADMINS[0], 80, 200, 1)], [false, true]);
 }

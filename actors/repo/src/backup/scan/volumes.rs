@@ -54,6 +54,12 @@ impl Volumes {
         Some(number)
     }
 
+    /// Whether one was at this directory in the snapshot before, and has not been met.
+    pub fn is_gone(&self, directory: &Path) -> bool {
+        let place = directory.as_os_str().as_encoded_bytes();
+        (0..).zip(&self.places).any(|(number, was)| was.0 == place && !self.met.contains(&number))
+    }
+
     /// Where they are. What a whole backup has not met is gone.
     pub fn places(&self, is_whole: bool) -> Vec<Blob> {
         let is_there = |number: &u32| !is_whole || self.met.contains(number);

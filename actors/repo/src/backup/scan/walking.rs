@@ -303,12 +303,20 @@ impl Scanner {
             Ok(names) => names,
         };
         // Told until there is something again: to a machine that backs up by itself, nobody listens each time.
-        let unsettled = is_source && names.is_empty() && before.iter().any(had_names);
+        let (attributes, flags) = (self.attributes_at(&path, &metadata), directory.flags());
+        let unsettled = names.is_empty()
+            && before.iter().any(had_names)
+            && (is_source
+                || self.volumes.is_gone(&path)
+                || before.iter().any(|was| was.unsettled && was.attributes.ctime == attributes.ctime));
         if unsettled && is_listed {
-            self.problem(&path, "it is empty, and was not: is its disk mounted? If it is to be empty, leave it out");
+            let remedy = if is_source { "leave it out" } else { "touch it" };
+            self.problem(
+                &path,
+                format!("it is empty, and was not: is its disk mounted? If it is to be empty, {remedy}"),
+            );
         }
         let xattrs = self.xattrs(&path, directory.xattrs());
-        let (attributes, flags) = (self.attributes_at(&path, &metadata), directory.flags());
         let entry = Entry { name, attributes, unsettled, flags, xattrs, ..Entry::default() };
         self.enter(path, Some(directory), entry, Waiting::listed(names, plan.names), before);
     }

@@ -1,0 +1,61 @@
+//! The public address of an orchestrator that takes people's commands at another one.
+//!
+//! Invariant: here an admin's key, a person's or the root's is good for nothing but to hear where that is.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use async_trait::async_trait;
+use control::Standing;
+use protocol::{
+    failure::Failure,
+    ids::PublicKey,
+    wire::{Answer, Reply, Request},
+};
+
+use super::gate::Gate;
+use crate::net::{Incoming, Rank, Ranks, Service};
+
+/// Stands before the gate.
+pub struct Referral {
+    pub gate: Arc<Gate>,
+    /// Where people are sent.
+    pub to: SocketAddr,
+}
+
+impl Referral {
+    fn is_person(&self, key: &PublicKey) -> bool {
+        let standing = self.gate.context().map(|context| context.standing(key));
+        matches!(standing, Some(Standing::Admin(_) | Standing::Person(_)))
+    }
+}
+
+#[async_trait]
+impl Service for Referral {
+    async fn answer(&self, incoming: Incoming) -> Answer {
+        match incoming.request {
+            Request::Refer(_) => Ok(Reply::Referred(Some(self.to.to_string()))),
+            _ if matches!(incoming.request, Request::Adopt(_)) || self.is_person(&incoming.caller) => Err(
+                Failure::denied(format!("this orchestrator takes people's commands at {}: update nuthatch", self.to)),
+            ),
+            _ => self.gate.answer(incoming).await,
+        }
+    }
+
+    fn gossip(&self, from: &PublicKey, message: Vec<u8>) {
+        self.gate.gossip(from, message);
+    }
+
+    fn is_peer(&self, address: SocketAddr) -> bool {
+        self.gate.is_peer(address)
+    }
+
+    fn left(&self, key: &PublicKey, received: u64) {
+        self.gate.left(key, received);
+    }
+}
+
+impl Ranks for Referral {
+    fn rank(&self, key: &PublicKey) -> Option<Rank> {
+        self.gate.rank(key)
+    }
+}
