@@ -25,11 +25,13 @@ pub fn answer<'a>(ledger: &'a Ledger, enrollment: &Enrollment, order: &OrderId) 
     ledger.reported(&enrollment.client)?.report.answers.iter().find(|answer| answer.order == *order)
 }
 
-/// The orders that a client is told of: of those that have not expired, admins' before others, and the newest.
+/// The orders that a client is told of: of those that have not expired, first the unanswered, admins', and the newest.
 pub fn told<'a>(ledger: &'a Ledger, enrollment: &Enrollment, member: &Member, now: UnixMillis) -> Vec<&'a KeptOrder> {
     let mut told: Vec<_> =
         ledger.orders().filter(|kept| now < kept.order.expires && kept.is_for(enrollment, member)).collect();
-    told.sort_by_key(|kept| (ledger.is_admin(&kept.record.head.author), kept.at));
+    told.sort_by_key(|kept| {
+        (answer(ledger, enrollment, &kept.order.id).is_none(), ledger.is_admin(&kept.record.head.author), kept.at)
+    });
     let mut told = told.split_off(told.len().saturating_sub(limits::ANSWERS_MAX));
     told.sort_by_key(|kept| kept.at);
     told

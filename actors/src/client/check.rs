@@ -6,7 +6,11 @@ use std::{
     sync::Arc,
 };
 
-use env::{Files, files::SourceFile, run_blocking};
+use env::{
+    Files,
+    files::{LOCKS, SourceFile},
+    run_blocking,
+};
 use protocol::{
     decided::{Cause, SnapshotRecord},
     format::tree::{Entry, What},
@@ -80,7 +84,11 @@ impl Client {
             let host = env.host.clone();
             run_blocking(&*env.blocking, move || host.scratch())
         };
-        for (path, entry) in self.sample(&snapshot, cancel).await? {
+        let sample = self.sample(&snapshot, cancel).await?;
+        if sample.is_empty() {
+            finished.fail(Cause::OTHER, "the snapshot has no file that could be tried: all are empty, or very long");
+        }
+        for (path, entry) in sample {
             let target =
                 scratch().await.map_err(|error| RepoError::internal("there is no scratch place").because(error))?;
             let copy = target.join(path.file_name().unwrap_or_default());
@@ -111,7 +119,7 @@ impl Client {
     ) -> Result<Vec<(PathBuf, Entry)>, RepoError> {
         let (mut sample, mut seen, rng) = (Vec::new(), 0_u64, self.env.rng.clone());
         let mut visit = |path: &Path, entry: &Entry| {
-            if matches!(entry.what, What::File { len: 1..=SAMPLE_BYTES_MAX, .. }) && entry.flags == 0 {
+            if matches!(entry.what, What::File { len: 1..=SAMPLE_BYTES_MAX, .. }) && entry.flags & LOCKS == 0 {
                 seen += 1;
                 if sample.len() < SAMPLE_FILES {
                     sample.push((path.to_owned(), entry.clone()));

@@ -100,10 +100,11 @@ impl Configuration {
         self.records.storage(repository).ok_or_else(|| forged("the storage in which this snapshot lies"))
     }
 
-    /// The versions of domain, policy index and storages: the least there is, of an index that is not there.
+    /// The versions of domain, storages, and the policy index if it goes by that: the least there is, of an index that is not there.
     pub fn versions(&self) -> Vec<(Subject, Version)> {
         let storages = self.records.storages().map(|storage| Subject::Storage(storage.repository));
-        let subjects = [Subject::Domain(self.domain.id), Subject::Policies].into_iter().chain(storages);
+        let index = self.lacks.is_none().then_some(Subject::Policies);
+        let subjects = [Subject::Domain(self.domain.id)].into_iter().chain(index).chain(storages);
         subjects
             .map(|subject| (subject, self.records.winner(&subject).map(Record::version).unwrap_or_default()))
             .collect()

@@ -150,8 +150,8 @@ impl Link {
         .await
     }
 
-    /// Like `call`, where too much depends on the answer to believe one orchestrator: another has to give it as well, if
-    /// there is one.
+    /// Like `call`, where too much depends on the answer to believe one orchestrator: another has to answer as well, if
+    /// there is one, and with the same tags: these select the client's policies.
     pub(super) async fn call_twice<C: Call<Reply = Enrollment> + Sync>(&self, call: C) -> Result<Enrollment, Failure> {
         let first = self.call(call.clone()).await?;
         self.look_elsewhere(&self.report()).await;

@@ -299,11 +299,12 @@ impl Client {
     fn read_answer(&self, signed: Vec<SignedRecord>, need: Need) -> Result<(Configuration, Hash), Failure> {
         let edition = wire::Watch::edition(&signed);
         let read = || {
-            let configuration =
+            let mut configuration =
                 Configuration::of_client(signed, &self.link.trust(), &self.enrollment, self.env.clock.now())?;
-            configuration.lacks.clone().filter(|_| need == Need::Policy).map_or(Ok(()), Err)?;
             // A connection may outlive every orchestrator that it began with.
             self.link.learn(&configuration.records)?;
+            configuration.lacks = self.profile.check_floors(&configuration.versions()).err().or(configuration.lacks);
+            configuration.lacks.clone().filter(|_| need == Need::Policy).map_or(Ok(()), Err)?;
             self.profile.check_floors(&configuration.versions()).map(|()| (configuration, edition))
         };
         read().map_err(|failure: Failure| Failure::retry(failure.message))

@@ -97,8 +97,13 @@ impl Sources {
 /// Where a path leads. None if it is not there; what else is wrong with it, the backup says.
 fn follow(files: &dyn Files, path: &Path) -> Result<Option<PathBuf>, &'static str> {
     const NOWHERE: &str = "is a link that leads to nothing";
+    // Or any user could have root back up, in the place of his files, what he may not read.
+    let is_foreign = |found: &Metadata| found.kind == Kind::Symlink && found.uid != 0 && files.may_set_owner();
     let mut path = path.to_owned();
     for links in 0..LINKS_MAX {
+        if path.ancestors().skip(1).any(|above| files.look(above).is_ok_and(|found| is_foreign(&found))) {
+            return Err("lies behind a link that is not root's: name what that leads to");
+        }
         let link = match files.look(&path) {
             Ok(found) if found.kind == Kind::Symlink => found,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -107,9 +112,8 @@ fn follow(files: &dyn Files, path: &Path) -> Result<Option<PathBuf>, &'static st
             _ => return Ok(Some(path)),
         };
         let target = files.place(&path).and_then(|(directory, name)| directory.read_link(name)).map_err(|_| NOWHERE)?;
-        // Or any user could have root back up, in the place of his files, what he may not read.
         let is_same = |now: Metadata| (now.inode, now.ctime) == (link.inode, link.ctime);
-        if files.may_set_owner() && (link.uid != 0 || !files.look(&path).is_ok_and(is_same)) {
+        if is_foreign(&link) || !files.look(&path).is_ok_and(is_same) {
             return Err("is a link that is not root's: name what it leads to");
         }
         path.pop();

@@ -13,7 +13,7 @@ use repo::{CancellationToken, Kind, Outcome, Progress, RepoError};
 use super::{
     BackupRequest, Client, Configuration, lock,
     policy::{self, Sources},
-    runs::{Finished, RunLog},
+    runs::{Finished, Owed, RunLog},
 };
 
 /// After so many looks, so far apart, at a backup that has not got on and waits for nothing, it is given up.
@@ -66,13 +66,13 @@ impl Client {
         let is_plain = request.overrides.is_empty() && request.rules == repo::Rules::default();
         let mut finished = Finished::at(env.clock.now());
         env.host.be_nice(values.nice);
-        act_after(&env, &RunLog::load(&env).owed, &values, None, &mut Finished::default()).await;
+        act_after(&env, &RunLog::load(&env).owed, None, &mut Finished::default()).await;
         let made = match self.may_begin(&configuration, &values, &cancel).await {
             Err(refusal) => Err(refusal),
             Ok(()) => {
                 let made =
                     Box::pin(self.act_and_back_up(&configuration, request, &mut finished, progress, cancel)).await;
-                act_after(&env, &values.after, &values, made.as_ref().ok(), &mut finished).await;
+                act_after(&env, &owed(&values), made.as_ref().ok(), &mut finished).await;
                 made
             }
         };
@@ -139,7 +139,7 @@ impl Client {
         let (env, layers) = (self.env.clone(), configuration.followed.with(&request.overrides));
         let values = layers.resolve().values();
         // A full disk must not keep a machine from being backed up.
-        let _ = RunLog::change(&env, |log| log.owed.clone_from(&values.after)).await;
+        let _ = RunLog::change(&env, |log| log.owed = owed(&values)).await;
         for name in &values.before {
             let action = Action { name, variables: &[], input: &[], patience: values.action_timeout };
             let done = cancel.run_until_cancelled(env.host.run(action)).await;
@@ -168,13 +168,11 @@ impl Client {
         let look = run_blocking(&*env.blocking, move || Sources::find(&*files, &resolved));
         let Sources { found, missing } =
             cancel.run_until_cancelled(look).await.ok_or_else(|| failed(RepoError::cancelled()))?;
-        missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
         if found.is_empty() {
-            return Err((
-                Cause::SOURCE_MISSING,
-                RepoError::invalid("nothing that the policy names is on this machine"),
-            ));
+            let why = format!("nothing that the policy names is on this machine: {}", missing.join("; "));
+            return Err((Cause::SOURCE_MISSING, RepoError::invalid(why.trim_end_matches(": "))));
         }
+        missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
         request.sources = found;
         request.rules.places = policy::places(layers, |resolved| resolved);
         // Its keys are not for whoever may open its backups, and its cache is of no use to anybody.
@@ -186,28 +184,32 @@ impl Client {
 }
 
 /// Runs the actions that a process owes which has died, unless a backup is under way. False if that cannot be remembered.
-pub(super) async fn settle(env: &Env, values: &Values) -> bool {
-    if RunLog::load(env).owed.is_empty() {
+pub(super) async fn settle(env: &Env) -> bool {
+    if RunLog::load(env).owed.actions.is_empty() {
         return true;
     }
     let Ok(Some(_turn)) = lock::try_take(env, "the resident client") else { return true };
-    act_after(env, &RunLog::load(env).owed, values, None, &mut Finished::default()).await;
-    RunLog::load(env).owed.is_empty()
+    act_after(env, &RunLog::load(env).owed, None, &mut Finished::default()).await;
+    RunLog::load(env).owed.actions.is_empty()
+}
+
+fn owed(values: &Values) -> Owed {
+    Owed { actions: values.after.clone(), patience: values.action_timeout }
 }
 
 /// Runs all of these, whatever comes of each.
-async fn act_after(env: &Env, names: &[String], values: &Values, made: Option<&Outcome>, finished: &mut Finished) {
+async fn act_after(env: &Env, owed: &Owed, made: Option<&Outcome>, finished: &mut Finished) {
     let mut variables = vec![("NUTHATCH_RESULT", if made.is_some() { "stored" } else { "failed" }.to_owned())];
     variables.extend(made.map(|made| ("NUTHATCH_SNAPSHOT", made.snapshot.to_string())));
-    for name in names {
-        let action = Action { name, variables: &variables, input: &[], patience: values.action_timeout };
+    for name in &owed.actions {
+        let action = Action { name, variables: &variables, input: &[], patience: owed.patience };
         if let Err(why) = env.host.run(action).await {
             tracing::warn!("{why}");
             finished.fail(Cause::AFTER, &why);
         }
     }
     // If this is lost, they run once more.
-    let _ = RunLog::change(env, |log| log.owed.clear()).await;
+    let _ = RunLog::change(env, |log| log.owed = Owed::default()).await;
 }
 
 async fn until_stalled(env: &Env, progress: &Progress) {

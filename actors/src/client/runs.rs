@@ -66,6 +66,14 @@ pub struct Outlook {
     pub waits: Option<Cause>,
 }
 
+/// Actions after a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Owed {
+    pub actions: Vec<String>,
+    /// How long each may take.
+    pub patience: Duration,
+}
+
 /// All of it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunLog {
@@ -82,7 +90,7 @@ pub struct RunLog {
     /// When the order was given that has last set or ended that.
     pub(super) pause_ordered: UnixMillis,
     /// Actions that have to run, as those before them have.
-    pub(super) owed: Vec<String>,
+    pub(super) owed: Owed,
     /// The orders that were begun, by when they expire.
     begun: BTreeSet<(UnixMillis, OrderId)>,
     /// Those of them that have not ended.

@@ -97,8 +97,7 @@ impl Scheduler {
         while !self.stop.is_cancelled() {
             let followed = news.borrow_and_update().clone();
             // Whatever else waits: a database may be stopped.
-            let layers = followed.as_ref().map(|followed| followed.layers.clone()).unwrap_or_default();
-            may_settle = may_settle && settle(&self.env, &layers.resolve().values()).await;
+            may_settle = may_settle && settle(&self.env).await;
             let pause = match followed {
                 Some(followed) => self.turn(&followed).await,
                 None => LOOK,
@@ -242,10 +241,14 @@ impl Scheduler {
             }
             Work::Check(check) => {
                 let checked = client.check(check, &cancel).await;
-                // That a few files come back says nothing against damage that was found.
+                // Nothing but a verification that is carried through says anything against damage that was found.
                 let is_damaged = RunLog::load(&self.env).check.is_some_and(|it| it.run.failed == Some(Cause::DAMAGED));
-                let is_news = !matches!(checked.run.failed, Some(Cause::INTERRUPTED | Cause::NO_SNAPSHOT));
-                if is_news && !(is_damaged && matches!(check, Check::Restore)) {
+                let is_news = match checked.run.failed {
+                    Some(Cause::INTERRUPTED | Cause::NO_SNAPSHOT) => false,
+                    None | Some(Cause::DAMAGED) if matches!(check, Check::Verify(_)) => true,
+                    _ => !is_damaged,
+                };
+                if is_news {
                     self.note(|log| log.check = Some(checked.clone())).await;
                 }
                 Ok((checked, Duration::ZERO))
@@ -351,7 +354,7 @@ impl Scheduler {
                 .ok()
                 .map(|room| format!("{} MB are free for {}.\n", room.free / 1_000_000, self.env.disk.place())),
         );
-        for (what, last) in [("backup", &log.backup), ("verification", &log.check)] {
+        for (what, last) in [("backup", &log.backup), ("check", &log.check)] {
             let Some(Finished { run, details }) = last else { continue };
             let how = run.failed.map_or("it went well", |cause| health::words(cause).0);
             text += &format!("Last {what} at {}: {how}; {} done, {} not.\n{details}", run.at, run.files, run.problems);

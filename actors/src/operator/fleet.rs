@@ -1,12 +1,13 @@
 //! Orders, alerts and their targets, and people who are no admins.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
+use futures_util::future::join_all;
 use protocol::{
     crypto::sealed::SealedBox,
     decided::{Alert, DETAILS},
     failure::Failure,
-    ids::OrderId,
+    ids::{ClientId, OrderId},
     record::{Orchestrator, Order, Payload, Person, Record, Selector, Target, Task, Version},
     wire,
 };
@@ -57,7 +58,30 @@ impl Operator {
             let sent = self.ask_much(&node, wire::TestAlert { target: target.into() }).await;
             (node, sent)
         });
-        Ok(futures_util::future::join_all(nodes).await)
+        Ok(join_all(nodes).await)
+    }
+
+    /// Everyone who is enrolled; `connected` to any orchestrator that answers, and not only to the one in use.
+    pub async fn clients_anywhere(&self) -> Result<Vec<wire::ClientStatus>, Failure> {
+        let (mut all, asked) = (self.clients().await?, self.link.report().connected.map(|node| node.key));
+        let others = self.located(&self.keyset_record().await?).await?;
+        let looks = others.iter().filter(|node| Some(node.key) != asked).map(|node| self.connected_to(node, all.len()));
+        let connected: BTreeSet<ClientId> = join_all(looks).await.into_iter().flatten().collect();
+        all.iter_mut().for_each(|client| client.connected |= connected.contains(&client.enrollment.client));
+        Ok(all)
+    }
+
+    /// As far as it says; of about so many clients.
+    async fn connected_to(&self, node: &Orchestrator, count: usize) -> Vec<ClientId> {
+        let (mut connected, mut after, mut listed) = (Vec::new(), None, 0);
+        while let Ok(page) = self.ask(node, wire::ListClients { after }).await {
+            (after, listed) = (page.items.last().map(|last| last.enrollment.client), listed + page.items.len());
+            connected.extend(page.items.iter().filter(|it| it.connected).map(|it| it.enrollment.client));
+            if !page.more || after.is_none() || listed >= count {
+                break;
+            }
+        }
+        connected
     }
 
     /// Those who have a role, also if it has expired.

@@ -27,7 +27,8 @@ const LIST: &str = "nuthatch client list";
 /// `client list`.
 pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
     let (mut clients, now) =
-        OperatorSession::with(home, async |it| Ok((it.operator.clients().await?, it.env().clock.now()))).await?;
+        OperatorSession::with(home, async |it| Ok((it.operator.clients_anywhere().await?, it.env().clock.now())))
+            .await?;
     clients.sort_by(|a, b| a.enrollment.name.cmp(&b.enrollment.name));
     output.result(json!({ "clients": clients.iter().map(object).collect::<Vec<_>>() }), || {
         if clients.is_empty() {
@@ -46,7 +47,7 @@ pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
 pub async fn show(args: ClientShow, output: Output) -> Result<(), Trouble> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let found = async {
-        let client = find(&session, &args.client).await?;
+        let client = among(&session.operator.clients_anywhere().await?, &args.client)?.clone();
         let snapshots = session.operator.snapshots(client.enrollment.client).await?;
         let domain = domains(&session).await?.into_iter().find(|domain| domain.id == client.enrollment.domain);
         Ok((client, snapshots, domain.map(|domain| domain.name), session.env().clock.now()))

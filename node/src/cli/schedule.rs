@@ -72,7 +72,7 @@ fn status(env: &Env, output: Output) {
         };
         let mut rows = vec![vec!["Next backup".into(), next]];
         rows.extend(paused.map(|until| vec!["Paused until".into(), local(env, until)]));
-        for (what, last) in [("Last backup", &log.backup), ("Last verification", &log.check)] {
+        for (what, last) in [("Last backup", &log.backup), ("Last check", &log.check)] {
             let Some(Finished { run, details }) = last else { continue };
             let mut how = run
                 .failed

@@ -129,8 +129,8 @@ impl Walk {
                 word.clone_from(&self.nodes["one"].said[0]);
             }
         }
-        // It has the paths of the machine whose place it takes.
-        let files = self.home(if machine == "spare" { "desk" } else { machine }).join("ada");
+        // One has the paths of the machine whose place it takes, and the other speaks of them.
+        let files = self.home(if ["spare", "you"].contains(&machine) { "desk" } else { machine }).join("ada");
         let mut command = words
             .join(" ")
             .replace("https://s3.example.org", &self.storage.said[0])

@@ -274,7 +274,12 @@ impl Case<'_> {
             }
         }
         if let Some((why, advice)) = report.check.and_then(|run| run.failed).map(words) {
-            add("check_failed", Severity::Warning, format!("Its last verification failed: {why}."), advice);
+            add(
+                "check_failed",
+                Severity::Warning,
+                format!("Its last verification or test restore failed: {why}."),
+                advice,
+            );
         }
         if report.not_understood > 0 {
             let text = "Its program does not understand all of its policies, and follows the rest.".into();

@@ -144,7 +144,8 @@ impl Ledger {
         orders.retain(|_, kept| kept.order.expires.plus_secs(shown) > now);
         // Who owns one machine must not take everybody's room, nor have the log decide in a loop.
         let own = orders.values().filter(|kept| !is_admin && kept.record.head.author == *record.author()).count();
-        if orders.len() >= limits::ORDERS_MAX || own >= limits::ORDERS_OF_ONE_MAX {
+        let room = if is_admin { limits::ORDERS_MAX } else { limits::ORDERS_MAX / 2 };
+        if orders.len() >= room || own >= limits::ORDERS_OF_ONE_MAX {
             return Err(Failure::denied(
                 "there are too many orders: each counts until a week after it has expired, so give them less time with --expires",
             ));

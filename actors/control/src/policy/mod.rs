@@ -209,8 +209,8 @@ impl Values {
             Overdue::Auto => {
                 let in_utc = Self { time_zone: None, ..self.clone() };
                 let gap = in_utc.backups(&ClientId([0; 16]), TimeZone::UTC).gap_max()?;
-                // A backup takes a while, too.
-                Some(gap + (gap / 2).max(Duration::from_secs(3600)))
+                // A backup takes a while, too; and one hour of the year comes twice.
+                Some(gap + (gap / 2).max(Duration::from_secs(2 * 3600)))
             }
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A schedule has *slots*: the moments at which a run is due. A run covers all slots before its beginning.
 //!
-//! Invariant: no slot is run twice, and none passes untold: of several that have passed, one run makes up for all, and
+//! Invariant: no slot is run twice, and none within the windows passes untold: of several that have passed, one run makes up for all, and
 //! says how many they were. Where the clock leaves a doubt, there is a run too many rather than one too few.
 
 mod calendar;
@@ -55,8 +55,15 @@ impl Schedule {
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut rules = Vec::new();
         for part in text.split(';').map(str::trim).filter(|_| text != "manual") {
-            let is_times =
-                part.contains(',') && part.split(',').all(|time| time.contains(':') && !time.trim().contains(' '));
+            // Not `*:0,15:00`, which is one of a calendar.
+            let is_time = |time: &str| {
+                let is_digits = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit());
+                let is_minute = |minute: &str| minute.len() == 2 && is_digits(minute);
+                time.trim()
+                    .split_once(':')
+                    .is_some_and(|(hour, rest)| is_digits(hour) && rest.split(':').all(is_minute))
+            };
+            let is_times = part.contains(',') && part.split(',').all(is_time);
             match part.split_once(' ') {
                 _ if part.is_empty() => return Err("it says nothing: for no runs at all, write manual".into()),
                 _ if is_times => {
@@ -210,12 +217,15 @@ impl Timetable {
     pub fn gap_max(&self) -> Option<Duration> {
         let next = |last: &UnixMillis| Some(self.open_from(self.slot_after(*last)?));
         let runs = std::iter::successors(next(&SAMPLE), next).take(SLOTS_MAX);
-        let mut runs = runs.scan(0, |beyond, run| {
+        let runs = runs.scan(0, |beyond, run| {
             *beyond += u8::from(run > SAMPLE.plus_secs(SAMPLE_SECS));
             (*beyond <= 2).then_some(run)
         });
-        let first = runs.next()?;
-        let gaps = runs.scan(first, |last, run| Some(run.since(std::mem::replace(last, run))));
-        gaps.max().map(Duration::from_millis)
+        let runs: Vec<UnixMillis> = runs.collect();
+        // Those of a schedule with very many do not reach the days that it leaves out.
+        let days =
+            (0..SAMPLE_SECS).step_by(86_400).map(|secs| SAMPLE.plus_secs(secs)).filter(|_| runs.len() == SLOTS_MAX);
+        let waits = days.filter_map(|day| Some(next(&day)?.since(day)));
+        runs.windows(2).map(|pair| pair[1].since(pair[0])).chain(waits).max().map(Duration::from_millis)
     }
 }

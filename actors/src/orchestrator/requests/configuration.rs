@@ -25,15 +25,17 @@ pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRec
     let client = caller.reads_as()?;
     let domain = domain_of(context, &client)?;
     let mut told = configurations::configuration(&domain, &context.records.set().read()).ok_or_else(not_here_yet)?;
-    match caller.standing.client().map(|_| of_member(context, &client)) {
-        Some(Ok(own)) => told.extend(own),
-        // By the index a client sees that a policy is lacking, and can restore all the same.
-        other => {
-            let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
-            let subjects = configurations::storages(&domain, &records, &ledger).chain(other.map(|_| Subject::Policies));
-            told.extend(subjects.filter_map(|subject| records.winner(&subject)).map(|record| record.signed().clone()));
+    let is_member = caller.standing.client().is_some();
+    if is_member {
+        match of_member(context, &client) {
+            Ok(own) => return Ok([told, own].concat()),
+            Err(failure) => tracing::debug!(%failure, "a client is told enough to restore, and no policy"),
         }
     }
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    // By the index a member sees that a policy is lacking.
+    let subjects = configurations::storages(&domain, &records, &ledger).chain(is_member.then_some(Subject::Policies));
+    told.extend(subjects.filter_map(|subject| records.winner(&subject)).map(|record| record.signed().clone()));
     Ok(told)
 }
 

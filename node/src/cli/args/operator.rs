@@ -291,7 +291,7 @@ snapshots, snapshots_lacking, newest_ms, lease, machines: [host, since_ms,
 seen_ms], was, health, concerns: [kind, severity, text, advice], sure,
 overdue_secs, next_run_ms, reported_ms, policy, agent]. `health` is good, new,
 or the worst concern's kind. `snapshots_lacking` cannot be restored whole.
-`connected` is as seen by one orchestrator. `machines` are those that work as
+`connected` is to any orchestrator at all. `machines` are those that work as
 the client, if they are several; `was` is the client that it was before it
 separated from another machine.")]
     List(HomeArgs),

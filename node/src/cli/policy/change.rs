@@ -134,17 +134,23 @@ fn check(before: &Policies, after: &Policies, known: &Known) -> Result<(), Failu
                 "there is no storage {name:?}: `nuthatch storage list` shows them"
             )));
         }
-        let notify = layer.settings.get("notify");
-        if let Some(Given::List { add, .. }) = notify.map(|setting| &setting.value)
-            && notify != before.get(selector).and_then(|layer| layer.settings.get("notify"))
-            && let Some(name) = add.iter().find(|name| *name != "*" && !known.targets.contains(name))
-        {
+        let named_before = notified(before.get(selector));
+        let mut new = notified(Some(layer)).iter().filter(|name| *name != "*" && !named_before.contains(name));
+        if let Some(name) = new.find(|name| !known.targets.contains(name)) {
             return Err(Failure::not_found(format!(
                 "there is no target {name:?}: `nuthatch alert targets` shows them"
             )));
         }
     }
     Ok(())
+}
+
+/// The targets that a policy names.
+fn notified(layer: Option<&Layer>) -> &[String] {
+    match layer.and_then(|layer| layer.settings.get("notify")).map(|setting| &setting.value) {
+        Some(Given::List { add, .. }) => add,
+        _ => &[],
+    }
 }
 
 /// Where no majority answers, a person is given the command again.

@@ -6,6 +6,7 @@ mod files;
 mod form;
 
 use control::policy::{FIELDS, Policies, Scope};
+use protocol::ids::PublicKey;
 use serde_json::json;
 
 use self::change::{Amendment, differences};
@@ -138,17 +139,11 @@ async fn history(session: &Session, output: Output) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// The policies of a number.
-async fn numbered(session: &Session, number: u64) -> Result<Policies, Trouble> {
-    let (_, keyset) = session.operator.keyset().await?;
+/// The policies of a number, and who has signed them.
+async fn numbered(session: &Session, number: u64) -> Result<(Policies, Option<PublicKey>), Trouble> {
     match session.operator.amendments().await?.iter().rfind(|(_, index)| index.number == number) {
-        // Or an orchestrator could make up what an admin is about to sign.
-        Some((amendment, _)) if keyset.admins.iter().all(|admin| admin.key != amendment.index.head.author) => Err(
-            Trouble::invalid(format!("who has signed the policies of number {number} is no admin, or none any more"))
-                .hint("Say what they are to be with `nuthatch policy set` or `nuthatch policy apply`."),
-        ),
-        Some((_, index)) => Ok(session.operator.policies_of(index).await?),
-        None if number == 0 => Ok(Policies::new()),
+        Some((amendment, index)) => Ok((session.operator.policies_of(index).await?, Some(amendment.index.head.author))),
+        None if number == 0 => Ok((Policies::new(), None)),
         None => Err(Trouble::not_found(format!("the policies of number {number} are not remembered"))
             .hint("`nuthatch policy history` lists those that are.")),
     }
@@ -156,11 +151,11 @@ async fn numbered(session: &Session, number: u64) -> Result<Policies, Trouble> {
 
 async fn diff(session: &Session, args: &PolicyDiff, output: Output) -> Result<(), Trouble> {
     let (to, after) = match args.to {
-        Some(to) => (to, numbered(session, to).await?),
+        Some(to) => (to, numbered(session, to).await?.0),
         None => session.operator.policies().await?,
     };
     let from = args.from.unwrap_or(to.saturating_sub(1));
-    let (changes, shown) = differences(&Names::new(session), &numbered(session, from).await?, &after).await;
+    let (changes, shown) = differences(&Names::new(session), &numbered(session, from).await?.0, &after).await;
     output.result(json!({ "from": from, "to": to, "changes": changes }), || match shown.is_empty() {
         true => format!("Nothing differs between {from} and {to}."),
         false => format!("From {from} to {to}:\n{shown}"),
@@ -170,5 +165,11 @@ async fn diff(session: &Session, args: &PolicyDiff, output: Output) -> Result<()
 
 async fn rollback(session: &Session, args: &PolicyRollback, output: Output) -> Result<(), Trouble> {
     let amendment = Amendment::begin(session, &args.amend).await?;
-    amendment.replace(numbered(session, args.number).await?, output).await
+    let ((policies, author), (_, keyset)) = (numbered(session, args.number).await?, session.operator.keyset().await?);
+    // Or an orchestrator could make up what an admin is about to sign.
+    if author.is_some_and(|author| keyset.admins.iter().all(|admin| admin.key != author)) {
+        let why = format!("who has signed the policies of number {} is no admin, or none any more", args.number);
+        return Err(Trouble::invalid(why).hint("`nuthatch policy diff` shows them: say it again with `policy set`."));
+    }
+    amendment.replace(policies, output).await
 }

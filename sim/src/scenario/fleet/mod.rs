@@ -136,7 +136,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.wait("last change under trouble", |script| script.made == [script.wanted; 2])?;
 
     // The last order is interrupted.
-    let (given, begun) = (stage.script().orders, stage.script().ran(ORDERED, "before"));
+    let given = stage.script().orders;
+    let begun = stage.script().ran(ORDERED, "before");
     stage.script().wanted += 1;
     stage.wait("order", |script| script.ran(ORDERED, "before") > begun && script.orders > given)?;
     stage.restart(ORDERED);

@@ -55,7 +55,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         stage.world.strike(Fault::Boot(LAPTOP));
         stage.pass_until(stage.world.now() + 10 * HOUR)?;
         mornings += 1;
-        ensure!(stage.script().ran(LAPTOP, "before") == 1 + mornings, "day {day}: {:?}", stage.script().actions.0);
+        let runs = stage.script().ran(LAPTOP, "before");
+        ensure!(runs == 1 + mornings, "day {day}: {runs} runs on {mornings} mornings");
         stage.world.strike(Fault::PowerLoss(LAPTOP));
     }
     let heard = stage.script().heard.clone();

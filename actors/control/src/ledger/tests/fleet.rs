@@ -73,4 +73,14 @@ fn who_owns_a_machine_gives_orders_to_that_alone_and_not_without_end() {
     assert_eq!([order(80, ADMINS[0], 0, 1), order(81, ADMINS[0], 0, 0), order(80, 80, 0, 0)], [false; 3]);
     assert_eq!((0..199).filter(|id| order(80, ADMINS[0], *id, 0)).count(), limits::ORDERS_OF_ONE_MAX);
     assert_eq!([order(ADMINS[0], 80, 0, 1), order(ADMINS[0], 80, 200, 1)], [false, true]);
+
+    // Nor does she hide an admin's behind later ones of her own.
+    assert!(order(ADMINS[0], 80, 201, 0));
+    let enrollment = ledger.enrollment(&client(0)).unwrap();
+    let member = crate::policy::Member { client: client(0), domain: enrollment.domain, tags: Vec::new() };
+    let mut later = ledger.clone();
+    let others = later.fleet.orders.values_mut().filter(|kept| kept.order.id != OrderId([201; 16]));
+    others.for_each(|kept| std::sync::Arc::make_mut(kept).at.0 += 1);
+    let told = crate::orders::told(&later, enrollment, &member, UnixMillis(2));
+    assert_eq!((told.len(), told[0].order.id), (limits::ANSWERS_MAX, OrderId([201; 16])));
 }
