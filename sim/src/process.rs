@@ -29,6 +29,8 @@ pub const CHILD: &str = "child";
 const THIS_PROGRAM: &str = "/proc/self/exe";
 /// How long a run may take in real time, in seconds. One that takes longer hangs.
 const REAL_SECONDS_MAX: u32 = 600;
+/// The same of a scenario that is long.
+const LONG_SECONDS_MAX: u32 = 4 * 3600;
 /// Bytes of stack: what a real node's main thread has.
 const STACK_BYTES: usize = 8 << 20;
 
@@ -85,7 +87,8 @@ pub struct Report {
 
 /// Runs one seed in this process, which should have done nothing before.
 pub fn run_here(scenario: &'static Scenario, run: &Run) -> anyhow::Result<Report> {
-    interpose::limit_real_time(REAL_SECONDS_MAX);
+    let is_long = crate::scenario::LONG.iter().any(|long| long.name == scenario.name);
+    interpose::limit_real_time(if is_long { LONG_SECONDS_MAX } else { REAL_SECONDS_MAX });
     thread::scope(|scope| {
         let thread = thread::Builder::new().stack_size(STACK_BYTES);
         let thread = thread.spawn_scoped(scope, || play(scenario, run))?;
