@@ -147,6 +147,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
 
     go_on(&mut stage, Step::Withheld)?;
     stage.pass_until(stage.world.now() + TEMPTED)?;
+    // Not later: a run that is due by these policies may begin under the next, and have their actions.
+    let begun = stage.script().ran(ORDERED, "before");
     go_on(&mut stage, Step::Lying)?;
     stage.wait("alert", |script| script.sending.is_some())?;
     let sender = stage.script().sending.take().context("somebody sends")?;
@@ -161,7 +163,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     tree::compare_restored(&stage.world.files(SCHEDULED).context("a client has files")?)?;
 
     let script = stage.script();
-    let (begun, given) = (script.ran(ORDERED, "before"), script.orders);
+    let given = script.orders;
     ensure!(begun <= given, "I1: {given} orders were given, and {begun} backups begun");
     ensure!(script.ran(SCHEDULED, "forbidden") == 0, "I1: a client has followed policies of which one was kept back");
     Ok(())

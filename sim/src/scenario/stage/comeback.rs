@@ -142,7 +142,14 @@ async fn work(env: Env, info: BootInfo, errand: Arc<Mutex<Errand>>) -> anyhow::R
     for (client, made) in by_client {
         env.disk.replace("client", &copies.get(&client).context("nobody has its keys")?.keys)?;
         let storage = founding::storage(RepositoryId([0; 16]));
-        let mut reader = StorageReader::open(&env, &storage, &credential()).await.context("opening the storage")?;
+        let mut reader = match StorageReader::open(&env, &storage, &credential()).await {
+            Ok(reader) => reader,
+            // Its only commit may be what was destroyed: then that is put back, as any other object is.
+            Err(error) => {
+                failed.extend(made.into_iter().map(|made| (made, format!("opening the storage: {}", error.told()))));
+                continue;
+            }
+        };
         let snapshots = reader.snapshots().await?;
         for made in made {
             let shown = snapshots.iter().find(|snapshot| snapshot.id.to_string() == made.snapshot);
