@@ -40,21 +40,21 @@ lab *ARGS:
 
 # A fleet on three orchestrators: `just load --enrolled 2000 --live 500`; some ten minutes and 3 GiB at its full size.
 load *ARGS:
-    cargo build --release -p node
-    cargo run --release -p benches --bin load -- {{ARGS}}
+    cargo build --profile dist -p node
+    cargo run --profile dist -p benches --bin load -- {{ARGS}}
 
 # A cluster begins again from the backup of a large ledger: `just ledger --clients 100000 --snapshots 1000000`.
 ledger *ARGS:
-    cargo build --release -p node
-    cargo run --release -p benches --bin ledger -- {{ARGS}}
+    cargo build --profile dist -p node
+    cargo run --profile dist -p benches --bin ledger -- {{ARGS}}
 
 bench:
     cargo bench -p benches
 
 # Beside restic, rustic and borg, as far as they are installed: `just compare --seeds 1-3`.
 compare *ARGS:
-    cargo build --release -p node
-    cargo run --release -p benches --bin compare -- {{ARGS}}
+    cargo build --profile dist -p node
+    cargo run --profile dist -p benches --bin compare -- {{ARGS}}
 
 # Every decoder, for so many seconds each; needs a nightly toolchain and cargo-fuzz.
 fuzz SECONDS="60":

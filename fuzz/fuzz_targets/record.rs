@@ -1,9 +1,9 @@
-//! Signed records and redemptions, as they come and signed here.
+//! Signed records, redemptions and releases, as they come and signed here.
 #![no_main]
 
 use fuzz::{bounded, message, signer};
 use libfuzzer_sys::fuzz_target;
-use protocol::{codec::{self, blob::Blob}, crypto::sign::{self, Signed}, decided::Redemption, ids::{ClusterId, Hash}, record::{Record, RecordHead, SignedRecord}};
+use protocol::{codec::{self, blob::Blob}, crypto::sign::{self, Signed}, decided::Redemption, ids::{ClusterId, Hash}, record::{Record, RecordHead, SignedRecord}, release::Release};
 
 fuzz_target!(|data: &[u8]| {
     bounded(data, || {
@@ -12,6 +12,8 @@ fuzz_target!(|data: &[u8]| {
             let _ = Record::open(signed, &cluster);
         }
         message::<Redemption>(data);
+        message::<Release>(data);
+        let _ = Release::open(data, &signer().public(), "1.2.0");
         let Some((mut head, body)) = message::<(RecordHead, Blob)>(data) else { return };
         // As it came, it is for another cluster, and of another body; this one's are looked into.
         (head.cluster, head.body) = (cluster, Hash::of(&body.0));

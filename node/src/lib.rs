@@ -15,3 +15,4 @@ pub mod s3;
 pub mod s3_server;
 pub mod service;
 pub mod settings;
+mod web;

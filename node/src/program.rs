@@ -14,8 +14,8 @@ use crate::{
             TokenCommand,
         },
         audit, backup, clients, cluster, diff, domain, enroll, escrow, generate, key, orchestrators, order, people,
-        policy, rebuild, reconnect, recover, restore, root, schedule, separate, share, snapshot, storage, time, token,
-        tokens, verify,
+        policy, rebuild, reconnect, recover, release, restore, root, schedule, separate, share, snapshot, storage,
+        time, token, tokens, verify,
     },
     demo, service,
 };
@@ -87,6 +87,7 @@ async fn execute(command: Command, output: Output) -> Result<Exit, Trouble> {
         Command::Client(ClientCommand::Tag(args)) => policy::tag(args, output).await?,
         Command::Policy(command) => policy::run(command, output).await?,
         Command::Order(command) => return order::run(command, output).await,
+        Command::Release(command) => release::run(command, output).await?,
         Command::Schedule(command) => schedule::run(command, output).await?,
         Command::Alert(AlertCommand::Add(args)) => alert::add(*args, output).await?,
         Command::Alert(AlertCommand::Remove(args)) => alert::remove(args, output).await?,

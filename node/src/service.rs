@@ -1,17 +1,20 @@
 //! `nuthatch node run`: the roles of one node, until it is told to stop.
 //!
 //! Invariant: stdout carries only the lines that others rely on, each once:
-//! `listening on ADDRESS`, `key HEX`, `serving http[s]://ADDRESS`, `client ID`, `metrics URL`.
+//! `listening on ADDRESS`, `key HEX`, `serving http[s]://ADDRESS`, `client ID`, `metrics URL`, `reported PROGRAM`.
 
 use std::{
     net::SocketAddr,
-    path::Path,
+    os::unix::process::CommandExt as _,
+    path::{Path, PathBuf},
+    process::Command,
     sync::{Arc, Mutex, PoisonError},
 };
 
 use ::env::{Env, disk::Guard, run_blocking};
 use actors::{
-    client::{self, AgentSettings},
+    AGENT,
+    client::{self, AgentSettings, Duty, upgrade::Upgrader},
     metrics::Metrics,
     orchestrator,
     system::{self, Role, StartRole, System},
@@ -19,12 +22,13 @@ use actors::{
 };
 use protocol::{failure::Failure, record::StorageCredential};
 use ractor::Actor as _;
+use repo::CancellationToken;
 use tokio::net::TcpListener;
 use tracing_subscriber::EnvFilter;
 
 use crate::{
     cli::{self, NodeRun, NodeVouch, Output, StopSignals, Trouble, line},
-    env::{CacheSettings, EnvSettings, RealEnv},
+    env::{CacheSettings, EnvSettings, REPORTED, RealEnv, ThisProgram, Unwritten},
     s3_server::{StorageActor, StorageArguments, StorageMessage, StorageSettings, recognise},
     settings::{LogFormat, RoleName, Settings, StorageRole},
 };
@@ -39,8 +43,12 @@ pub async fn run(args: NodeRun) -> Result<(), Trouble> {
     if args.with_parent {
         end_with_parent()?;
     }
-    let settings = Settings::load(&args.config)?;
+    let mut settings = Settings::load(&args.config)?;
     start_log(&settings)?;
+    if args.trial {
+        follow_parent()?;
+        (settings.roles, settings.metrics_listen, settings.client_schedule) = (vec![RoleName::Client], None, false);
+    }
     let mut signals = StopSignals::listen()
         .map_err(|error| Trouble::new("internal", format!("cannot listen for signals: {error}")))?;
     let cache = match settings.roles.contains(&RoleName::Client) && settings.client_schedule {
@@ -50,9 +58,16 @@ pub async fn run(args: NodeRun) -> Result<(), Trouble> {
     };
     let real = RealEnv::open(&EnvSettings { data: settings.data_dir.clone(), cache }).await;
     let real = real.map_err(|error| Trouble::file("use the data directory", &settings.data_dir, &error))?;
-    let done = serve(real.env(), &settings, &mut signals).await;
+    let mut env = real.env().clone();
+    if args.trial {
+        env.disk = Arc::new(Unwritten(env.disk));
+    }
+    let done = serve(&env, &args, &settings, &mut signals).await;
     real.close().await;
-    done
+    let Some(program) = done? else { return Ok(()) };
+    // As the same process: whoever has started the node goes on to look after it.
+    let error = Command::new(&program).args(std::env::args_os().skip(1)).exec();
+    Err(Trouble::file("run", &program, &error))
 }
 
 /// Notes that a data directory is the one that its node ran with last.
@@ -81,8 +96,15 @@ fn hold(env: &Env, settings: &Settings) -> Result<Box<dyn Guard>, Trouble> {
     })
 }
 
-async fn serve(env: &Env, settings: &Settings, signals: &mut StopSignals) -> Result<(), Trouble> {
+/// With which program the node is to go on, if it is.
+async fn serve(
+    env: &Env,
+    args: &NodeRun,
+    settings: &Settings,
+    signals: &mut StopSignals,
+) -> Result<Option<PathBuf>, Trouble> {
     let _guard = hold(env, settings)?;
+    let (mut program, reported) = (None, CancellationToken::new());
     let mut roles = Vec::new();
     let mut lines = Vec::new();
     let metrics = Metrics::default();
@@ -100,8 +122,16 @@ async fn serve(env: &Env, settings: &Settings, signals: &mut StopSignals) -> Res
                 roles.push(bound.role);
             }
             RoleName::Client => {
-                let (refresh, schedule) = (settings.client_refresh, settings.client_schedule);
-                let told = AgentSettings { refresh, schedule, metrics: metrics.clone() };
+                let duty = if args.trial {
+                    Duty::Trial(reported.clone())
+                } else if settings.client_schedule {
+                    program = ThisProgram::new(&args.config, &settings.data_dir).ok();
+                    let upgrader = |it| Upgrader { installer: Arc::new(it), allowed: settings.client_upgrade };
+                    Duty::Schedule(program.clone().map(upgrader))
+                } else {
+                    Duty::None
+                };
+                let told = AgentSettings { refresh: settings.client_refresh, duty, metrics: metrics.clone() };
                 let (id, role) = client::agent(env, told)?;
                 lines.push(format!("client {id}"));
                 roles.push(role);
@@ -130,18 +160,26 @@ async fn serve(env: &Env, settings: &Settings, signals: &mut StopSignals) -> Res
         line(text);
     }
     tracing::info!(roles = ?settings.roles, data_dir = %settings.data_dir.display(), "the node runs");
-    let told = tokio::select! {
-        () = system.ended() => false,
-        () = measured => false,
-        () = signals.next() => true,
+    let replaced = async {
+        let Some(program) = program else { return std::future::pending().await };
+        program.replaced.cancelled().await;
+        program.path
     };
-    if told {
-        tracing::info!("the node stops");
-        system.stop().await;
-        Ok(())
-    } else {
-        Err(Trouble::new("internal", "the node ended by itself").hint("The log says why: the last errors on stderr."))
-    }
+    let failed =
+        || Trouble::new("internal", "the node ended by itself").hint("The log says why: the last errors on stderr.");
+    let next = tokio::select! {
+        () = system.ended() => return Err(failed()),
+        () = measured => return Err(failed()),
+        () = signals.next() => None,
+        () = reported.cancelled() => {
+            line(&format!("{REPORTED}{AGENT}"));
+            None
+        }
+        program = replaced => Some(program),
+    };
+    tracing::info!("the node stops");
+    system.stop().await;
+    Ok(next)
 }
 
 /// The built-in storage. A port that was free at the first start is kept at the next.
@@ -184,9 +222,13 @@ fn secret(path: &Path) -> Result<String, Trouble> {
     cli::read_secret(path).map(|secret| secret.to_string())
 }
 
-fn end_with_parent() -> Result<(), Trouble> {
+fn follow_parent() -> Result<(), Trouble> {
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
-        .map_err(|error| Trouble::new("internal", format!("cannot follow the parent process: {error}")))?;
+        .map_err(|error| Trouble::new("internal", format!("cannot follow the parent process: {error}")))
+}
+
+fn end_with_parent() -> Result<(), Trouble> {
+    follow_parent()?;
     // It may have ended before the request.
     if rustix::process::getppid().is_none_or(rustix::process::Pid::is_init) {
         return Err(Trouble::cancelled("the process that started this one has ended"));

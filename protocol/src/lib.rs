@@ -15,6 +15,7 @@ pub mod ids;
 pub mod limits;
 pub mod names;
 pub mod record;
+pub mod release;
 pub mod share;
 pub mod time;
 pub mod token;

@@ -344,6 +344,8 @@ pub const SHARE_BYTES_MAX: usize = 32 << 10;
 pub const AMENDMENTS_MAX: usize = 256;
 /// Bytes of a client's report: the ledger has one of each.
 pub const REPORT_BYTES_MAX: usize = 8 << 10;
+/// Bytes of a signed release: it names a few files, and is read before it is believed.
+pub const RELEASE_BYTES_MAX: usize = 64 << 10;
 /// Orders of which a report tells. More than that do not wait for one client.
 pub const ANSWERS_MAX: usize = 32;
 /// Orders that the ledger keeps.

@@ -3,7 +3,7 @@
 //! Invariant: a target has heard of something only once the log says so. So whoever leads next tells it again, rather
 //! than nobody; and an alert goes only when all have heard that it is over, or have not answered for a week.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use protocol::{
     decided::{Alert, AlertChange, Condition},
@@ -17,6 +17,8 @@ use crate::{Ledger, RecordSet};
 
 /// How long it is tried to tell that an alert is over.
 const OVER_SECS: u64 = 7 * 24 * 3600;
+/// Between two reminders: long enough for a node that was away to catch up, and a day at most.
+const WAIT_SECS: std::ops::RangeInclusive<u64> = 60..=24 * 3600;
 /// Targets that one alert names.
 const NOTIFIED_MAX: usize = 16;
 
@@ -95,6 +97,62 @@ pub fn told(alert: &Alert, target: &Target) -> AlertChange {
     AlertChange::Told { key, entry: alert.entry, over, target: target.name.clone() }
 }
 
+/// What an orchestrator that does not lead has seen to be critical, and whom it has told. Each tells once, one after the
+/// other; times are its own, monotonic.
+#[derive(Debug, Default)]
+pub struct Reminders(BTreeMap<Hash, Reminder>);
+
+#[derive(Debug)]
+struct Reminder {
+    condition: Condition,
+    due: Duration,
+    told: Vec<String>,
+}
+
+impl Reminders {
+    /// Between two reminders of a client whose newest snapshot may be so old.
+    pub fn wait(overdue_secs: Option<u64>) -> Duration {
+        Duration::from_secs(
+            overdue_secs.map_or(*WAIT_SECS.end(), |secs| (secs / 2).clamp(*WAIT_SECS.start(), *WAIT_SECS.end())),
+        )
+    }
+
+    /// These hold now, each with its `wait`, and no others. So many orchestrators come before this one.
+    pub fn note(&mut self, holding: Vec<(Condition, Duration)>, rank: usize, now: Duration) {
+        let mut before = std::mem::take(&mut self.0);
+        for (condition, wait) in holding {
+            let (key, first) = (condition.key(), now + wait * (rank as u32 + 1));
+            let (due, told) = before.remove(&key).map_or((first, Vec::new()), |known| (known.due, known.told));
+            self.0.entry(key).or_insert(Reminder { condition, due, told });
+        }
+    }
+
+    /// What a target is to be reminded of.
+    pub fn owed(&self, target: &Target, now: Duration) -> impl Iterator<Item = &Condition> {
+        let is_owed =
+            move |it: &&Reminder| it.due <= now && hears(target, &it.condition) && !it.told.contains(&target.name);
+        self.0.values().filter(is_owed).map(|reminder| &reminder.condition)
+    }
+
+    /// It has been.
+    pub fn told(&mut self, target: &Target, conditions: &[Condition]) {
+        for condition in conditions {
+            self.0.entry(condition.key()).and_modify(|reminder| reminder.told.push(target.name.clone()));
+        }
+    }
+}
+
+/// Conditions as alerts: each under the id that the log has given it, if it has. What they say is not the log's.
+pub fn as_noted(ledger: &Ledger, conditions: &[Condition], now: UnixMillis) -> Vec<Alert> {
+    let open = ledger.alerts(None).filter(|(_, alert)| alert.over.is_none());
+    let open: BTreeMap<&Hash, _> = open.map(|(key, alert)| (key, (alert.entry, alert.since))).collect();
+    let alert = |condition: &Condition| {
+        let (entry, since) = open.get(&condition.key()).copied().unwrap_or((0, now));
+        Alert { condition: condition.clone(), entry, since, over: None, told: Vec::new() }
+    };
+    conditions.iter().map(alert).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use protocol::{
@@ -135,6 +193,24 @@ mod tests {
         ] {
             assert_eq!(heard(other), [false; 3]);
         }
+    }
+
+    #[test]
+    fn each_orchestrator_reminds_once_in_its_turn_of_what_it_has_seen_all_along() {
+        let (ops, hours) = (target(Matcher::default()), |hours: u64| Duration::from_secs(hours * 3600));
+        let reminded = |rank, is_late: fn(u64) -> bool| {
+            let mut reminders = Reminders::default();
+            let mut look = |hour: &u64| {
+                let holding = is_late(*hour).then(|| (late("*"), Reminders::wait(Some(36 * 3600))));
+                reminders.note(holding.into_iter().collect(), rank, hours(*hour));
+                let owed: Vec<Condition> = reminders.owed(&ops, hours(*hour)).cloned().collect();
+                reminders.told(&ops, &owed);
+                !owed.is_empty()
+            };
+            (0..100).filter(|hour| look(hour)).collect::<Vec<_>>()
+        };
+        assert_eq!([0, 2].map(|rank| reminded(rank, |_| true)), [[18], [54]]);
+        assert_eq!(reminded(0, |hour| hour != 10 && hour != 50), [29, 69]);
     }
 
     #[test]

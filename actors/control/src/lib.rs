@@ -18,6 +18,7 @@ pub mod policy;
 pub mod records;
 pub mod schedule;
 pub mod units;
+pub mod upgrade;
 pub mod voting;
 
 pub use access::standing::{Standing, may};

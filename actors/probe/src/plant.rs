@@ -187,5 +187,7 @@ named! {
         ReportBelieved,
         /// A target counts as told before it has been.
         AlertNotedFirst,
+        /// Only the leader tells of a machine that is late.
+        LeaderBelieved,
     }
 }

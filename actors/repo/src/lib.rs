@@ -26,7 +26,7 @@ mod seal;
 mod verify;
 mod view;
 
-pub use backup::{BackupJob, Checkpoint, Journal, NoJournal, Outcome, Rules, StoredPack, Stream, backup};
+pub use backup::{BackupJob, Checkpoint, Journal, NoJournal, Outcome, Rules, StoredPack, Stream, backup, count};
 pub use chunker::Cutter;
 pub use context::Context;
 pub use diff::{Change, DiffJob, DiffSummary, Difference, diff};

@@ -45,13 +45,20 @@ pub struct Progress {
     pub bytes_moved: Tally,
     /// Files that could not be done.
     pub problems: Tally,
+    /// Whether somebody looks on, so that it is worth finding out how much there is to do.
+    pub is_watched: bool,
     /// Zero if nothing is known.
     bytes_expected: AtomicU64,
     waiting: Mutex<Option<String>>,
 }
 
 impl Progress {
-    /// How many bytes there were the last time.
+    /// That of a job which somebody looks on, or not.
+    pub fn new(is_watched: bool) -> Self {
+        Self { is_watched, ..Self::default() }
+    }
+
+    /// How many bytes there were the last time, or were counted.
     pub fn bytes_expected(&self) -> Option<u64> {
         Some(self.bytes_expected.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }

@@ -13,7 +13,14 @@ use support::{
 };
 
 async fn backup(world: &mut World, sources: &[&str], rules: Rules) -> Outcome {
-    let outcome = world.try_backup(repo::BackupJob { rules, ..world.job(sources) }).await.unwrap();
+    let (job, counted) = (repo::BackupJob { rules, ..world.job(sources) }, repo::Progress::default());
+    repo::count(world.context.files.clone(), &*world.context.blocking, &job.sources, &job.rules, &counted).await;
+    let outcome = world.try_backup(job).await.unwrap();
+    if sources.len() == 1 {
+        // The count leaves out the tag of a cache, too.
+        let (counted, stored) = (counted.bytes_expected().unwrap_or(0), outcome.stats.bytes_source);
+        assert!((counted..counted + 100).contains(&stored), "{counted} bytes were counted, and {stored} backed up");
+    }
     world.history.push(outcome.clone());
     outcome
 }

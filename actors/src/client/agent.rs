@@ -11,6 +11,7 @@ use env::Env;
 use protocol::{
     failure::{Code, Failure},
     ids::ClientId,
+    record::{Subject, Version},
 };
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use repo::CancellationToken;
@@ -21,6 +22,7 @@ use super::{
     policy::Followed,
     runs::RunLog,
     scheduler::{self, Scheduler},
+    upgrade::Upgrader,
 };
 use crate::{
     metrics::{Metrics, Page},
@@ -36,14 +38,25 @@ const STOP_PATIENCE: Duration = Duration::from_secs(20);
 const SPREAD: Duration = Duration::from_secs(2);
 
 /// What a resident client is told at its start.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct AgentSettings {
     /// How often it asks for news where nobody tells it.
     pub refresh: Duration,
-    /// Whether it follows its schedule, and orders. If not, it is present and informed, and that is all.
-    pub schedule: bool,
+    /// What it does.
+    pub duty: Duty,
     /// Where it says how its runs went.
     pub metrics: Metrics,
+}
+
+/// What a resident client does beside being present and informed.
+#[derive(Clone)]
+pub enum Duty {
+    /// Nothing.
+    None,
+    /// It follows its schedule and orders, and upgrades if it has what that takes.
+    Schedule(Option<Upgrader>),
+    /// It reports, and says so by this: it is a new program, which the one before tries.
+    Trial(CancellationToken),
 }
 
 /// Whether a resident client follows the schedule of this data directory.
@@ -95,13 +108,23 @@ impl Actor for Agent {
         let ((told, news), stop, stopped) = (watch::channel(None), CancellationToken::new(), CancellationToken::new());
         let scheduler = Scheduler::new(env.clone(), link.clone(), news, stop.clone());
         let working = stopped.clone().drop_guard();
-        if settings.schedule {
-            tasks.spawn(async move {
-                Box::pin(scheduler.work()).await;
-                drop(working);
-            });
+        let (is_scheduled, end, has_ended) =
+            (matches!(settings.duty, Duty::Schedule(_)), stop.clone(), stopped.clone());
+        match settings.duty {
+            Duty::None => {}
+            Duty::Schedule(upgrader) => {
+                tasks.spawn(async move {
+                    Box::pin(scheduler.work(upgrader)).await;
+                    drop(working);
+                });
+            }
+            Duty::Trial(reported) => {
+                tasks.spawn(async move {
+                    scheduler.report_once().await;
+                    reported.cancel();
+                });
+            }
         }
-        let (is_scheduled, end, has_ended) = (settings.schedule, stop.clone(), stopped.clone());
         tasks.spawn(async move {
             tokio::select! {
                 () = attend(env, client, settings.refresh, &told) => end.cancel(),
@@ -160,6 +183,12 @@ async fn deposit(client: &mut Client, told: &Told) {
     told.send_replace(client.followed());
 }
 
+/// The versions of all that says which secrets a client has, and who may open its backups.
+fn about_keys(client: &Client) -> (u64, Option<Version>) {
+    let domain = Subject::Domain(client.enrollment().domain);
+    (client.link().trust().keyset_floor, client.works_by().get(&domain).copied())
+}
+
 /// Waits to be told of changes for as long as there is somebody who does. After which
 /// time to ask instead: soon, if the orchestrator in use is gone; if it never told
 /// anything, since it is of an older version or refuses, not sooner than before.
@@ -170,6 +199,7 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Told) 
             return Duration::ZERO;
         }
         let asked = env.clock.monotonic();
+        let keys_before = about_keys(client);
         let watched = client.watch().await;
         let now = env.clock.monotonic();
         match watched {
@@ -177,7 +207,9 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Told) 
                 tracing::info!("the orchestrators have news for this client, and it works by them");
                 told.send_replace(client.followed());
                 env.clock.sleep(env.rng.part_of(SPREAD)).await;
-                deposit(client, told).await;
+                if about_keys(client) != keys_before || client.deposited().is_none() {
+                    deposit(client, told).await;
+                }
             }
             // Each is told so at a moment of its own. One that did not wait is not asked in a loop.
             Ok(false) if now - asked < SPREAD => env.clock.sleep(SPREAD).await,

@@ -7,7 +7,7 @@
 //! it. Only this process gets itself a further lease, and only while no other backup of this
 //! client has begun.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use env::store::Throttle;
 use protocol::{
@@ -41,6 +41,9 @@ const PROMPT: Duration = Duration::from_secs(1);
 pub const PERSIST_PAUSE: Duration = Duration::from_secs(1);
 /// How long it tries to give a lease back.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(3);
+
+/// A shorter backup is over before anybody wonders how long it takes.
+const COUNT_AFTER: Duration = Duration::from_secs(5);
 
 /// One backup under way.
 pub struct Run<'a> {
@@ -175,6 +178,18 @@ impl Run<'_> {
             Ok(()) => Ok(lease),
             Err(error) => Err(RepoError::invalid("this program cannot tell what it may reuse").because(error)),
         }
+    }
+
+    /// Finds out how much there is to do, if this takes a while, no snapshot before tells, and somebody looks on.
+    pub async fn count(&self) -> Infallible {
+        let Self { client: Client { env, .. }, request, progress, .. } = self;
+        if progress.is_watched && request.stream.is_none() {
+            env.clock.sleep(COUNT_AFTER).await;
+            if progress.bytes_expected().is_none() {
+                repo::count(env.files.clone(), &*env.blocking, &request.sources, &request.rules, progress).await;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Returns when nothing gets on, as the storage is somewhere else now.

@@ -19,7 +19,7 @@ use protocol::{
         escrow::EscrowKey,
         keys::{self, IndexKeys},
     },
-    ids::{ClientId, DomainId, RepositoryId},
+    ids::{ClientId, DomainId, Hash, RepositoryId},
     record::{Committed, Domain, Payload, Record, SecretId, SignedRecord, Storage, Subject, Version},
     time::UnixMillis,
     token::Welcome,
@@ -44,15 +44,34 @@ pub struct Configuration {
     pub lacks: Option<Failure>,
     /// All that it was told.
     pub records: RecordSet,
+    /// What of that is known to be signed by its author.
+    pub verified: Verified,
+}
+
+/// Records whose signatures were checked, by their hashes. A configuration is mostly what the one before was, and
+/// signatures are what takes the time.
+#[derive(Debug, Clone, Default)]
+pub struct Verified(Vec<Hash>);
+
+impl Verified {
+    fn open(&self, signed: Vec<SignedRecord>, trust: &Trust) -> Result<Vec<Record>, Failure> {
+        let cluster = trust.cluster();
+        let open = |record: SignedRecord| match self.0.contains(&record.hash()) {
+            true => Record::reopen(record, &cluster),
+            false => Record::open(record, &cluster),
+        };
+        Ok(signed.into_iter().map(open).collect::<Result<_, _>>()?)
+    }
 }
 
 impl Configuration {
     /// Reads that of a domain's members, without any policy.
     pub fn read(signed: Vec<SignedRecord>, trust: &Trust, domain: &DomainId) -> Result<Self, Failure> {
-        Self::of(open(signed, trust)?, trust, domain)
+        Self::of(Verified::default().open(signed, trust)?, trust, domain)
     }
 
     fn of(opened: Vec<Record>, trust: &Trust, domain: &DomainId) -> Result<Self, Failure> {
+        let verified = Verified(opened.iter().map(|record| *record.hash()).collect());
         let mut records = trust.records();
         records.insert_all(opened);
         let is_old = |number| number < trust.keyset_floor && !probe::planted(Plant::KeysetRollsBack);
@@ -62,19 +81,23 @@ impl Configuration {
         let domain = records.domain(domain).cloned().ok_or_else(|| forged("the domain of this client"))?;
         let storage = records.storage(&domain.repository).cloned().ok_or_else(|| forged("the domain's storage"))?;
         let member = Member { client: ClientId([0; 16]), domain: domain.id, tags: Vec::new() };
-        let followed = Arc::new(Followed { number: 0, member, layers: Layers::default(), orders: Vec::new() });
-        Ok(Self { domain, storage, followed, lacks: None, records })
+        let followed =
+            Arc::new(Followed { number: 0, member, layers: Layers::default(), orders: Vec::new(), release_key: None });
+        Ok(Self { domain, storage, followed, lacks: None, records, verified })
     }
 
     /// The same for a client, with all of its policies, and the orders that it believes at this time.
     pub fn of_client(
         signed: Vec<SignedRecord>,
+        verified: &Verified,
         trust: &Trust,
         enrollment: &Enrollment,
         now: UnixMillis,
     ) -> Result<Self, Failure> {
-        let (records, orders) =
-            open(signed, trust)?.into_iter().partition(|record| !matches!(record.subject(), Subject::Order(_)));
+        let (records, orders) = verified
+            .open(signed, trust)?
+            .into_iter()
+            .partition(|record| !matches!(record.subject(), Subject::Order(_)));
         let this = Self::of(records, trust, &enrollment.domain)?;
         Ok(match this.select(enrollment, orders, now) {
             Ok((storage, followed)) => Self { storage, followed: Arc::new(followed), ..this },
@@ -92,7 +115,8 @@ impl Configuration {
         let orders =
             orders.iter().filter_map(|order| orders::believed(order, records, &selection.member, now)).collect();
         let (storage, layers) = (selection.storage(records)?.clone(), selection.layers());
-        Ok((storage, Followed { number: selection.number, member: selection.member, layers, orders }))
+        let release_key = records.keyset().and_then(|(_, keyset)| keyset.release_key());
+        Ok((storage, Followed { number: selection.number, member: selection.member, layers, orders, release_key }))
     }
 
     /// Where a repository lies in which the client has stored, or is to.
@@ -153,10 +177,6 @@ impl Configuration {
             known.add_generations(&generations);
         }
     }
-}
-
-fn open(signed: Vec<SignedRecord>, trust: &Trust) -> Result<Vec<Record>, Failure> {
-    Ok(signed.into_iter().map(|record| Record::open(record, &trust.cluster())).collect::<Result<_, _>>()?)
 }
 
 fn forged(what: &str) -> Failure {

@@ -106,7 +106,7 @@ impl Client {
         // A person may have said something since this process began.
         let (profile, ..) = Profile::enrolled(&*self.env.disk)?;
         Ok(Custody {
-            kit_kept: profile.present().is_kit_kept() && profile.keys() == self.profile.keys(),
+            kit_kept: profile.present().is_kit_kept() && profile.present().is_same(self.profile.present()),
             escrow: profile.consent.seals_to(configuration.escrow()),
             ownership: profile.consent.ownership,
             generation: self.welcome.generation(),

@@ -31,6 +31,7 @@ mod separate;
 mod shares;
 mod storage;
 mod throttle;
+pub mod upgrade;
 
 use std::{
     collections::BTreeMap,
@@ -53,7 +54,7 @@ use repo::{Context, Keys, RepoError};
 
 pub(crate) use self::configuration::Configuration;
 pub use self::{
-    agent::{AgentSettings, agent, is_scheduled},
+    agent::{AgentSettings, Duty, agent, is_scheduled},
     enroll::enroll,
     guest::Guest,
     link::{Link, LinkReport, Trust},
@@ -67,6 +68,7 @@ pub use self::{
     storage::{RingOpener, StorageReader},
 };
 use self::{
+    configuration::Verified,
     link::Remedy,
     objects::{TicketedObjects, Writing},
     policy::Followed,
@@ -99,6 +101,7 @@ pub struct Client {
     link: Link,
     /// The edition of the newest configuration that it has seen.
     seen: Hash,
+    verified: Verified,
     /// The policy in that.
     followed: Option<Arc<Followed>>,
     /// Who can open its backups, as orchestrators have last confirmed.
@@ -143,6 +146,7 @@ impl Client {
             welcome,
             link,
             seen: Hash([0; 32]),
+            verified: Verified::default(),
             followed: None,
             deposited: Shared::new(None),
         })
@@ -299,8 +303,13 @@ impl Client {
     fn read_answer(&self, signed: Vec<SignedRecord>, need: Need) -> Result<(Configuration, Hash), Failure> {
         let edition = wire::Watch::edition(&signed);
         let read = || {
-            let mut configuration =
-                Configuration::of_client(signed, &self.link.trust(), &self.enrollment, self.env.clock.now())?;
+            let mut configuration = Configuration::of_client(
+                signed,
+                &self.verified,
+                &self.link.trust(),
+                &self.enrollment,
+                self.env.clock.now(),
+            )?;
             // A connection may outlive every orchestrator that it began with.
             self.link.learn(&configuration.records)?;
             configuration.lacks = self.profile.check_floors(&configuration.versions()).err().or(configuration.lacks);
@@ -317,6 +326,7 @@ impl Client {
         if self.profile.learn(self.link.trust()) || is_new || has_more {
             self.keep_profile();
         }
+        self.verified.clone_from(&configuration.verified);
         if configuration.lacks.is_none() {
             (self.seen, self.followed) = (edition, Some(configuration.followed.clone()));
         }

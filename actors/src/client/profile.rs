@@ -127,7 +127,7 @@ impl Profile {
     pub fn keep(&mut self, disk: &dyn Disk) -> Result<(), Failure> {
         let Ok(_guard) = disk.lock(LOCK) else { return Ok(()) };
         if let Some(mut kept) = Self::load(disk)? {
-            if kept.keys() != self.keys() {
+            if !kept.keys.is_same(&self.keys) {
                 return Ok(());
             }
             kept.learn(self.trust());
@@ -143,7 +143,7 @@ impl Profile {
 
     /// Whether this machine has got other keys since this was read.
     pub fn is_replaced(&self, disk: &dyn Disk) -> bool {
-        matches!(Self::load(disk), Ok(Some(other)) if other.keys() != self.keys())
+        matches!(Self::load(disk), Ok(Some(other)) if !other.keys.is_same(&self.keys))
     }
 
     /// The keys that this machine was about to have when it was interrupted.

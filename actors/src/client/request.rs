@@ -147,6 +147,7 @@ impl Client {
             let done = tokio::select! {
                 // It holds a whole checkpoint.
                 done = Box::pin(run.whole()) => done,
+                never = Box::pin(run.count()) => match never {},
                 () = run.until_moved() => Err(RepoError::new(Kind::Retry, "the storage has moved: run this again")),
             };
             run.journal.flush().await;

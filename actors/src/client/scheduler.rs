@@ -10,7 +10,7 @@ use env::Env;
 use probe::Plant;
 use protocol::{
     crypto::{sealed, sign},
-    decided::{Cause, DETAILS, OrderAnswer, Run},
+    decided::{Cause, ClientReport, DETAILS, OrderAnswer, Run},
     ids::PublicKey,
     limits,
     record::{Order, Task},
@@ -26,6 +26,7 @@ use super::{
     policy::Followed,
     run::{cause, settle},
     runs::{Finished, Outlook, RunLog},
+    upgrade::{self, Upgrader},
 };
 use crate::{AGENT, net::Pace};
 
@@ -66,7 +67,7 @@ impl Scheduler {
     }
 
     /// Works until it is stopped, and then until the actions after a backup have run.
-    pub async fn work(&self) {
+    pub async fn work(&self, upgrader: Option<Upgrader>) {
         let _guard = loop {
             match self.env.disk.lock(LOCK) {
                 Ok(guard) => break guard,
@@ -87,18 +88,34 @@ impl Scheduler {
         })
         .await;
         tokio::select! {
-            () = Box::pin(self.run_what_is_due()) => {}
+            () = Box::pin(self.run_what_is_due(upgrader.as_ref())) => {}
             () = self.attend() => {}
         }
     }
 
-    async fn run_what_is_due(&self) {
+    /// Tells how things are, as soon as an orchestrator has told the policy, and until one has taken that.
+    pub async fn report_once(&self) {
+        loop {
+            let followed = self.news.borrow().clone();
+            if let Some(followed) = followed {
+                match self.link.call(wire::Tell { report: Box::new(self.report(&followed)) }).await {
+                    Ok(()) => return,
+                    Err(failure) => tracing::warn!(%failure, "the orchestrators have no report"),
+                }
+            }
+            self.env.clock.sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    async fn run_what_is_due(&self, upgrader: Option<&Upgrader>) {
         let (mut news, mut may_settle) = (self.news.clone(), true);
         while !self.stop.is_cancelled() {
             let followed = news.borrow_and_update().clone();
             // Whatever else waits: a database may be stopped.
             may_settle = may_settle && settle(&self.env).await;
             let pause = match followed {
+                // First: a backup may be what this program dies of.
+                Some(followed) if self.upgrade(upgrader, &followed).await => Duration::ZERO,
                 Some(followed) => self.turn(&followed).await,
                 None => LOOK,
             };
@@ -108,6 +125,34 @@ impl Scheduler {
                 () = self.stop.cancelled() => {}
             }
         }
+    }
+
+    /// Makes an attempt to upgrade, if one is due and a scheduled run could be under way. Whether it has.
+    async fn upgrade(&self, upgrader: Option<&Upgrader>, followed: &Followed) -> bool {
+        let (Some(upgrader), values) = (upgrader, followed.layers.resolve().values()) else { return false };
+        let Some(attempt) = upgrader.due(&self.env, followed, &values).await else { return false };
+        if !self.is_connected() || self.hindrance(followed).await.is_some() {
+            return false;
+        }
+        let mut news = self.news.clone();
+        let is_called_off = |now: &Option<Arc<Followed>>| {
+            now.as_ref().is_some_and(|now| {
+                now.release_key != followed.release_key
+                    || now.layers.resolve().values().upgrade_of(&now.member.client)
+                        != values.upgrade_of(&followed.member.client)
+            })
+        };
+        let made = async {
+            if attempt.make().await {
+                self.stop.cancelled().await;
+            }
+        };
+        tokio::select! {
+            () = made => self.changed.notify_one(),
+            Ok(()) = async { news.wait_for(is_called_off).await.map(drop) } => tracing::info!("the upgrade is called off"),
+            () = self.stop.cancelled() => {}
+        }
+        true
     }
 
     /// Does the next thing that is to be done. How long to wait then.
@@ -303,9 +348,7 @@ impl Scheduler {
             }
             if let Some(followed) = followed {
                 self.carry_out_at_once(&followed).await;
-                let report =
-                    RunLog::load(&self.env).report(followed.number, followed.layers.resolve().not_understood());
-                let state = (report, self.link.report().failovers);
+                let state = (self.report(&followed), self.link.report().failovers);
                 let is_known = told.as_ref().is_some_and(|(known, until)| *known == state && now < *until);
                 if is_time && !is_known && self.is_connected() {
                     let done = self.link.call(wire::Tell { report: Box::new(state.0.clone()) }).await;
@@ -320,6 +363,11 @@ impl Scheduler {
                 () = self.changed.notified() => true,
             };
         }
+    }
+
+    fn report(&self, followed: &Followed) -> ClientReport {
+        let report = RunLog::load(&self.env).report(followed.number, followed.layers.resolve().not_understood());
+        report.with_failed_upgrade(upgrade::remembered(&self.env).failure().map(|(failed, _)| failed))
     }
 
     async fn carry_out_at_once(&self, followed: &Followed) {
@@ -358,6 +406,9 @@ impl Scheduler {
             let Some(Finished { run, details }) = last else { continue };
             let how = run.failed.map_or("it went well", |cause| health::words(cause).0);
             text += &format!("Last {what} at {}: {how}; {} done, {} not.\n{details}", run.at, run.files, run.problems);
+        }
+        if let Some((failed, details)) = upgrade::remembered(&self.env).failure() {
+            text += &format!("Upgrade to {}: {}.\n{details}\n", failed.version, health::words(failed.cause).0);
         }
         sealed::seal_to(&sign::to_x25519(author).ok()?, DETAILS, text.as_bytes(), &mut |bytes| self.env.rng.fill(bytes))
             .ok()

@@ -22,8 +22,8 @@ use crate::identity::Identity;
 /// PKCS #8 version 1 around a 32-byte Ed25519 seed (RFC 8410, section 7).
 const PKCS8_ED25519_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
-/// The object identifier of Ed25519 (RFC 8410).
-const OID_ED25519: &str = "1.3.101.112";
+/// What stands before an Ed25519 key in a certificate (RFC 8410).
+const SPKI_ED25519: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
 /// A node's certificate and what is needed to make configurations from it.
 pub struct Credentials {
@@ -89,10 +89,8 @@ fn alpn() -> Vec<Vec<u8>> {
 
 /// The Ed25519 key of a certificate.
 pub fn key_of(certificate: &CertificateDer<'_>) -> Option<PublicKey> {
-    let (rest, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let spki = parsed.public_key();
-    let known = rest.is_empty() && spki.algorithm.algorithm.to_id_string() == OID_ED25519;
-    known.then(|| spki.subject_public_key.data.as_ref().try_into().ok().map(PublicKey))?
+    let info = rustls::server::ParsedCertificate::try_from(certificate).ok()?.subject_public_key_info();
+    info.strip_prefix(&SPKI_ED25519)?.try_into().ok().map(PublicKey)
 }
 
 /// The key that the other side of a connection has proved to hold.

@@ -7,7 +7,7 @@ use protocol::{
     crypto::sign::Signer,
     decided::levels,
     failure::{Code, Failure},
-    ids::Hash,
+    ids::{Hash, PublicKey},
     record::{Admin, Payload, Record, Version},
     wire,
 };
@@ -62,6 +62,18 @@ impl Operator {
             self.wait_for_backup(before).await?;
         }
         Ok(number)
+    }
+
+    /// Names the key whose releases clients install, or none. The same again is no failure.
+    pub async fn set_release_key(&self, key: Option<PublicKey>, root: &Signer) -> Result<(), Failure> {
+        let roster = self.roster().await?;
+        self.check_root(root)?;
+        if roster.keyset.release_key() != key {
+            let mut keyset = roster.keyset.clone();
+            keyset.set_release_key(key);
+            self.sign_keyset(&roster, keyset, Vec::new(), root).await?;
+        }
+        Ok(())
     }
 
     /// Makes this operator an admin, who need not be one to do so.

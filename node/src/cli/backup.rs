@@ -46,7 +46,7 @@ pub async fn create(args: SnapshotCreate, output: Output) -> Result<Exit, Troubl
     let (is_by_policy, overridden) = (request.sources.is_empty(), policy::lines(&request.overrides));
     let (has_rules, overrides) = (request.rules != Rules::default(), request.overrides.clone());
     let (clock, progress, cancel) =
-        (session.env().clock.clone(), Arc::new(Progress::default()), CancellationToken::new());
+        (session.env().clock.clone(), Arc::new(Progress::new(!output.is_json())), CancellationToken::new());
     session.client.link().try_for(args.stamina.retry_for);
     separate::warn(&session.client).await;
     let started = clock.monotonic();

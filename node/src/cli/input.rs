@@ -118,14 +118,14 @@ fn too_long(len_max: u64) -> io::Error {
 }
 
 /// The passphrase of the root key: from a file, or typed.
-pub fn passphrase(file: Option<&Path>) -> Result<Zeroizing<String>, Trouble> {
+pub fn passphrase(file: Option<&Path>, what: &str) -> Result<Zeroizing<String>, Trouble> {
     if let Some(path) = file {
         return read_secret(path);
     }
     if !io::stdin().is_terminal() {
-        return Err(no_terminal("the root key"));
+        return Err(no_terminal(what));
     }
-    rpassword::prompt_password("Passphrase for the root key: ")
+    rpassword::prompt_password(format!("Passphrase for {what}: "))
         .map(Zeroizing::new)
         .map_err(|error| Trouble::invalid(format!("cannot read the passphrase: {error}")))
 }

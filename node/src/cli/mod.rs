@@ -28,6 +28,7 @@ mod reader;
 pub(crate) mod rebuild;
 pub(crate) mod reconnect;
 pub(crate) mod recover;
+pub(crate) mod release;
 pub(crate) mod restore;
 pub(crate) mod root;
 pub(crate) mod schedule;

@@ -208,7 +208,7 @@ fn find<'a>(roster: &'a Roster, name: &str) -> Result<&'a Orchestrator, Trouble>
 
 /// The root key, opened with a passphrase.
 pub fn root_key(session: &OperatorSession, file: Option<&std::path::Path>) -> Result<Signer, Trouble> {
-    let passphrase = input::passphrase(file)?;
+    let passphrase = input::passphrase(file, "the root key")?;
     Ok(session.home.open_root_key(&passphrase)?)
 }
 

@@ -31,7 +31,7 @@ async fn rebuild_in(real: &RealEnv, args: &ClusterRebuild, output: Output) -> Re
         // Before anybody is asked for a passphrase.
         home.admin()?;
     }
-    let passphrase = input::passphrase(args.root.passphrase_file.as_deref())?;
+    let passphrase = input::passphrase(args.root.passphrase_file.as_deref(), "the root key")?;
     let (root, copy) = match &args.root_key {
         Some(file) => root::furnish(env, &args.home.path()?, (file, &passphrase), &root::user(), &[])
             .map(|(root, copy)| (root, Some(copy)))?,

@@ -15,7 +15,7 @@ use super::{
     text,
     trouble::Trouble,
 };
-use crate::home::{Home, SealedKey};
+use crate::home::{Home, KeyKind, SealedKey};
 
 /// What an admin is called who does not say.
 pub fn user() -> String {
@@ -35,7 +35,8 @@ pub fn furnish(
         Trouble::invalid(format!("{} is no root key", text::safe_path(file)))
             .hint("It is the file root.json of an operator's directory.")
     })?;
-    let (root, home, mut trust) = (sealed.open(passphrase)?, Home::of(env), sealed.trust(addresses.to_vec())?);
+    let (root, home, mut trust) =
+        (sealed.open(KeyKind::Root, passphrase)?, Home::of(env), sealed.trust(addresses.to_vec())?);
     let mut cluster = "cluster".to_owned();
     match home.admin() {
         Ok((_, known)) if known.trust()?.root == trust.root => {
@@ -54,7 +55,8 @@ pub fn furnish(
 
 /// `admin recover`.
 pub async fn recover(args: AdminRecover, output: Output) -> Result<(), Trouble> {
-    let (path, passphrase) = (args.home.path()?, input::passphrase(args.root.passphrase_file.as_deref())?);
+    let (path, passphrase) =
+        (args.home.path()?, input::passphrase(args.root.passphrase_file.as_deref(), "the root key")?);
     let real = operator_env(&path).await?;
     let guard = Home::of(real.env()).lock().map_err(Trouble::from);
     let root = guard

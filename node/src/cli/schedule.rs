@@ -3,6 +3,7 @@
 use actors::client::{
     is_scheduled,
     runs::{Finished, RunLog},
+    upgrade,
 };
 use control::{health::words, schedule::civil};
 use env::Env;
@@ -52,6 +53,11 @@ fn status(env: &Env, output: Output) {
         let failed = run.failed.map(|cause| words(cause).0);
         json!({ "at_ms": run.at.0, "failed": failed, "files": run.files, "problems": run.problems, "missed": run.missed, "details": details })
     };
+    let upgrades = upgrade::remembered(env);
+    let failure = upgrades.failure().map(|(failed, details)| (words(failed.cause).0, details));
+    let upgrade = upgrades.next().map(|(version, due)| {
+        json!({ "version": version, "due_ms": due.0, "failed": failure.map(|it| it.0), "details": failure.map(|it| it.1) })
+    });
     let object = json!({
         "resident": is_resident,
         "next_run_ms": outlook.next_run.map(|at| at.0),
@@ -59,6 +65,7 @@ fn status(env: &Env, output: Output) {
         "paused_ms": paused.map(|until| until.0),
         "backup": last(log.backup.as_ref()),
         "check": last(log.check.as_ref()),
+        "upgrade": upgrade,
     });
     output.result(object, || {
         let next = match (outlook.next_run, outlook.waits) {
@@ -84,6 +91,13 @@ fn status(env: &Env, output: Output) {
             );
             rows.push(vec![what.into(), format!("{}, {how}", local(env, run.at))]);
             rows.extend(details.lines().map(|line| vec![String::new(), text::safe(line).into()]));
+        }
+        if let Some((version, due)) = upgrades.next() {
+            rows.push(vec!["Next upgrade".into(), format!("{}, to {version}", local(env, due))]);
+        }
+        if let Some((why, details)) = failure {
+            rows.push(vec!["Last upgrade".into(), format!("failed: {why}")]);
+            rows.push(vec![String::new(), text::safe(details).into()]);
         }
         human::columns(&rows, &[])
     });

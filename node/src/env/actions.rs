@@ -15,7 +15,7 @@ use ::env::host::Action;
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    process::{ChildStderr, Command},
+    process::{Child, ChildStderr, Command},
     time::timeout,
 };
 
@@ -36,8 +36,18 @@ impl Default for Actions {
     }
 }
 
-/// Ends all processes of an action that has not ended by itself.
-struct Group(Option<Pid>);
+/// Ends all processes of a child with a group of its own, unless that has ended by itself.
+pub(super) struct Group(Option<Pid>);
+
+impl Group {
+    pub fn of(child: &Child) -> Self {
+        Self(child.id().and_then(|id| Pid::from_raw(id.cast_signed())))
+    }
+
+    pub fn has_ended(&mut self) {
+        self.0 = None;
+    }
+}
 
 impl Drop for Group {
     fn drop(&mut self) {
@@ -60,7 +70,7 @@ impl Actions {
             .process_group(0)
             .spawn()
             .map_err(refused)?;
-        let mut group = Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
+        let mut group = Group::of(&child);
         let (input, mut complaints, mut said) = (child.stdin.take(), child.stderr.take(), Vec::new());
         let feed = async move {
             // It need not read it.
@@ -78,7 +88,7 @@ impl Actions {
         .await;
         let how = match ended {
             Ok(ended) => {
-                group.0 = None;
+                group.has_ended();
                 let status = ended.map_err(refused)?;
                 if status.success() {
                     return Ok(());

@@ -11,6 +11,7 @@ mod directory;
 mod disk;
 mod files;
 mod host;
+mod installer;
 mod net;
 mod secrets;
 
@@ -27,6 +28,7 @@ pub use self::{
     disk::DataDir,
     files::HostFiles,
     host::{ThisHost, host_name},
+    installer::{REPORTED, ThisProgram, Unwritten},
     net::UdpNet,
 };
 use crate::{notify::Notifiers, s3::S3Storages};

@@ -34,7 +34,7 @@ use zeroize::{Zeroize as _, Zeroizing};
 
 use actors::client::Trust;
 
-pub use self::seal::SealedKey;
+pub use self::seal::{KeyKind, SealedKey};
 
 const ADMIN: &str = "admin.json";
 const CLUSTER: &str = "cluster.json";

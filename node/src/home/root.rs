@@ -3,7 +3,7 @@
 use env::Rng;
 use protocol::{crypto::sign::Signer, failure::Failure, ids::PublicKey};
 
-use super::{Home, SealedKey};
+use super::{Home, KeyKind, SealedKey};
 
 const ROOT: &str = "root.json";
 const NEXT: &str = "root-next.json";
@@ -31,10 +31,10 @@ impl Home {
 
     fn key_in(&self, name: &str, first: Option<PublicKey>, passphrase: &str, rng: &dyn Rng) -> Result<Signer, Failure> {
         if let Some(sealed) = self.read::<SealedKey>(name)? {
-            return sealed.open(passphrase);
+            return sealed.open(KeyKind::Root, passphrase);
         }
         let seed = zeroize::Zeroizing::new(rng.array::<32>());
-        self.write(name, &SealedKey::seal(&seed, first, passphrase, rng)?)?;
+        self.write(name, &SealedKey::seal(KeyKind::Root, &seed, first, passphrase, rng)?)?;
         Ok(Signer::from_seed(&seed))
     }
 
@@ -46,7 +46,7 @@ impl Home {
                 self.place()
             ))
         })?;
-        sealed.open(passphrase)
+        sealed.open(KeyKind::Root, passphrase)
     }
 
     /// From now on this is the root key here. One that was stays beside it.

@@ -18,7 +18,23 @@ use zeroize::Zeroizing;
 use super::VERSION;
 use crate::passphrase::Kdf;
 
-const KIND: &str = "nuthatch root key";
+/// What a key is for: none does for the other.
+#[derive(Debug, Clone, Copy)]
+pub enum KeyKind {
+    /// It signs keysets.
+    Root,
+    /// It signs programs.
+    Release,
+}
+
+impl KeyKind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Root => "root key",
+            Self::Release => "release key",
+        }
+    }
+}
 
 /// What the file holds.
 #[derive(Serialize, Deserialize)]
@@ -37,14 +53,20 @@ pub struct SealedKey {
 
 impl SealedKey {
     /// Seals a seed. Takes a tenth of a second.
-    pub fn seal(seed: &[u8; 32], first: Option<PublicKey>, passphrase: &str, rng: &dyn Rng) -> Result<Self, Failure> {
+    pub fn seal(
+        kind: KeyKind,
+        seed: &[u8; 32],
+        first: Option<PublicKey>,
+        passphrase: &str,
+        rng: &dyn Rng,
+    ) -> Result<Self, Failure> {
         let kdf = Kdf::new(rng);
         let public = Signer::from_seed(seed).public();
         let mut buffer = seed.to_vec();
         let key = kdf.derive(passphrase)?;
         sealed::seal_in_place(&key, &sealed::nonce(0), &public.0, &mut buffer);
         Ok(Self {
-            kind: KIND.into(),
+            kind: format!("nuthatch {}", kind.name()),
             version: VERSION,
             public: public.to_string(),
             first: first.map(|first| first.to_string()),
@@ -66,24 +88,28 @@ impl SealedKey {
     }
 
     /// Opens the key.
-    pub fn open(&self, passphrase: &str) -> Result<Signer, Failure> {
-        if self.kind != KIND || self.version != VERSION {
+    pub fn open(&self, kind: KeyKind, passphrase: &str) -> Result<Signer, Failure> {
+        let name = kind.name();
+        if self.kind.strip_prefix("nuthatch ") != Some(name) {
+            return Err(Failure::invalid(format!("this is a {:?}, and no {name}", self.kind)));
+        }
+        if self.version != VERSION {
             return Err(Failure::invalid(format!(
-                "this is a {:?} of version {}, but this program knows {KIND:?} of version {VERSION}: update nuthatch",
-                self.kind, self.version
+                "this is a {name} of version {}, but this program knows version {VERSION}: update nuthatch",
+                self.version
             )));
         }
         let public = self.public()?;
         let mut buffer = Zeroizing::new(HEXLOWER.decode(self.sealed.as_bytes()).map_err(|_| damaged())?);
         let key = self.kdf.derive(passphrase)?;
-        sealed::open_in_place("root key", &key, &sealed::nonce(0), &public.0, &mut buffer)
-            .map_err(|_| Failure::denied("the passphrase does not open the root key"))?;
+        sealed::open_in_place(name, &key, &sealed::nonce(0), &public.0, &mut buffer)
+            .map_err(|_| Failure::denied(format!("the passphrase does not open the {name}")))?;
         Ok(Signer::from_seed(buffer.as_slice().try_into().map_err(|_| damaged())?))
     }
 }
 
 fn damaged() -> Failure {
-    Failure::corrupt("the file of the root key is damaged: restore it from a copy")
+    Failure::corrupt("the file of the key is damaged: restore it from a copy")
 }
 
 #[cfg(test)]
@@ -94,14 +120,15 @@ mod tests {
     #[test]
     fn only_the_passphrase_opens_it() {
         let seed = [7; 32];
-        let file = SealedKey::seal(&seed, None, "correct horse", &OsRandom).unwrap();
+        let file = SealedKey::seal(KeyKind::Root, &seed, None, "correct horse", &OsRandom).unwrap();
         let text = serde_json::to_string(&file).unwrap();
         assert!(!text.contains(&HEXLOWER.encode(&seed)));
         let mut read: SealedKey = serde_json::from_str(&text).unwrap();
-        assert_eq!(read.open("correct horse").unwrap().public(), Signer::from_seed(&seed).public());
-        assert_eq!(read.open("correct hors").unwrap_err().code, protocol::failure::Code::Denied);
+        assert_eq!(read.open(KeyKind::Root, "correct horse").unwrap().public(), Signer::from_seed(&seed).public());
+        assert_eq!(read.open(KeyKind::Root, "correct hors").unwrap_err().code, protocol::failure::Code::Denied);
+        read.open(KeyKind::Release, "correct horse").unwrap_err();
         // The public half is bound to it.
         read.public = Signer::from_seed(&[8; 32]).public().to_string();
-        read.open("correct horse").unwrap_err();
+        read.open(KeyKind::Root, "correct horse").unwrap_err();
     }
 }

@@ -59,6 +59,8 @@ pub struct Settings {
     pub client_refresh: Duration,
     /// Whether it follows its schedule, and orders.
     pub client_schedule: bool,
+    /// Whether its policy may install programs. None: if the machine is the company's.
+    pub client_upgrade: Option<bool>,
     /// Where an orchestrator takes people's commands, UDP; if not at `listen`.
     pub admin_listen: Option<SocketAddr>,
     /// Where metrics are served, TCP.
@@ -126,6 +128,7 @@ struct StorageFile {
 struct ClientFile {
     refresh: Option<Span>,
     schedule: Option<bool>,
+    upgrade: Option<bool>,
 }
 
 #[derive(Default, Deserialize)]
@@ -180,8 +183,13 @@ impl Settings {
         if let Some(address) = file.address.as_ref().filter(|address| !is_address(address)) {
             return Err(format!("address = {address:?} is not HOST:PORT"));
         }
+        let is_only_client = file.roles == [RoleName::Client];
+        if file.client.upgrade == Some(true) && !is_only_client {
+            return Err("client.upgrade is for a node without other roles: those are upgraded one at a time".into());
+        }
         Ok(Self {
             storage,
+            client_upgrade: if is_only_client { file.client.upgrade } else { Some(false) },
             client_refresh,
             client_schedule: file.client.schedule.unwrap_or(true),
             admin_listen: file.admin_listen,
@@ -245,6 +253,7 @@ mod tests {
             "address",
             "refresh",
             "schedule",
+            "upgrade",
             "admin_listen",
             "metrics_listen",
             "dir",
@@ -270,6 +279,7 @@ mod tests {
             ("data_dir = \"x\"\nroles = [\"orchestrator\"]", "absolute"),
             ("data_dir = \"/x\"\nroles = [\"orchestrator\"]\naddress = \"one\"", "HOST:PORT"),
             ("data_dir = \"/x\"\nroles = []", "empty"),
+            ("data_dir = \"/x\"\nroles = [\"client\", \"orchestrator\"]\n[client]\nupgrade = true", "other roles"),
             ("data_dir = \"/x\"\nroles = [\"client\", \"client\"]", "twice"),
             ("data_dir = \"/x\"\nroles = [\"king\"]", "king"),
             ("data_dir = \"/x\"\nroles = [\"storage\"]", "[storage]"),

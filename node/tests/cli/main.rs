@@ -42,4 +42,5 @@ mod shares;
 mod sources;
 mod storage;
 mod threats;
+mod upgrades;
 mod usage;

@@ -54,6 +54,8 @@ pub const SUCCESSION: Context = Context("nuthatch v2 succession");
 pub const DEPOSITION: Context = Context("nuthatch v2 deposition");
 /// What a client lets somebody read, by its commit key.
 pub const OFFER: Context = Context("nuthatch v2 offer");
+/// The programs of a version, by the release key.
+pub const RELEASE: Context = Context("nuthatch v2 release");
 
 /// An Ed25519 key that signs. Its bytes are wiped when it is dropped.
 #[derive(Clone)]

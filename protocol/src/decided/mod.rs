@@ -28,7 +28,7 @@ pub use self::{
     index::{Doubt, NewSegment, Publication},
     lease::{DoubtedObject, Lease, ParentSnapshot, SharedSegment, View},
     ledger::LedgerBackup,
-    report::{Cause, ClientReport, DETAILS, OrderAnswer, Run},
+    report::{Cause, ClientReport, DETAILS, FailedUpgrade, OrderAnswer, Run},
     share::{Offer, Share},
     snapshot::SnapshotRecord,
 };

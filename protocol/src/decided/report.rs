@@ -34,6 +34,31 @@ pub struct ClientReport {
     pub more: Extensions,
 }
 
+/// An upgrade that a client has not made.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedUpgrade {
+    /// To which version.
+    pub version: String,
+    /// Why not.
+    pub cause: Cause,
+}
+
+impl ClientReport {
+    /// The extension that has a `FailedUpgrade`.
+    const UPGRADE: u32 = 2;
+
+    /// Its last upgrade, if that has failed.
+    pub fn failed_upgrade(&self) -> Option<FailedUpgrade> {
+        self.more.read("report", Self::UPGRADE).ok().flatten()
+    }
+
+    /// The same report, which says that of it.
+    pub fn with_failed_upgrade(mut self, failed: Option<FailedUpgrade>) -> Self {
+        failed.iter().for_each(|failed| self.more.set(Self::UPGRADE, failed));
+        self
+    }
+}
+
 /// What came of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
@@ -99,4 +124,14 @@ impl Cause {
     pub const BUSY: Self = Self(15);
     /// It did not get on, and was given up.
     pub const STALLED: Self = Self(16);
+    /// The machine's owner does not let the policy install programs.
+    pub const NOT_ALLOWED: Self = Self(17);
+    /// A release could not be fetched, or has nothing for the machine.
+    pub const NOT_FETCHED: Self = Self(18);
+    /// What was fetched is not what the release key has signed, or there is no such key.
+    pub const NOT_SIGNED: Self = Self(19);
+    /// The new program did not report, and the one before goes on.
+    pub const TAKEN_BACK: Self = Self(20);
+    /// The new program could not be put in place.
+    pub const NOT_INSTALLED: Self = Self(21);
 }

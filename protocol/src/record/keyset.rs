@@ -67,6 +67,24 @@ pub struct NodeAddress {
     pub more: Extensions,
 }
 
+impl Keyset {
+    /// The extension that has the release key. Who skips it installs nothing.
+    const RELEASE_KEY: u32 = 2;
+
+    /// The key whose releases clients install, if there is one.
+    pub fn release_key(&self) -> Option<PublicKey> {
+        self.more.read("keyset", Self::RELEASE_KEY).ok().flatten()
+    }
+
+    /// Names another, or none.
+    pub fn set_release_key(&mut self, key: Option<PublicKey>) {
+        match key {
+            Some(key) => self.more.set(Self::RELEASE_KEY, &key),
+            None => self.more.remove(Self::RELEASE_KEY),
+        }
+    }
+}
+
 impl Admin {
     /// The admin who has this key.
     pub fn new(name: impl Into<String>, key: PublicKey) -> Self {

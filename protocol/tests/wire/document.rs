@@ -6,7 +6,7 @@ use protocol::{crypto::sign, limits, wire};
 const DOCUMENT: &str = include_str!("../../WIRE.md");
 
 /// The sources whose types travel.
-const SOURCES: [(&str, &str); 43] = [
+const SOURCES: [(&str, &str); 44] = [
     ("wire/mod.rs", include_str!("../../src/wire/mod.rs")),
     ("wire/joining.rs", include_str!("../../src/wire/joining.rs")),
     ("wire/client.rs", include_str!("../../src/wire/client.rs")),
@@ -48,6 +48,7 @@ const SOURCES: [(&str, &str); 43] = [
     ("decided/alert.rs", include_str!("../../src/decided/alert.rs")),
     ("wire/fleet.rs", include_str!("../../src/wire/fleet.rs")),
     ("format/escrow.rs", include_str!("../../src/format/escrow.rs")),
+    ("release.rs", include_str!("../../src/release.rs")),
     ("share.rs", include_str!("../../src/share.rs")),
     ("control/ledger/parts.rs", include_str!("../../../actors/control/src/ledger/parts.rs")),
 ];
@@ -167,6 +168,7 @@ fn every_constant_stands_in_the_document() {
         sign::SUCCESSION.0.to_owned(),
         sign::DEPOSITION.0.to_owned(),
         sign::OFFER.0.to_owned(),
+        sign::RELEASE.0.to_owned(),
         String::from_utf8_lossy(wire::KIT_EXPORTER).into_owned(),
     ];
     for text in texts {
@@ -213,6 +215,7 @@ fn every_constant_stands_in_the_document() {
         ("ESCROWS_MAX", limits::ESCROWS_MAX),
         ("AMENDMENTS_MAX", limits::AMENDMENTS_MAX),
         ("REPORT_BYTES_MAX", limits::REPORT_BYTES_MAX),
+        ("RELEASE_BYTES_MAX", limits::RELEASE_BYTES_MAX),
         ("ANSWERS_MAX", limits::ANSWERS_MAX),
         ("ORDERS_MAX", limits::ORDERS_MAX),
         ("ORDER_SECS_MAX", limits::ORDER_SECS_MAX as usize),

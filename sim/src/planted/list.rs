@@ -530,6 +530,12 @@ pub const ALL: &[Fault] = &[
         breaks: "I3",
         scenarios: &[&fleet::SCENARIO],
     },
+    Fault {
+        plant: LeaderBelieved,
+        wrong: "a leader that was taken over keeps it secret that a backup was skipped",
+        breaks: "I1",
+        scenarios: &[&fleet::SCENARIO],
+    },
 ];
 
 /// The faults of this name, or all.

@@ -39,6 +39,20 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
         Cause::STALLED => {
             ("it did not get on for hours", "Look on the machine for a mount that hangs, and leave that out.")
         }
+        Cause::NOT_ALLOWED => (
+            "the machine does not let policies install programs",
+            "Update nuthatch there by hand, or have its owner write `upgrade = true` under [client] in its configuration.",
+        ),
+        Cause::NOT_FETCHED => (
+            "the release could not be fetched, or has nothing for this machine",
+            "Look at what `upgrade_from` names. `nuthatch order diagnose CLIENT` says more.",
+        ),
+        Cause::NOT_SIGNED => (
+            "the cluster's release key has not signed what is served",
+            "`nuthatch release status` shows that key, and `nuthatch release sign` signs with it.",
+        ),
+        Cause::TAKEN_BACK => ("the new program did not report, and was taken back", DIAGNOSE),
+        Cause::NOT_INSTALLED => ("the new program could not be installed", DIAGNOSE),
         _ => ("something went wrong on the machine", DIAGNOSE),
     }
 }

@@ -26,13 +26,14 @@ use crate::{
 };
 
 /// The kinds of concerns about clients, and then those about the cluster.
-pub const KINDS: [&str; 15] = [
+pub const KINDS: [&str; 16] = [
     "late",
     "damaged",
     "failing",
     "outdated",
     "file_errors",
     "check_failed",
+    "upgrade_failed",
     "no_kit",
     "copied",
     "policy",
@@ -280,6 +281,13 @@ impl Case<'_> {
                 format!("Its last verification or test restore failed: {why}."),
                 advice,
             );
+        }
+        // The version is the policy's, not what a client has made up.
+        let wanted = self.terms.values.upgrade_of(&self.enrollment.client).map(ToString::to_string);
+        if let Some(failed) = report.failed_upgrade().filter(|failed| Some(&failed.version) == wanted.as_ref()) {
+            let severity = if failed.cause == Cause::NOT_ALLOWED { Severity::Info } else { Severity::Warning };
+            let (why, advice) = words(failed.cause);
+            add("upgrade_failed", severity, format!("It has not got {}: {why}.", failed.version), advice);
         }
         if report.not_understood > 0 {
             let text = "Its program does not understand all of its policies, and follows the rest.".into();

@@ -6,7 +6,10 @@ use jiff::tz::TimeZone;
 use semver::Version;
 
 use super::values::{self as parse, Bandwidth, Battery, FileErrors, Overdue};
-use crate::schedule::{self, Schedule, Window};
+use crate::{
+    schedule::{self, Schedule, Window},
+    upgrade::Rollout,
+};
 
 /// Where a field may stand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -151,6 +154,12 @@ fields! {
     Machine least_version: Option<Version> = one(parse::version, ["none"]);
     /// Older programs are pointed out: 1.2.0, or none.
     Machine wanted_version: Option<Version> = one(parse::version, ["none"]);
+    /// The release that machines install: 1.2.0, or first a share of them like 1.2.0 10%, or none.
+    Machine upgrade: Option<Rollout> = one(Rollout::parse, ["none"]);
+    /// Where releases are served: https://HOST/PATH, or none.
+    Machine upgrade_from: Option<String> = one(parse::address, ["none"]);
+    /// How long a new program has to report, before it is taken back.
+    Machine upgrade_timeout: Duration = one(parse::positive_span, ["5m"]);
     /// Of one client: changes the tags that it has from its token.
     Client tags: Vec<String> = list(parse::name, []);
 }

@@ -230,8 +230,12 @@ impl Values {
 
 /// Whether a program that introduces itself so is older than a version.
 pub fn is_older(agent: Option<&str>, than: &semver::Version) -> bool {
-    let version = agent.and_then(|agent| agent.strip_prefix("nuthatch/")?.parse::<semver::Version>().ok());
-    version.is_none_or(|version| version < *than)
+    agent.and_then(version_of).is_none_or(|version| version < *than)
+}
+
+/// The version of a program that introduces itself so.
+pub fn version_of(agent: &str) -> Option<semver::Version> {
+    agent.strip_prefix("nuthatch/")?.parse().ok()
 }
 
 /// The field of this name.

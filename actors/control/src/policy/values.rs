@@ -148,6 +148,17 @@ pub fn storage(text: &str) -> Result<Option<String>, String> {
     (text != "default").then(|| name(text)).transpose()
 }
 
+/// A directory on the web, without a slash at its end.
+pub fn address(text: &str) -> Result<Option<String>, String> {
+    let is_plain = |rest: &str| rest.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~/:%[]".contains(&byte));
+    let address = text.trim_end_matches('/');
+    match address.split_once("://") {
+        Some(("http" | "https", rest)) if is_plain(rest) && !rest.starts_with('/') => Ok(Some(address.into())),
+        _ if text == "none" => Ok(None),
+        _ => Err("write http[s]://HOST/PATH, without a user or a query; or none".into()),
+    }
+}
+
 pub fn switch(text: &str) -> Result<bool, String> {
     text.parse().map_err(|_| "write true or false".into())
 }

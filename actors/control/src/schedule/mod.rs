@@ -156,6 +156,11 @@ impl Timetable {
         Self { schedule, zone, windows, lot, offset: lot % jitter.as_secs().saturating_add(1) * 1000 }
     }
 
+    /// How long this client waits with what all are to do at the same time.
+    pub fn delay(&self) -> Duration {
+        Duration::from_millis(self.offset)
+    }
+
     /// The first slot after this moment.
     pub fn slot_after(&self, at: UnixMillis) -> Option<UnixMillis> {
         let after = |rule: &Rule| match rule {

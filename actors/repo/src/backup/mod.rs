@@ -13,6 +13,7 @@
 mod assembly;
 mod batch;
 mod checkpoint;
+mod count;
 mod crew;
 mod journal;
 mod known;
@@ -60,6 +61,7 @@ use self::{
 };
 pub use self::{
     checkpoint::Checkpoint,
+    count::count,
     journal::{Journal, NoJournal, StoredPack},
     rules::Rules,
     stream::Stream,

@@ -43,7 +43,7 @@ impl Link {
     /// The same, and where those are that have moved, as they say.
     pub(crate) fn learn(&self, records: &RecordSet) -> Result<(), Failure> {
         let Some(keyset) = records.keyset_record() else { return Ok(()) };
-        self.believe(keyset.signed().clone())?;
+        self.believe_opened(keyset)?;
         self.note_roster(&records.roster());
         Ok(())
     }
@@ -64,7 +64,10 @@ impl Link {
 
     /// Checks a keyset, and remembers its number.
     pub(super) fn believe(&self, keyset: SignedRecord) -> Result<Keyset, Failure> {
-        let record = Record::open(keyset, &self.0.cluster)?;
+        self.believe_opened(&Record::open(keyset, &self.0.cluster)?)
+    }
+
+    fn believe_opened(&self, record: &Record) -> Result<Keyset, Failure> {
         let mut trust = lock(&self.0.trust);
         let Payload::Keyset(keyset) = record.payload() else {
             return Err(Failure::retry("the orchestrator showed something that is not a keyset"));

@@ -20,7 +20,7 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 use crate::identity::Identity;
 
 /// The secret halves of a client's three keys.
-#[derive(Clone, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub struct Seeds {
     tls: [u8; 32],
     commit: [u8; 32],
@@ -114,6 +114,11 @@ impl MachineKeys {
     /// The public halves.
     pub fn public(&self) -> ClientKeys {
         self.seeds.public()
+    }
+
+    /// Whether these have the same public halves, which take long to compute.
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.seeds == other.seeds
     }
 
     /// The keys with which it speaks TLS and opens what is sealed for it.

@@ -150,7 +150,9 @@ fn a_client_follows_no_policy_of_an_orchestrator_and_can_read_while_one_is_withh
         let own = [(index_by, Payload::Policies(index.clone())), (policy_by, Payload::Policy(policy.clone()))];
         let mut told = configuration(&OURS, &records()).unwrap();
         told.extend(own.map(|(by, payload)| Record::sign(by, cluster, Version::first(1), payload).signed().clone()));
-        let read = crate::client::Configuration::of_client(told, &trust, &enrollment, UnixMillis(2)).unwrap();
+        let read =
+            crate::client::Configuration::of_client(told, &Default::default(), &trust, &enrollment, UnixMillis(2))
+                .unwrap();
         read.lacks.is_none().then(|| read.followed.layers.resolve().values().before.len())
     };
     assert_eq!(

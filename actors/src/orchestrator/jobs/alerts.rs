@@ -1,24 +1,27 @@
-//! Noticing what is wrong, and telling people: the leader's job.
+//! Noticing what is wrong, and telling people: the leader's job. The others send `reminders`.
 //!
 //! Invariant: the log hears that a target was told after the target has said so. A leader that is lost in between costs a
 //! message too many, with the same ids.
 
+mod reminders;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use control::{
-    alerts,
-    health::{Judge, KINDS},
+    RecordSet, alerts,
+    health::{Judge, KINDS, Terms},
 };
 use env::notifier::Notice;
 use futures_util::future::join_all;
 use probe::Plant;
 use protocol::{
-    decided::{Alert, AlertChange, Command, Concern, Condition, Severity, levels},
+    decided::{Alert, AlertChange, Command, Concern, Condition, Enrollment, Severity, levels},
     failure::Failure,
     ids::{Hash, NodeId},
     limits,
     record::{Channel, Target},
     time::UnixMillis,
+    wire::Health,
 };
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
@@ -56,7 +59,8 @@ impl Actor for Alerts {
         let (tasks, ended) = (Tasks::new(), Ended(myself));
         tasks.spawn(async move {
             let _ended = ended;
-            let mut watch = Watch { context, judge: Judge::default(), gone: BTreeMap::new(), rests: BTreeMap::new() };
+            let (judge, gone, rests, reminders) = Default::default();
+            let mut watch = Watch { context, judge, gone, rests, reminders };
             loop {
                 let rest =
                     watch.round().await.inspect_err(|failure| tracing::warn!(%failure, "alerts are not up to date"));
@@ -92,6 +96,22 @@ struct Watch {
     gone: BTreeMap<NodeId, Duration>,
     /// Until when a target is left alone, and for how long after its next failure.
     rests: BTreeMap<String, (Duration, Duration)>,
+    reminders: reminders::State,
+}
+
+/// A client that was judged.
+struct Case<'a> {
+    enrollment: &'a Enrollment,
+    tags: Vec<String>,
+    terms: &'a Terms,
+}
+
+impl Case<'_> {
+    fn condition(&self, records: &RecordSet, concern: Concern) -> Condition {
+        let (client, about) = (Some(self.enrollment.client), self.enrollment.name.clone());
+        let notify = alerts::notified(records, &self.terms.values.notify);
+        Condition { client, about, tags: self.tags.iter().take(TAGS_MAX).cloned().collect(), notify, concern }
+    }
 }
 
 impl Watch {
@@ -106,14 +126,27 @@ impl Watch {
             let has_any = records.targets().next().is_some() || ledger.alerts(None).next().is_some();
             has_any && ledger.level() >= levels::FLEET && !ledger.is_importing() && !context.is_rebuilt_later(&ledger)
         };
-        if !is_wanted || !context.log.leads() {
+        if !is_wanted {
+            return Ok(Duration::ZERO);
+        }
+        if !context.log.leads() {
+            self.remind().await;
             return Ok(Duration::ZERO);
         }
         context.log.sync().await?;
         let began = context.env.clock.monotonic();
         let (mut holding, mut unknown) = self.of_cluster();
         match context.log.time() {
-            Some(now) => holding.extend(self.of_clients(now).await),
+            Some(now) => {
+                let is_heard =
+                    |records: &RecordSet, it: &Condition| records.targets().any(|(to, _)| alerts::hears(to, it));
+                self.each_client(now, |records, case, health| {
+                    let conditions = health.concerns.into_iter().map(|concern| case.condition(records, concern));
+                    holding
+                        .extend(conditions.filter(|it| it.concern.severity > Severity::Info || is_heard(records, it)));
+                })
+                .await;
+            }
             None => unknown.extend(KINDS),
         }
         let holding = holding.into_iter().map(|condition| (condition.key(), condition)).collect();
@@ -130,8 +163,9 @@ impl Watch {
         Ok(took * REST_FACTOR)
     }
 
-    async fn of_clients(&mut self, now: UnixMillis) -> Vec<Condition> {
-        let (mut holding, mut after) = (Vec::new(), None);
+    /// Judges all clients.
+    async fn each_client(&mut self, now: UnixMillis, mut judged: impl FnMut(&RecordSet, Case<'_>, Health)) {
+        let mut after = None;
         self.judge.tidy();
         loop {
             let before = after;
@@ -139,19 +173,14 @@ impl Watch {
                 let (records, ledger) = (self.context.records.set().read(), self.context.log.ledger().read());
                 for enrollment in ledger.enrollments_after(before).take(AT_ONCE) {
                     after = Some(enrollment.client);
-                    let Some((health, terms)) = self.judge.health(&records, &ledger, enrollment, now) else { continue };
-                    let conditions = health.concerns.into_iter().map(|concern| {
-                        let tags = health.tags.iter().take(TAGS_MAX).cloned().collect();
-                        let notify = alerts::notified(&records, &terms.values.notify);
-                        Condition { client: after, about: enrollment.name.clone(), tags, notify, concern }
-                    });
-                    let is_heard =
-                        |condition: &Condition| records.targets().any(|(target, _)| alerts::hears(target, condition));
-                    holding.extend(conditions.filter(|it| it.concern.severity > Severity::Info || is_heard(it)));
+                    if let Some((mut health, terms)) = self.judge.health(&records, &ledger, enrollment, now) {
+                        let tags = std::mem::take(&mut health.tags);
+                        judged(&records, Case { enrollment, tags, terms: &terms }, health);
+                    }
                 }
             }
             if after == before {
-                return holding;
+                return;
             }
             tokio::task::yield_now().await;
         }
@@ -196,6 +225,10 @@ impl Watch {
         self.context.records.set().read().keyset().map(|(_, keyset)| keyset.name.clone()).unwrap_or_default()
     }
 
+    fn targets(&self) -> Vec<(Target, Channel)> {
+        self.context.records.set().read().targets().map(|(it, to)| (it.clone(), to.clone())).collect()
+    }
+
     async fn decide(&self, changes: &[AlertChange]) -> Result<(), Failure> {
         for some in changes.chunks(limits::ALERT_CHANGES_MAX) {
             self.context.log.propose(Command::Alert { changes: some.to_vec() }).await?;
@@ -206,8 +239,7 @@ impl Watch {
     /// Tells each target what it has not heard, all at the same time.
     async fn deliver(&mut self) {
         let now = self.context.env.clock.monotonic();
-        let targets: Vec<(Target, Channel)> =
-            self.context.records.set().read().targets().map(|(it, to)| (it.clone(), to.clone())).collect();
+        let targets = self.targets();
         self.rests.retain(|name, _| targets.iter().any(|(target, _)| target.name == *name));
         // No heartbeat while alerts have not got through for minutes: it is the one way left to say so.
         let is_beat = |channel: &Channel| matches!(channel, Channel::Heartbeat { .. });
@@ -249,9 +281,13 @@ impl Watch {
         }
         let severities: Vec<Severity> = owed.iter().map(|alert| alert.condition.concern.severity).collect();
         let id = format!("{:.32}", Hash::of(&protocol::codec::encode(&(&changes, severities))).to_string());
-        let notice = Notice { id, cluster: self.cluster(), alerts: owed };
-        let sent = tokio::time::timeout(PATIENCE, self.context.env.notifier.send(channel, &notice)).await;
-        sent.map_err(|_| "it did not answer in time")??;
+        self.send(channel, id, owed).await?;
         self.decide(&changes).await.map_err(|failure| failure.message)
+    }
+
+    async fn send(&self, channel: &Channel, id: String, alerts: Vec<Alert>) -> Result<(), String> {
+        let notice = Notice { id, cluster: self.cluster(), alerts };
+        let sent = tokio::time::timeout(PATIENCE, self.context.env.notifier.send(channel, &notice)).await;
+        sent.map_err(|_| "it did not answer in time")?
     }
 }

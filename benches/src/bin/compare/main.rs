@@ -2,7 +2,7 @@
 //! its peers, in turn, and prints how they compare.
 //!
 //! `just compare` builds what it needs and runs it; by hand:
-//! `cargo build --release -p node && cargo run --release -p benches --bin compare -- --help`.
+//! `cargo build --profile dist -p node && cargo run --profile dist -p benches --bin compare -- --help`.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -134,7 +134,7 @@ fn compare(arguments: &Arguments) -> Result<(), Trouble> {
             }
             None if *tool == Tool::Nuthatch => {
                 return Err(Trouble(format!(
-                    "{} does not run: build it with `cargo build --release -p node`, or name another with --nuthatch",
+                    "{} does not run: build it with `cargo build --profile dist -p node`, or name another with --nuthatch",
                     nuthatch.display()
                 )));
             }

@@ -2,7 +2,7 @@
 //! that costs, and what an orchestrator costs that has such a ledger.
 //!
 //! `just ledger` builds what it needs and runs it; by hand:
-//! `cargo build --release -p node && cargo run --release -p benches --bin ledger -- --help`.
+//! `cargo build --profile dist -p node && cargo run --profile dist -p benches --bin ledger -- --help`.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,

@@ -10,7 +10,7 @@ use std::{
 };
 
 use actors::{
-    client::{AgentSettings, Profile, agent, enroll},
+    client::{AgentSettings, Duty, Profile, agent, enroll},
     system::System,
 };
 use benches::{machine::Seeded, trouble::Trouble};
@@ -153,7 +153,7 @@ impl Fleet {
                 let _turn = credit.acquire().await;
                 let before = drive.0.replaced();
                 let (_, role) =
-                    agent(&env, AgentSettings { refresh: REFRESH, schedule: false, metrics: Default::default() })?;
+                    agent(&env, AgentSettings { refresh: REFRESH, duty: Duty::None, metrics: Default::default() })?;
                 let system = System::start(&env, vec![role]).await?;
                 let began = Instant::now();
                 // It keeps the versions of the records that it is given first.

@@ -2,7 +2,7 @@
 //! connected, and reports what that costs and how soon a change reaches them.
 //!
 //! `just load` builds what it needs and runs it; by hand:
-//! `cargo build --release -p node && cargo run --release -p benches --bin load -- --help`.
+//! `cargo build --profile dist -p node && cargo run --profile dist -p benches --bin load -- --help`.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,

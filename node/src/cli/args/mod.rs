@@ -14,6 +14,7 @@ mod person;
 mod policy;
 mod reading;
 mod recover;
+mod release;
 mod share;
 mod sources;
 mod storage;
@@ -43,6 +44,7 @@ pub use self::{
     },
     reading::{ReadArgs, Restore, SnapshotDiff, Verify},
     recover::Recover,
+    release::{ReleaseCommand, ReleaseKey, ReleaseSign, ReleaseTrust},
     share::{ShareCommand, ShareCreate, ShareEnd},
     sources::{RuleArgs, SourceArgs, StreamArgs},
     storage::{CredentialArgs, FromStorageArgs, StorageAdd, StorageCheck, StorageCommand, StoragePlaceArgs},
@@ -133,6 +135,9 @@ JSON: entries: [number, at_ms, who, act, about, key, version, hash, verified]")]
     /// Have people told when a backup did not happen.
     #[command(subcommand)]
     Alert(AlertCommand),
+    /// Sign new programs, for machines to install by policy.
+    #[command(subcommand)]
+    Release(ReleaseCommand),
     /// Let the company open machines' backups, with a key that is offline.
     #[command(subcommand)]
     Escrow(EscrowCommand),
@@ -264,6 +269,9 @@ pub struct NodeRun {
     /// End when the process that started this one has ended.
     #[arg(long, hide = true)]
     pub with_parent: bool,
+    /// Only show that this program works as the node's client: report once, and change nothing on the disk.
+    #[arg(long)]
+    pub trial: bool,
 }
 
 /// Where the operator's keys are.

@@ -135,7 +135,8 @@ Example:
 To back up now, as the policy says: nuthatch snapshot create
 
 JSON: resident, next_run_ms, waits, paused_ms, and backup and check: at_ms,
-failed, files, problems, missed, details")]
+failed, files, problems, missed, details; upgrade: version, due_ms, failed,
+details")]
     Status(DataArgs),
     /// Begin no scheduled run for a while, and stop what is under way.
     #[command(after_long_help = "\

@@ -2,12 +2,16 @@
 
 use protocol::{
     codec::{self, blob::Blob},
-    decided::{Alert, AlertChange, Cause, ClientReport, Command, Concern, Condition, OrderAnswer, Run, Severity},
-    ids::{ClientId, Hash, OrderId},
-    record::{
-        Channel, Layer, Matcher, Order, Payload, Person, Policy, PolicyIndex, Role, Selector, Setting, SignedRecord,
-        Target, Task, Value, Version,
+    crypto::sign::Signer,
+    decided::{
+        Alert, AlertChange, Cause, ClientReport, Command, Concern, Condition, FailedUpgrade, OrderAnswer, Run, Severity,
     },
+    ids::{ClientId, Hash, OrderId, PublicKey},
+    record::{
+        Channel, Keyset, Layer, Matcher, Order, Payload, Person, Policy, PolicyIndex, Role, Selector, Setting,
+        SignedRecord, Target, Task, Value, Version,
+    },
+    release::{Release, ReleaseFile},
     time::UnixMillis,
     token::PolicyTerms,
     wire::{self, Page, Reply, Request},
@@ -168,7 +172,16 @@ pub fn others() -> Vec<(&'static str, Vec<u8>)> {
         Channel::Heartbeat { url: "u".into(), every_secs: 300 },
     ];
     let tasks = [Task::Pause(UnixMillis(1)), Task::Resume, Task::Verify(5), Task::TestRestore, Task::Diagnose];
+    let files = vec![ReleaseFile { name: "n".into(), len: 1, hash: Hash([2; 32]) }];
+    let release = Release { version: "1.2.0".into(), files, more: Default::default() };
+    let failed = FailedUpgrade { version: "1.2.0".into(), cause: Cause::TAKEN_BACK };
+    let (admins, orchestrators, more) = Default::default();
+    let mut keyset = Keyset { name: "k".into(), admins, orchestrators, founds: false, more };
+    keyset.set_release_key(Some(PublicKey([3; 32])));
     vec![
+        ("release", release.sign(&Signer::from_seed(&[4; 32]))),
+        ("keyset with a release key", codec::encode(&keyset)),
+        ("report of a failed upgrade", codec::encode(&ClientReport::default().with_failed_upgrade(Some(failed)))),
         ("health", codec::encode(&health)),
         ("channels", codec::encode(&channels)),
         ("tasks", codec::encode(&tasks)),

@@ -1,5 +1,6 @@
 //! Resident clients follow their schedules and orders, and two admins change the policies at once, while machines are lost,
-//! hang and are cut off. Then one client only says that it backs up, and the leader dies as it is about to tell of that.
+//! hang and are cut off. Then one client only says that it backs up, and the leader dies as it is about to tell of that, or
+//! only says that it has.
 //!
 //! What must hold: every change that an admin was told is made is in the policies, and none that was refused (I3). No order is
 //! carried out twice, and nothing of policies of which one is kept back (I1). Once it is calm, schedules go on (I14), and what
@@ -34,7 +35,7 @@ use crate::{
 /// The scenario.
 pub const SCENARIO: Scenario = Scenario {
     name: "fleet",
-    about: "schedules, orders and changes of the policies under trouble; then an alert that its sender does not survive",
+    about: "schedules, orders and changes of the policies under trouble; then an alert that its sender does not survive, or keeps back",
     options,
     plan,
     panics: &[],
@@ -91,6 +92,8 @@ struct Script {
     actions: Untold<Vec<(Node, String)>>,
     /// Who is sending an alert just now.
     sending: Option<Node>,
+    /// Whose alerts go nowhere, though it says that they were told.
+    mute: Option<Node>,
     /// Alerts about late clients that have arrived, by their ids, and whether as over.
     heard: Vec<(String, bool)>,
 }
@@ -152,8 +155,12 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     go_on(&mut stage, Step::Lying)?;
     stage.wait("alert", |script| script.sending.is_some())?;
     let sender = stage.script().sending.take().context("somebody sends")?;
-    stage.restart(sender);
+    match stage.world.stream("fleet sender").chance(500_000) {
+        true => stage.restart(sender),
+        false => stage.script().mute = Some(sender),
+    }
     stage.wait("alert that arrives", |script| script.heard.iter().any(|(_, is_over)| !is_over))?;
+    stage.script().mute = None;
     go_on(&mut stage, Step::Honest)?;
     stage.wait("end of the alert", |script| {
         script.heard.iter().all(|(id, _)| script.heard.contains(&(id.clone(), true)))

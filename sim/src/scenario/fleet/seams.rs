@@ -60,7 +60,9 @@ impl Notifier for Scripted {
         lock(&self.script).sending = is_awaited.then_some(self.node);
         self.clock.sleep(TAKES).await;
         let mut script = lock(&self.script);
-        script.heard.extend(notice.alerts.iter().map(|alert| (alert.id(), alert.over.is_some())));
+        if script.mute != Some(self.node) {
+            script.heard.extend(notice.alerts.iter().map(|alert| (alert.id(), alert.over.is_some())));
+        }
         script.sending = None;
         Ok(())
     }

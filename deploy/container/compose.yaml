@@ -1,0 +1,51 @@
+# One machine's part of a cluster. Three orchestrators are this file on three machines.
+#
+#   docker compose up -d && docker compose logs     an orchestrator, and its code
+#   docker compose run --rm you cluster init ...    any command of the operator; `you` keeps the root key
+#   docker compose run --rm -T client enroll --name NAME <token
+#   docker compose up -d client                     backs this machine up: policy set client:NAME sources=/host/etc ...
+#
+# The volumes have keys. `down --volumes` deletes them, and a copy of the orchestrator's is worse than none.
+name: nuthatch
+
+x-node: &node
+  image: ${IMAGE:-localhost/nuthatch}
+  # QUIC, and the true addresses of those who ask.
+  network_mode: host
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: [no-new-privileges]
+  stop_grace_period: 30s
+
+services:
+  orchestrator:
+    <<: *node
+    restart: unless-stopped
+    volumes: [orchestrator:/var/lib/nuthatch-orchestrator]
+
+  you:
+    <<: *node
+    profiles: [operator]
+    command: [cluster, status]
+    # Files that commands name, such as the storage's credential, lie in this directory.
+    working_dir: /work
+    user: "0"
+    cap_add: [DAC_OVERRIDE]
+    environment: { NUTHATCH_HOME: /operator }
+    volumes: [operator:/operator, .:/work]
+
+  client:
+    <<: *node
+    profiles: [client]
+    restart: unless-stopped
+    command: [node, run, --config, /etc/nuthatch/client.toml]
+    # It reads everybody's files, and gives them back to their owners when it restores.
+    user: "0"
+    cap_add: [DAC_OVERRIDE, DAC_READ_SEARCH, CHOWN, FOWNER, FSETID]
+    volumes: [client:/var/lib/nuthatch, "${SOURCE:-/}:/host:ro"]
+
+volumes:
+  orchestrator:
+  operator:
+  client:

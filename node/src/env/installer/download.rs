@@ -1,0 +1,53 @@
+//! Fetching a file from whoever serves it.
+//!
+//! Invariant: it ends, whatever the server does, and soon if that is nothing.
+
+use std::time::Duration;
+
+use reqx::{ResponseStream, prelude::RedirectPolicy};
+use tokio::{io::AsyncReadExt as _, time::timeout};
+
+use crate::web;
+
+/// How long nothing may arrive.
+const STALL: Duration = Duration::from_secs(30);
+/// Backups wait meanwhile: a slower server is given up.
+const BYTES_PER_SEC_MIN: u64 = 30_000;
+const REDIRECTS_MAX: usize = 5;
+
+/// A file that arrives.
+pub struct Download<'a> {
+    address: &'a str,
+    response: ResponseStream,
+    /// Bytes that may still come.
+    left: u64,
+    piece: Vec<u8>,
+}
+
+impl<'a> Download<'a> {
+    /// Asks for one of at most so many bytes.
+    pub async fn begin(address: &'a str, len_max: u64) -> Result<Self, String> {
+        let (origin, patience) = (web::origin(address)?, STALL + Duration::from_secs(len_max / BYTES_PER_SEC_MIN));
+        let client = web::client(&origin, RedirectPolicy::limited(REDIRECTS_MAX))?;
+        let request = client.get(address).timeout(patience).total_timeout(patience);
+        let response = timeout(STALL, request.send_response_stream()).await.map_err(|_| silent(address))?;
+        let response = response.map_err(|error| web::failed(&origin, &error))?;
+        match response.status() {
+            status if status.is_success() => Ok(Self { address, response, left: len_max, piece: vec![0; 64 << 10] }),
+            status => Err(format!("{address}: {status}")),
+        }
+    }
+
+    /// The next of its bytes; None at its end.
+    pub async fn next(&mut self) -> Result<Option<&[u8]>, String> {
+        let address = self.address;
+        let read = timeout(STALL, self.response.read(&mut self.piece)).await.map_err(|_| silent(address))?;
+        let read = read.map_err(|error| format!("{address} has broken off: {error}"))?;
+        self.left = self.left.checked_sub(read as u64).ok_or_else(|| format!("{address} is longer than it may be"))?;
+        Ok((read > 0).then(|| &self.piece[..read]))
+    }
+}
+
+fn silent(address: &str) -> String {
+    format!("nothing has come of {address} for {} seconds", STALL.as_secs())
+}

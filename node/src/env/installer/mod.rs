@@ -1,0 +1,167 @@
+//! Replacing the program of a resident client: by its Debian package if it has one, else by itself.
+//!
+//! Invariant: a candidate lies where nobody else can reach it, from its first byte until it is installed. What is
+//! installed is the very file that was tried.
+
+mod download;
+mod package;
+mod trial;
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{DirBuilderExt as _, PermissionsExt as _},
+    },
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use ::env::{Installer, installer::Candidate};
+use async_trait::async_trait;
+use protocol::{ids::Hash, release::Form};
+use repo::CancellationToken;
+
+use self::download::Download;
+pub use self::trial::{REPORTED, Unwritten};
+use super::sync_dir;
+
+/// The program that runs.
+#[derive(Debug, Clone)]
+pub struct ThisProgram {
+    /// Where it lies, and so does one that has taken its place.
+    pub path: PathBuf,
+    /// Says that one has.
+    pub replaced: CancellationToken,
+    config: PathBuf,
+    data: PathBuf,
+}
+
+/// A release's file on its way.
+struct Staged {
+    program: ThisProgram,
+    form: Form,
+    name: String,
+    directory: Arc<Directory>,
+}
+
+/// One that goes when this does.
+struct Directory(PathBuf);
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        // Else it goes when the node is started next.
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+impl ThisProgram {
+    /// That of the node with this configuration, which has locked its data directory. Removes what an attempt has
+    /// left that was cut short.
+    pub fn new(config: &Path, data: &Path) -> io::Result<Self> {
+        let (path, config) = (std::env::current_exe()?, std::path::absolute(config)?);
+        let this = Self { path, replaced: CancellationToken::new(), config, data: data.into() };
+        [Form::Program, Form::Package].into_iter().for_each(|form| drop(Directory(this.staging(form))));
+        Ok(this)
+    }
+
+    fn staging(&self, form: Form) -> PathBuf {
+        match form {
+            // From there it can be renamed. Nodes may share a program, and never a data directory.
+            Form::Program => {
+                self.path.with_file_name(format!(".nuthatch-{}", Hash::of(self.data.as_os_str().as_bytes()).short()))
+            }
+            Form::Package => self.data.join("upgrade"),
+        }
+    }
+}
+
+#[async_trait]
+impl Installer for ThisProgram {
+    async fn prepare(&self, version: &str) -> Result<Box<dyn Candidate>, String> {
+        let (form, architecture) = match package::architecture(&self.path).await? {
+            Some(architecture) => (Form::Package, architecture),
+            None => (Form::Program, std::env::consts::ARCH.into()),
+        };
+        let path = self.staging(form);
+        fs::DirBuilder::new().mode(0o700).create(&path).map_err(cannot("make", &path))?;
+        let (name, directory) = (form.name(version, &architecture), Arc::new(Directory(path)));
+        Ok(Box::new(Staged { program: self.clone(), form, name, directory }))
+    }
+
+    async fn get(&self, address: &str, len_max: usize) -> Result<Vec<u8>, String> {
+        let (mut download, mut bytes) = (Download::begin(address, len_max as u64).await?, Vec::new());
+        while let Some(piece) = download.next().await? {
+            bytes.extend_from_slice(piece);
+        }
+        Ok(bytes)
+    }
+}
+
+impl Staged {
+    fn file(&self) -> PathBuf {
+        self.directory.0.join(&self.name)
+    }
+}
+
+#[async_trait]
+impl Candidate for Staged {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    async fn fetch(&mut self, address: &str, len: u64) -> Result<Hash, String> {
+        let (path, mut hasher) = (self.file(), blake3::Hasher::new());
+        let mut download = Download::begin(address, len).await?;
+        let mut file = File::create_new(&path).map_err(cannot("write", &path))?;
+        while let Some(piece) = download.next().await? {
+            hasher.update(piece);
+            file.write_all(piece).map_err(cannot("write", &path))?;
+        }
+        if hasher.count() < len {
+            return Err(format!("{address} has ended after {} of {len} bytes", hasher.count()));
+        }
+        file.sync_all().map_err(cannot("write", &path))?;
+        Ok(Hash(*hasher.finalize().as_bytes()))
+    }
+
+    async fn try_out(&mut self, patience: Duration) -> Result<String, String> {
+        let (file, directory) = (self.file(), &self.directory.0);
+        let program = match self.form {
+            Form::Package => package::unpack(&file, directory).await?,
+            Form::Program => {
+                let mode = fs::metadata(&self.program.path).map_or(0o755, |old| old.permissions().mode() & 0o755);
+                fs::set_permissions(&file, fs::Permissions::from_mode(mode)).map_err(cannot("change", &file))?;
+                file
+            }
+        };
+        trial::run(&program, &self.program.config, &directory.join("said"), patience).await
+    }
+
+    async fn install(&mut self) -> Result<(), String> {
+        let (file, ThisProgram { path, replaced, .. }) = (self.file(), self.program.clone());
+        if self.form == Form::Program {
+            fs::rename(&file, &path).map_err(cannot("replace", &path))?;
+            // If that is lost, the program before makes the upgrade again.
+            let _ = path.parent().map(sync_dir);
+            replaced.cancel();
+            return Ok(());
+        }
+        let directory = self.directory.clone();
+        #[allow(
+            clippy::disallowed_methods,
+            reason = "dpkg is not to be interrupted, also if nobody waits for it any more"
+        )]
+        let installing = tokio::spawn(async move {
+            let _directory = directory;
+            package::install(&file).await.map(|()| replaced.cancel())
+        });
+        installing.await.map_err(|error| error.to_string())?
+    }
+}
+
+fn cannot(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> String {
+    move |error| format!("cannot {verb} {}: {error}", path.display())
+}

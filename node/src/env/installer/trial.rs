@@ -1,0 +1,109 @@
+//! A new program runs as the resident client, beside the one that is installed: both sides of that.
+//!
+//! Invariant: programs of different versions meet here, so arguments and the line that is printed never change
+//! (`protocol/WIRE.md`). A trial leaves nothing in the data directory that the program before could stumble over.
+
+use std::{
+    fs::File,
+    io::{self, Read as _, Seek as _, SeekFrom},
+    path::Path,
+    process::Stdio,
+    sync::Arc,
+    time::Duration,
+};
+
+use ::env::{
+    Disk,
+    disk::{Guard, Mark, Room},
+};
+use control::units::duration_text;
+use tokio::{process::Command, time::timeout};
+
+use super::cannot;
+use crate::env::actions::Group;
+
+/// What a program on trial prints before its name, once orchestrators have its report.
+pub const REPORTED: &str = "reported ";
+/// Bytes of the last that it has said which are looked at.
+const SAID_BYTES: u64 = 4096;
+
+/// Tries a program, which writes to the file `said`. As which program it has reported.
+pub async fn run(program: &Path, config: &Path, said: &Path, patience: Duration) -> Result<String, String> {
+    let mut file = File::options().read(true).append(true).create_new(true).open(said).map_err(cannot("make", said))?;
+    let output = || file.try_clone().map_err(cannot("open", said));
+    let mut command = Command::new(program);
+    command.args(["node", "run", "--config"]).arg(config).arg("--trial");
+    command.stdin(Stdio::null()).stdout(output()?).stderr(output()?).process_group(0);
+    let mut child = command.spawn().map_err(cannot("run", program))?;
+    let mut group = Group::of(&child);
+    let how = match timeout(patience, child.wait()).await {
+        Ok(ended) => {
+            group.has_ended();
+            let status = ended.map_err(cannot("wait for", program))?;
+            if status.success() { None } else { Some(format!("it has failed ({status})")) }
+        }
+        Err(_) => Some(format!("it was ended after {}", duration_text(patience))),
+    };
+    let said = end_of(&mut file).map_err(cannot("read", said))?;
+    match (how, said.lines().find_map(|line| line.strip_prefix(REPORTED))) {
+        (None, Some(agent)) => Ok(agent.into()),
+        (how, _) => {
+            let last: Vec<&str> = said.lines().rev().filter(|line| !line.is_empty()).take(2).collect();
+            let how = how.unwrap_or_else(|| "it has ended without a report".into());
+            Err(last.iter().rev().fold(how, |all, line| format!("{all}: {line}")))
+        }
+    }
+}
+
+fn end_of(file: &mut File) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(SAID_BYTES)))?;
+    file.take(SAID_BYTES).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into())
+}
+
+/// The data directory as a program on trial has it: what it writes is dropped, and its locks keep nobody waiting.
+pub struct Unwritten(pub Arc<dyn Disk>);
+
+#[derive(Debug)]
+struct NoLock;
+
+impl Guard for NoLock {}
+
+impl Disk for Unwritten {
+    fn file(&self, _: &str) -> io::Result<Box<dyn redb::StorageBackend>> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn exists(&self, name: &str) -> io::Result<bool> {
+        self.0.exists(name)
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        self.0.read(name)
+    }
+
+    fn replace(&self, _: &str, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn remove(&self, _: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn lock(&self, _: &str) -> io::Result<Box<dyn Guard>> {
+        Ok(Box::new(NoLock))
+    }
+
+    fn mark(&self, name: &str) -> io::Result<Mark> {
+        self.0.mark(name)
+    }
+
+    fn room(&self) -> io::Result<Room> {
+        self.0.room()
+    }
+
+    fn place(&self) -> String {
+        self.0.place()
+    }
+}

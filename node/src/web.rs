@@ -1,0 +1,33 @@
+//! Requests to addresses on the web that people have named: for alerts, and for releases.
+//!
+//! Invariant: of an address, whose path may be its secret, only the host is ever said.
+
+use reqx::{
+    TlsRootStore,
+    prelude::{Client, RedirectPolicy, RetryPolicy, StatusPolicy},
+};
+
+/// `https://host[:port]` of an address.
+pub fn origin(url: &str) -> Result<String, String> {
+    let uri = url.replace("{id}", "0").parse::<hyper::Uri>().ok();
+    match uri.as_ref().and_then(|uri| uri.scheme_str().zip(uri.authority())) {
+        Some((scheme @ ("http" | "https"), host)) if !host.as_str().contains('@') => Ok(format!("{scheme}://{host}")),
+        _ => Err("an address is http[s]://HOST/PATH; a user and password go into a header".into()),
+    }
+}
+
+/// What makes each request once, and believes the authorities of this machine; or, if it has none, those of browsers.
+pub fn client(origin: &str, redirects: RedirectPolicy) -> Result<Client, String> {
+    let client = |roots| {
+        let builder = Client::builder(origin).client_name("nuthatch").tls_root_store(roots).auto_accept_encoding(false);
+        let builder = builder.retry_policy(RetryPolicy::disabled()).redirect_policy(redirects);
+        builder.default_status_policy(StatusPolicy::Response).build()
+    };
+    client(TlsRootStore::System).or_else(|_| client(TlsRootStore::WebPki)).map_err(|error| failed(origin, &error))
+}
+
+/// What went wrong with a request, for a person.
+pub fn failed(origin: &str, error: &reqx::Error) -> String {
+    let cause = std::iter::successors(std::error::Error::source(error), |cause| cause.source()).last();
+    format!("no answer from {origin}: {}", cause.map_or_else(|| format!("{:?}", error.code()), ToString::to_string))
+}

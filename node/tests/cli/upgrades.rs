@@ -1,0 +1,210 @@
+//! Machines install what an admin has named and the release key has signed, and nothing that does not report.
+
+use std::{
+    fs,
+    io::{self, BufRead as _, BufReader, Write as _},
+    net::{TcpListener, TcpStream},
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use protocol::release::{Form, Release};
+use serde_json::Value;
+
+use super::{
+    fleet::{Fleet, Node, nuthatch, put, run},
+    resident::eventually,
+    shared::number,
+};
+
+const OWN: &str = env!("CARGO_PKG_VERSION");
+const BUILT: &str = env!("CARGO_BIN_EXE_nuthatch");
+
+/// A cluster with a release key and a web server, and one machine that has a program of its own.
+struct Rollout {
+    fleet: Fleet,
+    /// A version after this program's, and as long.
+    next: String,
+    resident: Option<Node>,
+}
+
+fn serve(directory: &Path, mut stream: &TcpStream) -> io::Result<()> {
+    let (mut reader, mut request) = (BufReader::new(stream), String::new());
+    while reader.read_line(&mut request)? > 2 {}
+    let Ok(bytes) = fs::read(directory.join(&request.split(' ').nth(1).unwrap()[1..])) else {
+        return stream.write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n");
+    };
+    write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", bytes.len())?;
+    stream.write_all(&bytes)
+}
+
+impl Rollout {
+    fn new(owner: &str) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let from = format!("upgrade_from=http://{}/", listener.local_addr().unwrap());
+        let fleet = Fleet::ready().with_source(&[&from, "jitter=0s", "retry=2s"]);
+        let served = fleet.path("www");
+        fs::create_dir(&served).unwrap();
+        std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| _ = serve(&served, &stream)));
+        put(&fleet.path("token"), &fleet.token(&[]));
+        fleet.client("a", &["enroll", "--name", "a", "--owner", owner, "--token-file", &fleet.file("token")]).well();
+        // By another process: a child of this one that had it open for a moment would make it busy.
+        assert!(
+            Command::new("install").arg("-D").arg(BUILT).arg(fleet.path("bin/nuthatch")).status().unwrap().success()
+        );
+        let mut this = Self { fleet, next: format!("9{}", &OWN[1..]), resident: None };
+        this.fleet.rooted(&["release", "trust", &this.key("key"), "--yes"]).well();
+        this.start("");
+        this
+    }
+
+    fn release(&self, args: &[&str]) -> Value {
+        put(&self.fleet.path("words"), "of the release key");
+        run(nuthatch().args(["release", "--json"]).args(args).args(["--passphrase-file", &self.fleet.file("words")]))
+            .well()
+    }
+
+    fn key(&self, name: &str) -> String {
+        self.release(&["key", &self.fleet.file(name)])["key"].as_str().unwrap().into()
+    }
+
+    fn start(&mut self, settings: &str) {
+        let (config, data) = (self.fleet.path("a.toml"), self.fleet.path("a"));
+        put(&config, &format!("data_dir = {data:?}\nroles = [\"client\"]\n[client]\n{settings}"));
+        self.resident = None;
+        self.resident = Some(Node::start_as(Command::new(self.fleet.path("bin/nuthatch")), &config, &["client "]));
+    }
+
+    fn served(&self, version: &str) -> PathBuf {
+        self.fleet.path("www").join(Form::Program.name(version, std::env::consts::ARCH))
+    }
+
+    fn sign(&self, version: &str, key: &str) {
+        self.release(&["sign", version, &self.fleet.file("www"), "--key", &self.fleet.file(key)]);
+    }
+
+    /// Serves as the next version a script that leaves a trace, and then does this.
+    fn script(&self, text: &str) {
+        put(&self.served(&self.next), &format!("#!/bin/sh\necho ran >>{:?}\n{text}\n", self.fleet.path("acted")));
+    }
+
+    #[track_caller]
+    fn status_once(&self, is_so: impl Fn(&Value) -> bool) -> Value {
+        eventually(|| self.fleet.operator(&["release", "status"]).well()["clients"][0].clone(), is_so)
+    }
+
+    /// Waits until the machine says this of its last attempt, and the centre that.
+    #[track_caller]
+    fn fails(&self, details: &str, cause: &str) {
+        let has = |value: &Value, text| value.as_str().is_some_and(|all| all.contains(text));
+        eventually(
+            || self.fleet.client("a", &["schedule", "status"]).well(),
+            |it| has(&it["upgrade"]["details"], details),
+        );
+        assert_eq!(self.status_once(|status| has(&status["cause"], cause))["has"], OWN);
+    }
+
+    /// Begins again with the pauses between attempts.
+    fn again(&self, seconds: u32) {
+        self.fleet.set("cluster", &[&format!("upgrade={}", self.next), &format!("upgrade_timeout={seconds}s")]);
+    }
+
+    fn is_installed(&self, program: &Path) -> bool {
+        Command::new("cmp").arg("-s").arg(program).arg(self.fleet.path("bin/nuthatch")).status().unwrap().success()
+    }
+
+    /// The machine backs up by itself, and that can be restored.
+    fn assert_works(&self) {
+        put(&self.fleet.path("source/note"), "after all that");
+        let before = number(&self.fleet.shown_once("a", |shown| number(shown, "snapshots") > 0), "snapshots");
+        self.fleet.operator(&["order", "back-up", "client:a"]).well();
+        self.fleet.shown_once("a", |shown| number(shown, "snapshots") > before);
+        self.fleet.client("a", &["restore", "latest", &self.fleet.file("back")]).well();
+        self.fleet.assert_restored("source", "back");
+    }
+}
+
+#[test]
+fn a_machine_of_the_share_goes_on_as_the_new_program_and_back_if_it_is_told_to() {
+    let rollout = Rollout::new("company");
+    let (fleet, next) = (&rollout.fleet, &rollout.next);
+    let mut rename = Command::new("sed");
+    rename.env("LC_ALL", "C").arg(format!("s|nuthatch/{}|nuthatch/{next}|g", OWN.replace('.', "[.]"))).arg(BUILT);
+    assert!(rename.stdout(fs::File::create(rollout.served(next)).unwrap()).status().unwrap().success());
+    std::os::unix::fs::symlink(BUILT, rollout.served(OWN)).unwrap();
+    [OWN, next].iter().for_each(|version| rollout.sign(version, "key"));
+
+    fleet.set("cluster", &[&format!("upgrade={next} 0%")]);
+    assert_eq!(rollout.status_once(|status| status["has"] == OWN)["state"], "none");
+    fleet.set("cluster", &[&format!("upgrade={next}"), &format!("least_version={next}")]);
+    eventually(|| rollout.is_installed(&rollout.served(next)), |is| *is);
+    rollout.assert_works();
+    assert_eq!(rollout.status_once(|status| status["state"] == "done")["has"], **next);
+
+    fleet.set("cluster", &[&format!("upgrade={OWN}"), "least_version=none"]);
+    eventually(|| rollout.is_installed(BUILT.as_ref()), |is| *is);
+    rollout.status_once(|status| status["state"] == "done");
+    assert_eq!(fs::read_dir(fleet.path("bin")).unwrap().count(), 1);
+}
+
+#[test]
+fn an_upgrade_that_fails_is_taken_back() {
+    let mut rollout = Rollout::new("company");
+    for (seconds, script, details) in [
+        (60, "echo no such instruction; kill -ILL $$", "no such instruction"),
+        (61, "true", "without a report"),
+        (62, &format!("exec {BUILT} \"$@\""), &format!("reported as nuthatch/{OWN}")),
+        (1, "sleep 600", "was ended after"),
+    ] {
+        rollout.script(script);
+        rollout.sign(&rollout.next, "key");
+        rollout.again(seconds);
+        rollout.fails(details, "taken back");
+    }
+    rollout.fleet.shown_once("a", |shown| shown["health"] == "upgrade_failed");
+
+    // The power fails in the middle of a trial.
+    rollout.script("echo on trial >>\"$(dirname \"$4\")/acted\"; exec sleep 30");
+    rollout.sign(&rollout.next, "key");
+    rollout.again(63);
+    eventually(|| rollout.fleet.acted(), |acted| acted.contains(&"on trial".into()));
+    rollout.resident = None;
+    rollout.fleet.set("cluster", &["upgrade=none"]);
+    rollout.start("");
+    assert!(rollout.is_installed(BUILT.as_ref()));
+    assert_eq!(fs::read_dir(rollout.fleet.path("bin")).unwrap().count(), 1);
+    rollout.assert_works();
+}
+
+#[test]
+fn nothing_is_run_without_the_owners_consent_and_the_release_keys_word_for_each_byte() {
+    let mut rollout = Rollout::new("personal");
+    rollout.script("");
+    rollout.sign(&rollout.next, "key");
+    rollout.again(60);
+    rollout.fails("configuration", "does not let");
+
+    rollout.key("thief");
+    rollout.sign(&rollout.next, "thief");
+    rollout.start("upgrade = true");
+    rollout.fails("another key", "has not signed");
+
+    // What is signed is never served.
+    let (signed, release) = (rollout.fleet.path("signed"), Release::name(&rollout.next));
+    rollout.script("#1");
+    let served = rollout.served(&rollout.next);
+    put(&signed.join(served.file_name().unwrap()), &fs::read_to_string(&served).unwrap().replace("#1", "#2"));
+    rollout.release(&["sign", &rollout.next, &rollout.fleet.file("signed"), "--key", &rollout.fleet.file("key")]);
+    fs::rename(signed.join(&release), rollout.fleet.path("www").join(&release)).unwrap();
+    rollout.again(61);
+    rollout.fails("other bytes", "has not signed");
+    rollout.script("# and more");
+    rollout.again(62);
+    rollout.fails("longer than", "could not be fetched");
+
+    rollout.fleet.rooted(&["release", "trust", "--off", "--yes"]).well();
+    rollout.fails("no release key", "has not signed");
+    rollout.sign(&rollout.next, "key");
+    rollout.assert_works();
+    assert_eq!(rollout.fleet.acted(), [""; 0]);
+}

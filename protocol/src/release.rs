@@ -1,0 +1,125 @@
+//! Releases: the programs of one version, and the release key's word for them.
+//!
+//! Invariant: whoever serves a release is believed nothing. It is bound to no cluster, so that one key can serve many:
+//! the root names that key, and an admin the version.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    codec::{self, DecodeError, extensions::Extensions},
+    crypto::sign::{self, Signed, Signer},
+    ids::{Hash, PublicKey},
+};
+
+const WHAT: &str = "release";
+
+/// What the release key signs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    /// The version that its programs tell.
+    pub version: String,
+    /// What lies beside it.
+    pub files: Vec<ReleaseFile>,
+    /// Room to grow.
+    pub more: Extensions,
+}
+
+/// A program or a package.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseFile {
+    /// As `Form::name` makes it.
+    pub name: String,
+    /// In bytes.
+    pub len: u64,
+    /// BLAKE3 of its bytes.
+    pub hash: Hash,
+}
+
+/// In which form a machine has its program.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    /// One file.
+    Program,
+    /// A Debian package.
+    Package,
+}
+
+impl Form {
+    /// The name of a release's file for an architecture: as `uname -m` calls that, or for a package as dpkg does.
+    pub fn name(self, version: &str, architecture: &str) -> String {
+        match self {
+            Self::Program => format!("nuthatch-{version}-linux-{architecture}"),
+            Self::Package => format!("nuthatch_{version}_{architecture}.deb"),
+        }
+    }
+
+    /// Of which form a file of a version is, by its name.
+    pub fn of(name: &str, version: &str) -> Option<Self> {
+        let is_word = |word: &str| !word.is_empty() && word.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_');
+        [Self::Program, Self::Package].into_iter().find(|form| {
+            let pattern = form.name(version, "*");
+            let architecture =
+                pattern.split_once('*').and_then(|(start, end)| name.strip_prefix(start)?.strip_suffix(end));
+            architecture.is_some_and(is_word)
+        })
+    }
+}
+
+impl Release {
+    /// The name of the file that has the release of a version.
+    pub fn name(version: &str) -> String {
+        format!("nuthatch-{version}.release")
+    }
+
+    /// The bytes of that file.
+    pub fn sign(&self, key: &Signer) -> Vec<u8> {
+        codec::encode(&Signed::new(key, sign::RELEASE, codec::encode(self)))
+    }
+
+    /// Reads them, if this key has signed them for this version.
+    pub fn open(bytes: &[u8], key: &PublicKey, version: &str) -> Result<Self, DecodeError> {
+        let forged = |reason| Err(DecodeError::Forged { what: WHAT, reason });
+        let signed: Signed = codec::decode(WHAT, bytes)?;
+        if signed.author != *key {
+            return forged("another key than the cluster's release key has signed it");
+        }
+        let release: Self = signed.open(WHAT, sign::RELEASE)?;
+        release.more.understood(WHAT, &[])?;
+        if release.version == version { Ok(release) } else { forged("it is of another version") }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_is_believed_of_its_key_for_its_version_and_with_every_bit_as_it_was() {
+        let (key, other) = (Signer::from_seed(&[1; 32]), Signer::from_seed(&[2; 32]));
+        let files = vec![ReleaseFile { name: Form::Program.name("1.2.0", "x86_64"), len: 1, hash: Hash::of(b"x") }];
+        let release = Release { version: "1.2.0".into(), files, more: Extensions::default() };
+        let bytes = release.sign(&key);
+        assert_eq!(Release::open(&bytes, &key.public(), "1.2.0").as_ref(), Ok(&release));
+        Release::open(&bytes, &key.public(), "1.3.0").unwrap_err();
+        Release::open(&release.sign(&other), &key.public(), "1.2.0").unwrap_err();
+        for at in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1;
+            Release::open(&changed, &key.public(), "1.2.0").unwrap_err();
+        }
+    }
+
+    #[test]
+    fn files_are_known_by_their_names() {
+        for (name, form) in [
+            ("nuthatch-1.2.0-linux-x86_64", Some(Form::Program)),
+            ("nuthatch_1.2.0_arm64.deb", Some(Form::Package)),
+            ("nuthatch-1.2.0-linux-x86_64.part", None),
+            ("nuthatch-1.2.0-rc1-linux-x86_64", None),
+            ("nuthatch_1.2.0_.deb", None),
+            ("nuthatch-1.2.0.release", None),
+        ] {
+            assert_eq!(Form::of(name, "1.2.0"), form, "{name}");
+        }
+    }
+}
