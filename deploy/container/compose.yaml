@@ -6,7 +6,6 @@
 #   docker compose up -d client                     backs this machine up: policy set client:NAME sources=/host/etc ...
 #
 # The volumes have keys. `down --volumes` deletes them, and a copy of the orchestrator's is worse than none.
-name: nuthatch
 
 x-node: &node
   image: ${IMAGE:-localhost/nuthatch}
@@ -43,9 +42,9 @@ services:
     # It reads everybody's files, and gives them back to their owners when it restores.
     user: "0"
     cap_add: [DAC_OVERRIDE, DAC_READ_SEARCH, CHOWN, FOWNER, FSETID]
-    volumes: [client:/var/lib/nuthatch, "${SOURCE:-/}:/host:ro"]
+    volumes: [client:/var/lib/nuthatch, /etc/localtime:/etc/localtime:ro, "${SOURCE:-/}:/host:ro"]
 
 volumes:
-  orchestrator:
-  operator:
-  client:
+  orchestrator: { name: nuthatch-orchestrator }
+  operator: { name: nuthatch-operator }
+  client: { name: nuthatch-client }

@@ -6,20 +6,25 @@
 use std::{
     net::SocketAddr,
     os::unix::process::CommandExt as _,
-    path::{Path, PathBuf},
+    path::Path,
     process::Command,
     sync::{Arc, Mutex, PoisonError},
 };
 
-use ::env::{Env, disk::Guard, run_blocking};
+use ::env::{Clock as _, Disk, Env, disk::Guard, run_blocking};
 use actors::{
     AGENT,
-    client::{self, AgentSettings, Duty, upgrade::Upgrader},
+    client::{
+        self, AgentSettings, Duty,
+        upgrade::{self, Upgrader},
+    },
     metrics::Metrics,
     orchestrator,
     system::{self, Role, StartRole, System},
     tasks::start_error,
 };
+use control::upgrade::Start;
+use futures_util::FutureExt as _;
 use protocol::{failure::Failure, record::StorageCredential};
 use ractor::Actor as _;
 use repo::CancellationToken;
@@ -28,7 +33,7 @@ use tracing_subscriber::EnvFilter;
 
 use crate::{
     cli::{self, NodeRun, NodeVouch, Output, StopSignals, Trouble, line},
-    env::{CacheSettings, EnvSettings, REPORTED, RealEnv, ThisProgram, Unwritten},
+    env::{CacheSettings, DataDir, EnvSettings, REPORTED, RealEnv, SystemClock, ThisProgram, Unwritten},
     s3_server::{StorageActor, StorageArguments, StorageMessage, StorageSettings, recognise},
     settings::{LogFormat, RoleName, Settings, StorageRole},
 };
@@ -51,23 +56,60 @@ pub async fn run(args: NodeRun) -> Result<(), Trouble> {
     }
     let mut signals = StopSignals::listen()
         .map_err(|error| Trouble::new("internal", format!("cannot listen for signals: {error}")))?;
-    let cache = match settings.roles.contains(&RoleName::Client) && settings.client_schedule {
+    let follows_schedule = settings.roles.contains(&RoleName::Client) && settings.client_schedule;
+    let unusable = |error| Trouble::file("use the data directory", &settings.data_dir, &error);
+    let disk = DataDir::open(&settings.data_dir).map_err(unusable)?;
+    let _guard = (!args.trial).then(|| hold(&disk, &settings)).transpose()?;
+    let program = follows_schedule.then(|| ThisProgram::new(&args.config, &settings.data_dir)).and_then(|found| {
+        found
+            .inspect_err(|error| tracing::warn!(%error, "this program does not find itself, and makes no upgrades"))
+            .ok()
+    });
+    if let Some(program) = &program
+        && is_taken_back(program, &disk).await
+    {
+        return Err(go_on_as(&program.path));
+    }
+    let cache = match follows_schedule {
         // One of its own: commands have theirs while it runs.
         true => cli::client_cache(&settings.data_dir.join("cache-resident")),
         false => CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 },
     };
-    let real = RealEnv::open(&EnvSettings { data: settings.data_dir.clone(), cache }).await;
-    let real = real.map_err(|error| Trouble::file("use the data directory", &settings.data_dir, &error))?;
+    let real = RealEnv::open(&EnvSettings { data: settings.data_dir.clone(), cache }).await.map_err(unusable)?;
     let mut env = real.env().clone();
     if args.trial {
         env.disk = Arc::new(Unwritten(env.disk));
     }
-    let done = serve(&env, &args, &settings, &mut signals).await;
+    let done = serve(&env, &settings, (program.as_ref(), args.trial), &mut signals).await;
     real.close().await;
-    let Some(program) = done? else { return Ok(()) };
-    // As the same process: whoever has started the node goes on to look after it.
-    let error = Command::new(&program).args(std::env::args_os().skip(1)).exec();
-    Err(Trouble::file("run", &program, &error))
+    match (done?, program) {
+        (Ended::Replaced, Some(program)) if signals.next().now_or_never().is_none() => {
+            return Err(go_on_as(&program.path));
+        }
+        (_, Some(_)) => upgrade::stop(&disk),
+        (_, None) => {}
+    }
+    Ok(())
+}
+
+/// Counts this start. Whether it was one too many for a new program, and the one before is in its place again.
+async fn is_taken_back(program: &ThisProgram, disk: &DataDir) -> bool {
+    match upgrade::start(disk, SystemClock::new().now()) {
+        Start::Proven => false,
+        Start::OnProbation => {
+            program.finish_installing().await;
+            false
+        }
+        Start::TakeBack => {
+            tracing::warn!("this program is new and keeps dying: it is taken back");
+            program.take_back().await.inspect_err(|why| tracing::warn!(why, "it stays")).is_ok()
+        }
+    }
+}
+
+/// Runs another program as this process, so that whoever has started the node goes on to look after it. Or why not.
+fn go_on_as(program: &Path) -> Trouble {
+    Trouble::file("run", program, &Command::new(program).args(std::env::args_os().skip(1)).exec())
 }
 
 /// Notes that a data directory is the one that its node ran with last.
@@ -76,7 +118,7 @@ pub async fn vouch(args: NodeVouch, output: Output) -> Result<(), Trouble> {
     let cache = CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 };
     let real = RealEnv::open(&EnvSettings { data: settings.data_dir.clone(), cache }).await;
     let real = real.map_err(|error| Trouble::file("use the data directory", &settings.data_dir, &error))?;
-    let vouched = hold(real.env(), &settings).and_then(|_guard| Ok(orchestrator::vouch(real.env())?));
+    let vouched = hold(&*real.env().disk, &settings).and_then(|_guard| Ok(orchestrator::vouch(real.env())?));
     real.close().await;
     vouched?;
     output.result(serde_json::json!({ "data_dir": settings.data_dir }), || {
@@ -86,25 +128,38 @@ pub async fn vouch(args: NodeVouch, output: Output) -> Result<(), Trouble> {
 }
 
 /// Two nodes with one data directory would be one voter with two minds.
-fn hold(env: &Env, settings: &Settings) -> Result<Box<dyn Guard>, Trouble> {
-    env.disk.lock("node").map_err(|error| match error.kind() {
+fn hold(disk: &dyn Disk, settings: &Settings) -> Result<Box<dyn Guard>, Trouble> {
+    disk.lock("node").map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => {
-            Trouble::new("retry", format!("another node runs with the data directory {}", env.disk.place()))
+            Trouble::new("retry", format!("another node runs with the data directory {}", disk.place()))
                 .hint("Stop it first, or give this one a directory of its own.")
         }
         _ => Trouble::file("lock", &settings.data_dir, &error),
     })
 }
 
-/// With which program the node is to go on, if it is.
+/// Why a node has stopped in order.
+enum Ended {
+    Told,
+    /// Another program is in the place of this one.
+    Replaced,
+}
+
+/// Whether a client's policy may replace its program, if the machine's owner has a word on it.
+fn allows_upgrades(settings: &Settings) -> Option<bool> {
+    // Their units run the same program, and are upgraded one at a time.
+    let has_other_roles =
+        ["/var/lib/nuthatch-orchestrator", "/var/lib/nuthatch-storage"].iter().any(|it| Path::new(it).exists());
+    settings.client_upgrade.or(has_other_roles.then_some(false))
+}
+
 async fn serve(
     env: &Env,
-    args: &NodeRun,
     settings: &Settings,
+    (program, is_trial): (Option<&ThisProgram>, bool),
     signals: &mut StopSignals,
-) -> Result<Option<PathBuf>, Trouble> {
-    let _guard = hold(env, settings)?;
-    let (mut program, reported) = (None, CancellationToken::new());
+) -> Result<Ended, Trouble> {
+    let reported = CancellationToken::new();
     let mut roles = Vec::new();
     let mut lines = Vec::new();
     let metrics = Metrics::default();
@@ -122,12 +177,11 @@ async fn serve(
                 roles.push(bound.role);
             }
             RoleName::Client => {
-                let duty = if args.trial {
+                let duty = if is_trial {
                     Duty::Trial(reported.clone())
                 } else if settings.client_schedule {
-                    program = ThisProgram::new(&args.config, &settings.data_dir).ok();
-                    let upgrader = |it| Upgrader { installer: Arc::new(it), allowed: settings.client_upgrade };
-                    Duty::Schedule(program.clone().map(upgrader))
+                    let upgrader = |it| Upgrader { installer: Arc::new(it), allowed: allows_upgrades(settings) };
+                    Duty::Schedule(program.cloned().map(upgrader))
                 } else {
                     Duty::None
                 };
@@ -163,23 +217,22 @@ async fn serve(
     let replaced = async {
         let Some(program) = program else { return std::future::pending().await };
         program.replaced.cancelled().await;
-        program.path
     };
     let failed =
         || Trouble::new("internal", "the node ended by itself").hint("The log says why: the last errors on stderr.");
-    let next = tokio::select! {
+    let ended = tokio::select! {
         () = system.ended() => return Err(failed()),
         () = measured => return Err(failed()),
-        () = signals.next() => None,
+        () = signals.next() => Ended::Told,
         () = reported.cancelled() => {
             line(&format!("{REPORTED}{AGENT}"));
-            None
+            Ended::Told
         }
-        program = replaced => Some(program),
+        () = replaced => Ended::Replaced,
     };
     tracing::info!("the node stops");
     system.stop().await;
-    Ok(next)
+    Ok(ended)
 }
 
 /// The built-in storage. A port that was free at the first start is kept at the next.

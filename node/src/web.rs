@@ -1,6 +1,6 @@
 //! Requests to addresses on the web that people have named: for alerts, and for releases.
 //!
-//! Invariant: of an address, whose path may be its secret, only the host is ever said.
+//! Invariant: what is said here of an address is its host alone: the path of a webhook may be its secret.
 
 use reqx::{
     TlsRootStore,

@@ -104,9 +104,8 @@ pub struct Reminders(BTreeMap<Hash, Reminder>);
 
 #[derive(Debug)]
 struct Reminder {
-    condition: Condition,
+    alert: Alert,
     due: Duration,
-    told: Vec<String>,
 }
 
 impl Reminders {
@@ -118,39 +117,51 @@ impl Reminders {
     }
 
     /// These hold now, each with its `wait`, and no others. So many orchestrators come before this one.
-    pub fn note(&mut self, holding: Vec<(Condition, Duration)>, rank: usize, now: Duration) {
+    pub fn note(&mut self, holding: Vec<(Condition, Duration)>, rank: usize, (now, time): (Duration, UnixMillis)) {
         let mut before = std::mem::take(&mut self.0);
         for (condition, wait) in holding {
-            let (key, first) = (condition.key(), now + wait * (rank as u32 + 1));
-            let (due, told) = before.remove(&key).map_or((first, Vec::new()), |known| (known.due, known.told));
-            self.0.entry(key).or_insert(Reminder { condition, due, told });
+            let key = condition.key();
+            let reminder = match before.remove(&key).filter(|known| known.alert.over.is_none()) {
+                Some(known) => Reminder { alert: Alert { condition, ..known.alert }, ..known },
+                None => {
+                    let alert = Alert { condition, entry: 0, since: time, over: None, told: Vec::new() };
+                    Reminder { alert, due: now + wait * (rank as u32 + 1) }
+                }
+            };
+            self.0.entry(key).or_insert(reminder);
+        }
+        for (key, Reminder { mut alert, due }) in before {
+            // The end of what the log has never heard of, nobody else tells.
+            if alert.over.is_none() && alert.entry == 0 && !alert.told.is_empty() {
+                (alert.over, alert.told) = (Some(time), Vec::new());
+            }
+            if alert.over.is_some_and(|over| time < over.plus_secs(*WAIT_SECS.end())) {
+                self.0.insert(key, Reminder { alert, due });
+            }
+        }
+    }
+
+    /// Gives those that nobody has heard of yet the ids that they have in the log. What they say is not the log's.
+    pub fn name_as(&mut self, ledger: &Ledger) {
+        for (key, noted) in ledger.alerts(None).filter(|(_, noted)| noted.over.is_none()) {
+            let alert = self.0.get_mut(key).map(|reminder| &mut reminder.alert);
+            if let Some(alert) = alert.filter(|alert| alert.told.is_empty() && alert.over.is_none()) {
+                (alert.entry, alert.since) = (noted.entry, noted.since);
+            }
         }
     }
 
     /// What a target is to be reminded of.
-    pub fn owed(&self, target: &Target, now: Duration) -> impl Iterator<Item = &Condition> {
-        let is_owed =
-            move |it: &&Reminder| it.due <= now && hears(target, &it.condition) && !it.told.contains(&target.name);
-        self.0.values().filter(is_owed).map(|reminder| &reminder.condition)
+    pub fn owed(&self, target: &Target, now: Duration) -> impl Iterator<Item = &Alert> {
+        self.0.values().filter(move |it| it.due <= now && is_owed(target, &it.alert)).map(|reminder| &reminder.alert)
     }
 
     /// It has been.
-    pub fn told(&mut self, target: &Target, conditions: &[Condition]) {
-        for condition in conditions {
-            self.0.entry(condition.key()).and_modify(|reminder| reminder.told.push(target.name.clone()));
+    pub fn told(&mut self, target: &Target, alerts: &[Alert]) {
+        for alert in alerts {
+            self.0.entry(alert.condition.key()).and_modify(|reminder| reminder.alert.told.push(target.name.clone()));
         }
     }
-}
-
-/// Conditions as alerts: each under the id that the log has given it, if it has. What they say is not the log's.
-pub fn as_noted(ledger: &Ledger, conditions: &[Condition], now: UnixMillis) -> Vec<Alert> {
-    let open = ledger.alerts(None).filter(|(_, alert)| alert.over.is_none());
-    let open: BTreeMap<&Hash, _> = open.map(|(key, alert)| (key, (alert.entry, alert.since))).collect();
-    let alert = |condition: &Condition| {
-        let (entry, since) = open.get(&condition.key()).copied().unwrap_or((0, now));
-        Alert { condition: condition.clone(), entry, since, over: None, told: Vec::new() }
-    };
-    conditions.iter().map(alert).collect()
 }
 
 #[cfg(test)]
@@ -202,15 +213,15 @@ mod tests {
             let mut reminders = Reminders::default();
             let mut look = |hour: &u64| {
                 let holding = is_late(*hour).then(|| (late("*"), Reminders::wait(Some(36 * 3600))));
-                reminders.note(holding.into_iter().collect(), rank, hours(*hour));
-                let owed: Vec<Condition> = reminders.owed(&ops, hours(*hour)).cloned().collect();
+                reminders.note(holding.into_iter().collect(), rank, (hours(*hour), UnixMillis(*hour * 3_600_000)));
+                let owed: Vec<Alert> = reminders.owed(&ops, hours(*hour)).cloned().collect();
                 reminders.told(&ops, &owed);
                 !owed.is_empty()
             };
             (0..100).filter(|hour| look(hour)).collect::<Vec<_>>()
         };
         assert_eq!([0, 2].map(|rank| reminded(rank, |_| true)), [[18], [54]]);
-        assert_eq!(reminded(0, |hour| hour != 10 && hour != 50), [29, 69]);
+        assert_eq!(reminded(0, |hour| hour != 10 && hour != 50), [29, 50, 69], "and of the end");
     }
 
     #[test]

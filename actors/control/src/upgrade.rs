@@ -1,12 +1,13 @@
 //! Upgrades by policy: which machines are to have which version, and when each tries.
 //!
-//! Invariant: a machine goes to a lower version only to undo its last upgrade, so nobody brings back an old program
-//! with a known hole. The pause after an attempt is noted before it begins: one that ends the process is not made in a loop.
+//! Invariant: a machine goes to a lower version only soon after an upgrade, and not below what it had before that. The
+//! pause after an attempt is noted before it begins, and a start before it is made: nothing that ends the process is
+//! done in a loop.
 
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use protocol::{
     codec::extensions::Extensions,
@@ -21,6 +22,11 @@ use crate::policy::{Values, percent};
 
 /// The longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// How long an upgrade can be undone. Later that is rather the wish of somebody who knows a hole in the old program.
+const UNDO_SECS: u64 = 30 * 24 * 3600;
+/// Starts in a row that a new program may have without an orderly end, before it is taken back.
+pub const STARTS_MAX: u8 = 3;
 
 /// Which version a share of the machines is to have.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,10 +64,38 @@ impl Values {
 /// What a machine remembers of its upgrades. Programs of other versions read it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upgrades {
-    /// From which version to which the last one led.
-    last: Option<(String, String)>,
+    last: Option<Step>,
     pending: Option<Pending>,
+    probation: Option<Probation>,
     more: Extensions,
+}
+
+/// From one version to another.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Step {
+    from: String,
+    to: String,
+    at: UnixMillis,
+}
+
+/// From when a program is installed until it has made a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Probation {
+    step: Step,
+    terms: Hash,
+    /// Since its last orderly end.
+    starts: u8,
+}
+
+/// What a program is to do that starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Start {
+    /// Nothing.
+    Proven,
+    /// To know that it is new.
+    OnProbation,
+    /// To put the one before back in its place.
+    TakeBack,
 }
 
 /// An upgrade that is yet to be made.
@@ -76,6 +110,13 @@ struct Pending {
     failed: Option<(Cause, String)>,
 }
 
+impl Pending {
+    fn pause(&mut self, retry: Duration, now: UnixMillis) {
+        let pause = retry.saturating_mul(1 << self.attempts.saturating_sub(1).min(20)).min(PAUSE_MAX);
+        self.due = now.plus_secs(pause.as_secs());
+    }
+}
+
 /// What a machine is asked to do.
 #[derive(Debug, Clone, Copy)]
 pub struct Wish<'a> {
@@ -87,13 +128,24 @@ pub struct Wish<'a> {
     pub terms: Hash,
     /// How long it waits before its first attempt, so that a fleet does not fetch as one.
     pub delay: Duration,
+    /// When its last backup began, if that went well.
+    pub backed_up: Option<UnixMillis>,
+}
+
+impl Step {
+    /// The lower version, and the higher, if it has led up.
+    fn range(&self) -> Option<Range<Version>> {
+        Some(self.from.parse().ok()?..self.to.parse().ok()?).filter(|range| !range.is_empty())
+    }
 }
 
 impl Upgrades {
     /// Takes note of what is wanted. Whether an attempt is due.
     pub fn plan(&mut self, wish: Wish<'_>, now: UnixMillis) -> bool {
-        let undoes = |wanted: &Version| self.last == Some((wanted.to_string(), wish.own.to_string()));
-        let Some(wanted) = wish.wanted.filter(|wanted| *wanted > wish.own || undoes(wanted)) else {
+        self.probation.take_if(|probation| wish.backed_up > Some(probation.step.at));
+        let undoable = self.last.as_ref().filter(|last| now < last.at.plus_secs(UNDO_SECS)).and_then(Step::range);
+        let undoes = |wanted| undoable.as_ref().is_some_and(|range| range.end == *wish.own && range.contains(wanted));
+        let Some(wanted) = wish.wanted.filter(|wanted| *wanted > wish.own || undoes(*wanted)) else {
             self.pending = None;
             return false;
         };
@@ -107,24 +159,51 @@ impl Upgrades {
     }
 
     /// An attempt begins. The next is made after `retry`, and each later one after twice as long.
-    pub fn begin(&mut self, retry: Duration, now: UnixMillis) {
-        let Some(pending) = &mut self.pending else { return };
-        let pause = retry.saturating_mul(1 << pending.attempts.min(20)).min(PAUSE_MAX);
-        (pending.due, pending.attempts) = (now.plus_secs(pause.as_secs()), pending.attempts.saturating_add(1));
+    pub fn note_begun(&mut self, retry: Duration, now: UnixMillis) {
+        if let Some(pending) = &mut self.pending {
+            pending.attempts = pending.attempts.saturating_add(1);
+            pending.pause(retry, now);
+        }
     }
 
-    /// It has failed.
-    pub fn fail(&mut self, cause: Cause, details: String) {
+    /// It has failed. However long that took, backups have their turn before the next.
+    pub fn note_failed(&mut self, failed: (Cause, String), retry: Duration, now: UnixMillis) {
         if let Some(pending) = &mut self.pending {
-            pending.failed = Some((cause, details));
+            pending.failed = Some(failed);
+            pending.pause(retry, now);
         }
     }
 
     /// The new program has reported, and is about to be installed.
-    pub fn install(&mut self, own: &Version, wanted: &Version) {
-        if wanted > own {
-            self.last = Some((own.to_string(), wanted.to_string()));
+    pub fn note_installing(&mut self, own: &Version, now: UnixMillis) {
+        self.probation = self.pending.as_ref().map(|pending| {
+            let step = Step { from: own.to_string(), to: pending.version.clone(), at: now };
+            Probation { step, terms: pending.terms, starts: 0 }
+        });
+    }
+
+    /// The program of a version starts.
+    pub fn start(&mut self, own: &Version, now: UnixMillis) -> Start {
+        let Some(mut probation) = self.probation.take().filter(|it| it.step.to == own.to_string()) else {
+            return Start::Proven;
+        };
+        if probation.step.range().is_some() {
+            self.last = Some(probation.step.clone());
         }
+        if probation.starts < STARTS_MAX {
+            probation.starts += 1;
+            self.probation = Some(probation);
+            return Start::OnProbation;
+        }
+        let failed = Some((Cause::TAKEN_BACK, format!("it was installed, and has died {STARTS_MAX} times in a row")));
+        let (version, terms, due) = (probation.step.to, probation.terms, now.plus_secs(PAUSE_MAX.as_secs()));
+        self.pending = Some(Pending { version, terms, due, attempts: u32::MAX, failed });
+        Start::TakeBack
+    }
+
+    /// It was told to stop, and has.
+    pub fn note_stopped(&mut self) {
+        self.probation.iter_mut().for_each(|probation| probation.starts = 0);
     }
 
     /// What has gone wrong with the upgrade that is yet to be made: for orchestrators, and for a person.

@@ -165,7 +165,6 @@ async fn attend(env: Env, mut client: Client, refresh: Duration, told: &Told) {
         let pause = match refreshed {
             Ok(()) => {
                 told.send_replace(client.followed());
-                deposit(&mut client, told).await;
                 follow(&env, &mut client, refresh, told).await
             }
             Err(_) => refresh,
@@ -175,12 +174,12 @@ async fn attend(env: Env, mut client: Client, refresh: Duration, told: &Told) {
 }
 
 /// Takes up a domain's new secrets and follows its escrow, without waiting for the next backup.
-/// That asks for the configuration once more, so it may bring news, too.
-async fn deposit(client: &mut Client, told: &Told) {
-    if let Err(failure) = client.deposit().await {
-        tracing::debug!(%failure, "the orchestrators have not got the key ring");
-    }
+/// That asks for the configuration once more, so it may bring news, too. For which `about_keys` it is done, if it is.
+async fn deposit(client: &mut Client, told: &Told) -> Option<(u64, Option<Version>)> {
+    let done = client.deposit().await;
     told.send_replace(client.followed());
+    done.inspect_err(|failure| tracing::debug!(%failure, "the orchestrators have not got the key ring")).ok()?;
+    Some(about_keys(client))
 }
 
 /// The versions of all that says which secrets a client has, and who may open its backups.
@@ -193,13 +192,13 @@ fn about_keys(client: &Client) -> (u64, Option<Version>) {
 /// time to ask instead: soon, if the orchestrator in use is gone; if it never told
 /// anything, since it is of an older version or refuses, not sooner than before.
 async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Told) -> Duration {
+    let mut deposited = deposit(client, told).await;
     let began = env.clock.monotonic();
     loop {
         if client.is_replaced() {
             return Duration::ZERO;
         }
         let asked = env.clock.monotonic();
-        let keys_before = about_keys(client);
         let watched = client.watch().await;
         let now = env.clock.monotonic();
         match watched {
@@ -207,8 +206,8 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Told) 
                 tracing::info!("the orchestrators have news for this client, and it works by them");
                 told.send_replace(client.followed());
                 env.clock.sleep(env.rng.part_of(SPREAD)).await;
-                if about_keys(client) != keys_before || client.deposited().is_none() {
-                    deposit(client, told).await;
+                if deposited != Some(about_keys(client)) {
+                    deposited = deposit(client, told).await;
                 }
             }
             // Each is told so at a moment of its own. One that did not wait is not asked in a loop.

@@ -81,8 +81,14 @@ impl Configuration {
         let domain = records.domain(domain).cloned().ok_or_else(|| forged("the domain of this client"))?;
         let storage = records.storage(&domain.repository).cloned().ok_or_else(|| forged("the domain's storage"))?;
         let member = Member { client: ClientId([0; 16]), domain: domain.id, tags: Vec::new() };
-        let followed =
-            Arc::new(Followed { number: 0, member, layers: Layers::default(), orders: Vec::new(), release_key: None });
+        let followed = Arc::new(Followed {
+            number: 0,
+            member,
+            layers: Layers::default(),
+            orders: Vec::new(),
+            keyset: 0,
+            release_key: None,
+        });
         Ok(Self { domain, storage, followed, lacks: None, records, verified })
     }
 
@@ -115,8 +121,11 @@ impl Configuration {
         let orders =
             orders.iter().filter_map(|order| orders::believed(order, records, &selection.member, now)).collect();
         let (storage, layers) = (selection.storage(records)?.clone(), selection.layers());
-        let release_key = records.keyset().and_then(|(_, keyset)| keyset.release_key());
-        Ok((storage, Followed { number: selection.number, member: selection.member, layers, orders, release_key }))
+        let (keyset, release_key) = records.keyset().map_or((0, None), |(number, it)| (number, it.release_key()));
+        Ok((
+            storage,
+            Followed { number: selection.number, member: selection.member, layers, orders, keyset, release_key },
+        ))
     }
 
     /// Where a repository lies in which the client has stored, or is to.

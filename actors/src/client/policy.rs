@@ -30,6 +30,8 @@ pub struct Followed {
     pub layers: Layers,
     /// The orders that it believes, each with its author, the oldest first.
     pub orders: Vec<(Order, PublicKey)>,
+    /// The number of the keyset by which all this was believed.
+    pub keyset: u64,
     /// The key whose releases the root lets it install.
     pub release_key: Option<PublicKey>,
 }

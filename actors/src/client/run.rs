@@ -107,9 +107,7 @@ impl Client {
 
     /// Tells the orchestrators how the runs went.
     pub async fn tell_runs(&self) -> Result<(), Failure> {
-        let (number, not_understood) =
-            self.followed.as_ref().map_or((0, 0), |it| (it.number, it.layers.resolve().not_understood()));
-        self.link.call(wire::Tell { report: Box::new(RunLog::load(&self.env).report(number, not_understood)) }).await
+        self.link.call(wire::Tell { report: Box::new(RunLog::report(&self.env, self.followed.as_deref())) }).await
     }
 
     /// What is known to fail is not begun: an action may stop a database for as long as the backup takes.

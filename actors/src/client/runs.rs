@@ -17,6 +17,7 @@ use protocol::{
 use repo::Problems;
 use serde::{Deserialize, Serialize};
 
+use super::{policy::Followed, upgrade};
 use crate::{AGENT, small_file};
 
 const FILE: &str = "runs";
@@ -162,19 +163,22 @@ impl RunLog {
         self.answers.drain(..self.answers.len().saturating_sub(limits::ANSWERS_MAX));
     }
 
-    /// What orchestrators hear of it, from who follows the policies of this number and does not understand so much of them.
-    pub(super) fn report(&self, policy: u64, not_understood: usize) -> ClientReport {
-        ClientReport {
+    /// What orchestrators hear of it, and of the policy that is followed.
+    pub(super) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
+        let (policy, not_understood) = followed.map_or((0, 0), |it| (it.number, it.layers.resolve().not_understood()));
+        let log = Self::load(env);
+        let report = ClientReport {
             agent: AGENT.into(),
             policy,
             not_understood: not_understood.try_into().unwrap_or(u32::MAX),
-            next_run: self.outlook.next_run,
-            waits: self.outlook.waits,
-            paused: self.paused,
-            backup: self.backup.as_ref().map(|last| last.run),
-            check: self.check.as_ref().map(|last| last.run),
-            answers: self.answers.clone(),
+            next_run: log.outlook.next_run,
+            waits: log.outlook.waits,
+            paused: log.paused,
+            backup: log.backup.as_ref().map(|last| last.run),
+            check: log.check.as_ref().map(|last| last.run),
+            answers: log.answers.clone(),
             more: Default::default(),
-        }
+        };
+        report.with_failed_upgrade(upgrade::remembered(&*env.disk).failure().map(|(failed, _)| failed))
     }
 }

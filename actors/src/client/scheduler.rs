@@ -3,14 +3,21 @@
 //! Invariant: the clock is looked at every few seconds and never slept on, so suspend and steps need no care of their
 //! own. An order is on disk as begun before it is, so it is carried out once at most.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use control::{health, policy::Values};
 use env::Env;
 use probe::Plant;
 use protocol::{
     crypto::{sealed, sign},
-    decided::{Cause, ClientReport, DETAILS, OrderAnswer, Run},
+    decided::{Cause, DETAILS, OrderAnswer, Run},
     ids::PublicKey,
     limits,
     record::{Order, Task},
@@ -52,6 +59,8 @@ pub struct Scheduler {
     stop: CancellationToken,
     /// There is something to tell.
     changed: Notify,
+    /// To upgrade: after each, orchestrators may have the report of another program.
+    attempts: AtomicU32,
 }
 
 /// What takes long.
@@ -63,7 +72,7 @@ enum Work {
 
 impl Scheduler {
     pub fn new(env: Env, link: Link, news: News, stop: CancellationToken) -> Self {
-        Self { env, link, news, stop, changed: Notify::new() }
+        Self { env, link, news, stop, changed: Notify::new(), attempts: AtomicU32::new(0) }
     }
 
     /// Works until it is stopped, and then until the actions after a backup have run.
@@ -98,7 +107,8 @@ impl Scheduler {
         loop {
             let followed = self.news.borrow().clone();
             if let Some(followed) = followed {
-                match self.link.call(wire::Tell { report: Box::new(self.report(&followed)) }).await {
+                match self.link.call(wire::Tell { report: Box::new(RunLog::report(&self.env, Some(&followed))) }).await
+                {
                     Ok(()) => return,
                     Err(failure) => tracing::warn!(%failure, "the orchestrators have no report"),
                 }
@@ -131,7 +141,9 @@ impl Scheduler {
     async fn upgrade(&self, upgrader: Option<&Upgrader>, followed: &Followed) -> bool {
         let (Some(upgrader), values) = (upgrader, followed.layers.resolve().values()) else { return false };
         let Some(attempt) = upgrader.due(&self.env, followed, &values).await else { return false };
-        if !self.is_connected() || self.hindrance(followed).await.is_some() {
+        // A later keyset may have another release key. And who pauses a bad program wants to be rid of it.
+        let is_current = self.is_connected() && followed.keyset >= self.link.trust().keyset_floor;
+        if !is_current || !attempt.undoes() && self.hindrance(followed).await.is_some() {
             return false;
         }
         let mut news = self.news.clone();
@@ -148,10 +160,12 @@ impl Scheduler {
             }
         };
         tokio::select! {
-            () = made => self.changed.notify_one(),
+            () = made => {}
             Ok(()) = async { news.wait_for(is_called_off).await.map(drop) } => tracing::info!("the upgrade is called off"),
             () = self.stop.cancelled() => {}
         }
+        self.attempts.fetch_add(1, Relaxed);
+        self.changed.notify_one();
         true
     }
 
@@ -348,7 +362,11 @@ impl Scheduler {
             }
             if let Some(followed) = followed {
                 self.carry_out_at_once(&followed).await;
-                let state = (self.report(&followed), self.link.report().failovers);
+                let state = (
+                    RunLog::report(&self.env, Some(&followed)),
+                    self.link.report().failovers,
+                    self.attempts.load(Relaxed),
+                );
                 let is_known = told.as_ref().is_some_and(|(known, until)| *known == state && now < *until);
                 if is_time && !is_known && self.is_connected() {
                     let done = self.link.call(wire::Tell { report: Box::new(state.0.clone()) }).await;
@@ -363,11 +381,6 @@ impl Scheduler {
                 () = self.changed.notified() => true,
             };
         }
-    }
-
-    fn report(&self, followed: &Followed) -> ClientReport {
-        let report = RunLog::load(&self.env).report(followed.number, followed.layers.resolve().not_understood());
-        report.with_failed_upgrade(upgrade::remembered(&self.env).failure().map(|(failed, _)| failed))
     }
 
     async fn carry_out_at_once(&self, followed: &Followed) {
@@ -407,7 +420,7 @@ impl Scheduler {
             let how = run.failed.map_or("it went well", |cause| health::words(cause).0);
             text += &format!("Last {what} at {}: {how}; {} done, {} not.\n{details}", run.at, run.files, run.problems);
         }
-        if let Some((failed, details)) = upgrade::remembered(&self.env).failure() {
+        if let Some((failed, details)) = upgrade::remembered(&*self.env.disk).failure() {
             text += &format!("Upgrade to {}: {}.\n{details}\n", failed.version, health::words(failed.cause).0);
         }
         sealed::seal_to(&sign::to_x25519(author).ok()?, DETAILS, text.as_bytes(), &mut |bytes| self.env.rng.fill(bytes))

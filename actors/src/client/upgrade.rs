@@ -1,27 +1,28 @@
 //! The resident client brings its program to the version that its policy names.
 //!
 //! Invariant: nothing is run unless an admin has named its version, the release key has signed its bytes, and the
-//! machine's owner lets them. Nothing is installed that has not reported from this machine; so whenever an attempt
-//! ends, and however, there is a program that works.
+//! machine's owner lets them. Nothing is installed that has not reported from this machine, and until it has made a
+//! backup it takes itself back if it keeps dying.
 
 use std::sync::Arc;
 
 use control::{
     health,
     policy::{Values, version_of},
-    upgrade::{Upgrades, Wish},
+    upgrade::{Start, Upgrades, Wish},
 };
-use env::{Env, Installer, run_blocking};
+use env::{Disk, Env, Installer, run_blocking};
 use protocol::{
     codec,
     decided::{Cause, Ownership},
     ids::{Hash, PublicKey},
     limits,
     release::Release,
+    time::UnixMillis,
 };
 use semver::Version;
 
-use super::{Profile, policy::Followed};
+use super::{Profile, policy::Followed, runs::RunLog};
 use crate::{AGENT, small_file};
 
 const FILE: &str = "upgrades";
@@ -41,8 +42,18 @@ pub struct Upgrader {
 }
 
 /// What a machine remembers of its upgrades; nothing, if that cannot be read.
-pub fn remembered(env: &Env) -> Upgrades {
-    small_file::read(&*env.disk, FILE).ok().flatten().unwrap_or_default()
+pub fn remembered(disk: &dyn Disk) -> Upgrades {
+    small_file::read(disk, FILE).ok().flatten().unwrap_or_default()
+}
+
+/// Counts a start of the node, before all that it could die of. Blocks.
+pub fn start(disk: &dyn Disk, now: UnixMillis) -> Start {
+    version_of(AGENT).and_then(|own| change(disk, |upgrades| upgrades.start(&own, now))).unwrap_or(Start::Proven)
+}
+
+/// Notes that it has ended in order. Blocks.
+pub fn stop(disk: &dyn Disk) {
+    change(disk, Upgrades::note_stopped);
 }
 
 /// An attempt that is due.
@@ -70,7 +81,8 @@ impl Upgrader {
         let key = followed.release_key;
         let terms = Hash::of(&codec::encode(&(is_allowed, key, &values.upgrade_from, values.upgrade_timeout)));
         let delay = values.backups(&followed.member.client, env.host.time_zone()).delay();
-        let wish = Wish { own: &own, wanted, terms, delay };
+        let backed_up = RunLog::load(env).backup.filter(|last| last.run.failed.is_none()).map(|last| last.run.at);
+        let wish = Wish { own: &own, wanted, terms, delay, backed_up };
         let is_due = note(env, |upgrades| upgrades.plan(wish, env.clock.now())).await?;
         let wanted = wanted.filter(|_| is_due)?;
         Some(Attempt { env, installer: &*self.installer, values, own, wanted, key, is_allowed })
@@ -78,10 +90,15 @@ impl Upgrader {
 }
 
 impl Attempt<'_> {
+    /// Whether it undoes an upgrade.
+    pub fn undoes(&self) -> bool {
+        *self.wanted < self.own
+    }
+
     /// Makes it. Whether the program was replaced.
     pub async fn make(self) -> bool {
         let (env, version) = (self.env, self.wanted.to_string());
-        if note(env, |upgrades| upgrades.begin(self.values.retry, env.clock.now())).await.is_none() {
+        if note(env, |upgrades| upgrades.note_begun(self.values.retry, env.clock.now())).await.is_none() {
             return false;
         }
         let Err((cause, mut details)) = self.upgrade(&version).await else {
@@ -90,7 +107,7 @@ impl Attempt<'_> {
         };
         details.truncate(details.floor_char_boundary(DETAILS_BYTES_MAX));
         tracing::warn!(version, details, "no upgrade: {}", health::words(cause).0);
-        note(env, |upgrades| upgrades.fail(cause, details)).await;
+        note(env, |upgrades| upgrades.note_failed((cause, details), self.values.retry, env.clock.now())).await;
         false
     }
 
@@ -121,20 +138,29 @@ impl Attempt<'_> {
         if version_of(&agent).as_ref() != Some(self.wanted) {
             return Err((Cause::TAKEN_BACK, format!("it has reported as {agent}")));
         }
-        let noted = note(self.env, |upgrades| upgrades.install(&self.own, self.wanted)).await;
+        let noted = note(self.env, |upgrades| upgrades.note_installing(&self.own, self.env.clock.now())).await;
         noted.ok_or((Cause::NOT_INSTALLED, "the data directory cannot be written".into()))?;
         candidate.install().await.map_err(because(Cause::NOT_INSTALLED))
     }
 }
 
-/// Changes what is remembered: only the scheduler does. None if it cannot be written.
-async fn note<T>(env: &Env, change: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
-    let before = remembered(env);
-    let (mut upgrades, disk) = (before.clone(), env.disk.clone());
-    let changed = change(&mut upgrades);
-    if upgrades != before {
-        let written = run_blocking(&*env.blocking, move || small_file::write(&*disk, FILE, &upgrades)).await;
-        written.inspect_err(|failure| tracing::debug!(%failure, "an upgrade is not remembered")).ok()?;
-    }
-    Some(changed)
+/// Changes what is remembered: only who has the node's lock does. None if it cannot be written.
+fn change<T>(disk: &dyn Disk, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
+    let before = remembered(disk);
+    let mut upgrades = before.clone();
+    let changed = how(&mut upgrades);
+    (upgrades == before || write(disk, &upgrades)).then_some(changed)
+}
+
+/// The same without blocking.
+async fn note<T>(env: &Env, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
+    let (before, disk) = (remembered(&*env.disk), env.disk.clone());
+    let mut upgrades = before.clone();
+    let changed = how(&mut upgrades);
+    (upgrades == before || run_blocking(&*env.blocking, move || write(&*disk, &upgrades)).await).then_some(changed)
+}
+
+fn write(disk: &dyn Disk, upgrades: &Upgrades) -> bool {
+    let written = small_file::write(disk, FILE, upgrades);
+    written.inspect_err(|failure| tracing::warn!(%failure, "upgrades wait")).is_ok()
 }

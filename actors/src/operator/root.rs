@@ -50,6 +50,8 @@ impl Operator {
             let renewed = escrowed.map(|(domain, key)| Payload::Domain(self.with_escrow(domain, Some(key), next)));
             let renewed = renewed.map(|domain| self.sign(Version::first(number), domain)).collect();
             let mut keyset = roster.keyset.clone();
+            // The thief of the old key may have named it.
+            keyset.set_release_key(None);
             keyset.follow_root(self.cluster, root, next.public())?;
             self.sign_keyset(&roster, keyset, renewed, next).await?;
         }

@@ -63,7 +63,8 @@ async fn settle(
     let others = match (escrow, ownership) {
         (Some(key), _) => format!("So does whoever has the private half of its domain's escrow key, {key}."),
         (None, Ownership::Company) => {
-            "It is the company's, which can switch on escrow, and then opens them too.".into()
+            "It is the company's, which can switch on escrow, and then opens them too; and can upgrade its program."
+                .into()
         }
         (None, Ownership::Personal) => "Nobody else does, unless somebody agrees to that here.".into(),
     };

@@ -117,7 +117,7 @@ fn too_long(len_max: u64) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("it is longer than {len_max} bytes"))
 }
 
-/// The passphrase of the root key: from a file, or typed.
+/// The passphrase of a key: from a file, or typed.
 pub fn passphrase(file: Option<&Path>, what: &str) -> Result<Zeroizing<String>, Trouble> {
     if let Some(path) = file {
         return read_secret(path);

@@ -144,7 +144,10 @@ fn would(recovery: &Recovery, args: &Recover) -> Vec<String> {
         args.new_kit.then(|| "make a new recovery kit: this one opens nothing that is backed up from then on".into()),
     );
     if args.owner.map(Ownership::from) == Some(Ownership::Company) {
-        would.push("make it the company's machine, whose backups that can open by escrow".into());
+        would.push(
+            "make it the company's machine, whose backups that can open by escrow, and whose program it can replace"
+                .into(),
+        );
     }
     would
 }

@@ -99,6 +99,7 @@ fn sign(args: &ReleaseSign, output: Output) -> Result<(), Trouble> {
     let key = sealed.open(KeyKind::Release, &input::passphrase(args.passphrase_file.as_deref(), KEY)?)?;
     let (path, names) =
         (args.dir.join(Release::name(&version)), Vec::from_iter(files.iter().map(|it| it.name.clone())));
+    let sums: String = files.iter().map(|file| format!("{}  {}\n", file.hash, file.name)).collect();
     let bytes = Release { version: version.clone(), files, more: Default::default() }.sign(&key);
     // Machines may be fetching the one before.
     let write = || {
@@ -112,8 +113,7 @@ fn sign(args: &ReleaseSign, output: Output) -> Result<(), Trouble> {
     let object = json!({ "version": version, "key": key.public().to_string(), "release": path.to_string_lossy(), "files": names });
     output.result(object, || {
         format!(
-            "Signed {}.\nNext, with the directory on a web server: nuthatch policy set cluster upgrade_from=URL 'upgrade={version} 10%'",
-            names.join(", ")
+            "{sums}These are signed. Next, with the directory's files on a web server:\nnuthatch policy set cluster upgrade_from=URL 'upgrade={version} 10%'"
         )
     });
     Ok(())
@@ -144,8 +144,8 @@ fn progress(report: Option<&ClientReport>, wanted: Option<&Version>) -> (&'stati
     let Some(wanted) = wanted else { return ("none", None) };
     let failed = report.and_then(ClientReport::failed_upgrade).filter(|failed| failed.version == wanted.to_string());
     match (report.and_then(|report| version_of(&report.agent)), failed) {
-        (Some(has), _) if has == *wanted => ("done", None),
         (_, Some(failed)) => ("failed", Some(failed.cause)),
+        (Some(has), _) if has == *wanted => ("done", None),
         (Some(has), _) if has > *wanted => ("newer", None),
         _ => ("waiting", None),
     }

@@ -100,9 +100,9 @@ pub async fn rotate(args: ClusterRotateRoot, output: Output) -> Result<(), Troub
 
 async fn rotate_in(session: &OperatorSession, args: &ClusterRotateRoot, output: Output) -> Result<(), Trouble> {
     let _guard = session.home.lock()?;
-    session.operator.keyset().await?;
+    let release_key = session.operator.keyset().await?.1.release_key();
     let trust = session.operator.trust();
-    let would = [
+    let mut would = vec![
         format!(
             "make a new root key, which follows {}: no machine that has heard of it believes that one again",
             trust.newest_root().short()
@@ -111,6 +111,9 @@ async fn rotate_in(session: &OperatorSession, args: &ClusterRotateRoot, output: 
             .into(),
         "shut out machines whose program is too old to know of later root keys, until that is updated".into(),
     ];
+    would.extend(
+        release_key.map(|key| format!("end the release key: if it is yours, say again `nuthatch release trust {key}`")),
+    );
     let mut object = json!({ "was": trust.newest_root().to_string() });
     if !choose::decided(output, args.yes, &would, object.clone()) {
         return Ok(());

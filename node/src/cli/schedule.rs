@@ -53,7 +53,7 @@ fn status(env: &Env, output: Output) {
         let failed = run.failed.map(|cause| words(cause).0);
         json!({ "at_ms": run.at.0, "failed": failed, "files": run.files, "problems": run.problems, "missed": run.missed, "details": details })
     };
-    let upgrades = upgrade::remembered(env);
+    let upgrades = upgrade::remembered(&*env.disk);
     let failure = upgrades.failure().map(|(failed, details)| (words(failed.cause).0, details));
     let upgrade = upgrades.next().map(|(version, due)| {
         json!({ "version": version, "due_ms": due.0, "failed": failure.map(|it| it.0), "details": failure.map(|it| it.1) })

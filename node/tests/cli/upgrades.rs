@@ -8,6 +8,7 @@ use std::{
     process::Command,
 };
 
+use control::upgrade::STARTS_MAX;
 use protocol::release::{Form, Release};
 use serde_json::Value;
 
@@ -83,6 +84,13 @@ impl Rollout {
         self.release(&["sign", version, &self.fleet.file("www"), "--key", &self.fleet.file(key)]);
     }
 
+    /// Serves this program as the next version.
+    fn serve_next(&self) {
+        let (next, mut rename) = (&self.next, Command::new("sed"));
+        rename.env("LC_ALL", "C").arg(format!("s|nuthatch/{}|nuthatch/{next}|g", OWN.replace('.', "[.]"))).arg(BUILT);
+        assert!(rename.stdout(fs::File::create(self.served(next)).unwrap()).status().unwrap().success());
+    }
+
     /// Serves as the next version a script that leaves a trace, and then does this.
     fn script(&self, text: &str) {
         put(&self.served(&self.next), &format!("#!/bin/sh\necho ran >>{:?}\n{text}\n", self.fleet.path("acted")));
@@ -114,13 +122,13 @@ impl Rollout {
     }
 
     /// The machine backs up by itself, and that can be restored.
-    fn assert_works(&self) {
-        put(&self.fleet.path("source/note"), "after all that");
+    fn assert_works(&self, when: &str) {
+        put(&self.fleet.path("source/note"), when);
         let before = number(&self.fleet.shown_once("a", |shown| number(shown, "snapshots") > 0), "snapshots");
         self.fleet.operator(&["order", "back-up", "client:a"]).well();
         self.fleet.shown_once("a", |shown| number(shown, "snapshots") > before);
-        self.fleet.client("a", &["restore", "latest", &self.fleet.file("back")]).well();
-        self.fleet.assert_restored("source", "back");
+        self.fleet.client("a", &["restore", "latest", &self.fleet.file(when)]).well();
+        self.fleet.assert_restored("source", when);
     }
 }
 
@@ -128,19 +136,20 @@ impl Rollout {
 fn a_machine_of_the_share_goes_on_as_the_new_program_and_back_if_it_is_told_to() {
     let rollout = Rollout::new("company");
     let (fleet, next) = (&rollout.fleet, &rollout.next);
-    let mut rename = Command::new("sed");
-    rename.env("LC_ALL", "C").arg(format!("s|nuthatch/{}|nuthatch/{next}|g", OWN.replace('.', "[.]"))).arg(BUILT);
-    assert!(rename.stdout(fs::File::create(rollout.served(next)).unwrap()).status().unwrap().success());
+    rollout.serve_next();
     std::os::unix::fs::symlink(BUILT, rollout.served(OWN)).unwrap();
     [OWN, next].iter().for_each(|version| rollout.sign(version, "key"));
 
     fleet.set("cluster", &[&format!("upgrade={next} 0%")]);
-    assert_eq!(rollout.status_once(|status| status["has"] == OWN)["state"], "none");
+    rollout.assert_works("before");
+    assert_eq!(fleet.client("a", &["schedule", "status"]).well()["upgrade"], Value::Null);
+    assert!(rollout.is_installed(BUILT.as_ref()));
     fleet.set("cluster", &[&format!("upgrade={next}"), &format!("least_version={next}")]);
     eventually(|| rollout.is_installed(&rollout.served(next)), |is| *is);
-    rollout.assert_works();
+    rollout.assert_works("after");
     assert_eq!(rollout.status_once(|status| status["state"] == "done")["has"], **next);
 
+    fleet.client("a", &["schedule", "pause"]).well();
     fleet.set("cluster", &[&format!("upgrade={OWN}"), "least_version=none"]);
     eventually(|| rollout.is_installed(BUILT.as_ref()), |is| *is);
     rollout.status_once(|status| status["state"] == "done");
@@ -151,7 +160,7 @@ fn a_machine_of_the_share_goes_on_as_the_new_program_and_back_if_it_is_told_to()
 fn an_upgrade_that_fails_is_taken_back() {
     let mut rollout = Rollout::new("company");
     for (seconds, script, details) in [
-        (60, "echo no such instruction; kill -ILL $$", "no such instruction"),
+        (60, "echo no such instruction >&2; kill -ILL $$", "no such instruction"),
         (61, "true", "without a report"),
         (62, &format!("exec {BUILT} \"$@\""), &format!("reported as nuthatch/{OWN}")),
         (1, "sleep 600", "was ended after"),
@@ -173,7 +182,23 @@ fn an_upgrade_that_fails_is_taken_back() {
     rollout.start("");
     assert!(rollout.is_installed(BUILT.as_ref()));
     assert_eq!(fs::read_dir(rollout.fleet.path("bin")).unwrap().count(), 1);
-    rollout.assert_works();
+    rollout.assert_works("after");
+}
+
+#[test]
+fn a_program_that_was_installed_and_keeps_dying_is_taken_back() {
+    let mut rollout = Rollout::new("company");
+    rollout.fleet.shown_once("a", |shown| number(shown, "snapshots") > 0);
+    rollout.serve_next();
+    rollout.sign(&rollout.next, "key");
+    rollout.again(60);
+    eventually(|| rollout.is_installed(&rollout.served(&rollout.next)), |is| *is);
+    for _ in 0..=STARTS_MAX {
+        rollout.start("");
+    }
+    rollout.fails("has died", "taken back");
+    assert!(rollout.is_installed(BUILT.as_ref()));
+    rollout.assert_works("after");
 }
 
 #[test]
@@ -205,6 +230,6 @@ fn nothing_is_run_without_the_owners_consent_and_the_release_keys_word_for_each_
     rollout.fleet.rooted(&["release", "trust", "--off", "--yes"]).well();
     rollout.fails("no release key", "has not signed");
     rollout.sign(&rollout.next, "key");
-    rollout.assert_works();
+    rollout.assert_works("after");
     assert_eq!(rollout.fleet.acted(), [""; 0]);
 }

@@ -130,7 +130,7 @@ impl Cause {
     pub const NOT_FETCHED: Self = Self(18);
     /// What was fetched is not what the release key has signed, or there is no such key.
     pub const NOT_SIGNED: Self = Self(19);
-    /// The new program did not report, and the one before goes on.
+    /// The new program did not report, or kept dying, and the one before goes on.
     pub const TAKEN_BACK: Self = Self(20);
     /// The new program could not be put in place.
     pub const NOT_INSTALLED: Self = Self(21);

@@ -51,7 +51,7 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
             "the cluster's release key has not signed what is served",
             "`nuthatch release status` shows that key, and `nuthatch release sign` signs with it.",
         ),
-        Cause::TAKEN_BACK => ("the new program did not report, and was taken back", DIAGNOSE),
+        Cause::TAKEN_BACK => ("the new program did not work, and was taken back", DIAGNOSE),
         Cause::NOT_INSTALLED => ("the new program could not be installed", DIAGNOSE),
         _ => ("something went wrong on the machine", DIAGNOSE),
     }

@@ -9,7 +9,10 @@ fn at(hours: u64) -> UnixMillis {
 
 fn plan(upgrades: &mut Upgrades, (own, wanted): (&str, &str), terms: u8, hours: u64) -> bool {
     let (own, wanted) = (own.parse().unwrap(), wanted.parse().ok());
-    upgrades.plan(Wish { own: &own, wanted: wanted.as_ref(), terms: Hash([terms; 32]), delay: RETRY }, at(hours))
+    upgrades.plan(
+        Wish { own: &own, wanted: wanted.as_ref(), terms: Hash([terms; 32]), delay: RETRY, backed_up: None },
+        at(hours),
+    )
 }
 
 #[test]
@@ -31,8 +34,8 @@ fn attempts_become_rare_until_somebody_mends_something() {
     let (mut upgrades, mut attempts) = (Upgrades::default(), Vec::new());
     for hours in 0..90 {
         if plan(&mut upgrades, ("1.0.0", "1.1.0"), 0, hours) {
-            upgrades.begin(RETRY, at(hours));
-            upgrades.fail(Cause::TAKEN_BACK, String::new());
+            upgrades.note_begun(RETRY, at(hours));
+            upgrades.note_failed((Cause::TAKEN_BACK, String::new()), RETRY, at(hours));
             attempts.push(hours);
         }
     }
@@ -40,21 +43,57 @@ fn attempts_become_rare_until_somebody_mends_something() {
     assert!(plan(&mut upgrades.clone(), ("1.0.0", "1.1.0"), 0, 0), "the clock was put back");
     assert_eq!(upgrades.failure().unwrap().0, FailedUpgrade { version: "1.1.0".into(), cause: Cause::TAKEN_BACK });
     assert_eq!([90, 91].map(|hours| plan(&mut upgrades, ("1.0.0", "1.1.0"), 1, hours)), [false, true]);
-    upgrades.fail(Cause::TAKEN_BACK, String::new());
+    upgrades.note_failed((Cause::TAKEN_BACK, String::new()), RETRY, at(91));
     assert!(!plan(&mut upgrades, ("1.0.0", "none"), 1, 92) && upgrades.failure().is_none());
+}
+
+fn start(upgrades: &mut Upgrades, own: &str) -> Start {
+    upgrades.start(&own.parse().unwrap(), at(2))
+}
+
+/// Comes as far as to install.
+fn install(upgrades: &mut Upgrades, step: (&str, &str)) {
+    plan(upgrades, step, 0, 0);
+    assert!(plan(upgrades, step, 0, 1));
+    upgrades.note_installing(&step.0.parse().unwrap(), at(1));
 }
 
 #[test]
 fn only_the_last_upgrade_is_undone_and_that_at_once() {
     let mut upgrades = Upgrades::default();
-    let goes = |upgrades: &Upgrades, step| plan(&mut upgrades.clone(), step, 0, 0);
-    assert!(!goes(&upgrades, ("1.2.0", "1.1.0")), "its owner has installed it");
-    upgrades.install(&Version::new(1, 0, 0), &Version::new(1, 1, 0));
-    upgrades.install(&Version::new(1, 1, 0), &Version::new(1, 2, 0));
-    assert!(goes(&upgrades, ("1.2.0", "1.1.0")));
-    upgrades.install(&Version::new(1, 2, 0), &Version::new(1, 1, 0));
-    assert!(goes(&upgrades, ("1.2.0", "1.1.0")), "going back has failed");
-    for step in [("1.2.0", "1.0.0"), ("1.1.0", "1.0.0"), ("1.3.0", "1.1.0"), ("1.2.0", "1.2.0")] {
-        assert!(!goes(&upgrades, step), "{step:?}");
+    let goes = |upgrades: &Upgrades, step, hours| plan(&mut upgrades.clone(), step, 0, hours);
+    assert!(!goes(&upgrades, ("1.3.0", "1.1.0"), 3), "its owner has installed it");
+    // The last two are not installed after all.
+    for (step, runs) in [
+        (("1.0.0", "1.1.0"), "1.1.0"),
+        (("1.1.0", "1.3.0"), "1.3.0"),
+        (("1.3.0", "1.4.0"), "1.3.0"),
+        (("1.3.0", "1.1.0"), "1.3.0"),
+    ] {
+        install(&mut upgrades, step);
+        start(&mut upgrades, runs);
     }
+    assert!(goes(&upgrades, ("1.3.0", "1.1.0"), 3) && goes(&upgrades, ("1.3.0", "1.2.0"), 3));
+    assert!(!goes(&upgrades, ("1.3.0", "1.1.0"), 31 * 24));
+    for step in [("1.3.0", "1.0.0"), ("1.1.0", "1.0.0"), ("1.4.0", "1.1.0"), ("1.3.0", "1.3.0")] {
+        assert!(!goes(&upgrades, step, 3), "{step:?}");
+    }
+}
+
+#[test]
+fn a_program_that_keeps_dying_before_its_first_backup_is_taken_back_and_left_alone_for_a_day() {
+    let mut upgrades = Upgrades::default();
+    install(&mut upgrades, ("1.0.0", "1.1.0"));
+    for _ in 0..10 {
+        assert_eq!([(); 3].map(|()| start(&mut upgrades, "1.1.0")), [Start::OnProbation; 3]);
+        upgrades.note_stopped();
+    }
+    let (mut proven, own) = (upgrades.clone(), Version::new(1, 1, 0));
+    proven.plan(Wish { own: &own, wanted: None, terms: Hash([0; 32]), delay: RETRY, backed_up: Some(at(2)) }, at(3));
+    assert_eq!(start(&mut proven, "1.1.0"), Start::Proven);
+
+    assert_eq!([(); 4].map(|()| start(&mut upgrades, "1.1.0"))[3], Start::TakeBack);
+    assert_eq!(start(&mut upgrades, "1.0.0"), Start::Proven);
+    assert_eq!([25, 26].map(|hours| plan(&mut upgrades, ("1.0.0", "1.1.0"), 0, hours)), [false, true]);
+    assert_eq!(upgrades.failure().unwrap().0.cause, Cause::TAKEN_BACK);
 }

@@ -62,7 +62,7 @@ pub struct Recover {
 pub enum Owner {
     /// A person's own: nobody can switch on escrow later without consent here.
     Personal,
-    /// The company's: it follows its domain's escrow, whenever that is switched on.
+    /// The company's: it follows its domain's escrow, whenever that is switched on, and runs as root the programs that it releases.
     Company,
 }
 

@@ -74,12 +74,12 @@ pub struct ReleaseTrust {
 /// Sign the programs and packages of one version.
 ///
 /// They are named as deploy/release makes them: nuthatch-1.2.0-linux-x86_64, nuthatch_1.2.0_arm64.deb.
-/// The signature is put beside them. Any web server will do for the directory: machines believe
-/// it nothing. Needs no cluster.
+/// The signature is put beside them. Sign them where they were built, and only then copy all to a
+/// web server: any will do, as machines believe it nothing. Needs no cluster.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Example:
-  nuthatch release sign 1.2.0 /srv/www/nuthatch --key release-key.json
+  nuthatch release sign 1.2.0 dist --key release-key.json
 
 JSON: version, key, release, files: [name]")]
 pub struct ReleaseSign {

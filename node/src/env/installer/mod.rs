@@ -23,10 +23,11 @@ use ::env::{Installer, installer::Candidate};
 use async_trait::async_trait;
 use protocol::{ids::Hash, release::Form};
 use repo::CancellationToken;
+use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use self::download::Download;
 pub use self::trial::{REPORTED, Unwritten};
-use super::sync_dir;
+use super::{private_dir, sync_dir};
 
 /// The program that runs.
 #[derive(Debug, Clone)]
@@ -53,7 +54,7 @@ struct Directory(PathBuf);
 impl Drop for Directory {
     fn drop(&mut self) {
         // Else it goes when the node is started next.
-        let _ = fs::remove_dir_all(&self.0);
+        let _ = fs::remove_dir_all(&self.0).or_else(|_| fs::remove_file(&self.0));
     }
 }
 
@@ -65,6 +66,27 @@ impl ThisProgram {
         let this = Self { path, replaced: CancellationToken::new(), config, data: data.into() };
         [Form::Program, Form::Package].into_iter().for_each(|form| drop(Directory(this.staging(form))));
         Ok(this)
+    }
+
+    /// Where the program lies that was installed before this one.
+    fn previous(&self) -> PathBuf {
+        self.data.join("previous/nuthatch")
+    }
+
+    /// Puts that in this one's place.
+    pub async fn take_back(&self) -> Result<(), String> {
+        let (previous, beside) = (self.previous(), self.staging(Form::Program));
+        match package::find(&self.path).await? {
+            Some(_) => package::replace_file(&previous, &beside, &self.path).await,
+            None => copy(&previous, &beside, &self.path),
+        }
+    }
+
+    /// Has dpkg finish what a loss of power has cut short: until then apt installs nothing.
+    pub async fn finish_installing(&self) {
+        if package::find(&self.path).await.is_ok_and(|found| found.is_some_and(|it| !it.is_configured)) {
+            package::configure();
+        }
     }
 
     fn staging(&self, form: Form) -> PathBuf {
@@ -81,13 +103,16 @@ impl ThisProgram {
 #[async_trait]
 impl Installer for ThisProgram {
     async fn prepare(&self, version: &str) -> Result<Box<dyn Candidate>, String> {
-        let (form, architecture) = match package::architecture(&self.path).await? {
-            Some(architecture) => (Form::Package, architecture),
+        let (form, architecture) = match package::find(&self.path).await? {
+            Some(package) => (Form::Package, package.architecture),
             None => (Form::Program, std::env::consts::ARCH.into()),
         };
         let path = self.staging(form);
         fs::DirBuilder::new().mode(0o700).create(&path).map_err(cannot("make", &path))?;
         let (name, directory) = (form.name(version, &architecture), Arc::new(Directory(path)));
+        if statvfs(&directory.0).is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::NOEXEC)) {
+            return Err(format!("no program can be tried in {}: it is mounted noexec", directory.0.display()));
+        }
         Ok(Box::new(Staged { program: self.clone(), form, name, directory }))
     }
 
@@ -137,11 +162,15 @@ impl Candidate for Staged {
                 file
             }
         };
-        trial::run(&program, &self.program.config, &directory.join("said"), patience).await
+        trial::run(&program, &self.program.config, directory, patience).await
     }
 
     async fn install(&mut self) -> Result<(), String> {
         let (file, ThisProgram { path, replaced, .. }) = (self.file(), self.program.clone());
+        let previous = self.program.previous();
+        previous.parent().map(private_dir).transpose().map_err(cannot("make room for", &previous))?;
+        // The one that runs: another may have been installed since.
+        copy("/proc/self/exe".as_ref(), &previous.with_extension("new"), &previous)?;
         if self.form == Form::Program {
             fs::rename(&file, &path).map_err(cannot("replace", &path))?;
             // If that is lost, the program before makes the upgrade again.
@@ -160,6 +189,15 @@ impl Candidate for Staged {
         });
         installing.await.map_err(|error| error.to_string())?
     }
+}
+
+/// Replaces a file by a copy of another, whole or not at all.
+fn copy(from: &Path, beside: &Path, to: &Path) -> Result<(), String> {
+    let copied = fs::copy(from, beside).and_then(|_| File::options().read(true).open(beside)?.sync_all());
+    copied.and_then(|()| fs::rename(beside, to)).map_err(|error| {
+        let _ = fs::remove_file(beside);
+        cannot("write", to)(error)
+    })
 }
 
 fn cannot(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> String {

@@ -15,8 +15,14 @@ const SYSTEMD: &str = "/run/systemd/system";
 /// What is kept of dpkg's complaints: its last lines say what is wrong.
 const LINES_MAX: usize = 4;
 
-/// The architecture of the package that this program belongs to, if it belongs to one.
-pub async fn architecture(program: &Path) -> Result<Option<String>, String> {
+/// The package, as dpkg knows it.
+pub struct Package {
+    pub architecture: String,
+    pub is_configured: bool,
+}
+
+/// The one that a program belongs to, if any.
+pub async fn find(program: &Path) -> Result<Option<Package>, String> {
     if program != Path::new("/").join(PROGRAM) {
         return Ok(None);
     }
@@ -27,7 +33,7 @@ pub async fn architecture(program: &Path) -> Result<Option<String>, String> {
         Ok(answer) if answer.status.code() == Some(1) => Ok(None),
         answer => Ok(match said("dpkg-query", answer)?.split_once(' ') {
             None | Some(("not-installed" | "config-files", _)) => None,
-            Some((_, architecture)) => Some(architecture.into()),
+            Some((status, it)) => Some(Package { architecture: it.into(), is_configured: status == "installed" }),
         }),
     }
 }
@@ -41,18 +47,33 @@ pub async fn unpack(package: &Path, directory: &Path) -> Result<PathBuf, String>
 
 /// Installs one, and keeps the machine's configurations.
 pub async fn install(package: &Path) -> Result<(), String> {
-    let (program, before, unless): (_, &[&str], _) = match Path::new(SYSTEMD).exists() {
-        // In a unit of its own: this one may not write to /usr, and the package has it restarted.
-        true => (
-            "systemd-run",
-            &["--wait", "--collect", "--unit=nuthatch-upgrade", "dpkg"],
-            "; see `journalctl -u nuthatch-upgrade`",
-        ),
-        false => ("dpkg", &[], ""),
-    };
-    let mut install = Command::new(program);
-    install.args(before).args(["--force-confold", "--install"]).arg(package).stdin(Stdio::null()).process_group(0);
-    said("dpkg", install.output().await).map(drop).map_err(|why| why + unless)
+    said("dpkg", apart("dpkg").args(["--force-confold", "--install"]).arg(package).output().await).map(drop)
+}
+
+/// Begins to configure it. That does nothing while another dpkg is at work, and else has this node restarted.
+pub fn configure() {
+    let mut configure = apart("dpkg");
+    configure.args(["--force-confold", "--configure", "nuthatch"]).stdout(Stdio::null()).stderr(Stdio::null());
+    // Nothing of this node depends on it.
+    let _ = configure.spawn();
+}
+
+/// Replaces one of its files by a copy of another. dpkg goes on to list the version that it has installed.
+pub async fn replace_file(from: &Path, beside: &Path, to: &Path) -> Result<(), String> {
+    said("install", apart("install").args([from, beside]).output().await)?;
+    said("sync", apart("sync").arg(beside).output().await)?;
+    said("mv", apart("mv").args([beside, to]).output().await).map(drop)
+}
+
+/// A command that may write to /usr, and goes on when this node is stopped.
+fn apart(program: &str) -> Command {
+    let mut command = Command::new(program);
+    if Path::new(SYSTEMD).exists() {
+        command = Command::new("systemd-run");
+        command.args(["--wait", "--collect", "--quiet", "--property=SyslogIdentifier=nuthatch-upgrade", program]);
+    }
+    command.stdin(Stdio::null()).process_group(0);
+    command
 }
 
 /// What a program has printed, if it went well.
@@ -62,6 +83,7 @@ fn said(name: &str, ended: io::Result<Output>) -> Result<String, String> {
         return Ok(String::from_utf8_lossy(&stdout).into());
     }
     let complaints = String::from_utf8_lossy(&stderr);
-    let lines: Vec<&str> = complaints.lines().collect();
+    let mut lines: Vec<&str> = complaints.lines().collect();
+    lines.extend(lines.is_empty().then_some("see `journalctl -t nuthatch-upgrade`"));
     Err(format!("{name} has failed ({status}): {}", lines[lines.len().saturating_sub(LINES_MAX)..].join(" ")))
 }

@@ -27,13 +27,13 @@ pub const REPORTED: &str = "reported ";
 /// Bytes of the last that it has said which are looked at.
 const SAID_BYTES: u64 = 4096;
 
-/// Tries a program, which writes to the file `said`. As which program it has reported.
-pub async fn run(program: &Path, config: &Path, said: &Path, patience: Duration) -> Result<String, String> {
-    let mut file = File::options().read(true).append(true).create_new(true).open(said).map_err(cannot("make", said))?;
-    let output = || file.try_clone().map_err(cannot("open", said));
+/// Tries a program, which prints into files in a directory. As which program it has reported.
+pub async fn run(program: &Path, config: &Path, directory: &Path, patience: Duration) -> Result<String, String> {
+    let (printed, logged) = (directory.join("stdout"), directory.join("stderr"));
+    let output = |path| File::create_new(path).map_err(cannot("make", path));
     let mut command = Command::new(program);
     command.args(["node", "run", "--config"]).arg(config).arg("--trial");
-    command.stdin(Stdio::null()).stdout(output()?).stderr(output()?).process_group(0);
+    command.stdin(Stdio::null()).stdout(output(&printed)?).stderr(output(&logged)?).process_group(0);
     let mut child = command.spawn().map_err(cannot("run", program))?;
     let mut group = Group::of(&child);
     let how = match timeout(patience, child.wait()).await {
@@ -44,19 +44,19 @@ pub async fn run(program: &Path, config: &Path, said: &Path, patience: Duration)
         }
         Err(_) => Some(format!("it was ended after {}", duration_text(patience))),
     };
-    let said = end_of(&mut file).map_err(cannot("read", said))?;
-    match (how, said.lines().find_map(|line| line.strip_prefix(REPORTED))) {
+    let [printed, logged] = [printed, logged].map(|path| end_of(&path).unwrap_or_default());
+    match (how, printed.lines().find_map(|line| line.strip_prefix(REPORTED))) {
         (None, Some(agent)) => Ok(agent.into()),
         (how, _) => {
-            let last: Vec<&str> = said.lines().rev().filter(|line| !line.is_empty()).take(2).collect();
+            let last: Vec<&str> = logged.lines().rev().filter(|line| !line.is_empty()).take(2).collect();
             let how = how.unwrap_or_else(|| "it has ended without a report".into());
             Err(last.iter().rev().fold(how, |all, line| format!("{all}: {line}")))
         }
     }
 }
 
-fn end_of(file: &mut File) -> io::Result<String> {
-    let mut bytes = Vec::new();
+fn end_of(path: &Path) -> io::Result<String> {
+    let (mut file, mut bytes) = (File::options().read(true).open(path)?, Vec::new());
     file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(SAID_BYTES)))?;
     file.take(SAID_BYTES).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into())

@@ -50,10 +50,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let mut mornings = 0;
     for day in (0..7).filter(|day| !AWAY.contains(day)) {
         stage.pass_until(midnight + (24 * day + 8) * HOUR)?;
-        // Reminders say the same again.
-        stage.script().heard.dedup();
         let heard = stage.script().heard.len();
-        ensure!(heard == usize::from(day >= AWAY.end), "day {day}: {:?}", stage.script());
+        ensure!((heard > 0) == (day >= AWAY.end), "day {day}: {:?}", stage.script());
         stage.world.strike(Fault::Boot(LAPTOP));
         stage.pass_until(stage.world.now() + 10 * HOUR)?;
         mornings += 1;
@@ -61,8 +59,9 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         ensure!(runs == 1 + mornings, "day {day}: {runs} runs on {mornings} mornings");
         stage.world.strike(Fault::PowerLoss(LAPTOP));
     }
-    stage.script().heard.dedup();
-    let heard = stage.script().heard.clone();
+    let mut heard = stage.script().heard.clone();
+    ensure!(heard.len() <= ORCHESTRATORS as usize + 1, "each orchestrator tells once, and one of the end: {heard:?}");
+    heard.dedup();
     ensure!(matches!(&heard[..], [(late, false), (over, true)] if late == over), "{heard:?}");
     stage.script().step = Step::Restoring;
     stage.world.strike(Fault::Boot(LAPTOP));

@@ -1,11 +1,11 @@
 //! An orchestrator that does not lead tells of machines that stay unprotected.
 //!
 //! Invariant: it believes the leader nothing that it can see for itself: not that somebody was told, nor that a
-//! snapshot was made. So no one orchestrator has backups skipped unnoticed, whatever it does to the log.
+//! snapshot was made, or when. If it cannot tell whether its ledger is the newest, it says that instead.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use control::alerts::{self, Reminders};
+use control::alerts::Reminders;
 use env::store::StoreError;
 use probe::Plant;
 use protocol::{
@@ -15,6 +15,7 @@ use protocol::{
     ids::{ClientId, Hash, Sha256},
     limits,
     names::Place,
+    time::UnixMillis,
 };
 
 use super::{NOTICE_MAX, PATIENCE, Watch};
@@ -25,10 +26,14 @@ const REST_FACTOR: u32 = 200;
 /// How long one look reads commits: the rest have their turn in the next.
 const READING: Duration = Duration::from_secs(5);
 
+/// How long it may be cut off, before it says so.
+const CUT_OFF: Duration = Duration::from_secs(3600);
+
 /// What it remembers, until it is restarted.
 #[derive(Default)]
 pub struct State {
-    reminders: Reminders,
+    of_clients: Reminders,
+    of_itself: Reminders,
     next_look: Duration,
     /// When a client's newest commit is read next, and whether the last one read was not the client's.
     commits: BTreeMap<ClientId, (Duration, bool)>,
@@ -37,19 +42,41 @@ pub struct State {
 impl Watch {
     /// Takes a look, if it is time for one.
     pub(super) async fn remind(&mut self) {
-        let (clock, now) = (self.context.env.clock.clone(), self.context.now());
-        let began = clock.monotonic();
+        let (context, began) = (self.context.clone(), self.context.env.clock.monotonic());
         if began < self.reminders.next_look || probe::planted(Plant::LeaderBelieved) {
             return;
         }
-        let (mut commits, mut holding, mut unread) =
-            (std::mem::take(&mut self.reminders.commits), Vec::new(), Vec::new());
-        self.each_client(now, |records, case, health| {
+        let mut state = std::mem::take(&mut self.reminders);
+        let rank = context.peers.others().iter().filter(|node| node.id() < context.me).count();
+        let (time, mut rest) = (context.log.sync().await.ok().and(context.log.time()), INTERVAL);
+        let cut_off = time.is_none().then(|| self.cut_off()).flatten().map(|condition| (condition, CUT_OFF));
+        state.of_itself.note(cut_off.into_iter().collect(), rank, (began, context.now()));
+        self.send_reminders(&mut state.of_itself).await;
+        if let Some(time) = time {
+            let (holding, took) = self.critical(&mut state.commits, time).await;
+            state.of_clients.note(holding, rank, (began, time));
+            state.of_clients.name_as(&context.log.ledger().read());
+            self.send_reminders(&mut state.of_clients).await;
+            rest = rest.max(took * REST_FACTOR);
+        }
+        self.reminders = State { next_look: context.env.clock.monotonic() + rest, ..state };
+    }
+
+    /// What is critical about clients, each with its wait; and how long it took to judge them.
+    async fn critical(
+        &mut self,
+        commits: &mut BTreeMap<ClientId, (Duration, bool)>,
+        time: UnixMillis,
+    ) -> (Vec<(Condition, Duration)>, Duration) {
+        let (clock, mut holding, mut unread) = (self.context.env.clock.clone(), Vec::new(), Vec::new());
+        let began = clock.monotonic();
+        self.each_client(time, |records, case, health| {
             let (client, wait) = (case.enrollment.client, Reminders::wait(health.overdue_secs));
             let (due, is_unfounded) = *commits.entry(client).or_insert((began + wait, false));
             unread.extend((due <= began && health.newest.is_some()).then_some((client, wait)));
+            let is_postdated = health.newest.is_some_and(|newest| newest.since(time) > limits::CLOCKS_APART_MS_MAX);
             let critical = health.concerns.into_iter().filter(|concern| concern.severity == Severity::Critical);
-            let concerns = critical.chain(is_unfounded.then(unfounded));
+            let concerns = critical.chain((is_unfounded || is_postdated).then(unfounded));
             holding.extend(concerns.map(|concern| (case.condition(records, concern), wait)));
         })
         .await;
@@ -58,24 +85,34 @@ impl Watch {
             let known = commits.entry(client).or_default();
             *known = (began + wait, self.is_unfounded(&client).await.unwrap_or(known.1));
         }
-        self.reminders.commits = commits;
+        (holding, judged - began)
+    }
 
-        let rank = self.context.peers.others().iter().filter(|node| node.id() < self.context.me).count();
-        self.reminders.reminders.note(holding, rank, began);
+    /// None for a node that is no orchestrator any more.
+    fn cut_off(&self) -> Option<Condition> {
+        let about = self.context.records.set().read().roster().into_iter().find(|it| it.id() == self.context.me)?.name;
+        let concern = Concern {
+            kind: "orchestrator_down".into(),
+            severity: Severity::Critical,
+            text: "This orchestrator has no word of a majority, and cannot tell whether machines are backed up.".into(),
+            advice: "`nuthatch cluster status` says what to do.".into(),
+        };
+        Some(Condition { client: None, about, tags: Vec::new(), notify: Vec::new(), concern })
+    }
+
+    async fn send_reminders(&self, reminders: &mut Reminders) {
+        let now = self.context.env.clock.monotonic();
         for (target, channel) in self.targets() {
-            let owed: Vec<Condition> =
-                self.reminders.reminders.owed(&target, began).take(NOTICE_MAX).cloned().collect();
+            let owed: Vec<Alert> = reminders.owed(&target, now).take(NOTICE_MAX).cloned().collect();
             if owed.is_empty() {
                 continue;
             }
-            let alerts: Vec<Alert> = alerts::as_noted(&self.context.log.ledger().read(), &owed, now);
-            let id = format!("{:.32}", Hash::of(&codec::encode(&(self.context.me, &alerts))).to_string());
-            match self.send(&channel, id, alerts).await {
-                Ok(()) => self.reminders.reminders.told(&target, &owed),
+            let id = format!("{:.32}", Hash::of(&codec::encode(&(self.context.me, &owed))).to_string());
+            match self.send(&channel, id, owed.clone()).await {
+                Ok(()) => reminders.told(&target, &owed),
                 Err(why) => tracing::warn!(to = target.name, why, "a reminder has not arrived, and is sent again"),
             }
         }
-        self.reminders.next_look = clock.monotonic() + INTERVAL.max((judged - began) * REST_FACTOR);
     }
 
     /// Whether the storage lacks the commit that the ledger has as a client's newest. None if it does not say.
@@ -84,6 +121,9 @@ impl Watch {
             let ledger = self.context.log.ledger().read();
             (ledger.snapshot_newest(client)?.clone(), ledger.commit_keys(client))
         };
+        if self.context.records.set().read().storage(&snapshot.repository).is_none() {
+            return Some(true);
+        }
         let (store, facts) = (self.context.secrets.store(&snapshot.repository).ok()?, snapshot.commit);
         let path = Place::Snapshot(*client).object(facts.object).to_string();
         let bytes = match tokio::time::timeout(PATIENCE, store.get(&path, limits::COMMIT_BYTES_MAX)).await.ok()? {
@@ -101,10 +141,11 @@ impl Watch {
 
 fn unfounded() -> Concern {
     Concern {
-        kind: "damaged".into(),
+        kind: "late".into(),
         severity: Severity::Critical,
-        text: "The ledger has a newest snapshot of it, and the storage has none such that the machine has signed."
-            .into(),
+        text:
+            "Its newest snapshot in the ledger is not in the storage as the machine has signed it, or is dated ahead."
+                .into(),
         advice: "Try `nuthatch verify` on the machine. If the storage has lost nothing, an orchestrator lies.".into(),
     }
 }
