@@ -48,6 +48,11 @@ ledger *ARGS:
     cargo build --profile dist -p node
     cargo run --profile dist -p benches --bin ledger -- {{ARGS}}
 
+# What is handed out, installed and run: in a container, under systemd, and on arm64. Root, and half an hour.
+platforms:
+    PROFILE=dist .ci/platforms x86_64
+    PROFILE=dist .ci/platforms aarch64
+
 bench:
     cargo bench -p benches
 

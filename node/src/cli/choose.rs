@@ -70,6 +70,23 @@ fn listed(would: &[String]) -> String {
     format!("This would:\n{}", lines.join("\n"))
 }
 
+/// What was named by the option `--what`, or else the only one of `all`. The command `make` makes one.
+pub async fn named_or_only(
+    named: Option<&str>,
+    all: impl Future<Output = Result<Vec<String>, Trouble>>,
+    what: &str,
+    make: &str,
+) -> Result<String, Trouble> {
+    if let Some(name) = named {
+        return Ok(name.into());
+    }
+    match &all.await?[..] {
+        [only] => Ok(only.clone()),
+        [] => Err(Trouble::not_found(format!("there is no {what} yet")).hint(format!("First: nuthatch {make}"))),
+        several => Err(Trouble::usage(format!("say with --{what} which is meant: {several:?}"))),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,6 @@
 //! Joining.
 
-use std::path::Path;
+use std::{path::Path, process::Stdio};
 
 use actors::client::{Client, Profile};
 use control::keys::Consent;
@@ -17,6 +17,10 @@ use super::{
 };
 use crate::env::host_name;
 
+/// The unit of the resident client, and the data directory with which that runs.
+const SERVICE: &str = "nuthatch-client";
+const SERVICE_DATA: &str = "/var/lib/nuthatch";
+
 /// `enroll`.
 pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
     let text = match &args.token_file {
@@ -32,8 +36,9 @@ pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
         real.close().await;
         return Err(failure.into());
     }
+    let may_start = !args.no_start && path == Path::new(SERVICE_DATA);
     let mut session = ClientSession::of(real)?;
-    let done = settle(&mut session.client, (is_new, args.owner.map(Into::into)), &path, output).await;
+    let done = settle(&mut session.client, (is_new, args.owner.map(Into::into)), (&path, may_start), output).await;
     session.close(done).await
 }
 
@@ -41,7 +46,7 @@ pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
 async fn settle(
     client: &mut Client,
     (is_new, ownership): (bool, Option<Ownership>),
-    path: &Path,
+    (path, may_start): (&Path, bool),
     output: Output,
 ) -> Result<(), Trouble> {
     let ownership = ownership.unwrap_or(client.profile().consent.ownership);
@@ -50,7 +55,7 @@ async fn settle(
     client.consent(consent).await?;
     let escrow = consent.seals_to(asked);
     escrow::deposit(client, output).await;
-    let enrollment = client.enrollment();
+    let (enrollment, started) = (client.enrollment(), may_start && start_service().await);
     let object = json!({
         "client": enrollment.client.to_string(),
         "name": enrollment.name,
@@ -59,7 +64,14 @@ async fn settle(
         "enrolled_ms": enrollment.at.0,
         "data_dir": path,
         "escrow": escrow.map(|key| key.to_string()),
+        "started": started,
     });
+    let next = match started {
+        true => "The resident client runs, and backs up as the policy says: nuthatch schedule status\nNext",
+        false => {
+            "Next: systemctl enable --now nuthatch-client, which backs up as the policy says; or nuthatch snapshot create PATH\nThen"
+        }
+    };
     let others = match (escrow, ownership) {
         (Some(key), _) => format!("So does whoever has the private half of its domain's escrow key, {key}."),
         (None, Ownership::Company) => {
@@ -70,7 +82,7 @@ async fn settle(
     };
     output.result(object, || {
         format!(
-            "This machine has joined as {:?}, client {}, on {}.\nIts keys, in {}, and its recovery kit open its backups. {others}\nNext: systemctl enable --now nuthatch-client, which backs up as the policy says; or nuthatch snapshot create PATH\nThen: nuthatch key export",
+            "This machine has joined as {:?}, client {}, on {}.\nIts keys, in {}, and its recovery kit open its backups. {others}\n{next}: nuthatch key export",
             enrollment.name,
             enrollment.client.short(),
             human::time(enrollment.at),
@@ -78,4 +90,13 @@ async fn settle(
         )
     });
     key::offer(client, output).await
+}
+
+/// Whether the resident client runs now, and after each boot: who forgets that has no backups.
+async fn start_service() -> bool {
+    let systemctl = async |args: &[&str]| {
+        let mut command = tokio::process::Command::new("systemctl");
+        command.args(args).arg(SERVICE).stdin(Stdio::null()).output().await.is_ok_and(|ended| ended.status.success())
+    };
+    systemctl(&["enable", "--now"]).await && systemctl(&["is-active"]).await
 }

@@ -7,6 +7,8 @@ use serde_json::json;
 
 use super::{
     args::TokenCreate,
+    choose,
+    domain::domains,
     human,
     output::{Output, line, new_file},
     session::OperatorSession,
@@ -56,15 +58,14 @@ impl NewToken<'_> {
 pub async fn create(args: TokenCreate, output: Output) -> Result<(), Trouble> {
     // A token that nobody can be given would only lie around.
     let file = args.output.as_deref().map(new_file).transpose()?;
-    let new =
-        NewToken { domain: &args.domain, uses: args.uses, lasts: args.expires, tags: &args.tags, name: &args.name };
-    let made = async {
-        let session = OperatorSession::open(&args.home.path()?).await?;
-        let made = new.make(&session).await;
-        session.close(made).await
-    }
-    .await;
-    let (token, expires) = match (made, &args.output) {
+    let made = OperatorSession::with(&args.home, async |session| {
+        let names = async { Ok(domains(session).await?.into_iter().map(|domain| domain.name).collect()) };
+        let domain = choose::named_or_only(args.domain.as_deref(), names, "domain", "domain create NAME").await?;
+        let new =
+            NewToken { domain: &domain, uses: args.uses, lasts: args.expires, tags: &args.tags, name: &args.name };
+        Ok((new.make(session).await?, domain))
+    });
+    let ((token, expires), domain) = match (made.await, &args.output) {
         (Err(trouble), Some(path)) => {
             // It was made a moment ago and is empty.
             let _ = std::fs::remove_file(path);
@@ -80,7 +81,7 @@ pub async fn create(args: TokenCreate, output: Output) -> Result<(), Trouble> {
     let mut object = json!({
         "id": token.id().to_string(),
         "name": args.name,
-        "domain": args.domain,
+        "domain": domain,
         "uses": args.uses,
         "expires_ms": expires,
         "output": args.output,

@@ -71,9 +71,12 @@ fn storages_that_cannot_be_used_are_not_added() {
     assert_eq!(adopted["repository"], added["repository"]);
 
     fleet.operator(&["domain", "create", "d", "--storage", "z"]).fails(1, "not_found", &["\"z\"", "storage list"]);
+    fleet.operator(&["token", "create"]).fails(1, "not_found", &["domain create"]);
     fleet.operator(&["domain", "create", "d", "--storage", "x"]).well();
     fleet.operator(&["domain", "create", "d", "--storage", "x"]).fails(1, "invalid", &["already"]);
     fleet.operator(&["token", "create", "--domain", "e"]).fails(1, "not_found", &["\"e\"", "domain list"]);
+    fleet.operator(&["domain", "create", "e"]).well();
+    fleet.operator(&["token", "create"]).fails(2, "usage", &["--domain", "\"d\"", "\"e\""]);
 }
 
 #[test]

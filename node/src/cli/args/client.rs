@@ -18,14 +18,15 @@ use crate::settings::units::{duration, size};
 ///
 /// The token comes from a file or from standard input, never as an argument, which
 /// others on this machine could read. Joining may be repeated after any
-/// interruption, with the same token.
+/// interruption, with the same token. Where the unit nuthatch-client is installed,
+/// it is started: the machine is backed up from then on, as its policy says.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
   nuthatch enroll --token-file token
   ssh operator nuthatch token create --domain laptops | nuthatch enroll
 
-JSON: client, name, domain, tags, enrolled_ms, data_dir, escrow")]
+JSON: client, name, domain, tags, enrolled_ms, data_dir, escrow, started")]
 pub struct Enroll {
     /// A file with the token on its first line. Without it: standard input.
     #[arg(long, value_name = "FILE")]
@@ -36,6 +37,9 @@ pub struct Enroll {
     /// Whose the machine is. Default: personal.
     #[arg(long, value_enum)]
     pub owner: Option<Owner>,
+    /// Do not start the resident client.
+    #[arg(long)]
+    pub no_start: bool,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub data: DataArgs,

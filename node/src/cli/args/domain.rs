@@ -60,9 +60,9 @@ pub struct DomainCreate {
     /// Its name, for people.
     #[arg(value_parser = label)]
     pub name: String,
-    /// The storage in which its clients store.
+    /// The storage in which its clients store. Default: the only one.
     #[arg(long, value_name = "NAME")]
-    pub storage: String,
+    pub storage: Option<String>,
     /// Its members do not trust each other.
     #[arg(long)]
     pub strangers: bool,

@@ -254,9 +254,9 @@ Examples:
 
 JSON: token (not with --output), id, name, domain, uses, expires_ms, output")]
 pub struct TokenCreate {
-    /// The domain that its clients join.
+    /// The domain that its clients join. Default: the only one.
     #[arg(long, value_name = "NAME")]
-    pub domain: String,
+    pub domain: Option<String>,
     /// How many machines may join with it.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(TOKEN_USES_MAX)))]
     pub uses: u32,

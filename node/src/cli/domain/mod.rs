@@ -18,7 +18,7 @@ pub use self::{
 };
 use super::{
     args::{DomainCreate, HomeArgs},
-    human,
+    choose, human,
     output::Output,
     session::OperatorSession,
     storage::storages,
@@ -87,14 +87,17 @@ pub async fn domains(session: &OperatorSession) -> Result<Vec<Domain>, Trouble> 
 
 /// `domain create`.
 pub async fn create(args: DomainCreate, output: Output) -> Result<(), Trouble> {
-    let session = OperatorSession::open(&args.home.path()?).await?;
     let trust = if args.strangers { Trust::Strangers } else { Trust::Trusting };
-    let made = session.create_domain(&args.name, &args.storage, trust, args.cipher.into()).await;
-    let domain = session.close(made).await?;
+    let (domain, storage) = OperatorSession::with(&args.home, async |session| {
+        let names = async { Ok(storages(session).await?.into_iter().map(|storage| storage.name).collect()) };
+        let storage = choose::named_or_only(args.storage.as_deref(), names, "storage", "storage add").await?;
+        Ok((session.create_domain(&args.name, &storage, trust, args.cipher.into()).await?, storage))
+    })
+    .await?;
     let object = json!({
         "name": domain.name,
         "domain": domain.id.to_string(),
-        "storage": args.storage,
+        "storage": storage,
         "trust": trust_name(trust),
     });
     output.result(object, || {
