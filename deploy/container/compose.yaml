@@ -28,11 +28,11 @@ services:
     profiles: [operator]
     command: [cluster, status]
     # Files that commands name, such as the storage's credential, lie in this directory.
-    working_dir: /work
+    working_dir: /files
     user: "0"
     cap_add: [DAC_OVERRIDE]
     environment: { NUTHATCH_HOME: /operator }
-    volumes: [operator:/operator, .:/work]
+    volumes: [operator:/operator, .:/files]
 
   client:
     <<: *node

@@ -58,8 +58,8 @@ pub async fn run(args: NodeRun) -> Result<(), Trouble> {
         .map_err(|error| Trouble::new("internal", format!("cannot listen for signals: {error}")))?;
     let follows_schedule = settings.roles.contains(&RoleName::Client) && settings.client_schedule;
     let unusable = |error| Trouble::file("use the data directory", &settings.data_dir, &error);
-    let disk = DataDir::open(&settings.data_dir).map_err(unusable)?;
-    let _guard = (!args.trial).then(|| hold(&disk, &settings)).transpose()?;
+    let disk = Arc::new(DataDir::open(&settings.data_dir).map_err(unusable)?);
+    let _guard = (!args.trial).then(|| hold(&*disk, &settings)).transpose()?;
     let program = follows_schedule.then(|| ThisProgram::new(&args.config, &settings.data_dir)).and_then(|found| {
         found
             .inspect_err(|error| tracing::warn!(%error, "this program does not find itself, and makes no upgrades"))
@@ -86,17 +86,18 @@ pub async fn run(args: NodeRun) -> Result<(), Trouble> {
         (Ended::Replaced, Some(program)) if signals.next().now_or_never().is_none() => {
             return Err(go_on_as(&program.path));
         }
-        (_, Some(_)) => upgrade::stop(&disk),
+        (_, Some(_)) => upgrade::stop(&*disk),
         (_, None) => {}
     }
     Ok(())
 }
 
 /// Counts this start. Whether it was one too many for a new program, and the one before is in its place again.
-async fn is_taken_back(program: &ThisProgram, disk: &DataDir) -> bool {
-    match upgrade::start(disk, SystemClock::new().now()) {
+async fn is_taken_back(program: &ThisProgram, disk: &Arc<DataDir>) -> bool {
+    match upgrade::start(&**disk, SystemClock::new().now()) {
         Start::Proven => false,
         Start::OnProbation => {
+            die_of_panics(disk.clone());
             program.finish_installing().await;
             false
         }
@@ -105,6 +106,17 @@ async fn is_taken_back(program: &ThisProgram, disk: &DataDir) -> bool {
             program.take_back().await.inspect_err(|why| tracing::warn!(why, "it stays")).is_ok()
         }
     }
+}
+
+/// A role that panics is started again within the process, and that would not be counted.
+fn die_of_panics(disk: Arc<DataDir>) {
+    let tell = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        tell(panic);
+        if upgrade::remembered(&*disk).is_on_probation() {
+            std::process::abort();
+        }
+    }));
 }
 
 /// Runs another program as this process, so that whoever has started the node goes on to look after it. Or why not.

@@ -44,9 +44,11 @@ pub fn notified(records: &RecordSet, names: &[String]) -> Vec<String> {
 pub fn hears(target: &Target, condition: &Condition) -> bool {
     let (matcher, concern) = (&target.matcher, &condition.concern);
     let is_anybodys = condition.client.is_none() || condition.notify.iter().any(|name| name == "*");
+    // A snapshot that never was hides that a machine is late.
+    let is_of_kind = |kind: &String| *kind == concern.kind || kind == "late" && concern.kind == "unfounded";
     !matches!(target.channel, None | Some(Channel::Heartbeat { .. }))
         && concern.severity >= matcher.severity
-        && (matcher.kinds.is_empty() || matcher.kinds.contains(&concern.kind))
+        && (matcher.kinds.is_empty() || matcher.kinds.iter().any(is_of_kind))
         && (matcher.tags.is_empty() || matcher.tags.iter().any(|tag| condition.tags.contains(tag)))
         && (condition.notify.contains(&target.name) || is_anybodys && !matcher.only_named)
 }

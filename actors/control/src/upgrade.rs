@@ -78,7 +78,7 @@ struct Step {
     at: UnixMillis,
 }
 
-/// From when a program is installed until it has made a backup.
+/// From when a program is installed until it has made a backup, or cannot be undone any more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Probation {
     step: Step,
@@ -184,7 +184,8 @@ impl Upgrades {
 
     /// The program of a version starts.
     pub fn start(&mut self, own: &Version, now: UnixMillis) -> Start {
-        let Some(mut probation) = self.probation.take().filter(|it| it.step.to == own.to_string()) else {
+        self.probation.take_if(|it| it.step.to != own.to_string() || it.step.at.plus_secs(UNDO_SECS) < now);
+        let Some(probation) = &mut self.probation else {
             return Start::Proven;
         };
         if probation.step.range().is_some() {
@@ -192,13 +193,18 @@ impl Upgrades {
         }
         if probation.starts < STARTS_MAX {
             probation.starts += 1;
-            self.probation = Some(probation);
             return Start::OnProbation;
         }
+        // It stays on probation: putting the other one back may fail.
         let failed = Some((Cause::TAKEN_BACK, format!("it was installed, and has died {STARTS_MAX} times in a row")));
-        let (version, terms, due) = (probation.step.to, probation.terms, now.plus_secs(PAUSE_MAX.as_secs()));
+        let (version, terms, due) = (probation.step.to.clone(), probation.terms, now.plus_secs(PAUSE_MAX.as_secs()));
         self.pending = Some(Pending { version, terms, due, attempts: u32::MAX, failed });
         Start::TakeBack
+    }
+
+    /// Whether the program is new, and has yet to make a backup.
+    pub fn is_on_probation(&self) -> bool {
+        self.probation.is_some()
     }
 
     /// It was told to stop, and has.

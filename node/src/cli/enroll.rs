@@ -1,9 +1,10 @@
 //! Joining.
 
-use std::{path::Path, process::Stdio};
+use std::{path::Path, process::Stdio, time::Duration};
 
-use actors::client::{Client, Profile};
+use actors::client::{Client, Profile, is_scheduled};
 use control::keys::Consent;
+use env::Env;
 use protocol::{decided::Ownership, token::Token};
 use serde_json::json;
 
@@ -20,6 +21,8 @@ use crate::env::host_name;
 /// The unit of the resident client, and the data directory with which that runs.
 const SERVICE: &str = "nuthatch-client";
 const SERVICE_DATA: &str = "/var/lib/nuthatch";
+/// How many seconds it may take to start.
+const SERVICE_SECS: u32 = 10;
 
 /// `enroll`.
 pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
@@ -36,14 +39,16 @@ pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
         real.close().await;
         return Err(failure.into());
     }
-    let may_start = !args.no_start && path == Path::new(SERVICE_DATA);
-    let mut session = ClientSession::of(real)?;
-    let done = settle(&mut session.client, (is_new, args.owner.map(Into::into)), (&path, may_start), output).await;
+    let may_start = is_new && !args.no_start && path == Path::new(SERVICE_DATA);
+    let (env, mut session) = (real.env().clone(), ClientSession::of(real)?);
+    let done =
+        settle(&env, &mut session.client, (is_new, args.owner.map(Into::into)), (&path, may_start), output).await;
     session.close(done).await
 }
 
 /// Pins what the domain says of escrow, if the machine has joined just now; tells of it, and offers the recovery kit.
 async fn settle(
+    env: &Env,
     client: &mut Client,
     (is_new, ownership): (bool, Option<Ownership>),
     (path, may_start): (&Path, bool),
@@ -55,7 +60,7 @@ async fn settle(
     client.consent(consent).await?;
     let escrow = consent.seals_to(asked);
     escrow::deposit(client, output).await;
-    let (enrollment, started) = (client.enrollment(), may_start && start_service().await);
+    let (enrollment, started) = (client.enrollment(), may_start && start_service(env).await);
     let object = json!({
         "client": enrollment.client.to_string(),
         "name": enrollment.name,
@@ -93,10 +98,16 @@ async fn settle(
 }
 
 /// Whether the resident client runs now, and after each boot: who forgets that has no backups.
-async fn start_service() -> bool {
-    let systemctl = async |args: &[&str]| {
-        let mut command = tokio::process::Command::new("systemctl");
-        command.args(args).arg(SERVICE).stdin(Stdio::null()).output().await.is_ok_and(|ended| ended.status.success())
-    };
-    systemctl(&["enable", "--now"]).await && systemctl(&["is-active"]).await
+async fn start_service(env: &Env) -> bool {
+    let mut start = tokio::process::Command::new("systemctl");
+    start.args(["enable", "--now", SERVICE]).stdin(Stdio::null());
+    if start.output().await.is_ok_and(|ended| ended.status.success()) {
+        for _ in 0..SERVICE_SECS {
+            env.clock.sleep(Duration::from_secs(1)).await;
+            if is_scheduled(env) {
+                return true;
+            }
+        }
+    }
+    false
 }

@@ -26,9 +26,10 @@ use crate::{
 };
 
 /// The kinds of concerns about clients, and then those about the cluster.
-pub const KINDS: [&str; 16] = [
+pub const KINDS: [&str; 17] = [
     "late",
     "damaged",
+    "unfounded",
     "failing",
     "outdated",
     "file_errors",

@@ -91,8 +91,9 @@ fn a_program_that_keeps_dying_before_its_first_backup_is_taken_back_and_left_alo
     let (mut proven, own) = (upgrades.clone(), Version::new(1, 1, 0));
     proven.plan(Wish { own: &own, wanted: None, terms: Hash([0; 32]), delay: RETRY, backed_up: Some(at(2)) }, at(3));
     assert_eq!(start(&mut proven, "1.1.0"), Start::Proven);
+    assert_eq!(upgrades.clone().start(&own, at(31 * 24)), Start::Proven);
 
-    assert_eq!([(); 4].map(|()| start(&mut upgrades, "1.1.0"))[3], Start::TakeBack);
+    assert_eq!([(); 5].map(|()| start(&mut upgrades, "1.1.0"))[3..], [Start::TakeBack; 2], "until that has worked");
     assert_eq!(start(&mut upgrades, "1.0.0"), Start::Proven);
     assert_eq!([25, 26].map(|hours| plan(&mut upgrades, ("1.0.0", "1.1.0"), 0, hours)), [false, true]);
     assert_eq!(upgrades.failure().unwrap().0.cause, Cause::TAKEN_BACK);

@@ -160,6 +160,7 @@ impl Watch {
         let took = context.env.clock.monotonic() - began;
         self.decide(&changes).await?;
         self.deliver().await;
+        self.end_own_reminder().await;
         Ok(took * REST_FACTOR)
     }
 

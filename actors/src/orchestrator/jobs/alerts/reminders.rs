@@ -62,6 +62,14 @@ impl Watch {
         self.reminders = State { next_look: context.env.clock.monotonic() + rest, ..state };
     }
 
+    /// Who leads is not cut off.
+    pub(super) async fn end_own_reminder(&mut self) {
+        let mut of_itself = std::mem::take(&mut self.reminders.of_itself);
+        of_itself.note(Vec::new(), 0, (self.context.env.clock.monotonic(), self.context.now()));
+        self.send_reminders(&mut of_itself).await;
+        self.reminders.of_itself = of_itself;
+    }
+
     /// What is critical about clients, each with its wait; and how long it took to judge them.
     async fn critical(
         &mut self,
@@ -76,7 +84,7 @@ impl Watch {
             unread.extend((due <= began && health.newest.is_some()).then_some((client, wait)));
             let is_postdated = health.newest.is_some_and(|newest| newest.since(time) > limits::CLOCKS_APART_MS_MAX);
             let critical = health.concerns.into_iter().filter(|concern| concern.severity == Severity::Critical);
-            let concerns = critical.chain((is_unfounded || is_postdated).then(unfounded));
+            let concerns = critical.chain((is_unfounded && health.newest.is_some() || is_postdated).then(unfounded));
             holding.extend(concerns.map(|concern| (case.condition(records, concern), wait)));
         })
         .await;
@@ -141,7 +149,7 @@ impl Watch {
 
 fn unfounded() -> Concern {
     Concern {
-        kind: "late".into(),
+        kind: "unfounded".into(),
         severity: Severity::Critical,
         text:
             "Its newest snapshot in the ledger is not in the storage as the machine has signed it, or is dated ahead."
