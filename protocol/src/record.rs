@@ -115,6 +115,11 @@ impl SignedRecord {
         self.head.hash()
     }
 
+    /// What it says that it is about. Nothing of it is checked.
+    pub fn claims(&self) -> Option<Subject> {
+        codec::decode(WHAT, &self.head.body).ok().map(|head: RecordHead| head.subject)
+    }
+
     /// How many bytes it takes at most where it is stored or sent.
     pub fn len_max(&self) -> usize {
         // Author, signature, and two lengths.
@@ -162,8 +167,8 @@ impl Record {
         Self::reopen(signed, cluster)
     }
 
-    /// Opens a record that was opened before, and has since been where nobody else
-    /// writes: its signature, which is what takes the time, is not checked again.
+    /// Opens a record for which something else answers: it was opened before, and has since been where nobody else
+    /// writes, or another one names its hash. Its signature, which is what takes the time, is not checked.
     pub fn reopen(signed: SignedRecord, cluster: &ClusterId) -> Result<Self, DecodeError> {
         let forged = |reason| DecodeError::Forged { what: WHAT, reason };
         let head: RecordHead = codec::decode(WHAT, &signed.head.body)?;

@@ -205,7 +205,8 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Told) 
             Ok(true) => {
                 tracing::info!("the orchestrators have news for this client, and it works by them");
                 told.send_replace(client.followed());
-                env.clock.sleep(env.rng.part_of(SPREAD)).await;
+                // Not at once: the orchestrator is still telling the others.
+                env.clock.sleep(SPREAD / 2 + env.rng.part_of(SPREAD / 2)).await;
                 if deposited != Some(about_keys(client)) {
                     deposited = deposit(client, told).await;
                 }

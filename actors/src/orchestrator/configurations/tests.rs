@@ -1,12 +1,13 @@
 use control::{RecordSet, policy::Change};
 use protocol::{
+    codec,
     crypto::sign::Signer,
     decided::ClientKeys,
     format::kit::KitKeys,
     ids::{ClientId, ClusterId, DomainId, RepositoryId, TokenId},
     record::{
-        Admin, Chunker, Codec, Domain, Keyset, Layer, Payload, Policy, PolicyIndex, Record, Revocation, Selector,
-        Storage, Trust, Version,
+        Admin, Chunker, Codec, Domain, Keyset, Layer, Payload, Policy, PolicyIndex, Record, RecordHead, Revocation,
+        Selector, Storage, Trust, Version,
     },
 };
 
@@ -146,18 +147,24 @@ fn a_client_follows_no_policy_of_an_orchestrator_and_can_read_while_one_is_withh
     let policy = Policy { salt: [0; 16], layer, more: Default::default() };
     let index = PolicyIndex { number: 1, policies: [(Selector::Cluster, policy.hash())].into(), ..Default::default() };
     // The actions that it would run; none at all, if it only reads.
-    let actions = |index_by: &Signer, policy_by: &Signer| {
-        let own = [(index_by, Payload::Policies(index.clone())), (policy_by, Payload::Policy(policy.clone()))];
+    let sign = |by: &Signer, payload| Record::sign(by, cluster, Version::first(1), payload).signed().clone();
+    let followed = |index_by: &Signer, policy: SignedRecord| {
         let mut told = configuration(&OURS, &records()).unwrap();
-        told.extend(own.map(|(by, payload)| Record::sign(by, cluster, Version::first(1), payload).signed().clone()));
+        told.extend([sign(index_by, Payload::Policies(index.clone())), policy]);
         let read =
             crate::client::Configuration::of_client(told, &Default::default(), &trust, &enrollment, UnixMillis(2))
-                .unwrap();
+                .ok()?;
         read.lacks.is_none().then(|| read.followed.layers.resolve().values().before.len())
     };
+    let actions = |index_by: &Signer, by: &Signer| followed(index_by, sign(by, Payload::Policy(policy.clone())));
     assert_eq!(
         [actions(&admin(), &admin()), actions(&node, &admin()), actions(&node, &node)],
         [Some(1), Some(0), Some(0)]
     );
     assert_eq!(actions(&admin(), &node), None);
+    // Another policy in the admin's name, under the hash that the index has.
+    let mut forged = sign(&admin(), Payload::Policy(Policy { salt: [1; 16], ..policy.clone() }));
+    let head: RecordHead = codec::decode("head", &forged.head.body).unwrap();
+    forged.head.body = codec::encode(&RecordHead { subject: Subject::Policy(policy.hash()), ..head });
+    assert_eq!(followed(&admin(), forged), None);
 }

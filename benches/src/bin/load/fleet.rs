@@ -180,29 +180,23 @@ impl Fleet {
     /// Waits until all live clients work by this version of the policy index, which
     /// was signed at `began` and taken by the orchestrators `decided` later.
     pub async fn await_policy(&self, version: Version, began: Instant, decided: Duration) -> Result<Change, Trouble> {
-        let subject = Subject::Policies;
-        let mut waiting: Vec<&Drive> = self.crew.drives.iter().collect();
+        let (drives, mut done) = (&self.crew.drives, 0);
+        let written = |drive: &Drive| drive.0.replaced().filter(|at| *at >= began);
+        // No profile is read until all have written one: the looks would take the cores from those who are measured.
         let mut took: Vec<Duration> = Vec::new();
-        while !waiting.is_empty() {
-            let mut still = Vec::new();
-            for drive in waiting {
-                // Only what was written since can hold it: most looks end here.
-                let Some(at) = drive.0.replaced().filter(|at| *at >= began) else {
-                    still.push(drive);
-                    continue;
-                };
-                let (profile, ..) = Profile::enrolled(drive)?;
-                match profile.works_by().get(&subject).is_some_and(|known| *known >= version) {
-                    true => took.push(at - began),
-                    false => still.push(drive),
-                }
-            }
-            waiting = still;
+        while took.len() < drives.len() {
             if began.elapsed() > PATIENCE {
-                let (had, all) = (took.len(), self.crew.drives.len());
-                return Err(Trouble(format!("after {PATIENCE:?} only {had} of {all} live clients have the change")));
+                let had = drives.iter().filter_map(written).count();
+                return Err(Trouble(format!("after {PATIENCE:?} only {had} of {} have the change", drives.len())));
             }
             tokio::time::sleep(LOOK).await;
+            done += drives[done..].iter().map_while(written).count();
+            for drive in drives[took.len()..].iter().filter(|_| done == drives.len()) {
+                let (profile, ..) = Profile::enrolled(drive)?;
+                let has_it = profile.works_by().get(&Subject::Policies).is_some_and(|known| *known >= version);
+                let Some(at) = written(drive).filter(|_| has_it) else { break };
+                took.push(at - began);
+            }
         }
         Ok(Change::of(decided, took))
     }

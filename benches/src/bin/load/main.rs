@@ -36,6 +36,10 @@ use self::{
     report::{Idle, Report},
 };
 
+/// The clients allocate as the program's do.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Live clients that one machine can simulate: each has a UDP port of its own, and the
 /// kernel gives out some 28,000.
 const LIVE_MAX: u32 = 25_000;
