@@ -456,11 +456,22 @@ fn a_kit_opens_the_key_ring_of_a_commit() {
     assert!(later.open_ring(&KIT.first_ring_key(), &body.ring.0).is_err());
 }
 
+#[test]
+fn a_new_kit_shows_that_the_one_before_has_handed_over() {
+    let (first, new) = (Authority::open(&commit().authority).unwrap(), Kit([9; 32]));
+    let signed = KIT.authorize_next(&first, PublicKey([5; 32]), &new);
+    let stored = codec::decode("authority", &golden("next-kit", &codec::encode(&signed))).unwrap();
+    let second = Authority::open(&stored).unwrap();
+    assert!(second.kit == new.keys() && second.follows(&KIT.keys()));
+    assert!(!Authority { number: 3, ..second }.follows(&KIT.keys()));
+    assert!(!Authority::open(&new.authorize_next(&first, PublicKey([5; 32]), &new)).unwrap().follows(&KIT.keys()));
+}
+
 /// The machine whose place was taken has the key of its own rings, and of no later ones.
 #[test]
 fn each_authority_has_its_own_ring_key() {
     let first = Authority::open(&commit().authority).unwrap();
-    let signed = KIT.authorize_next(&first, PublicKey([5; 32]));
+    let signed = KIT.authorize_next(&first, PublicKey([5; 32]), &KIT);
     let second = Authority::open(&signed).unwrap();
     assert_eq!((second.number, second.commit_keys()), (2, vec![first.commit, PublicKey([5; 32])]));
     let key = KIT.ring_key(&second).unwrap();

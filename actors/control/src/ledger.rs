@@ -15,6 +15,7 @@ mod attest;
 mod audit;
 pub mod backup;
 mod caller;
+mod continuity;
 mod custody;
 pub mod difference;
 mod doubts;

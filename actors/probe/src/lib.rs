@@ -74,7 +74,10 @@ pub const PATHS: &[&str] = &[
     "a machine separates again, with the same keys",
 ];
 
-/// Records that an interesting path was taken. `name` is one of `PATHS`.
+/// A path that no run may take, as no leader lies there.
+pub const FORGERY: &str = "a voter takes an honest image of the ledger for a forgery";
+
+/// Records that an interesting path was taken. `name` is one of `PATHS`, or `FORGERY`.
 #[inline(always)]
 pub fn sometimes(name: &'static str) {
     switches::reach(name);

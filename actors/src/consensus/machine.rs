@@ -8,7 +8,7 @@ use control::Ledger;
 use env::Clock;
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
-    storage::{RaftStateMachine, Snapshot},
+    storage::{RaftLogStorage as _, RaftStateMachine, Snapshot},
 };
 use probe::{Plant, Point};
 use protocol::decided::Outcome;
@@ -21,6 +21,15 @@ use super::{
 };
 use crate::shared::Shared;
 
+/// An image that cannot have come of what this node knew to be decided.
+#[derive(Debug, Clone)]
+pub struct Forgery {
+    /// The voter that has sent it.
+    pub by: Option<u64>,
+    /// What is wrong with it.
+    pub contradictions: Vec<String>,
+}
+
 /// The state machine. In memory; rebuilt from the last image and the log after it.
 pub struct Machine {
     ledger: Shared<Ledger>,
@@ -29,6 +38,7 @@ pub struct Machine {
     progress: watch::Sender<u64>,
     store: Store,
     clock: Arc<dyn Clock>,
+    forgery: Shared<Option<Forgery>>,
 }
 
 impl Machine {
@@ -39,7 +49,7 @@ impl Machine {
             None => (None, Membership::default(), store.images().empty()),
         };
         let ledger = Shared::new(Ledger::clone(&image.0));
-        let machine = Self { ledger, applied, membership, progress, store, clock };
+        let machine = Self { ledger, applied, membership, progress, store, clock, forgery: Shared::new(None) };
         machine.tell();
         machine
     }
@@ -47,6 +57,29 @@ impl Machine {
     /// The ledger, for readers.
     pub fn ledger(&self) -> Shared<Ledger> {
         self.ledger.clone()
+    }
+
+    /// The first forgery since the start, for readers.
+    pub fn forgery(&self) -> Shared<Option<Forgery>> {
+        self.forgery.clone()
+    }
+
+    /// Notes what is wrong with an image. It is taken over all the same: who has made it is known, and a voter that
+    /// refused an honest one, by a defect, could never vote again.
+    async fn examine(&mut self, image: &Image) -> Result<(), StorageError> {
+        let contradictions = image.0.contradictions(&self.ledger.read());
+        if let Some(first) = contradictions.first() {
+            probe::sometimes(probe::FORGERY);
+            let by = self.store.read_vote().await?.and_then(|vote| vote.leader_id().voted_for());
+            tracing::error!(
+                by,
+                first,
+                count = contradictions.len(),
+                "the leader's ledger contradicts what was decided"
+            );
+            self.forgery.write(|first| _ = first.get_or_insert(Forgery { by, contradictions }));
+        }
+        Ok(())
     }
 
     /// Enters who votes into the audit trail, once a change of that is complete.
@@ -133,6 +166,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         if probe::buggify(Point::SnapshotReadSlowly) {
             self.clock.sleep(Duration::from_secs(3)).await;
         }
+        self.examine(&image).await?;
         let kept = Kept { meta: meta.clone(), image: Image::clone(&image) };
         self.store.keep_image(kept).await.inspect_err(|_| self.store.give_up_image())?;
         self.applied = meta.last_log_id;

@@ -43,6 +43,7 @@ use protocol::{
 use ractor::{Actor, ActorCell, ActorRef};
 use tokio::sync::{Semaphore, watch};
 
+pub use self::machine::Forgery;
 use self::{
     clocks::Clocks,
     machine::Machine,
@@ -79,6 +80,7 @@ pub struct Log {
     credit: Arc<Semaphore>,
     syncs: Arc<Syncs>,
     is_lost: bool,
+    forgery: Shared<Option<Forgery>>,
 }
 
 /// What the handle and the actor share.
@@ -128,7 +130,7 @@ impl Log {
         store.memory().doubt_disk(doubtful);
         let (progress, watched) = watch::channel(0);
         let machine = Machine::restore(store.clone(), env.clock.clone(), progress);
-        let ledger = machine.ledger();
+        let (ledger, forgery) = (machine.ledger(), machine.forgery());
         let (entries_per_snapshot, entries_kept) = match probe::buggify(Point::SnapshotEarly) {
             true => (8, 2),
             false => (ENTRIES_PER_SNAPSHOT, ENTRIES_KEPT),
@@ -154,12 +156,17 @@ impl Log {
             .await
             .map_err(|error| refuse(&error))?;
         let credit = Arc::new(Semaphore::new(limits::PROPOSALS_WAITING_MAX));
-        Ok(Self { actor, core, network, credit, syncs: Arc::default(), is_lost })
+        Ok(Self { actor, core, network, credit, syncs: Arc::default(), is_lost, forgery })
     }
 
     /// Whether this disk has lost the log, though an image of the ledger is left.
     pub fn is_lost(&self) -> bool {
         self.is_lost
+    }
+
+    /// The first image since the start that a leader must have made up.
+    pub fn forgery(&self) -> Option<Forgery> {
+        self.forgery.read().clone()
     }
 
     /// Whether the log has entries, or had some, or has voted.

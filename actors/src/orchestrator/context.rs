@@ -4,11 +4,11 @@
 
 use std::sync::{Arc, atomic::AtomicBool};
 
-use control::{Inserted, Ledger, Standing};
+use control::{Inserted, Ledger, Standing, health::concerns};
 use env::Env;
 use protocol::{
     crypto::sign::Signed,
-    decided::levels::Levels,
+    decided::{Concern, levels::Levels},
     failure::Failure,
     ids::{NodeId, PublicKey},
     record::{Record, SignedRecord},
@@ -18,13 +18,14 @@ use protocol::{
 use tokio::sync::watch;
 
 use crate::{
-    consensus::{Log, began::Began},
+    consensus::{Forgery, Log, began::Began},
     identity::Identity,
     net::{Connections, Meter, Peers},
     orchestrator::{
         address::Address, audit::Acts, configurations::Configurations, gossip::Gossip, records::Records,
         release_values::ReleaseValues, scrub::Scrubber, secrets::Secrets,
     },
+    shared::Shared,
 };
 
 /// The incarnation of a ledger that was never rebuilt.
@@ -71,6 +72,8 @@ pub struct Context {
     pub backups: watch::Receiver<Option<BackupStatus>>,
     /// Whether somebody has asked since the last of them was begun.
     pub backups_asked: Arc<AtomicBool>,
+    /// The targets at which this node's alerts do not arrive.
+    pub unreached: Shared<Vec<String>>,
     /// What is to be entered into the audit trail.
     pub acts: Acts,
     /// Whether this node was adopted so that a lost ledger begins again.
@@ -86,6 +89,13 @@ impl Context {
     /// What time it is by a majority of the clocks; by this one, if they disagree.
     pub fn now(&self) -> UnixMillis {
         self.log.time().unwrap_or_else(|| self.env.clock.now())
+    }
+
+    /// That a leader has made up the ledger which this node has, if one has.
+    pub fn forgery(&self) -> Option<Concern> {
+        let Forgery { by, contradictions } = self.log.forgery()?;
+        let sender = self.records.set().read().roster().into_iter().find(|node| Some(node.voter) == by);
+        Some(concerns::forged(sender.as_ref().map(|node| &*node.name), &contradictions))
     }
 
     /// Wakes the clients that wait, if policies or orders have changed.

@@ -37,6 +37,7 @@ use crate::{
         disk::{self, Verdict},
     },
     net::Peers,
+    shared::Shared,
     small_file,
 };
 
@@ -125,6 +126,7 @@ impl State {
             client_bytes: self.client_bytes.clone(),
             backups: reported,
             backups_asked: Arc::default(),
+            unreached: Shared::new(Vec::new()),
             acts: self.acts.clone(),
             // A cluster begins with keyset 1; one that begins with a later one was lost before.
             rebuilds: keyset.version().keyset > 1 && founding.is_some(),

@@ -1,12 +1,13 @@
 //! What is wrong with a cluster, and what to do about it.
 //!
-//! Invariant: a problem means that some or all backups cannot be made now; everything else
+//! Invariant: a problem means that some or all backups cannot be made now, or not be relied on; everything else
 //! is a warning.
 
 use std::collections::BTreeMap;
 
 use actors::operator::Roster;
 use protocol::{
+    decided::Severity,
     failure::Failure,
     ids::NodeId,
     limits,
@@ -87,6 +88,7 @@ pub fn look(roster: &Roster, answers: &Answers, now: UnixMillis) -> Findings {
     clocks(roster, now, &mut findings);
     hearing(roster, &mut findings);
     chores(roster, &mut findings);
+    own_concerns(roster, &mut findings);
     backups(inspections, &mut findings);
     disks(roster, examinations, &mut findings);
     storages(roster, examinations, &mut findings);
@@ -399,6 +401,19 @@ fn hearing(roster: &Roster, findings: &mut Findings) {
                 name(other),
                 other.address
             ));
+        }
+    }
+}
+
+/// What each knows alone.
+fn own_concerns(roster: &Roster, findings: &mut Findings) {
+    for (node, status) in roster.statuses() {
+        for concern in status.concerns() {
+            let told = text::safe(&format!("{}: {} {}", node.name, concern.text, concern.advice)).into_owned();
+            match concern.severity {
+                Severity::Critical => findings.problems.push(told),
+                Severity::Warning | Severity::Info => findings.warnings.push(told),
+            }
         }
     }
 }

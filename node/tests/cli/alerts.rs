@@ -112,7 +112,6 @@ fn a_late_machine_is_told_of_though_the_leader_dies_telling_and_so_is_the_end_of
     let unsent = fleet.operator(&["alert", "test", "gone"]);
     unsent.fails(1, "invalid", &["no answer from http://127.0.0.1:9"]);
     assert!(!(unsent.stdout + &fleet.operator(&["alert", "targets"]).stdout).contains("hush"));
-    fleet.operator(&["alert", "remove", "gone"]).well();
     fleet.operator(&["alert", "test", "ops"]).well();
     mail.wait_for(&["RCPT TO:<ops@example.org>", "test (info)"], 3);
 
@@ -125,6 +124,10 @@ fn a_late_machine_is_told_of_though_the_leader_dies_telling_and_so_is_the_end_of
     web.hangs.store(false, Relaxed);
     cluster.stop(leader["name"].as_str().unwrap());
     assert_eq!(alert_in(&web.wait_for(&["POST /hook"], 2)), first);
+    let is_told_of = |status: &Value| status["warnings"].to_string().contains("alerts do not arrive at \\\"gone");
+    cluster.wait_status(is_told_of);
+    cluster.fleet.operator(&["alert", "remove", "gone"]).well();
+    cluster.wait_status(|status| !is_told_of(status));
     assert_eq!([&first["about"], &first["kind"], &first["state"]], ["a", "late", "open"]);
     let id = first["id"].as_str().unwrap();
     mail.wait_for(&["a: late (critical)", id], 1);

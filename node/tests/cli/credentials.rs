@@ -236,7 +236,7 @@ async fn who_writes_to_the_storage_gives_a_kit_neither_other_files_nor_other_key
     let (thief, thiefs_kit) = (Signer::from_seed(&[1; 32]), Kit([2; 32]));
     let next =
         CommitBody { sequence: 2, manifest: members.manifest.clone(), nodes: members.nodes.clone(), ..own.clone() };
-    let signed = thiefs_kit.authorize_next(authority, thief.public());
+    let signed = thiefs_kit.authorize_next(authority, thief.public(), &thiefs_kit);
     let (later, ring) = (Authority::open(&signed).unwrap(), profile(&fleet, "member").present().author());
     let ring = Authority::open(&members.authority).unwrap().open_ring(&ring.ring_key, &members.ring.0).unwrap();
     let ring = Blob(later.seal_ring(&thiefs_kit.ring_key(&later).unwrap(), &ring));

@@ -50,6 +50,8 @@ pub const ESCROW: Context = Context("nuthatch v2 escrow");
 pub const KIT_PROOF: Context = Context("nuthatch v2 kit proof");
 /// That other keys speak for a client from now on, by its recovery kit.
 pub const SUCCESSION: Context = Context("nuthatch v2 succession");
+/// A recovery kit's word for the one that follows it (`format::kit`).
+pub const NEXT_KIT: Context = Context("nuthatch v2 next kit");
 /// What a client leaves with the orchestrators, by its commit key.
 pub const DEPOSITION: Context = Context("nuthatch v2 deposition");
 /// What a client lets somebody read, by its commit key.

@@ -28,6 +28,8 @@ const AUTHORITY: &str = "authority of a client";
 const RING: &str = "key ring";
 /// The extension of an authority that has the commit keys of those before it. It must be understood.
 const EARLIER: u32 = 1;
+/// The extension of an authority that names a new kit: the signature of the one before.
+const HANDED_OVER: u32 = 2;
 
 /// The secret of a recovery kit.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
@@ -197,12 +199,17 @@ impl Kit {
         self.sign(sign::AUTHORITY, &authority)
     }
 
-    /// Says that another commit key speaks for a client from now on, and which did before.
-    pub fn authorize_next(&self, last: &Authority, commit: PublicKey) -> Signed {
+    /// Says that another commit key speaks for a client from now on, and which did before. The `next` kit may be this one.
+    pub fn authorize_next(&self, last: &Authority, commit: PublicKey, next: &Self) -> Signed {
         let mut more = Extensions::default();
         more.set(EARLIER, &last.commit_keys());
         let number = last.number.saturating_add(1);
-        self.sign(sign::AUTHORITY, &Authority { number, commit, kit: self.keys(), more, ..*last })
+        let mut authority = Authority { number, commit, kit: next.keys(), more, ..*last };
+        if next != self {
+            let signature = self.signer().sign(sign::NEXT_KIT, &authority.handover());
+            authority.more.set(HANDED_OVER, &signature);
+        }
+        next.sign(sign::AUTHORITY, &authority)
     }
 
     /// What the key rings of a new client are sealed under.
@@ -230,6 +237,16 @@ impl Authority {
         }
         authority.more.read::<Vec<PublicKey>>(AUTHORITY, EARLIER)?;
         authority.more.understood(AUTHORITY, &[EARLIER]).map(|()| authority)
+    }
+
+    /// Whether a kit has signed it, or has handed over to the one that has.
+    pub fn follows(&self, kit: &KitKeys) -> bool {
+        let is_its = |signature| sign::verify(AUTHORITY, sign::NEXT_KIT, &kit.signing, &self.handover(), &signature);
+        self.kit == *kit || self.more.read(AUTHORITY, HANDED_OVER).ok().flatten().is_some_and(|it| is_its(it).is_ok())
+    }
+
+    fn handover(&self) -> Vec<u8> {
+        codec::encode(&(self.client, self.number, self.kit))
     }
 
     /// The commit keys that the client has had so far, this one's last.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     codec::{self, extensions::Extensions},
     crypto::sign::Signed,
-    decided::{Custody, Enrollment, Machine, ledger::Item},
+    decided::{Concern, Custody, Enrollment, Machine, ledger::Item},
     ids::{ClientId, DomainId, Hash, LeaseId, NodeId, PublicKey, TokenId},
     limits,
     record::{SignedRecord, Subject},
@@ -83,6 +83,23 @@ pub struct NodeStatus {
     pub clients_shared: u64,
     /// What later programs add.
     pub more: Extensions,
+}
+
+impl NodeStatus {
+    const CONCERNS: u32 = 2;
+
+    /// What is wrong, and only this orchestrator knows.
+    pub fn concerns(&self) -> Vec<Concern> {
+        self.more.read("status", Self::CONCERNS).ok().flatten().unwrap_or_default()
+    }
+
+    /// The same status, which says these.
+    pub fn with_concerns(mut self, concerns: &[Concern]) -> Self {
+        if !concerns.is_empty() {
+            self.more.set(Self::CONCERNS, &concerns);
+        }
+        self
+    }
 }
 
 /// What setting back the decided time would date again.

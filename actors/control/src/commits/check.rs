@@ -8,7 +8,7 @@ mod tests;
 
 use protocol::{
     failure::Failure,
-    format::commit::CommitFacts,
+    format::commit::{CommitFacts, CommitObject},
     ids::{ClientId, LeaseId, LineageId, PublicKey, RepositoryId, Sha256, SnapshotId},
     names::ObjectName,
 };
@@ -18,8 +18,6 @@ use protocol::{
 pub struct ReadCommit {
     /// SHA-256 of the bytes that were read.
     pub hash: Sha256,
-    /// Whose signature matched.
-    pub author: PublicKey,
     /// Where it says it lies.
     pub repository: RepositoryId,
     /// Whose it says it is.
@@ -38,13 +36,29 @@ pub struct ReadCommit {
     pub segments: Option<Vec<ObjectName>>,
 }
 
+impl ReadCommit {
+    /// What a commit object says, if one of these keys has signed it.
+    pub fn of(bytes: &[u8], commit_keys: &[PublicKey]) -> Result<Self, Failure> {
+        let body = CommitObject::open(bytes, commit_keys)?;
+        Ok(Self {
+            hash: Sha256::of(bytes),
+            repository: body.repository,
+            client: body.client,
+            lease: body.lease,
+            sequence: body.sequence,
+            previous: body.previous,
+            lineage: body.lineage,
+            complete: body.complete,
+            segments: Some(body.segments),
+        })
+    }
+}
+
 /// What the commit has to be, from the caller's enrollment and its request.
 #[derive(Debug, Clone, Copy)]
 pub struct Expected<'a> {
     /// The caller.
     pub client: &'a ClientId,
-    /// The caller's commit key.
-    pub commit_key: &'a PublicKey,
     /// Where it wants to commit.
     pub repository: &'a RepositoryId,
     /// What it claims.
@@ -53,7 +67,7 @@ pub struct Expected<'a> {
 
 /// Whether claim and object agree.
 pub fn agree(expected: Expected<'_>, read: &ReadCommit) -> Result<(), Failure> {
-    let Expected { client, commit_key, repository, claimed } = expected;
+    let Expected { client, repository, claimed } = expected;
     let name = claimed.object;
     if read.hash != name.hash {
         return Err(Failure::corrupt(format!(
@@ -61,8 +75,8 @@ pub fn agree(expected: Expected<'_>, read: &ReadCommit) -> Result<(), Failure> {
             read.hash
         )));
     }
-    if read.author != *commit_key || read.client != *client {
-        return Err(Failure::denied(format!("the commit object {name} is not signed by this client's commit key")));
+    if read.client != *client {
+        return Err(Failure::denied(format!("the commit object {name} is another client's")));
     }
     let differing = [
         ("repository", read.repository == *repository),

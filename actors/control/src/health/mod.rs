@@ -4,6 +4,7 @@
 //! or a reason, and takes none away; and a failure that it has reported is over with the next snapshot that shows so.
 
 mod causes;
+pub mod concerns;
 #[cfg(test)]
 mod tests;
 

@@ -46,6 +46,11 @@ fn check_len(what: &str, signed: &Signed) -> Result<(), Failure> {
 }
 
 impl Client {
+    /// That of now first.
+    pub(super) fn commit_keys(&self) -> impl Iterator<Item = PublicKey> {
+        [self.enrollment.keys.commit].into_iter().chain(self.tenures.iter().map(|tenure| tenure.keys.commit))
+    }
+
     /// The keys of now, where they are kept beside earlier ones.
     fn tenure(&mut self) -> &mut Tenure {
         let Enrollment { authority: number, keys, kit, .. } = self.enrollment;
@@ -226,8 +231,7 @@ impl Ledger {
 
     /// What may have signed a client's commits and index segments.
     pub fn commit_keys(&self, client: &ClientId) -> Vec<PublicKey> {
-        let earlier = self.tenures(client).iter().map(|tenure| tenure.keys.commit);
-        self.enrollment(client).map(|enrollment| enrollment.keys.commit).into_iter().chain(earlier).collect()
+        self.clients.get(client).into_iter().flat_map(|client| client.commit_keys()).collect()
     }
 
     /// Goes up whenever keys have changed, or who can open what: that is known nowhere else.

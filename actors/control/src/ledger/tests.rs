@@ -1,5 +1,6 @@
 mod attest;
 mod audit;
+mod continuity;
 mod events;
 mod fleet;
 mod founding;
@@ -124,7 +125,7 @@ fn a_recovery_kit_answers_for_the_keys_that_come_with_it() {
     for forged in [
         kit.authorize(key(ADMINS[0]), client(1), commit),
         kit.authorize(key(ROOT), client(2), commit),
-        kit.authorize_next(&first, commit),
+        kit.authorize_next(&first, commit, &kit),
         kit.authorize(key(ROOT), client(1), keys(2).commit),
         Signed { author: key(1), ..kit.authorize(key(ROOT), client(1), commit) },
     ] {

@@ -115,7 +115,8 @@ impl Time {
             Some(reading) => reading.clock,
             None => self.corrected_before(first, date),
         };
-        corrected.min(self.clock)
+        // Never later, whatever readings a leader has put into an image: nobody would be late.
+        corrected.min(self.clock).min(date)
     }
 
     /// The same for what was dated before anyone noticed: by right clocks, or by the wrong one.

@@ -76,7 +76,7 @@ impl MachineKeys {
     pub fn next(rng: &dyn Rng, kit: &Kit, last: &Authority, mut ring: Ring, new_kit: bool) -> Result<Self, Failure> {
         let (seeds, new_kit) = (Seeds::new(rng), new_kit.then(|| Kit::new(rng.array())));
         let (keys, next_kit) = (seeds.public(), new_kit.as_ref().unwrap_or(kit));
-        let signed = next_kit.authorize_next(last, keys.commit);
+        let signed = kit.authorize_next(last, keys.commit, next_kit);
         let authority = Authority::open(&signed)?;
         let ring_key =
             next_kit.ring_key(&authority).ok_or_else(|| Failure::internal("a kit does not know its word"))?;

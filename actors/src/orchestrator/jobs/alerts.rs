@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use control::{
     RecordSet, alerts,
-    health::{Judge, KINDS, Terms},
+    health::{Judge, KINDS, Terms, concerns},
 };
 use env::notifier::Notice;
 use futures_util::future::join_all;
@@ -102,6 +102,7 @@ struct Watch {
 /// A client that was judged.
 struct Case<'a> {
     enrollment: &'a Enrollment,
+    joined: UnixMillis,
     tags: Vec<String>,
     terms: &'a Terms,
 }
@@ -112,6 +113,11 @@ impl Case<'_> {
         let notify = alerts::notified(records, &self.terms.values.notify);
         Condition { client, about, tags: self.tags.iter().take(TAGS_MAX).cloned().collect(), notify, concern }
     }
+}
+
+/// What is about no client.
+fn unowned(about: String, concern: Concern) -> Condition {
+    Condition { client: None, about, tags: Vec::new(), notify: Vec::new(), concern }
 }
 
 impl Watch {
@@ -126,11 +132,13 @@ impl Watch {
             let has_any = records.targets().next().is_some() || ledger.alerts(None).next().is_some();
             has_any && ledger.level() >= levels::FLEET && !ledger.is_importing() && !context.is_rebuilt_later(&ledger)
         };
-        if !is_wanted {
-            return Ok(Duration::ZERO);
-        }
-        if !context.log.leads() {
-            self.remind().await;
+        // Whatever the ledger says: that is what is in question.
+        self.tell_of_forgery().await;
+        if !is_wanted || !context.log.leads() {
+            context.unreached.write(Vec::clear);
+            if is_wanted {
+                self.remind().await;
+            }
             return Ok(Duration::ZERO);
         }
         context.log.sync().await?;
@@ -176,7 +184,8 @@ impl Watch {
                     after = Some(enrollment.client);
                     if let Some((mut health, terms)) = self.judge.health(&records, &ledger, enrollment, now) {
                         let tags = std::mem::take(&mut health.tags);
-                        judged(&records, Case { enrollment, tags, terms: &terms }, health);
+                        let joined = ledger.corrected(enrollment.at);
+                        judged(&records, Case { enrollment, joined, tags, terms: &terms }, health);
                     }
                 }
             }
@@ -192,13 +201,7 @@ impl Watch {
         let (context, mut holding, mut unknown) = (&self.context, Vec::new(), Vec::new());
         let (cluster, now) = (self.cluster(), context.env.clock.monotonic());
         let condition = |kind: &str, severity, about: &str, text: &str| {
-            let concern = Concern {
-                kind: kind.into(),
-                severity,
-                text: text.into(),
-                advice: "`nuthatch cluster status` says what to do.".into(),
-            };
-            Condition { client: None, about: about.into(), tags: Vec::new(), notify: Vec::new(), concern }
+            unowned(about.into(), concerns::of_cluster(kind, severity, text))
         };
         for (node, since) in context.peers.others().iter().filter_map(|node| Some((node, self.gone.get(&node.id())?))) {
             let down =
@@ -266,6 +269,8 @@ impl Watch {
             };
             self.rests.insert(target.name.clone(), rest);
         }
+        let failing = self.rests.iter().filter(|(_, rest)| rest.1 > PAUSE_FIRST).map(|(name, _)| name.clone());
+        self.context.unreached.write(|unreached| *unreached = failing.collect());
     }
 
     async fn tell(&self, target: &Target, channel: &Channel) -> Result<(), String> {

@@ -6,7 +6,11 @@ use std::{
     time::Duration,
 };
 
-use control::{Ledger, Standing, access::standing::may_see, health::Judge};
+use control::{
+    Ledger, Standing,
+    access::standing::may_see,
+    health::{Judge, concerns},
+};
 use env::{run_blocking, store::StoreError};
 use futures_util::{StreamExt as _, stream};
 use protocol::{
@@ -31,6 +35,8 @@ use crate::{
 const STORAGE_PATIENCE: Duration = Duration::from_secs(3);
 /// Storages that are looked at together.
 const STORAGES_AT_A_TIME: usize = 16;
+/// Targets that a status names as not reached.
+const UNREACHED_MAX: usize = 16;
 
 /// Takes records from an admin, and passes them on.
 pub async fn submit(context: &Context, call: wire::Submit) -> Result<(), Failure> {
@@ -240,6 +246,8 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         .filter(|(key, _)| matches!(context.standing(key), Standing::Client(_) | Standing::Stranger))
         .map(|(_, bytes)| *bytes)
         .collect();
+    let mut own: Vec<_> = context.forgery().into_iter().collect();
+    own.extend(context.unreached.read().iter().take(UNREACHED_MAX).map(|target| concerns::unreached(target)));
     let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
     let (number, roster) = (records.keyset().map_or(0, |(number, _)| number), records.roster());
     let peer = |other: &protocol::record::Orchestrator| wire::PeerStatus {
@@ -271,6 +279,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         voters: log.voters,
         more: Default::default(),
     }
+    .with_concerns(&own)
 }
 
 /// Has the log begin a lost ledger again, or go on with it.

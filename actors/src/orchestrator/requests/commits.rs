@@ -8,8 +8,7 @@ use probe::Plant;
 use protocol::{
     decided::{Command, Decided},
     failure::{Code, Failure},
-    format::commit::CommitObject,
-    ids::{ClientId, PublicKey, Sha256, SnapshotId},
+    ids::{ClientId, SnapshotId},
     limits, wire,
 };
 use tokio::sync::Semaphore;
@@ -81,14 +80,9 @@ pub async fn commit(
         let ended = |_| Failure::retry("this orchestrator is shutting down");
         let _turn = reading.turns.acquire().await.map_err(ended)?;
         let bytes = ask(|| store.get(&path, limits::COMMIT_BYTES_MAX)).await?;
-        read(&bytes, &commit_key)?
+        ReadCommit::of(&bytes, &[commit_key])?
     };
-    let expected = check::Expected {
-        client: &client,
-        commit_key: &commit_key,
-        repository: &call.repository,
-        claimed: &call.commit,
-    };
+    let expected = check::Expected { client: &client, repository: &call.repository, claimed: &call.commit };
     check::agree(expected, &read)?;
     match caller.propose(context, Command::Commit { client, commit: call.commit }).await? {
         Decided::Committed(snapshot) => Ok(snapshot),
@@ -136,21 +130,4 @@ async fn ask<T, A: Future<Output = Result<T, StoreError>>>(request: impl Fn() ->
 
 fn gone() -> Failure {
     Failure::new(Code::NotFound, "the storage does not have the commit object, or not any more: back up again")
-}
-
-/// What a commit object says, if its form and signature are right.
-fn read(bytes: &[u8], commit_key: &PublicKey) -> Result<ReadCommit, Failure> {
-    let body = CommitObject::open(bytes, &[*commit_key])?;
-    Ok(ReadCommit {
-        hash: Sha256::of(bytes),
-        author: *commit_key,
-        repository: body.repository,
-        client: body.client,
-        lease: body.lease,
-        sequence: body.sequence,
-        previous: body.previous,
-        lineage: body.lineage,
-        complete: body.complete,
-        segments: Some(body.segments),
-    })
 }

@@ -1,13 +1,12 @@
 use protocol::failure::Code;
 
 use super::*;
-use crate::testing::{client, commit_of, enrolled, grant, keys, repository};
+use crate::testing::{client, commit_of, enrolled, grant, repository};
 
 fn case() -> (CommitFacts, ReadCommit) {
     let claimed = commit_of(&grant(&mut enrolled(1), 0, 1), true);
     let read = ReadCommit {
         hash: claimed.object.hash,
-        author: keys(0).commit,
         repository: repository(1),
         client: client(0),
         lease: claimed.lease,
@@ -21,7 +20,7 @@ fn case() -> (CommitFacts, ReadCommit) {
 }
 
 fn check(claimed: &CommitFacts, read: &ReadCommit) -> Result<(), Failure> {
-    let expected = Expected { client: &client(0), commit_key: &keys(0).commit, repository: &repository(1), claimed };
+    let expected = Expected { client: &client(0), repository: &repository(1), claimed };
     agree(expected, read)
 }
 
@@ -36,10 +35,9 @@ fn what_agrees_is_taken() {
 #[test]
 fn every_difference_is_refused_and_named() {
     type Change<'a> = (&'a str, Code, &'a dyn Fn(&mut ReadCommit));
-    let changes: [Change<'_>; 10] = [
+    let changes: [Change<'_>; 9] = [
         ("damaged", Code::Corrupt, &|read| read.hash.0[0] ^= 1),
-        ("commit key", Code::Denied, &|read| read.author = keys(1).commit),
-        ("commit key", Code::Denied, &|read| read.client = client(1)),
+        ("another client", Code::Denied, &|read| read.client = client(1)),
         ("repository", Code::Invalid, &|read| read.repository = repository(2)),
         ("lease", Code::Invalid, &|read| read.lease.index += 1),
         ("sequence", Code::Invalid, &|read| read.sequence += 1),

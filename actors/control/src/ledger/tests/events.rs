@@ -391,6 +391,7 @@ fn run(entries: Vec<(u64, Vec<Event>)>) {
         let before = replica.clone();
         assert_eq!(replica.apply(index, &entry), outcomes);
         assert_eq!(replica, ledger);
+        assert_eq!(ledger.contradictions(&before), [""; 0]);
         stored.follow(Some(&before), &ledger);
     }
 }

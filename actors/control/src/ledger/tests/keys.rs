@@ -14,10 +14,10 @@ use super::*;
 use crate::{RecordSet, Standing, testing::raise};
 
 /// The kit of every client of the tests, and another.
-const KITS: [Kit; 2] = [Kit([5; 32]), Kit([6; 32])];
+pub(super) const KITS: [Kit; 2] = [Kit([5; 32]), Kit([6; 32])];
 
 /// Two clients, at the level at which keys change.
-fn ledger() -> Ledger {
+pub(super) fn ledger() -> Ledger {
     let mut ledger = enrolled(2);
     raise(&mut ledger);
     ledger
@@ -27,6 +27,7 @@ fn ledger() -> Ledger {
 pub(super) fn decide(ledger: &mut Ledger, command: Command) -> Outcome {
     let (before, mut stored) = (ledger.clone(), Stored::new(ledger));
     let outcome = apply(ledger, 1, command);
+    assert_eq!(ledger.contradictions(&before), [""; 0]);
     stored.follow(Some(&before), ledger);
     assert!(stored.read() == *ledger);
     outcome
@@ -54,9 +55,9 @@ fn deposit(by: u8, content: u8, escrow: Option<u8>) -> Command {
 }
 
 /// The first kit's word that client 0 has these keys after authority `last`, and that kit.
-fn succeed(by: &Kit, last: u64, keys: ClientKeys, kit: &Kit) -> Command {
+pub(super) fn succeed(by: &Kit, last: u64, keys: ClientKeys, kit: &Kit) -> Command {
     let last = Authority { number: last, ..Authority::open(&authority(&crate::testing::keys(0))).unwrap() };
-    let ring = ring(kit.authorize_next(&last, keys.commit), 9);
+    let ring = ring(by.authorize_next(&last, keys.commit, kit), 9);
     let succession = Succession { cluster: cluster(), client: client(0), keys, ring, more: Default::default() };
     Command::Succeed { succession: by.sign(sign::SUCCESSION, &succession) }
 }

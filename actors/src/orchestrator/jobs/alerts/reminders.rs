@@ -5,20 +5,23 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use control::alerts::Reminders;
+use control::{
+    alerts::Reminders,
+    commits::check::{self, ReadCommit},
+    health::concerns,
+};
 use env::store::StoreError;
 use probe::Plant;
 use protocol::{
     codec,
     decided::{Alert, Concern, Condition, Severity},
-    format::commit::CommitObject,
-    ids::{ClientId, Hash, Sha256},
+    ids::{ClientId, Hash},
     limits,
     names::Place,
     time::UnixMillis,
 };
 
-use super::{NOTICE_MAX, PATIENCE, Watch};
+use super::{NOTICE_MAX, PATIENCE, Watch, unowned};
 
 /// Between two looks, at least; and so many times as long as judging everybody took.
 const INTERVAL: Duration = Duration::from_secs(20);
@@ -34,6 +37,7 @@ const CUT_OFF: Duration = Duration::from_secs(3600);
 pub struct State {
     of_clients: Reminders,
     of_itself: Reminders,
+    forgery: Reminders,
     next_look: Duration,
     /// When a client's newest commit is read next, and whether the last one read was not the client's.
     commits: BTreeMap<ClientId, (Duration, bool)>,
@@ -49,7 +53,9 @@ impl Watch {
         let mut state = std::mem::take(&mut self.reminders);
         let rank = context.peers.others().iter().filter(|node| node.id() < context.me).count();
         let (time, mut rest) = (context.log.sync().await.ok().and(context.log.time()), INTERVAL);
-        let cut_off = time.is_none().then(|| self.cut_off()).flatten().map(|condition| (condition, CUT_OFF));
+        let text = "This orchestrator has no word of a majority, and cannot tell whether machines are backed up.";
+        let cut_off = self.of_itself(concerns::of_cluster("orchestrator_down", Severity::Critical, text));
+        let cut_off = cut_off.filter(|_| time.is_none()).map(|condition| (condition, CUT_OFF));
         state.of_itself.note(cut_off.into_iter().collect(), rank, (began, context.now()));
         self.send_reminders(&mut state.of_itself).await;
         if let Some(time) = time {
@@ -82,10 +88,11 @@ impl Watch {
             let (client, wait) = (case.enrollment.client, Reminders::wait(health.overdue_secs));
             let (due, is_unfounded) = *commits.entry(client).or_insert((began + wait, false));
             unread.extend((due <= began && health.newest.is_some()).then_some((client, wait)));
-            let is_postdated = health.newest.is_some_and(|newest| newest.since(time) > limits::CLOCKS_APART_MS_MAX);
+            let is_postdated = health.newest.unwrap_or(case.joined).since(time) > limits::CLOCKS_APART_MS_MAX;
             let critical = health.concerns.into_iter().filter(|concern| concern.severity == Severity::Critical);
-            let concerns = critical.chain((is_unfounded && health.newest.is_some() || is_postdated).then(unfounded));
-            holding.extend(concerns.map(|concern| (case.condition(records, concern), wait)));
+            let all =
+                critical.chain((is_unfounded && health.newest.is_some() || is_postdated).then(concerns::unfounded));
+            holding.extend(all.map(|concern| (case.condition(records, concern), wait)));
         })
         .await;
         let judged = clock.monotonic();
@@ -96,16 +103,19 @@ impl Watch {
         (holding, judged - began)
     }
 
+    /// Tells, once and at once, that this node was handed a ledger which its leader has made up.
+    pub(super) async fn tell_of_forgery(&mut self) {
+        let Some(condition) = self.context.forgery().and_then(|concern| self.of_itself(concern)) else { return };
+        let mut forgery = std::mem::take(&mut self.reminders.forgery);
+        forgery.note(vec![(condition, Duration::ZERO)], 0, (self.context.env.clock.monotonic(), self.context.now()));
+        self.send_reminders(&mut forgery).await;
+        self.reminders.forgery = forgery;
+    }
+
     /// None for a node that is no orchestrator any more.
-    fn cut_off(&self) -> Option<Condition> {
-        let about = self.context.records.set().read().roster().into_iter().find(|it| it.id() == self.context.me)?.name;
-        let concern = Concern {
-            kind: "orchestrator_down".into(),
-            severity: Severity::Critical,
-            text: "This orchestrator has no word of a majority, and cannot tell whether machines are backed up.".into(),
-            advice: "`nuthatch cluster status` says what to do.".into(),
-        };
-        Some(Condition { client: None, about, tags: Vec::new(), notify: Vec::new(), concern })
+    fn of_itself(&self, concern: Concern) -> Option<Condition> {
+        let me = self.context.records.set().read().roster().into_iter().find(|it| it.id() == self.context.me)?;
+        Some(unowned(me.name, concern))
     }
 
     async fn send_reminders(&self, reminders: &mut Reminders) {
@@ -132,28 +142,13 @@ impl Watch {
         if self.context.records.set().read().storage(&snapshot.repository).is_none() {
             return Some(true);
         }
-        let (store, facts) = (self.context.secrets.store(&snapshot.repository).ok()?, snapshot.commit);
-        let path = Place::Snapshot(*client).object(facts.object).to_string();
+        let store = self.context.secrets.store(&snapshot.repository).ok()?;
+        let path = Place::Snapshot(*client).object(snapshot.commit.object).to_string();
         let bytes = match tokio::time::timeout(PATIENCE, store.get(&path, limits::COMMIT_BYTES_MAX)).await.ok()? {
             Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => return Some(true),
             bytes => bytes.ok()?,
         };
-        match CommitObject::open(&bytes, &keys) {
-            Ok(body) => {
-                Some(Sha256::of(&bytes) != facts.object.hash || (body.lease, body.complete) != (facts.lease, true))
-            }
-            Err(_) => Some(true),
-        }
-    }
-}
-
-fn unfounded() -> Concern {
-    Concern {
-        kind: "unfounded".into(),
-        severity: Severity::Critical,
-        text:
-            "Its newest snapshot in the ledger is not in the storage as the machine has signed it, or is dated ahead."
-                .into(),
-        advice: "Try `nuthatch verify` on the machine. If the storage has lost nothing, an orchestrator lies.".into(),
+        let expected = check::Expected { client, repository: &snapshot.repository, claimed: &snapshot.commit };
+        Some(ReadCommit::of(&bytes, &keys).and_then(|read| check::agree(expected, &read)).is_err())
     }
 }
