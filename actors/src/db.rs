@@ -250,10 +250,15 @@ thread_local! {
 pub fn hush_panics() {
     let before = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
-        if !GUARDED.get() {
+        if !is_guarded() {
             before(panic);
         }
     }));
+}
+
+/// Whether a panic on this thread, now, becomes an error.
+pub fn is_guarded() -> bool {
+    GUARDED.get()
 }
 
 /// Turns a panic of redb into an error.

@@ -60,6 +60,9 @@ pub async fn run(args: NodeRun) -> Result<(), Trouble> {
     let unusable = |error| Trouble::file("use the data directory", &settings.data_dir, &error);
     let disk = Arc::new(DataDir::open(&settings.data_dir).map_err(unusable)?);
     let _guard = (!args.trial).then(|| hold(&*disk, &settings)).transpose()?;
+    if follows_schedule && let Err(error) = disk.keep_reserve() {
+        tracing::info!(%error, "no room is kept for the day on which this disk is full");
+    }
     let program = follows_schedule.then(|| ThisProgram::new(&args.config, &settings.data_dir)).and_then(|found| {
         found
             .inspect_err(|error| tracing::warn!(%error, "this program does not find itself, and makes no upgrades"))
@@ -113,7 +116,7 @@ fn die_of_panics(disk: Arc<DataDir>) {
     let tell = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         tell(panic);
-        if upgrade::remembered(&*disk).is_on_probation() {
+        if !actors::db::is_guarded() && upgrade::remembered(&*disk).is_on_probation() {
             std::process::abort();
         }
     }));

@@ -6,7 +6,7 @@
 
 use std::{
     fs::File,
-    io::{self, Write as _},
+    io::{self, ErrorKind, Write as _},
     os::{fd::OwnedFd, unix::fs::MetadataExt as _},
     path::{Path, PathBuf},
     sync::Mutex,
@@ -18,7 +18,7 @@ use ::env::{
 };
 use redb::{StorageBackend, backends::FileBackend};
 use rustix::{
-    fs::{AtFlags, CWD, FlockOperation, Gid, Mode, OFlags, StatxFlags, Uid},
+    fs::{AtFlags, CWD, FallocateFlags, FlockOperation, Gid, Mode, OFlags, StatxFlags, Uid},
     io::Errno,
 };
 
@@ -37,6 +37,10 @@ const MACHINE_GENERATION: &str = "/sys/firmware/qemu_fw_cfg/by_name/etc/vmgenid_
 const MACHINE_GENERATION_BYTES_MAX: u64 = 4096;
 /// Ends the name of a replacement that is being written.
 const NEW: &str = ".new";
+/// The file that holds room for the small ones, and how much: each of them fits many times.
+const RESERVE: &str = "reserve";
+const RESERVE_BYTES: u64 = 1 << 20;
+const RESERVE_STEP_BYTES: u64 = 64 << 10;
 
 /// A directory that holds a node's own data.
 #[derive(Debug)]
@@ -80,10 +84,42 @@ impl DataDir {
         Ok(contents.len())
     }
 
+    /// From now on the small files can be replaced when the disk is full: on that day a machine has to say what is wrong.
+    pub fn keep_reserve(&self) -> io::Result<()> {
+        fill(&self.reserve(OFlags::CREATE)?)
+    }
+
+    fn reserve(&self, more: OFlags) -> io::Result<File> {
+        let path = self.path.join(RESERVE);
+        let flags = OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC | more;
+        let file = File::from(rustix::fs::openat(CWD, &path, flags, Mode::RUSR | Mode::WUSR)?);
+        // Root is not to cut another's file short.
+        let found = file.metadata()?;
+        (found.is_file() && found.nlink() == 1)
+            .then_some(file)
+            .ok_or_else(|| io::Error::other("it is no file of its own"))
+    }
+
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        let _one = self.replacing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut written = self.write_once(name, bytes);
+        let Ok(reserve) = self.reserve(OFlags::empty()) else { return written };
+        let is_full = |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+        // Little at a time: whoever has filled the disk takes what he gets.
+        while written.as_ref().is_err_and(is_full)
+            && let len @ 1.. = reserve.metadata()?.len()
+        {
+            reserve.set_len(len.saturating_sub(RESERVE_STEP_BYTES))?;
+            written = self.write_once(name, bytes);
+        }
+        // As far as there is room.
+        let _ = fill(&reserve);
+        written
+    }
+
+    fn write_once(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let target = component(&self.path, name)?;
         let new = component(&self.path, &format!("{name}{NEW}"))?;
-        let _one = self.replacing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         // One that a crash left behind may have wider permissions or be a link.
         remove_if_there(&new)?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -162,6 +198,15 @@ impl Disk for DataDir {
     fn place(&self) -> String {
         self.path.display().to_string()
     }
+}
+
+/// Has the reserve take its room.
+fn fill(reserve: &File) -> io::Result<()> {
+    const BLOCK_BYTES: u64 = 4096;
+    for at in (reserve.metadata()?.len()..RESERVE_BYTES).step_by(BLOCK_BYTES as usize) {
+        rustix::fs::fallocate(reserve, FallocateFlags::empty(), at, BLOCK_BYTES)?;
+    }
+    Ok(())
 }
 
 /// Most machines have none, and one that cannot be read tells nothing.

@@ -145,6 +145,24 @@ fn a_client_whose_own_disk_is_full_still_backs_up_and_restores() {
 }
 
 #[test]
+fn a_resident_client_whose_disk_is_full_goes_on_and_says_what_fails() {
+    let fleet = Fleet::ready().with_source(&["schedule=every 2s"]);
+    let Some(_disk) = SmallDisk::mount(fleet.path("c"), "80m") else { return };
+    fleet.enroll("c", &fleet.token(&[])).well();
+    fleet.action("dump", "exit 1");
+    let _resident = fleet.resident("c");
+    let before = fleet.shown_once("c", |shown| shown["health"] == "good")["snapshots"].as_u64().unwrap();
+    let fill = |name: &str| fs::write(fleet.path(name), vec![1; 80 << 20]).unwrap_err();
+    fill("c/filler");
+    fleet.shown_once("c", |shown| shown["snapshots"].as_u64() > Some(before + 3));
+    fill("c/more");
+    fleet.set("cluster", &["before+=dump"]);
+    fleet.shown_once("c", |shown| shown["health"] == "failing");
+    let said = fleet.operator(&["order", "diagnose", "c", "--wait", "2m"]).well();
+    assert!(said["clients"][0]["details"].as_str().unwrap().contains("0 MB are free"), "{said}");
+}
+
+#[test]
 fn a_target_that_cannot_be_written_is_named() {
     let (fleet, _) = backed_up();
     // Nobody, not even root, makes a directory there.
