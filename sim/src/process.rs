@@ -114,10 +114,10 @@ fn play(scenario: &Scenario, run: &Run) -> anyhow::Result<Report> {
     if let Some(panic) = world.panics().iter().find(|panic| !expected(panic)) {
         failure.get_or_insert_with(|| format!("a node panicked: {panic}"));
     }
-    if probe::reached().iter().any(|(path, _)| *path == probe::FORGERY) {
-        failure.get_or_insert_with(|| format!("I3: {}", probe::FORGERY));
-    }
     failure = invariant_promises_are_kept(&world, failure);
+    if probe::reached().iter().any(|(path, _)| *path == probe::FORGERY) {
+        failure = Some(format!("I3: {}", probe::FORGERY));
+    }
     Ok(Report {
         seed,
         failure,

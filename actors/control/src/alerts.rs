@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use protocol::{
-    decided::{Alert, AlertChange, Condition},
+    decided::{Alert, AlertChange, Condition, Severity},
     ids::Hash,
     limits,
     record::{Channel, Payload, Subject, Target},
@@ -19,6 +19,8 @@ use crate::{Ledger, RecordSet};
 const OVER_SECS: u64 = 7 * 24 * 3600;
 /// Between two reminders: long enough for a node that was away to catch up, and a day at most.
 const WAIT_SECS: std::ops::RangeInclusive<u64> = 60..=24 * 3600;
+/// The kinds that mean, if they are critical, that nobody can tell who is late.
+const HIDING: [&str; 3] = ["unfounded", "orchestrator_down", "clocks"];
 /// Targets that one alert names.
 const NOTIFIED_MAX: usize = 16;
 
@@ -44,13 +46,15 @@ pub fn notified(records: &RecordSet, names: &[String]) -> Vec<String> {
 pub fn hears(target: &Target, condition: &Condition) -> bool {
     let (matcher, concern) = (&target.matcher, &condition.concern);
     let is_anybodys = condition.client.is_none() || condition.notify.iter().any(|name| name == "*");
-    // A snapshot that never was hides that a machine is late.
-    let is_of_kind = |kind: &String| *kind == concern.kind || kind == "late" && concern.kind == "unfounded";
+    // These hide that machines are late: any of them, if they are about the cluster.
+    let hides = concern.severity == Severity::Critical && HIDING.contains(&concern.kind.as_str());
+    let is_of_kind = |kind: &String| *kind == concern.kind || kind == "late" && hides;
+    let is_in_scope = (matcher.tags.is_empty() || matcher.tags.iter().any(|tag| condition.tags.contains(tag)))
+        && (condition.notify.contains(&target.name) || is_anybodys && !matcher.only_named);
     !matches!(target.channel, None | Some(Channel::Heartbeat { .. }))
         && concern.severity >= matcher.severity
         && (matcher.kinds.is_empty() || matcher.kinds.iter().any(is_of_kind))
-        && (matcher.tags.is_empty() || matcher.tags.iter().any(|tag| condition.tags.contains(tag)))
-        && (condition.notify.contains(&target.name) || is_anybodys && !matcher.only_named)
+        && (is_in_scope || hides && condition.client.is_none())
 }
 
 /// Whether a target has yet to hear how an alert is now.
@@ -169,7 +173,7 @@ impl Reminders {
 #[cfg(test)]
 mod tests {
     use protocol::{
-        decided::{Command, Concern, Severity},
+        decided::{Command, Concern},
         record::Matcher,
     };
 
@@ -206,6 +210,17 @@ mod tests {
         ] {
             assert_eq!(heard(other), [false; 3]);
         }
+    }
+
+    #[test]
+    fn who_hears_that_some_are_late_hears_that_nobody_can_tell() {
+        let scoped =
+            Matcher { kinds: vec!["late".into()], tags: vec!["db".into()], only_named: true, ..Matcher::default() };
+        let heard = [Severity::Warning, Severity::Critical].map(|severity| {
+            let concern = crate::health::concerns::of_cluster("orchestrator_down", severity, "");
+            hears(&target(scoped.clone()), &Condition { client: None, tags: Vec::new(), concern, ..late("*") })
+        });
+        assert_eq!(heard, [false, true]);
     }
 
     #[test]

@@ -3,7 +3,8 @@
 //! Invariant: `apply` reads nothing but this state and the entry, so replicas
 //! that applied the same entries are equal, serialized or not. A decision that
 //! was given out is never taken back: a token stays redeemed by the keys that
-//! came first, a lease ends once, a committed snapshot stays.
+//! came first, a lease ends once, a committed snapshot stays. Voters hold their
+//! leader to that (`continuity`).
 //!
 //! What the log cannot know, its proposers check before they propose: that
 //! nobody was revoked (converging records), that a repository is the one of the

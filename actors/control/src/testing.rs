@@ -138,7 +138,10 @@ pub fn entry(at: u64, commands: Vec<Command>) -> Entry {
 /// Applies one command as the next entry.
 pub fn apply(ledger: &mut Ledger, at: u64, command: Command) -> Outcome {
     let index = ledger.applied().map_or(1, |applied| applied + 1);
-    ledger.apply(index, &entry(at, vec![command])).remove(0)
+    let before = ledger.clone();
+    let outcome = ledger.apply(index, &entry(at, vec![command])).remove(0);
+    assert_eq!(ledger.contradictions(&before), [""; 0]);
+    outcome
 }
 
 pub fn redeem(terms: SignedRecord, redemption: Signed) -> Command {

@@ -75,7 +75,7 @@ pub const PATHS: &[&str] = &[
 ];
 
 /// A path that no run may take, as no leader lies there.
-pub const FORGERY: &str = "a voter takes an honest image of the ledger for a forgery";
+pub const FORGERY: &str = "a voter is handed a ledger that contradicts its own";
 
 /// Records that an interesting path was taken. `name` is one of `PATHS`, or `FORGERY`.
 #[inline(always)]

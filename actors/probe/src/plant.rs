@@ -189,5 +189,7 @@ named! {
         AlertNotedFirst,
         /// Only the leader tells of a machine that is late.
         LeaderBelieved,
+        /// A leader hands a voter that lags a ledger without the clients.
+        ImageForged,
     }
 }

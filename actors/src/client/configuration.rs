@@ -42,13 +42,13 @@ pub struct Configuration {
     pub followed: Arc<Followed>,
     /// Why its policy is not known, if it is not: then it can only read.
     pub lacks: Option<Failure>,
-    /// All that it was told.
+    /// All that it was told. Of the policies in it, only those count that the index names: no other is checked.
     pub records: RecordSet,
-    /// What of that is known to be signed by its author.
+    /// What of that need not be checked again.
     pub verified: Verified,
 }
 
-/// Records whose signatures were checked, by their hashes. A configuration is mostly what the one before was, and
+/// Records that were opened, by their hashes. A configuration is mostly what the one before was, and
 /// signatures are what takes the time.
 #[derive(Debug, Clone, Default)]
 pub struct Verified(Vec<Hash>);

@@ -44,8 +44,9 @@ pub(super) fn cause(error: &RepoError) -> Cause {
         Kind::Retry | Kind::Fenced => Cause::UNREACHABLE,
         Kind::Denied => Cause::REFUSED,
         Kind::Corrupt | Kind::Poisoned | Kind::NotFound => Cause::DAMAGED,
-        Kind::Cancelled | Kind::Superseded => Cause::INTERRUPTED,
-        Kind::Busy => Cause::BUSY,
+        Kind::Cancelled => Cause::INTERRUPTED,
+        // A copy of this machine has begun. If it were tried again at once, the two would stop each other for ever.
+        Kind::Busy | Kind::Superseded => Cause::BUSY,
         Kind::Invalid | Kind::Internal => Cause::OTHER,
     }
 }

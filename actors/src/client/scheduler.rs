@@ -42,8 +42,6 @@ const LOOK: Duration = Duration::from_secs(5);
 /// After what could not be begun, or not be remembered.
 const HINDERED: Duration = Duration::from_secs(30);
 const UNREMEMBERED: Duration = Duration::from_secs(3600);
-/// After so long the same is told again: orchestrators may have lost it.
-const TELL_AGAIN: Duration = Duration::from_secs(6 * 3600);
 /// It is held while a scheduler works.
 pub const LOCK: &str = "scheduler";
 
@@ -251,6 +249,10 @@ impl Scheduler {
             loop {
                 self.env.clock.sleep(LOOK).await;
                 let (log, followed) = (RunLog::load(&self.env), self.news.borrow().clone());
+                let is_due = log.outlook.next_run.is_some_and(|due| due <= self.env.clock.now());
+                if is_due && matches!(work, Work::Check(_)) && log.outlook.waits.is_none() {
+                    self.note(|log| log.outlook.waits = Some(Cause::CHECKING)).await;
+                }
                 let cause = match followed.filter(|_| is_scheduled) {
                     Some(followed) => self.hindrance(&followed).await,
                     None => (log.paused != paused && log.is_paused(self.env.clock.now())).then_some(Cause::PAUSED),
@@ -345,7 +347,8 @@ impl Scheduler {
     /// Changes what is remembered, and has that told. None if it cannot be written.
     async fn note<T>(&self, change: impl FnOnce(&mut RunLog) -> T) -> Option<T> {
         let noted = RunLog::change(&self.env, change).await;
-        self.changed.notify_one();
+        // Or whoever is woken tries the same again, without a pause.
+        noted.iter().for_each(|_| self.changed.notify_one());
         noted.inspect_err(|failure| tracing::warn!(%failure, "the runs of this machine are not remembered")).ok()
     }
 
@@ -372,7 +375,7 @@ impl Scheduler {
                     let done = self.link.call(wire::Tell { report: Box::new(state.0.clone()) }).await;
                     let done =
                         done.inspect_err(|failure| tracing::debug!(%failure, "the orchestrators have no report"));
-                    told = Some((state, now + if done.is_ok() { TELL_AGAIN } else { HINDERED }));
+                    told = Some((state, now + if done.is_ok() { health::TELL_AGAIN } else { HINDERED }));
                 }
             }
             has_changed = tokio::select! {

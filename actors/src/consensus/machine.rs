@@ -15,20 +15,12 @@ use protocol::decided::Outcome;
 use tokio::sync::watch;
 
 use super::{
+    forgery::Forgeries,
     image::{Image, Kept},
     store::Store,
     types::{LogId, Member, Membership, RaftEntry, SnapshotMeta, StorageError, TypeConfig},
 };
 use crate::shared::Shared;
-
-/// An image that cannot have come of what this node knew to be decided.
-#[derive(Debug, Clone)]
-pub struct Forgery {
-    /// The voter that has sent it.
-    pub by: Option<u64>,
-    /// What is wrong with it.
-    pub contradictions: Vec<String>,
-}
 
 /// The state machine. In memory; rebuilt from the last image and the log after it.
 pub struct Machine {
@@ -38,18 +30,18 @@ pub struct Machine {
     progress: watch::Sender<u64>,
     store: Store,
     clock: Arc<dyn Clock>,
-    forgery: Shared<Option<Forgery>>,
+    forgeries: Forgeries,
 }
 
 impl Machine {
     /// Starts from the image that counts. `progress` tells the index applied.
-    pub fn restore(store: Store, clock: Arc<dyn Clock>, progress: watch::Sender<u64>) -> Self {
+    pub fn restore(store: Store, forgeries: Forgeries, clock: Arc<dyn Clock>, progress: watch::Sender<u64>) -> Self {
         let (applied, membership, image) = match store.images().kept() {
             Some(Kept { meta, image }) => (meta.last_log_id, meta.last_membership, image),
             None => (None, Membership::default(), store.images().empty()),
         };
         let ledger = Shared::new(Ledger::clone(&image.0));
-        let machine = Self { ledger, applied, membership, progress, store, clock, forgery: Shared::new(None) };
+        let machine = Self { ledger, applied, membership, progress, store, clock, forgeries };
         machine.tell();
         machine
     }
@@ -57,29 +49,6 @@ impl Machine {
     /// The ledger, for readers.
     pub fn ledger(&self) -> Shared<Ledger> {
         self.ledger.clone()
-    }
-
-    /// The first forgery since the start, for readers.
-    pub fn forgery(&self) -> Shared<Option<Forgery>> {
-        self.forgery.clone()
-    }
-
-    /// Notes what is wrong with an image. It is taken over all the same: who has made it is known, and a voter that
-    /// refused an honest one, by a defect, could never vote again.
-    async fn examine(&mut self, image: &Image) -> Result<(), StorageError> {
-        let contradictions = image.0.contradictions(&self.ledger.read());
-        if let Some(first) = contradictions.first() {
-            probe::sometimes(probe::FORGERY);
-            let by = self.store.read_vote().await?.and_then(|vote| vote.leader_id().voted_for());
-            tracing::error!(
-                by,
-                first,
-                count = contradictions.len(),
-                "the leader's ledger contradicts what was decided"
-            );
-            self.forgery.write(|first| _ = first.get_or_insert(Forgery { by, contradictions }));
-        }
-        Ok(())
     }
 
     /// Enters who votes into the audit trail, once a change of that is complete.
@@ -166,7 +135,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
         if probe::buggify(Point::SnapshotReadSlowly) {
             self.clock.sleep(Duration::from_secs(3)).await;
         }
-        self.examine(&image).await?;
+        let leader = self.store.read_vote().await?.and_then(|vote| vote.leader_id().voted_for());
+        let contradictions = image.0.contradictions(&self.ledger.read());
+        self.forgeries.note(leader, &contradictions);
         let kept = Kept { meta: meta.clone(), image: Image::clone(&image) };
         self.store.keep_image(kept).await.inspect_err(|_| self.store.give_up_image())?;
         self.applied = meta.last_log_id;

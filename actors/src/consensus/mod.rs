@@ -11,6 +11,7 @@ mod attempts;
 pub(crate) mod began;
 mod clocks;
 pub(crate) mod disk;
+mod forgery;
 mod image;
 mod level;
 mod machine;
@@ -43,9 +44,10 @@ use protocol::{
 use ractor::{Actor, ActorCell, ActorRef};
 use tokio::sync::{Semaphore, watch};
 
-pub use self::machine::Forgery;
+pub use self::forgery::Forgery;
 use self::{
     clocks::Clocks,
+    forgery::Forgeries,
     machine::Machine,
     network::{Arrivals, Network},
     proposer::{Message, Pending, Proposer},
@@ -80,7 +82,7 @@ pub struct Log {
     credit: Arc<Semaphore>,
     syncs: Arc<Syncs>,
     is_lost: bool,
-    forgery: Shared<Option<Forgery>>,
+    forgeries: Forgeries,
 }
 
 /// What the handle and the actor share.
@@ -129,8 +131,9 @@ impl Log {
         let store = Store::open(env, voter, levels, empty).await?;
         store.memory().doubt_disk(doubtful);
         let (progress, watched) = watch::channel(0);
-        let machine = Machine::restore(store.clone(), env.clock.clone(), progress);
-        let (ledger, forgery) = (machine.ledger(), machine.forgery());
+        let forgeries = Forgeries::open(env)?;
+        let machine = Machine::restore(store.clone(), forgeries.clone(), env.clock.clone(), progress);
+        let ledger = machine.ledger();
         let (entries_per_snapshot, entries_kept) = match probe::buggify(Point::SnapshotEarly) {
             true => (8, 2),
             false => (ENTRIES_PER_SNAPSHOT, ENTRIES_KEPT),
@@ -156,7 +159,7 @@ impl Log {
             .await
             .map_err(|error| refuse(&error))?;
         let credit = Arc::new(Semaphore::new(limits::PROPOSALS_WAITING_MAX));
-        Ok(Self { actor, core, network, credit, syncs: Arc::default(), is_lost, forgery })
+        Ok(Self { actor, core, network, credit, syncs: Arc::default(), is_lost, forgeries })
     }
 
     /// Whether this disk has lost the log, though an image of the ledger is left.
@@ -164,9 +167,9 @@ impl Log {
         self.is_lost
     }
 
-    /// The first image since the start that a leader must have made up.
+    /// The first image that a leader must have made up.
     pub fn forgery(&self) -> Option<Forgery> {
-        self.forgery.read().clone()
+        self.forgeries.first()
     }
 
     /// Whether the log has entries, or had some, or has voted.

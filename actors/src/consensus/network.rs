@@ -284,6 +284,11 @@ pub async fn take(raft: &Raft, network: &Network, from: NodeId, message: &[u8]) 
     let message = codec::decode("replication message", message)?;
     if let Message::Append(request) = &message {
         network.mark.check_entries(&request.entries)?;
+        // openraft believes that, and ends at the gap: a leader could have its voters forget what they have seen of it.
+        let first = request.prev_log_id.map_or(0, |last| last.index.saturating_add(1));
+        if !request.entries.iter().zip(first..=u64::MAX).all(|(entry, index)| entry.log_id.index == index) {
+            return Err(Failure::invalid("these entries of the log do not follow each other"));
+        }
     }
     network.memory.meet(&network.peers, from).await?;
     // Who sends holds to what it sends: it is the first to whom a candidate gives its vote,

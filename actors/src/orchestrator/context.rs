@@ -4,14 +4,14 @@
 
 use std::sync::{Arc, atomic::AtomicBool};
 
-use control::{Inserted, Ledger, Standing, health::concerns};
+use control::{Ledger, Standing, health::concerns};
 use env::Env;
 use protocol::{
     crypto::sign::Signed,
     decided::{Concern, levels::Levels},
     failure::Failure,
     ids::{NodeId, PublicKey},
-    record::{Record, SignedRecord},
+    record::SignedRecord,
     time::UnixMillis,
     wire::BackupStatus,
 };
@@ -93,9 +93,9 @@ impl Context {
 
     /// That a leader has made up the ledger which this node has, if one has.
     pub fn forgery(&self) -> Option<Concern> {
-        let Forgery { by, contradictions } = self.log.forgery()?;
+        let Forgery { by, at, first, count } = self.log.forgery()?;
         let sender = self.records.set().read().roster().into_iter().find(|node| Some(node.voter) == by);
-        Some(concerns::forged(sender.as_ref().map(|node| &*node.name), &contradictions))
+        Some(concerns::forged(sender.as_ref().map(|node| &*node.name), at, &first, count))
     }
 
     /// Wakes the clients that wait, if policies or orders have changed.
@@ -108,8 +108,8 @@ impl Context {
         let decided = self.log.ledger().read().amendments(0).next_back().map(|last| last.index.clone());
         let Some(index) = decided else { return Ok(None) };
         if self.records.set().read().get(&index.hash()).is_none() {
-            let record = Record::reopen(index.clone(), self.log.ledger().read().cluster())?;
-            if self.records.set().read().judge(&record) == Inserted::New {
+            let record = self.records.set().read().decided_index(index.clone());
+            if let Some(record) = record {
                 self.records.insert(vec![record]).await?;
             }
         }

@@ -141,3 +141,20 @@ fn a_late_machine_is_told_of_though_the_leader_dies_telling_and_so_is_the_end_of
     mail.wait_for(&["a: late (over)", id], 1);
     assert!(web.got.lock().unwrap().iter().all(|got| !got.contains("/others")));
 }
+
+/// That a voter notices it, the simulator shows by a planted fault.
+#[test]
+fn an_orchestrator_that_was_handed_a_forged_ledger_tells_until_a_person_has_seen_to_it() {
+    let (mut cluster, web) = (Cluster::of_three(), Receiver::new(Receiver::http));
+    cluster.fleet.operator(&["alert", "add", "hook", "--webhook", &format!("http://{}/", web.address)]).well();
+    let noted = [&[2], &protocol::codec::encode(&(None::<u64>, 1u64, "the client \"a\" is gone", 3u64))[..]].concat();
+    let file = cluster.fleet.path("two/forgery");
+    std::fs::write(&file, [&noted[..], blake3::hash(&noted).as_bytes()].concat()).unwrap();
+    cluster.restart("two");
+    let alert = alert_in(&web.wait_for(&["unfounded"], 1));
+    assert!(alert["about"] == "two" && alert.to_string().contains("is gone, and 2 more"), "{alert}");
+    cluster.wait_status(|status| status["ok"] == false && status["problems"].to_string().contains("contradicts"));
+    std::fs::remove_file(file).unwrap();
+    cluster.restart("two");
+    cluster.wait_status(|status| status["ok"] == true);
+}

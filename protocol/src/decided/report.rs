@@ -134,4 +134,6 @@ impl Cause {
     pub const TAKEN_BACK: Self = Self(20);
     /// The new program could not be put in place.
     pub const NOT_INSTALLED: Self = Self(21);
+    /// A verification or test restore is under way.
+    pub const CHECKING: Self = Self(22);
 }

@@ -536,6 +536,12 @@ pub const ALL: &[Fault] = &[
         breaks: "I1",
         scenarios: &[&fleet::SCENARIO],
     },
+    Fault {
+        plant: ImageForged,
+        wrong: "a leader hands a voter that lags a ledger without the clients",
+        breaks: "I3",
+        scenarios: &[&leases::SCENARIO, &returns::SCENARIO],
+    },
 ];
 
 /// The faults of this name, or all.

@@ -36,6 +36,10 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
         Cause::BATTERY => ("the machine runs on its battery", "Plug it in, or change `on_battery`."),
         Cause::METERED => ("its network is metered", "Connect it to another one, or change `on_metered`."),
         Cause::BUSY => ("another backup of the machine is under way", "Wait for that."),
+        Cause::CHECKING => (
+            "a verification is under way",
+            "Wait for that, or end it by `nuthatch order pause` and `resume`. Less `verify_read` takes less time.",
+        ),
         Cause::STALLED => {
             ("it did not get on for hours", "Look on the machine for a mount that hangs, and leave that out.")
         }

@@ -1,6 +1,13 @@
 //! What an orchestrator finds wrong by itself, in words.
 
-use protocol::decided::{Concern, Severity};
+use std::time::Duration;
+
+use protocol::{
+    decided::{Concern, Severity},
+    time::UnixMillis,
+};
+
+use crate::units::duration_text;
 
 fn concern(kind: &str, severity: Severity, text: String, advice: String) -> Concern {
     Concern { kind: kind.into(), severity, text, advice }
@@ -19,15 +26,21 @@ pub fn unfounded() -> Concern {
     concern("unfounded", Severity::Critical, text.into(), advice.into())
 }
 
-/// The leader of this name, if it is in the roster still, has handed over a ledger with these contradictions.
-pub fn forged(by: Option<&str>, contradictions: &[String]) -> Concern {
-    let (by, first) = (by.unwrap_or("A former orchestrator"), contradictions.first().map_or("", String::as_str));
-    let more = match contradictions.len().saturating_sub(1) {
-        0 => String::new(),
-        more => format!(", and {more} more"),
-    };
-    let text = format!("{by} has handed it a ledger that contradicts what was decided: {first}{more}.");
-    let advice = "Take that one for taken over, and believe no list of clients: see THREATS.md.";
+/// No new commit was seen for so long, though the ledger may say otherwise.
+pub fn unseen(overdue: Duration) -> Concern {
+    let text = format!("An orchestrator has seen no new snapshot of it in the storage for {}.", duration_text(overdue));
+    let advice =
+        "Look at `nuthatch schedule status` on the machine. If `client list` calls it good, an orchestrator lies.";
+    concern("late", Severity::Critical, text, advice.into())
+}
+
+/// The leader of this name, if it is in the roster still, has handed over a ledger with so many contradictions.
+pub fn forged(by: Option<&str>, at: UnixMillis, first: &str, count: u64) -> Concern {
+    let by = by.unwrap_or("a former orchestrator");
+    let more = if count > 1 { format!(", and {} more", count - 1) } else { String::new() };
+    let text = format!("At {at}, {by} has handed it a ledger that contradicts what was decided: {first}{more}.");
+    let advice = "That one, or a leader before it, was taken over: believe no list of clients, and do as THREATS.md \
+                  says under \"The same, against policies and alerts\".";
     concern("unfounded", Severity::Critical, text, advice.into())
 }
 

@@ -5,6 +5,7 @@
 
 mod causes;
 pub mod concerns;
+pub mod sighting;
 #[cfg(test)]
 mod tests;
 
@@ -13,7 +14,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use probe::Plant;
 use protocol::{
     decided::{Cause, ClientReport, Concern, Enrollment, Severity},
-    ids::Hash,
+    ids::{ClientId, Hash, SnapshotId},
     time::UnixMillis,
     wire::Health,
 };
@@ -27,12 +28,13 @@ use crate::{
 };
 
 /// The kinds of concerns about clients, and then those about the cluster.
-pub const KINDS: [&str; 17] = [
+pub const KINDS: [&str; 18] = [
     "late",
     "damaged",
     "unfounded",
     "failing",
     "outdated",
+    "unscheduled",
     "file_errors",
     "check_failed",
     "upgrade_failed",
@@ -48,6 +50,9 @@ pub const KINDS: [&str; 17] = [
 ];
 /// How long a client may be without a recovery kit before somebody should look.
 const KIT_SECS: u64 = 24 * 3600;
+
+/// After so long a resident client tells the same again: orchestrators may have lost it, and know by it that it is there.
+pub const TELL_AGAIN: Duration = Duration::from_secs(6 * 3600);
 
 /// What a client's policies come to.
 #[derive(Debug)]
@@ -68,6 +73,10 @@ struct Case<'a> {
     protection: Protection,
     /// What it has said last.
     report: Option<&'a ClientReport>,
+    /// When it has said that.
+    heard: Option<UnixMillis>,
+    /// When its last snapshot by policy was made, if several others were since: one may not have been told of yet.
+    by_policy: Option<UnixMillis>,
     /// Whether it has made a snapshot since it told of its last backup, and that shows that what it told is over.
     has_recovered: bool,
     /// Since when its backups by policy fail.
@@ -98,6 +107,8 @@ impl Judge {
             terms: &terms,
             protection,
             report: reported.map(|reported| &reported.report),
+            heard: reported.map(|it| ledger.corrected(it.at)),
+            by_policy: reported.and_then(|it| overtaken(ledger, client, it.newest?)),
             has_recovered: reported.is_some_and(|it| {
                 ledger.snapshot_newest(client).map(|newest| newest.id) != it.newest && !is_of_policy(&it.report)
             }),
@@ -106,7 +117,10 @@ impl Judge {
             is_at_work: ledger.leases(client).next().is_some(),
             now,
         };
-        let mut concerns: Vec<Concern> = [case.late(), case.damaged(), case.outdated()].into_iter().flatten().collect();
+        let mut concerns: Vec<Concern> = [case.late().or_else(|| case.unscheduled()), case.damaged(), case.outdated()]
+            .into_iter()
+            .flatten()
+            .collect();
         concerns.extend(case.reported());
         if !ledger.custody(client).is_some_and(|custody| custody.kit_kept || custody.escrow.is_some()) {
             let severity = if case.joined.plus_secs(KIT_SECS) < now { Severity::Warning } else { Severity::Info };
@@ -173,6 +187,13 @@ fn is_of_policy(report: &ClientReport) -> bool {
     report.next_run.is_some() && report.backup.and_then(|run| run.failed).is_some_and(|cause| own.contains(&cause))
 }
 
+/// When a snapshot was made, if several complete ones were after it.
+fn overtaken(ledger: &Ledger, client: &ClientId, id: SnapshotId) -> Option<UnixMillis> {
+    ledger.snapshot_newest(client).filter(|newest| newest.id != id)?;
+    let complete = ledger.snapshots(client).into_iter().rev().filter(|snapshot| snapshot.commit.complete);
+    complete.skip(2).find(|snapshot| snapshot.id == id).map(|snapshot| ledger.corrected(snapshot.at))
+}
+
 /// One word for how a client is.
 pub fn verdict(health: &Health) -> &str {
     match health.concerns.first().filter(|worst| worst.severity > Severity::Info) {
@@ -205,19 +226,33 @@ impl Case<'_> {
             None => format!("It has joined at {}, and has no snapshot after {allowed}.", self.joined),
         };
         let failed = self.report.and_then(|report| report.backup?.failed).filter(|_| !self.has_recovered);
-        let (reason, advice) = match (self.report.and_then(|report| report.waits), failed) {
+        let is_scheduled = self.report.is_some_and(|report| report.next_run.is_some());
+        let silent = self.heard.filter(|at| is_scheduled && at.plus_secs(2 * TELL_AGAIN.as_secs()) < self.now);
+        let (reason, advice) = match (silent, self.report.and_then(|report| report.waits), failed) {
             _ if self.is_at_work => (" A backup is under way.".into(), "Wait for that."),
-            (Some(cause), _) => (format!(" It waits, as {}.", words(cause).0), words(cause).1),
-            (_, Some(cause)) => (format!(" Its last backup failed: {}.", words(cause).0), words(cause).1),
-            _ if self.report.is_none_or(|report| report.next_run.is_none()) => (
+            (Some(at), ..) => (
+                format!(" It was last heard of at {at}."),
+                "Is the machine off, or away? If it is gone for good: `nuthatch client revoke CLIENT`.",
+            ),
+            (_, Some(cause), _) => (format!(" It waits, as {}.", words(cause).0), words(cause).1),
+            (.., Some(cause)) => (format!(" Its last backup failed: {}.", words(cause).0), words(cause).1),
+            _ if !is_scheduled => (
                 " Nothing on it follows a schedule.".into(),
                 "Start the resident client there: `systemctl enable --now nuthatch-client`.",
             ),
-            _ => {
-                (String::new(), "Is the machine off, or away? If it is gone for good: `nuthatch client revoke CLIENT`.")
-            }
+            _ => (String::new(), "Is the machine off, or away? If not: `nuthatch order diagnose CLIENT`."),
         };
         Some(self.concern("late", Severity::Critical, &(text + &reason), advice))
+    }
+
+    /// Snapshots that are made by hand, of whatever, keep it from being late.
+    fn unscheduled(&self) -> Option<Concern> {
+        let overdue = self.terms.overdue.filter(|_| !self.terms.values.schedule.is_manual())?;
+        let at = self.by_policy.filter(|at| at.plus_secs(overdue.as_secs()) < self.now)?;
+        let text = format!("Its last backup by policy is of {at}: the snapshots since may be of other paths.");
+        let advice =
+            "Does its resident client run? If it is not to: `nuthatch policy set client:CLIENT schedule=manual`.";
+        Some(self.concern("unscheduled", Severity::Warning, &text, advice))
     }
 
     fn damaged(&self) -> Option<Concern> {

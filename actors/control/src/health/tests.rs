@@ -72,17 +72,21 @@ fn the_backup_that_did_not_happen_is_noticed_whatever_the_client_says() {
     assert_eq!(world.kinds(37), "late", "neither its word nor a part counts");
     world.back_up(40, true);
     assert_eq!([world.kinds(76), world.kinds(77)], ["", "late"]);
-    world.tell(77, ClientReport { waits: Some(Cause::BATTERY), ..ClientReport::default() });
-    assert!(world.health(77).unwrap().concerns[0].text.contains("battery"));
+    world.tell(77, ClientReport { waits: Some(Cause::BATTERY), next_run: Some(UnixMillis(1)), ..Default::default() });
+    let [soon, later] = [78, 100].map(|hour| world.health(hour).unwrap().concerns.remove(0).text);
+    assert!(soon.contains("battery") && later.contains("last heard of"), "{soon} {later}");
     world.records.insert(testing::revocation(ADMINS[0], 0));
     assert_eq!(world.health(77), None);
 }
 
 #[test]
 fn the_policy_says_when_it_is_late() {
-    for (settings, last_good) in
-        [(&["schedule=every 4h"][..], 6), (&["schedule=mon..fri 12:00"], 108), (&["overdue=2h"], 2)]
-    {
+    for (settings, last_good) in [
+        (&["schedule=every 4h"][..], 6),
+        (&["schedule=mon..fri 12:00"], 108),
+        (&["overdue=2h"], 2),
+        (&["schedule=2020-12-24 02:00"], 36),
+    ] {
         assert_eq!(
             [last_good, last_good + 1].map(|hour| World::new(settings).kinds(hour)),
             ["", "late"],
@@ -103,6 +107,21 @@ fn a_success_is_never_called_a_failure() {
     assert_eq!(world.kinds(3), "", "it tells of the same run again");
     world.tell(4, ran(4, None, 3));
     assert_eq!(world.kinds(4), "file_errors");
+}
+
+#[test]
+fn snapshots_by_hand_do_not_hide_that_the_schedule_is_dead() {
+    for (settings, expected) in [(&[][..], "unscheduled"), (&["schedule=manual", "overdue=36h"], "")] {
+        let mut world = World::new(settings);
+        world.back_up(1, true);
+        world.tell(1, ran(1, None, 0));
+        world.back_up(50, true);
+        assert_eq!(world.kinds(50), "", "it is about to tell of that one");
+        world.back_up(60, true);
+        assert_eq!(world.kinds(60), expected);
+        world.tell(60, ran(60, None, 0));
+        assert_eq!(world.kinds(60), "");
+    }
 }
 
 #[test]

@@ -3,9 +3,14 @@
 //! A voter that lags is handed an image in place of the entries that it has missed, and so checks none of them. A leader
 //! that was taken over could hide a client in that way, or the want of its backups.
 //!
-//! Invariant: no sequence of entries makes a ledger contradict what it was.
+//! Invariant: no sequence of entries makes a ledger contradict what it was. So a command that takes a snapshot or a client
+//! away has to leave in the ledger the signed word that allows it, and that has to be checked here.
 
-use protocol::{decided::Enrollment, format::kit::Authority, ids::PublicKey};
+use protocol::{
+    decided::{Enrollment, SnapshotRecord, Tenure, levels},
+    format::kit::Authority,
+    ids::{Hash, PublicKey},
+};
 
 use super::{Client, Ledger};
 
@@ -22,7 +27,7 @@ impl Ledger {
         ];
         let whole = whole.into_iter().filter(|(is_so, _)| *is_so).map(|(_, what)| what.to_owned());
         let of_clients = earlier.clients.iter().filter_map(|(id, was)| {
-            let what = self.clients.get(id).map_or(Some("is gone"), |now| now.contradiction(was))?;
+            let what = self.clients.get(id).map_or(Some("is gone"), |now| now.contradiction(was, earlier.level()))?;
             Some(format!("the client {:?} {what}", was.enrollment.name))
         });
         whole.chain(of_clients).collect()
@@ -30,15 +35,19 @@ impl Ledger {
 }
 
 impl Client {
-    fn contradiction(&self, was: &Self) -> Option<&'static str> {
+    fn contradiction(&self, was: &Self, level: u8) -> Option<&'static str> {
         let (now, then) = (&self.enrollment, &was.enrollment);
-        let terms = |it: &Enrollment| (it.client, it.name.clone(), it.token, it.domain, it.tags.clone());
+        let terms = |it: &Enrollment| {
+            (it.client, it.name.clone(), it.token, it.domain, it.tags.clone(), it.former.map(|former| former.client))
+        };
         // Dates are set back if clocks were ahead, and never forward.
         if terms(now) != terms(then) || now.at > then.at {
             Some("has joined otherwise")
         } else if !self.has_snapshots_of(was) {
             Some("has other snapshots")
-        } else if !self.has_keys_after(was) {
+        } else if !self.has_tenures_of(was) {
+            Some("has other key rings")
+        } else if level >= levels::FLEET && !self.has_keys_after(was) {
             Some("has keys that its recovery kit has not signed")
         } else {
             None
@@ -46,25 +55,36 @@ impl Client {
     }
 
     fn has_snapshots_of(&self, was: &Self) -> bool {
-        was.chains.iter().all(|(repository, chain)| {
-            let mut now = self.chains.get(repository).into_iter().flat_map(|chain| chain.snapshots.values());
-            chain
-                .snapshots
-                .values()
-                .all(|then| now.next().is_some_and(|now| now.commit == then.commit && now.at <= then.at))
-        })
+        let is_there = |then: &SnapshotRecord| {
+            let now = self.chains.get(&then.repository).and_then(|chain| chain.snapshots.get(&then.commit.sequence));
+            now.is_some_and(|now| {
+                now == then || now.at < then.at && *now == SnapshotRecord { at: now.at, ..then.clone() }
+            })
+        };
+        was.chains.values().flat_map(|chain| chain.snapshots.values()).all(is_there)
+    }
+
+    /// Boxes for escrow come and go.
+    fn has_tenures_of(&self, was: &Self) -> bool {
+        let keys = |it: &Tenure| (it.number, it.keys, it.kit);
+        let ring = |it: &Tenure| it.ring.as_ref().map(|sealed| (sealed.authority.hash(), Hash::of(&sealed.ring.0)));
+        let is_same = |now, then| keys(now) == keys(then) && (then.ring.is_none() || ring(now) == ring(then));
+        was.tenures.iter().all(|then| self.tenures.iter().any(|now| is_same(now, then)))
     }
 
     /// Whether each kit has signed the keys that came after its own, from those that it had.
     fn has_keys_after(&self, was: &Self) -> bool {
-        let (mut kit, mut signed): (_, Vec<PublicKey>) = (was.enrollment.kit, was.commit_keys().collect());
+        let Enrollment { client, authority: mut number, mut keys, mut kit, .. } = was.enrollment;
+        let mut signed: Vec<PublicKey> = was.commit_keys().collect();
         for tenure in self.tenures.iter().filter(|tenure| tenure.number > was.enrollment.authority) {
             let authority = tenure.ring.as_ref().and_then(|ring| Authority::open(&ring.authority).ok());
-            let is_next = |it: &Authority| it.client == was.enrollment.client && it.follows(&kit);
-            let Some(authority) = authority.filter(is_next) else { return false };
-            signed.push(authority.commit);
-            kit = authority.kit;
+            let is_next =
+                |it: &Authority| (it.client, it.number, it.commit) == (client, number + 1, tenure.keys.commit);
+            let Some(authority) = authority.filter(|it| is_next(it) && it.follows(&kit)) else { return false };
+            (number, keys, kit) = (authority.number, tenure.keys, authority.kit);
+            signed.push(keys.commit);
         }
-        self.enrollment.kit == kit && self.commit_keys().all(|key| signed.contains(&key))
+        let now = &self.enrollment;
+        (now.authority, now.keys, now.kit) == (number, keys, kit) && self.commit_keys().all(|key| signed.contains(&key))
     }
 }

@@ -12,7 +12,7 @@ use protocol::{
         sealed::SealedBox,
         sign::{self, Signed},
     },
-    decided::{Custody, Deposition, Enrollment, KitProof, Succession, Tenure, audit::Act},
+    decided::{Custody, Deposition, Enrollment, KitProof, Succession, Tenure, audit::Act, levels},
     failure::Failure,
     format::kit::{Authority, SealedRing},
     ids::{ClientId, ClusterId, PublicKey},
@@ -129,6 +129,12 @@ impl Ledger {
         }
         if signed.author != enrollment.kit.signing && !probe::planted(Plant::AnyKitSucceeds) {
             return Err(Failure::denied("the succession is not signed by the recovery kit that this client has now"));
+        }
+        if self.level() >= levels::FLEET
+            && !authority.follows(&enrollment.kit)
+            && !probe::planted(Plant::AnyKitSucceeds)
+        {
+            return Err(Failure::denied("the recovery kit has not handed over to the new one: update nuthatch here"));
         }
         if authority.number != enrollment.authority + 1 {
             return Err(Failure::superseded("another machine has taken this client's place meanwhile: run this again"));

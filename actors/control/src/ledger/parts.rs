@@ -14,7 +14,7 @@ use std::{
 
 use protocol::{
     codec::{self, DecodeError},
-    decided::{SnapshotRecord, audit::AuditEntry, levels},
+    decided::{Enrollment, SnapshotRecord, audit::AuditEntry, levels},
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, OrderId, RepositoryId, TokenId},
     names::ObjectName,
 };
@@ -150,7 +150,10 @@ impl Ledger {
             PartKey::Audit(_) => self.audit.take(read(bytes)?),
             PartKey::Token(token) => _ = self.tokens.insert(token, read(bytes)?),
             PartKey::Client(id, OfClient::Enrollment) => {
-                let (enrollment, welcomed, machines) = read(bytes)?;
+                let (enrollment, welcomed, machines): (Enrollment, _, _) = read(bytes)?;
+                if enrollment.client != id {
+                    return Err(misplaced("it is another client's"));
+                }
                 self.clients.insert(id, Arc::new(Client { machines, ..Client::new(enrollment, welcomed) }));
             }
             PartKey::Client(id, OfClient::Chain(repository)) => {
@@ -160,6 +163,9 @@ impl Ledger {
             }
             PartKey::Client(id, OfClient::Snapshots(repository, _)) => {
                 let snapshots: Vec<SnapshotRecord> = read(bytes)?;
+                if snapshots.iter().any(|snapshot| (snapshot.client, snapshot.repository) != (id, repository)) {
+                    return Err(misplaced("its snapshots are another client's, or lie elsewhere"));
+                }
                 let chain = self.client_mut(&id)?.chains.get_mut(&repository);
                 let chain = chain.ok_or_else(|| misplaced("its snapshots come before their chain"))?;
                 chain.snapshots.extend(snapshots.into_iter().map(|snapshot| (snapshot.commit.sequence, snapshot)));

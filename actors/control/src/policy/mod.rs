@@ -20,7 +20,7 @@ use protocol::{
     decided::Enrollment,
     failure::Failure,
     ids::{ClientId, DomainId, Hash},
-    record::{Layer, Payload, PolicyIndex, Record, Selector, Storage, Subject},
+    record::{Layer, Payload, PolicyIndex, Record, Selector, SignedRecord, Storage, Subject},
 };
 
 pub use self::{
@@ -30,7 +30,7 @@ pub use self::{
     values::{Bandwidth, Battery, FileErrors, Overdue, action, percent},
 };
 use crate::{
-    RecordSet,
+    Inserted, RecordSet,
     schedule::{Schedule, Timetable},
 };
 
@@ -164,6 +164,13 @@ impl RecordSet {
         }
     }
 
+    /// An index that the ledger has, if it is news here. It is checked as any record is: a leader may have put anything
+    /// into an image of the ledger.
+    pub fn decided_index(&self, signed: SignedRecord) -> Option<Record> {
+        let is_news = |record: &Record| record.subject() == Subject::Policies && self.judge(record) == Inserted::New;
+        self.open(signed).ok().filter(is_news)
+    }
+
     /// The policy of this hash.
     pub fn policy(&self, hash: &Hash) -> Result<(&Record, &Layer), Failure> {
         let record = self.winner(&Subject::Policy(*hash));
@@ -206,9 +213,12 @@ impl Values {
         match self.overdue {
             Overdue::Never => None,
             Overdue::After(limit) => Some(limit),
+            Overdue::Auto if self.schedule.is_manual() => None,
             Overdue::Auto => {
                 let in_utc = Self { time_zone: None, ..self.clone() };
-                let gap = in_utc.backups(&ClientId([0; 16]), TimeZone::UTC).gap_max()?;
+                let gap = in_utc.backups(&ClientId([0; 16]), TimeZone::UTC).gap_max();
+                // A schedule that ends, as by a mistyped year, is not to end unnoticed.
+                let gap = gap.unwrap_or(Duration::from_secs(24 * 3600));
                 // A backup takes a while, too; and one hour of the year comes twice.
                 Some(gap + (gap / 2).max(Duration::from_secs(2 * 3600)))
             }

@@ -86,6 +86,11 @@ impl Schedule {
         }
     }
 
+    /// Whether runs are made by hand only.
+    pub fn is_manual(&self) -> bool {
+        self.rules.is_empty()
+    }
+
     /// As it was written.
     pub fn text(&self) -> &str {
         &self.text
@@ -192,7 +197,7 @@ impl Timetable {
     /// Since or from when the next run is due, if one ever is. The very first is at once.
     pub fn due(&self, runs: &Runs, now: UnixMillis) -> Option<UnixMillis> {
         let slot = match runs.covered.filter(|covered| covered.since(now) <= STEP_BACK_MS) {
-            _ if self.schedule.rules.is_empty() => return None,
+            _ if self.schedule.is_manual() => return None,
             Some(covered) => self.slot_after(covered),
             None => return Some(UnixMillis(0)),
         };

@@ -11,7 +11,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use control::{
     Ledger,
-    ledger::difference::{Changes, PartHash},
+    ledger::{
+        PartKey,
+        difference::{Changes, PartHash},
+    },
 };
 use env::{Blocking, run_blocking};
 use openraft::{
@@ -19,6 +22,7 @@ use openraft::{
     raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse},
     storage::Snapshot,
 };
+use probe::Plant;
 use protocol::{
     codec::{self, blob::Blob},
     failure::Failure,
@@ -120,7 +124,9 @@ impl Route {
             }
         }
         let (mut bytes, mut number) = (Vec::new(), 0);
-        let mut changes = (1..).zip(image.0.changes_for(there)).peekable();
+        let emptied =
+            probe::planted(Plant::ImageForged).then(|| without_clients(image, self.network.arrivals.images.empty()));
+        let mut changes = (1..).zip(emptied.as_ref().unwrap_or(image).0.changes_for(there)).peekable();
         while let Some((count, change)) = changes.next() {
             if let Some(change) = change {
                 bytes.extend_from_slice(&codec::encode(&change));
@@ -177,6 +183,14 @@ impl Route {
             self.network.clocks.sleep(HEARTBEAT).await;
         }
     }
+}
+
+/// Never made but by a planted fault.
+fn without_clients(image: &Image, empty: Image) -> Image {
+    let mut ledger = Ledger::clone(&empty.0);
+    let others = image.0.parts().filter(|(key, _)| !matches!(key, PartKey::Client(..)));
+    others.for_each(|(key, part)| _ = ledger.put_part(&key, &part));
+    Image(Arc::new(ledger))
 }
 
 /// Takes images from others. Clones share what has arrived.

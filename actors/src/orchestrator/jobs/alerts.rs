@@ -17,7 +17,7 @@ use probe::Plant;
 use protocol::{
     decided::{Alert, AlertChange, Command, Concern, Condition, Enrollment, Severity, levels},
     failure::Failure,
-    ids::{Hash, NodeId},
+    ids::{Hash, LeaseId, NodeId},
     limits,
     record::{Channel, Target},
     time::UnixMillis,
@@ -103,6 +103,8 @@ struct Watch {
 struct Case<'a> {
     enrollment: &'a Enrollment,
     joined: UnixMillis,
+    /// The lease of its newest snapshot.
+    newest: Option<LeaseId>,
     tags: Vec<String>,
     terms: &'a Terms,
 }
@@ -134,14 +136,14 @@ impl Watch {
         };
         // Whatever the ledger says: that is what is in question.
         self.tell_of_forgery().await;
-        if !is_wanted || !context.log.leads() {
+        // Who led when all others were lost believes that it still does.
+        if !is_wanted || !context.log.leads() || context.log.sync().await.is_err() {
             context.unreached.write(Vec::clear);
             if is_wanted {
                 self.remind().await;
             }
             return Ok(Duration::ZERO);
         }
-        context.log.sync().await?;
         let began = context.env.clock.monotonic();
         let (mut holding, mut unknown) = self.of_cluster();
         match context.log.time() {
@@ -185,7 +187,8 @@ impl Watch {
                     if let Some((mut health, terms)) = self.judge.health(&records, &ledger, enrollment, now) {
                         let tags = std::mem::take(&mut health.tags);
                         let joined = ledger.corrected(enrollment.at);
-                        judged(&records, Case { enrollment, joined, tags, terms: &terms }, health);
+                        let newest = ledger.snapshot_newest(&enrollment.client).map(|newest| newest.commit.lease);
+                        judged(&records, Case { enrollment, joined, newest, tags, terms: &terms }, health);
                     }
                 }
             }

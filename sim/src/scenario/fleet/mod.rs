@@ -1,6 +1,6 @@
 //! Resident clients follow their schedules and orders, and two admins change the policies at once, while machines are lost,
 //! hang and are cut off. Then one client only says that it backs up, and the leader dies as it is about to tell of that, or
-//! only says that it has.
+//! only says that it has. Now and then it is the last one alive.
 //!
 //! What must hold: every change that an admin was told is made is in the policies, and none that was refused (I3). No order is
 //! carried out twice, and nothing of policies of which one is kept back (I1). Once it is calm, schedules go on (I14), and what
@@ -53,7 +53,7 @@ const FAULTS: std::ops::Range<Duration> = millis(10_000, 50_000);
 const BETWEEN: Duration = Duration::from_secs(8);
 /// How long a client is given to follow what it must not.
 const TEMPTED: Duration = Duration::from_secs(25);
-const DEADLINE: Duration = Duration::from_secs(900);
+const DEADLINE: Duration = Duration::from_secs(1800);
 
 /// How far it has come.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,6 +96,8 @@ struct Script {
     mute: Option<Node>,
     /// Alerts about late clients that have arrived, by their ids, and whether as over.
     heard: Vec<(String, bool)>,
+    /// Whether it is over, if an orchestrator has told that it has no majority.
+    alone: Option<bool>,
 }
 
 impl Script {
@@ -165,6 +167,9 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.wait("end of the alert", |script| {
         script.heard.iter().all(|(id, _)| script.heard.contains(&(id.clone(), true)))
     })?;
+    if stage.world.stream("fleet survivor").chance(250_000) {
+        survive(&mut stage, sender)?;
+    }
     go_on(&mut stage, Step::Restoring)?;
     stage.wait("restore", |script| script.step == Step::Checked)?;
     tree::compare_restored(&stage.world.files(SCHEDULED).context("a client has files")?)?;
@@ -174,6 +179,15 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     ensure!(begun <= given, "I1: {given} orders were given, and {begun} backups begun");
     ensure!(script.ran(SCHEDULED, "forbidden") == 0, "I1: a client has followed policies of which one was kept back");
     Ok(())
+}
+
+/// All orchestrators but one are lost for a while, whether that leads or not.
+fn survive(stage: &mut Stage<'_, Script>, survivor: Node) -> anyhow::Result<()> {
+    let lost: Vec<Node> = nodes(0..ORCHESTRATORS).into_iter().filter(|node| *node != survivor).collect();
+    lost.iter().for_each(|node| stage.world.strike(Fault::PowerLoss(*node)));
+    stage.wait("word of the last orchestrator", |script| script.alone.is_some_and(|is_over| !is_over))?;
+    lost.iter().for_each(|node| stage.world.strike(Fault::Boot(*node)));
+    stage.wait("word that it is not alone", |script| script.alone == Some(true))
 }
 
 fn go_on(stage: &mut Stage<'_, Script>, step: Step) -> anyhow::Result<()> {

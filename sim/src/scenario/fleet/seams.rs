@@ -60,8 +60,15 @@ impl Notifier for Scripted {
         lock(&self.script).sending = is_awaited.then_some(self.node);
         self.clock.sleep(TAKES).await;
         let mut script = lock(&self.script);
-        if script.mute != Some(self.node) {
-            script.heard.extend(notice.alerts.iter().map(|alert| (alert.id(), alert.over.is_some())));
+        let is_mute = script.mute == Some(self.node);
+        for alert in notice.alerts.iter().filter(|_| !is_mute) {
+            match alert.condition.client {
+                Some(_) => script.heard.push((alert.id(), alert.over.is_some())),
+                None if alert.condition.concern.kind == "orchestrator_down" => {
+                    script.alone = Some(alert.over.is_some())
+                }
+                None => {}
+            }
         }
         script.sending = None;
         Ok(())

@@ -1,13 +1,14 @@
 //! Images that a leader has made up.
 
 use super::{
-    keys::{KITS, decide, ledger, succeed},
+    keys::{KITS, decide, deposit, ledger, succeed},
     *,
 };
 
-/// One whose first client has a snapshot.
+/// One whose first client has a snapshot, and has left its key ring.
 fn at_work() -> Ledger {
     let mut ledger = ledger();
+    decide(&mut ledger, deposit(0, 1, None)).unwrap();
     let lease = grant(&mut ledger, 0, 1);
     decide(&mut ledger, Command::Commit { client: client(0), commit: commit_of(&lease, true) }).unwrap();
     ledger
@@ -24,7 +25,7 @@ fn snapshots(ledger: &mut Ledger) -> &mut BTreeMap<u64, SnapshotRecord> {
 #[test]
 fn whatever_would_hide_that_a_client_is_late_contradicts_what_was_decided() {
     type Forgery = fn(&mut Ledger);
-    let forgeries: [(Forgery, &str); 10] = [
+    let forgeries: [(Forgery, &str); 15] = [
         (|it| _ = it.clients.remove(&client(0)), "the client \"client 0\" is gone"),
         (|it| it.later = Later::default(), "level"),
         (|it| it.incarnation += 1, "begun again"),
@@ -32,7 +33,18 @@ fn whatever_would_hide_that_a_client_is_late_contradicts_what_was_decided() {
         (|it| victim(it).enrollment.at.0 += 1, "joined otherwise"),
         (|it| snapshots(it).clear(), "other snapshots"),
         (|it| snapshots(it).values_mut().for_each(|snapshot| snapshot.at.0 += 1), "other snapshots"),
-        (|it| victim(it).enrollment.keys = keys(7), "keys"),
+        (|it| snapshots(it).values_mut().for_each(|it| it.adopted.push(it.commit.lease)), "other snapshots"),
+        (|it| victim(it).tenures.clear(), "key rings"),
+        (|it| victim(it).tenures[0].ring = None, "key rings"),
+        (|it| victim(it).enrollment.keys.commit = key(7), "keys"),
+        (|it| victim(it).enrollment.keys.tls = key(7), "keys"),
+        (
+            |it| {
+                let first = victim(it).tenures[0].clone();
+                victim(it).tenures.push(Tenure { keys: keys(7), ..first });
+            },
+            "keys",
+        ),
         (|it| victim(it).enrollment.kit = KITS[1].keys(), "keys"),
         (
             |it| {
@@ -48,6 +60,39 @@ fn whatever_would_hide_that_a_client_is_late_contradicts_what_was_decided() {
         let found = forged.contradictions(&at_work());
         assert!(matches!(&found[..], [one] if one.contains(told)), "{told}: {found:?}");
     }
+}
+
+#[test]
+fn an_image_cannot_have_a_snapshot_once_more_elsewhere_or_date_all_by_its_readings() {
+    let mut forged = at_work();
+    let copy = victim(&mut forged).chains[&repository(1)].clone();
+    victim(&mut forged).chains.insert(repository(2), copy);
+    let mut read = empty();
+    forged.parts().try_for_each(|(key, part)| read.put_part(&key, &part)).unwrap_err();
+
+    forged.time.follow(Some(UnixMillis(1000)));
+    forged.time.take_reading(UnixMillis(0), UnixMillis(1000));
+    assert_eq!(forged.corrected(UnixMillis(1)), UnixMillis(1));
+}
+
+#[test]
+fn an_image_has_no_client_under_anothers_id() {
+    let mut forged = at_work();
+    victim(&mut forged).enrollment.client = ClientId([u8::MAX; 16]);
+    let mut read = empty();
+    forged.parts().try_for_each(|(key, part)| read.put_part(&key, &part)).unwrap_err();
+}
+
+#[test]
+fn nothing_but_a_signed_index_becomes_a_record_by_standing_in_the_ledger() {
+    let mut records = crate::RecordSet::new(cluster(), key(ROOT));
+    records.insert(keyset(1));
+    let is_index = |record: &protocol::record::Record| matches!(record.payload(), Payload::Policies(_));
+    let index = policy_records(1, &Default::default()).into_iter().find(is_index).unwrap().signed().clone();
+    let mut unsigned = index.clone();
+    unsigned.head.signature = keyset(1).signed().head.signature;
+    let told = [index, unsigned, revocation(ADMINS[0], 0).signed().clone()];
+    assert_eq!(told.map(|signed| records.decided_index(signed).is_some()), [true, false, false]);
 }
 
 #[test]

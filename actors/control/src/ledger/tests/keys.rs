@@ -27,7 +27,6 @@ pub(super) fn ledger() -> Ledger {
 pub(super) fn decide(ledger: &mut Ledger, command: Command) -> Outcome {
     let (before, mut stored) = (ledger.clone(), Stored::new(ledger));
     let outcome = apply(ledger, 1, command);
-    assert_eq!(ledger.contradictions(&before), [""; 0]);
     stored.follow(Some(&before), ledger);
     assert!(stored.read() == *ledger);
     outcome
@@ -44,7 +43,7 @@ fn ring(authority: Signed, content: u8) -> SealedRing {
 }
 
 /// Client 0 leaves a ring, signed with the commit key of machine `by`, with a box of this content for an escrow key.
-fn deposit(by: u8, content: u8, escrow: Option<u8>) -> Command {
+pub(super) fn deposit(by: u8, content: u8, escrow: Option<u8>) -> Command {
     let escrow = escrow.map(|key| EscrowKey(SealingKey([key; 32])));
     let sealed =
         |key: EscrowKey| SealedBox { algorithm: 1, to: key.0, encapsulated: Vec::new(), ciphertext: vec![content] };
@@ -60,6 +59,13 @@ pub(super) fn succeed(by: &Kit, last: u64, keys: ClientKeys, kit: &Kit) -> Comma
     let ring = ring(by.authorize_next(&last, keys.commit, kit), 9);
     let succession = Succession { cluster: cluster(), client: client(0), keys, ring, more: Default::default() };
     Command::Succeed { succession: by.sign(sign::SUCCESSION, &succession) }
+}
+
+/// The same for a new kit, to which the first has not handed over.
+fn unhanded() -> Command {
+    let Command::Succeed { succession } = succeed(&KITS[1], 1, keys(7), &KITS[1]) else { unreachable!() };
+    let succession: Succession = codec::decode("succession", &succession.body).unwrap();
+    Command::Succeed { succession: KITS[0].sign(sign::SUCCESSION, &succession) }
 }
 
 fn offer(by: u8, number: u64, guest: PublicKey, expires: Option<u64>) -> Command {
@@ -120,6 +126,7 @@ fn nothing_else_takes_a_clients_place() {
     let mut ledger = ledger();
     for (command, refused) in [
         (succeed(&KITS[1], 1, keys(7), &KITS[1]), Code::Denied),
+        (unhanded(), Code::Denied),
         (succeed(&KITS[0], 2, keys(7), &KITS[0]), Code::Superseded),
         (succeed(&KITS[0], 1, keys(1), &KITS[0]), Code::Denied),
         (succeed(&KITS[0], 1, ClientKeys { tls: key(ADMINS[0]), ..keys(7) }, &KITS[0]), Code::Denied),

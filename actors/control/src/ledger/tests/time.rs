@@ -21,10 +21,7 @@ const NOW: u64 = limits::CLOCK_MS_MIN + YEARS / 20;
 
 fn set_time(ledger: &mut Ledger, clock: u64, signed_at: u64) -> Outcome {
     let check = TimeCheck { cluster: cluster(), now: UnixMillis(signed_at), more: Default::default() };
-    let before = ledger.clone();
-    let outcome = apply(ledger, clock, Command::SetTime { check: check.sign(&signer(ROOT)) });
-    assert_eq!(ledger.contradictions(&before), [""; 0]);
-    outcome
+    apply(ledger, clock, Command::SetTime { check: check.sign(&signer(ROOT)) })
 }
 
 fn join(ledger: &mut Ledger, at: u64, number: u8, expires: u64) -> Outcome {

@@ -8,7 +8,10 @@ use std::{collections::BTreeMap, time::Duration};
 use control::{
     alerts::Reminders,
     commits::check::{self, ReadCommit},
-    health::concerns,
+    health::{
+        concerns,
+        sighting::{Read, Sighting},
+    },
 };
 use env::store::StoreError;
 use probe::Plant;
@@ -29,8 +32,8 @@ const REST_FACTOR: u32 = 200;
 /// How long one look reads commits: the rest have their turn in the next.
 const READING: Duration = Duration::from_secs(5);
 
-/// How long it may be cut off, before it says so.
-const CUT_OFF: Duration = Duration::from_secs(3600);
+/// How long it may be cut off, before it says so: nobody backs up if all others are lost.
+const CUT_OFF: Duration = Duration::from_secs(600);
 
 /// What it remembers, until it is restarted.
 #[derive(Default)]
@@ -39,8 +42,7 @@ pub struct State {
     of_itself: Reminders,
     forgery: Reminders,
     next_look: Duration,
-    /// When a client's newest commit is read next, and whether the last one read was not the client's.
-    commits: BTreeMap<ClientId, (Duration, bool)>,
+    sightings: BTreeMap<ClientId, Sighting>,
 }
 
 impl Watch {
@@ -56,10 +58,10 @@ impl Watch {
         let text = "This orchestrator has no word of a majority, and cannot tell whether machines are backed up.";
         let cut_off = self.of_itself(concerns::of_cluster("orchestrator_down", Severity::Critical, text));
         let cut_off = cut_off.filter(|_| time.is_none()).map(|condition| (condition, CUT_OFF));
-        state.of_itself.note(cut_off.into_iter().collect(), rank, (began, context.now()));
+        state.of_itself.note(cut_off.into_iter().collect(), 0, (began, context.now()));
         self.send_reminders(&mut state.of_itself).await;
         if let Some(time) = time {
-            let (holding, took) = self.critical(&mut state.commits, time).await;
+            let (holding, took) = self.critical(&mut state.sightings, time).await;
             state.of_clients.note(holding, rank, (began, time));
             state.of_clients.name_as(&context.log.ledger().read());
             self.send_reminders(&mut state.of_clients).await;
@@ -79,26 +81,33 @@ impl Watch {
     /// What is critical about clients, each with its wait; and how long it took to judge them.
     async fn critical(
         &mut self,
-        commits: &mut BTreeMap<ClientId, (Duration, bool)>,
+        sightings: &mut BTreeMap<ClientId, Sighting>,
         time: UnixMillis,
     ) -> (Vec<(Condition, Duration)>, Duration) {
         let (clock, mut holding, mut unread) = (self.context.env.clock.clone(), Vec::new(), Vec::new());
         let began = clock.monotonic();
         self.each_client(time, |records, case, health| {
             let (client, wait) = (case.enrollment.client, Reminders::wait(health.overdue_secs));
-            let (due, is_unfounded) = *commits.entry(client).or_insert((began + wait, false));
-            unread.extend((due <= began && health.newest.is_some()).then_some((client, wait)));
+            let overdue = health.overdue_secs.map(Duration::from_secs);
+            let sighting = sightings.entry(client).or_insert(Sighting::new(began));
+            unread.extend(sighting.is_due(case.newest, overdue, wait, began).then_some(client));
             let is_postdated = health.newest.unwrap_or(case.joined).since(time) > limits::CLOCKS_APART_MS_MAX;
+            // What the storage is known to have lost is told as that.
+            let is_unfounded = sighting.is_unfounded() && !health.concerns.iter().any(|it| it.kind == "damaged");
             let critical = health.concerns.into_iter().filter(|concern| concern.severity == Severity::Critical);
-            let all =
-                critical.chain((is_unfounded && health.newest.is_some() || is_postdated).then(concerns::unfounded));
-            holding.extend(all.map(|concern| (case.condition(records, concern), wait)));
+            let own = [
+                (is_unfounded || is_postdated).then(concerns::unfounded),
+                overdue.filter(|_| sighting.is_late(overdue)).map(concerns::unseen),
+            ];
+            holding.extend(critical.chain(own.into_iter().flatten()).map(|it| (case.condition(records, it), wait)));
         })
         .await;
         let judged = clock.monotonic();
-        for (client, wait) in unread.into_iter().take_while(|_| clock.monotonic() < judged + READING) {
-            let known = commits.entry(client).or_default();
-            *known = (began + wait, self.is_unfounded(&client).await.unwrap_or(known.1));
+        // Those first that have waited longest: one whose storage hangs keeps nobody from his turn for ever.
+        unread.sort_by_key(|client| sightings.get(client).map(Sighting::tried));
+        for client in unread.into_iter().take_while(|_| clock.monotonic() < judged + READING) {
+            let read = self.read_newest(&client).await;
+            sightings.entry(client).and_modify(|sighting| sighting.note(read, began));
         }
         (holding, judged - began)
     }
@@ -133,22 +142,25 @@ impl Watch {
         }
     }
 
-    /// Whether the storage lacks the commit that the ledger has as a client's newest. None if it does not say.
-    async fn is_unfounded(&self, client: &ClientId) -> Option<bool> {
+    /// Reads the commit that the ledger has as a client's newest. None if the storage does not answer.
+    async fn read_newest(&self, client: &ClientId) -> Option<Read> {
         let (snapshot, keys) = {
             let ledger = self.context.log.ledger().read();
-            (ledger.snapshot_newest(client)?.clone(), ledger.commit_keys(client))
+            let Some(snapshot) = ledger.snapshot_newest(client) else { return Some(Read::Nothing) };
+            (snapshot.clone(), ledger.commit_keys(client))
         };
+        let (genuine, unfounded) = (Read::Genuine(snapshot.commit.lease), Read::Unfounded(snapshot.commit.lease));
         if self.context.records.set().read().storage(&snapshot.repository).is_none() {
-            return Some(true);
+            return Some(unfounded);
         }
         let store = self.context.secrets.store(&snapshot.repository).ok()?;
         let path = Place::Snapshot(*client).object(snapshot.commit.object).to_string();
         let bytes = match tokio::time::timeout(PATIENCE, store.get(&path, limits::COMMIT_BYTES_MAX)).await.ok()? {
-            Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => return Some(true),
+            Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => return Some(unfounded),
             bytes => bytes.ok()?,
         };
         let expected = check::Expected { client, repository: &snapshot.repository, claimed: &snapshot.commit };
-        Some(ReadCommit::of(&bytes, &keys).and_then(|read| check::agree(expected, &read)).is_err())
+        let agrees = ReadCommit::of(&bytes, &keys).and_then(|read| check::agree(expected, &read));
+        Some(if agrees.is_ok() { genuine } else { unfounded })
     }
 }
