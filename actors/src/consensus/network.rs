@@ -276,6 +276,16 @@ fn last_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
+/// Whether entries follow each other, and what is decided lies where its term says. openraft believes both, and ends if it
+/// is not so: a leader could stop all its voters, who are to tell of it.
+fn is_in_order(request: &AppendEntriesRequest<TypeConfig>) -> bool {
+    let first = request.prev_log_id.map_or(0, |last| last.index.saturating_add(1));
+    let follow = request.entries.iter().zip(first..=u64::MAX).all(|(entry, index)| entry.log_id.index == index);
+    let beyond =
+        request.leader_commit.zip(last_of(request)).is_some_and(|(it, last)| it < last && it.index > last.index);
+    follow && !beyond
+}
+
 /// Takes a message of replication from another voter, at node `from`, and makes the answer.
 pub async fn take(raft: &Raft, network: &Network, from: NodeId, message: &[u8]) -> Result<Vec<u8>, Failure> {
     let (level, message) = message.split_first().ok_or_else(too_short)?;
@@ -284,10 +294,8 @@ pub async fn take(raft: &Raft, network: &Network, from: NodeId, message: &[u8]) 
     let message = codec::decode("replication message", message)?;
     if let Message::Append(request) = &message {
         network.mark.check_entries(&request.entries)?;
-        // openraft believes that, and ends at the gap: a leader could have its voters forget what they have seen of it.
-        let first = request.prev_log_id.map_or(0, |last| last.index.saturating_add(1));
-        if !request.entries.iter().zip(first..=u64::MAX).all(|(entry, index)| entry.log_id.index == index) {
-            return Err(Failure::invalid("these entries of the log do not follow each other"));
+        if !is_in_order(request) {
+            return Err(Failure::invalid("these entries, and what is said to be decided, are of no one log"));
         }
     }
     network.memory.meet(&network.peers, from).await?;
@@ -333,4 +341,29 @@ fn split_time(bytes: &[u8]) -> Result<(UnixMillis, &[u8]), Failure> {
 
 fn too_short() -> Failure {
     Failure::invalid("a message of replication is cut short")
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::{CommittedLeaderId, EntryPayload};
+
+    use super::*;
+    use crate::consensus::types::RaftEntry;
+
+    #[test]
+    fn what_no_log_can_have_is_refused() {
+        let id = |(term, index)| LogId::new(CommittedLeaderId::new(term, 1), index);
+        let taken = |indexes: &[u64], decided| {
+            let entry = |index: &u64| RaftEntry { log_id: id((2, *index)), payload: EntryPayload::Blank };
+            let (vote, entries) = (Vote::new_committed(2, 1), indexes.iter().map(entry).collect());
+            is_in_order(&AppendEntriesRequest {
+                vote,
+                prev_log_id: Some(id((1, 5))),
+                entries,
+                leader_commit: Some(id(decided)),
+            })
+        };
+        assert!(taken(&[6, 7], (1, 5)) && taken(&[6], (2, 900)) && taken(&[], (1, 900)));
+        assert!(!taken(&[7], (1, 5)) && !taken(&[6, 8], (1, 5)) && !taken(&[6], (1, 900)));
+    }
 }

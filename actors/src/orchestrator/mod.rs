@@ -150,6 +150,7 @@ struct State {
     connections: Connections,
     client_bytes: Arc<Meter>,
     acts: Acts,
+    seen: jobs::alerts::Seen,
     membership: Option<wire::Adopt>,
     /// The log that is open, or being opened: it is stopped before the actors.
     log: Option<Log>,
@@ -185,6 +186,7 @@ impl Actor for Orchestrator {
             connections: Connections::default(),
             client_bytes,
             acts: Acts::default(),
+            seen: Default::default(),
             log: None,
             removed: false,
             unfit: false,

@@ -146,7 +146,7 @@ impl State {
         jobs::address::start(context.clone(), &supervisor)
             .await
             .map_err(|error| Failure::internal(format!("cannot start the telling of the address: {error}")))?;
-        jobs::alerts::start(context.clone(), &supervisor)
+        jobs::alerts::start(context.clone(), self.seen.clone(), &supervisor)
             .await
             .map_err(|error| Failure::internal(format!("cannot start the alerts: {error}")))?;
         if let Some(keyset) = founding {

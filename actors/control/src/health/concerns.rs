@@ -28,9 +28,12 @@ pub fn unfounded() -> Concern {
 
 /// No new commit was seen for so long, though the ledger may say otherwise.
 pub fn unseen(overdue: Duration) -> Concern {
-    let text = format!("An orchestrator has seen no new snapshot of it in the storage for {}.", duration_text(overdue));
-    let advice =
-        "Look at `nuthatch schedule status` on the machine. If `client list` calls it good, an orchestrator lies.";
+    let text = format!(
+        "An orchestrator has looked in vain for a new snapshot of it in the storage for {}.",
+        duration_text(overdue)
+    );
+    let advice = "Look at `nuthatch schedule status` on the machine. If `client list` calls it good, and `cluster status` the \
+                  storage, an orchestrator lies.";
     concern("late", Severity::Critical, text, advice.into())
 }
 

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The kinds of concerns about clients, and then those about the cluster.
-pub const KINDS: [&str; 18] = [
+pub const KINDS: [&str; 19] = [
     "late",
     "damaged",
     "unfounded",
@@ -36,6 +36,7 @@ pub const KINDS: [&str; 18] = [
     "outdated",
     "unscheduled",
     "file_errors",
+    "empty",
     "check_failed",
     "upgrade_failed",
     "no_kit",
@@ -294,6 +295,11 @@ impl Case<'_> {
                     let is_overdue = limit.is_some_and(|limit| limit < self.now);
                     let severity = if is_overdue { Severity::Critical } else { Severity::Warning };
                     add("failing", severity, format!("Its last backup failed: {why}."), advice)
+                }
+                None if run.files == 0 => {
+                    let advice =
+                        "Is its disk mounted? Else `nuthatch policy test CLIENT PATH` says why a file is left out.";
+                    add("empty", Severity::Warning, "Its last backup has not one file.".into(), advice);
                 }
                 None if run.problems > 0 && self.terms.values.file_errors != FileErrors::Ignore => {
                     let text =

@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use protocol::ids::LeaseId;
 
+/// After a read that got no answer.
+const RETRY: Duration = Duration::from_secs(600);
+
 /// What came of reading the commit that the ledger has as a client's newest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Read {
@@ -30,48 +33,48 @@ impl Read {
 /// Of one client.
 #[derive(Debug, Clone, Copy)]
 pub struct Sighting {
-    /// The last read, and when that was.
-    last: (Read, Duration),
+    /// The last read that the storage has answered.
+    last: Read,
+    /// When one was last tried, and whether it was answered.
+    tried: (Duration, bool),
     /// The latest lease of a genuine commit, and when that was first seen.
     latest: (Option<LeaseId>, Duration),
-    tried: Duration,
 }
 
 impl Sighting {
     /// Nothing is known before this moment.
     pub fn new(now: Duration) -> Self {
-        Self { last: (Read::Nothing, now), latest: (None, now), tried: now }
+        Self { last: Read::Nothing, tried: (now, true), latest: (None, now) }
     }
 
-    /// Whether to read the newest commit, which the ledger has under this lease: after a `wait`, and at once if it may end
-    /// a concern.
-    pub fn is_due(&self, newest: Option<LeaseId>, overdue: Option<Duration>, wait: Duration, now: Duration) -> bool {
-        self.tried + wait <= now || newest != self.last.0.lease() && (self.is_unfounded() || self.is_late(overdue))
-    }
-
-    /// When it was last tried to read.
-    pub fn tried(&self) -> Duration {
-        self.tried
+    /// From when on to read the newest commit, which the ledger has under this lease: after a `wait`, sooner if the
+    /// storage has not answered, and before all others if it may end a concern.
+    pub fn due(&self, newest: Option<LeaseId>, overdue: Option<Duration>, wait: Duration) -> Duration {
+        let may_end = newest != self.last.lease() && (self.is_unfounded() || self.is_late(overdue));
+        match self.tried {
+            (at, false) => at + wait.min(RETRY),
+            _ if may_end => Duration::ZERO,
+            (at, true) => at + wait,
+        }
     }
 
     /// Notes a read; none, if the storage has not answered.
     pub fn note(&mut self, read: Option<Read>, now: Duration) {
-        self.tried = now;
-        let Some(read) = read else { return };
-        self.last = (read, now);
-        if matches!(read, Read::Genuine(lease) if Some(lease) > self.latest.0) {
-            self.latest = (read.lease(), now);
+        (self.last, self.tried) = (read.unwrap_or(self.last), (now, read.is_some()));
+        if matches!(self.last, Read::Genuine(lease) if Some(lease) > self.latest.0) {
+            self.latest = (self.last.lease(), now);
         }
     }
 
     /// Whether the ledger has a newest snapshot that the storage does not bear out.
     pub fn is_unfounded(&self) -> bool {
-        matches!(self.last.0, Read::Unfounded(_))
+        matches!(self.last, Read::Unfounded(_))
     }
 
-    /// Whether no new commit was seen for longer than so.
+    /// Whether it was tried in vain, for longer than so, to see a new commit. A leader chooses where one is said to lie:
+    /// a storage that does not answer is no excuse.
     pub fn is_late(&self, overdue: Option<Duration>) -> bool {
-        overdue.is_some_and(|overdue| self.last.1.saturating_sub(self.latest.1) > overdue)
+        overdue.is_some_and(|overdue| self.tried.0.saturating_sub(self.latest.1) > overdue)
     }
 }
 
@@ -81,11 +84,15 @@ mod tests {
 
     /// The hours of a week in which a client is late that may be 36 hours old, if this is read of it in each.
     fn late_hours(read: impl Fn(u64) -> Read) -> Vec<u64> {
+        late_hours_if(|_| true, read)
+    }
+
+    fn late_hours_if(answers: impl Fn(u64) -> bool, read: impl Fn(u64) -> Read) -> Vec<u64> {
         let hours = |hours: u64| Duration::from_secs(hours * 3600);
         let (mut sighting, overdue) = (Sighting::new(hours(0)), Some(hours(36)));
         let mut look = |hour: u64| {
-            if sighting.is_due(read(hour).lease(), overdue, hours(18), hours(hour)) {
-                sighting.note(Some(read(hour)), hours(hour));
+            if sighting.due(read(hour).lease(), overdue, hours(18)) <= hours(hour) {
+                sighting.note(answers(hour).then(|| read(hour)), hours(hour));
             }
             sighting.is_late(overdue)
         };
@@ -106,5 +113,8 @@ mod tests {
         assert_eq!(late_hours(|hour| Read::Unfounded(lease(hour))), from(37), "made up");
         let returns = late_hours(|hour| Read::Genuine(lease(if hour < 100 { 1 } else { hour })));
         assert_eq!(returns, (72..100).collect::<Vec<_>>());
+        let daily = |hour| Read::Genuine(lease(hour / 24));
+        assert_eq!(late_hours_if(|hour| hour % 18 != 0, daily), [], "a storage that fails now and then");
+        assert_eq!(late_hours_if(|_| false, daily), from(37), "and one that never answers");
     }
 }

@@ -58,7 +58,7 @@ impl World {
 
 fn ran(hour: u64, failed: Option<Cause>, problems: u64) -> ClientReport {
     ClientReport {
-        backup: Some(Run { at: UnixMillis(hour * HOUR), failed, problems, ..Run::default() }),
+        backup: Some(Run { at: UnixMillis(hour * HOUR), failed, problems, files: 1, ..Run::default() }),
         ..ClientReport::default()
     }
 }
@@ -107,6 +107,8 @@ fn a_success_is_never_called_a_failure() {
     assert_eq!(world.kinds(3), "", "it tells of the same run again");
     world.tell(4, ran(4, None, 3));
     assert_eq!(world.kinds(4), "file_errors");
+    world.tell(5, ClientReport { backup: Some(Run::default()), ..ClientReport::default() });
+    assert_eq!(world.kinds(5), "empty", "as if a pattern leaves out everything");
 }
 
 #[test]

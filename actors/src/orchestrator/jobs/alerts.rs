@@ -5,7 +5,7 @@
 
 mod reminders;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control::{
     RecordSet, alerts,
@@ -24,6 +24,7 @@ use protocol::{
     wire::Health,
 };
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
+use tokio::sync::Mutex;
 
 use crate::{orchestrator::context::Context, tasks::Tasks};
 
@@ -43,9 +44,13 @@ const TAGS_MAX: usize = 16;
 /// Alerts in one message: a fleet that fails as one is a few messages.
 const NOTICE_MAX: usize = 1000;
 
+/// What this node has seen of clients, and told. It outlives the job: a leader that can make that fail begins no wait anew.
+#[derive(Clone, Default)]
+pub struct Seen(Arc<Mutex<reminders::State>>);
+
 /// Starts it.
-pub async fn start(context: Context, supervisor: &ActorCell) -> Result<(), ractor::SpawnErr> {
-    Actor::spawn_linked(None, Alerts, context, supervisor.clone()).await.map(|_| ())
+pub async fn start(context: Context, seen: Seen, supervisor: &ActorCell) -> Result<(), ractor::SpawnErr> {
+    Actor::spawn_linked(None, Alerts, (context, seen), supervisor.clone()).await.map(|_| ())
 }
 
 struct Alerts;
@@ -53,17 +58,24 @@ struct Alerts;
 impl Actor for Alerts {
     type Msg = ();
     type State = Tasks;
-    type Arguments = Context;
+    type Arguments = (Context, Seen);
 
-    async fn pre_start(&self, myself: ActorRef<()>, context: Context) -> Result<Tasks, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        myself: ActorRef<()>,
+        (context, seen): Self::Arguments,
+    ) -> Result<Tasks, ActorProcessingErr> {
         let (tasks, ended) = (Tasks::new(), Ended(myself));
         tasks.spawn(async move {
             let _ended = ended;
-            let (judge, gone, rests, reminders) = Default::default();
-            let mut watch = Watch { context, judge, gone, rests, reminders };
+            let (judge, gone, rests) = Default::default();
+            let mut watch = Watch { context, judge, gone, rests };
+            let mut seen = seen.0.lock().await;
             loop {
-                let rest =
-                    watch.round().await.inspect_err(|failure| tracing::warn!(%failure, "alerts are not up to date"));
+                let rest = watch
+                    .round(&mut seen)
+                    .await
+                    .inspect_err(|failure| tracing::warn!(%failure, "alerts are not up to date"));
                 watch.context.env.clock.sleep(rest.unwrap_or_default().max(INTERVAL)).await;
             }
         });
@@ -96,7 +108,6 @@ struct Watch {
     gone: BTreeMap<NodeId, Duration>,
     /// Until when a target is left alone, and for how long after its next failure.
     rests: BTreeMap<String, (Duration, Duration)>,
-    reminders: reminders::State,
 }
 
 /// A client that was judged.
@@ -124,7 +135,7 @@ fn unowned(about: String, concern: Concern) -> Condition {
 
 impl Watch {
     /// How long to rest after it.
-    async fn round(&mut self) -> Result<Duration, Failure> {
+    async fn round(&mut self, seen: &mut reminders::State) -> Result<Duration, Failure> {
         let context = self.context.clone();
         let (began, alive) = (context.env.clock.monotonic(), context.gossip.alive());
         let gone = context.peers.others().into_iter().map(|node| node.id()).filter(|node| !alive.contains(node));
@@ -135,12 +146,12 @@ impl Watch {
             has_any && ledger.level() >= levels::FLEET && !ledger.is_importing() && !context.is_rebuilt_later(&ledger)
         };
         // Whatever the ledger says: that is what is in question.
-        self.tell_of_forgery().await;
+        self.tell_of_forgery(seen).await;
         // Who led when all others were lost believes that it still does.
         if !is_wanted || !context.log.leads() || context.log.sync().await.is_err() {
             context.unreached.write(Vec::clear);
             if is_wanted {
-                self.remind().await;
+                self.remind(seen).await;
             }
             return Ok(Duration::ZERO);
         }
@@ -170,7 +181,7 @@ impl Watch {
         let took = context.env.clock.monotonic() - began;
         self.decide(&changes).await?;
         self.deliver().await;
-        self.end_own_reminder().await;
+        self.end_own_reminder(seen).await;
         Ok(took * REST_FACTOR)
     }
 

@@ -14,6 +14,7 @@ use control::{
     },
 };
 use env::store::StoreError;
+use futures_util::future::join_all;
 use probe::Plant;
 use protocol::{
     codec,
@@ -31,11 +32,11 @@ const INTERVAL: Duration = Duration::from_secs(20);
 const REST_FACTOR: u32 = 200;
 /// How long one look reads commits: the rest have their turn in the next.
 const READING: Duration = Duration::from_secs(5);
-
+const READS_AT_ONCE: usize = 16;
 /// How long it may be cut off, before it says so: nobody backs up if all others are lost.
 const CUT_OFF: Duration = Duration::from_secs(600);
 
-/// What it remembers, until it is restarted.
+/// What it remembers, until its process ends.
 #[derive(Default)]
 pub struct State {
     of_clients: Reminders,
@@ -47,12 +48,11 @@ pub struct State {
 
 impl Watch {
     /// Takes a look, if it is time for one.
-    pub(super) async fn remind(&mut self) {
+    pub(super) async fn remind(&mut self, state: &mut State) {
         let (context, began) = (self.context.clone(), self.context.env.clock.monotonic());
-        if began < self.reminders.next_look || probe::planted(Plant::LeaderBelieved) {
+        if began < state.next_look || probe::planted(Plant::LeaderBelieved) {
             return;
         }
-        let mut state = std::mem::take(&mut self.reminders);
         let rank = context.peers.others().iter().filter(|node| node.id() < context.me).count();
         let (time, mut rest) = (context.log.sync().await.ok().and(context.log.time()), INTERVAL);
         let text = "This orchestrator has no word of a majority, and cannot tell whether machines are backed up.";
@@ -67,15 +67,13 @@ impl Watch {
             self.send_reminders(&mut state.of_clients).await;
             rest = rest.max(took * REST_FACTOR);
         }
-        self.reminders = State { next_look: context.env.clock.monotonic() + rest, ..state };
+        state.next_look = context.env.clock.monotonic() + rest;
     }
 
     /// Who leads is not cut off.
-    pub(super) async fn end_own_reminder(&mut self) {
-        let mut of_itself = std::mem::take(&mut self.reminders.of_itself);
-        of_itself.note(Vec::new(), 0, (self.context.env.clock.monotonic(), self.context.now()));
-        self.send_reminders(&mut of_itself).await;
-        self.reminders.of_itself = of_itself;
+    pub(super) async fn end_own_reminder(&self, state: &mut State) {
+        state.of_itself.note(Vec::new(), 0, (self.context.env.clock.monotonic(), self.context.now()));
+        self.send_reminders(&mut state.of_itself).await;
     }
 
     /// What is critical about clients, each with its wait; and how long it took to judge them.
@@ -85,40 +83,50 @@ impl Watch {
         time: UnixMillis,
     ) -> (Vec<(Condition, Duration)>, Duration) {
         let (clock, mut holding, mut unread) = (self.context.env.clock.clone(), Vec::new(), Vec::new());
-        let began = clock.monotonic();
+        let (began, mut unfounded, mut unseen) = (clock.monotonic(), Vec::new(), Vec::new());
         self.each_client(time, |records, case, health| {
             let (client, wait) = (case.enrollment.client, Reminders::wait(health.overdue_secs));
             let overdue = health.overdue_secs.map(Duration::from_secs);
+            let waiting = |concern| (case.condition(records, concern), wait);
             let sighting = sightings.entry(client).or_insert(Sighting::new(began));
-            unread.extend(sighting.is_due(case.newest, overdue, wait, began).then_some(client));
-            let is_postdated = health.newest.unwrap_or(case.joined).since(time) > limits::CLOCKS_APART_MS_MAX;
+            let due = sighting.due(case.newest, overdue, wait);
+            unread.extend((due <= began).then_some((due, client)));
             // What the storage is known to have lost is told as that.
-            let is_unfounded = sighting.is_unfounded() && !health.concerns.iter().any(|it| it.kind == "damaged");
+            if sighting.is_unfounded() && !health.concerns.iter().any(|concern| concern.kind == "damaged") {
+                unfounded.push((client, waiting(concerns::unfounded())));
+            }
+            if let Some(limit) = overdue.filter(|_| sighting.is_late(overdue)) {
+                unseen.push((client, overdue, waiting(concerns::unseen(limit))));
+            }
+            let is_postdated = health.newest.unwrap_or(case.joined).since(time) > limits::CLOCKS_APART_MS_MAX;
             let critical = health.concerns.into_iter().filter(|concern| concern.severity == Severity::Critical);
-            let own = [
-                (is_unfounded || is_postdated).then(concerns::unfounded),
-                overdue.filter(|_| sighting.is_late(overdue)).map(concerns::unseen),
-            ];
-            holding.extend(critical.chain(own.into_iter().flatten()).map(|it| (case.condition(records, it), wait)));
+            holding.extend(critical.chain(is_postdated.then(concerns::unfounded)).map(waiting));
         })
         .await;
         let judged = clock.monotonic();
-        // Those first that have waited longest: one whose storage hangs keeps nobody from his turn for ever.
-        unread.sort_by_key(|client| sightings.get(client).map(Sighting::tried));
-        for client in unread.into_iter().take_while(|_| clock.monotonic() < judged + READING) {
-            let read = self.read_newest(&client).await;
-            sightings.entry(client).and_modify(|sighting| sighting.note(read, began));
+        unread.sort_unstable();
+        for some in unread.chunks(READS_AT_ONCE).take_while(|_| clock.monotonic() < judged + READING) {
+            let reads = join_all(some.iter().map(|(_, client)| self.read_newest(client))).await;
+            for ((_, client), read) in some.iter().zip(reads) {
+                sightings.entry(*client).and_modify(|sighting| sighting.note(read, began));
+            }
         }
+        // As far as what was read just now has not ended it.
+        holding.extend(unfounded.into_iter().filter(|(client, _)| sightings[client].is_unfounded()).map(|it| it.1));
+        holding
+            .extend(unseen.into_iter().filter(|(client, limit, _)| sightings[client].is_late(*limit)).map(|it| it.2));
         (holding, judged - began)
     }
 
     /// Tells, once and at once, that this node was handed a ledger which its leader has made up.
-    pub(super) async fn tell_of_forgery(&mut self) {
+    pub(super) async fn tell_of_forgery(&self, state: &mut State) {
         let Some(condition) = self.context.forgery().and_then(|concern| self.of_itself(concern)) else { return };
-        let mut forgery = std::mem::take(&mut self.reminders.forgery);
-        forgery.note(vec![(condition, Duration::ZERO)], 0, (self.context.env.clock.monotonic(), self.context.now()));
-        self.send_reminders(&mut forgery).await;
-        self.reminders.forgery = forgery;
+        state.forgery.note(
+            vec![(condition, Duration::ZERO)],
+            0,
+            (self.context.env.clock.monotonic(), self.context.now()),
+        );
+        self.send_reminders(&mut state.forgery).await;
     }
 
     /// None for a node that is no orchestrator any more.
