@@ -31,6 +31,12 @@ groups:
         annotations:
           summary: An orchestrator does not answer
           description: "`nuthatch cluster status` says which."
+      - alert: NuthatchLedgerForged
+        expr: nuthatch_orchestrator_ledger_forged > 0
+        labels: { severity: critical }
+        annotations:
+          summary: An orchestrator was handed a ledger that its leader has made up
+          description: "`nuthatch cluster status` says by which, and what to do."
       - alert: NuthatchLedgerNotBackedUp
         expr: time() - max(nuthatch_ledger_backup_timestamp_seconds) > 26 * 3600
         labels: { severity: warning }

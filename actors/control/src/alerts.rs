@@ -114,6 +114,16 @@ struct Reminder {
     due: Duration,
 }
 
+impl Reminder {
+    /// The end of what the log has never heard of, nobody else tells.
+    fn end(&mut self, time: UnixMillis) {
+        let alert = &mut self.alert;
+        if alert.over.is_none() && alert.entry == 0 && !alert.told.is_empty() {
+            (alert.over, alert.told) = (Some(time), Vec::new());
+        }
+    }
+}
+
 impl Reminders {
     /// Between two reminders of a client whose newest snapshot may be so old.
     pub fn wait(overdue_secs: Option<u64>) -> Duration {
@@ -136,15 +146,18 @@ impl Reminders {
             };
             self.0.entry(key).or_insert(reminder);
         }
-        for (key, Reminder { mut alert, due }) in before {
-            // The end of what the log has never heard of, nobody else tells.
-            if alert.over.is_none() && alert.entry == 0 && !alert.told.is_empty() {
-                (alert.over, alert.told) = (Some(time), Vec::new());
-            }
-            if alert.over.is_some_and(|over| time < over.plus_secs(*WAIT_SECS.end())) {
-                self.0.insert(key, Reminder { alert, due });
+        for (key, mut reminder) in before {
+            reminder.end(time);
+            if reminder.alert.over.is_some_and(|over| time < over.plus_secs(*WAIT_SECS.end())) {
+                self.0.insert(key, reminder);
             }
         }
+    }
+
+    /// For a node that leads now, and tells in the log's name: ends what it has told in its own. Waits go on, or whoever
+    /// can make it lead for a moment would begin them anew.
+    pub fn end_told(&mut self, time: UnixMillis) {
+        self.0.values_mut().for_each(|reminder| reminder.end(time));
     }
 
     /// Gives those that nobody has heard of yet the ids that they have in the log. What they say is not the log's.
@@ -239,6 +252,18 @@ mod tests {
         };
         assert_eq!([0, 2].map(|rank| reminded(rank, |_| true)), [[18], [54]]);
         assert_eq!(reminded(0, |hour| hour != 10 && hour != 50), [29, 50, 69], "and of the end");
+    }
+
+    #[test]
+    fn who_comes_to_lead_ends_what_it_has_told_in_its_own_name_and_no_wait() {
+        let (ops, mut reminders, later) = (target(Matcher::default()), Reminders::default(), Duration::from_secs(9));
+        let waiting = (Condition { client: Some(client(1)), ..late("*") }, later);
+        reminders.note(vec![(late("*"), Duration::ZERO), waiting], 0, (Duration::ZERO, UnixMillis(1)));
+        let told: Vec<Alert> = reminders.owed(&ops, Duration::ZERO).cloned().collect();
+        reminders.told(&ops, &told);
+        reminders.end_told(UnixMillis(2));
+        let owed: BTreeMap<_, _> = reminders.owed(&ops, later).map(|it| (it.condition.client, it.over)).collect();
+        assert_eq!(owed, [(Some(client(0)), Some(UnixMillis(2))), (Some(client(1)), None)].into());
     }
 
     #[test]

@@ -16,6 +16,8 @@ pub fn measure(context: Option<Context>, page: &mut Page) {
     page.gauge("orchestrator_leads", "Whether it leads the log.", &[], Some(context.log.leads().into()));
     page.gauge("orchestrator_applied_index", "How far it has applied the log.", &[], Some(log.applied));
     page.gauge("orchestrator_voters", "Orchestrators that vote.", &[], Some(log.voters.len() as u64));
+    let help = "Whether a leader has handed it a ledger that contradicts what was decided.";
+    page.gauge("orchestrator_ledger_forged", help, &[], Some(context.log.forgery().is_some().into()));
     let alive = context.gossip.alive();
     let alive = log.voters.iter().filter(|voter| **voter == context.me || alive.contains(voter)).count();
     page.gauge("orchestrator_voters_alive", "Those that it hears of, and itself.", &[], Some(alive as u64));

@@ -49,10 +49,10 @@ impl Ledger {
         self.enrollments().filter(|other| other.former.is_some()).filter(was_it)
     }
 
-    /// How many clients there are as which several machines work.
-    pub fn shared_clients(&self) -> u64 {
+    /// The clients as which several machines work.
+    pub fn shared_clients(&self) -> impl Iterator<Item = &ClientId> {
         let now = self.decided();
-        self.clients.values().filter(|client| client.machines.several(now).next().is_some()).count() as u64
+        self.clients.iter().filter(move |(_, client)| client.machines.several(now).next().is_some()).map(|(id, _)| id)
     }
 
     /// Makes a machine a client of its own.

@@ -181,7 +181,7 @@ impl Watch {
         let took = context.env.clock.monotonic() - began;
         self.decide(&changes).await?;
         self.deliver().await;
-        self.end_own_reminder(seen).await;
+        self.end_reminders(seen).await;
         Ok(took * REST_FACTOR)
     }
 

@@ -271,7 +271,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         clients_connected: clients.len() as u64,
         client_bytes_received: context.client_bytes.closed() + clients.iter().sum::<u64>(),
         leases_overdue: now.map_or(0, |now| ledger.overdue_leases(now).count() as u64),
-        clients_shared: ledger.shared_clients(),
+        clients_shared: ledger.shared_clients().filter(|client| !records.client_revoked(client)).count() as u64,
         time_ahead: now.and_then(|now| ledger.misdated(now)),
         tokens_overused: ledger.refused_redemptions().filter(|(token, _)| !records.token_revoked(token)).count() as u64,
         segments_waiting: ledger.reuses().map(|(_, reuse)| reuse.own().len() as u64).sum(),

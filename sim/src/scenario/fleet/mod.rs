@@ -53,6 +53,8 @@ const FAULTS: std::ops::Range<Duration> = millis(10_000, 50_000);
 const BETWEEN: Duration = Duration::from_secs(8);
 /// How long a client is given to follow what it must not.
 const TEMPTED: Duration = Duration::from_secs(25);
+/// How long the next leader may take to tell: less than those wait who do not lead.
+const BEFORE_REMINDERS: Duration = Duration::from_secs(45);
 const DEADLINE: Duration = Duration::from_secs(1800);
 
 /// How far it has come.
@@ -157,11 +159,15 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     go_on(&mut stage, Step::Lying)?;
     stage.wait("alert", |script| script.sending.is_some())?;
     let sender = stage.script().sending.take().context("somebody sends")?;
-    match stage.world.stream("fleet sender").chance(500_000) {
-        true => stage.restart(sender),
-        false => stage.script().mute = Some(sender),
+    let has_arrived = |script: &Script| script.heard.iter().any(|(_, is_over)| !is_over);
+    if stage.world.stream("fleet sender").chance(500_000) {
+        stage.restart(sender);
+        let is_told = stage.reach(stage.world.now() + BEFORE_REMINDERS, has_arrived)?;
+        ensure!(is_told, "I3: an alert was lost with the leader that was about to send it");
+    } else {
+        stage.script().mute = Some(sender);
+        stage.wait("alert that arrives", has_arrived)?;
     }
-    stage.wait("alert that arrives", |script| script.heard.iter().any(|(_, is_over)| !is_over))?;
     stage.script().mute = None;
     go_on(&mut stage, Step::Honest)?;
     stage.wait("end of the alert", |script| {

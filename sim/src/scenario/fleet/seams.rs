@@ -56,7 +56,8 @@ impl Host for Scripted {
 #[async_trait]
 impl Notifier for Scripted {
     async fn send(&self, _: &Channel, notice: &Notice) -> Result<(), String> {
-        let is_awaited = lock(&self.script).step == Step::Lying;
+        // The log's own, and no reminder of a node that has seen it for itself.
+        let is_awaited = lock(&self.script).step == Step::Lying && notice.alerts.iter().any(|alert| alert.entry > 0);
         lock(&self.script).sending = is_awaited.then_some(self.node);
         self.clock.sleep(TAKES).await;
         let mut script = lock(&self.script);

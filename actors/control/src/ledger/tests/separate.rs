@@ -185,7 +185,7 @@ fn one_of_two_becomes_a_client_of_its_own_and_keeps_what_it_could_read() {
     for turn in [0, 1, 0, 1] {
         appear(&mut ledger, &mut disks[turn], &mut marks, 0);
     }
-    assert_eq!((ledger.machines(&client(0)).len(), ledger.shared_clients()), (2, 1));
+    assert_eq!((ledger.machines(&client(0)).len(), ledger.shared_clients().count()), (2, 1));
     let before = snapshot(&mut ledger, 0);
 
     let wish = separation(0, 5, disks[1].last);
@@ -198,7 +198,7 @@ fn one_of_two_becomes_a_client_of_its_own_and_keeps_what_it_could_read() {
     let missed = snapshot(&mut ledger, 0);
     let again = apply(&mut ledger, 1, wish.clone()).unwrap();
     assert!(matches!(&again, Decided::Separated(again) if again.keys == enrollment.keys), "{again:?}");
-    assert_eq!((ledger.machines(&client(0)).len(), ledger.shared_clients()), (0, 0));
+    assert_eq!((ledger.machines(&client(0)).len(), ledger.shared_clients().count()), (0, 0));
     assert!(!appear(&mut ledger, &mut disks[0], &mut marks, 0).at_work);
 
     let after = snapshot(&mut ledger, 0);

@@ -59,21 +59,24 @@ impl Watch {
         let cut_off = self.of_itself(concerns::of_cluster("orchestrator_down", Severity::Critical, text));
         let cut_off = cut_off.filter(|_| time.is_none()).map(|condition| (condition, CUT_OFF));
         state.of_itself.note(cut_off.into_iter().collect(), 0, (began, context.now()));
-        self.send_reminders(&mut state.of_itself).await;
+        self.send_reminders(&mut state.of_itself, |_| true).await;
         if let Some(time) = time {
             let (holding, took) = self.critical(&mut state.sightings, time).await;
             state.of_clients.note(holding, rank, (began, time));
             state.of_clients.name_as(&context.log.ledger().read());
-            self.send_reminders(&mut state.of_clients).await;
+            self.send_reminders(&mut state.of_clients, |_| true).await;
             rest = rest.max(took * REST_FACTOR);
         }
         state.next_look = context.env.clock.monotonic() + rest;
     }
 
-    /// Who leads is not cut off.
-    pub(super) async fn end_own_reminder(&self, state: &mut State) {
+    /// Who leads is not cut off, and tells of clients in the log's name.
+    pub(super) async fn end_reminders(&self, state: &mut State) {
         state.of_itself.note(Vec::new(), 0, (self.context.env.clock.monotonic(), self.context.now()));
-        self.send_reminders(&mut state.of_itself).await;
+        state.of_clients.end_told(self.context.now());
+        for reminders in [&mut state.of_itself, &mut state.of_clients] {
+            self.send_reminders(reminders, |alert| alert.over.is_some()).await;
+        }
     }
 
     /// What is critical about clients, each with its wait; and how long it took to judge them.
@@ -126,7 +129,7 @@ impl Watch {
             0,
             (self.context.env.clock.monotonic(), self.context.now()),
         );
-        self.send_reminders(&mut state.forgery).await;
+        self.send_reminders(&mut state.forgery, |_| true).await;
     }
 
     /// None for a node that is no orchestrator any more.
@@ -135,10 +138,11 @@ impl Watch {
         Some(unowned(me.name, concern))
     }
 
-    async fn send_reminders(&self, reminders: &mut Reminders) {
+    async fn send_reminders(&self, reminders: &mut Reminders, which: fn(&Alert) -> bool) {
         let now = self.context.env.clock.monotonic();
         for (target, channel) in self.targets() {
-            let owed: Vec<Alert> = reminders.owed(&target, now).take(NOTICE_MAX).cloned().collect();
+            let owed: Vec<Alert> =
+                reminders.owed(&target, now).filter(|alert| which(alert)).take(NOTICE_MAX).cloned().collect();
             if owed.is_empty() {
                 continue;
             }
