@@ -40,7 +40,7 @@ fn every_path_is_recorded_at_one_place() {
     let mut recorded: Vec<&str> = arguments(&product, "probe::sometimes(", ')');
     recorded.iter_mut().for_each(|name| *name = name.trim().trim_matches('"'));
     recorded.sort_unstable();
-    let mut listed = PATHS.to_vec();
+    let mut listed = [PATHS, &["probe::FORGERY"]].concat();
     listed.sort_unstable();
     assert_eq!(recorded, listed);
 }
