@@ -18,7 +18,7 @@ pub struct Fault {
     pub plant: Plant,
     /// What is wrong, in a sentence.
     pub wrong: &'static str,
-    /// The invariants of the design that it breaks.
+    /// The invariant that it breaks, as numbered in `ARCHITECTURE.md`.
     pub breaks: &'static str,
     /// Where it has to be found; the first that finds it is enough.
     pub scenarios: &'static [&'static Scenario],
@@ -95,7 +95,7 @@ pub const ALL: &[Fault] = &[
     Fault {
         plant: ClockAlone,
         wrong: "the log is dated by the clock of its leader, whatever the others' show",
-        breaks: "section 4",
+        breaks: "I18",
         scenarios: &[&joins::SCENARIO, &roster::SCENARIO],
     },
     Fault {
@@ -239,19 +239,19 @@ pub const ALL: &[Fault] = &[
     Fault {
         plant: RevokedStays,
         wrong: "the connections of a revoked client are not cut",
-        breaks: "section 3",
+        breaks: "I17",
         scenarios: &[&joins::SCENARIO],
     },
     Fault {
         plant: RevokedServed,
         wrong: "a revoked client is served like any other",
-        breaks: "section 3",
+        breaks: "I17",
         scenarios: &[&joins::SCENARIO],
     },
     Fault {
         plant: ActGivenUp,
         wrong: "what an admin did is given up if no majority answers, and is in no audit trail",
-        breaks: "section 3",
+        breaks: "I19",
         scenarios: &[&minority::SCENARIO],
     },
     Fault {
@@ -299,13 +299,13 @@ pub const ALL: &[Fault] = &[
     Fault {
         plant: RevocationNotKept,
         wrong: "whoever was revoked is a client again after the ledger was lost and rebuilt",
-        breaks: "section 3",
+        breaks: "I17",
         scenarios: &[&rebuilds::SCENARIO],
     },
     Fault {
         plant: CopyUnnoticed,
         wrong: "two machines that work with the same keys are not told of each other",
-        breaks: "section 4",
+        breaks: "I20",
         scenarios: &[&cluster::SCENARIO, &restores::SCENARIO],
     },
     Fault {

@@ -183,7 +183,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let is_cut = stage.reach(by, |script| script.cut)?;
     // It goes on asking for a while, in case anyone serves it.
     stage.pass_until(by + CUT)?;
-    ensure!(is_cut, "section 3: a client that was revoked was still connected after {CUT:?}");
+    ensure!(is_cut, "I17: a client that was revoked was still connected after {CUT:?}");
     stage.wait("agreement", |script| script.agreed && script.stays_out)?;
     stage.pass_until(stage.world.now() + ERASED)?;
     check(stage.world, &stage.script())?;

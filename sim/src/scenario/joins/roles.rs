@@ -252,8 +252,8 @@ async fn remove_admin(me: &Player<Script>, operator: &Operator, root: &Signer) -
     endpoint.close().await;
     // Clients may have seen the last version that there can be: they believe only what is newer.
     let after = me.persist(|| operator.records(vec![domain.subject()])).await?;
-    let after = after.first().context("section 5: the domain is gone with the admin who had changed it")?;
-    ensure!(after.payload() == domain.payload(), "section 5: what a thief signed is in force: {after:?}");
+    let after = after.first().context("I1: the domain is gone with the admin who had changed it")?;
+    ensure!(after.payload() == domain.payload(), "I1: what a thief signed is in force: {after:?}");
     let last = Version { keyset: operator.trust().keyset_floor - 1, counter: u64::MAX };
     ensure!(after.version() > last, "I1: clients have seen {last}, and {} is in force", after.version());
     Ok(())

@@ -143,7 +143,7 @@ pub async fn steal(me: Player<Script>) -> anyhow::Result<()> {
     let client = Client::open(&me.env, Pace::Busy)?;
     match me.persist(|| client.link().call(wire::Configure {})).await {
         Err(Failure { code: Code::Denied, .. }) => {}
-        other => bail!("section 3: a client that was revoked before the loss was answered with {other:?}"),
+        other => bail!("I17: a client that was revoked before the loss was answered with {other:?}"),
     }
     me.script().stays_out = true;
     Ok(client.close().await?)

@@ -256,7 +256,7 @@ pub async fn agree<S>(me: &Player<S>, operator: &Operator) -> anyhow::Result<()>
         if seen.len() == ORCHESTRATORS as usize && seen.windows(2).all(|pair| pair[0] == pair[1]) {
             let latest = status.iter().filter_map(|(_, status)| Some(status.as_ref().ok()?.decided)).max();
             let ahead = latest.unwrap_or_default().since(me.info.recorder.now());
-            ensure!(ahead <= limits::TIME_AHEAD_MS_MAX, "section 4: the decided time is {ahead} ms ahead");
+            ensure!(ahead <= limits::TIME_AHEAD_MS_MAX, "I18: the decided time is {ahead} ms ahead");
             return record_clients(me, operator).await;
         }
         ensure!(me.env.clock.monotonic() < give_up, "I2: the records do not converge: {status:?}");
