@@ -43,7 +43,7 @@ pub fn forged(by: Option<&str>, at: UnixMillis, first: &str, count: u64) -> Conc
     let more = if count > 1 { format!(", and {} more", count - 1) } else { String::new() };
     let text = format!("At {at}, {by} has handed it a ledger that contradicts what was decided: {first}{more}.");
     let advice = "That one, or a leader before it, was taken over: believe no list of clients, and do as THREATS.md \
-                  says under \"The same, against policies and alerts\".";
+                  says under \"Forged ledger\".";
     concern("unfounded", Severity::Critical, text, advice.into())
 }
 
