@@ -146,7 +146,7 @@ fields! {
     Machine verify: Schedule = one(Schedule::parse, ["every 30d"]);
     /// How much of its data is read then: 0% to 100%.
     Machine verify_read: u8 = one(parse::percent, ["1%"]);
-    /// How old the newest snapshot may be: 36h, never, or auto for half again the schedule's longest gap.
+    /// How old the newest snapshot may be: 36h, never, or auto: the schedule's longest gap plus 50%, at least 2h more.
     Machine overdue: Overdue = one(Overdue::parse, ["auto"]);
     /// The targets that hear of its alerts; * is all that need not be named.
     Machine notify: Vec<String> = list(parse::name, ["*"]);
