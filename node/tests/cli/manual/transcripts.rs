@@ -1,8 +1,8 @@
-//! The README's walk, typed as it stands there: `machine$ command`, and what is printed.
+//! Runs the manual's transcripts: `console` blocks of `machine$ command` lines and their output.
 //!
-//! All machines are directories of one test; addresses, keys, the storage and the paths
-//! of people's files are put in place of those that the README names. Lines that the
-//! README shows must be printed, in that order, with numbers and ids of their own.
+//! The pages tell one story, in the order of `PAGES`. Each machine is a directory, and the test replaces the
+//! addresses, codes and paths of the examples with its own. Output that a page shows must be printed in that order,
+//! apart from numbers and ids. The comment `<!-- NAME is lost -->` destroys a machine.
 
 use std::{
     collections::BTreeMap,
@@ -14,9 +14,21 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::fleet::{Node, put};
+use super::{markdown_files, read, root};
+use crate::fleet::{Node, put};
 
-const README: &str = include_str!("../../../README.md");
+/// The pages with transcripts. Each continues with the cluster that the previous one leaves.
+const PAGES: [&str; 9] = [
+    "docs/getting-started.md",
+    "docs/backup.md",
+    "docs/restore.md",
+    "docs/policies.md",
+    "docs/storage.md",
+    "docs/monitoring.md",
+    "docs/cluster.md",
+    "docs/keys.md",
+    "docs/disaster-recovery.md",
+];
 /// Commands that ask for the passphrase of the root key.
 const ASK: [&str; 7] = [
     "cluster init",
@@ -35,10 +47,10 @@ enum Step {
     Lose(String),
 }
 
-fn steps() -> Vec<Step> {
+fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut typed = false;
-    let mut lines = README.lines();
+    let mut lines = page.lines();
     while let Some(line) = lines.next() {
         if let Some(lost) = line.strip_prefix("<!-- ").and_then(|rest| rest.strip_suffix(" is lost -->")) {
             steps.push(Step::Lose(lost.into()));
@@ -107,7 +119,7 @@ impl Walk {
     /// A node of a machine, with the example's settings but for where it listens.
     fn start(&mut self, machine: &str) -> String {
         let home = self.home(machine);
-        let example = include_str!("../../../deploy/examples/orchestrator.toml");
+        let example = include_str!("../../../../deploy/examples/orchestrator.toml");
         let config = example
             .replace("/var/lib/nuthatch-orchestrator", home.join("data").to_str().unwrap())
             .replace("0.0.0.0:7300", "127.0.0.1:0");
@@ -195,9 +207,22 @@ fn form(line: &str) -> String {
 }
 
 #[test]
-fn the_walk_of_the_readme_works_as_it_is_printed() {
+fn every_page_with_a_transcript_is_run() {
+    let is_prompt = |line: &str| {
+        let machine = line.split_once("$ nuthatch ").map_or("", |(machine, _)| machine);
+        !machine.is_empty() && machine.bytes().all(|byte| byte.is_ascii_lowercase())
+    };
+    for file in markdown_files() {
+        let is_listed = PAGES.iter().any(|page| root().join(page) == file);
+        let has_transcript = read(&file).lines().any(is_prompt);
+        assert_eq!(is_listed, has_transcript, "PAGES must list {} exactly if it has a transcript", file.display());
+    }
+}
+
+#[test]
+fn transcripts_work_as_printed() {
     let mut walk = Walk::new();
-    let steps = steps();
+    let steps: Vec<Step> = PAGES.iter().flat_map(|page| steps(&read(&root().join(page)))).collect();
     assert!(steps.len() > 20, "{steps:?}");
     for step in &steps {
         match step {
@@ -224,6 +249,7 @@ fn the_walk_of_the_readme_works_as_it_is_printed() {
     let restored = walk.home("laptop").join("thesis");
     let found = Command::new("find").arg(&restored).args(["-name", "chapter"]).output().unwrap();
     assert!(!found.stdout.is_empty(), "nothing was restored to {}", restored.display());
+    assert_eq!(read(&walk.home("laptop").join("one-file/chapter")), "laptop says something\n");
     let files = walk.home("desk").join("ada");
     for target in ["spare/recovered", "spare/again", "friend/read", "friend/shared"] {
         let below = walk.dir.path().join(target).join(files.strip_prefix("/").unwrap());

@@ -1,0 +1,82 @@
+//! Checks that relative links in Markdown files lead to existing files and headings.
+
+use std::{collections::BTreeSet, path::Path};
+
+use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
+
+use super::{markdown_files, read, root};
+use crate::fleet::put;
+
+/// The destinations of a page's links and images.
+fn links(page: &str) -> Vec<String> {
+    let destination = |event| match event {
+        Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => Some(dest_url.into_string()),
+        _ => None,
+    };
+    Parser::new_ext(page, Options::ENABLE_TABLES).filter_map(destination).collect()
+}
+
+/// The anchors that GitHub gives to a page's headings. A repeated heading gets a numeric suffix.
+fn anchors(page: &str) -> BTreeSet<String> {
+    let (mut anchors, mut heading) = (BTreeSet::new(), String::new());
+    for event in Parser::new_ext(page, Options::ENABLE_TABLES) {
+        match event {
+            Event::Start(Tag::Heading { .. }) => heading.clear(),
+            Event::Text(text) | Event::Code(text) => heading.push_str(&text),
+            Event::End(TagEnd::Heading(_)) => {
+                let mut base = heading.to_lowercase().replace(' ', "-");
+                base.retain(|letter| letter.is_alphanumeric() || "-_".contains(letter));
+                let (mut anchor, mut repeats) = (base.clone(), 0);
+                while !anchors.insert(anchor) {
+                    repeats += 1;
+                    anchor = format!("{base}-{repeats}");
+                }
+            }
+            _ => {}
+        }
+    }
+    anchors
+}
+
+/// The relative links of a file that lead nowhere. External links are not followed.
+fn broken_links(file: &Path) -> Vec<String> {
+    let is_broken = |link: &String| {
+        let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+        let target = if path.is_empty() { file.to_path_buf() } else { file.with_file_name(path) };
+        let needs_heading = !anchor.is_empty() && target.extension().is_some_and(|extension| extension == "md");
+        !target.exists() || needs_heading && !anchors(&read(&target)).contains(anchor)
+    };
+    let is_relative = |link: &String| !link.contains("://") && !link.starts_with("mailto:");
+    links(&read(file)).into_iter().filter(is_relative).filter(is_broken).collect()
+}
+
+#[test]
+fn every_relative_link_resolves() {
+    let files = markdown_files();
+    assert!(files.contains(&root().join("docs/restore.md")), "{files:?}");
+    let report = |file| broken_links(file).into_iter().map(move |link| format!("{}: {link}", Path::display(file)));
+    let broken: Vec<String> = files.iter().map(|file| file.as_path()).flat_map(report).collect();
+    assert!(broken.is_empty(), "These links are broken:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn missing_files_and_headings_are_found() {
+    let dir = tempfile::tempdir().unwrap();
+    put(&dir.path().join("other.md"), "# The `--json` flag's use\n## Twice\n## Twice\n```sh\n# Comment\n```\n");
+    let page = dir.path().join("docs/page.md");
+    put(
+        &page,
+        "# Top\n[a](#top) [b](../other.md#the---json-flags-use) [c](../other.md#twice-1) [d](https://example.org/x)\n\
+         `[e](code.md)` [f](other.md) [g](#bottom) [h](../other.md#comment)\n",
+    );
+    assert_eq!(broken_links(&page), ["other.md", "#bottom", "../other.md#comment"]);
+}
+
+#[test]
+fn the_readme_links_to_every_page() {
+    let linked = links(&read(&root().join("README.md")));
+    for file in markdown_files().iter().filter(|file| file.starts_with(root().join("docs"))) {
+        let page = file.strip_prefix(root()).unwrap().to_str().unwrap();
+        assert!(linked.iter().any(|link| link == page), "README.md has no link to {page}");
+    }
+}

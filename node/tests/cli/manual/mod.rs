@@ -1,0 +1,33 @@
+//! Tests of the manual: its transcripts run, its links resolve, and its reference matches the program.
+
+mod links;
+mod reference;
+mod transcripts;
+
+use std::path::{Path, PathBuf};
+
+/// The root directory of the repository.
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+fn read(path: &Path) -> String {
+    std::fs::read_to_string(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
+}
+
+/// Every Markdown file in the repository, without Git's directory and build output.
+fn markdown_files() -> Vec<PathBuf> {
+    let (mut files, mut directories) = (Vec::new(), vec![root().to_path_buf()]);
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
+            let path = entry.path();
+            if !entry.file_type().unwrap().is_dir() {
+                files.extend(path.extension().is_some_and(|extension| extension == "md").then_some(path));
+            } else if !path.ends_with(".git") && !path.ends_with("target") && !path.join("CACHEDIR.TAG").exists() {
+                directories.push(path);
+            }
+        }
+    }
+    files.sort();
+    files
+}
