@@ -73,6 +73,25 @@ pub enum StoreError {
     },
 }
 
+/// The advice in every message that reports a full storage. It has no final full stop.
+pub const HOW_TO_FREE_SPACE: &str = "To free space, run `nuthatch snapshot forget --all-clients --expired --now --yes`, \
+    then `nuthatch storage prune --now`, and then `nuthatch node empty-trash --config FILE --yes` on the built-in storage, \
+    or remove old versions on a versioned bucket. You can also raise the quota or enlarge the disk. Do not delete objects \
+    by hand, because snapshots share them";
+
+/// The effect of a delete request that is made with a store's credential.
+///
+/// Each string is one or two sentences for a person: the reason, and what to change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Deletion {
+    /// The storage keeps deleted objects for a while, and the credential cannot remove them from there.
+    Delayed,
+    /// The credential can destroy an object at once.
+    Immediate(String),
+    /// The credential may not delete objects.
+    Refused(String),
+}
+
 /// The client's half: sends exactly what a ticket allows.
 #[async_trait]
 pub trait TicketedStore: Send + Sync {
@@ -127,6 +146,16 @@ pub trait ObjectStore: Send + Sync {
     }
     /// Deletes an object. It is no error if it does not exist.
     async fn delete(&self, path: &str) -> Result<(), StoreError>;
+    /// Finds out whether a delete can be undone. It may write and delete one small object below `cluster/probe`.
+    /// A request without a clear answer is an error, never a verdict.
+    async fn deletion(&self) -> Result<Deletion, StoreError> {
+        Ok(Deletion::Immediate("This storage does not keep deleted objects. Use a versioned bucket.".into()))
+    }
+    /// Whether the storage says that it refuses backups for lack of space, although it may still accept the
+    /// orchestrators' writes. Only the built-in storage says so.
+    async fn is_full(&self) -> Result<bool, StoreError> {
+        Ok(false)
+    }
 }
 
 /// Connects to storages.

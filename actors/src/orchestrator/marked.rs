@@ -104,6 +104,14 @@ impl ObjectStore for Believable {
     async fn delete(&self, path: &str) -> Result<(), StoreError> {
         self.0.delete(path).await
     }
+
+    async fn deletion(&self) -> Result<env::store::Deletion, StoreError> {
+        self.0.deletion().await
+    }
+
+    async fn is_full(&self) -> Result<bool, StoreError> {
+        self.0.is_full().await
+    }
 }
 
 #[cfg(test)]
