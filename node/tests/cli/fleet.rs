@@ -52,8 +52,10 @@ impl Done {
     }
 }
 
+/// The program that was built, or the one that `NUTHATCH_TEST_PROGRAM` names, such as an earlier release.
 pub fn nuthatch() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_nuthatch"));
+    let program = std::env::var_os("NUTHATCH_TEST_PROGRAM");
+    let mut command = Command::new(program.unwrap_or_else(|| env!("CARGO_BIN_EXE_nuthatch").into()));
     for name in [
         "NUTHATCH_HOME",
         "NUTHATCH_DATA_DIR",

@@ -18,6 +18,7 @@ mod escrow;
 mod fleet;
 mod hostile;
 mod interrupted;
+mod json_keys;
 mod kits;
 mod lists;
 mod main_job;
