@@ -30,17 +30,22 @@ pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
         OperatorSession::with(home, async |it| Ok((it.operator.clients_anywhere().await?, it.env().clock.now())))
             .await?;
     clients.sort_by(|a, b| a.enrollment.name.cmp(&b.enrollment.name));
-    output.result(json!({ "clients": clients.iter().map(object).collect::<Vec<_>>() }), || {
-        if clients.is_empty() {
-            return "No machine has joined yet: nuthatch token create".into();
-        }
-        let head = ["NAME", "CLIENT", "HEALTH", "NEWEST", "NEXT", "STATE", "SNAPSHOTS", "RECOVERY", "TAGS"];
-        let mut rows = vec![head.map(String::from).to_vec()];
-        rows.extend(clients.iter().map(|client| row(client, now)));
-        format!("{}\n{}", human::columns(&rows, &[6]), protection::summary(&protection::counts(&clients)))
-    });
+    // With thousands of clients, building the objects takes longer than building the table.
+    let objects: Vec<_> = clients.iter().filter(|_| output.is_json()).map(object).collect();
+    output.result(json!({ "clients": objects }), || list_text(&clients, now));
     protection::notes(&clients).iter().for_each(|note| output.note(note));
     Ok(())
+}
+
+/// The table and summary that `client list` prints.
+pub fn list_text(clients: &[ClientStatus], now: UnixMillis) -> String {
+    if clients.is_empty() {
+        return "No machine has joined yet: nuthatch token create".into();
+    }
+    let head = ["NAME", "CLIENT", "HEALTH", "NEWEST", "NEXT", "STATE", "SNAPSHOTS", "RECOVERY", "TAGS"];
+    let mut rows = vec![head.map(String::from).to_vec()];
+    rows.extend(clients.iter().map(|client| row(client, now)));
+    format!("{}\n{}", human::columns(&rows, &[6]), protection::summary(&protection::counts(clients)))
 }
 
 /// `client show`.

@@ -1,6 +1,9 @@
 //! Numbers and times, as people read them.
 
+use comfy_table::{CellAlignment, Row, Table, presets};
 use protocol::time::{FileTime, UnixMillis};
+
+use super::text;
 
 /// `1.2 GB`: three digits at most, in powers of a thousand, as disks are sold.
 pub fn bytes(count: u64) -> String {
@@ -92,39 +95,65 @@ pub fn file_time(at: FileTime) -> String {
     at.to_string()
 }
 
-/// Rows as columns: all but the last padded, those of `right` to the right.
+/// A table with one line for each row, aligned by display width. The columns in `right` are right-aligned.
+///
+/// Cells are escaped. A padded cell is cut off at 65,535 columns.
 pub fn columns(rows: &[Vec<String>], right: &[usize]) -> String {
-    let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
-    let mut text = String::new();
-    for row in rows {
-        let mut line = String::new();
-        for (column, cell) in row.iter().enumerate() {
-            // Padding knows no more, and a cell may be longer.
-            let width = width(column).unwrap_or(0).min(usize::from(u16::MAX));
-            if column > 0 {
-                line.push_str("  ");
-            }
-            if right.contains(&column) {
-                line.push_str(&format!("{cell:>width$}"));
-            } else {
-                line.push_str(&format!("{cell:<width$}"));
-            }
-        }
-        text.push_str(line.trim_end());
-        text.push('\n');
+    let count = rows.iter().map(Vec::len).max().unwrap_or(0);
+    // A left-aligned last column stays out of the table, which would pad every line to the longest cell.
+    let padded = if right.iter().any(|column| column + 1 == count) { count } else { count.saturating_sub(1) };
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    for cells in rows {
+        let mut row = Row::from(cells.iter().take(padded).map(|cell| text::safe(cell)));
+        row.max_height(1);
+        table.add_row(row);
     }
-    text
+    for (index, column) in table.column_iter_mut().enumerate() {
+        column.set_padding((0, 2));
+        if right.contains(&index) {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+    }
+    let (mut lines, mut all) = (table.lines(), String::new());
+    for cells in rows {
+        let mut line = lines.next().unwrap_or_default();
+        line.push_str(&text::safe(cells.get(padded).map_or("", String::as_str)));
+        all.push_str(line.trim_end());
+        all.push('\n');
+    }
+    all
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn table(rows: &[&[&str]], right: &[usize]) -> String {
+        let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(ToString::to_string).collect()).collect();
+        columns(&rows, right)
+    }
+
     #[test]
-    fn a_cell_may_be_of_any_length() {
+    fn columns_are_aligned_by_display_width() {
+        let rows: [&[&str]; 3] = [&["日本語", "1", "x"], &["e\u{301}", "200", "y"], &["abcd", "30", ""]];
+        assert_eq!(table(&rows, &[1]), "日本語    1  x\ne\u{301}       200  y\nabcd     30\n");
+    }
+
+    #[test]
+    fn every_row_is_one_line_whatever_it_holds() {
+        assert_eq!(table(&[&["a\nb", "\x1b[2J"], &[], &["c"]], &[]), "a\\nb  \\x1b[2J\n\nc\n");
+        assert_eq!(table(&[&["a"], &["bb"]], &[]), "a\nbb\n");
+        assert_eq!(table(&[&["a"], &["bb"]], &[0]), " a\nbb\n");
+        assert_eq!(table(&[], &[]), "");
+    }
+
+    #[test]
+    fn a_very_long_cell_does_not_disturb_other_rows() {
         let long = "a".repeat(70_000);
-        let text = columns(&[vec![long.clone(), "b".into()], vec!["c".into(), "d".into()]], &[0]);
-        assert!(text.starts_with(&format!("{long}  b\n")) && text.ends_with("c  d\n"));
+        assert_eq!(table(&[&["b", &long], &["c", "d"]], &[]), format!("b  {long}\nc  d\n"));
+        let text = table(&[&[&long, "b"], &["c", "d"]], &[0]);
+        assert!(text.lines().count() == 2 && text.contains("  b\n") && text.ends_with("c  d\n"));
     }
 
     #[test]

@@ -1,0 +1,65 @@
+//! The time that `client list` takes to turn the orchestrators' answer into its table.
+#![allow(missing_docs, reason = "a benchmark")]
+
+use std::hint::black_box;
+
+use criterion::{BenchmarkId, Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
+use protocol::{
+    decided::{ClientKeys, Enrollment},
+    format::kit::KitKeys,
+    ids::{ClientId, DomainId, PublicKey, SealingKey, TokenId},
+    time::UnixMillis,
+    wire::{ClientStatus, Health},
+};
+
+const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
+
+fn client(number: u64) -> ClientStatus {
+    let (key, sealing, tags) = (PublicKey([1; 32]), SealingKey([2; 32]), vec!["laptop".to_owned(), "sales".into()]);
+    let newest = Some(UnixMillis(NOW.0 - number * 10_000));
+    // Every tenth name has characters of double width.
+    let name = format!("{}-{number}", if number.is_multiple_of(10) { "東京" } else { "workstation" });
+    let enrollment = Enrollment {
+        client: ClientId([number as u8; ClientId::LEN]),
+        keys: ClientKeys { tls: key, commit: key, sealing },
+        kit: KitKeys { opening: sealing, signing: key },
+        authority: 1,
+        name,
+        token: TokenId([3; TokenId::LEN]),
+        domain: DomainId([4; DomainId::LEN]),
+        tags: tags.clone(),
+        at: NOW,
+        former: None,
+        more: Default::default(),
+    };
+    let mut status = ClientStatus {
+        enrollment,
+        revoked: false,
+        connected: true,
+        snapshots: number,
+        newest,
+        lease: None,
+        machines: Vec::new(),
+        more: Default::default(),
+    };
+    let (lacking, overdue_secs, concerns, report, more) = Default::default();
+    let health = Health { tags, newest, is_present: true, lacking, overdue_secs, concerns, report, more };
+    status.more.set(ClientStatus::HEALTH, &health);
+    status
+}
+
+fn client_list(criterion: &mut Criterion) {
+    let mut group = criterion.benchmark_group("client_list");
+    group.sampling_mode(SamplingMode::Flat).sample_size(10);
+    for count in [1_000, 10_000] {
+        let clients: Vec<_> = (0..count).map(client).collect();
+        group.throughput(Throughput::Elements(count));
+        group.bench_function(BenchmarkId::from_parameter(count), |bencher| {
+            bencher.iter(|| node::cli::clients::list_text(black_box(&clients), NOW));
+        });
+    }
+    group.finish();
+}
+
+criterion_group!(benches, client_list);
+criterion_main!(benches);
