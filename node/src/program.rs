@@ -25,7 +25,8 @@ pub fn run(cli: Cli) -> ExitCode {
     let output = Output::new(cli.json);
     leave_no_dump();
     // A node's log follows its configuration.
-    if !matches!(cli.command, Command::Node(NodeCommand::Run(_))) {
+    let is_node = matches!(cli.command, Command::Node(NodeCommand::Run(_)));
+    if !is_node {
         log_warnings();
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
@@ -34,10 +35,12 @@ pub fn run(cli: Cli) -> ExitCode {
         Err(error) => Err(Trouble::new("internal", format!("cannot start threads: {error}"))),
     };
     match done {
-        Ok(exit) => exit.into(),
+        // A node's work is not its output, so a full log disk does not turn a clean stop into a failure.
+        Ok(exit) if is_node => exit.into(),
+        Ok(exit) => output.finish(exit).into(),
         Err(trouble) => {
             output.trouble(&trouble);
-            trouble.exit().into()
+            output.finish(trouble.exit()).into()
         }
     }
 }
@@ -136,6 +139,7 @@ fn log_warnings() {
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
+        .fmt_fields(crate::cli::text::SafeFields)
         .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
         // Where in the program a warning was written is of use to those who ask for more.
         .with_target(asked.is_some())

@@ -316,7 +316,7 @@ fn start_log(settings: &Settings) -> Result<(), Trouble> {
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).log_internal_errors(false);
     let ansi = std::io::IsTerminal::is_terminal(&std::io::stderr());
     match settings.log_format {
-        LogFormat::Text => log.with_ansi(ansi).init(),
+        LogFormat::Text => log.with_ansi(ansi).fmt_fields(cli::text::SafeFields).init(),
         LogFormat::Json => log.json().init(),
     }
     Ok(())

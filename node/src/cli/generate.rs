@@ -52,7 +52,11 @@ fn write_pages(command: &clap::Command, name: &str, directory: &Path, pages: &mu
         .truncate(true)
         .write(true)
         .open(&path)
-        .and_then(|file| clap_mangen::Man::new(command.clone()).render(&mut BufWriter::new(file)))
+        .map(BufWriter::new)
+        .and_then(|mut file| {
+            clap_mangen::Man::new(command.clone()).render(&mut file)?;
+            io::Write::flush(&mut file)
+        })
         .map_err(|error| Trouble::file("write", &path, &error))?;
     *pages += 1;
     for below in command.get_subcommands().filter(|below| !below.is_hide_set()) {

@@ -70,17 +70,19 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> 
     let args: Vec<OsString> = args.into_iter().collect();
     Cli::try_parse_from(&args).map_err(|error| {
         let wrong = error.use_stderr();
-        if wrong && args.iter().any(|arg| arg == "--json") {
+        let output = Output::new(args.iter().any(|arg| arg == "--json"));
+        if wrong && output.is_json() {
             let text = error.to_string();
             // Its first paragraph: what follows is about usage in general.
             let lines: Vec<&str> = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
             let message = lines.join(" ");
             let message = message.trim_start_matches("error: ");
-            Output::new(true).trouble(&Trouble::usage(message));
+            output.trouble(&Trouble::usage(message));
+        } else if wrong {
+            say(&error.to_string());
         } else {
-            // With nowhere to print to there is nobody to tell.
-            let _ = error.print();
+            output::record_write(error.print());
         }
-        (if wrong { Exit::Usage } else { Exit::Well }).into()
+        output.finish(if wrong { Exit::Usage } else { Exit::Well }).into()
     })
 }

@@ -1,19 +1,70 @@
 //! What a command says: results on stdout, everything else on stderr.
 //!
-//! Invariant: with `--json` a result is one JSON object on one line, and stdout
-//! carries nothing else. A reader that has gone is no error.
+//! With `--json` a result is one JSON object on one line, and stdout carries nothing else. The last object is held
+//! back until the command ends, so that it can list the command's notes under `notes`.
+//!
+//! All text is escaped here before it is printed. A failed write to stdout makes the command fail, unless the reader
+//! has closed the pipe.
 
 use std::{
     fs::{File, OpenOptions},
     io::{self, IsTerminal as _, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::Path,
+    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use serde_json::{Value, json};
 
-use super::trouble::Trouble;
+use super::{
+    text::printable,
+    trouble::{Exit, Trouble},
+};
 use crate::env::give_to_owner;
+
+/// The most notes that one JSON object lists. Further notes go to stderr.
+const NOTES_MAX: usize = 1000;
+
+/// The state of the process's standard output.
+struct Stdout {
+    /// The most recent JSON object, not yet printed.
+    held: Option<Value>,
+    /// The notes for the last JSON object.
+    notes: Vec<String>,
+    /// The first failed write.
+    error: Option<io::Error>,
+}
+
+static STDOUT: Mutex<Stdout> = Mutex::new(Stdout { held: None, notes: Vec::new(), error: None });
+
+impl Stdout {
+    fn lock() -> MutexGuard<'static, Self> {
+        STDOUT.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn hold(&mut self, object: Value) {
+        self.print_held();
+        self.held = Some(object);
+    }
+
+    fn print_held(&mut self) {
+        if let Some(object) = self.held.take() {
+            self.print(&object.to_string());
+        }
+    }
+
+    fn print(&mut self, text: &str) -> bool {
+        let mut out = io::stdout().lock();
+        let written = writeln!(out, "{}", printable(text.trim_end_matches('\n'))).and_then(|()| out.flush());
+        written.map_err(|error| self.failed(error)).is_ok()
+    }
+
+    fn failed(&mut self, error: io::Error) {
+        if error.kind() != io::ErrorKind::BrokenPipe {
+            self.error.get_or_insert(error);
+        }
+    }
+}
 
 /// Where a command's results go.
 #[derive(Debug, Clone, Copy)]
@@ -46,19 +97,29 @@ impl Output {
         }
     }
 
-    /// One object, if scripts read.
+    /// One object, if scripts read. It is printed before the next output, or when the command ends.
     pub fn object(&self, object: Value) {
         if self.json {
             let mut all = json!({ "ok": true });
             if let (Value::Object(all), Value::Object(object)) = (&mut all, object) {
                 all.extend(object);
             }
-            line(&all.to_string());
+            Stdout::lock().hold(all);
         }
     }
 
-    /// A line for people only, beside the result.
+    /// A remark on the result: a line on stderr, or with `--json` an item of `notes`.
     pub fn note(&self, text: &str) {
+        let mut stdout = Stdout::lock();
+        if self.json && stdout.notes.len() < NOTES_MAX {
+            stdout.notes.push(text.trim().into());
+        } else {
+            say(text);
+        }
+    }
+
+    /// A line on stderr that says what the command is doing. Scripts do not get it.
+    pub fn status(&self, text: &str) {
         if !self.json {
             say(text);
         }
@@ -67,10 +128,30 @@ impl Output {
     /// Why there is no result.
     pub fn trouble(&self, trouble: &Trouble) {
         if self.json {
-            line(&trouble.json().to_string());
+            Stdout::lock().hold(trouble.json());
         } else {
             say(&format!("nuthatch: {trouble}"));
         }
+    }
+
+    /// Prints what was held back. Returns `exit`, or a failure if any output could not be written.
+    pub fn finish(&self, exit: Exit) -> Exit {
+        let mut stdout = Stdout::lock();
+        let notes = std::mem::take(&mut stdout.notes);
+        match &mut stdout.held {
+            Some(object) => match object["notes"].as_array_mut() {
+                Some(listed) => listed.extend(notes.into_iter().map(Value::from)),
+                None => object["notes"] = notes.into(),
+            },
+            // A listing of one object for each file has no last object that could carry them.
+            None => notes.iter().for_each(|note| say(note)),
+        }
+        stdout.print_held();
+        let Some(error) = stdout.error.take() else { return exit };
+        say(&format!(
+            "nuthatch: cannot write to standard output: {error}\n  The output is incomplete. Any change that the command made remains in effect."
+        ));
+        if exit == Exit::Usage { exit } else { Exit::Failed }
     }
 }
 
@@ -91,17 +172,22 @@ pub fn write_new(path: &Path, text: &str) -> Result<(), Trouble> {
     written.map_err(|error| Trouble::file("write", path, &error))
 }
 
-/// A line on stdout. False if nobody reads it any more.
+/// A line on stdout. False if it could not be written, so that a listing can stop.
 pub fn line(text: &str) -> bool {
-    let mut out = io::stdout().lock();
-    out.write_all(text.trim_end_matches('\n').as_bytes())
-        .and_then(|()| out.write_all(b"\n"))
-        .and_then(|()| out.flush())
-        .is_ok()
+    let mut stdout = Stdout::lock();
+    stdout.print_held();
+    stdout.print(text)
+}
+
+/// Records the outcome of a write to stdout that did not go through [`line()`].
+pub fn record_write(written: io::Result<()>) {
+    if let Err(error) = written.and_then(|()| io::stdout().flush()) {
+        Stdout::lock().failed(error);
+    }
 }
 
 /// A line on stderr.
 pub fn say(text: &str) {
     // There is nowhere left to complain to.
-    let _ = writeln!(io::stderr().lock(), "{}", text.trim_end_matches('\n'));
+    let _ = writeln!(io::stderr().lock(), "{}", printable(text.trim_end_matches('\n')));
 }

@@ -11,6 +11,7 @@ use super::{
     human,
     output::{Output, say},
     signals::StopSignals,
+    text,
     trouble::Trouble,
 };
 
@@ -52,7 +53,7 @@ pub async fn follow<F: Future>(
                 if cancel.is_cancelled() {
                     return Err(Trouble::cancelled("stopped at once"));
                 }
-                output.note("stopping (Ctrl-C again stops at once)");
+                output.status("stopping (Ctrl-C again stops at once)");
                 cancel.cancel();
             }
         }
@@ -96,7 +97,7 @@ impl View {
             bar.with_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()))
         });
         if bar.is_none() {
-            output.note(shown.verb);
+            output.status(shown.verb);
         }
         Self { output, shown, started, bar, waiting_told: Cell::new(None) }
     }
@@ -143,6 +144,7 @@ impl View {
 impl View {
     /// Says what the job waits for, to a person who can stop it.
     fn show_waiting(&self, what: &str, now: Duration) {
+        let what = text::safe(what);
         if let Some(bar) = &self.bar {
             bar.set_message(format!("waiting: {what} (Ctrl-C to stop)"));
             bar.tick();

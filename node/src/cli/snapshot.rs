@@ -1,6 +1,6 @@
 //! Looking at what was backed up.
 
-use std::path::Path;
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, path::Path};
 
 use protocol::{
     codec::blob::Blob,
@@ -19,6 +19,7 @@ use super::{
     human,
     output::{Output, line},
     separate,
+    text::{safe, safe_path},
     trouble::{Exit, Trouble},
 };
 
@@ -40,7 +41,7 @@ pub fn finish(problems: &Problems, what: &str, output: Output) -> Exit {
     }
     output.note(&format!("\n{} {what}:", human::counted(problems.count, "file")));
     for problem in problems.named.iter().take(PROBLEMS_PRINTED_MAX) {
-        output.note(&format!("  {}: {}", problem.path, problem.reason));
+        output.note(&safe(&format!("  {}: {}", problem.path, problem.reason)));
     }
     if problems.count > PROBLEMS_PRINTED_MAX as u64 {
         output.note(&format!(
@@ -216,7 +217,11 @@ fn row(record: &SnapshotRecord, shown: &Result<Snapshot, RepoError>, is_decided:
 }
 
 fn paths_text(manifest: &Manifest) -> String {
-    manifest.paths.iter().map(text).collect::<Vec<_>>().join(" ")
+    manifest.paths.iter().map(escaped).collect::<Vec<_>>().join(" ")
+}
+
+fn escaped(path: &Blob) -> String {
+    safe_path(OsStr::from_bytes(&path.0))
 }
 
 fn text(bytes: &Blob) -> String {
@@ -345,7 +350,7 @@ pub fn size(what: &What) -> Option<u64> {
 fn entry_text(path: &Path, entry: &Entry) -> String {
     let attributes = &entry.attributes;
     let arrow =
-        if let What::Symlink { target } = &entry.what { format!(" -> {}", text(target)) } else { String::new() };
+        if let What::Symlink { target } = &entry.what { format!(" -> {}", escaped(target)) } else { String::new() };
     format!(
         "{}{:04o} {:>5} {:>5} {:>9}  {}  {}{arrow}",
         kind(&entry.what).1,
@@ -354,7 +359,7 @@ fn entry_text(path: &Path, entry: &Entry) -> String {
         attributes.gid,
         size(&entry.what).map_or_else(|| "-".into(), human::bytes),
         human::file_time(attributes.mtime),
-        path.display(),
+        safe_path(path),
     )
 }
 

@@ -3,7 +3,17 @@
 //! Invariant: nothing that someone else has named (a file, a client, a storage's
 //! answer) moves the cursor, changes colours or reorders what stands beside it.
 
-use std::{borrow::Cow, ffi::OsStr, fmt::Write as _, os::unix::ffi::OsStrExt as _};
+use std::{
+    borrow::Cow,
+    ffi::OsStr,
+    fmt::{self, Write as _},
+    os::unix::ffi::OsStrExt as _,
+};
+
+use tracing_subscriber::{
+    field::RecordFields,
+    fmt::format::{DefaultFields, FormatFields, Writer},
+};
 
 /// A text with what a terminal would act on written as `\n`, `\x1b` or `\u{202e}`.
 pub fn safe(text: &str) -> Cow<'_, str> {
@@ -23,6 +33,37 @@ pub fn safe(text: &str) -> Cow<'_, str> {
         }
     }
     Cow::Owned(shown)
+}
+
+/// Escapes finished output, which may have several lines, just before it is printed.
+///
+/// The notation `\u001b` is that of JSON and TOML strings, so output in those formats keeps its meaning.
+pub fn printable(text: &str) -> Cow<'_, str> {
+    let is_escaped = |char: char| acts(char) && !matches!(char, '\n' | '\t');
+    if !text.chars().any(is_escaped) {
+        return Cow::Borrowed(text);
+    }
+    let mut shown = String::with_capacity(text.len() + 8);
+    for char in text.chars() {
+        match is_escaped(char) {
+            // Writing into a string does not fail.
+            true => _ = write!(shown, "\\u{:04x}", char as u32),
+            false => shown.push(char),
+        }
+    }
+    Cow::Owned(shown)
+}
+
+/// Formats the message and fields of a log line in the default way, and escapes them.
+#[derive(Debug)]
+pub struct SafeFields;
+
+impl<'writer> FormatFields<'writer> for SafeFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&safe(&text))
+    }
 }
 
 /// A file's name or path likewise; bytes that are not UTF-8 are written as `\xff`.
@@ -70,6 +111,15 @@ mod tests {
         assert_eq!(safe_path(OsStr::from_bytes(b"caf\xe9\x07/x")), "caf\\xe9\\x07/x");
         let all: String = (0..0x3000).filter_map(char::from_u32).collect();
         assert!(!safe(&all).chars().any(acts));
+    }
+
+    #[test]
+    fn printable_output_keeps_its_lines_and_its_meaning_as_json() {
+        assert_eq!(printable("a\n\tb\r\x1b[2J"), "a\n\tb\\u000d\\u001b[2J");
+        let all: String = (0..=0xffff).filter_map(char::from_u32).collect();
+        let printed = printable(&serde_json::to_string(&all).unwrap()).into_owned();
+        assert!(!printed.chars().any(acts));
+        assert_eq!(serde_json::from_str::<String>(&printed).unwrap(), all);
     }
 
     #[test]

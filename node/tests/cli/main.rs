@@ -28,6 +28,7 @@ mod metrics;
 mod moves;
 mod orders;
 mod outages;
+mod output;
 mod people;
 mod policies;
 mod rebuild;
