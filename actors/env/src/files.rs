@@ -278,6 +278,10 @@ pub trait Files: Send + Sync {
     /// too many to be looked at.
     fn mapped(&self) -> Option<BTreeSet<u64>>;
 
+    /// The user that this process runs as, if that is known.
+    fn own_user(&self) -> Option<u32> {
+        None
+    }
     /// What the machine calls the user with this number, if it knows.
     fn user(&self, _: u32) -> Option<OsString> {
         None

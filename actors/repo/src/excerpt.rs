@@ -2,6 +2,8 @@
 //!
 //! Invariant: of the directories above it an excerpt has name and attributes, and of their other entries nothing.
 
+mod data_dirs;
+
 use std::path::{Path, PathBuf};
 
 use protocol::{
@@ -34,6 +36,8 @@ pub struct ExcerptJob {
     pub path: PathBuf,
     /// Whether later snapshots are to take its place.
     pub follows: bool,
+    /// The client's data directory, which is never shared.
+    pub data_dir: PathBuf,
 }
 
 /// A snapshot that has nothing but a path of this one, and the way there.
@@ -47,6 +51,7 @@ pub async fn excerpt(context: &Context, job: ExcerptJob) -> Result<Excerpt, Repo
             _ => error,
         })?);
     }
+    data_dirs::check(&view, &snapshot, &job.path, &job.data_dir).await?;
     let (mut sealer, mut nodes) = (Sealer::new(keys.domain.codec)?, Vec::new());
     let mut root = way.pop().ok_or_else(|| RepoError::internal("a way without a root"))?;
     for directory in way.into_iter().rev() {

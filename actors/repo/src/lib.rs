@@ -7,6 +7,7 @@
 mod backup;
 mod buffers;
 mod chunker;
+mod contains;
 mod context;
 mod diff;
 mod distrust;
@@ -28,6 +29,7 @@ mod view;
 
 pub use backup::{BackupJob, Checkpoint, Journal, NoJournal, Outcome, Rules, StoredPack, Stream, backup, count};
 pub use chunker::Cutter;
+pub use contains::first_containing;
 pub use context::Context;
 pub use diff::{Change, DiffJob, DiffSummary, Difference, diff};
 pub use distrust::Distrust;
@@ -40,7 +42,9 @@ pub use objects::{Objects, not_found};
 pub use open::Opener;
 pub use problems::{Problem, Problems};
 pub use progress::{Progress, Tally};
-pub use restore::{Deed, Left, Listing, Overwrite, RestoreJob, RestoreOptions, RestoreOutcome, Selection, restore};
+pub use restore::{
+    DataDirGuard, Deed, Left, Listing, Overwrite, RestoreJob, RestoreOptions, RestoreOutcome, Selection, restore,
+};
 pub use seal::Sealer;
 pub use tokio_util::sync::CancellationToken;
 pub use verify::{Cost, Damage, ReadData, VerifyJob, VerifyReport, verify};

@@ -118,7 +118,9 @@ impl Client {
             };
             match self.put_share(offers, salt, new).await {
                 Ok(_) => offers += 1,
-                Err(gone) if gone.kind == repo::Kind::NotFound => tracing::warn!("{gone}: its share stays as it was"),
+                Err(error) if matches!(error.kind, repo::Kind::NotFound | repo::Kind::Invalid) => {
+                    tracing::warn!("{error}: its share stays as it was");
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -153,8 +155,9 @@ impl Client {
     async fn put_share(&mut self, offers: u64, salt: [u8; 16], new: NewShare) -> Result<ShareToken, RepoError> {
         let NewShare { snapshot, path, follows, expires } = new;
         let (context, segments) = (self.reading(&snapshot).await?, self.segments(&snapshot).await?);
-        let excerpt =
-            repo::excerpt(&context, ExcerptJob { snapshot: snapshot.commit.object, segments, path, follows }).await?;
+        let data_dir = self.env.disk.place().into();
+        let job = ExcerptJob { snapshot: snapshot.commit.object, segments, path, follows, data_dir };
+        let excerpt = Box::pin(repo::excerpt(&context, job)).await?;
         let token = self.share_token(&salt)?;
         self.offer(offers, &token, Some(Share { salt, expires, sealed: token.seal(&excerpt) })).await?;
         Ok(token)

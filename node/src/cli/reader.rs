@@ -14,13 +14,14 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{
-    args::{FromStorageArgs, ReadArgs, StoragePlaceArgs},
+    args::{FromStorageArgs, ReadArgs, SnapshotAddress, StoragePlaceArgs},
     human, key,
     output::Output,
     separate,
     session::{ClientSession, reader_env},
     share,
     storage::read_place,
+    text::safe_path,
     trouble::Trouble,
 };
 use crate::env::RealEnv;
@@ -147,6 +148,11 @@ impl ReaderSession {
         choose(&*self.reader, &self.beside.undecided, wanted).await
     }
 
+    /// The snapshot that `SNAPSHOT[:PATH]` means.
+    pub async fn resolve(&mut self, address: &SnapshotAddress, output: Output) -> Result<SnapshotRecord, Trouble> {
+        resolve(&mut *self.reader, &self.beside.undecided, address, output).await
+    }
+
     /// The newest complete snapshots of other paths than this one has.
     pub async fn newest_of_others(&self, chosen: &SnapshotRecord) -> Result<Vec<SnapshotRecord>, Trouble> {
         let snapshots = self.reader.snapshots().await?.into_iter();
@@ -230,6 +236,56 @@ pub async fn choose(
     undecided: &[SnapshotRecord],
     wanted: &str,
 ) -> Result<SnapshotRecord, Trouble> {
+    pick(&candidates(reader, wanted).await?, undecided, wanted).cloned()
+}
+
+/// The snapshot that `SNAPSHOT[:PATH]` means. `latest:PATH` is the newest complete snapshot that contains PATH.
+pub async fn resolve(
+    reader: &mut dyn Reader,
+    undecided: &[SnapshotRecord],
+    address: &SnapshotAddress,
+    output: Output,
+) -> Result<SnapshotRecord, Trouble> {
+    let mut snapshots = candidates(reader, &address.snapshot).await?;
+    let chosen = pick(&snapshots, undecided, &address.snapshot)?.clone();
+    let Some(path) = address.path.as_deref().filter(|_| is_latest(&address.snapshot)) else { return Ok(chosen) };
+    snapshots.retain(|snapshot| snapshot.commit.complete);
+    snapshots.reverse();
+    let groups: Vec<_> = snapshots.chunk_by(|one, next| reader.reads_alike(one, next)).collect();
+    for group in groups {
+        let (context, segments) = (reader.reading(&group[0]).await?, reader.segments(&group[0]).await?);
+        let objects: Vec<_> = group.iter().map(|snapshot| snapshot.commit.object).collect();
+        let found = Box::pin(repo::first_containing(&context, segments, &objects, path)).await.map_err(unreadable)?;
+        let Some(found) = found.map(|position| &group[position]) else { continue };
+        if found.id != chosen.id {
+            output.note(&format!(
+                "Note: {} is not in the newest snapshot, {}. The newest snapshot that contains it is {} of {}.",
+                safe_path(path),
+                chosen.id.short(),
+                found.id.short(),
+                human::time(found.at)
+            ));
+        }
+        return Ok(found.clone());
+    }
+    Err(Trouble::not_found(format!("{} is not in any complete snapshot", safe_path(path)))
+        .hint("`nuthatch snapshot list` shows the paths that were backed up."))
+}
+
+/// Adds the advice to try another snapshot if this one is damaged or missing.
+pub fn unreadable(error: RepoError) -> Trouble {
+    let is_lost = matches!(error.kind, Kind::NotFound | Kind::Corrupt);
+    let trouble = Trouble::from(error);
+    if !is_lost {
+        return trouble;
+    }
+    trouble.hint(
+        "Look after the storage first: is its disk mounted, and is it no older copy? Older snapshots may be whole: restore one that `nuthatch snapshot list` shows by its id.",
+    )
+}
+
+/// The snapshots among which `wanted` is looked for, oldest first.
+async fn candidates(reader: &dyn Reader, wanted: &str) -> Result<Vec<SnapshotRecord>, Trouble> {
     let mut snapshots = reader.snapshots().await?;
     if is_latest(wanted) {
         separate::warn(reader).await;
@@ -250,7 +306,7 @@ pub async fn choose(
         // The newest of a machine's own: one that was copied is not to get another's files.
         snapshots.retain(|snapshot| !reader.is_shared() || reader.made(snapshot));
     }
-    pick(&snapshots, undecided, wanted).cloned()
+    Ok(snapshots)
 }
 
 /// Whether a person means the newest.

@@ -65,12 +65,20 @@ pub async fn recover(args: Recover, output: Output) -> Result<Exit, Trouble> {
         };
         output.note(&said);
         let seconds = || (env.clock.monotonic() - began).as_secs_f64();
-        let overwrite = args.overwrite.map_or(Overwrite::IfChanged, Into::into);
-        let mut snapshots = newest(client).await?;
-        if overwrite == Overwrite::Never {
-            snapshots.reverse();
+        let options = RestoreOptions {
+            overwrite: args.overwrite.map_or(Overwrite::IfChanged, Into::into),
+            data_dirs: restore::target::data_dirs(&args.data),
+            trust_directories: args.trust_directories,
+            ..RestoreOptions::default()
+        };
+        let mut files = Files { env: &env, snapshots: newest(client).await?, client, target, options, output };
+        if args.overwrite.is_none() && restore::target::is_occupied(&env, target).await {
+            files.refuse_collisions().await?;
+            files.options.overwrite = Overwrite::Never;
         }
-        let mut files = Files { env: &env, snapshots, client, target, overwrite, output };
+        if files.options.overwrite == Overwrite::Never {
+            files.snapshots.reverse();
+        }
         let back = files.first(&args.first).await?;
         object["first_seconds"] = (!args.first.is_empty()).then(seconds).into();
         let (restored, exit) = files.all(back).await?;
@@ -93,12 +101,8 @@ async fn take_place(
     target: Option<&Path>,
     output: Output,
 ) -> Result<bool, Trouble> {
-    if let Some(target) = target.filter(|_| args.overwrite.is_none())
-        && restore::is_occupied(env, target).await
-    {
-        return Err(Trouble::invalid(format!("{} exists and is not empty", safe_path(target))).hint(
-            "To go on after an interruption, or to restore over what is there, say --overwrite if-changed; with never, what is there is kept.",
-        ));
+    if let Some(target) = target {
+        restore::target::refuse_data_dir(env, &args.data, target).await?;
     }
     Recovery::resume(env, &me()).await.map_err(again)?;
     let mut recovery = None;
@@ -254,11 +258,29 @@ struct Files<'a> {
     /// In such an order that where two have a file, that of the newer one stays.
     snapshots: Vec<SnapshotRecord>,
     target: &'a Path,
-    overwrite: Overwrite,
+    options: RestoreOptions,
     output: Output,
 }
 
 impl Files<'_> {
+    fn request(&self, snapshot: SnapshotRecord, selection: Selection) -> RestoreRequest {
+        let options = RestoreOptions { selection, ..self.options.clone() };
+        RestoreRequest { snapshot, path: None, target: self.target.into(), options, means: Means::default() }
+    }
+
+    /// Fails if any of the snapshots has a file that exists in the target.
+    async fn refuse_collisions(&mut self) -> Result<(), Trouble> {
+        for snapshot in self.snapshots.clone() {
+            let request = self.request(snapshot, Selection::default());
+            restore::target::refuse_collisions(self.env, self.client, request, self.output).await.map_err(|trouble| {
+                trouble.hint(
+                    "This machine has taken the client's place, but no file was restored. Run this again with another --to, or add --overwrite if-changed to replace files that differ or --overwrite never to keep them.",
+                )
+            })?;
+        }
+        Ok(())
+    }
+
     /// Restores what is wanted most. What of it is back whole, relative to the target.
     async fn first(&mut self, paths: &[PathBuf]) -> Result<Vec<PathBuf>, Trouble> {
         let mut back = Vec::new();
@@ -315,9 +337,7 @@ impl Files<'_> {
         snapshot: SnapshotRecord,
         selection: Selection,
     ) -> Result<(RestoreOutcome, f64), Trouble> {
-        let options = RestoreOptions { overwrite: self.overwrite, selection, ..RestoreOptions::default() };
-        let request =
-            RestoreRequest { snapshot, path: None, target: self.target.into(), options, means: Means::default() };
+        let request = self.request(snapshot, selection);
         let (clock, progress, cancel) = (&self.env.clock, Arc::new(Progress::default()), CancellationToken::new());
         let (started, shown) = (clock.monotonic(), Shown { verb: "restoring", moved: "fetched", bytes_total: None });
         let job = Box::pin(self.client.restore(request, progress.clone(), cancel.clone()));

@@ -1,13 +1,14 @@
 //! Restoring.
 
+pub mod target;
+
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use actors::client::{Means, RestoreRequest};
-use env::{Env, run_blocking};
-use repo::{CancellationToken, Deed, Kind, Listing, Progress, RepoError, RestoreOptions, RestoreOutcome, Selection};
+use repo::{CancellationToken, Deed, Kind, Listing, Overwrite, Progress, RestoreOptions, RestoreOutcome, Selection};
 use serde_json::{Value, json};
 
 use super::{
@@ -15,7 +16,7 @@ use super::{
     human,
     output::{Output, line},
     progress::{Shown, follow},
-    reader::{ReaderSession, is_latest},
+    reader::{ReaderSession, is_latest, unreadable},
     session::absolute,
     snapshot::{finish, problems_json, stopped},
     text::safe_path,
@@ -33,20 +34,8 @@ pub async fn restore(args: Restore, output: Output) -> Result<Exit, Trouble> {
             .hint("Write it as `nuthatch snapshot ls SNAPSHOT --recursive` shows it."));
     }
     let mut session = args.read.open(output).await?;
-    if args.overwrite.is_none() && is_occupied(session.env(), &target).await {
-        let refusal = Trouble::invalid(format!("{} exists and is not empty", target.display())).hint(
-            "To go on with a restore that was interrupted, name the snapshot as it did, and not by `latest`, and say --overwrite if-changed: it replaces what differs. With never, what is there is kept. Or restore to another place.",
-        );
-        return session.close(Err(refusal)).await;
-    }
     let done = run(&mut session, args, target, output).await;
     session.close(done).await
-}
-
-/// Whether something is in a directory.
-pub async fn is_occupied(env: &Env, target: &Path) -> bool {
-    let (files, looked) = (env.files.clone(), target.to_path_buf());
-    run_blocking(&*env.blocking, move || files.directory(&looked)?.names()).await.is_ok_and(|names| !names.is_empty())
 }
 
 fn options(args: &Restore, output: Output) -> RestoreOptions {
@@ -60,6 +49,8 @@ fn options(args: &Restore, output: Output) -> RestoreOptions {
             exclude: args.exclude.clone(),
         },
         numeric_owners: args.numeric_owners,
+        data_dirs: target::data_dirs(&args.read.data),
+        trust_directories: args.trust_directories,
         dry_run: args.dry_run.then(|| Listing::new(move |deed, path| tell(deed, path, output))),
     }
 }
@@ -71,7 +62,7 @@ fn tell(deed: Deed, path: &Path, output: Output) {
         Deed::Adjusted => ("adjust", 'U'),
         Deed::Kept => ("keep", '='),
     };
-    // A reader that has gone is no error.
+    // A failed write is reported when the command ends.
     let _ = match output.is_json() {
         true => line(&json!({ "deed": name, "path": path.to_string_lossy() }).to_string()),
         false => line(&format!("{sign} {}", safe_path(path))),
@@ -79,7 +70,7 @@ fn tell(deed: Deed, path: &Path, output: Output) {
 }
 
 async fn run(session: &mut ReaderSession, args: Restore, target: PathBuf, output: Output) -> Result<Exit, Trouble> {
-    let snapshot = session.choose(&args.source.snapshot).await?;
+    let snapshot = session.resolve(&args.source, output).await?;
     let (id, complete) = (snapshot.id, snapshot.commit.complete);
     if !complete {
         output.note(&format!(
@@ -92,7 +83,7 @@ async fn run(session: &mut ReaderSession, args: Restore, target: PathBuf, output
         false => Vec::new(),
     };
     others.sort_by_key(|other| std::cmp::Reverse(other.at));
-    output.note(&format!("Snapshot {} of {}", id.short(), human::time(snapshot.at)));
+    output.status(&format!("Snapshot {} of {}", id.short(), human::time(snapshot.at)));
     let (options, overwrite) = (options(&args, output), args.overwrite);
     // Only a whole snapshot says in advance how much it is.
     let is_whole = args.source.path.is_none() && options.selection == Selection::default();
@@ -102,8 +93,13 @@ async fn run(session: &mut ReaderSession, args: Restore, target: PathBuf, output
         // The restore itself waits for a storage that is away.
         Err(_) => None,
     };
-    let request =
+    let mut request =
         RestoreRequest { snapshot, path: args.source.path, target: target.clone(), options, means: Means::default() };
+    let env = session.env().clone();
+    if overwrite.is_none() && target::is_occupied(&env, &target).await {
+        target::refuse_collisions(&env, &mut *session.reader, request.clone(), output).await?;
+        request.options.overwrite = Overwrite::Never;
+    }
     let (clock, progress, cancel) =
         (session.env().clock.clone(), Arc::new(Progress::default()), CancellationToken::new());
     let started = clock.monotonic();
@@ -124,13 +120,18 @@ async fn run(session: &mut ReaderSession, args: Restore, target: PathBuf, output
         _ => error.into(),
     })?;
     let seconds = (clock.monotonic() - started).as_secs_f64();
-    let is_in_vain = outcome.is_empty() && outcome.problems.count > 0;
+    let is_in_vain = outcome.is_empty() && (outcome.problems.count > 0 || !outcome.skipped_data_dirs.is_empty());
     let mut object = json(&outcome, seconds);
     object["snapshot"] = id.to_string().into();
     object["complete"] = complete.into();
     if is_in_vain {
         object["ok"] = false.into();
-        object["code"] = if outcome.no_room > 0 { "no_room" } else { "corrupt" }.into();
+        object["code"] = match (outcome.no_room, outcome.problems.count) {
+            (1.., _) => "no_room",
+            (_, 1..) => "corrupt",
+            _ => "invalid",
+        }
+        .into();
         object["message"] = "nothing of what was asked for could be restored".into();
     }
     output.result(object, || {
@@ -151,10 +152,7 @@ async fn run(session: &mut ReaderSession, args: Restore, target: PathBuf, output
     if !others.is_empty() {
         let some = others.iter().take(OTHERS_TOLD_MAX);
         let some: Vec<_> = some.map(|other| format!("{} of {}", other.id.short(), human::time(other.at))).collect();
-        output.note(&format!(
-            "Note: this was the newest snapshot. Other paths have snapshots of their own; the newest: {}.",
-            some.join(", ")
-        ));
+        output.note(&format!("Note: other paths have snapshots of their own; the newest: {}.", some.join(", ")));
     }
     let exit = finish(&outcome.problems, "could not be restored, or not completely", output);
     if outcome.no_room > 0 {
@@ -167,18 +165,6 @@ async fn run(session: &mut ReaderSession, args: Restore, target: PathBuf, output
         ));
     }
     Ok(if is_in_vain { Exit::Failed } else { exit })
-}
-
-/// What one snapshot lacks, others may have.
-fn unreadable(error: RepoError) -> Trouble {
-    let is_lost = matches!(error.kind, Kind::NotFound | Kind::Corrupt);
-    let trouble = Trouble::from(error);
-    if !is_lost {
-        return trouble;
-    }
-    trouble.hint(
-        "Look after the storage first: is its disk mounted, and is it no older copy? Older snapshots may be whole: restore one that `nuthatch snapshot list` shows by its id.",
-    )
 }
 
 pub fn json(outcome: &RestoreOutcome, seconds: f64) -> Value {
@@ -202,6 +188,7 @@ pub fn json(outcome: &RestoreOutcome, seconds: f64) -> Value {
         "problem_list": problems_json(&outcome.problems),
         "no_room": outcome.no_room,
         "never_saved": outcome.never_saved,
+        "skipped_data_dirs": outcome.skipped_data_dirs.iter().map(|path| path.to_string_lossy()).collect::<Vec<_>>(),
     })
 }
 
@@ -222,8 +209,14 @@ pub fn text(outcome: &RestoreOutcome, seconds: f64) -> String {
     )
 }
 
-/// Says once what this user had no right to put back.
+/// Says once what was skipped, and what this user had no right to put back.
 pub fn left(outcome: &RestoreOutcome, output: Output) {
+    for path in &outcome.skipped_data_dirs {
+        output.note(&format!(
+            "Note: {} was skipped, because it is the data directory in use. This machine keeps its current keys.",
+            safe_path(path)
+        ));
+    }
     let left = &outcome.left;
     if left.owners > 0 {
         let also = match left.set_ids {

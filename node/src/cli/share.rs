@@ -31,7 +31,7 @@ pub async fn create(args: ShareCreate, output: Output) -> Result<(), Trouble> {
     let expires = UnixMillis(session.env().clock.now().0.saturating_add(millis(args.expires)));
     let path = args.source.path.clone().unwrap_or_else(|| PathBuf::from("/"));
     let made = async {
-        let snapshot = reader::choose(&session.client, &[], &args.source.snapshot).await?;
+        let snapshot = reader::resolve(&mut session.client, &[], &args.source, output).await?;
         let new = NewShare { snapshot: snapshot.clone(), path: path.clone(), follows: args.follow, expires };
         Ok((snapshot.id, session.client.share(new).await?))
     };

@@ -62,6 +62,10 @@ impl Files for HostFiles {
         self.may_set_owner
     }
 
+    fn own_user(&self) -> Option<u32> {
+        Some(rustix::process::geteuid().as_raw())
+    }
+
     fn user(&self, id: u32) -> Option<OsString> {
         Some(known(User::from_uid(Uid::from_raw(id)))?.name.into())
     }

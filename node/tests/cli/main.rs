@@ -34,6 +34,8 @@ mod policies;
 mod rebuild;
 mod recovery;
 mod resident;
+mod restore_keys;
+mod restore_targets;
 mod restored;
 mod returns;
 mod rotation;

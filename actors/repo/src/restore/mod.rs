@@ -9,6 +9,7 @@
 
 mod compare;
 mod copy;
+mod data_dirs;
 mod file;
 mod letters;
 mod links;
@@ -17,6 +18,7 @@ mod owners;
 mod place;
 mod plan;
 mod prepare;
+mod read_only;
 mod rights;
 mod room;
 mod select;
@@ -35,7 +37,7 @@ use env::files::{Attributes, BEGUN, BEGUN_DIRECTORY, Kind, Metadata};
 use protocol::{limits, names::ObjectName};
 use tokio_util::sync::CancellationToken;
 
-pub use self::{rights::Left, select::Selection};
+pub use self::{data_dirs::DataDirGuard, rights::Left, select::Selection};
 use crate::{context::Context, error::RepoError, index::Segments, problems::Problems, progress::Progress};
 
 /// What becomes of what is there already.
@@ -126,6 +128,10 @@ pub struct RestoreOptions {
     pub dry_run: Option<Listing>,
     /// Whether files belong to the same numbers as before. If not, to the same names, where there are such.
     pub numeric_owners: bool,
+    /// The data directories in use. Nothing is restored into them.
+    pub data_dirs: Vec<PathBuf>,
+    /// Turns off the guard against directories that other users may have swapped.
+    pub trust_directories: bool,
 }
 
 /// What to restore, and where.
@@ -184,6 +190,8 @@ pub struct RestoreOutcome {
     pub no_room: u64,
     /// How many files could not be read when the snapshot was made, and are not in it.
     pub never_saved: u64,
+    /// Paths that were skipped because a data directory in use is there.
+    pub skipped_data_dirs: Vec<PathBuf>,
 }
 
 impl RestoreOutcome {
@@ -215,6 +223,7 @@ impl RestoreOutcome {
         self.copied += more.copied;
         self.bytes += more.bytes;
         self.bytes_fetched += more.bytes_fetched;
+        self.skipped_data_dirs.extend(more.skipped_data_dirs);
         self.left.merge(more.left);
         self.problems.merge(more.problems);
     }

@@ -4,8 +4,8 @@
 //! says, and a link may lead anywhere.
 //!
 //! Invariant: a directory that was there gets another owner, or other permissions, only if nobody who
-//! could gain by it may have exchanged it. The way to the target leads through no link but root's, and
-//! through none where anybody may have put it.
+//! could gain by it may have exchanged it, or the administrator has passed `--trust-directories`. The way to the
+//! target leads through no link but root's, and through none where anybody may have put it.
 
 use std::{
     collections::VecDeque,
@@ -24,13 +24,13 @@ use protocol::codec::blob::Blob;
 
 use super::{Overwrite, place, rights::Rights};
 
-/// Why a directory is not given what the snapshot says.
-const RENAMED: &str = "others may rename it, so it may be another directory than it seems: it keeps its owner and \
-                       permissions, and what belongs in it is restored. If it is the right one, run `chmod -R go-w` on \
-                       the directory above it, and restore again";
-/// Why nothing is put into a directory.
-const OPEN: &str = "others may rename it, and others may look into it than into what belongs here. Move it away; or, if \
-                    it is the right one, run `chmod -R go-w` on the directory above it, and restore again";
+/// The reason why a directory does not get the snapshot's owner and permissions.
+const RENAMED: &str = "its content was restored, but it keeps its owner and permissions, because another user could \
+                       have swapped it for a different directory. If nobody else is working there, restore again with \
+                       --trust-directories";
+/// The reason why nothing is restored into a directory.
+const OPEN: &str = "it is open to more users than in the snapshot, and another user could have swapped it for a \
+                    different directory. If nobody else is working there, restore again with --trust-directories";
 /// Links on one way, as Linux has it.
 const LINKS_MAX: usize = 40;
 
@@ -104,7 +104,8 @@ impl Movers {
     ) -> io::Result<Option<Kept>> {
         let found = held.metadata()?;
         let kept = |problem| Ok(Some(Kept { attributes: attributes(held, &found, rights)?, problem }));
-        let Some((owner, _)) = wanted.owner.filter(|_| rights.all && self != Self::Nobody) else {
+        let is_guarded = rights.all && !rights.trusts_directories && self != Self::Nobody;
+        let Some((owner, _)) = wanted.owner.filter(|_| is_guarded) else {
             return if stays { kept(None) } else { Ok(None) };
         };
         let is_his_own = self == Self::One(found.uid) && owner == found.uid;
@@ -118,8 +119,8 @@ impl Movers {
         // Who has opened what is his since may have it so.
         if owner != found.uid {
             let reason = format!(
-                "it belongs to user {}, and in the snapshot to user {owner}, whose files others could get at here. If \
-                 it is the right one, run `chown -R {owner}` on it, and restore again",
+                "it belongs to user {}, but to user {owner} in the snapshot, and another user could have swapped it \
+                 for a different directory. If nobody else is working there, restore again with --trust-directories",
                 found.uid
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
@@ -235,7 +236,7 @@ pub struct Way {
     pub missing: Vec<OsString>,
 }
 
-/// Goes along an absolute path, name by name, whose last name is no link.
+/// Goes along an absolute path, name by name.
 pub fn go(files: &dyn Files, path: &Path) -> io::Result<Way> {
     let mut above: Vec<(Arc<dyn Directory>, Movers, Within)> = Vec::new();
     let mut names = split(path);
@@ -270,7 +271,7 @@ pub fn go(files: &dyn Files, path: &Path) -> io::Result<Way> {
             }
             found => found?,
         };
-        if found.kind != Kind::Symlink || names.is_empty() {
+        if found.kind != Kind::Symlink {
             let next = directory.directory(Name::new(&name)?)?;
             let found = next.metadata()?;
             let movers = within.of(&found);

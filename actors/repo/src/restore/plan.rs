@@ -49,9 +49,9 @@ pub async fn run(context: Context, job: RestoreJob, progress: Arc<Progress>) -> 
     let view = View::new(context.clone(), job.segments.clone());
     let snapshot = view.snapshot(job.snapshot).await?;
     let found = find(&view, &snapshot, &job).await?;
-    let (files, path, overwrite) = (context.files.clone(), job.target.clone(), job.options.overwrite);
-    let is_dry = job.options.dry_run.is_some();
-    let prepared = context.run(move || prepare::prepare(&files, &path, overwrite, is_dry)).await?;
+    let (files, path, options) = (context.files.clone(), job.target.clone(), job.options.clone());
+    let (overwrite, is_dry) = (options.overwrite, options.dry_run.is_some());
+    let mut prepared = context.run(move || prepare::prepare(&files, &path, &options)).await?;
 
     let owners = match job.options.numeric_owners {
         true => Owners::default(),
@@ -69,6 +69,7 @@ pub async fn run(context: Context, job: RestoreJob, progress: Arc<Progress>) -> 
     target.outcome.mistaken = if prepared.rights.all { owners.mistaken() } else { 0 };
     let planner =
         Planner::new(&context, view.trees, &job, (chooser, owners), &prepared, found, &snapshot, &progress, room)?;
+    let sets_target_mode = planner.sets_target_mode;
     let waves = stream::try_unfold(Box::new(planner), |planner| async { planner.next().await });
     let mut loads = pin!(waves.map_ok(|wave| load(&fetcher, wave)).try_buffered(LOADS).fuse());
     let mut waiting: VecDeque<Loaded> = VecDeque::new();
@@ -79,7 +80,13 @@ pub async fn run(context: Context, job: RestoreJob, progress: Arc<Progress>) -> 
                 Some(loaded) => loaded,
                 // What this user could not put back, nobody has tried.
                 None if is_dry => return Ok(RestoreOutcome { left: Left::default(), ..target.outcome }),
-                None => return Ok(context.run(move || target.end(&job.target)).await),
+                None => {
+                    if let Some(unlocked) = prepared.unlocked.as_mut().filter(|_| sets_target_mode) {
+                        unlocked.keep_current_mode();
+                    }
+                    drop(prepared);
+                    return Ok(context.run(move || target.end(&job.target)).await);
+                }
             },
         };
         let mut writing = pin!(write::write(&context, target, loaded, &progress));
@@ -125,6 +132,8 @@ struct Planner {
     wave_len: usize,
     dry: Option<Dry>,
     room: Arc<Room>,
+    /// Whether the target itself gets the mode of a directory in the snapshot.
+    sets_target_mode: bool,
     done: bool,
 }
 
@@ -151,7 +160,7 @@ impl Planner {
         let (target, options, rights) = (&job.target, &job.options, prepared.rights);
         let (mut kept, mut is_given) = (None, false);
         if found.as_ref().is_none_or(|entry| !matches!(entry.what, What::Directory { .. })) {
-            prepared.check_owner(None, target)?;
+            prepared.check_owner(None, options, target)?;
             prepared.keep_private(options);
         }
         let start = match found {
@@ -162,7 +171,7 @@ impl Planner {
                     let walk = Walk::new(target.clone(), content.clone());
                     let (flags, mut left) = (entry.flags, Left::default());
                     let wanted = rights.attributes(Kind::Directory, &entry.attributes, flags, entry.xattrs, &mut left);
-                    prepared.check_owner(Some(&wanted), target)?;
+                    prepared.check_owner(Some(&wanted), options, target)?;
                     kept = prepared.keep(&wanted, job.path.as_deref(), options, target)?;
                     is_given = kept.is_none() && rights.gives_away(&wanted);
                     let stays = kept.as_ref().is_some_and(|kept| kept.problem.is_none());
@@ -171,6 +180,7 @@ impl Planner {
                 _ => Start::Single(Some(Box::new((paths::join(target, &entry.name), entry)))),
             },
         };
+        let sets_target_mode = kept.is_none() && matches!(start, Start::Directory(_, Some(_)));
         let listing = options.dry_run.clone();
         let survey =
             Survey::new(target.clone(), (kept, is_given), prepared, options.overwrite, listing, progress.clone());
@@ -191,6 +201,7 @@ impl Planner {
             wave_len: job.memory_bytes / WAVES_IN_MEMORY,
             dry,
             room,
+            sets_target_mode,
             done: false,
         })
     }

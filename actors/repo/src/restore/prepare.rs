@@ -2,8 +2,7 @@
 //!
 //! Invariant: without leave to overwrite, nothing is restored into a directory that
 //! has anything in it. The way to the target is as its path says, with links that root may
-//! follow (`movers`); itself it is no link, and from here on it is this directory, whatever
-//! becomes of its path.
+//! follow (`movers`). From here on it is this directory, whatever becomes of its path.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -14,8 +13,10 @@ use env::{
 
 use super::{
     Deed, Overwrite, RestoreOptions,
+    data_dirs::DataDirGuard,
     movers::{self, Kept, Movers, Way, Within},
     place::Place,
+    read_only::Unlocked,
     rights::Rights,
 };
 use crate::error::RepoError;
@@ -41,18 +42,30 @@ pub struct Prepared {
     pub is_empty: bool,
     /// Whether nothing is in it but what a new disk has.
     pub is_fresh: bool,
+    /// The directories in it that are skipped.
+    pub protected: DataDirGuard,
+    /// Set if the target is read-only, and was made writable for this restore.
+    pub unlocked: Option<Unlocked>,
 }
 
 impl Prepared {
     /// Fails if the target may have been made by whoever wants to have what is restored, in /tmp, say: only
     /// who is to own it may have made it. And if it is /tmp itself, and would become somebody's own.
-    pub fn check_owner(&self, wanted: Option<&Attributes>, target: &Path) -> Result<(), RepoError> {
+    pub fn check_owner(
+        &self,
+        wanted: Option<&Attributes>,
+        options: &RestoreOptions,
+        target: &Path,
+    ) -> Result<(), RepoError> {
         const EVERYBODYS: u32 = 0o1002;
         let Some(found) = &self.found else { return Ok(()) };
         let heir = wanted.and_then(|wanted| Some(wanted.owner?.0));
-        let reason = if self.is_anybodys && ![Some(0), Some(self.rights.own.0), heir].contains(&Some(found.uid)) {
-            "belongs to somebody else, and anybody could have put it there: restore to a place that is not there yet"
+        let is_foreign = ![Some(0), Some(self.rights.own.0), heir].contains(&Some(found.uid));
+        let reason = if self.is_anybodys && is_foreign && !options.trust_directories {
+            "belongs to somebody else, and anybody could have put it there. Restore to a new directory or, if nobody \
+             else is working there, add --trust-directories"
         } else if !self.is_empty
+            && options.overwrite != Overwrite::Never
             && found.mode & EVERYBODYS == EVERYBODYS
             && wanted.is_some_and(|wanted| wanted.mode & EVERYBODYS != EVERYBODYS)
         {
@@ -82,7 +95,7 @@ impl Prepared {
         let stays = found.is_some_and(stays);
         let kept = movers.keep(held, &self.rights, wanted, target, stays || is_another);
         let mut kept = kept.map_err(|error| refused(target, error))?;
-        if let Some(kept) = kept.as_mut().filter(|_| is_another) {
+        if let Some(kept) = kept.as_mut().filter(|_| is_another && options.overwrite != Overwrite::Never) {
             kept.problem = Some(ANOTHER);
         }
         match (&kept, &options.dry_run) {
@@ -104,7 +117,7 @@ impl Prepared {
     /// /mnt/home/ada does, or a restore began it, or it is as that should be. Only root can give it away; where
     /// others may exchange it, `Movers::keep` decides.
     fn is_another(&self, found: &Metadata, wanted: &Attributes, from: Option<&Path>, target: &Path) -> bool {
-        let is_roots = self.rights.all && self.movers == Movers::Nobody;
+        let is_roots = self.rights.all && (self.movers == Movers::Nobody || self.rights.trusts_directories);
         let has_its_path = from.is_some_and(|from| target.ends_with(from.strip_prefix("/").unwrap_or(from)));
         // Whoever may write to it can say that it was begun.
         let is_begun = |held| self.within.all != Movers::Several && movers::is_begun(held, found, target);
@@ -135,13 +148,13 @@ fn refused(target: &Path, error: io::Error) -> RepoError {
 
 /// Makes the target directory, or checks that what is there may be used. A dry run
 /// makes nothing.
-pub fn prepare(
-    files: &Arc<dyn Files>,
-    target: &Path,
-    overwrite: Overwrite,
-    is_dry: bool,
-) -> Result<Prepared, RepoError> {
+pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) -> Result<Prepared, RepoError> {
+    let (overwrite, is_dry) = (options.overwrite, options.dry_run.is_some());
     let fail = |error| refused(target, error);
+    let protected = DataDirGuard::new(&**files, &options.data_dirs);
+    protected.check_target(&**files, target)?;
+    let trusts_directories = options.trust_directories;
+    let assumed = Rights { all: files.may_set_owner(), own: (0, 0), modes: true, trusts_directories };
     let Way { mut directory, mut movers, mut within, missing } = match open(&**files, target) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             return Err(RepoError::invalid(format!(
@@ -152,8 +165,13 @@ pub fn prepare(
         way => way.map_err(fail)?,
     };
     let (mut found, mut is_empty, mut is_fresh) = (None, true, true);
+    let mut unlocked = None;
     if missing.is_empty() {
         found = Some(directory.metadata().map_err(fail)?);
+        // Root needs no permission.
+        if !is_dry && !files.may_set_owner() {
+            unlocked = Unlocked::new(&directory);
+        }
         let names = directory.names().map_err(fail)?;
         (is_empty, is_fresh) = (names.is_empty(), names.iter().all(|name| name == "lost+found"));
         if !is_empty && overwrite == Overwrite::Refuse {
@@ -163,8 +181,19 @@ pub fn prepare(
             )));
         }
     } else if is_dry {
-        let rights = Rights { all: files.may_set_owner(), own: (0, 0), modes: true };
-        return Ok(Prepared { rights, directory: None, found, is_anybodys: false, movers, within, is_empty, is_fresh });
+        let (rights, directory, is_anybodys) = (assumed, None, false);
+        return Ok(Prepared {
+            rights,
+            directory,
+            found,
+            is_anybodys,
+            movers,
+            within,
+            is_empty,
+            is_fresh,
+            protected,
+            unlocked,
+        });
     } else {
         let mut names = missing.iter().peekable();
         while let Some(name) = names.next() {
@@ -181,12 +210,9 @@ pub fn prepare(
     }
     // Who owns what is made here is not known before something is.
     let is_anybodys = !is_dry && is_anybodys(&**files, target);
-    let rights = if is_dry {
-        Rights { all: files.may_set_owner(), own: (0, 0), modes: true }
-    } else {
-        rights(&**files, target, &directory).map_err(fail)?
-    };
-    Ok(Prepared { rights, directory: Some(directory), found, is_anybodys, movers, within, is_empty, is_fresh })
+    let rights = if is_dry { assumed } else { probe_rights(assumed, target, &directory).map_err(fail)? };
+    let directory = Some(directory);
+    Ok(Prepared { rights, directory, found, is_anybodys, movers, within, is_empty, is_fresh, protected, unlocked })
 }
 
 /// A directory on the way to the target is for whoever has something in it. Some file systems have no modes.
@@ -214,12 +240,21 @@ fn is_anybodys(files: &dyn Files, target: &Path) -> bool {
 
 /// The target, or how far the way to it leads.
 fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
+    let link = files.look(target).ok().filter(|found| found.kind == Kind::Symlink);
+    // The link may lead to a disk that is not mounted, so its destination is not created.
+    if link.is_some() && files.directory(target).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        return Err(io::Error::other("it is a symbolic link to a directory that does not exist"));
+    }
     if files.may_set_owner() {
         return movers::go(files, target);
     }
-    let opened = match target.file_name() {
-        None => files.directory(target),
-        Some(_) => files.place(target).and_then(|(above, name)| above.directory(name)),
+    let opened = match (link, target.file_name()) {
+        (Some(link), _) if link.uid != 0 && Some(link.uid) != files.own_user() => {
+            let reason = "it is a symbolic link that belongs to another user: name the directory to which it leads";
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
+        }
+        (Some(_), _) | (_, None) => files.directory(target),
+        (None, Some(_)) => files.place(target).and_then(|(above, name)| above.directory(name)),
     };
     // Who may not give anything away need not know who could gain by it.
     let (movers, within) = (Movers::Nobody, Within::NOBODY);
@@ -233,7 +268,7 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
     Ok(Way { directory: opened?, movers, within, missing })
 }
 
-fn rights(files: &dyn Files, target: &Path, directory: &Arc<dyn Directory>) -> io::Result<Rights> {
+fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) -> io::Result<Rights> {
     // Who owns what is made here, and whether the file system knows owners, is seen by making
     // something.
     let probe = Place { directory: directory.clone(), path: target.join("probe") }.draft();
@@ -246,10 +281,10 @@ fn rights(files: &dyn Files, target: &Path, directory: &Arc<dyn Directory>) -> i
         file.set_attributes(&wanted).is_ok()
             && file.metadata().is_ok_and(|given| wanted.owner == Some((given.uid, given.gid)))
     };
-    let all = files.may_set_owner() && made.as_ref().is_ok_and(&mut gives);
+    let all = assumed.all && made.as_ref().is_ok_and(&mut gives);
     probe.remove()?;
     let made = made?;
-    Ok(Rights { all, own: (made.uid, made.gid), modes: super::is_begun(&made) })
+    Ok(Rights { all, own: (made.uid, made.gid), modes: super::is_begun(&made), ..assumed })
 }
 
 /// The attributes of a file that belongs to somebody else than this one.

@@ -45,6 +45,8 @@ pub struct Rights {
     pub own: (u32, u32),
     /// Whether the file system keeps modes: a file that was only begun is known by its mode.
     pub modes: bool,
+    /// Whether the administrator has declared that nobody has swapped directories in the target.
+    pub trusts_directories: bool,
 }
 
 impl Rights {
@@ -98,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_file_of_another_owner_does_not_come_back_setuid() {
-        let rights = Rights { all: false, own: (1000, 100), modes: true };
+        let rights = Rights { all: false, own: (1000, 100), modes: true, trusts_directories: false };
         let mut left = Left::default();
         let mut mode = |kind, uid, gid| {
             let attributes = Attributes { mode: 0o6755, uid, gid, ..Attributes::default() };
@@ -125,7 +127,7 @@ mod tests {
         let xattrs = names.map(|name| Xattr { name: Blob(name.into()), value: Blob::default() }).to_vec();
         let set = |all| {
             let mut left = Left::default();
-            let rights = Rights { all, own: (0, 0), modes: true };
+            let rights = Rights { all, own: (0, 0), modes: true, trusts_directories: false };
             let set = rights.attributes(Kind::File, &Attributes::default(), 0x10, xattrs.clone(), &mut left);
             (set.xattrs.len(), left.xattrs, set.flags, left.locks)
         };

@@ -18,18 +18,17 @@ use protocol::format::tree::What;
 
 use super::{
     Deed, Listing, Overwrite, RestoreOutcome,
+    data_dirs::DataDirGuard,
     letters::Letters,
     links::First,
     movers::{self, Kept, Movers, Within},
     place::{self, Identity, Place},
     prepare::Prepared,
+    read_only::OWNER_BITS,
     rights::Rights,
     steps::{After, Fate, HardLink, Part, Placed, Step, Walked, Wave},
 };
 use crate::{paths, progress::Progress};
-
-/// Bits without which nothing can be made in a directory.
-const OWNER_BITS: u32 = 0o700;
 
 /// What a system writes to a disk ends at a multiple of this, if more was to come.
 const PAGE: u64 = 4096;
@@ -38,6 +37,7 @@ const PAGE: u64 = 4096;
 pub struct Survey {
     rights: Rights,
     overwrite: Overwrite,
+    protected: DataDirGuard,
     /// Only tell what would be done.
     dry: Option<Listing>,
     progress: Arc<Progress>,
@@ -94,6 +94,7 @@ impl Survey {
         Self {
             rights: prepared.rights,
             overwrite,
+            protected: prepared.protected.clone(),
             dry,
             progress,
             levels: vec![Level {
@@ -176,6 +177,10 @@ impl Survey {
             Some(Way::Found(directory)) => place(directory),
         };
         let Some(found) = place.look()? else { return Ok(Spot::Free(Some(place))) };
+        if self.protected.find(&found).is_some() {
+            self.outcome.skipped_data_dirs.push(path.into());
+            return Ok(Spot::Blocked);
+        }
         if let Some(level) = self.levels.last_mut() {
             level.letters.check(&place, &found)?;
         }
@@ -216,6 +221,7 @@ impl Survey {
             Spot::Blocked => return Ok((Way::Blocked, None, Within::SEVERAL)),
             Spot::Taken(place, found) if found.kind == Kind::Directory => return self.found(&place, wanted),
             Spot::Taken(_, found) if self.overwrite.keeps(&found, wanted) => {
+                self.tell(Deed::Kept, path);
                 let reason = "what has its name is kept, and is not a directory";
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
             }

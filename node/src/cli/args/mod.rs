@@ -42,7 +42,7 @@ pub use self::{
         AmendArgs, ClientTag, PolicyApply, PolicyCommand, PolicyDiff, PolicyEdit, PolicyExplain, PolicyExport,
         PolicyGet, PolicyRollback, PolicySet, PolicyTest,
     },
-    reading::{ReadArgs, Restore, SnapshotDiff, Verify},
+    reading::{ReadArgs, Restore, SnapshotAddress, SnapshotDiff, Verify},
     recover::Recover,
     release::{ReleaseCommand, ReleaseKey, ReleaseSign, ReleaseTrust},
     share::{ShareCommand, ShareCreate, ShareEnd},

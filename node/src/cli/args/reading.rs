@@ -112,14 +112,17 @@ impl From<OverwriteMode> for Overwrite {
 /// DEST gets the directory's own owner and permissions; if it had something in it, only
 /// if it ends with that path, as /mnt/home/ann does.
 ///
-/// DEST must be empty, or not exist, unless --overwrite says what becomes of what is
-/// there. Then only what differs is written, what is the same is not even fetched, and
+/// `latest:PATH` is the newest snapshot that contains PATH.
+///
+/// DEST may have other files in it, and may be a symbolic link to a directory. If a file
+/// to be restored exists there, nothing is restored unless --overwrite says what becomes
+/// of it. Then only what differs is written, what is the same is not even fetched, and
 /// nothing that is not in the snapshot is touched. What can only be restored in part is
 /// called NAME.nuthatch-damaged. A restore that was interrupted goes on with
 /// --overwrite if-changed.
 ///
 /// What needs rights that you have not - owners, devices, some attributes - is left,
-/// and told.
+/// and told. The data directory in use is never written to.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -139,14 +142,14 @@ With nothing but the recovery kit, typed, and a storage:
 
 JSON: snapshot, complete, files, unchanged, kept, directories, others,
 copied, bytes, bytes_fetched, seconds, renumbered, mistaken, owners_left,
-set_ids_left, xattrs_left, locks_left, no_room, problems, problem_list:
-[path, reason]. With --dry-run first one line for each path: deed (make,
-replace, adjust, keep), path.")]
+set_ids_left, xattrs_left, locks_left, no_room, skipped_data_dirs: [path],
+problems, problem_list: [path, reason]. With --dry-run first one line for each
+path: deed (make, replace, adjust, keep), path.")]
 pub struct Restore {
     /// The snapshot: the start of its id, or `latest`; and what of it.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = OsStringValueParser::new().map(SnapshotAddress::of))]
     pub source: SnapshotAddress,
-    /// Where to: a directory that is empty, or is made.
+    /// The directory to restore into. It is created if it does not exist.
     #[arg(value_name = "DEST")]
     pub destination: PathBuf,
     /// What becomes of what is in DEST already.
@@ -166,6 +169,11 @@ pub struct Restore {
     /// system that is put together from another one, a rescue disk perhaps.
     #[arg(long)]
     pub numeric_owners: bool,
+    /// As root, restore into directories whose owner or permissions have changed since the
+    /// backup, even where another user could have swapped them. Use it only if nobody else is
+    /// working in DEST.
+    #[arg(long)]
+    pub trust_directories: bool,
     /// Write nothing; list what would be written.
     #[arg(long)]
     pub dry_run: bool,

@@ -34,7 +34,7 @@ pub struct Recover {
     /// A file with the recovery kit. Without it the words are typed, or come from standard input.
     #[arg(long, value_name = "FILE", default_value = "-", hide_default_value = true)]
     pub kit_file: PathBuf,
-    /// Restore below this directory: one that is empty, or is made.
+    /// Restore below this directory. It is created if it does not exist.
     #[arg(long, value_name = "DEST")]
     pub to: Option<PathBuf>,
     /// What is wanted most: an absolute path of the old machine. May be given several times.
@@ -43,6 +43,10 @@ pub struct Recover {
     /// What becomes of what is in DEST already.
     #[arg(long, value_name = "WHEN", value_enum, requires = "to")]
     pub overwrite: Option<OverwriteMode>,
+    /// As root, restore into directories whose owner or permissions differ from the snapshot, even where another
+    /// user could have swapped them. Use it only if nobody else is working in DEST.
+    #[arg(long, requires = "to")]
+    pub trust_directories: bool,
     /// Make a new recovery kit, too: if others may have this one.
     #[arg(long)]
     pub new_kit: bool,

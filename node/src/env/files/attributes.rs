@@ -87,6 +87,14 @@ impl Of<'_> {
         }
     }
 
+    pub(super) fn allow_owner_write(&self) -> rustix::io::Result<()> {
+        let found = match self {
+            Self::Open(fd) => rustix::fs::fstat(fd),
+            Self::Pointed(name) => rustix::fs::stat(name),
+        };
+        self.chmod(Mode::from_raw_mode(found?.st_mode) | Mode::WUSR)
+    }
+
     fn set_times(&self, times: &Timestamps) -> rustix::io::Result<()> {
         match self {
             Self::Open(fd) => rustix::fs::futimens(fd, times),

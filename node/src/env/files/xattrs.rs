@@ -64,7 +64,7 @@ fn grown(mut read: impl FnMut(&mut [u8]) -> rustix::io::Result<usize>) -> rustix
 }
 
 /// Makes the attributes of something these and no others. All are tried; the first
-/// failure is told.
+/// failure is told. The caller must set the mode afterwards, because this may add the owner's write permission.
 pub fn write(of: &Of<'_>, wanted: &[Xattr]) -> io::Result<()> {
     let current = read(of)?;
     let mut current: BTreeMap<Blob, Blob> = current.into_iter().map(|xattr| (xattr.name, xattr.value)).collect();
@@ -73,12 +73,12 @@ pub fn write(of: &Of<'_>, wanted: &[Xattr]) -> io::Result<()> {
         if current.remove(name).is_some_and(|there| there == *value) {
             continue;
         }
-        if let Err(error) = of.label(&name.0, &value.0) {
+        if let Err(error) = as_writer(of, || of.label(&name.0, &value.0)) {
             failed.get_or_insert_with(|| describe(name, error));
         }
     }
     for name in current.into_keys().filter(|name| !stays(name)) {
-        match of.unlabel(&name.0) {
+        match as_writer(of, || of.unlabel(&name.0)) {
             // A label that the system itself keeps is not for us to take away.
             Ok(()) | Err(Errno::NODATA | Errno::NOTSUP | Errno::PERM | Errno::ACCESS) => {}
             Err(error) => {
@@ -87,6 +87,15 @@ pub fn write(of: &Of<'_>, wanted: &[Xattr]) -> io::Result<()> {
         }
     }
     failed.map_or(Ok(()), Err)
+}
+
+/// Runs `change`, and again with the owner's write permission if it is denied. Linux requires that permission for
+/// `user.*` attributes, and a file lacks it if it is read-only or has just received a read-only ACL.
+fn as_writer(of: &Of<'_>, change: impl Fn() -> rustix::io::Result<()>) -> rustix::io::Result<()> {
+    match change() {
+        Err(Errno::ACCESS) if of.allow_owner_write().is_ok() => change(),
+        done => done,
+    }
 }
 
 fn describe(name: &Blob, error: Errno) -> io::Error {

@@ -1,0 +1,220 @@
+//! The snapshot that `latest:PATH` selects, and the targets that a restore accepts.
+
+use std::{
+    fs,
+    os::unix::{
+        fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink},
+        process::CommandExt as _,
+    },
+    path::Path,
+    process::Command,
+};
+
+use rustix::fs::{XattrFlags, getxattr, setxattr};
+
+use super::fleet::{Done, Fleet, put, run};
+
+const NOBODY: u32 = 65534;
+
+fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+fn chmod(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().mode() & 0o7777
+}
+
+fn read(path: &Path) -> String {
+    fs::read_to_string(path).unwrap()
+}
+
+/// A client `a` that has backed up `source/top` and `source/sub/inner`.
+fn backed_up() -> Fleet {
+    let fleet = Fleet::ready();
+    fleet.enroll("a", &fleet.token(&[])).well();
+    put(&fleet.path("source/top"), "top\n");
+    put(&fleet.path("source/sub/inner"), "inner\n");
+    fleet.back_up("a").well();
+    fleet
+}
+
+fn restore(fleet: &Fleet, from: &str, to: &str, more: &[&str]) -> Done {
+    fleet.client("a", &[&["restore", &format!("latest:{}", fleet.file(from)), &fleet.file(to)], more].concat())
+}
+
+#[test]
+fn latest_with_a_path_is_the_newest_snapshot_that_contains_it() {
+    let fleet = backed_up();
+    put(&fleet.path("source/top"), "second\n");
+    let second = fleet.back_up("a").well()["snapshot"].clone();
+    fs::remove_file(fleet.path("source/top")).unwrap();
+    let third = fleet.back_up("a").well()["snapshot"].clone();
+    put(&fleet.path("other/file"), "other\n");
+    fleet.client("a", &["snapshot", "create", &fleet.file("other")]).well();
+
+    let done = restore(&fleet, "source/top", "one", &[]).well();
+    assert_eq!((&done["snapshot"], read(&fleet.path("one/top"))), (&second, "second\n".into()));
+    assert!(done["notes"].to_string().contains("is not in the newest snapshot"), "{done}");
+    assert_eq!(restore(&fleet, "source", "two", &[]).well()["snapshot"], third);
+    let shared = fleet.client("a", &["share", "create", &format!("latest:{}", fleet.file("source/top"))]).well();
+    assert_eq!(shared["snapshot"], second);
+    restore(&fleet, "source/absent", "three", &[]).fails(1, "not_found", &["absent", "any complete snapshot"]);
+    // A snapshot that is named by its id is never replaced by another.
+    let named = format!("{}:{}", third.as_str().unwrap(), fleet.file("source/top"));
+    fleet.client("a", &["restore", &named, &fleet.file("four")]).fails(1, "not_found", &["top"]);
+}
+
+#[test]
+fn a_target_may_hold_other_files_but_none_that_collides() {
+    let fleet = backed_up();
+    chmod(&fleet.path("source"), 0o755);
+    put(&fleet.path("out/mine"), "mine\n");
+    put(&fleet.path("out/sub/mine"), "mine\n");
+    ["out", "out/sub"].iter().for_each(|path| chmod(&fleet.path(path), 0o710));
+    assert_eq!(restore(&fleet, "source", "out", &[]).well()["files"], 2);
+    assert_eq!(
+        ["mine", "top", "sub/mine", "sub/inner"].map(|name| read(&fleet.path("out").join(name))),
+        ["mine\n", "top\n", "mine\n", "inner\n"]
+    );
+    assert_eq!(["out", "out/sub"].map(|path| mode(&fleet.path(path))), [0o710; 2]);
+
+    // A file, a file in the place of a directory, and a directory in the place of a file.
+    for (target, file, taken) in [("x", "sub/inner", "sub/inner"), ("y", "sub", "sub"), ("z", "top/mine", "top")] {
+        put(&fleet.path(target).join(file), "mine\n");
+        restore(&fleet, "source", target, &[]).fails(1, "invalid", &[&format!("{target}/{taken}"), "--overwrite"]);
+        assert_eq!(read(&fleet.path(target).join(file)), "mine\n");
+        assert_eq!(fs::read_dir(fleet.path(target)).unwrap().count(), 1, "nothing is written");
+    }
+    // Only the selected names count.
+    assert_eq!(restore(&fleet, "source", "x", &["--path", "top"]).well()["files"], 1);
+}
+
+#[test]
+fn a_target_may_be_a_symbolic_link_to_a_directory() {
+    let fleet = backed_up();
+    chmod(fleet.dir.path(), 0o755);
+    for (link, target) in [("plain", "plain"), ("slash", "slash/")] {
+        fs::create_dir(fleet.path(&format!("{link}-disk"))).unwrap();
+        symlink(format!("{link}-disk"), fleet.path(link)).unwrap();
+        restore(&fleet, "source", target, &[]).well();
+        assert!(fleet.path(link).is_symlink() && fleet.path(&format!("{link}-disk/top")).exists());
+    }
+    symlink("unmounted", fleet.path("dangling")).unwrap();
+    restore(&fleet, "source", "dangling", &[]).fails(1, "invalid", &["symbolic link", "does not exist"]);
+    if is_root() {
+        fs::create_dir(fleet.path("private")).unwrap();
+        symlink("private", fleet.path("foreign")).unwrap();
+        lchown(fleet.path("foreign"), Some(NOBODY), None).unwrap();
+        restore(&fleet, "source", "foreign", &[]).fails(1, "invalid", &["symbolic link", "others"]);
+    }
+}
+
+#[test]
+fn root_restores_into_a_changed_directory_with_the_flag_that_the_message_names() {
+    if !is_root() {
+        return eprintln!("SKIPPED: this needs root");
+    }
+    let fleet = backed_up();
+    // Anybody could have swapped `sub`, and it has another owner now.
+    chmod(&fleet.path("source"), 0o777);
+    lchown(fleet.path("source/sub"), Some(NOBODY), None).unwrap();
+    fs::remove_file(fleet.path("source/sub/inner")).unwrap();
+    let guarded = restore(&fleet, "source", "source", &["--overwrite", "if-changed"]);
+    let reason = guarded.json()["problem_list"][0]["reason"].to_string();
+    assert!(guarded.code == 3 && reason.contains("--trust-directories"), "{guarded:?}");
+    assert!(!fleet.path("source/sub/inner").exists());
+
+    chmod(&fleet.path("source"), 0o777);
+    restore(&fleet, "source", "source", &["--overwrite", "if-changed", "--trust-directories"]).well();
+    assert_eq!(read(&fleet.path("source/sub/inner")), "inner\n");
+    assert_eq!(fs::metadata(fleet.path("source/sub")).unwrap().uid(), 0);
+}
+
+/// A client that is not root, for whom permissions count. It works in the directory `user`.
+struct User(Fleet);
+
+impl User {
+    fn new() -> Self {
+        let fleet = Fleet::ready();
+        chmod(fleet.dir.path(), 0o755);
+        put(&fleet.path("user/token"), &fleet.token(&[]));
+        // The build directory may be closed to other users.
+        let copied = Command::new("install").arg(env!("CARGO_BIN_EXE_nuthatch")).arg(fleet.path("nuthatch")).status();
+        assert!(copied.unwrap().success());
+        let user = Self(fleet);
+        user.run(&["enroll", "--no-start", "--token-file", "token"]).well();
+        user
+    }
+
+    fn run(&self, args: &[&str]) -> Done {
+        let mut command = Command::new(self.0.path("nuthatch"));
+        if is_root() {
+            let owned =
+                Command::new("chown").args(["-hR", &format!("{NOBODY}:{NOBODY}"), &self.0.file("user")]).status();
+            assert!(owned.unwrap().success());
+            command.uid(NOBODY).gid(NOBODY);
+        }
+        run(command.env_clear().current_dir(self.0.path("user")).args(args).args(["--json", "--data-dir", "data"]))
+    }
+}
+
+#[test]
+fn a_user_restores_into_a_read_only_directory_and_through_an_own_link() {
+    let user = User::new();
+    let (source, file) = (user.0.path("user/source"), user.0.path("user/source/file"));
+    let (from, from_file) = (format!("latest:{}", source.display()), format!("latest:{}", file.display()));
+    put(&file, "old\n");
+    chmod(&source, 0o755);
+    user.run(&["snapshot", "create", "source"]).well();
+    // The target keeps its mode unless it gets that of a directory in the snapshot.
+    for (from, expected) in [(&from_file, 0o555), (&from, 0o755)] {
+        put(&file, "spoilt\n");
+        chmod(&source, 0o555);
+        user.run(&["restore", from, "source", "--overwrite", "if-changed"]).well();
+        assert_eq!((read(&file), mode(&source)), ("old\n".into(), expected));
+    }
+    let disk = user.0.path("user/disk");
+    put(&disk.join("mine"), "mine\n");
+    chmod(&disk, 0o500);
+    symlink("disk", user.0.path("user/link")).unwrap();
+    user.run(&["restore", &from, "link"]).well();
+    assert_eq!((read(&disk.join("file")), mode(&disk)), ("old\n".into(), 0o500));
+    chmod(&disk, 0o700);
+}
+
+#[test]
+fn a_user_restores_a_read_only_file_with_an_acl_and_extended_attributes() {
+    const ACL: &str = "system.posix_acl_access";
+    let user = User::new();
+    let (original, restored) = (user.0.path("user/source/file"), user.0.path("user/out/file"));
+    put(&original, "content\n");
+    // Mode 444, and user 1001 may read: tag, permissions and id of each entry.
+    let entries = [(1_u16, u32::MAX), (2, 1001), (4, u32::MAX), (16, u32::MAX), (32, u32::MAX)];
+    let entries = entries.map(|(tag, id)| [&tag.to_le_bytes()[..], &4_u16.to_le_bytes(), &id.to_le_bytes()].concat());
+    let acl = [2_u32.to_le_bytes().to_vec(), entries.concat()].concat();
+    let set = |path: &Path, name: &str, value: &[u8]| setxattr(path, name, value, XattrFlags::empty());
+    if set(&original, "user.note", b"kept").and_then(|()| set(&original, ACL, &acl)).is_err() {
+        return eprintln!("SKIPPED: the file system for temporary files has no ACLs or extended attributes");
+    }
+    let get = |name: &str| {
+        let mut value = [0; 256];
+        getxattr(&restored, name, &mut value).ok().map(|len| value[..len].to_vec())
+    };
+    let state = || (get("user.note"), get("user.extra"), get(ACL), mode(&restored));
+    let (expected, from) =
+        ((Some(b"kept".to_vec()), None, Some(acl.clone()), 0o444), format!("latest:{}", original.display()));
+    user.run(&["snapshot", "create", "source"]).well();
+    user.run(&["restore", &from, "out"]).well();
+    assert_eq!(state(), expected);
+
+    // The attributes of a read-only file that exists are corrected too.
+    chmod(&restored, 0o644);
+    ["user.note", "user.extra"].iter().for_each(|name| set(&restored, name, b"changed").unwrap());
+    chmod(&restored, 0o444);
+    user.run(&["restore", &from, "out", "--overwrite", "if-changed"]).well();
+    assert_eq!(state(), expected);
+}
