@@ -103,7 +103,9 @@ impl Requests {
             Request::Submit(call) => admin::submit(context, call).await.map(Reply::Submitted),
             Request::PutRelease(call) => joining::put_release(context, &caller, call).await.map(Reply::PuttedRelease),
             Request::Status(_) => Ok(Reply::StatusIs(admin::status(context))),
-            Request::Inspect(_) => Ok(Reply::Inspected(admin::inspect(context))),
+            Request::Inspect(_) => {
+                Ok(Reply::Inspected(admin::with_full_storages(context, admin::inspect(context)).await))
+            }
             Request::Examine(_) => Ok(Reply::Examined(admin::examine(context).await)),
             Request::ListAudit(call) => admin::list_audit(context, &call).await.map(Reply::Audit),
             Request::Found(call) => {

@@ -159,8 +159,9 @@ fn backups(inspections: &[Result<Inspection, Failure>], findings: &mut Findings)
     let Some(backup) = backup(inspections) else { return };
     for storage in &backup.full {
         findings.problems.push(format!(
-            "The storage {} has no room, and takes no backups: raise its quota, or give it a larger disk. Delete nothing by hand: backups share what is stored.",
-            text::safe(storage)
+            "The storage {} has no room, and takes no backups. {}.",
+            text::safe(storage),
+            env::store::HOW_TO_FREE_SPACE
         ));
     }
     if let Some(trouble) = &backup.trouble {

@@ -1,6 +1,6 @@
 //! What a storage's answers mean for the caller.
 
-use ::env::store::StoreError;
+use ::env::store::{HOW_TO_FREE_SPACE, StoreError};
 
 /// Characters kept of what a storage says about a failure.
 const TEXT_CHARS_MAX: usize = 300;
@@ -110,13 +110,11 @@ fn advice(status: u16, code: &str) -> Option<&'static str> {
             "The bucket is in another region, or at another address: give the right --region and --endpoint"
         }
         (_, "AccessDenied" | "AllAccessDisabled") | (401 | 403, "") => {
-            "The key may not do this, or the ticket has expired: it must be allowed to put, get and list there, and clocks must be right"
+            "The key may not do this, or the ticket has expired: it must be allowed to put, get and list there (and to delete, for pruning), and clocks must be right"
         }
         (405 | 501, _) => "It cannot do what is needed here: is there an S3 at this address?",
         (400, "") => "Is there an S3 at this address, and does it speak https?",
-        (_, "QuotaExceeded" | "InsufficientStorage") | (507, _) => {
-            "Raise its quota, or give it a larger disk, and delete nothing by hand: backups share what is stored"
-        }
+        (_, "QuotaExceeded" | "InsufficientStorage") | (507, _) => HOW_TO_FREE_SPACE,
         _ => return None,
     })
 }
@@ -188,6 +186,7 @@ mod tests {
             (501, "NotImplemented", "an S3"),
             (403, "QuotaExceeded", "quota"),
             (507, "", "quota"),
+            (507, "", "nuthatch storage prune --now"),
         ] {
             let error =
                 failure_in("a", status, if code.is_empty() { Vec::new() } else { body(code).into() }.as_slice());

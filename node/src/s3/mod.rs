@@ -6,6 +6,8 @@
 mod answer;
 mod authority;
 mod body;
+pub(crate) mod built_in;
+mod deletion;
 mod distrust;
 mod line;
 mod listing;
@@ -14,19 +16,25 @@ mod place;
 mod probe;
 mod ticket_signer;
 mod ticketed_store;
+mod undelete;
+mod versions;
 
 use std::{fmt, sync::Arc};
 
 use ::env::{Blocking, Clock, ObjectStore, Storages, TicketedStore, store::StoreError};
-use protocol::record::{Storage, StorageCredential};
+use protocol::{
+    record::{Storage, StorageCredential},
+    time::UnixMillis,
+};
 
-pub(crate) use self::place::is_bucket;
 #[cfg(fuzzing)]
 pub use self::{answer::failure_in, listing::page as listing_page};
 pub use self::{
     authority::certificates,
     probe::{Finding, Verdict},
+    undelete::{UndeleteError, UndeleteStats},
 };
+pub(crate) use self::{deletion::PROBES, place::is_bucket};
 use self::{line::Line, object_store::S3ObjectStore, place::Place, ticketed_store::S3TicketedStore};
 
 /// Connects to storages over HTTP.
@@ -57,7 +65,19 @@ impl S3Storages {
         random: [u8; 16],
     ) -> Result<Vec<Finding>, StoreError> {
         let store = self.s3_store(storage, credential)?;
-        probe::Probe::new(&store, &*self.clock, random).run().await
+        Box::pin(probe::Probe::new(&store, &*self.clock, random).run()).await
+    }
+
+    /// Removes the delete markers below the repository's `domain/` and `client/` that were made at or after `since`.
+    /// With `dry_run` it only counts them. An interrupted call can be repeated.
+    pub async fn undelete(
+        &self,
+        storage: &Storage,
+        credential: &StorageCredential,
+        since: UnixMillis,
+        dry_run: bool,
+    ) -> Result<UndeleteStats, UndeleteError> {
+        undelete::undelete(&self.s3_store(storage, credential)?, since, dry_run).await
     }
 
     fn s3_store(&self, storage: &Storage, credential: &StorageCredential) -> Result<S3ObjectStore, StoreError> {

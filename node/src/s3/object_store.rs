@@ -6,13 +6,17 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
-use ::env::{Blocking, Clock, ObjectStore, TicketedStore as _, run_blocking, store::StoreError};
+use ::env::{
+    Blocking, Clock, ObjectStore, TicketedStore as _, run_blocking,
+    store::{Deletion, StoreError},
+};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hyper::Method;
 use protocol::{
     ids::Sha256,
     limits::{OBJECT_BYTES_MAX, PUT_TICKET_SECS, STORE_LIST_BYTES_MAX},
+    names::MARKER,
     record::StorageCredential,
     time::UnixMillis,
     wire::{PutTicket, ReadTicket},
@@ -22,6 +26,7 @@ use reqx::ResponseStream;
 use super::{
     answer::{failure_in, failure_of},
     body::{body_of, error_of},
+    built_in, deletion,
     line::Line,
     listing::{Page, page},
     place::{Place, invalid},
@@ -30,9 +35,9 @@ use super::{
 };
 
 /// Objects asked for on one page of a listing: what every S3 grants.
-const PAGE_KEYS: u32 = 1000;
+pub(super) const PAGE_KEYS: u32 = 1000;
 /// Pages in a row with nothing on them.
-const EMPTY_PAGES_MAX: u32 = 10_000;
+pub(super) const EMPTY_PAGES_MAX: u32 = 10_000;
 /// How long a request of one's own is good for: as far as clocks may be apart.
 const OWN_REQUEST: Duration = Duration::from_secs(PUT_TICKET_SECS);
 
@@ -90,7 +95,7 @@ impl S3ObjectStore {
     }
 
     /// The answer, if it is a success.
-    async fn well(&self, what: &str, response: ResponseStream) -> Result<ResponseStream, StoreError> {
+    pub(super) async fn well(&self, what: &str, response: ResponseStream) -> Result<ResponseStream, StoreError> {
         match response.status() {
             status if status.is_success() => Ok(response),
             status => Err(failure_in(what, status.as_u16(), &error_of(&self.line, what, response).await)),
@@ -210,8 +215,17 @@ impl ObjectStore for S3ObjectStore {
             Err(error) => Err(error),
         }
     }
+
+    async fn deletion(&self) -> Result<Deletion, StoreError> {
+        deletion::probe(self, &deletion::fresh_path()).await
+    }
+
+    async fn is_full(&self) -> Result<bool, StoreError> {
+        let response = self.ask(MARKER, Method::HEAD, &self.line.place.key(MARKER)?, &[], 0).await?;
+        Ok(self.well(MARKER, response).await?.headers().contains_key(built_in::FULL_HEADER))
+    }
 }
 
-fn unordered<T>(what: String) -> Result<T, StoreError> {
+pub(super) fn unordered<T>(what: String) -> Result<T, StoreError> {
     Err(StoreError::Unclear { what, reason: "its pages do not go on in order".into() })
 }

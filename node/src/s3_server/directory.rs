@@ -1,6 +1,6 @@
 //! Buckets and objects as directories and files.
 //!
-//! Layout: `lock`, `drafts/<number>`, `buckets/<bucket>/<key>=`. The final `=`,
+//! Layout: `lock`, `drafts/<number>`, `trash/`, `buckets/<bucket>/<key>=`. The final `=`,
 //! which no key contains, tells the object `a` from the directory of `a/b`.
 //!
 //! Invariant: every name below `buckets` was checked by `Key` or `is_bucket`, so
@@ -20,17 +20,16 @@ use protocol::{
     limits::{OBJECT_PATH_BYTES_MAX, STORAGE_PATH_DEPTH_MAX},
     names::is_path,
 };
-use rustix::{
-    fs::{Mode, OFlags},
-    io::Errno,
-};
+use rustix::fs::{Mode, OFlags};
 
-use super::draft::Draft;
+use super::{draft::Draft, reserve::Reserve, trash::Trash};
 use crate::{
     env::{FileLock, lock_file, private_dir, sync_dir},
     s3::is_bucket,
 };
 
+/// The directory of the buckets.
+pub const BUCKETS: &str = "buckets";
 /// Ends the name of every object's file.
 const OBJECT: &str = "=";
 /// Longest segment of a key, in bytes: what a file name holds beside the `=`.
@@ -48,6 +47,16 @@ impl Key {
             && text.split('/').count() <= STORAGE_PATH_DEPTH_MAX
             && text.split('/').all(|segment| segment.len() <= SEGMENT_BYTES_MAX);
         fits.then(|| Self(text.to_string()))
+    }
+
+    /// The key as text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// The object's file, below the directory of its bucket.
+    pub fn file_in(&self, bucket: &Path) -> PathBuf {
+        bucket.join(format!("{}{OBJECT}", self.0))
     }
 }
 
@@ -112,6 +121,8 @@ pub struct Directory {
     buckets: PathBuf,
     drafts: PathBuf,
     drafts_made: AtomicU64,
+    /// The free space that backups may not use.
+    pub reserve: Reserve,
     // Who opens the directory removes all drafts: there must be only one.
     _lock: FileLock,
 }
@@ -122,7 +133,7 @@ impl Directory {
     pub fn open(path: &Path) -> io::Result<Self> {
         private_dir(path)?;
         let lock = lock_file(&path.join("lock"))?;
-        let (buckets, drafts) = (path.join("buckets"), path.join("drafts"));
+        let (buckets, drafts) = (path.join(BUCKETS), path.join("drafts"));
         private_dir(&buckets)?;
         private_dir(&drafts)?;
         let mut next = 0;
@@ -135,7 +146,7 @@ impl Directory {
                 next = next.max(number.map_or(0, |number| number.saturating_add(1)));
             }
         }
-        Ok(Self { buckets, drafts, drafts_made: AtomicU64::new(next), _lock: lock })
+        Ok(Self { buckets, drafts, drafts_made: AtomicU64::new(next), reserve: Reserve::of(path), _lock: lock })
     }
 
     /// Makes a bucket; false if it exists.
@@ -174,6 +185,8 @@ impl Directory {
         let path = self.object(bucket, key)?;
         let directory = parent(&path)?;
         draft.sync()?;
+        // Uploads that were admitted together may have used the reserve between them.
+        self.reserve.admit(key, 0)?;
         match draft.link(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.has_bucket(bucket) => {
                 private_dir(directory)?;
@@ -202,14 +215,10 @@ impl Directory {
         Ok((file, facts))
     }
 
-    /// Deletes an object, durably. It is no error if there is none.
-    pub fn delete(&self, bucket: &str, key: &Key) -> io::Result<()> {
+    /// Moves an object to the trash, durably. It is no error if there is none.
+    pub fn delete(&self, bucket: &str, key: &Key, trash: &Trash) -> io::Result<()> {
         let path = self.object(bucket, key)?;
-        match rustix::fs::unlink(&path) {
-            Ok(()) => sync_dir(parent(&path)?),
-            Err(Errno::NOENT) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        if trash.take(&path, bucket, key)? { sync_dir(parent(&path)?) } else { Ok(()) }
     }
 
     /// Lists objects.
@@ -228,11 +237,12 @@ impl Directory {
     }
 
     fn object(&self, bucket: &str, key: &Key) -> io::Result<PathBuf> {
-        Ok(self.bucket(bucket)?.join(format!("{}{OBJECT}", key.0)))
+        Ok(key.file_in(&self.bucket(bucket)?))
     }
 }
 
-fn parent(path: &Path) -> io::Result<&Path> {
+/// The directory of a file.
+pub fn parent(path: &Path) -> io::Result<&Path> {
     path.parent().ok_or_else(|| io::ErrorKind::InvalidInput.into())
 }
 
@@ -338,7 +348,7 @@ mod tests {
         // Directories stay when what was in them is deleted, and are no reason to end a page.
         for gone in ["a/a/b", "a/b/a/a", "b/w/z"] {
             put(&directory, gone).unwrap();
-            directory.delete("bucket", &Key::parse(gone).unwrap()).unwrap();
+            fs::remove_file(directory.object("bucket", &Key::parse(gone).unwrap()).unwrap()).unwrap();
         }
         keys.sort_unstable();
         for prefix in ["", "a", "a/", "a/b", "b/x", "b/x/y/", "z"] {

@@ -4,31 +4,19 @@
 //! length. The length and hash of an upload are checked by the stream that `s3s`
 //! hands over, which fails at its end; only then is the object published.
 
-use std::{
-    collections::HashMap,
-    fs::File,
-    io,
-    os::unix::fs::FileExt as _,
-    pin::Pin,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{io, pin::Pin, sync::Arc, time::Duration};
 
 use ::env::{Blocking, run_blocking};
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
-use http_body_util::StreamBody;
-use hyper::{StatusCode, body::Frame};
+use futures_util::StreamExt as _;
+use hyper::{StatusCode, header::HeaderValue};
 use protocol::{
-    limits::{STORAGE_CONNECTIONS_MAX, STORAGE_LIST_PAGE_MAX, STORE_STALL_SECS_MAX},
+    limits::{STORAGE_LIST_PAGE_MAX, STORE_STALL_SECS_MAX},
     record::StorageCredential,
 };
 use s3s::{
-    Body, S3, S3Error, S3ErrorCode, S3Request, S3Response, S3Result,
+    S3, S3Error, S3ErrorCode, S3Request, S3Response, S3Result,
     auth::SimpleAuth,
     dto::{
         CreateBucketInput, CreateBucketOutput, DeleteObjectInput, DeleteObjectOutput, ETag, GetObjectInput,
@@ -43,69 +31,36 @@ use tokio::time::timeout;
 use super::{
     directory::{Directory, Facts, Key, Query},
     draft::Draft,
+    reading::{Reads, send},
+    trash::Trash,
 };
+use crate::s3::built_in::FULL_HEADER;
 
 /// Bytes gathered before they are written, and read at once: few enough hops
 /// between threads that their cost vanishes beside the disk.
-const BUFFER_BYTES: usize = 1 << 20;
-/// Threads that read objects: most are only there when some hang.
-pub const READING_THREADS: usize = 4 * STORAGE_CONNECTIONS_MAX;
-/// How many of them one object may have.
-const READS_MAX: usize = STORAGE_CONNECTIONS_MAX / 2;
+pub const BUFFER_BYTES: usize = 1 << 20;
 const STALL: Duration = Duration::from_secs(STORE_STALL_SECS_MAX);
 
 /// What answers requests for this directory, to whoever has the credential.
 pub fn service(
     directory: Arc<Directory>,
+    trash: Arc<Trash>,
     blocking: Arc<dyn Blocking>,
     reading: Arc<dyn Blocking>,
     credential: &StorageCredential,
 ) -> S3Service {
-    let mut builder = S3ServiceBuilder::new(Handlers { directory, blocking, reading, reads: Reads::default() });
+    let mut builder = S3ServiceBuilder::new(Handlers { directory, trash, blocking, reading, reads: Reads::default() });
     builder.set_auth(SimpleAuth::from_single(&*credential.access_key, &*credential.secret_key));
     builder.build()
 }
 
 struct Handlers {
     directory: Arc<Directory>,
+    trash: Arc<Trash>,
     blocking: Arc<dyn Blocking>,
     /// Runs what reads objects.
     reading: Arc<dyn Blocking>,
     reads: Reads,
-}
-
-/// How many threads read each object. A disk may hang for a minute with each bad sector, and for ever
-/// with a file of another machine; who waited for it comes again, and the thread still hangs.
-#[derive(Default)]
-struct Reads(Mutex<HashMap<String, Read>>);
-
-/// One object, and how many threads read it.
-#[derive(Clone, Default)]
-struct Read(Arc<AtomicUsize>);
-
-impl Reads {
-    /// Refused if too many hang with that object: there would be no threads for the others.
-    fn begin(&self, object: String) -> S3Result<Read> {
-        let mut reads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if reads.len() >= 2 * STORAGE_CONNECTIONS_MAX {
-            reads.retain(|_, read| Arc::strong_count(&read.0) > 1);
-        }
-        let read = reads.entry(object).or_default().clone();
-        match read.0.load(Relaxed) < READS_MAX {
-            true => Ok(read),
-            false => Err(s3_error!(SlowDown, "too many read this object at the same time")),
-        }
-    }
-}
-
-impl Read {
-    /// Counts the thread that does this.
-    fn during<T>(self, work: impl FnOnce() -> T) -> T {
-        self.0.fetch_add(1, Relaxed);
-        let done = work();
-        self.0.fetch_sub(1, Relaxed);
-        done
-    }
 }
 
 type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -167,10 +122,12 @@ impl S3 for Handlers {
         let key = key_of(&input.key)?;
         let body = input.body.ok_or_else(|| s3_error!(IncompleteBody))?;
         // The answer comes before the body, so that it need not be sent.
-        let early = key.clone();
-        if self.with(&input.bucket, move |directory, bucket| directory.has(bucket, &early)).await? {
-            return Err(exists_already());
-        }
+        let (early, len) = (key.clone(), input.content_length.and_then(|len| u64::try_from(len).ok()).unwrap_or(0));
+        let admit = move |directory: &Directory, bucket: &str| match directory.has(bucket, &early)? {
+            true => Err(io::ErrorKind::AlreadyExists.into()),
+            false => directory.reserve.admit(&early, len),
+        };
+        self.with(&input.bucket, admit).await?;
         let draft = self.receive(body).await?;
         self.with(&input.bucket, move |directory, bucket| directory.publish(draft, bucket, &key)).await?;
         Ok(S3Response::new(PutObjectOutput::default()))
@@ -223,21 +180,29 @@ impl S3 for Handlers {
         ];
         refuse_any(&conditions)?;
         let key = key_of(&input.key)?;
-        let facts = self.with(&input.bucket, move |directory, bucket| directory.facts(bucket, &key)).await?;
-        Ok(S3Response::new(HeadObjectOutput {
+        let stat = move |directory: &Directory, bucket: &str| {
+            Ok((directory.facts(bucket, &key)?, directory.reserve.is_reached()))
+        };
+        let (facts, is_full) = self.with(&input.bucket, stat).await?;
+        let mut response = S3Response::new(HeadObjectOutput {
             accept_ranges: Some("bytes".into()),
             content_length: Some(signed(facts.len)),
             e_tag: Some(ETag::Strong(facts.tag())),
             last_modified: Some(facts.written.into()),
             ..Default::default()
-        }))
+        });
+        if is_full {
+            response.headers.insert(FULL_HEADER, HeaderValue::from_static("true"));
+        }
+        Ok(response)
     }
 
     async fn delete_object(&self, request: S3Request<DeleteObjectInput>) -> S3Result<S3Response<DeleteObjectOutput>> {
         let input = request.input;
         refuse_any(&[input.version_id.is_some(), input.if_match.is_some()])?;
         let key = key_of(&input.key)?;
-        self.with(&input.bucket, move |directory, bucket| directory.delete(bucket, &key)).await?;
+        let trash = self.trash.clone();
+        self.with(&input.bucket, move |directory, bucket| directory.delete(bucket, &key, &trash)).await?;
         Ok(S3Response::new(DeleteObjectOutput::default()))
     }
 
@@ -308,30 +273,6 @@ async fn gather(body: &mut StreamingBlob) -> S3Result<Vec<Bytes>> {
     Ok(pieces)
 }
 
-/// The bytes `range` of a file, read as they are taken.
-fn send(blocking: Arc<dyn Blocking>, read: Read, file: File, range: std::ops::Range<u64>) -> StreamingBlob {
-    let frames = stream::try_unfold((Arc::new(file), range), move |(file, range)| {
-        let (blocking, read) = (blocking.clone(), read.clone());
-        async move {
-            if range.is_empty() {
-                return Ok::<_, io::Error>(None);
-            }
-            let len = (range.end - range.start).min(BUFFER_BYTES as u64);
-            let source = file.clone();
-            let piece = move || read.during(|| read_at(&source, range.start, len));
-            let bytes = run_blocking(&*blocking, piece).await?;
-            Ok(Some((Frame::data(bytes), (file, range.start + len..range.end))))
-        }
-    });
-    Body::http_body_unsync(StreamBody::new(frames)).into()
-}
-
-fn read_at(file: &File, offset: u64, len: u64) -> io::Result<Bytes> {
-    let mut buffer = vec![0; usize::try_from(len).map_err(io::Error::other)?];
-    file.read_exact_at(&mut buffer, offset)?;
-    Ok(buffer.into())
-}
-
 fn listed((key, facts): (String, Facts)) -> Object {
     Object {
         e_tag: Some(ETag::Strong(facts.tag())),
@@ -388,29 +329,7 @@ fn failure(error: io::Error) -> S3Error {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Barrier;
-
     use super::*;
-    use crate::env::ThreadPool;
-
-    #[test]
-    fn no_object_takes_all_threads() {
-        let reads = Reads::default();
-        let one = reads.begin("one".into()).unwrap();
-        let (pool, hanging) = (ThreadPool::of(READS_MAX).unwrap(), Arc::new(Barrier::new(READS_MAX + 1)));
-        for _ in 0..READS_MAX {
-            let (read, hanging) = (one.clone(), hanging.clone());
-            pool.start(Box::new(move || _ = read.during(|| hanging.wait())));
-        }
-        while reads.begin("one".into()).is_ok() {
-            std::thread::yield_now();
-        }
-        assert!(reads.begin("other".into()).is_ok());
-        hanging.wait();
-        while reads.begin("one".into()).is_err() {
-            std::thread::yield_now();
-        }
-    }
 
     #[test]
     fn a_full_disk_has_a_status_of_its_own() {

@@ -28,7 +28,9 @@ use tokio_rustls::TlsAcceptor;
 use super::{
     admission,
     connections::{Connection, Connections},
+    trash,
 };
+use crate::s3::built_in::TRASH_HEADER;
 
 /// How long a connection may wait for its next request, or for the rest of a
 /// request's head: longer than clients keep theirs, so that they close first.
@@ -170,8 +172,13 @@ async fn answer(
             let answered = service.call(hyper::Request::from_parts(parts, s3s::Body::from(body))).await;
             // All else is told only to who may ask.
             let is_refused = |status| matches!(status, StatusCode::FORBIDDEN | StatusCode::BAD_REQUEST);
-            connection.end(answered.as_ref().is_ok_and(|response| !is_refused(response.status())));
-            answered?
+            let is_authorized = answered.as_ref().is_ok_and(|response| !is_refused(response.status()));
+            connection.end(is_authorized);
+            let mut response = answered?;
+            if is_authorized {
+                response.headers_mut().insert(TRASH_HEADER, HeaderValue::from(trash::RETENTION_DAYS));
+            }
+            response
         }
         Err(refusal) => {
             connection.begin();

@@ -6,7 +6,7 @@
 //!
 //! `StorageActor` owns the listener. `admission` refuses requests by their headers,
 //! the `s3s` crate checks signatures and speaks S3, `handlers` answers, and
-//! `directory` keeps the objects.
+//! `directory` keeps the objects. `trash` delays deletion, and `reserve` keeps space for pruning.
 
 mod admission;
 mod connections;
@@ -15,7 +15,10 @@ mod directory_id;
 mod draft;
 mod handlers;
 mod listener;
+mod reading;
+mod reserve;
 mod tls;
+pub mod trash;
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -28,7 +31,7 @@ use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::timeout};
 pub use self::admission::check as check_request;
 pub use self::directory_id::recognise;
 pub use self::tls::TlsFiles;
-use self::{directory::Directory, listener::Listener};
+use self::{directory::Directory, listener::Listener, trash::Trash};
 use crate::env::ThreadPool;
 
 /// How long requests that are being served may take to finish when the storage stops.
@@ -56,7 +59,7 @@ pub struct StorageSettings {
 pub struct StorageArguments {
     /// What to serve.
     pub settings: StorageSettings,
-    /// For pauses.
+    /// For pauses, and for the age of the trash.
     pub clock: Arc<dyn Clock>,
 }
 
@@ -75,6 +78,7 @@ pub struct StorageState {
     stop: watch::Sender<bool>,
     // Ends the listener, and with it all connections, when it is dropped.
     listener: JoinSet<()>,
+    expiry: JoinSet<()>,
 }
 
 /// Serves one directory. It starts only when it is ready to be connected to; when
@@ -103,19 +107,23 @@ impl Actor for StorageActor {
         // Its disk may hang, a minute for each bad sector or for ever: it has threads of its own, and what
         // reads has others than what writes.
         let blocking: Arc<dyn Blocking> = Arc::new(ThreadPool::of(STORAGE_CONNECTIONS_MAX)?);
-        let reading = Arc::new(ThreadPool::of(handlers::READING_THREADS)?);
+        let reading = Arc::new(ThreadPool::of(reading::READING_THREADS)?);
         let files = settings.tls.clone();
         let tls = run_blocking(&*blocking, move || files.map(|files| files.acceptor()).transpose()).await?;
         let directory = open_patiently(&settings, &*blocking, &*clock).await?;
+        let (path, trash_clock) = (settings.directory.clone(), clock.clone());
+        let trash = Arc::new(run_blocking(&*blocking, move || Trash::open(&path, trash_clock)).await?);
         let listener = TcpListener::bind(settings.listen).await.map_err(|error| {
             io::Error::new(error.kind(), format!("it cannot listen on {}: {error}", settings.listen))
         })?;
         let address = listener.local_addr()?;
         let (stop, stopping) = watch::channel(false);
+        let mut expiry = JoinSet::new();
+        expiry.spawn(trash.clone().expire_until_stopped(blocking.clone(), stopping.clone()));
         let listener = Listener {
             listener,
             tls,
-            service: handlers::service(Arc::new(directory), blocking, reading, &settings.credential),
+            service: handlers::service(Arc::new(directory), trash, blocking, reading, &settings.credential),
             clock,
             stopping,
         };
@@ -126,7 +134,7 @@ impl Actor for StorageActor {
             let _ = myself.send_message(StorageMessage::Ended);
         });
         tracing::info!(%address, directory = %settings.directory.display(), "the storage serves");
-        Ok(StorageState { address, stop, listener: tasks })
+        Ok(StorageState { address, stop, listener: tasks, expiry })
     }
 
     async fn handle(
@@ -150,6 +158,8 @@ impl Actor for StorageActor {
         if timeout(GRACE * 2, state.listener.join_next()).await.is_err() {
             tracing::warn!("the storage's connections did not end in time; they are cut");
         }
+        // Running time that is not saved only keeps the trash for longer.
+        let _ = timeout(GRACE, state.expiry.join_next()).await;
         Ok(())
     }
 }

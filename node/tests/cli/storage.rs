@@ -86,8 +86,7 @@ fn what_a_storage_enforces_is_said_with_what_follows() {
     fleet.operator(&["storage", "check"]).fails(2, "usage", &["--access-key-file", "--credentials-file"]);
 
     let added = fleet.add_storage("main", &[]).well();
-    let warnings = added["warnings"].as_array().unwrap();
-    assert!(warnings.iter().any(|warning| warning.as_str().unwrap().contains("destroy this repository")), "{added}");
+    assert_eq!(added["warnings"], json!([]), "{added}");
     let checked = check(&[]).well();
     assert_eq!(checked["usable"], true);
     assert_eq!(checked["checks"].as_array().map(Vec::len), added["checks"].as_array().map(Vec::len));
@@ -95,7 +94,7 @@ fn what_a_storage_enforces_is_said_with_what_follows() {
         let checks = checked["checks"].as_array().unwrap();
         checks.iter().find(|check| check["check"] == name).unwrap()["verdict"].clone()
     };
-    assert_eq!((verdict("conditional_writes"), verdict("delete")), ("good".into(), "warning".into()), "{checked}");
+    assert_eq!((verdict("conditional_writes"), verdict("delete")), ("good".into(), "good".into()), "{checked}");
     check(&["other"]).fails(1, "not_found", &["\"other\"", "storage list"]);
 
     // For people: a table with the same words.
@@ -103,7 +102,7 @@ fn what_a_storage_enforces_is_said_with_what_follows() {
     command.args(["storage", "check", "main"]).args(keys).arg("--home").arg(fleet.path("home"));
     let shown = run(&mut command);
     assert_eq!(shown.code, 0, "{shown:?}");
-    for words in ["conditional writes", "If-None-Match is honoured", "One stolen orchestrator could destroy"] {
+    for words in ["conditional writes", "If-None-Match is honoured", "Deletion is delayed", "protects them"] {
         assert!(shown.stdout.contains(words), "{}", shown.stdout);
     }
     // A repository that is there already is found as it was.

@@ -34,15 +34,13 @@ const ENFORCED: [&str; 8] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_built_in_storage_is_strict_but_one_key_does_everything() {
+async fn the_built_in_storage_is_strict_and_delays_deletion() {
     let directory = TempDir::new().unwrap();
     let running = start_with(arguments(directory.path(), "127.0.0.1:0")).await;
     let found = probe(&running.storage, &credential()).await;
-    for check in ENFORCED.iter().chain(&["unsigned_headers", "overwrite"]) {
+    for check in ENFORCED.iter().chain(&["unsigned_headers", "overwrite", "delete", "versioning"]) {
         assert_eq!(found[check].verdict, Verdict::Good, "{:?}", found[check]);
     }
-    assert_eq!(found["delete"].verdict, Verdict::Warning, "{:?}", found["delete"]);
-    assert!(found["delete"].follows.contains("destroy this repository"));
     assert!(found.values().all(|finding| finding.follows.is_empty() == (finding.verdict == Verdict::Good)));
     // Nothing stays.
     let store = storages().store(&running.storage, &credential()).unwrap();
@@ -91,12 +89,12 @@ async fn a_bucket_that_keeps_versions_is_told_from_one_that_does_not() {
     other.set("versioning", on.into()).await;
     let found = probe(&other.storage, &other.credential).await;
     assert!(found["versioning"].found.starts_with("On"), "{:?}", found["versioning"]);
-    for check in ["delete", "overwrite"] {
-        assert_eq!(found[check].verdict, Verdict::Note, "{:?}", found[check]);
-    }
+    assert_eq!(found["overwrite"].verdict, Verdict::Note, "{:?}", found["overwrite"]);
+    // The bucket's owner may delete versions too.
+    assert_eq!(found["delete"].verdict, Verdict::Warning, "{:?}", found["delete"]);
 }
 
-/// A key that a policy lets only put, get and list: what the manual recommends.
+/// A key that a policy lets only put, get and list, which is enough without pruning.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_that_may_not_delete_is_told_from_one_that_may() {
     let Some(other) = Other::open().await else { return };
@@ -108,7 +106,7 @@ async fn a_key_that_may_not_delete_is_told_from_one_that_may() {
     other.set("policy", policy).await;
     let credential = StorageCredential::new(variable("S3_MINTER_ACCESS_KEY"), variable("S3_MINTER_SECRET_KEY"));
     let found = probe(&other.storage, &credential).await;
-    assert_eq!(found["delete"].verdict, Verdict::Good, "{:?}", found["delete"]);
+    assert_eq!(found["delete"].verdict, Verdict::Note, "{:?}", found["delete"]);
     assert!(found["delete"].found.contains("stay below cluster/probe/"), "{:?}", found["delete"]);
     assert!(found["versioning"].found.contains("may not ask"), "{:?}", found["versioning"]);
 }

@@ -12,9 +12,10 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
             "the storage, or a majority of the orchestrators, did not answer",
             "Look at the machine's network, and at `nuthatch cluster status`.",
         ),
-        Cause::REFUSED => {
-            ("it was refused", "The storage may be full, or its credential expired: `nuthatch storage check`.")
-        }
+        Cause::REFUSED => (
+            "it was refused",
+            "The storage may be full, or its credential expired: `nuthatch storage check`. To free space, run `nuthatch snapshot forget --all-clients --expired --now --yes`, then `nuthatch storage prune --now`, and on the built-in storage `nuthatch node empty-trash`.",
+        ),
         Cause::DAMAGED => (
             "something that is stored is damaged or missing",
             "`nuthatch order back-up client:CLIENT` stores it again, and `nuthatch order verify client:CLIENT` looks once more.",

@@ -179,6 +179,22 @@ pub fn inspect(context: &Context) -> wire::Inspection {
     }
 }
 
+/// Adds the storages that say they are full. The ledger's backups do not show that while they fit into a reserve.
+pub async fn with_full_storages(context: &Context, mut inspection: wire::Inspection) -> wire::Inspection {
+    let Some(backup) = &mut inspection.backup else { return inspection };
+    let storages: Vec<Storage> = context.records.set().read().storages().cloned().collect();
+    let checks = storages.into_iter().map(|storage| async move {
+        let store = context.secrets.store(&storage.repository).ok()?;
+        store.is_full().await.ok()?.then_some(storage.name)
+    });
+    let checks = stream::iter(checks).buffer_unordered(STORAGES_AT_A_TIME);
+    let full: Vec<_> = checks.take_until(context.env.clock.sleep(STORAGE_PATIENCE)).collect().await;
+    backup.full.extend(full.into_iter().flatten());
+    backup.full.sort();
+    backup.full.dedup();
+    inspection
+}
+
 /// Looks at this node's disk, and at every storage's marker. Whether they take anything the next backup of the ledger shows.
 pub async fn examine(context: &Context) -> wire::Examination {
     context.backups_asked.store(true, Ordering::Relaxed);

@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use ::env::store::StoreError;
-use hyper::Method;
+use hyper::{HeaderMap, Method};
 use protocol::limits::{PUT_TICKET_SECS, STORE_ERROR_BYTES_MAX};
 
 use super::{Finding, Probe};
 use crate::s3::{
     answer::element,
     body::{body_of, error_of},
+    built_in,
+    object_store::S3ObjectStore,
 };
 
 /// Clocks that are further apart make people wonder.
@@ -30,19 +32,24 @@ pub struct Settings {
 /// Asks for them.
 pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
     let before = probe.clock.now();
-    let (status, date, versioning) = setting(probe, "versioning").await?;
-    let clock = clock(date.as_deref(), before.0, probe.clock.now().0);
+    let (status, headers, versioning) = setting(probe.store, "versioning").await?;
+    let date = headers.get("date").and_then(|date| date.to_str().ok());
+    let clock = clock(date, before.0, probe.clock.now().0);
     let enabled = element(&versioning, "Status").as_deref() == Some("Enabled");
     let versioning = match (status, enabled) {
+        _ if headers.contains_key(built_in::TRASH_HEADER) => Finding::good(
+            "versioning",
+            "The built-in storage needs no versioning: it never overwrites, and keeps deleted objects in its trash.",
+        ),
         (200, true) => Finding::note(
             "versioning",
             "On: what is deleted or overwritten stays as an old version.",
-            "It costs until a rule of the bucket's lifecycle removes it: keep old versions for as long as you want to be able to undo a theft. Some servers ignore If-None-Match here.",
+            "Pruning frees space only when a lifecycle rule expires old versions. Keep them for at least 14 days, so that a delete can be undone. Some servers ignore If-None-Match here.",
         ),
         (200, false) => Finding::note(
             "versioning",
             "Off: what is deleted or overwritten is gone.",
-            "Switch it on, with a rule that removes old versions after some weeks, if a stolen credential may delete or overwrite.",
+            "Turn it on, with a lifecycle rule that expires old versions after at least 14 days. Pruning needs that, and it protects against a stolen credential.",
         ),
         (403, _) => unknown("versioning", "The credential may not ask whether versioning is on."),
         (status, _) => Finding::note(
@@ -51,7 +58,7 @@ pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
             "What is deleted or overwritten is gone.",
         ),
     };
-    let (status, _, lock) = setting(probe, "object-lock").await?;
+    let (status, _, lock) = setting(probe.store, "object-lock").await?;
     let lock = match (status, element(&lock, "Mode")) {
         (200, Some(mode)) => {
             let period = ["Days", "Years"].map(|unit| element(&lock, unit).map(|count| format!("{count} {unit}")));
@@ -59,7 +66,7 @@ pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
             Finding::note(
                 "object_lock",
                 format!("Every object is locked for {period} ({}).", mode.to_lowercase()),
-                "Nobody destroys what is younger, and nothing younger is swept either.",
+                "Nobody can destroy a younger object, and pruning frees its space only after that time.",
             )
         }
         (200, None) => Finding::note(
@@ -81,17 +88,17 @@ fn unknown(check: &'static str, found: &str) -> Finding {
     Finding::note(check, found, "Look for yourself with the credential of the bucket's owner.")
 }
 
-/// The status, date and document of one of a bucket's settings.
-async fn setting(probe: &Probe<'_>, name: &str) -> Result<(u16, Option<String>, String), StoreError> {
-    let (store, what) = (probe.store, format!("the bucket's {name}"));
+/// The status, headers and document of one of a bucket's settings.
+pub async fn setting(store: &S3ObjectStore, name: &str) -> Result<(u16, HeaderMap, String), StoreError> {
+    let what = format!("the bucket's {name}");
     let response = store.ask(&what, Method::GET, "", &[(name, "")], STORE_ERROR_BYTES_MAX as u64).await?;
     let status = response.status().as_u16();
-    let date = response.headers().get("date").and_then(|date| date.to_str().ok()).map(str::to_owned);
+    let headers = response.headers().clone();
     let document = match status {
         200 => body_of(&store.line, &what, response, STORE_ERROR_BYTES_MAX).await?,
         _ => error_of(&store.line, &what, response).await,
     };
-    Ok((status, date, String::from_utf8_lossy(&document).into_owned()))
+    Ok((status, headers, String::from_utf8_lossy(&document).into_owned()))
 }
 
 /// What the difference of two clocks means. `before` and `after` the question, in

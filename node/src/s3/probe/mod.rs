@@ -13,13 +13,16 @@ use std::sync::{
     atomic::{AtomicU32, Ordering::Relaxed},
 };
 
-use ::env::{Clock, ObjectStore as _, TicketedStore as _, store::StoreError};
+use ::env::{
+    Clock, ObjectStore as _, TicketedStore as _,
+    store::{Deletion, StoreError},
+};
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use protocol::{ids::Sha256, wire::PutTicket};
 
 pub use self::finding::{Finding, Verdict};
-use super::object_store::S3ObjectStore;
+use super::{deletion, object_store::S3ObjectStore};
 
 /// One look at one storage.
 pub struct Probe<'a> {
@@ -33,16 +36,18 @@ pub struct Probe<'a> {
 impl<'a> Probe<'a> {
     /// `random` makes the names of what is written fresh.
     pub fn new(store: &'a S3ObjectStore, clock: &'a dyn Clock, random: [u8; 16]) -> Self {
-        let below = format!("cluster/probe/{}", HEXLOWER.encode(&random));
+        let below = format!("{}/{}", deletion::PROBES, HEXLOWER.encode(&random));
         Self { store, clock, below, made: AtomicU32::new(0), written: Mutex::default() }
     }
 
     /// Tries everything. An error means that the storage cannot be used at all.
     pub async fn run(self) -> Result<Vec<Finding>, StoreError> {
         let settings = bucket::settings(&self).await?;
-        let keeps_versions = settings.keeps_versions;
-        let tried = self.try_all(settings).await;
-        let deleting = self.delete_all(keeps_versions).await;
+        let deletion = deletion::probe(self.store, &self.path()).await?;
+        // The credential may not be allowed to read the bucket's settings.
+        let keeps_versions = settings.keeps_versions || deletion == Deletion::Delayed;
+        let tried = self.try_all(bucket::Settings { keeps_versions, ..settings }).await;
+        let deleting = self.delete_all(deletion).await;
         let mut findings = tried?;
         findings.push(deleting?);
         Ok(findings)
@@ -111,39 +116,41 @@ impl<'a> Probe<'a> {
         }
     }
 
-    /// Deletes what was written, which shows whether the credential may.
-    async fn delete_all(&self, keeps_versions: bool) -> Result<Finding, StoreError> {
+    /// Deletes what was written, and reports what a delete does here.
+    async fn delete_all(&self, deletion: Deletion) -> Result<Finding, StoreError> {
         const CHECK: &str = "delete";
         let written = std::mem::take(&mut *self.written.lock().unwrap_or_else(PoisonError::into_inner));
-        let (mut refused, mut stay) = (false, 0);
+        let mut stay = 0;
         for path in written {
             if matches!(self.store.head(&path).await, Err(StoreError::NotFound { .. })) {
                 continue;
             }
             match self.store.delete(&path).await {
                 Ok(()) if matches!(self.store.head(&path).await, Err(StoreError::NotFound { .. })) => {}
-                Ok(()) => stay += 1,
-                Err(StoreError::Refused { .. }) => (refused, stay) = (true, stay + 1),
+                Ok(()) | Err(StoreError::Refused { .. }) => stay += 1,
                 Err(error) => return Err(error),
             }
         }
         let left = format!("{stay} small objects of this check stay below {}", self.below);
-        Ok(match (refused, stay) {
-            (true, _) => Finding::good(CHECK, format!("The credential may not delete; {left}.")),
-            (false, 0) if keeps_versions => Finding::note(
+        Ok(match (deletion, stay) {
+            (Deletion::Refused(_), _) => Finding::note(
                 CHECK,
-                "The credential may delete, and the storage keeps what was there.",
-                "After a theft of the credential, the versions before it have everything, if it may not delete those too.",
+                format!("The credential may not delete; {left}."),
+                "Backups work, but pruning cannot free space. To prune, turn on bucket versioning and allow s3:DeleteObject, but not s3:DeleteObjectVersion.",
             ),
-            (false, 0) => Finding::warning(
+            (Deletion::Delayed, 0) => Finding::good(
                 CHECK,
-                "The credential may delete.",
-                "One stolen orchestrator could destroy this repository: give it a key that may only put, get and list, if the storage can.",
+                "Deletion is delayed: the credential may delete, but cannot remove the copy that the storage keeps.",
             ),
-            (false, _) => Finding::note(
+            (Deletion::Immediate(_), 0) => Finding::warning(
+                CHECK,
+                "The credential may delete objects permanently.",
+                "One stolen orchestrator could destroy this repository. Turn on bucket versioning, and use a credential that has s3:DeleteObject, which pruning needs, but not s3:DeleteObjectVersion.",
+            ),
+            _ => Finding::note(
                 CHECK,
                 format!("Deleting succeeds, but deletes nothing; {left}."),
-                "What is swept may go on costing: look at the bucket's rules.",
+                "Pruning may not free any space. Check the bucket's rules.",
             ),
         })
     }

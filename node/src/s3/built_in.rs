@@ -1,0 +1,7 @@
+//! The response headers with which the built-in storage extends S3.
+
+/// The number of days for which deleted objects stay in the trash. Every answer to an authorized request has it.
+pub const TRASH_HEADER: &str = "x-nuthatch-trash-days";
+
+/// Present in the answer to a HEAD while the storage refuses backups for lack of space.
+pub const FULL_HEADER: &str = "x-nuthatch-full";

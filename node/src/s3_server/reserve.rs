@@ -1,0 +1,107 @@
+//! Keeps some disk space away from backups, because pruning must write a little before it frees anything.
+//!
+//! The decision depends on the object's key alone. That is sufficient because a client gets tickets only for
+//! packs, commits and index segments under its own lease, which is never a claim.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use protocol::names::{ObjectKey, Place};
+
+use super::directory::Key;
+
+/// The largest reserve. It holds a rewritten index of ten million chunks.
+const RESERVE_BYTES_MAX: u64 = 1 << 30;
+/// A small file system reserves one part in this many.
+const RESERVE_DIVISOR: u64 = 20;
+
+/// The reserve of one storage directory. All its functions block.
+#[derive(Debug)]
+pub struct Reserve {
+    directory: PathBuf,
+    /// The size of the last refused upload, or 0 once that would fit.
+    refused_bytes: AtomicU64,
+}
+
+impl Reserve {
+    /// The reserve on the file system of `directory`.
+    pub fn of(directory: &Path) -> Self {
+        Self { directory: directory.to_path_buf(), refused_bytes: AtomicU64::new(0) }
+    }
+
+    /// Fails with `StorageFull` if `key` is backup data and `len` more bytes would reach into the reserve.
+    pub fn admit(&self, key: &Key, len: u64) -> io::Result<()> {
+        if is_backup_data(key.as_str()) && !self.fits(len) {
+            self.refused_bytes.store(len, Relaxed);
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
+
+    /// Whether backups are being refused: the reserve is in use, or the last refused upload still does not fit.
+    pub fn is_reached(&self) -> bool {
+        let fits = self.fits(self.refused_bytes.load(Relaxed));
+        if fits {
+            self.refused_bytes.store(0, Relaxed);
+        }
+        !fits
+    }
+
+    /// A file system that does not report its size has no reserve.
+    fn fits(&self, len: u64) -> bool {
+        let Ok(space) = rustix::fs::statvfs(&self.directory) else { return true };
+        let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
+        space.f_blocks == 0 || bytes(space.f_bavail) >= reserve_bytes(bytes(space.f_blocks)).saturating_add(len)
+    }
+}
+
+fn reserve_bytes(file_system_bytes: u64) -> u64 {
+    RESERVE_BYTES_MAX.min(file_system_bytes / RESERVE_DIVISOR)
+}
+
+/// Whether a key, behind any repository prefix, names a pack, a commit or a client's index segment.
+fn is_backup_data(key: &str) -> bool {
+    let starts = std::iter::once(0).chain(key.match_indices('/').map(|(slash, _)| slash + 1));
+    starts
+        .filter_map(|start| key[start..].parse::<ObjectKey>().ok())
+        .any(|object| !(matches!(object.place, Place::Index(_)) && object.name.lease.is_claim()))
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        ids::{ClientId, DomainId, LeaseId, Sha256},
+        names::ObjectName,
+    };
+
+    use super::*;
+
+    #[test]
+    fn reserve_is_a_twentieth_up_to_one_gibibyte() {
+        assert_eq!([20 << 20, 20 << 30, 4 << 40].map(reserve_bytes), [1 << 20, 1 << 30, 1 << 30]);
+    }
+
+    #[test]
+    fn only_backup_data_is_refused_whatever_the_prefix() {
+        let (domain, lease) = (DomainId([1; 16]), LeaseId { incarnation: 1, index: 7 << 16 });
+        let own = ObjectName { lease, hash: Sha256([2; 32]) };
+        let claimed = ObjectName { lease: lease.of_claim(), ..own };
+        for (path, expected) in [
+            (Place::Pack(domain).object(own).to_string(), true),
+            (Place::Pack(domain).object(claimed).to_string(), true),
+            (Place::Index(domain).object(own).to_string(), true),
+            (Place::Snapshot(ClientId([3; 16])).object(own).to_string(), true),
+            (Place::Index(domain).object(claimed).to_string(), false),
+            (format!("domain/{domain}/pruned/{own}"), false),
+            (format!("cluster/ledger/{own}"), false),
+            ("cluster/probe/0".into(), false),
+        ] {
+            for prefix in ["", "fleet/", "cluster/", "domain/client/"] {
+                assert_eq!(is_backup_data(&format!("{prefix}{path}")), expected, "{prefix}{path}");
+            }
+        }
+    }
+}
