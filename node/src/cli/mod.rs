@@ -37,6 +37,7 @@ pub(crate) mod separate;
 mod session;
 pub(crate) mod share;
 mod signals;
+mod since;
 pub(crate) mod snapshot;
 mod sources;
 pub(crate) mod storage;
@@ -45,6 +46,7 @@ pub mod text;
 pub(crate) mod time;
 pub(crate) mod token;
 pub(crate) mod tokens;
+pub(crate) mod trash;
 mod trouble;
 pub(crate) mod verify;
 

@@ -46,5 +46,7 @@ mod shares;
 mod sources;
 mod storage;
 mod threats;
+mod trash;
+mod undelete;
 mod upgrades;
 mod usage;

@@ -18,6 +18,7 @@ mod release;
 mod share;
 mod sources;
 mod storage;
+mod trash;
 
 use std::path::PathBuf;
 
@@ -48,6 +49,7 @@ pub use self::{
     share::{ShareCommand, ShareCreate, ShareEnd},
     sources::{RuleArgs, SourceArgs, StreamArgs},
     storage::{CredentialArgs, FromStorageArgs, StorageAdd, StorageCheck, StorageCommand, StoragePlaceArgs},
+    trash::{NodeEmptyTrash, NodeRestoreTrash, StorageUndelete},
 };
 
 const AFTER: &str = "\
@@ -228,6 +230,8 @@ pub struct DemoStorage {
 pub enum NodeCommand {
     Run(NodeRun),
     Vouch(NodeVouch),
+    EmptyTrash(NodeEmptyTrash),
+    RestoreTrash(NodeRestoreTrash),
 }
 
 /// Say that a node's data directory is the one it ran with last, as it was then.

@@ -12,6 +12,7 @@ use super::{HomeArgs, operator::label};
 pub enum StorageCommand {
     Add(StorageAdd),
     Check(StorageCheck),
+    Undelete(super::StorageUndelete),
     /// List the storages.
     #[command(after_long_help = "\
 Example:
@@ -26,8 +27,8 @@ virtual_host, authorities]")]
 ///
 /// Tries the credential and the storage first, as `nuthatch storage check` does. Then
 /// hands the credential to the orchestrators, sealed to their keys. It needs put, get
-/// and list; without the right to delete, a stolen orchestrator cannot destroy the
-/// repository.
+/// and list. Pruning also needs the right to delete, on a storage that delays deletion:
+/// a versioned bucket whose versions the credential cannot delete, or the built-in storage.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:

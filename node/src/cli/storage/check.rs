@@ -54,7 +54,7 @@ pub async fn check(args: StorageCheck, output: Output) -> Result<Exit, Trouble> 
 }
 
 /// The storage that is meant.
-fn chosen(known: &[Storage], name: Option<&str>) -> Result<Storage, Trouble> {
+pub fn chosen(known: &[Storage], name: Option<&str>) -> Result<Storage, Trouble> {
     const LIST: &str = "nuthatch storage list";
     match (name, known) {
         (Some(name), _) => {

@@ -3,6 +3,7 @@
 mod add;
 mod check;
 mod credential;
+mod undelete;
 
 use protocol::record::{Payload, Record, Storage};
 use serde_json::{Value, json};
@@ -11,6 +12,7 @@ pub use self::{
     add::{NewStorage, add},
     check::check,
     credential::{read_authorities, read_credential, read_place},
+    undelete::undelete,
 };
 use super::{args::HomeArgs, human, output::Output, session::OperatorSession, trouble::Trouble};
 
