@@ -30,6 +30,10 @@ pub trait Disk: Send + Sync {
     fn room(&self) -> io::Result<Room>;
     /// Where the data lies, as a person would look for it.
     fn place(&self) -> String;
+    /// The directory of the data, if it can be reached through `Files`.
+    fn path(&self) -> Option<&std::path::Path> {
+        None
+    }
 }
 
 /// Room on a disk.

@@ -230,6 +230,11 @@ pub trait Directory: Handle {
     }
     /// What has a name.
     fn look(&self, name: Name<'_>) -> io::Result<Metadata>;
+    /// As [`Self::look`], but from the kernel's cache, so that a mount whose server hangs does not block. Only the kind
+    /// and the device are certain to be current.
+    fn look_cached(&self, name: Name<'_>) -> io::Result<Metadata> {
+        self.look(name)
+    }
     /// Holds what has a name, whatever it is: nothing is opened, so no pipe or device feels it.
     fn hold(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>>;
     /// Opens a directory in it. `NotADirectory` if the name is anything else's.

@@ -27,7 +27,9 @@ mod seal;
 mod verify;
 mod view;
 
-pub use backup::{BackupJob, Checkpoint, Journal, NoJournal, Outcome, Rules, StoredPack, Stream, backup, count};
+pub use backup::{
+    BackupJob, Checkpoint, Journal, NoJournal, Outcome, ProtectedDirs, Rules, StoredPack, Stream, backup, count,
+};
 pub use chunker::Cutter;
 pub use contains::first_containing;
 pub use context::Context;
@@ -40,8 +42,9 @@ pub use keys::{Author, Keys};
 pub use ls::{ListJob, ls};
 pub use objects::{Objects, not_found};
 pub use open::Opener;
+pub use patterns::escape_pattern;
 pub use problems::{Problem, Problems};
-pub use progress::{Progress, Tally};
+pub use progress::{Access, Progress, Tally};
 pub use restore::{
     DataDirGuard, Deed, Left, Listing, Overwrite, RestoreJob, RestoreOptions, RestoreOutcome, Selection, restore,
 };

@@ -7,10 +7,16 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use env::files::Name;
+use env::{
+    Files,
+    files::{Kind, Name},
+};
 use protocol::codec::blob::Blob;
 
 use crate::error::RepoError;
+
+/// The number of symbolic links that Linux follows in one path.
+const LINKS_MAX: usize = 40;
 
 /// The components of an absolute path. `..` is refused: what it means depends on
 /// links that only the file system knows.
@@ -46,4 +52,33 @@ pub fn name(name: &Blob) -> io::Result<Name<'_>> {
 /// `directory/name`.
 pub fn join(directory: &Path, name: &Blob) -> PathBuf {
     directory.join(OsStr::from_bytes(&name.0))
+}
+
+/// The part of `path` below `directory`, which must be one of its ancestors.
+pub fn below<'a>(path: &'a Path, directory: &Path) -> &'a Path {
+    let rest = path.as_os_str().as_bytes().get(directory.as_os_str().len()..).unwrap_or_default();
+    Path::new(OsStr::from_bytes(rest.strip_prefix(b"/").unwrap_or(rest)))
+}
+
+/// An absolute path with the symbolic links among its parents resolved, as far as they can be read. Blocks.
+pub fn resolve_parents(files: &dyn Files, path: &Path) -> PathBuf {
+    let (Some(parent), Some(last)) = (path.parent(), path.file_name()) else { return path.into() };
+    let mut waiting: Vec<OsString> = parent.iter().rev().map(Into::into).collect();
+    let (mut real, mut links) = (PathBuf::new(), 0);
+    while let Some(name) = waiting.pop() {
+        if name == ".." {
+            real.pop();
+        } else if name != "." {
+            real.push(name);
+            if links < LINKS_MAX
+                && files.look(&real).is_ok_and(|found| found.kind == Kind::Symlink)
+                && let Ok(target) = files.place(&real).and_then(|(directory, name)| directory.read_link(name))
+            {
+                links += 1;
+                real.pop();
+                waiting.extend(Path::new(&target).iter().rev().map(Into::into));
+            }
+        }
+    }
+    real.join(last)
 }

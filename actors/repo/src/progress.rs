@@ -1,9 +1,16 @@
 //! How far a job is, for whoever wants to look.
 
-use std::sync::{
-    Mutex, PoisonError,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
 };
+
+/// The number of different warnings that one job keeps. More would bury the result.
+const WARNINGS_MAX: usize = 50;
 
 /// A number that grows. Read it at any time from any thread.
 #[derive(Debug, Default)]
@@ -50,6 +57,17 @@ pub struct Progress {
     /// Zero if nothing is known.
     bytes_expected: AtomicU64,
     waiting: Mutex<Option<String>>,
+    warnings: Mutex<BTreeSet<String>>,
+    access: Mutex<Access>,
+}
+
+/// The latest file system access of a job. Two equal values mean that the job has been blocked in between.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Access {
+    /// The path that is being accessed. It is empty between accesses.
+    pub path: PathBuf,
+    /// The number of accesses so far.
+    pub count: u64,
 }
 
 impl Progress {
@@ -72,6 +90,34 @@ impl Progress {
         for tally in [&self.files, &self.directories, &self.files_unchanged, &self.bytes, &self.problems] {
             tally.again();
         }
+    }
+
+    /// Records something that the user should know but that does not make the job fail. Repetitions are dropped.
+    pub fn warn(&self, warning: String) {
+        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        if warnings.len() < WARNINGS_MAX {
+            warnings.insert(warning);
+        } else if !warnings.contains(&warning) {
+            warnings.insert(format!("There are more than {WARNINGS_MAX} warnings; the rest are not shown."));
+        }
+    }
+
+    /// The warnings so far, as complete sentences.
+    pub fn warnings(&self) -> Vec<String> {
+        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+    }
+
+    /// Records that the job is about to access a path, or that it has finished doing so.
+    pub fn access(&self, path: Option<&Path>) {
+        let mut access = self.access.lock().unwrap_or_else(PoisonError::into_inner);
+        access.count += u64::from(path.is_some());
+        access.path.as_mut_os_string().clear();
+        access.path.extend(path);
+    }
+
+    /// The latest file system access.
+    pub fn last_access(&self) -> Access {
+        self.access.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// What the job waits for, if it does not get on: a sentence without an end.

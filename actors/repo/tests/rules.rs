@@ -89,7 +89,7 @@ async fn patterns_are_relative_to_each_source_and_never_leave_one_out() {
 #[tokio::test]
 async fn files_of_patterns_hold_where_they_are_and_below() {
     let mut world = World::new();
-    world.files.write("/src/.nuthatchignore", "*.log\r\n/only-here\n\n# a comment\n{\n\\xff");
+    world.files.write("/src/.nuthatchignore", "*.log\r\n/only-here\n\n# a comment\n[\n\\xff");
     world.files.write("/src/sub/.nuthatchignore", "!wanted.log\n*.txt\n");
     for path in ["x.log", "only-here", "x.txt", "sub/only-here", "sub/wanted.log", "sub/x.log", "sub/deep/x.txt"] {
         world.files.write(format!("/src/{path}"), path);
@@ -102,9 +102,9 @@ async fn files_of_patterns_hold_where_they_are_and_below() {
     assert_eq!(stored(&world).await, set(&kept));
     assert_eq!(outcome.problems.count, 1, "{:?}", outcome.problems);
     assert!(outcome.problems.named[0].reason.starts_with("line 5 is not used"), "{:?}", outcome.problems);
-    // The nearest decides, and what is asked for on the command line comes last.
+    // The command line takes precedence over the nearest ignore file.
     backup(&mut world, &["/src"], patterns(&["*.log", "deep"])).await;
-    assert!(stored(&world).await.contains("sub/wanted.log") && !stored(&world).await.contains("sub/deep"));
+    assert!(!stored(&world).await.contains("sub/wanted.log") && !stored(&world).await.contains("sub/deep"));
     let all = Rules { no_ignore_files: true, ..Rules::default() };
     assert_eq!(backup(&mut world, &["/src"], all).await.stats.excluded, 0);
 }

@@ -29,6 +29,7 @@ pub mod runs;
 mod scheduler;
 mod separate;
 mod shares;
+mod stall;
 mod storage;
 mod throttle;
 pub mod upgrade;

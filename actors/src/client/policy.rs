@@ -14,7 +14,7 @@ use protocol::{
     ids::PublicKey,
     record::{Layer, Order, Selector},
 };
-use repo::Rules;
+use repo::{Progress, Rules};
 
 /// Links that are followed from a source.
 const LINKS_MAX: usize = 8;
@@ -50,25 +50,28 @@ pub fn places(layers: &Layers, adjust: impl Fn(Resolved) -> Resolved) -> Vec<(Pa
     let mut paths = layers.paths();
     paths.insert("/".into());
     let rules = |path: &Path| {
-        let values = adjust(layers.resolve_at(path)).values();
+        let resolved = adjust(layers.resolve_at(path));
+        let values = resolved.values();
+        let fixed = resolved.items("exclude").iter().zip(&values.exclude).filter(|(item, _)| item.fixed);
         Rules {
+            overriding: fixed.map(|(_, pattern)| pattern.clone()).collect(),
             patterns: values.exclude,
             one_file_system: values.one_file_system,
             caches: values.exclude_caches,
             if_present: values.exclude_if_present.into_iter().map(OsString::from).collect(),
             no_ignore_files: !values.ignore_files,
             largest_file: values.largest_file,
-            places: Vec::new(),
+            ..Rules::default()
         }
     };
     let places: Vec<(PathBuf, Rules)> = paths.into_iter().map(|path| (path.clone(), rules(&path))).collect();
     if places.iter().all(|(_, rules)| *rules == Rules::default()) { Vec::new() } else { places }
 }
 
-/// A pattern that means this path and no other.
-pub(super) fn pattern_of(path: &str) -> String {
-    let is_special = |letter: char| "\\*?[]{} ".contains(letter);
-    path.chars().flat_map(|letter| is_special(letter).then_some('\\').into_iter().chain([letter])).collect()
+/// The exclude patterns that `--set` adds for one run.
+pub(super) fn override_patterns(overrides: &Layer) -> Vec<String> {
+    let layers = Layers { layers: vec![(Selector::Cluster, overrides.clone())], ..Layers::default() };
+    layers.resolve().without_default_exclusions().values().exclude
 }
 
 /// What a policy names on a machine.
@@ -76,22 +79,31 @@ pub(super) fn pattern_of(path: &str) -> String {
 pub(super) struct Sources {
     /// What is there. Of a link, what it leads to: whoever names `/home` means the homes.
     pub found: Vec<PathBuf>,
+    /// The sources that are symbolic links: the target of each, and the link.
+    pub aliases: Vec<(PathBuf, PathBuf)>,
     /// Of each that cannot be backed up, why not.
     pub missing: Vec<String>,
 }
 
 impl Sources {
     /// Looks for them. Blocks.
-    pub fn find(files: &dyn Files, resolved: &Resolved) -> Self {
+    pub fn find(files: &dyn Files, resolved: &Resolved, progress: &Progress) -> Self {
         let mut sources = Self::default();
         for item in resolved.items("sources") {
+            progress.access(Some(item.text.as_ref()));
             match follow(files, item.text.as_ref()) {
-                Ok(Some(path)) => sources.found.push(path),
+                Ok(Some(path)) => {
+                    if path != Path::new(&item.text) {
+                        sources.aliases.push((path.clone(), item.text.clone().into()));
+                    }
+                    sources.found.push(path);
+                }
                 Ok(None) if item.origin == Origin::Default => {}
                 Ok(None) => sources.missing.push(format!("{} is not there", item.text)),
                 Err(why) => sources.missing.push(format!("{} {why}", item.text)),
             }
         }
+        progress.access(None);
         sources.found.sort();
         sources.found.dedup();
         sources

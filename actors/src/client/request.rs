@@ -10,7 +10,7 @@ use protocol::{
     record::Layer,
     wire,
 };
-use repo::{CancellationToken, Distrust, Kind, Outcome, Progress, RepoError, Rules, Stream};
+use repo::{CancellationToken, Distrust, Kind, Outcome, Progress, ProtectedDirs, RepoError, Rules, Stream};
 
 use super::{
     Client, Configuration, Means,
@@ -18,7 +18,7 @@ use super::{
     damage,
     journal::Journal,
     lock::{self, Contention},
-    policy, throttle,
+    policy, stall, throttle,
 };
 use crate::AGENT;
 
@@ -148,6 +148,7 @@ impl Client {
                 // It holds a whole checkpoint.
                 done = Box::pin(run.whole()) => done,
                 never = Box::pin(run.count()) => match never {},
+                never = stall::warn(&*env.clock, &run.progress) => match never {},
                 () = run.until_moved() => Err(RepoError::new(Kind::Retry, "the storage has moved: run this again")),
             };
             run.journal.flush().await;
@@ -188,6 +189,9 @@ impl Client {
         if request.rules.places.is_empty() {
             request.rules.places = policy::places(&layers, Resolved::without_default_exclusions);
         }
+        let overriding = policy::override_patterns(&request.overrides);
+        request.rules.places.iter_mut().for_each(|(_, rules)| rules.overriding.extend(overriding.clone()));
+        request.rules.protected = ProtectedDirs::new(self.env.disk.path(), &configuration.storage);
         if resolved.items("transfers").iter().any(|item| item.origin != Origin::Default) {
             request.means.transfers = values.transfers.into();
         }

@@ -3,7 +3,7 @@
 //! Invariant: once an action before it has begun, those after it run: when it has ended in whatever way, or if this
 //! process has, by the resident client or before anything else of the next run.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use control::policy::{FileErrors, Layers, Values};
 use env::{Env, host::Action, run_blocking};
@@ -14,11 +14,8 @@ use super::{
     BackupRequest, Client, Configuration, lock,
     policy::{self, Sources},
     runs::{Finished, Owed, RunLog},
+    stall,
 };
-
-/// After so many looks, so far apart, at a backup that has not got on and waits for nothing, it is given up.
-const STALL_LOOKS: u32 = 12;
-const STALL_PAUSE: Duration = Duration::from_secs(600);
 
 /// A backup by policy that was begun.
 #[derive(Debug)]
@@ -72,7 +69,8 @@ impl Client {
             Err(refusal) => Err(refusal),
             Ok(()) => {
                 let made =
-                    Box::pin(self.act_and_back_up(&configuration, request, &mut finished, progress, cancel)).await;
+                    Box::pin(self.act_and_back_up(&configuration, request, &mut finished, progress.clone(), cancel))
+                        .await;
                 act_after(&env, &owed(&values), made.as_ref().ok(), &mut finished).await;
                 made
             }
@@ -90,6 +88,7 @@ impl Client {
                 finished.say(&error.told());
             }
         }
+        progress.warnings().iter().for_each(|warning| finished.say(warning));
         let mut is_noted = false;
         if is_plain && finished.run.failed != Some(Cause::INTERRUPTED) {
             let timetable = values.backups(&self.enrollment.client, env.host.time_zone());
@@ -104,6 +103,25 @@ impl Client {
                 .is_ok();
         }
         Ok(Ran { finished, made: made.map_err(|(_, error)| error), is_noted })
+    }
+
+    /// Reports that a backup of named paths has just stored no content. The orchestrators cannot see into a snapshot,
+    /// and would otherwise count the client as protected by it. Nothing is reported while a backup by policy does
+    /// protect the client. The next snapshot ends the health issue.
+    pub async fn report_empty_snapshot(&self) -> Result<(), Failure> {
+        let now = self.env.clock.now();
+        let overdue = self.followed.as_ref().and_then(|followed| followed.layers.resolve().values().overdue_after());
+        let record = |log: &mut RunLog| {
+            let Finished { run, .. } = log.backup.get_or_insert_default();
+            let is_recent = overdue.is_none_or(|limit| now <= run.at.plus_secs(limit.as_secs()));
+            let is_protected = is_recent && run.failed.is_none() && run.files > 0;
+            if !is_protected {
+                // A failure of the last backup by policy stays in the report.
+                (run.at, run.files) = (now, 0);
+            }
+            is_protected
+        };
+        if RunLog::change(&self.env, record).await? { Ok(()) } else { self.tell_runs().await }
     }
 
     /// Tells the orchestrators how the runs went.
@@ -149,9 +167,7 @@ impl Client {
         let _given_up = cancel.clone().drop_guard();
         tokio::select! {
             made = Box::pin(self.back_up_sources(&layers, request, finished, progress.clone(), cancel)) => made,
-            () = until_stalled(&env, &progress) => {
-                Err((Cause::STALLED, RepoError::invalid("the backup has not got on for two hours: does a mount hang?")))
-            }
+            error = stall::give_up(&*env.clock, &progress) => Err((Cause::STALLED, error)),
         }
     }
 
@@ -164,9 +180,14 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<Outcome, Failed> {
         let (env, files, resolved) = (self.env.clone(), self.env.files.clone(), layers.resolve());
-        let look = run_blocking(&*env.blocking, move || Sources::find(&*files, &resolved));
-        let Sources { found, missing } =
-            cancel.run_until_cancelled(look).await.ok_or_else(|| failed(RepoError::cancelled()))?;
+        let watched = progress.clone();
+        let look = run_blocking(&*env.blocking, move || Sources::find(&*files, &resolved, &watched));
+        let Sources { found, aliases, missing } = tokio::select! {
+            biased;
+            () = cancel.cancelled() => return Err(failed(RepoError::cancelled())),
+            sources = look => sources,
+            never = stall::warn(&*env.clock, &progress) => match never {},
+        };
         if found.is_empty() {
             let why = format!("nothing that the policy names is on this machine: {}", missing.join("; "));
             return Err((Cause::SOURCE_MISSING, RepoError::invalid(why.trim_end_matches(": "))));
@@ -174,10 +195,7 @@ impl Client {
         missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
         request.sources = found;
         request.rules.places = policy::places(layers, |resolved| resolved);
-        // Its keys are not for whoever may open its backups, and its cache is of no use to anybody.
-        let own = policy::pattern_of(&env.disk.place());
-        request.rules.places.resize_with(request.rules.places.len().max(1), || ("/".into(), Default::default()));
-        request.rules.places.iter_mut().for_each(|(_, rules)| rules.patterns.push(own.clone()));
+        request.rules.aliases = aliases;
         self.back_up_in_turn(request, progress, cancel).await.map_err(failed)
     }
 }
@@ -209,14 +227,4 @@ async fn act_after(env: &Env, owed: &Owed, made: Option<&Outcome>, finished: &mu
     }
     // If this is lost, they run once more.
     let _ = RunLog::change(env, |log| log.owed = Owed::default()).await;
-}
-
-async fn until_stalled(env: &Env, progress: &Progress) {
-    let done = || [&progress.files, &progress.directories, &progress.bytes, &progress.bytes_moved].map(|it| it.get());
-    let mut looks = 0;
-    while looks < STALL_LOOKS {
-        let before = done();
-        env.clock.sleep(STALL_PAUSE).await;
-        looks = if done() == before && progress.waiting().is_none() { looks + 1 } else { 0 };
-    }
 }

@@ -44,6 +44,7 @@ pub async fn create(args: SnapshotCreate, output: Output) -> Result<Exit, Troubl
         overrides,
     };
     let (is_by_policy, overridden) = (request.sources.is_empty(), policy::lines(&request.overrides));
+    let is_stream = request.stream.is_some();
     let (has_rules, overrides) = (request.rules != Rules::default(), request.overrides.clone());
     let (clock, progress, cancel) =
         (session.env().clock.clone(), Arc::new(Progress::new(!output.is_json())), CancellationToken::new());
@@ -75,6 +76,13 @@ pub async fn create(args: SnapshotCreate, output: Output) -> Result<Exit, Troubl
     if let Some(followed) = session.client.followed() {
         tell_of_policy(&followed, &overrides, is_by_policy, has_rules, output);
     }
+    progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", text::safe(warning))));
+    if done.as_ref().is_ok_and(|Outcome { stats, .. }| stats.files == 0 || is_stream && stats.bytes_source == 0) {
+        output.note("Warning: The snapshot has no file content. Check that the sources are mounted and not excluded.");
+        if !is_by_policy && let Err(failure) = session.client.report_empty_snapshot().await {
+            tracing::warn!(%failure, "the orchestrators were not told that the snapshot is empty");
+        }
+    }
     let has_kit = session.client.profile().present().is_kit_kept();
     let is_in_escrow = session.client.deposited().is_some_and(|custody| custody.escrow.is_some());
     let outcome = session.close(done).await?;
@@ -105,6 +113,7 @@ fn overrides(args: &SnapshotCreate) -> Result<Layer, Trouble> {
     let mut layer = Layer::default();
     Change::apply_all(&args.overrides, &mut layer, None, None);
     control::policy::check(&Selector::Cluster, &layer, None).map_err(Trouble::usage)?;
+    super::patterns::check_policy(&layer, None).map_err(Trouble::usage)?;
     match ["storage", "least_version"].into_iter().find(|field| layer.settings.contains_key(*field)) {
         Some(field) => {
             Err(Trouble::usage(format!("{field} is not this machine's to say: orchestrators go by the policy")))

@@ -20,6 +20,7 @@ pub(crate) mod key;
 pub(crate) mod orchestrators;
 pub(crate) mod order;
 mod output;
+mod patterns;
 pub(crate) mod people;
 pub(crate) mod policy;
 mod progress;

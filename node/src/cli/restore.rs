@@ -27,12 +27,15 @@ use super::{
 const OTHERS_TOLD_MAX: usize = 5;
 
 /// `restore`.
-pub async fn restore(args: Restore, output: Output) -> Result<Exit, Trouble> {
+pub async fn restore(mut args: Restore, output: Output) -> Result<Exit, Trouble> {
     let target = absolute(&args.destination)?;
     if args.source.path.as_ref().is_some_and(|path| !path.is_absolute()) {
         return Err(Trouble::usage("the path in the snapshot is not absolute")
             .hint("Write it as `nuthatch snapshot ls SNAPSHOT --recursive` shows it."));
     }
+    let start = args.source.path.clone().unwrap_or_else(|| "/".into());
+    args.include = super::patterns::expand(&args.include, &[&target, &start])?;
+    args.exclude = super::patterns::expand(&args.exclude, &[&target, &start])?;
     let mut session = args.read.open(output).await?;
     let done = run(&mut session, args, target, output).await;
     session.close(done).await
@@ -142,6 +145,7 @@ async fn run(session: &mut ReaderSession, args: Restore, target: PathBuf, output
         };
         format!("{did} snapshot {} to {}\n{}", id.short(), safe_path(&target), text(&outcome, seconds))
     });
+    progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", super::text::safe(warning))));
     left(&outcome, output);
     if outcome.never_saved > 0 {
         output.note(&format!(

@@ -5,6 +5,8 @@ use std::{
     io::{self, IsTerminal as _},
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
+    sync::mpsc::{RecvTimeoutError, sync_channel},
+    time::Duration,
 };
 
 use env::Clock;
@@ -13,11 +15,16 @@ use repo::{Rules, Stream};
 use super::{
     args::{RuleArgs, SourceArgs, StreamArgs},
     input::read_list,
-    output::Output,
+    output::{Output, say},
+    patterns,
     session::absolute,
     stream,
+    text::safe_path,
     trouble::Trouble,
 };
+
+/// A source whose lookup takes longer than this is named on stderr.
+const STALL_AFTER: Duration = Duration::from_secs(10);
 
 /// What is backed up.
 pub struct Sources {
@@ -32,12 +39,23 @@ pub struct Sources {
 /// Understands the arguments. Starts a command whose output is to be backed up last, when
 /// nothing else is wrong.
 pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<Sources, Trouble> {
-    let rules = rules(args.rules)?;
     let StreamArgs { stdin, stdin_from_command, stdin_filename } = args.stream;
     if !stdin && !stdin_from_command {
-        let paths = args.paths.iter().map(|path| source(path, output)).collect::<Result<_, _>>()?;
+        if stdin_filename.is_some() {
+            return Err(Trouble::usage("--stdin-filename names a stream, but no stream was given")
+                .hint("Add --stdin to back up standard input, or --stdin-from-command to run a command."));
+        }
+        let look = |path: &PathBuf| naming_stall(path, || Source::find(path));
+        let found: Vec<Source> = args.paths.iter().map(look).collect::<Result<_, _>>()?;
+        check_content(&found, args.allow_empty, output)?;
+        let paths: Vec<PathBuf> = found.iter().map(|source| source.path.clone()).collect();
+        let aliases: Vec<_> = found.into_iter().filter_map(|source| Some((source.path, source.link?))).collect();
+        // The sources of a backup by policy are not known yet.
+        let roots = paths.iter().map(PathBuf::as_path).chain(paths.is_empty().then_some(Path::new("/")));
+        let rules = Rules { aliases, ..rules(args.rules, &roots.collect::<Vec<_>>())? };
         return Ok(Sources { paths, rules, stream: None });
     }
+    let (rules, stdin_filename) = (rules(args.rules, &[])?, stdin_filename.unwrap_or_else(|| "stdin".into()));
     // The name is checked before anything is run.
     let path = Path::new("/").join(&stdin_filename);
     if Path::new(&stdin_filename).components().count() != 1 || path.file_name() != Some(&stdin_filename) {
@@ -47,36 +65,79 @@ pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<So
     let source = match &args.paths[..] {
         [command, more @ ..] if stdin_from_command => {
             let more: Vec<&OsStr> = more.iter().map(|arg| arg.as_os_str()).collect();
-            stream::output_of(command.as_os_str(), &more, clock)?
+            stream::output_of(command.as_os_str(), &more, clock, args.allow_empty)?
         }
         _ if io::stdin().is_terminal() => {
             return Err(Trouble::usage("standard input is a terminal")
                 .hint("Pipe something into it; or let it run the command, and hear if that fails: nuthatch snapshot create --stdin-from-command -- pg_dump db"));
         }
-        _ => stream::stdin(clock),
+        _ => stream::stdin(clock, args.allow_empty),
     };
     Ok(Sources { paths: vec![path], rules, stream: Some(Stream::new(stdin_filename, source)?) })
 }
 
-/// A path, absolute and as it is stored. A symbolic link is backed up as such, unless a
-/// slash behind it says that what it leads to is meant.
-fn source(path: &Path, output: Output) -> Result<PathBuf, Trouble> {
-    let refuse = |error| Trouble::file("find", path, &error);
-    let whole: PathBuf = absolute(path)?.components().collect();
-    if !std::fs::symlink_metadata(&whole).is_ok_and(|found| found.is_symlink()) {
-        return Ok(whole);
-    }
-    if path.as_os_str().as_bytes().ends_with(b"/") {
-        return whole.canonicalize().map_err(refuse);
-    }
-    let shown = super::text::safe_path(&whole);
-    output.note(&format!(
-        "{shown} is a symbolic link, and backed up as such. For what it leads to, put a slash behind it: {shown}/"
-    ));
-    Ok(whole)
+/// A path on the command line.
+struct Source {
+    /// The absolute path under which it is stored.
+    path: PathBuf,
+    /// The symbolic link through which it was named.
+    link: Option<PathBuf>,
+    /// A message that says why no content is stored for it, if that is so.
+    no_content: Option<String>,
 }
 
-fn rules(args: RuleArgs) -> Result<Rules, Trouble> {
+impl Source {
+    /// A symbolic link is backed up as a link, unless it is written with a trailing slash.
+    fn find(given: &Path) -> Result<Self, Trouble> {
+        let mut path: PathBuf = absolute(given)?.components().collect();
+        let mut link = None;
+        if given.as_os_str().as_bytes().ends_with(b"/") && path.is_symlink() {
+            let target = path.canonicalize().map_err(|error| Trouble::file("find", given, &error))?;
+            link = Some(std::mem::replace(&mut path, target));
+        }
+        let shown = safe_path(&path);
+        let no_content = match std::fs::symlink_metadata(&path) {
+            Ok(found) if found.is_symlink() => Some(format!(
+                "{shown} is a symbolic link, and a backup does not follow it. To back up its target, add a slash: {shown}/"
+            )),
+            Ok(found) if !found.is_file() && !found.is_dir() => Some(format!(
+                "{shown} is a pipe, a socket or a device, and a backup does not read it. To back up its content: \
+                 nuthatch snapshot create --stdin < {shown}"
+            )),
+            // The backup reports a path that cannot be read.
+            _ => None,
+        };
+        Ok(Self { path, link, no_content })
+    }
+}
+
+/// Warns of sources without content, and fails if there are no others.
+fn check_content(sources: &[Source], allow_empty: bool, output: Output) -> Result<(), Trouble> {
+    let messages: Vec<&str> = sources.iter().filter_map(|source| source.no_content.as_deref()).collect();
+    if let Some(first) = messages.first().filter(|_| messages.len() == sources.len() && !allow_empty) {
+        return Err(Trouble::invalid(format!("the snapshot would have no content: {first}"))
+            .hint("To store only the name and its attributes, use --allow-empty."));
+    }
+    messages.into_iter().for_each(|message| output.note(message));
+    Ok(())
+}
+
+/// Runs a blocking lookup of a path, and names the path on stderr if its file system does not respond.
+fn naming_stall<T>(path: &Path, lookup: impl FnOnce() -> T) -> T {
+    let (running, ended) = sync_channel::<()>(0);
+    std::thread::scope(|scope| {
+        // Without the thread only the message is lost.
+        let _ = std::thread::Builder::new().spawn_scoped(scope, move || {
+            if ended.recv_timeout(STALL_AFTER) == Err(RecvTimeoutError::Timeout) {
+                say(&format!("{} does not respond, and the backup is waiting for it.", safe_path(path)));
+            }
+        });
+        let _running = running;
+        lookup()
+    })
+}
+
+fn rules(args: RuleArgs, roots: &[&Path]) -> Result<Rules, Trouble> {
     let mut patterns = Vec::new();
     for file in &args.exclude_file {
         let text = read_list(file)?;
@@ -85,7 +146,7 @@ fn rules(args: RuleArgs) -> Result<Rules, Trouble> {
     }
     patterns.extend(args.exclude);
     let rules = Rules {
-        patterns,
+        patterns: patterns::expand(&patterns, roots)?,
         one_file_system: args.one_file_system,
         caches: args.exclude_caches,
         if_present: args.exclude_if_present,

@@ -67,23 +67,29 @@ impl Drop for Running {
 struct Stream {
     origin: Box<dyn Origin>,
     metadata: Metadata,
+    allow_empty: bool,
 }
 
 /// Standard input.
-pub fn stdin(clock: &dyn Clock) -> Box<dyn SourceFile> {
-    stream(Box::new(Stdin), clock)
+pub fn stdin(clock: &dyn Clock, allow_empty: bool) -> Box<dyn SourceFile> {
+    stream(Box::new(Stdin), clock, allow_empty)
 }
 
 /// What a command prints. What it complains about goes where our own complaints go.
-pub fn output_of(command: &OsStr, args: &[&OsStr], clock: &dyn Clock) -> Result<Box<dyn SourceFile>, Trouble> {
+pub fn output_of(
+    command: &OsStr,
+    args: &[&OsStr],
+    clock: &dyn Clock,
+    allow_empty: bool,
+) -> Result<Box<dyn SourceFile>, Trouble> {
     let name = text::safe_path(command);
     let started = Command::new(command).args(args).stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
     let mut child = started.map_err(|error| Trouble::invalid(format!("cannot run {name}: {error}")))?;
     let output = child.stdout.take().ok_or_else(|| Trouble::new("internal", format!("{name} has no output")))?;
-    Ok(stream(Box::new(Running { name: command.to_owned(), child, output }), clock))
+    Ok(stream(Box::new(Running { name: command.to_owned(), child, output }), clock, allow_empty))
 }
 
-fn stream(origin: Box<dyn Origin>, clock: &dyn Clock) -> Box<dyn SourceFile> {
+fn stream(origin: Box<dyn Origin>, clock: &dyn Clock, allow_empty: bool) -> Box<dyn SourceFile> {
     let now = clock.now().0;
     let now = FileTime { secs: (now / 1000).cast_signed(), nanos: (now % 1000) as u32 * 1_000_000 };
     let metadata = Metadata {
@@ -101,7 +107,7 @@ fn stream(origin: Box<dyn Origin>, clock: &dyn Clock) -> Box<dyn SourceFile> {
         links: 1,
         rdev: 0,
     };
-    Box::new(Stream { origin, metadata })
+    Box::new(Stream { origin, metadata, allow_empty })
 }
 
 impl SourceFile for Stream {
@@ -112,6 +118,10 @@ impl SourceFile for Stream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.origin.read(buffer)?;
         self.metadata.len += read as u64;
+        if self.metadata.len == 0 && !self.allow_empty {
+            // A command that fails at the start of a pipe usually prints nothing.
+            return Err(io::Error::other("it was empty. Check the command that writes it, or use --allow-empty"));
+        }
         Ok(read)
     }
 
@@ -142,7 +152,7 @@ mod tests {
     }
 
     fn shell(script: &str) -> Box<dyn SourceFile> {
-        output_of("sh".as_ref(), &["-c", script].map(OsStr::new), &SystemClock::default()).ok().unwrap()
+        output_of("sh".as_ref(), &["-c", script].map(OsStr::new), &SystemClock::default(), false).ok().unwrap()
     }
 
     #[test]
@@ -152,6 +162,6 @@ mod tests {
         assert_eq!(well.metadata().unwrap().len, 9);
         let error = read(&mut *shell("printf half; exit 3")).unwrap_err();
         assert!(error.to_string().contains("sh failed: exit status: 3"), "{error}");
-        assert!(output_of("/no/such/command".as_ref(), &[], &SystemClock::default()).is_err());
+        assert!(output_of("/no/such/command".as_ref(), &[], &SystemClock::default(), false).is_err());
     }
 }

@@ -198,6 +198,10 @@ impl Disk for DataDir {
     fn place(&self) -> String {
         self.path.display().to_string()
     }
+
+    fn path(&self) -> Option<&Path> {
+        Some(&self.path)
+    }
 }
 
 /// Has the reserve take its room.

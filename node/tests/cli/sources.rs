@@ -91,7 +91,7 @@ fn links_as_sources_holes_and_labels() {
     let (real, link) = (fleet.path("real"), fleet.path("link"));
     put(&real.join("file"), "content");
     symlink(&real, &link).unwrap();
-    let shown = run(fleet.client_command("c", &["snapshot", "create"]).arg(&link));
+    let shown = run(fleet.client_command("c", &["snapshot", "create", "--allow-empty"]).arg(&link));
     assert!(shown.code == 0 && shown.stderr.contains("is a symbolic link"), "{shown:?}");
     assert_eq!(stored(&fleet, &link), [""]);
     fleet.client("c", &["snapshot", "create", &format!("{}/", link.display())]).well();

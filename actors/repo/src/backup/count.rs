@@ -14,7 +14,13 @@ use env::{
     run_blocking,
 };
 
-use super::rules::{self, IGNORE_FILE, Matcher, Places, Rules};
+use super::{
+    matcher::{Matcher, Source},
+    protected::Identities,
+    rule_files::{self, IGNORE_FILE, IgnoreFile},
+    rules::Rules,
+    sources::prepare,
+};
 use crate::progress::Progress;
 
 /// Names that one step looks at.
@@ -30,10 +36,12 @@ pub async fn count(
     rules: &Rules,
     progress: &Progress,
 ) {
-    let (Ok(matcher), Ok(places)) = (rules.matcher(), rules.ready()) else { return };
+    let (seen, paths, rules) = (files.clone(), sources.to_vec(), rules.clone());
+    let prepared = run_blocking(blocking, move || prepare(&*seen, &paths, &rules, &Progress::default())).await;
+    let Ok((matcher, protected)) = prepared else { return };
     let is_outer = |source: &&PathBuf| !sources.iter().any(|other| other != *source && source.starts_with(other));
     let sources = sources.iter().filter(is_outer).cloned().collect();
-    let mut count = Count { files, rules: rules.clone(), matcher, places, sources, open: Vec::new(), bytes: 0 };
+    let mut count = Count { files, matcher, protected, sources, source: None, open: Vec::new(), bytes: 0 };
     while !(count.sources.is_empty() && count.open.is_empty()) {
         count = run_blocking(blocking, move || {
             (0..STEP_NAMES).for_each(|_| _ = count.next());
@@ -46,11 +54,12 @@ pub async fn count(
 
 struct Count {
     files: Arc<dyn Files>,
-    rules: Rules,
     matcher: Matcher,
-    places: Places,
+    protected: Identities,
     /// Those that are yet to be begun.
     sources: Vec<PathBuf>,
+    /// The source that is being counted.
+    source: Option<Source>,
     /// From a source down.
     open: Vec<Level>,
     bytes: u64,
@@ -62,15 +71,16 @@ struct Level {
     device: u64,
     names: Names,
     next: usize,
-    /// Those of its own file of them.
-    patterns: Option<Matcher>,
+    ignore_file: Option<IgnoreFile>,
 }
 
 impl Count {
     /// Looks at one name. None if nothing came of it.
     fn next(&mut self) -> Option<()> {
         let Some(level) = self.open.last_mut() else {
-            let source = self.sources.pop()?;
+            let source =
+                self.sources.pop().filter(|source| self.protected.of_source(&*self.files, source).is_none())?;
+            self.source = Some(self.matcher.source(&source, &[]));
             let found = self.files.look(&source).ok()?;
             return match found.kind {
                 Kind::Directory => self.enter(self.files.directory(&source).ok()?, source),
@@ -81,7 +91,7 @@ impl Count {
         let Some(name) = level.names.get(level.next - 1) else { return self.open.pop().map(drop) };
         let (path, here) = (level.path.join(name), level.directory.clone());
         let name = Name::last_of(&path).ok()?;
-        let found = here.look(name).ok().filter(|found| !self.leaves_out(&path, found))?;
+        let found = self.look_if_included(&*here, &path)?;
         match found.kind {
             Kind::Directory if self.open.len() < DEPTH_MAX => self.enter(here.directory(name).ok()?, path),
             _ => self.add(&found),
@@ -93,33 +103,40 @@ impl Count {
     }
 
     fn enter(&mut self, directory: Arc<dyn Directory>, path: PathBuf) -> Option<()> {
-        let (metadata, rules) = (directory.metadata().ok()?, || self.rules_at(&path));
+        let (metadata, rules) = (directory.metadata().ok()?, || self.matcher.rules_at(&path));
         let is_elsewhere = self.open.first().is_some_and(|source| source.device != metadata.device);
-        if is_elsewhere && (rules().any(|rules| rules.one_file_system) || directory.is_virtual().ok()?) {
+        if is_elsewhere && directory.is_virtual().ok()? {
             return None;
         }
         let mut names = directory.names().ok()?;
         names.sort();
-        if rules().any(|rules| rules::tag(rules, &*directory, &metadata, |name| names.has(name)).is_some()) {
+        if rules().any(|rules| rule_files::marker(rules, (&*directory, &metadata, &names), &|_, _| ()).is_some()) {
             return None;
         }
         let has_patterns = names.has(IGNORE_FILE.as_ref()) && !rules().any(|rules| rules.no_ignore_files);
-        let patterns = has_patterns.then(|| Matcher::of_file(&*directory, &metadata, IGNORE_FILE).ok()).flatten();
-        let patterns = patterns.map(|(matcher, _)| matcher);
-        self.open.push(Level { path, directory, device: metadata.device, names, next: 0, patterns });
+        let read = has_patterns.then(|| IgnoreFile::read(&path, &*directory, &metadata).ok()).flatten();
+        let ignore_file = read.map(|(file, _)| file);
+        self.open.push(Level { path, directory, device: metadata.device, names, next: 0, ignore_file });
         Some(())
     }
 
-    fn rules_at(&self, path: &Path) -> impl Iterator<Item = &Rules> {
-        [&self.rules].into_iter().chain(self.places.at(path).map(|(rules, _)| rules))
-    }
-
-    fn leaves_out(&self, path: &Path, found: &Metadata) -> bool {
-        let is_dir = found.kind == Kind::Directory;
-        let says = |matcher: &Matcher, level: &Level| matcher.leaves_out(path.strip_prefix(&level.path).ok()?, is_dir);
-        let said = self.open.iter().rev().find_map(|level| says(level.patterns.as_ref()?, level));
-        let said = said.or_else(|| says(&self.matcher, self.open.first()?));
-        let is_long = self.rules_at(path).any(|rules| rules.largest_file.is_some_and(|most| found.len > most));
-        is_long && !is_dir || said.or_else(|| Some(self.places.decide(path, is_dir)?.0)).unwrap_or(false)
+    /// The attributes of an entry, unless it is excluded. As in the walk, an excluded mount is not touched.
+    fn look_if_included(&self, here: &dyn Directory, path: &Path) -> Option<Metadata> {
+        let name = Name::last_of(path).ok()?;
+        let cached_dir = || here.look_cached(name).ok().filter(|found| found.kind == Kind::Directory);
+        let is_dir = || cached_dir().is_some();
+        let ignored = self.open.iter().rev().find_map(|level| level.ignore_file.as_ref()?.decide(path, &is_dir));
+        let decided = self.matcher.decide(path, &is_dir, self.source.as_slice(), ignored);
+        let device = self.open.first()?.device;
+        let is_excluded_mount = || {
+            self.matcher.rules_at(path).any(|rules| rules.one_file_system)
+                && cached_dir().is_some_and(|found| found.device != device)
+        };
+        if decided.is_some_and(|pattern| !pattern.is_negated) || is_excluded_mount() {
+            return None;
+        }
+        let found = here.look(name).ok()?;
+        let is_too_large = found.kind == Kind::File && self.matcher.is_too_large(path, found.len);
+        (!is_too_large && self.protected.of_entry(here, path, &found).is_none()).then_some(found)
     }
 }

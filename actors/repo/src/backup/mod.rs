@@ -17,23 +17,27 @@ mod count;
 mod crew;
 mod journal;
 mod known;
+mod matcher;
 mod memory;
 mod parent;
 mod plan;
+mod protected;
 mod reader;
 mod ready;
 mod recheck;
 mod recover;
 mod root;
+mod rule_files;
 mod rules;
 mod scan;
 mod sealing;
 mod segments;
+mod sources;
 mod stream;
 mod upload;
 mod writer;
 
-use std::{collections::BTreeSet, fmt, io, path::PathBuf, sync::Arc};
+use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc};
 
 use probe::Plant;
 use protocol::{
@@ -63,6 +67,7 @@ pub use self::{
     checkpoint::Checkpoint,
     count::count,
     journal::{Journal, NoJournal, StoredPack},
+    protected::ProtectedDirs,
     rules::Rules,
     stream::Stream,
 };
@@ -158,7 +163,7 @@ pub async fn backup(
     let done = tokio::select! {
         biased;
         () = cancel.cancelled() => Err(RepoError::cancelled()),
-        result = run(context, job, checkpoint, progress) => result,
+        result = Box::pin(run(context, job, checkpoint, progress)) => result,
     };
     if matches!(&done, Err(error) if error.kind == Kind::Poisoned) {
         // Something that the trees name is lost.
@@ -173,7 +178,7 @@ async fn run(
     checkpoint: &mut Option<Checkpoint>,
     progress: Arc<Progress>,
 ) -> Result<Outcome, RepoError> {
-    check(&context, &job, checkpoint.is_some()).await?;
+    check(&context, &job, checkpoint.is_some(), &progress).await?;
     let index = Arc::new(Index::new(context.clone(), Segments::of_view(&job.lease.view)));
     let parent = Parent::load(&context, &job, &index, checkpoint.as_ref().and_then(Checkpoint::commit)).await?;
     progress.expect(parent.bytes);
@@ -278,6 +283,9 @@ async fn begin(
     };
     let keys = context.keys.clone();
     let memory = Memory::new(job.memory_bytes, context.cores());
+    let (files, rules, watched) = (context.files.clone(), job.rules.clone(), progress.clone());
+    let walked = if job.stream.is_some() { Vec::new() } else { job.sources.clone() };
+    let (matcher, protected) = context.run(move || sources::prepare(&*files, &walked, &rules, &watched)).await?;
     let scanning = ScannerArguments {
         files: context.files.clone(),
         clock: context.clock.clone(),
@@ -286,7 +294,8 @@ async fn begin(
         buffers: memory.buffers.clone(),
         progress: progress.clone(),
         plan,
-        rules: job.rules.clone(),
+        matcher,
+        protected,
         parents: parent.0,
         volumes: Volumes::new(parent.1),
         suspects,
@@ -297,7 +306,7 @@ async fn begin(
     // Even its start lists a directory, so it is made on a thread.
     let scanner = context
         .run(move || {
-            let mut scanner = Scanner::new(scanning)?;
+            let mut scanner = Scanner::new(scanning);
             if let Some(stream) = stream {
                 scanner.read_first(stream.name(), stream.take()?)?;
             }
@@ -309,33 +318,15 @@ async fn begin(
 }
 
 /// Refuses jobs that cannot come to anything.
-async fn check(context: &Context, job: &BackupJob, goes_on: bool) -> Result<(), RepoError> {
+async fn check(context: &Context, job: &BackupJob, goes_on: bool, progress: &Arc<Progress>) -> Result<(), RepoError> {
     if job.lease.repository != context.keys.repository || job.lease.domain != context.keys.domain.id {
         return Err(RepoError::invalid("the lease is for another repository or domain"));
     }
     if job.stream.is_some() || goes_on {
         return Ok(());
     }
-    let (files, sources) = (context.files.clone(), job.sources.clone());
-    let unseen = context.run(move || {
-        // One that cannot be listed would be a directory with nothing in it.
-        let see = |source: &PathBuf| match files.look(source)?.kind {
-            env::files::Kind::Directory => files.directory(source)?.names().map(drop),
-            _ => Ok(()),
-        };
-        let looked = sources.iter().map(|source| see(source).map_err(|error: io::Error| (source.clone(), error)));
-        looked.map(Result::err).collect::<Option<Vec<_>>>()
-    });
-    match unseen.await.as_deref() {
-        None | Some([]) => Ok(()),
-        Some([(path, error), ..]) if error.kind() != io::ErrorKind::NotFound => {
-            let reason = scan::describe(error);
-            Err(RepoError::invalid(format!("none of the paths to back up can be seen: {}: {reason}", path.display())))
-        }
-        Some([(path, _), ..]) => {
-            Err(RepoError::new(Kind::NotFound, format!("none of the paths to back up exists: {}", path.display())))
-        }
-    }
+    let (files, job, progress) = (context.files.clone(), job.clone(), progress.clone());
+    context.run(move || sources::check(&*files, &job.sources, &job.rules, &progress)).await
 }
 
 /// What is built upon.

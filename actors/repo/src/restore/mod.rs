@@ -238,11 +238,17 @@ pub async fn restore(
 ) -> Result<RestoreOutcome, RepoError> {
     job.memory_bytes = job.memory_bytes.max(limits::MEMORY_BYTES_MIN);
     let cancel = job.cancel.clone();
-    tokio::select! {
+    let chooser = select::Chooser::new(&job.options.selection, job.path.as_deref(), &job.target)?;
+    let outcome = tokio::select! {
         biased;
         () = cancel.cancelled() => Err(RepoError::cancelled()),
-        result = Box::pin(plan::run(context, job, progress)) => result,
+        result = Box::pin(plan::run(context, job, chooser.clone(), progress.clone())) => result,
+    }?;
+    // A damaged directory may be the reason why a pattern matched nothing.
+    if outcome.problems.count == 0 || !outcome.is_empty() {
+        chooser.conclude(&progress)?;
     }
+    Ok(outcome)
 }
 
 #[cfg(test)]

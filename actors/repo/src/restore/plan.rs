@@ -41,14 +41,21 @@ const LOADS: usize = 2;
 const WAVES_IN_MEMORY: usize = 12;
 
 /// Runs the job.
-pub async fn run(context: Context, job: RestoreJob, progress: Arc<Progress>) -> Result<RestoreOutcome, RepoError> {
-    let chooser = Chooser::new(&job.options.selection)?;
+pub async fn run(
+    context: Context,
+    job: RestoreJob,
+    chooser: Chooser,
+    progress: Arc<Progress>,
+) -> Result<RestoreOutcome, RepoError> {
     if !job.target.is_absolute() {
         return Err(RepoError::invalid(format!("{} is not an absolute path", job.target.display())));
     }
     let view = View::new(context.clone(), job.segments.clone());
     let snapshot = view.snapshot(job.snapshot).await?;
     let found = find(&view, &snapshot, &job).await?;
+    if found.as_ref().is_some_and(|entry| !matches!(entry.what, What::Directory { .. })) {
+        chooser.check_single_file()?;
+    }
     let (files, path, options) = (context.files.clone(), job.target.clone(), job.options.clone());
     let (overwrite, is_dry) = (options.overwrite, options.dry_run.is_some());
     let mut prepared = context.run(move || prepare::prepare(&files, &path, &options)).await?;

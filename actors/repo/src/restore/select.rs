@@ -1,19 +1,24 @@
 //! Which part of a snapshot is restored: paths and patterns.
 //!
-//! Patterns are those of `.gitignore` files, relative to where the restore starts.
+//! Patterns are relative to the directory at which the restore starts. One that starts with `/` also matches as an
+//! absolute path in the snapshot, and as an absolute path in the target if it spells out the target.
 //!
 //! Invariant: a directory that nothing chosen can be in is not read, so a part costs
 //! what the part is, not what the snapshot is.
 
-use std::path::{Component, Path, PathBuf};
-
-use globset::{GlobBuilder, GlobMatcher};
-use ignore::{
-    Match,
-    gitignore::{Gitignore, GitignoreBuilder},
+use std::{
+    path::{Component, Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
-use crate::{error::RepoError, patterns};
+use crate::{
+    error::{Kind, RepoError},
+    patterns::{Dialect, Pattern, Patterns, Route, below_root},
+    progress::Progress,
+};
 
 /// What is wanted. The default is everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -39,66 +44,111 @@ pub enum Verdict {
     In,
 }
 
-/// A selection, ready to be asked.
+/// A compiled selection. Its clones share the record of what was selected.
+#[derive(Clone)]
 pub struct Chooser {
+    /// The absolute path in the snapshot at which the restore starts.
+    start: PathBuf,
+    target: PathBuf,
     paths: Vec<PathBuf>,
-    include: Option<Include>,
-    exclude: Gitignore,
+    include: Arc<Patterns>,
+    /// The route of each include pattern.
+    routes: Arc<[Route]>,
+    exclude: Arc<Patterns>,
     except: Vec<PathBuf>,
-}
-
-struct Include {
-    patterns: Gitignore,
-    ways: Vec<Way>,
-}
-
-/// The directories that a pattern leads through, component by component.
-enum Way {
-    /// A pattern that may match anywhere.
-    Any,
-    /// One that is bound to its place, as `/etc/*/conf`; `open` if it goes on with `**`.
-    Through { components: Vec<GlobMatcher>, open: bool },
+    has_selected: Arc<AtomicBool>,
 }
 
 impl Chooser {
-    /// Refuses patterns that cannot be understood, or that match nothing.
-    pub fn new(selection: &Selection) -> Result<Self, RepoError> {
-        let include = match &selection.include[..] {
-            [] => None,
-            patterns => Some(Include {
-                // First: what it refuses is not looked at any further.
-                patterns: compile(patterns)?,
-                ways: patterns.iter().map(|pattern| way(pattern)).collect::<Result<_, _>>()?,
-            }),
-        };
+    /// Refuses malformed patterns. `start` is the path in the snapshot that is restored to `target`.
+    pub fn new(selection: &Selection, start: Option<&Path>, target: &Path) -> Result<Self, RepoError> {
+        let include = compile(&selection.include)?;
         // `./a` is `a`.
         let paths =
             selection.paths.iter().map(|path| path.components().filter(|name| *name != Component::CurDir).collect());
         Ok(Self {
+            start: start.unwrap_or(Path::new("/")).components().collect(),
+            target: target.components().collect(),
             paths: paths.collect(),
-            include,
-            exclude: compile(&selection.exclude)?,
+            routes: include.list().iter().map(Pattern::route).collect(),
+            include: Arc::new(include),
+            exclude: Arc::new(compile(&selection.exclude)?),
             except: selection.except.clone(),
+            has_selected: Arc::default(),
         })
     }
 
     /// What becomes of a name, and whether patterns choose it (and so, unless they say
     /// otherwise, what is below it): `above` says that of the directory it is in.
     pub fn look(&self, path: &Path, is_dir: bool, above: bool) -> (Verdict, bool) {
-        if self.exclude.matched(path, is_dir).is_ignore() || self.except.iter().any(|left| path.starts_with(left)) {
+        let is_excluded = self.decide(&self.exclude, path, is_dir).is_some_and(|pattern| !pattern.is_negated);
+        if is_excluded || self.except.iter().any(|left| path.starts_with(left)) {
             return (Verdict::Out, false);
         }
-        let by_pattern = match &self.include {
-            None => Verdict::In,
-            Some(include) => match include.patterns.matched(path, is_dir) {
-                Match::Ignore(_) => Verdict::In,
-                Match::Whitelist(_) => Verdict::Out,
-                Match::None if above => Verdict::In,
-                Match::None if is_dir && include.ways.iter().any(|way| way.goes_through(path)) => Verdict::Way,
-                Match::None => Verdict::Out,
-            },
+        let by_pattern = match self.decide(&self.include, path, is_dir) {
+            Some(pattern) if pattern.is_negated => Verdict::Out,
+            Some(_) => Verdict::In,
+            None if above || self.include.list().is_empty() => Verdict::In,
+            None if is_dir && self.may_contain_included(path) => Verdict::Way,
+            None => Verdict::Out,
         };
-        (by_pattern.min(self.by_path(path, is_dir)), by_pattern == Verdict::In)
+        let verdict = by_pattern.min(self.by_path(path, is_dir));
+        self.has_selected.fetch_or(verdict == Verdict::In, Ordering::Relaxed);
+        (verdict, by_pattern == Verdict::In)
+    }
+
+    /// Fails if the restore starts at a single file, and the patterns do not select that file.
+    pub fn check_single_file(&self) -> Result<(), RepoError> {
+        let (Some(parent), Some(name)) = (self.start.parent(), self.start.file_name()) else { return Ok(()) };
+        let in_parent = Self { start: parent.into(), paths: Vec::new(), except: Vec::new(), ..self.clone() };
+        if in_parent.look(name.as_ref(), false, false).0 == Verdict::In {
+            return Ok(());
+        }
+        Err(RepoError::invalid(format!(
+            "nothing was restored: --include or --exclude rules out {}",
+            self.start.display()
+        )))
+    }
+
+    /// After the walk: fails if the include patterns selected nothing, and warns of patterns that matched nothing.
+    pub fn conclude(&self, progress: &Progress) -> Result<(), RepoError> {
+        let unmatched = self.include.unmatched(|pattern| !pattern.is_negated);
+        if !self.include.list().is_empty() && !self.has_selected.load(Ordering::Relaxed) {
+            let patterns = unmatched.map(|patterns| format!(" {patterns}")).unwrap_or_default();
+            let message = format!(
+                "nothing was restored: --include{patterns} selects nothing below {} in the snapshot. Compare it with \
+                 `nuthatch snapshot ls`; --path takes a name that contains [, * or ? literally",
+                self.start.display()
+            );
+            return Err(RepoError::new(Kind::NotFound, message));
+        }
+        for (option, patterns) in [("include", unmatched), ("exclude", self.exclude.unmatched(Pattern::is_path))] {
+            if let Some(patterns) = patterns {
+                progress.warn(format!("Nothing in the restored part of the snapshot matches --{option} {patterns}."));
+            }
+        }
+        Ok(())
+    }
+
+    fn decide<'a>(&self, patterns: &'a Patterns, path: &Path, is_dir: bool) -> Option<&'a Pattern> {
+        if patterns.list().is_empty() {
+            return None;
+        }
+        let is_dir = || is_dir;
+        let mut matches = patterns.matches(path, &is_dir);
+        matches.extend(patterns.matches_absolute(&self.start.join(path), &is_dir));
+        let in_target = patterns.matches_absolute(&self.target.join(path), &is_dir);
+        matches.extend(in_target.into_iter().filter(|index| patterns.list()[*index].starts_with(&self.target)));
+        patterns.decide(matches)
+    }
+
+    fn may_contain_included(&self, directory: &Path) -> bool {
+        self.include.list().iter().zip(&*self.routes).any(|(pattern, route)| {
+            let leads_below = |root: &Path| route.leads_through(below_root(&root.join(directory)));
+            route.leads_through(directory)
+                || pattern.is_rooted && leads_below(&self.start)
+                || pattern.starts_with(&self.target) && leads_below(&self.target)
+        })
     }
 
     fn by_path(&self, path: &Path, is_dir: bool) -> Verdict {
@@ -111,69 +161,26 @@ impl Chooser {
     }
 }
 
-impl Way {
-    fn goes_through(&self, directory: &Path) -> bool {
-        let Self::Through { components, open } = self else { return true };
-        let mut wanted = components.iter();
-        for name in directory.components() {
-            match wanted.next() {
-                Some(component) if component.is_match(Path::new(name.as_os_str())) => {}
-                Some(_) => return false,
-                None => return *open,
-            }
-        }
-        true
+fn compile(texts: &[String]) -> Result<Patterns, RepoError> {
+    match texts.iter().find(|text| matches!(Pattern::parse(text, Dialect::Option), Ok(None))) {
+        None => Patterns::parse(texts),
+        Some(text) => Err(RepoError::invalid(format!(
+            "the pattern {text:?} matches nothing: it is empty or a comment (write \\# for a name that starts with #)"
+        ))),
     }
-}
-
-fn compile(patterns: &[String]) -> Result<Gitignore, RepoError> {
-    let mut builder = GitignoreBuilder::new("");
-    for pattern in patterns {
-        let mut alone = GitignoreBuilder::new("");
-        patterns::add(&mut alone, pattern).map_err(|error| refuse(pattern, &error))?;
-        let added = alone.build().map_err(|error| refuse(pattern, &error))?;
-        if added.is_empty() {
-            return Err(RepoError::invalid(format!(
-                "the pattern {pattern:?} matches nothing: it is empty, or a comment as .gitignore has them (write \\# for a name with #)"
-            )));
-        }
-        patterns::add(&mut builder, pattern).map_err(|error| refuse(pattern, &error))?;
-    }
-    builder.build().map_err(|error| RepoError::invalid("the patterns cannot be used together").because(error))
-}
-
-fn refuse(pattern: &str, error: &dyn std::fmt::Display) -> RepoError {
-    RepoError::invalid(format!("{pattern:?} is not a pattern as .gitignore has them: {error}"))
-}
-
-/// Where what a pattern matches can be.
-fn way(pattern: &str) -> Result<Way, RepoError> {
-    let body = pattern.trim_end_matches('/');
-    if !body.contains('/') || pattern.starts_with('!') {
-        return Ok(Way::Any);
-    }
-    let mut components = Vec::new();
-    for component in body.trim_start_matches('/').split('/') {
-        if component.contains("**") {
-            return Ok(Way::Through { components, open: true });
-        }
-        let glob = GlobBuilder::new(component)
-            .literal_separator(true)
-            .backslash_escape(true)
-            .allow_unclosed_class(true)
-            .build();
-        components.push(glob.map_err(|error| refuse(pattern, &error))?.compile_matcher());
-    }
-    Ok(Way::Through { components, open: false })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn compiled(selection: &Selection) -> Result<Chooser, RepoError> {
+        Chooser::new(selection, Some("/d".as_ref()), "/mnt/out".as_ref())
+    }
+
     fn chooser(paths: &[&str], include: &[&str], exclude: &[&str]) -> Chooser {
         let strings = |texts: &[&str]| texts.iter().map(ToString::to_string).collect();
-        Chooser::new(&Selection {
+        compiled(&Selection {
             paths: paths.iter().map(Into::into).collect(),
             include: strings(include),
             exclude: strings(exclude),
@@ -245,12 +252,25 @@ mod tests {
     }
 
     #[test]
+    fn rooted_pattern_matches_relative_snapshot_and_target_paths() {
+        for pattern in ["/sub/thesis", "/d/sub/thesis", "/mnt/out/sub/thesis"] {
+            let (including, excluding) = (chooser(&[], &[pattern], &[]), chooser(&[], &[], &[pattern]));
+            let paths = ["sub/thesis", "sub/other"];
+            assert_eq!(paths.map(|path| file(&excluding, path)), [Verdict::Out, Verdict::In], "{pattern}");
+            assert_eq!(paths.map(|path| file(&including, path)), [Verdict::In, Verdict::Out], "{pattern}");
+            assert_eq!(["sub", "etc"].map(|path| dir(&including, path)), [Verdict::Way, Verdict::Out], "{pattern}");
+        }
+        // This pattern covers the target only by accident.
+        assert_eq!(file(&chooser(&[], &[], &["/mnt/**"]), "thesis"), Verdict::In);
+    }
+
+    #[test]
     fn patterns_that_match_nothing_are_refused() {
         for pattern in ["", "# comment", "a{b", "[z-a]"] {
             let selection = Selection { exclude: vec![pattern.into()], ..Selection::default() };
-            assert!(Chooser::new(&selection).is_err(), "{pattern:?}");
+            assert!(compiled(&selection).is_err(), "{pattern:?}");
         }
         let include = vec![format!("{}a{}", "{".repeat(500_000), "}".repeat(500_000))];
-        assert!(Chooser::new(&Selection { include, ..Selection::default() }).is_err());
+        assert!(compiled(&Selection { include, ..Selection::default() }).is_err());
     }
 }

@@ -66,6 +66,8 @@ struct Tree {
     on_demand: BTreeSet<PathBuf>,
     /// Directories that are removed when they are open and not listed yet.
     removed: BTreeSet<PathBuf>,
+    /// Callbacks for calls that would reach the file system of a path.
+    on_access: BTreeMap<PathBuf, Box<dyn Fn() + Send>>,
 }
 
 /// What happens to a file while it is read.
@@ -75,6 +77,8 @@ pub enum Happening {
     Touched,
     /// It becomes longer by so many bytes.
     Grows(usize),
+    /// It becomes longer, and its first byte changes.
+    GrowsAndChanges,
     /// It is cut to this length.
     Shrinks(u64),
     /// Its name is taken away.
@@ -225,6 +229,11 @@ impl MemoryFiles {
         self.tree.lock().unwrap().happenings.insert(path.as_ref().into(), (times, happening));
     }
 
+    /// Calls `callback` whenever a path is looked up or opened, except in the cache.
+    pub fn on_access(&self, path: impl AsRef<Path>, callback: impl Fn() + Send + 'static) {
+        self.tree.lock().unwrap().on_access.insert(path.as_ref().into(), Box::new(callback));
+    }
+
     /// Maps a file, or unmaps it.
     pub fn map(&self, path: impl AsRef<Path>, mapped: bool) {
         let mut tree = self.tree.lock().unwrap();
@@ -349,6 +358,10 @@ impl Reading {
         match happening {
             Happening::Touched => inode.metadata.mtime = now,
             Happening::Grows(more) => data.write(data.len, &vec![b'+'; more]),
+            Happening::GrowsAndChanges => {
+                data.write(0, &[now.secs as u8]);
+                data.write(data.len, b"+");
+            }
             Happening::Shrinks(len) => data.set_len(len),
             Happening::Vanishes => inode.metadata.links -= 1,
             Happening::Breaks => return Err(io::Error::other("the disk is broken")),
@@ -611,6 +624,7 @@ impl Held {
     fn at(&self, name: Name<'_>) -> PathBuf {
         let path = self.path.join(name.as_os());
         let tree = self.files.tree.lock().unwrap();
+        tree.on_access.get(&path).into_iter().for_each(|callback| callback());
         let is_same = |other: &&PathBuf| tree.ignores_case && other.as_os_str().eq_ignore_ascii_case(&path);
         tree.names.keys().find(is_same).cloned().unwrap_or(path)
     }
@@ -647,6 +661,9 @@ impl Directory for Held {
     }
     fn look(&self, name: Name<'_>) -> io::Result<Metadata> {
         self.files.metadata(&self.at(name))
+    }
+    fn look_cached(&self, name: Name<'_>) -> io::Result<Metadata> {
+        self.files.metadata(&self.path.join(name.as_os()))
     }
     fn hold(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>> {
         self.made(self.at(name))

@@ -141,7 +141,10 @@ Examples:
 Patterns are those of gitignore, relative to each PATH: /name only there, name
 anywhere below, name/ directories only, ** any number of directories, ! takes
 back in. A PATH within another is never left out; they are relative to the
-outer one. Files named .nuthatchignore hold such patterns for where they are.
+outer one. A pattern that starts with / also matches as an absolute path, and
+~/, $HOME/ and ./ are expanded. Files named .nuthatchignore hold patterns for
+their directory; --exclude takes precedence over them. The client's data
+directory is never backed up.
 
 JSON: snapshot, files, files_unchanged, directories, others, bytes_source,
 bytes_read, bytes_new, bytes_stored, chunks_new, packs, excluded, vanished,

@@ -10,6 +10,9 @@ pub struct SourceArgs {
     /// What to back up; with --stdin-from-command: the command. Without any: what the policy says, with its actions.
     #[arg(value_name = "PATH")]
     pub paths: Vec<PathBuf>,
+    /// Make a snapshot even if the stream is empty, or if every PATH is a pipe, a device or a symbolic link.
+    #[arg(long)]
+    pub allow_empty: bool,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub rules: RuleArgs,
@@ -22,7 +25,7 @@ pub struct SourceArgs {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "What is left out")]
 pub struct RuleArgs {
-    /// Leave out what matches, as in a .gitignore at each PATH. May be repeated; the last that matches decides.
+    /// Leave out what matches, as in a .gitignore at each PATH; /a/b is also an absolute path. May be repeated; the last that matches decides.
     #[arg(long = "exclude", short = 'e', value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     pub exclude: Vec<String>,
     /// A file of such patterns, one a line. They come before those of --exclude.
@@ -52,7 +55,7 @@ pub struct StreamArgs {
     /// Run the command given in the place of PATH and back up what it prints, if it ends well.
     #[arg(long, requires = "paths")]
     pub stdin_from_command: bool,
-    /// The file's name, in the root directory of the snapshot.
-    #[arg(long, value_name = "NAME", default_value = "stdin")]
-    pub stdin_filename: OsString,
+    /// The name of the stream's file in the root directory of the snapshot. Default: stdin.
+    #[arg(long, value_name = "NAME")]
+    pub stdin_filename: Option<OsString>,
 }

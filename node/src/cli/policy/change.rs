@@ -124,6 +124,7 @@ impl<'a> Amendment<'a> {
 fn check(before: &Policies, after: &Policies, known: &Known) -> Result<(), Failure> {
     for (selector, layer) in after.iter().filter(|(selector, layer)| before.get(selector) != Some(layer)) {
         policy::check(selector, layer, before.get(selector)).map_err(Failure::invalid)?;
+        crate::cli::patterns::check_policy(layer, before.get(selector)).map_err(Failure::invalid)?;
         let layers = Layers { layers: vec![(selector.clone(), layer.clone())], ..Layers::default() };
         Rules { places: places(&layers, |resolved| resolved), ..Rules::default() }.check()?;
         if let Some(Given::One(name)) = layer.settings.get("storage").map(|setting| &setting.value)

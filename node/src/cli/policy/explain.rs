@@ -126,7 +126,8 @@ pub async fn test(session: &OperatorSession, args: &PolicyTest, output: Output) 
     });
     if included {
         output.note(
-            "Unless something on the machine leaves it out: a .nuthatchignore, a CACHEDIR.TAG, or a mount point.",
+            "The machine may still exclude it: by a .nuthatchignore, a marker file, a mount point, or as part of the \
+             client's data directory.",
         );
     }
     Ok(())

@@ -265,6 +265,10 @@ impl Directory for HostDirectory {
         stat::at(at.fd(), name.as_os())
     }
 
+    fn look_cached(&self, name: Name<'_>) -> io::Result<Metadata> {
+        stat::cached_at(self.0.descriptor()?.fd(), name.as_os())
+    }
+
     fn hold(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>> {
         Ok(Box::new(HostHandle::new(self.0.descriptor()?.fd(), name)?))
     }

@@ -58,10 +58,17 @@ pub fn at(directory: impl AsFd, name: &OsStr) -> io::Result<Metadata> {
     look(directory, name, AtFlags::SYMLINK_NOFOLLOW)
 }
 
+/// As [`at`], without asking the server of a network or FUSE file system, and without triggering an automount.
+pub fn cached_at(directory: impl AsFd, name: &OsStr) -> io::Result<Metadata> {
+    look(directory, name, AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC)
+}
+
 fn look(at: impl AsFd, name: impl Arg + Copy, flags: AtFlags) -> io::Result<Metadata> {
     match rustix::fs::statx(&at, name, flags, StatxFlags::BASIC_STATS | StatxFlags::BTIME) {
         // Old kernels have none, and old containers forbid it.
-        Err(Errno::NOSYS | Errno::PERM) => metadata_of(&rustix::fs::statat(at, name, flags)?),
+        Err(Errno::NOSYS | Errno::PERM) => {
+            metadata_of(&rustix::fs::statat(at, name, flags - AtFlags::STATX_DONT_SYNC)?)
+        }
         found => metadata_of_more(&found?),
     }
 }

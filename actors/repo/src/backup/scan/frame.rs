@@ -1,12 +1,12 @@
 //! A directory being walked.
 
-use std::{collections::BTreeMap, ffi::OsStr, os::unix::ffi::OsStrExt as _, path::Path, sync::Arc};
+use std::{collections::BTreeMap, ffi::OsStr, os::unix::ffi::OsStrExt as _, sync::Arc};
 
 use env::files::{Directory, Names};
 use protocol::codec::blob::Blob;
 
 use crate::{
-    backup::{parent::Parents, plan::Plan, rules::Matcher},
+    backup::{parent::Parents, plan::Plan},
     paths,
 };
 
@@ -82,27 +82,8 @@ impl Waiting {
 pub struct Within {
     /// How many frames there are while the walk is in it.
     pub depth: usize,
-    /// How long its path is.
-    pub path_len: usize,
     /// The file system that it is on.
     pub device: u64,
     /// Whether it was named in spite of patterns in files above it: these do not hold in it.
     pub is_apart: bool,
-    /// The general patterns in spite of which it was named.
-    pub overruled: Vec<String>,
-}
-
-/// Patterns that a directory's own file of them holds.
-pub struct Patterns {
-    /// How many frames there are while they hold.
-    pub depth: usize,
-    /// How long the path is that theirs are relative to.
-    pub path_len: usize,
-    pub matcher: Matcher,
-}
-
-/// The rest of a path behind the directory whose path is so long.
-pub fn below(path: &Path, directory_len: usize) -> &Path {
-    let rest = path.as_os_str().as_bytes().get(directory_len..).unwrap_or_default();
-    Path::new(OsStr::from_bytes(rest.strip_prefix(b"/").unwrap_or(rest)))
 }

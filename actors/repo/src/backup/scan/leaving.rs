@@ -1,116 +1,153 @@
-//! What the walk leaves out.
+//! Applies the exclusion rules during the walk, and reports the rules that have no effect.
+//!
+//! Invariant: a path that a pattern or `one_file_system` excludes is not opened, and its file system is not asked
+//! about it, so an excluded mount that hangs cannot block the backup.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-};
+use std::{cell::LazyCell, ffi::OsStr, io, path::Path};
 
-use env::files::{Directory, Kind, Metadata, Names};
+use env::files::{Directory, Kind, Metadata, Name, Names};
 use protocol::limits;
 
-use super::{
-    Scanner, describe,
-    frame::{Patterns, below},
+use super::{Scanner, describe, frame::Within};
+use crate::{
+    backup::{
+        protected::Protection,
+        rule_files::{self, IGNORE_FILE, IgnoreFile},
+    },
+    patterns::{IsDirectory, Pattern},
 };
-use crate::backup::rules::{self, IGNORE_FILE, Matcher, Rules};
 
-/// The longest that all patterns may be that hold at one place: ready to be tried, they take ten times
-/// as much memory.
+/// The total length of the ignore files that apply at one path. Compiled patterns take ten times as much memory.
 const PATTERNS_BYTES_MAX: usize = 4 * limits::EXCLUDES_BYTES_MAX;
-/// A name that only patterns match that mean every name.
-pub const ANY_NAME: &str = "\u{1}\u{2}\u{1}\u{2}\u{1}";
 
 impl Scanner {
-    /// All rules that hold at a path: what any of them leaves out is.
-    fn rules_at(&self, path: &Path) -> impl Iterator<Item = &Rules> {
-        [&self.rules].into_iter().chain(self.places.at(path).map(|(rules, _)| rules))
-    }
-
-    /// The names in a directory that are to be visited, sorted. The next frame is to be this
-    /// directory's.
+    /// The sorted names in a directory that are to be visited. The next frame must be that of this directory.
     pub(super) fn list(&mut self, path: &Path, directory: &dyn Directory, metadata: &Metadata) -> io::Result<Names> {
-        // A source that is one itself is meant. Only directories tell: an overlay shows its files with the
-        // devices of its layers.
-        let is_elsewhere = self.within.last().is_some_and(|within| within.device != metadata.device);
-        if is_elsewhere
-            && (self.rules_at(path).any(|rules| rules.one_file_system) || directory.is_virtual().unwrap_or(false))
+        if self.is_other_device(metadata) && (self.is_one_file_system(path) || directory.is_virtual().unwrap_or(false))
         {
             self.skipped.excluded += 1;
             return Ok(Names::default());
         }
         let mut names = directory.names()?;
         names.sort();
-        let tag = self.rules_at(path).find_map(|rules| rules::tag(rules, directory, metadata, |name| names.has(name)));
-        if let Some(tag) = tag.map(ToOwned::to_owned) {
+        let report = |name: &OsStr, error: &io::Error| {
+            let (marker, reason) = (path.join(name), describe(error));
+            self.progress.warn(format!("{} is not obeyed, so its directory is backed up: {reason}.", marker.display()));
+        };
+        let listing = (directory, metadata, &names);
+        let marker = self.matcher.rules_at(path).find_map(|rules| rule_files::marker(rules, listing, &report));
+        if let Some(marker) = marker.map(ToOwned::to_owned) {
             self.skipped.excluded += names.len() as u64 - 1;
-            names = [&*tag].into_iter().collect();
+            names = [&*marker].into_iter().collect();
         }
-        if !self.rules_at(path).any(|rules| rules.no_ignore_files) && names.has(IGNORE_FILE.as_ref()) {
-            self.read_patterns(path, directory, metadata);
+        if names.has(IGNORE_FILE.as_ref()) && !self.matcher.rules_at(path).any(|rules| rules.no_ignore_files) {
+            self.read_ignore_file(path, directory, metadata);
         }
         Ok(names)
     }
 
-    fn read_patterns(&mut self, above: &Path, directory: &dyn Directory, metadata: &Metadata) {
+    /// Whether a directory is on another file system than its source. Files are not compared, because an overlay shows
+    /// them with the devices of its layers.
+    fn is_other_device(&self, metadata: &Metadata) -> bool {
+        metadata.kind == Kind::Directory && self.within.last().is_some_and(|within| within.device != metadata.device)
+    }
+
+    fn is_one_file_system(&self, path: &Path) -> bool {
+        self.matcher.rules_at(path).any(|rules| rules.one_file_system)
+    }
+
+    /// The cached attributes of a mount point that `one_file_system` excludes.
+    pub(super) fn excluded_mount(&self, here: &dyn Directory, path: &Path) -> Option<Metadata> {
+        if !self.is_one_file_system(path) {
+            return None;
+        }
+        here.look_cached(Name::last_of(path).ok()?).ok().filter(|metadata| self.is_other_device(metadata))
+    }
+
+    fn read_ignore_file(&mut self, above: &Path, directory: &dyn Directory, metadata: &Metadata) {
         let path = above.join(IGNORE_FILE);
-        let held: usize = self.patterns.iter().map(|patterns| patterns.matcher.len).sum();
-        match Matcher::of_file(directory, metadata, IGNORE_FILE) {
-            Ok((matcher, _)) if held + matcher.len > PATTERNS_BYTES_MAX => {
-                self.problem(
-                    &path,
-                    "its patterns are not used: those of the directories above it are too long already",
-                );
+        let held: usize = self.ignore_files.iter().map(|(_, file)| file.len).sum();
+        match IgnoreFile::read(above, directory, metadata) {
+            Ok((file, _)) if held + file.len > PATTERNS_BYTES_MAX => {
+                self.problem(&path, "its patterns are not used: the ignore files above it are too long already");
             }
-            Ok((matcher, wrong)) => {
-                wrong.into_iter().for_each(|reason| self.problem(&path, reason));
-                let path_len = above.as_os_str().len();
-                self.patterns.push(Patterns { depth: self.stack.len() + 1, path_len, matcher });
+            Ok((file, errors)) => {
+                errors.into_iter().for_each(|reason| self.problem(&path, reason));
+                if let Some(text) = file.shell_path() {
+                    self.progress.warn(format!(
+                        "{}: the pattern '{text}' is taken literally. Write /NAME for an entry of this directory.",
+                        path.display()
+                    ));
+                }
+                self.ignore_files.push((self.stack.len() + 1, file));
             }
             Err(error) => self.problem(&path, format!("its patterns are not used: {}", describe(&error))),
         }
     }
 
-    /// Whether the rules leave out something within a source.
-    pub(super) fn is_left_out(&self, path: &Path, metadata: &Metadata) -> bool {
-        let is_dir = metadata.kind == Kind::Directory;
-        let is_long = |rules: &Rules| rules.largest_file.is_some_and(|most| metadata.len > most);
-        if metadata.kind == Kind::File && self.rules_at(path).any(is_long) {
-            return true;
+    /// Whether a pattern excludes an entry of the directory being walked.
+    pub(super) fn is_excluded_by_pattern(&self, here: &dyn Directory, path: &Path) -> bool {
+        let look = || Name::last_of(path).and_then(|name| here.look_cached(name));
+        let is_dir = LazyCell::new(|| look().is_ok_and(|found| found.kind == Kind::Directory));
+        let ignored = self.nearest_ignore_pattern(path, &|| *is_dir);
+        let decided = self.matcher.decide(path, &|| *is_dir, &self.sources, ignored.map(|(_, pattern)| pattern));
+        if let Some(((file, overruled), decided)) = ignored.zip(decided)
+            && overruled.is_negated != decided.is_negated
+        {
+            self.progress.warn(format!(
+                "{}: the pattern '{}' is overruled by '{}' from the command line or a fixed policy.",
+                file.directory.join(IGNORE_FILE).display(),
+                overruled.text,
+                decided.text
+            ));
         }
-        let holds =
-            |pattern: &str| self.within.iter().flat_map(|source| &source.overruled).all(|other| other != pattern);
-        let of_places = || self.places.decide(path, is_dir).map(|(is_out, _)| is_out);
-        let general = || {
-            // One source may be within another: the patterns are relative to the outer one in both.
-            let path = below(path, self.within.first()?.path_len);
-            Some(
-                self.matcher.leaves_out(path, is_dir)? && self.matcher.pattern_against(path, is_dir).is_some_and(holds),
-            )
-        };
-        self.said_by_files(path, is_dir).or_else(general).or_else(of_places).unwrap_or(false)
+        decided.is_some_and(|pattern| !pattern.is_negated)
     }
 
-    /// Whether patterns in files leave something out. None if they say nothing.
-    pub(super) fn said_by_files(&self, path: &Path, is_dir: bool) -> Option<bool> {
+    /// Whether an entry of the directory being walked is excluded by its size or identity.
+    pub(super) fn is_excluded_by_metadata(&self, here: &dyn Directory, path: &Path, metadata: &Metadata) -> bool {
+        let protection = self.protected.of_entry(here, path, metadata);
+        if protection == Some(Protection::Storage) {
+            self.progress.warn(format!("{} is excluded: {}.", path.display(), Protection::Storage.reason()));
+        }
+        protection.is_some() || metadata.kind == Kind::File && self.matcher.is_too_large(path, metadata.len)
+    }
+
+    /// Whether the ignore files alone would exclude a path.
+    pub(super) fn is_ignored(&self, path: &Path, is_dir: bool) -> bool {
+        self.nearest_ignore_pattern(path, &|| is_dir).is_some_and(|(_, pattern)| !pattern.is_negated)
+    }
+
+    fn nearest_ignore_pattern(&self, path: &Path, is_dir: IsDirectory<'_>) -> Option<(&IgnoreFile, &Pattern)> {
         let from = self.within.iter().rfind(|source| source.is_apart).map_or(0, |source| source.depth);
-        let holding = self.patterns.iter().rev().take_while(|patterns| patterns.depth >= from);
-        let mut said = holding.map(|patterns| patterns.matcher.leaves_out(below(path, patterns.path_len), is_dir));
-        said.find_map(|said| said)
+        let mut applying = self.ignore_files.iter().rev().take_while(|(depth, _)| *depth >= from);
+        applying.find_map(|(_, file)| Some((file, file.decide(path, is_dir)?)))
     }
 
-    /// The general patterns that leave out a source which is within another, a directory on the way to it, or all
-    /// that is in it.
-    pub(super) fn overruled_by(&self, source: &Path) -> Vec<String> {
-        let mut looks: Vec<(PathBuf, bool)> = source.ancestors().map(|way| (way.into(), true)).collect();
-        // Of patterns that mean the same names, only the last is told.
-        for content in [ANY_NAME.into(), format!(".{ANY_NAME}"), format!("{ANY_NAME}/{ANY_NAME}")] {
-            looks.extend([true, false].map(|is_dir| (source.join(&content), is_dir)));
+    /// Starts the walk of a source whose frame will be the next.
+    pub(super) fn enter_source(&mut self, path: &Path, device: u64, is_apart: bool) {
+        self.within.push(Within { depth: self.stack.len() + 1, device, is_apart });
+        self.sources.push(self.matcher.source(path, &self.sources));
+    }
+
+    /// Forgets the sources and ignore files of directories that are no longer open.
+    pub(super) fn drop_closed_rules(&mut self) {
+        let open = self.stack.len();
+        self.within.pop_if(|within| within.depth > open);
+        self.sources.truncate(self.within.len());
+        self.ignore_files.pop_if(|(depth, _)| *depth > open);
+    }
+
+    /// Reports a source as a problem if it is protected, and returns whether it is.
+    pub(super) fn refuse_protected(&mut self, path: &Path) -> bool {
+        let protection = self.protected.of_source(&*self.files, path);
+        protection.inspect(|protection| self.problem(path, protection.reason())).is_some()
+    }
+
+    /// Warns of path patterns on the command line that the whole walk has not matched.
+    pub(super) fn report_unmatched(&self) {
+        if let Some(patterns) = self.matcher.unmatched() {
+            self.progress.warn(format!("Nothing in the sources matches the exclude pattern {patterns}."));
         }
-        let general = looks.iter().filter_map(|(path, is_dir)| {
-            let within =
-                Some(below(path, self.within.first()?.path_len)).filter(|rest| !rest.as_os_str().is_empty())?;
-            self.matcher.pattern_against(within, *is_dir)
-        });
-        general.map(str::to_owned).collect()
     }
 }

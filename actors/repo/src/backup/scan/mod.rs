@@ -7,6 +7,7 @@
 //! Invariant: what cannot be read is a problem of that path alone. Only a stream, which
 //! nobody can read again, fails as a whole.
 
+mod appended;
 mod former;
 mod frame;
 mod leaving;
@@ -40,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::volumes::Volumes;
 use self::{
-    frame::{Frame, Patterns, Within},
+    frame::{Frame, Within},
     links::Links,
     reading::Open,
     settling::Settling,
@@ -50,9 +51,11 @@ use crate::{
     backup::{
         batch::{Batch, Item, Skipped},
         known::KnownChunks,
+        matcher::{Matcher, Source},
         parent::Parents,
         plan::Plan,
-        rules::{Matcher, Places, Rules},
+        protected::Identities,
+        rule_files::IgnoreFile,
     },
     buffers::Buffers,
     chunker::Cutter,
@@ -105,8 +108,10 @@ pub struct ScannerArguments {
     pub progress: Arc<Progress>,
     /// What is walked.
     pub plan: Plan,
-    /// What is left out.
-    pub rules: Rules,
+    /// The exclusion rules.
+    pub matcher: Matcher,
+    /// The directories that are always excluded.
+    pub protected: Identities,
     /// The root directories of the parent snapshots, the newest first.
     pub parents: Vec<Directory>,
     /// The file systems of the newest.
@@ -127,16 +132,17 @@ pub struct Scanner {
     cutter: Cutter,
     buffers: Arc<Buffers>,
     progress: Arc<Progress>,
-    rules: Rules,
     matcher: Matcher,
-    places: Places,
+    protected: Identities,
     /// The directory being walked.
     path: PathBuf,
     stack: Vec<Frame>,
     /// The source that is being walked; none on the way to one.
     within: Vec<Within>,
-    /// The patterns that were found in directories on the way, the deepest last.
-    patterns: Vec<Patterns>,
+    /// The same sources, as the matcher needs them.
+    sources: Vec<Source>,
+    /// The ignore files of the open directories, deepest last, each with the number of frames at its directory.
+    ignore_files: Vec<(usize, IgnoreFile)>,
     open: Option<Open>,
     taking: Option<Taking>,
     links: Links,
@@ -153,8 +159,8 @@ pub struct Scanner {
 
 impl Scanner {
     /// At the start of the walk.
-    pub fn new(arguments: ScannerArguments) -> Result<Self, RepoError> {
-        let ScannerArguments { files, clock, keys, cutter, buffers, progress, plan, rules, parents, .. } = arguments;
+    pub fn new(arguments: ScannerArguments) -> Self {
+        let ScannerArguments { files, clock, keys, cutter, buffers, progress, plan, parents, .. } = arguments;
         let mut scanner = Self {
             files,
             clock,
@@ -162,13 +168,13 @@ impl Scanner {
             cutter,
             buffers,
             progress,
-            matcher: rules.matcher()?,
-            places: rules.ready()?,
-            rules,
+            matcher: arguments.matcher,
+            protected: arguments.protected,
             path: PathBuf::from("/"),
             stack: Vec::new(),
             within: Vec::new(),
-            patterns: Vec::new(),
+            sources: Vec::new(),
+            ignore_files: Vec::new(),
             open: None,
             taking: None,
             links: Links::default(),
@@ -183,7 +189,8 @@ impl Scanner {
             wind_up: arguments.wind_up,
         };
         scanner.start(plan, parents);
-        Ok(scanner)
+        scanner.progress.access(None);
+        scanner
     }
 
     /// Has the walk start with a file in the root directory whose content is this stream.
@@ -202,6 +209,12 @@ impl Scanner {
     /// Goes on until a batch is full, something is needed, or the walk has come to its end,
     /// or to that of this part.
     pub fn step(&mut self) -> Step {
+        let step = self.advance();
+        self.progress.access(None);
+        step
+    }
+
+    fn advance(&mut self) -> Step {
         if self.filling.data.is_empty() {
             self.start_batch();
         }

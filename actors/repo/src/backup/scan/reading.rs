@@ -13,13 +13,21 @@ use protocol::{
     limits,
 };
 
-use super::{Batch, Item, Need, Scanner, Step, broken_stream, describe, former::Former, xattrs_len};
+use super::{
+    Batch, Item, Need, Scanner, Step,
+    appended::{Digest, Verification},
+    broken_stream, describe,
+    former::Former,
+    xattrs_len,
+};
 use crate::{backup::parent::Before, paths};
 
 /// How often a file that changed while it was read is read again at once.
 const RETRIES: u32 = 2;
-/// A longer file is not: it would most likely change again.
+/// A longer file would most likely change again. It is read again only once, to verify that it is only appended to.
 const RETRY_BYTES_MAX: u64 = 64 << 20;
+/// A long file that changed less than this before it was opened is expected to grow, which saves that retry.
+const BUSY_SECS: i64 = 5;
 /// A shorter hole is read as zeros: they compress to nothing, and a file is not cut
 /// into more pieces than its content asks for.
 const HOLE_BYTES_MIN: u64 = 64 << 10;
@@ -42,7 +50,20 @@ pub(super) struct Open {
     /// What it was in the parents. None: that is to be looked up.
     pub(super) former: Option<Former>,
     retries_left: u32,
+    /// The hash of the bytes read so far, if this is the last attempt and the file is expected to change.
+    digest: Option<Box<Digest>>,
+    /// The second reading, once the file has been read and was found to have grown.
+    verification: Option<Box<Verification>>,
     start: Start,
+}
+
+/// The change to a file while it was read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    None,
+    /// It grew, and the bytes that were read are still its start.
+    Appended,
+    Modified,
 }
 
 /// Where in a batch a file starts.
@@ -70,6 +91,8 @@ impl Open {
             uncut: 0,
             former: None,
             retries_left: RETRIES,
+            digest: None,
+            verification: None,
             start: Start::default(),
         }
     }
@@ -104,8 +127,11 @@ impl Scanner {
             return self.problem(&path, "it is longer than any disk");
         }
         let settled = self.settling.is_settled(&*self.files, &*self.clock, &metadata, began);
+        let is_busy = metadata.ctime.secs.saturating_add(BUSY_SECS) >= (began.0 / 1000).cast_signed();
+        let retries_left = if is_busy && metadata.len > RETRY_BYTES_MAX { 0 } else { retries_left };
+        let digest = (retries_left == 0).then(Box::default);
         let open = Open::new(path, name, file, metadata, settled);
-        self.begin(Open { former: Some(former), retries_left, ..open });
+        self.begin(Open { former: Some(former), retries_left, digest, ..open });
     }
 
     /// The next steps read this file from its start.
@@ -119,6 +145,17 @@ impl Scanner {
 
     /// Reads more of a file. Some if the step ends here.
     pub(super) fn read(&mut self, mut open: Open) -> Option<Step> {
+        // A stream may be silent for any length of time.
+        self.progress.access((!open.is_stream).then_some(&open.path));
+        if let Some(verification) = &mut open.verification {
+            match verification.step(&mut *open.file) {
+                Some(is_appended) => {
+                    self.store_file(open, if is_appended { Change::Appended } else { Change::Modified })
+                }
+                None => self.open = Some(open),
+            }
+            return None;
+        }
         if let Some(need) = self.remember(&mut open) {
             self.open = Some(open);
             return Some(Step::Need(need));
@@ -150,6 +187,9 @@ impl Scanner {
         match open.file.read(&mut self.filling.data[self.filled..self.filled + want]) {
             Ok(0) => self.end_file(open),
             Ok(len) => {
+                if let Some(digest) = &mut open.digest {
+                    digest.add(&self.filling.data[self.filled..self.filled + len]);
+                }
                 self.filled += len;
                 open.read += len as u64;
                 self.progress.bytes.add(len as u64);
@@ -186,6 +226,7 @@ impl Scanner {
         }
         self.cut(open, true);
         self.item(Item::Hole(hole), 0);
+        open.digest.take_if(|digest| !digest.add_hole(hole));
         self.progress.bytes.add(hole);
         open.file.seek(hole_end);
         open.read = hole_end;
@@ -254,26 +295,40 @@ impl Scanner {
         Some(content)
     }
 
+    /// Stores a file that was read to its end, unless a change during the reading calls for a retry or a verification.
     fn end_file(&mut self, mut open: Open) {
+        let (before, after) = (&open.metadata, open.file.metadata().ok());
+        let is_same =
+            |after: &Metadata| (after.len, after.mtime, after.ctime) == (open.read, before.mtime, before.ctime);
+        if open.is_stream || after.as_ref().is_some_and(is_same) {
+            return self.store_file(open, Change::None);
+        }
+        let has_grown = open.read == before.len && after.is_some_and(|after| after.len > open.read);
+        let is_short = open.read <= RETRY_BYTES_MAX;
+        if open.retries_left > 0 && (is_short || has_grown) {
+            self.forget(&open);
+            let retries_left = if is_short { open.retries_left - 1 } else { 0 };
+            // What it was is known by now.
+            return self.try_reading(open.path, open.name, Former::default(), retries_left);
+        }
+        match open.digest.take().filter(|_| has_grown) {
+            Some(digest) => {
+                open.verification = Some(Box::new(digest.verify(&mut *open.file)));
+                self.open = Some(open);
+            }
+            None => self.store_file(open, Change::Modified),
+        }
+    }
+
+    fn store_file(&mut self, mut open: Open, change: Change) {
         let content = self.short(&open).unwrap_or_default();
         self.cut(&mut open, true);
         let xattrs = open.file.xattrs();
-        let before = &open.metadata;
-        // What was read is what the file was when it was opened, if nothing moved since.
-        let changed = open
-            .file
-            .metadata()
-            .map_or(true, |after| after.len != open.read || after.mtime != before.mtime || after.ctime != before.ctime);
-        if changed && !open.is_stream {
-            if open.retries_left > 0 && open.read <= RETRY_BYTES_MAX {
-                self.forget(&open);
-                // What it was is known by now.
-                return self.try_reading(open.path, open.name, Former::default(), open.retries_left - 1);
-            }
+        if change == Change::Modified {
             self.problem(&open.path, "it changed while it was read; what was read is kept");
         }
         // Without them it is not taken over as it is.
-        let unsettled = changed || !open.settled || xattrs.is_err();
+        let unsettled = change != Change::None || !open.settled || xattrs.is_err();
         let xattrs = xattrs.unwrap_or_else(|error| {
             self.problem_of_xattrs(&open.path, &error);
             Vec::new()

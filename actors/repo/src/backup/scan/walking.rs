@@ -18,14 +18,14 @@ use protocol::{
 
 use super::{
     Need, Scanner, Step, describe,
-    frame::{Frame, Told, Waiting, Within},
-    leaving::ANY_NAME,
+    frame::{Frame, Told, Waiting},
     taking::{Taking, unchanged},
     xattrs_len,
 };
 use crate::{
     backup::{
         batch::Item,
+        matcher::ANY_NAME,
         parent::{Before, Parents},
         plan::Plan,
     },
@@ -44,13 +44,7 @@ impl Scanner {
             let path = self.path.clone();
             let listed = self.files.directory(&path).and_then(|directory| {
                 let metadata = directory.metadata()?;
-                self.within.push(Within {
-                    depth: 1,
-                    path_len: path.as_os_str().len(),
-                    device: metadata.device,
-                    is_apart: false,
-                    overruled: Vec::new(),
-                });
+                self.enter_source(&path, metadata.device, false);
                 Ok((self.list(&path, &*directory, &metadata)?, directory, metadata))
             });
             match listed {
@@ -93,13 +87,27 @@ impl Scanner {
         };
         let told = frame.waiting.pass(&name);
         let path = paths::join(&self.path, &name);
-        let looked = self.here().and_then(|here| here.look(paths::name(&name)?).map(|metadata| (here, metadata)));
+        self.progress.access(Some(&path));
+        let here = self.here();
+        let is_named = told.as_ref().is_some_and(|told| told.plan.is_source || !told.is_listed);
+        let is_excluded = !is_named && here.as_ref().is_ok_and(|here| self.is_excluded_by_pattern(&**here, &path));
+        if let (Ok(here), None) = (&here, &told) {
+            if is_excluded {
+                self.skipped.excluded += 1;
+                return None;
+            }
+            if let Some(metadata) = self.excluded_mount(&**here, &path) {
+                self.mount_point(path, name, &metadata);
+                return None;
+            }
+        }
+        let looked = here.and_then(|here| here.look(paths::name(&name)?).map(|metadata| (here, metadata)));
         match (looked, told) {
-            (Ok((here, metadata)), Some(Told { plan, is_listed })) if plan.is_source || !is_listed => {
+            (Ok((here, metadata)), Some(Told { plan, .. })) if is_named => {
                 self.visit_named(&*here, path, name, plan, metadata, before);
             }
             (Ok((here, metadata)), told) => {
-                let is_left_out = self.is_left_out(&path, &metadata);
+                let is_left_out = is_excluded || self.is_excluded_by_metadata(&*here, &path, &metadata);
                 self.skipped.excluded += u64::from(is_left_out);
                 match told.map(|told| told.plan) {
                     // It leads to a source, which is walked all the same.
@@ -151,11 +159,10 @@ impl Scanner {
     /// Closes the directory being walked.
     fn leave(&mut self) {
         self.tell_unfound();
-        let depth = self.stack.len();
-        self.within.pop_if(|within| within.depth == depth);
-        self.patterns.pop_if(|patterns| patterns.depth == depth);
         self.stack.pop();
+        self.drop_closed_rules();
         if self.stack.is_empty() {
+            self.report_unmatched();
             self.ended = true;
             return;
         }
@@ -175,17 +182,17 @@ impl Scanner {
         before: Vec<Entry>,
     ) {
         let above = self.stack.last().is_some_and(|above| above.is_left_out);
-        let is_left_out = above || self.said_by_files(&path, metadata.kind == Kind::Directory) == Some(true);
+        let is_left_out = above || self.is_ignored(&path, metadata.kind == Kind::Directory);
         if plan.is_source {
-            let (path_len, device) = (path.as_os_str().len(), metadata.device);
+            if self.refuse_protected(&path) {
+                return;
+            }
             // `/name/*` leaves out all of it as well.
-            let is_apart = is_left_out || self.said_by_files(&path.join(ANY_NAME), true) == Some(true);
-            let overruled = self.overruled_by(&path);
-            self.within.push(Within { depth: self.stack.len() + 1, path_len, device, is_apart, overruled });
+            let is_apart = is_left_out || self.is_ignored(&path.join(ANY_NAME), true);
+            self.enter_source(&path, metadata.device, is_apart);
             self.visit(here, path, name, plan, metadata, before);
             // Something that is no directory, or cannot be entered, is done with.
-            let depth = self.stack.len();
-            self.within.pop_if(|within| within.depth > depth);
+            self.drop_closed_rules();
             return;
         }
         if !matches!(metadata.kind, Kind::Directory | Kind::Symlink) {
@@ -319,6 +326,15 @@ impl Scanner {
         let xattrs = self.xattrs(&path, directory.xattrs());
         let entry = Entry { name, attributes, unsettled, flags, xattrs, ..Entry::default() };
         self.enter(path, Some(directory), entry, Waiting::listed(names, plan.names), before);
+    }
+
+    /// Stores an excluded mount point as an empty directory, without opening it.
+    fn mount_point(&mut self, path: PathBuf, name: Blob, metadata: &Metadata) {
+        if self.fits(&path) {
+            self.skipped.excluded += 1;
+            let entry = Entry { name, attributes: self.attributes_at(&path, metadata), ..Entry::default() };
+            self.enter(path, None, entry, Waiting::named(Default::default()), Vec::new());
+        }
     }
 
     fn enter(

@@ -1,0 +1,161 @@
+//! Decides which paths the rules of a backup exclude. The walk, the size estimate and `policy test` all use it.
+//!
+//! The first of these that has a matching pattern decides: the command line, the policy's overriding patterns, the
+//! nearest ignore file, the rest of the policy. The content of an excluded directory is never examined.
+//!
+//! Invariant: a source is never excluded by a pattern, because it was named.
+
+use std::{
+    borrow::Cow,
+    path::{Path, PathBuf},
+};
+
+use env::Files;
+
+use super::rules::Rules;
+use crate::{
+    error::RepoError,
+    paths,
+    patterns::{IsDirectory, Pattern, Patterns, below_root},
+};
+
+/// A name that is matched only by patterns that match every name.
+pub const ANY_NAME: &str = "\u{1}\u{2}\u{1}\u{2}\u{1}";
+
+/// Compiled rules.
+pub struct Matcher {
+    rules: Rules,
+    command_line: Patterns,
+    /// The patterns of each of `rules.places`.
+    places: Vec<Patterns>,
+}
+
+/// A source that is being walked.
+pub struct Source {
+    path: PathBuf,
+    /// The command-line patterns that do not apply in it, because it was named in spite of them.
+    overruled: Vec<Match>,
+}
+
+/// A command-line pattern that matches a path.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Match {
+    index: usize,
+    is_absolute: bool,
+}
+
+impl Matcher {
+    /// Compiles the rules.
+    pub fn new(rules: &Rules) -> Result<Self, RepoError> {
+        let places =
+            rules.places.iter().map(|(_, rules)| Patterns::parse(&rules.patterns)).collect::<Result<_, _>>()?;
+        Ok(Self { rules: rules.clone(), command_line: Patterns::parse(&rules.patterns)?, places })
+    }
+
+    /// Makes the rules apply under the real path of a source as well, if a parent of it is a symbolic link. Blocks.
+    pub fn resolve_links(&mut self, files: &dyn Files, source: &Path) {
+        let real = paths::resolve_parents(files, source);
+        if real != source {
+            self.rules.aliases.push((source.into(), real));
+        }
+    }
+
+    /// Prepares the walk of a source. `outer` are the sources that contain it, outermost first.
+    pub fn source(&self, path: &Path, outer: &[Source]) -> Source {
+        let excluding = |matches: &mut Vec<Match>| matches.retain(|it| !self.command_line.list()[it.index].is_negated);
+        let Some(outermost) = outer.first() else {
+            // `/var/**` means the `var` inside the source `/var/www`, and not all of that source.
+            let mut overruled = self.command_line_matches(path, &|| true, path);
+            excluding(&mut overruled);
+            return Source { path: path.into(), overruled };
+        };
+        let parents = path.ancestors().take_while(|above| *above != outermost.path);
+        let mut probes: Vec<(PathBuf, bool)> = parents.map(|above| (above.into(), true)).collect();
+        for content in [ANY_NAME.into(), format!(".{ANY_NAME}"), format!("{ANY_NAME}/{ANY_NAME}")] {
+            probes.extend([true, false].map(|is_dir| (path.join(&content), is_dir)));
+        }
+        let mut overruled = Vec::new();
+        for (probe, is_dir) in probes {
+            let mut matches = self.command_line_matches(&probe, &|| is_dir, &outermost.path);
+            if matches.iter().map(|it| it.index).max().is_some_and(|last| !self.command_line.list()[last].is_negated) {
+                excluding(&mut matches);
+                overruled.append(&mut matches);
+            }
+        }
+        Source { path: path.into(), overruled }
+    }
+
+    /// The pattern that decides on a path. `sources` contain the path, outermost first; `ignore_file` is the pattern
+    /// of the nearest ignore file that matches it.
+    pub fn decide<'a>(
+        &'a self,
+        path: &Path,
+        is_dir: IsDirectory<'_>,
+        sources: &[Source],
+        ignore_file: Option<&'a Pattern>,
+    ) -> Option<&'a Pattern> {
+        let matches = self.command_line_matches(path, is_dir, &sources.first()?.path);
+        let applying = matches.iter().filter(|it| sources.iter().all(|source| !source.overruled.contains(it)));
+        if let Some(pattern) = self.command_line.decide(applying.map(|it| it.index)) {
+            return Some(pattern);
+        }
+        let of_places = self.places_at(path).filter_map(|place| {
+            let patterns = &self.places[place];
+            let matches = self.spellings(path).flat_map(|path| patterns.matches(below_root(&path), is_dir));
+            let pattern = patterns.decide(matches)?;
+            Some((self.rules.places[place].1.overriding.contains(&pattern.text), pattern))
+        });
+        match of_places.max_by_key(|(is_overriding, pattern)| (*is_overriding, !pattern.is_negated)) {
+            Some((true, pattern)) => Some(pattern),
+            policy => ignore_file.or(policy.map(|(_, pattern)| pattern)),
+        }
+    }
+
+    /// All rules that apply at a path. For rules other than patterns, any of them can exclude it.
+    pub fn rules_at<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = &'a Rules> {
+        [&self.rules].into_iter().chain(self.places_at(path).map(|place| &self.rules.places[place].1))
+    }
+
+    /// Whether a file of this length is excluded.
+    pub fn is_too_large(&self, path: &Path, len: u64) -> bool {
+        self.rules_at(path).any(|rules| rules.largest_file.is_some_and(|most| len > most))
+    }
+
+    /// The path patterns of the command line that have matched nothing so far.
+    pub fn unmatched(&self) -> Option<String> {
+        self.command_line.unmatched(Pattern::is_path)
+    }
+
+    fn command_line_matches(&self, path: &Path, is_dir: IsDirectory<'_>, source: &Path) -> Vec<Match> {
+        let patterns = &self.command_line;
+        if patterns.list().is_empty() {
+            return Vec::new();
+        }
+        let relative = patterns.matches(paths::below(path, source), is_dir);
+        let absolute = self.spellings(path).flat_map(|path| patterns.matches_absolute(&path, is_dir));
+        let relative = relative.into_iter().map(|index| Match { index, is_absolute: false });
+        relative.chain(absolute.map(|index| Match { index, is_absolute: true })).collect()
+    }
+
+    /// The path itself, and its other names through the aliases of sources.
+    fn spellings<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = Cow<'a, Path>> {
+        let others = self.rules.aliases.iter().filter_map(move |(source, alias)| {
+            Some(Cow::Owned(alias.iter().chain(path.strip_prefix(source).ok()?).collect::<PathBuf>()))
+        });
+        [Cow::Borrowed(path)].into_iter().chain(others)
+    }
+
+    /// The index of the deepest place for each spelling of a path. A place includes the rules of its parents, and may
+    /// relax them, so a parent of another spelling's place is dropped.
+    fn places_at(&self, path: &Path) -> impl Iterator<Item = usize> {
+        let places = &self.rules.places;
+        let deepest = |path: &Path| places.iter().rposition(|(place, _)| path.starts_with(place));
+        if self.rules.aliases.is_empty() {
+            return deepest(path).into_iter().chain(Vec::new());
+        }
+        let all: Vec<usize> = self.spellings(path).filter_map(|path| deepest(&path)).collect();
+        let is_parent =
+            |one: usize| all.iter().any(|other| *other != one && places[*other].0.starts_with(&places[one].0));
+        None.into_iter().chain(all.iter().copied().filter(|one| !is_parent(*one)).collect::<Vec<_>>())
+    }
+}

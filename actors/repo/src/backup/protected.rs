@@ -1,0 +1,129 @@
+//! Directories that no backup may contain: the client's data directory, and the storage that it writes to.
+//!
+//! The data directory holds the client's keys, which a share of the snapshot would expose. A storage that is backed up
+//! into itself doubles with every backup. Both are recognised by identity instead of by path, so that symbolic links,
+//! bind mounts and hard links make no difference.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use env::{
+    Files,
+    files::{Directory, Kind, Metadata, Name},
+};
+use protocol::{format::marker, ids::RepositoryId, limits, names::MARKER, record::Storage};
+
+use super::rule_files::head;
+use crate::paths;
+
+/// The directories of the built-in storage that hold objects: complete ones, and those being uploaded.
+const BUCKETS: &str = "buckets";
+const DRAFTS: &str = "drafts";
+
+/// The protected directories of a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ProtectedDirs {
+    data_dir: Option<PathBuf>,
+    /// The repository, and the path of its marker below `buckets` if the built-in storage holds it.
+    repository: Option<(RepositoryId, PathBuf)>,
+}
+
+impl ProtectedDirs {
+    /// Protects a client's data directory, if it is in a file system, and its storage, if that is on this machine.
+    pub fn new(data_dir: Option<&Path>, storage: &Storage) -> Self {
+        // The built-in storage appends `=` to the name of each object.
+        let marker = Path::new(&storage.bucket).join(&storage.prefix).join(format!("{MARKER}="));
+        Self { data_dir: data_dir.map(Into::into), repository: Some((storage.repository, marker)) }
+    }
+
+    /// Looks up the identities. Blocks.
+    pub(super) fn identify(&self, files: &dyn Files) -> io::Result<Identities> {
+        let mut identities = Identities { data_dir: None, data_files: Vec::new(), repository: self.repository.clone() };
+        let Some(path) = &self.data_dir else { return Ok(identities) };
+        let directory = files.directory(path)?;
+        identities.data_dir = Some(directory.metadata()?);
+        let names = directory.names()?;
+        let entries = names.iter().filter_map(|name| directory.look(Name::new(name).ok()?).ok());
+        identities.data_files.extend(entries.filter(|entry| entry.kind == Kind::File && entry.len > 0));
+        Ok(identities)
+    }
+}
+
+/// The reason why a path is protected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protection {
+    DataDirectory,
+    Storage,
+}
+
+impl Protection {
+    /// A clause for a message that names the path.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::DataDirectory => {
+                "it belongs to this client's data directory, which is never backed up; save the keys with `nuthatch key export`"
+            }
+            Self::Storage => "it belongs to the storage that this backup is written to",
+        }
+    }
+}
+
+/// The identities of the protected directories.
+pub struct Identities {
+    data_dir: Option<Metadata>,
+    /// The files directly in the data directory, the key file among them.
+    data_files: Vec<Metadata>,
+    repository: Option<(RepositoryId, PathBuf)>,
+}
+
+impl Identities {
+    /// Checks an entry of a directory that is not protected itself.
+    pub fn of_entry(&self, parent: &dyn Directory, path: &Path, entry: &Metadata) -> Option<Protection> {
+        let is_data = match entry.kind {
+            Kind::Directory => {
+                self.data_dir.as_ref().is_some_and(|it| (it.device, it.inode) == (entry.device, entry.inode))
+            }
+            // The device is not compared, because a file system snapshot shows the same file on another device. The
+            // times tell it from a new file that reuses the inode.
+            Kind::File => {
+                let identity = |file: &Metadata| (file.inode, file.len, file.mtime, file.birth);
+                self.data_files.iter().any(|file| identity(file) == identity(entry))
+            }
+            _ => false,
+        };
+        if is_data {
+            return Some(Protection::DataDirectory);
+        }
+        let has_objects = entry.kind == Kind::Directory && (path.ends_with(BUCKETS) || path.ends_with(DRAFTS));
+        (has_objects && self.is_storage(parent, entry.uid).unwrap_or(false)).then_some(Protection::Storage)
+    }
+
+    /// Checks a source and all directories above it.
+    pub fn of_source(&self, files: &dyn Files, source: &Path) -> Option<Protection> {
+        paths::resolve_parents(files, source).ancestors().find_map(|path| {
+            let (parent, name) = files.place(path).ok()?;
+            self.of_entry(&*parent, path, &parent.look(name).ok()?)
+        })
+    }
+
+    /// Whether a directory holds this backup's repository in a `buckets` that only `owner` can write to. Without the
+    /// second condition, any user could plant a marker to exclude the files of another.
+    fn is_storage(&self, directory: &dyn Directory, owner: u32) -> io::Result<bool> {
+        let Some((repository, marker)) = &self.repository else { return Ok(false) };
+        let mut directory = directory.directory(Name::new(BUCKETS)?)?;
+        let buckets = directory.metadata()?;
+        if buckets.uid != owner || buckets.is_shared(|| directory.xattrs()) {
+            return Ok(false);
+        }
+        for name in marker.parent().into_iter().flatten() {
+            directory = directory.directory(Name::new(name)?)?;
+            if directory.metadata()?.uid != owner {
+                return Ok(false);
+            }
+        }
+        let bytes = head(&mut *directory.file(Name::last_of(marker)?)?, limits::MARKER_BYTES_MAX)?;
+        Ok(marker::decode(&bytes).is_ok_and(|found| found == *repository))
+    }
+}

@@ -1,0 +1,129 @@
+//! Ignore files and marker files, which exclude paths from within the tree that is backed up.
+//!
+//! Invariant: such a file counts only if nobody but the directory's owner and root can write to it or replace it.
+//! Otherwise one user could exclude the files of another. A file that does not count is reported.
+
+use std::{
+    ffi::OsStr,
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+};
+
+use env::files::{Directory, Kind, Metadata, Name, Names, SourceFile, Xattr};
+use protocol::limits;
+
+use super::rules::Rules;
+use crate::{
+    paths,
+    patterns::{Dialect, IsDirectory, Pattern, Patterns},
+};
+
+/// The name of a file whose lines are patterns for the directory that it is in.
+pub const IGNORE_FILE: &str = ".nuthatchignore";
+/// A file of this name marks a cache if it starts with the signature (Cache Directory Tagging Specification).
+const CACHE_TAG: &str = "CACHEDIR.TAG";
+const CACHE_SIGNATURE: &[u8] = b"Signature: 8a477f597d28d172789f06886806bc55";
+const UNTRUSTED: &str = "users other than the directory's owner can write to it or replace it";
+
+/// The patterns of one ignore file.
+pub struct IgnoreFile {
+    /// The directory that the patterns are relative to.
+    pub directory: PathBuf,
+    /// The length of the file in bytes.
+    pub len: usize,
+    patterns: Patterns,
+}
+
+impl IgnoreFile {
+    /// Reads the ignore file of a directory. Also returns a message for each line that cannot be used.
+    pub fn read(path: &Path, directory: &dyn Directory, metadata: &Metadata) -> io::Result<(Self, Vec<String>)> {
+        let mut file = directory.file(Name::new(IGNORE_FILE)?)?;
+        if !is_trusted(&file.metadata()?, || file.xattrs(), directory, metadata) {
+            return Err(io::Error::other(UNTRUSTED));
+        }
+        let bytes = head(&mut *file, limits::EXCLUDES_BYTES_MAX + 1)?;
+        if bytes.len() > limits::EXCLUDES_BYTES_MAX {
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is too long for a list of patterns"));
+        }
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+        let (mut list, mut errors) = (Vec::new(), Vec::new());
+        for (number, line) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
+            if number > limits::EXCLUDES_MAX {
+                errors.push(format!("only its first {} lines are used", limits::EXCLUDES_MAX));
+                break;
+            }
+            let parsed = match std::str::from_utf8(line) {
+                Ok(line) if !line.contains('\0') => Pattern::parse(line.trim_end_matches('\r'), Dialect::Git),
+                _ => Err("it is not UTF-8".into()),
+            };
+            match parsed {
+                Ok(pattern) => list.extend(pattern),
+                Err(reason) => errors.push(format!("line {number} is not used: {reason}")),
+            }
+        }
+        let patterns = Patterns::new(list).map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))?;
+        Ok((Self { directory: path.into(), len: bytes.len(), patterns }, errors))
+    }
+
+    /// The pattern that decides on an absolute path below the directory.
+    pub fn decide(&self, path: &Path, is_dir: IsDirectory<'_>) -> Option<&Pattern> {
+        self.patterns.decide(self.patterns.matches(paths::below(path, &self.directory), is_dir))
+    }
+
+    /// The first pattern that is written as a shell path. As in git, such a pattern is taken literally.
+    pub fn shell_path(&self) -> Option<&str> {
+        let mut texts = self.patterns.list().iter().map(|pattern| &*pattern.text);
+        let starts = ["./", "../", "~/", "$HOME/"];
+        texts.find(|text| starts.iter().any(|start| text.trim_start_matches('!').starts_with(start)))
+    }
+}
+
+/// Whether only root and the owner of the directory, which `above` describes, can change a file in it.
+fn is_trusted(
+    file: &Metadata,
+    xattrs: impl FnOnce() -> io::Result<Vec<Xattr>>,
+    directory: &dyn Directory,
+    above: &Metadata,
+) -> bool {
+    // The mode of a symbolic link has no meaning.
+    let is_shared = file.kind != Kind::Symlink && file.is_shared(xattrs);
+    !above.is_shared(|| directory.xattrs()) && !is_shared && (file.uid == above.uid || file.uid == 0)
+}
+
+/// The marker file that excludes the rest of a directory. Each marker that is present but does not count is passed to
+/// `report`, with the reason.
+pub fn marker<'a>(
+    rules: &'a Rules,
+    (directory, metadata, names): (&dyn Directory, &Metadata, &Names),
+    report: &dyn Fn(&OsStr, &io::Error),
+) -> Option<&'a OsStr> {
+    let check = |name: &OsStr, is_cache_tag: bool| {
+        let name = Name::new(name)?;
+        if !is_trusted(&directory.look(name)?, || directory.hold(name)?.xattrs(), directory, metadata) {
+            return Err(io::Error::other(UNTRUSTED));
+        }
+        if is_cache_tag && head(&mut *directory.file(name)?, CACHE_SIGNATURE.len())? != CACHE_SIGNATURE {
+            return Err(io::Error::other("it does not start with the signature of a cache directory tag"));
+        }
+        Ok(())
+    };
+    let markers = rules.if_present.iter().map(|name| (name.as_os_str(), false));
+    let mut present =
+        markers.chain(rules.caches.then_some((CACHE_TAG.as_ref(), true))).filter(|(name, _)| names.has(name));
+    let found = present
+        .find(|(name, is_cache_tag)| check(name, *is_cache_tag).inspect_err(|error| report(name, error)).is_ok());
+    found.map(|(name, _)| name)
+}
+
+/// The first bytes of a file.
+pub fn head(file: &mut dyn SourceFile, len_max: usize) -> io::Result<Vec<u8>> {
+    struct Reading<'a>(&'a mut dyn SourceFile);
+    impl io::Read for Reading<'_> {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            self.0.read(buffer)
+        }
+    }
+    let mut bytes = Vec::new();
+    Reading(file).take(len_max as u64).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}

@@ -1,0 +1,58 @@
+//! Examines the sources of a backup before the walk starts. Everything here blocks.
+
+use std::{io, path::PathBuf};
+
+use env::{Files, files};
+
+use super::{matcher::Matcher, protected::Identities, rules::Rules, scan::describe};
+use crate::{
+    error::{Kind, RepoError},
+    progress::Progress,
+};
+
+/// Compiles the rules for these sources, and identifies the protected directories.
+pub fn prepare(
+    files: &dyn Files,
+    sources: &[PathBuf],
+    rules: &Rules,
+    progress: &Progress,
+) -> Result<(Matcher, Identities), RepoError> {
+    let mut matcher = Matcher::new(rules)?;
+    for source in sources {
+        progress.access(Some(source));
+        matcher.resolve_links(files, source);
+    }
+    progress.access(None);
+    Ok((matcher, identify(files, rules)?))
+}
+
+/// Fails if none of the sources can be backed up.
+pub fn check(files: &dyn Files, sources: &[PathBuf], rules: &Rules, progress: &Progress) -> Result<(), RepoError> {
+    let protected = identify(files, rules)?;
+    let refusal = |source: &PathBuf| {
+        progress.access(Some(source));
+        let path = source.display();
+        if let Some(protection) = protected.of_source(files, source) {
+            return Some(RepoError::invalid(format!("{path} cannot be backed up: {}", protection.reason())));
+        }
+        // A directory that cannot be listed would be stored as an empty one.
+        let seen = files.look(source).and_then(|found| match found.kind {
+            files::Kind::Directory => files.directory(source)?.names().map(drop),
+            _ => Ok(()),
+        });
+        seen.err().map(|error| match error.kind() {
+            io::ErrorKind::NotFound => {
+                RepoError::new(Kind::NotFound, format!("none of the paths to back up exists: {path}"))
+            }
+            _ => RepoError::invalid(format!("none of the paths to back up can be seen: {path}: {}", describe(&error))),
+        })
+    };
+    let refusals: Option<Vec<RepoError>> = sources.iter().map(refusal).collect();
+    progress.access(None);
+    refusals.into_iter().flatten().next().map_or(Ok(()), Err)
+}
+
+fn identify(files: &dyn Files, rules: &Rules) -> Result<Identities, RepoError> {
+    let identities = rules.protected.identify(files);
+    identities.map_err(|error| RepoError::invalid("the client's data directory cannot be read").because(error))
+}

@@ -1,0 +1,295 @@
+//! Parses one gitignore pattern and translates it into a glob for `globset`.
+//!
+//! The two syntaxes differ in braces, named classes, escapes inside a class, and whether a class matches `/`. The
+//! translation follows git, with one extension: braces that contain a comma, as in `*.{iso,img}`, list alternatives.
+
+use std::{path::Path, str::Chars};
+
+use globset::{Glob, GlobBuilder};
+
+use super::below_root;
+
+/// The deepest nesting of braces. `globset` recurses into them, so unlimited nesting would overflow the stack.
+const BRACES_MAX: usize = 32;
+/// A character that no file name contains. A glob that requires it matches nothing.
+const NEVER: char = '\0';
+
+/// The treatment of malformed patterns. Well-formed patterns mean the same in both dialects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dialect {
+    /// A line of an ignore file, read as git reads it. A pattern that git never matches is an error.
+    Git,
+    /// A command-line option or a policy. It is valid exactly if release 0.1.0 accepts it, because clients of that
+    /// release compile the same policies: unbalanced braces are refused, and an unclosed `[` is literal.
+    Option,
+}
+
+/// One parsed pattern.
+#[derive(Debug, Clone)]
+pub struct Pattern {
+    /// The pattern as it was written.
+    pub text: String,
+    /// Whether it starts with `!`.
+    pub is_negated: bool,
+    /// Whether it starts with `/`.
+    pub is_rooted: bool,
+    pub(super) is_directory_only: bool,
+    pub(super) glob: Glob,
+}
+
+impl Pattern {
+    /// Parses a line. A blank line or a comment is `None`.
+    pub fn parse(text: &str, dialect: Dialect) -> Result<Option<Self>, String> {
+        let line = trim_end(text, dialect);
+        let (is_negated, body) = line.strip_prefix('!').map_or((false, line), |body| (true, body));
+        if body.is_empty() || line.starts_with('#') {
+            return Ok(None);
+        }
+        let (is_directory_only, mut body) = body.strip_suffix('/').map_or((false, body), |body| (true, body));
+        check_nesting(body)?;
+        if dialect == Dialect::Option {
+            body = body.strip_suffix('\\').filter(|_| is_directory_only).unwrap_or(body);
+            compile(body)?;
+        }
+        let mut glob = translate(body.strip_prefix('/').unwrap_or(body), dialect)?;
+        if glob.is_empty() || glob.ends_with('/') {
+            glob.push(NEVER);
+        } else if !body.contains('/') {
+            glob.insert_str(0, "**/");
+        } else if glob.ends_with("/**") {
+            // It matches everything inside a directory, but not the directory.
+            glob.push_str("/*");
+        }
+        let (glob, is_rooted) = (compile(&glob)?, body.starts_with('/'));
+        Ok(Some(Self { text: text.into(), is_negated, is_rooted, is_directory_only, glob }))
+    }
+
+    /// Whether it names a place, as `/tmp` and `docs/old` do, instead of matching at any depth.
+    pub fn is_path(&self) -> bool {
+        !self.glob.glob().starts_with("**/")
+    }
+
+    /// Whether it spells out an absolute directory, without wildcards, and continues below it.
+    pub fn starts_with(&self, directory: &Path) -> bool {
+        let Some(directory) = below_root(directory).to_str().filter(|_| self.is_rooted) else { return false };
+        let mut prefix = String::new();
+        directory.chars().chain(['/']).for_each(|letter| push_literal(&mut prefix, letter));
+        self.glob.glob().starts_with(&prefix)
+    }
+
+    /// The directories that can contain a match.
+    pub fn route(&self) -> Route {
+        let mut components = Vec::new();
+        for component in self.glob.glob().split('/') {
+            // A component does not compile if the slash was inside braces or a class.
+            match compile(component).ok().filter(|_| !component.contains("**")) {
+                Some(glob) => components.push(glob.compile_matcher()),
+                None => return Route { components, is_open: true },
+            }
+        }
+        Route { components, is_open: false }
+    }
+}
+
+/// The leading components of a pattern, which allow a search to skip directories.
+pub struct Route {
+    components: Vec<globset::GlobMatcher>,
+    /// Whether any depth may follow the components.
+    is_open: bool,
+}
+
+impl Route {
+    /// Whether a match can be at or below a relative directory.
+    pub fn leads_through(&self, directory: &Path) -> bool {
+        let mut components = self.components.iter();
+        directory.iter().all(|name| components.next().map_or(self.is_open, |component| component.is_match(name)))
+    }
+}
+
+/// Escapes a path so that it matches only itself when it is used as a pattern.
+pub fn escape_pattern(path: &str) -> String {
+    let is_special = |letter: char| "\\*?[]{} ".contains(letter);
+    path.chars().flat_map(|letter| is_special(letter).then_some('\\').into_iter().chain([letter])).collect()
+}
+
+fn compile(glob: &str) -> Result<Glob, String> {
+    let built =
+        GlobBuilder::new(glob).literal_separator(true).backslash_escape(true).allow_unclosed_class(true).build();
+    built.map_err(|error| error.kind().to_string())
+}
+
+/// Removes trailing blanks, except for one that is escaped.
+fn trim_end(text: &str, dialect: Dialect) -> &str {
+    let trimmed = if dialect == Dialect::Git { text.trim_end_matches(' ') } else { text.trim_end() };
+    let backslashes = trimmed.len() - trimmed.trim_end_matches('\\').len();
+    let is_escaped = backslashes % 2 == 1 && text[trimmed.len()..].starts_with(' ');
+    &text[..trimmed.len() + usize::from(is_escaped)]
+}
+
+fn check_nesting(body: &str) -> Result<(), String> {
+    let (mut depth, mut bytes) = (0_usize, body.bytes());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'{' if depth == BRACES_MAX => return Err(format!("its braces are nested more than {BRACES_MAX} deep")),
+            b'{' => depth += 1,
+            b'}' => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+enum Token {
+    Literal(char),
+    /// Text in the syntax of `globset`.
+    Glob(String),
+}
+
+fn translate(body: &str, dialect: Dialect) -> Result<String, String> {
+    let (mut tokens, mut rest) = (Vec::new(), body.chars());
+    // For each open brace: its position, followed by the positions of its commas.
+    let mut groups: Vec<Vec<usize>> = Vec::new();
+    let mut has_malformed_class = false;
+    while let Some(letter) = rest.next() {
+        let token = match letter {
+            '\\' => Token::Literal(rest.next().ok_or("it ends with a backslash")?),
+            '?' => Token::Glob("?".into()),
+            '*' if rest.as_str().starts_with('*') => {
+                rest = rest.as_str().trim_start_matches('*').chars();
+                Token::Glob("**".into())
+            }
+            '*' => Token::Glob("*".into()),
+            '[' if !has_malformed_class => match Class::parse(rest.clone()) {
+                Ok((class, after)) => {
+                    rest = after;
+                    Token::Glob(class.glob())
+                }
+                Err(reason) if dialect == Dialect::Git => return Err(reason.into()),
+                Err(_) => {
+                    has_malformed_class = true;
+                    Token::Literal('[')
+                }
+            },
+            '}' => match groups.pop().filter(|positions| positions.len() > 1) {
+                Some(positions) => {
+                    for (number, position) in positions.into_iter().enumerate() {
+                        tokens[position] = Token::Glob(if number == 0 { "{" } else { "," }.into());
+                    }
+                    Token::Glob("}".into())
+                }
+                None => Token::Literal('}'),
+            },
+            '{' if groups.len() == BRACES_MAX => return Err("its braces are nested too deeply".into()),
+            '{' => {
+                groups.push(vec![tokens.len()]);
+                Token::Literal('{')
+            }
+            ',' => {
+                groups.last_mut().into_iter().for_each(|positions| positions.push(tokens.len()));
+                Token::Literal(',')
+            }
+            _ => Token::Literal(letter),
+        };
+        tokens.push(token);
+    }
+    let mut glob = String::new();
+    for token in tokens {
+        match token {
+            Token::Literal(letter) => push_literal(&mut glob, letter),
+            Token::Glob(text) => glob.push_str(&text),
+        }
+    }
+    Ok(glob)
+}
+
+fn push_literal(glob: &mut String, letter: char) {
+    if "\\*?[]{},".contains(letter) {
+        glob.push('\\');
+    }
+    glob.push(letter);
+}
+
+/// A bracket expression. As in git, it matches one byte, and never a slash.
+#[derive(Default)]
+struct Class {
+    is_negated: bool,
+    /// One bit for each ASCII member.
+    ascii: u128,
+    /// The other members and ranges, in the syntax of `globset`.
+    others: String,
+}
+
+impl Class {
+    /// Parses the text after `[`, and returns the text after `]` as well.
+    fn parse(mut rest: Chars<'_>) -> Result<(Self, Chars<'_>), &'static str> {
+        const UNCLOSED: &str = "it has a [ without a ]; write \\[ for the character";
+        let mut class = Self { is_negated: rest.as_str().starts_with(['!', '^']), ..Self::default() };
+        if class.is_negated {
+            rest.next();
+        }
+        let unescape = |letter, rest: &mut Chars<'_>| if letter == '\\' { rest.next() } else { Some(letter) };
+        let (mut is_first, mut range_start) = (true, None);
+        loop {
+            let letter = rest.next().ok_or(UNCLOSED)?;
+            if letter == ']' && !is_first {
+                return Ok((class, rest));
+            }
+            is_first = false;
+            let text = rest.as_str();
+            if let Some(start) = range_start.take().filter(|_| letter == '-' && !text.starts_with(']')) {
+                let end = rest.next().and_then(|end| unescape(end, &mut rest)).ok_or(UNCLOSED)?;
+                class.add(start, end);
+            } else if letter == '['
+                && let Some((inside, after)) = text.strip_prefix(':').and_then(|text| text.split_once(']'))
+                && let Some(name) = inside.strip_suffix(':')
+            {
+                let is_member = named_class(name).ok_or("it names an unknown character class")?;
+                (0..128_u8).filter(is_member).for_each(|byte| class.ascii |= 1 << byte);
+                rest = after.chars();
+            } else {
+                let member = unescape(letter, &mut rest).ok_or(UNCLOSED)?;
+                class.add(member, member);
+                range_start = Some(member);
+            }
+        }
+    }
+
+    fn add(&mut self, start: char, end: char) {
+        (u32::from(start)..=u32::from(end).min(127)).for_each(|code| self.ascii |= 1 << code);
+        if !end.is_ascii() && start == end {
+            self.others.push(end);
+        } else if !end.is_ascii() && start < end {
+            self.others.extend([start.max('\x7f'), '-', end]);
+        }
+    }
+
+    fn glob(&self) -> String {
+        let has = |letter: char| if letter == '/' { self.is_negated } else { self.ascii >> u32::from(letter) & 1 == 1 };
+        let mut glob = String::from(if self.is_negated { "[!" } else { "[" });
+        // `globset` has no escapes in a class: `]` must come first, `-` last, and `!` or `^` not first.
+        glob.push(if has(']') { ']' } else { NEVER });
+        glob.extend(('\x01'..='\x7f').filter(|letter| !"]-".contains(*letter) && has(*letter)));
+        glob.push_str(&self.others);
+        glob.push_str(if has('-') { "-]" } else { "]" });
+        glob
+    }
+}
+
+fn named_class(name: &str) -> Option<fn(&u8) -> bool> {
+    Some(match name {
+        "alnum" => u8::is_ascii_alphanumeric,
+        "alpha" => u8::is_ascii_alphabetic,
+        "blank" => |byte| b" \t".contains(byte),
+        "cntrl" => u8::is_ascii_control,
+        "digit" => u8::is_ascii_digit,
+        "graph" => u8::is_ascii_graphic,
+        "lower" => u8::is_ascii_lowercase,
+        "print" => |byte| (b' '..=b'~').contains(byte),
+        "punct" => u8::is_ascii_punctuation,
+        "space" => |byte| b" \t\n\r".contains(byte),
+        "upper" => u8::is_ascii_uppercase,
+        "xdigit" => u8::is_ascii_hexdigit,
+        _ => return None,
+    })
+}

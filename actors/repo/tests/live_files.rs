@@ -1,0 +1,77 @@
+//! Backups of a machine in use: files that grow, and mounts that hang.
+#![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
+
+mod support;
+
+use std::sync::{Arc, Mutex};
+
+use repo::{BackupJob, Progress, Rules};
+use support::{World, files::Happening, noise};
+
+/// Writes a short file, and a sparse one that is too long for ordinary retries.
+fn write_logs(world: &World) {
+    world.files.write("/src/short", noise(1, 50_000));
+    world.files.write_sparse("/src/long", 65 << 20, &[(0, noise(2, 100_000)), (64 << 20, noise(3, 1 << 20))]);
+}
+
+#[tokio::test]
+async fn file_that_is_only_appended_to_is_no_problem() {
+    let mut world = World::new();
+    write_logs(&world);
+    for path in ["/src/short", "/src/long"] {
+        world.files.when_read(path, u32::MAX, Happening::Grows(100));
+    }
+    let outcome = world.backup(&["/src"]).await;
+    assert_eq!(outcome.problems.count, 0, "{:?}", outcome.problems);
+    world.restore(Some("/src"), "/out").await.unwrap();
+    for (name, len) in [("short", 50_000), ("long", 65 << 20)] {
+        let restored = world.files.read(format!("/out/{name}"));
+        assert!(restored.len() >= len && world.files.read(format!("/src/{name}")).starts_with(&restored), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn file_that_grows_and_is_rewritten_is_a_problem() {
+    let mut world = World::new();
+    write_logs(&world);
+    for path in ["/src/short", "/src/long"] {
+        world.files.when_read(path, u32::MAX, Happening::GrowsAndChanges);
+    }
+    let outcome = world.backup(&["/src"]).await;
+    assert_eq!((outcome.problems.count, outcome.stats.files), (2, 2), "{:?}", outcome.problems);
+}
+
+#[tokio::test]
+async fn excluded_path_is_not_touched() {
+    let patterns = |pattern: &str| Rules { patterns: vec![pattern.into()], ..Rules::default() };
+    for (rules, ignore_file) in [
+        (patterns("nas"), ""),
+        (patterns("/src/nas/"), ""),
+        (Rules { places: vec![("/".into(), patterns("/src/nas"))], ..Rules::default() }, ""),
+        (Rules { one_file_system: true, ..Rules::default() }, ""),
+        (Rules::default(), "nas/"),
+    ] {
+        let world = World::new();
+        world.files.write("/src/.nuthatchignore", ignore_file);
+        world.files.write("/src/nas/file", "remote");
+        world.files.change("/src/nas", |metadata| metadata.device = 8);
+        world.files.on_access("/src/nas", || unreachable!("the excluded mount was touched"));
+        let job = BackupJob { rules, ..world.job(&["/src"]) };
+        let (files, blocking) = (world.context.files.clone(), &*world.context.blocking);
+        repo::count(files, blocking, &job.sources, &job.rules, &Progress::default()).await;
+        let stats = world.try_backup(job).await.unwrap().stats;
+        assert_eq!((stats.files, stats.excluded), (1, 1));
+    }
+}
+
+#[tokio::test]
+async fn progress_names_the_path_that_is_being_accessed() {
+    let (world, progress, seen) = (World::new(), Arc::new(Progress::default()), Arc::new(Mutex::new(Vec::new())));
+    world.files.write("/src/nas/file", "remote");
+    let (watched, record) = (progress.clone(), seen.clone());
+    world.files.on_access("/src/nas", move || record.lock().unwrap().push(watched.last_access().path));
+    repo::backup(world.context.clone(), world.job(&["/src"]), &mut None, progress.clone()).await.unwrap();
+    let seen = seen.lock().unwrap();
+    assert!(!seen.is_empty() && seen.iter().all(|path| path.ends_with("src/nas")), "{seen:?}");
+    assert!(progress.last_access().path.as_os_str().is_empty());
+}

@@ -1,0 +1,77 @@
+//! Detects a backup that makes no progress, and names the path on which it is blocked.
+
+use std::{convert::Infallible, time::Duration};
+
+use env::Clock;
+use repo::{Progress, RepoError};
+
+/// A file system call that takes longer than this is logged.
+const WARN_AFTER: Duration = Duration::from_secs(10);
+/// A backup by policy is abandoned after this many checks without progress, at this interval.
+const GIVE_UP_CHECKS: u32 = 12;
+const GIVE_UP_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Logs a warning for each file system call that blocks.
+pub async fn warn(clock: &dyn Clock, progress: &Progress) -> Infallible {
+    let mut warned = None;
+    loop {
+        let before = progress.last_access();
+        clock.sleep(WARN_AFTER).await;
+        if !before.path.as_os_str().is_empty() && progress.last_access() == before && warned != Some(before.count) {
+            warned = Some(before.count);
+            tracing::warn!(
+                "{:?} does not respond, and the backup is waiting for it. If it is on a mount that hangs, repair or \
+                 exclude the mount",
+                before.path
+            );
+        }
+    }
+}
+
+/// Returns once the backup has made no progress for two hours without waiting for the network.
+pub async fn give_up(clock: &dyn Clock, progress: &Progress) -> RepoError {
+    let tallies = [&progress.files, &progress.directories, &progress.bytes, &progress.bytes_moved];
+    let state = || (tallies.map(|tally| tally.get()), progress.last_access());
+    let mut checks = 0;
+    while checks < GIVE_UP_CHECKS {
+        let before = state();
+        clock.sleep(GIVE_UP_INTERVAL).await;
+        checks = if state() == before && progress.waiting().is_none() { checks + 1 } else { 0 };
+    }
+    let path = progress.last_access().path;
+    let cause = match path.as_os_str().is_empty() {
+        true => "does a mount hang?".into(),
+        false => {
+            format!("{} does not respond. If it is on a mount that hangs, repair or exclude the mount", path.display())
+        }
+    };
+    RepoError::invalid(format!("the backup has made no progress for two hours: {cause}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::time::UnixMillis;
+
+    use super::*;
+
+    /// A clock whose sleeps end at once.
+    struct Instant;
+
+    #[async_trait::async_trait]
+    impl Clock for Instant {
+        fn now(&self) -> UnixMillis {
+            UnixMillis(0)
+        }
+        fn monotonic(&self) -> Duration {
+            Duration::ZERO
+        }
+        async fn sleep(&self, _: Duration) {}
+    }
+
+    #[tokio::test]
+    async fn abandoned_backup_names_the_blocked_path() {
+        let progress = Progress::default();
+        progress.access(Some("/mnt/nas".as_ref()));
+        assert!(give_up(&Instant, &progress).await.message.contains("/mnt/nas does not respond"));
+    }
+}

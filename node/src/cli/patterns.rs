@@ -1,0 +1,136 @@
+//! Expands the shell spellings `~/`, `$HOME`, `./` and `../` at the start of a command-line pattern.
+//!
+//! The shell does not expand them in a quoted argument or in an exclude file, and as literal text they would match
+//! nothing.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
+
+use protocol::record::{Layer, Value};
+use repo::escape_pattern;
+
+use super::trouble::Trouble;
+
+/// Expands patterns. `roots` are the absolute paths that the command works on: its sources, or its target.
+pub fn expand(patterns: &[String], roots: &[&Path]) -> Result<Vec<String>, Trouble> {
+    let home = std::env::var_os("HOME").map(PathBuf::from);
+    let shell = Shell { home, directory: std::env::current_dir().ok() };
+    let refuse = |pattern: &str, reason| Trouble::usage(format!("the pattern {pattern:?} cannot be used: {reason}"));
+    patterns.iter().map(|pattern| shell.expand(pattern, roots).map_err(|reason| refuse(pattern, reason))).collect()
+}
+
+/// Refuses new exclude patterns of a policy that use these spellings. A policy applies to many machines and users, so
+/// it has no working directory or home directory.
+pub fn check_policy(layer: &Layer, before: Option<&Layer>) -> Result<(), String> {
+    let existing = before.map(excludes).unwrap_or_default();
+    let is_shell_path = |text: &&&str| {
+        let first = text.trim_start_matches('!').split('/').next();
+        matches!(first, Some("." | ".." | "$HOME" | "${HOME}"))
+    };
+    match excludes(layer).difference(&existing).find(is_shell_path) {
+        None => Ok(()),
+        Some(text) => Err(format!(
+            "exclude cannot be {text:?}: a policy has no working directory or home directory. Write an absolute \
+             path, such as /home/*/Downloads"
+        )),
+    }
+}
+
+fn excludes(layer: &Layer) -> BTreeSet<&str> {
+    let settings = [&layer.settings].into_iter().chain(layer.paths.values()).filter_map(|all| all.get("exclude"));
+    let lists = settings.filter_map(|setting| match &setting.value {
+        Value::List { add, .. } => Some(add),
+        Value::One(_) => None,
+    });
+    lists.flatten().map(String::as_str).collect()
+}
+
+struct Shell {
+    home: Option<PathBuf>,
+    /// The working directory, with symbolic links resolved.
+    directory: Option<PathBuf>,
+}
+
+impl Shell {
+    fn expand(&self, pattern: &str, roots: &[&Path]) -> Result<String, &'static str> {
+        let (sign, body) = pattern.strip_prefix('!').map_or(("", pattern), |body| ("!", body));
+        let (first, rest) = body.split_once('/').unwrap_or((body, ""));
+        let has_slash = first.len() < body.len();
+        let (base, rest) = match first {
+            // `~` alone stays a file name.
+            "~" | "$HOME" | "${HOME}" if has_slash || first != "~" => {
+                let home = self.home.clone().filter(|home| home.is_absolute());
+                (home.ok_or("HOME is not set to an absolute path; write the full path")?, rest)
+            }
+            "." | ".." if has_slash => self.resolve_relative(body, roots)?,
+            "" if has_slash => ("/".into(), rest),
+            _ => return Ok(pattern.into()),
+        };
+        let base: PathBuf = base.components().collect();
+        let base = escape_pattern(base.to_str().ok_or("the directory that it starts at is not valid UTF-8")?);
+        let mut names = Vec::new();
+        for name in base.split('/').chain(rest.split('/')) {
+            match name {
+                // `$dir/name` gives a double slash if the variable ends with a slash.
+                "" | "." => {}
+                ".." => _ = names.pop(),
+                _ => names.push(name),
+            }
+        }
+        let end = if body.ends_with('/') && !names.is_empty() { "/" } else { "" };
+        Ok(format!("{sign}/{}{end}", names.join("/")))
+    }
+
+    /// Splits `./rest` or `../rest` into a directory and the rest. The directory is relative to the working directory,
+    /// except that `./rest` is relative to the roots if it would otherwise be outside all of them.
+    fn resolve_relative<'a>(&self, body: &'a str, roots: &[&Path]) -> Result<(PathBuf, &'a str), &'static str> {
+        let mut base = self.directory.clone().ok_or("the working directory is unknown; write the full path")?;
+        let (mut rest, mut has_left) = (body, false);
+        while let Some((dots @ ("." | ".."), after)) = rest.split_once('/') {
+            if dots == ".." {
+                base.pop();
+                has_left = true;
+            }
+            rest = after;
+        }
+        let starts_with_wildcard = rest.split('/').next().is_some_and(|name| name.contains(['*', '?', '[', '{']));
+        for root in roots {
+            if base.join(rest).starts_with(root) || starts_with_wildcard && root.starts_with(&base) {
+                return Ok((base, rest));
+            }
+            if let Some(below) = root.canonicalize().ok().and_then(|real| base.strip_prefix(real).ok()) {
+                return Ok((root.join(below), rest));
+            }
+        }
+        Ok((if has_left { base } else { "/".into() }, rest))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shell_spellings_become_rooted_patterns() {
+        let shell = Shell { home: Some("/home/ann [1]/".into()), directory: Some("/srv/here".into()) };
+        for (pattern, root, expected) in [
+            ("~/Downloads", "/home", "/home/ann\\ \\[1\\]/Downloads"),
+            ("!$HOME/a/", "/home", "!/home/ann\\ \\[1\\]/a/"),
+            ("${HOME}", "/home", "/home/ann\\ \\[1\\]"),
+            ("./tmp", "/srv", "/srv/here/tmp"),
+            ("./data/tmp", "/srv/here/data", "/srv/here/data/tmp"),
+            ("./*/tmp", "/srv/here/data", "/srv/here/*/tmp"),
+            ("./tmp", "/elsewhere", "/tmp"),
+            ("../other/*.o", "/elsewhere", "/srv/other/*.o"),
+            ("/d//./e/../private", "/d", "/d/private"),
+            ("~", "/d", "~"),
+            ("~$*", "/d", "~$*"),
+            ("$RECYCLE.BIN/", "/d", "$RECYCLE.BIN/"),
+        ] {
+            assert_eq!(shell.expand(pattern, &[root.as_ref()]).as_deref(), Ok(expected), "{pattern}");
+        }
+        assert!(Shell { home: None, ..shell }.expand("~/a", &[]).unwrap_err().contains("HOME"));
+    }
+}
