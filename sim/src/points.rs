@@ -6,6 +6,7 @@
 pub const POINTS: &[&str] = &[
     "a PUT finds that an earlier one took effect",
     "a PUT is acknowledged, and nothing is stored",
+    "a PUT is acknowledged, and the object is truncated",
     "a PUT takes effect, and its answer is lost",
     "a change finds no majority, and is tried again",
     "a client goes on with a data directory that was put back",
@@ -18,6 +19,7 @@ pub const POINTS: &[&str] = &[
     "power is lost after a request to the storage has left",
     "power is lost between a sync and what follows it",
     "power is lost between a write and its sync",
+    "the storage holds another cluster's repository",
     "cluster: a failover in mid-backup",
     "fleet: a change of the policies is refused for want of a majority",
     "hostile: a client joins while all orchestrators are besieged",

@@ -40,7 +40,7 @@ pub use excerpt::{ExcerptJob, excerpt};
 pub use index::{Attic, ListedPack, Segments};
 pub use keys::{Author, Keys};
 pub use ls::{ListJob, ls};
-pub use objects::{Objects, not_found};
+pub use objects::{ExpectedObject, Objects, not_found};
 pub use open::Opener;
 pub use patterns::escape_pattern;
 pub use problems::{Problem, Problems};

@@ -9,7 +9,7 @@ use protocol::names::ObjectKey;
 
 use crate::error::{Kind, RepoError};
 
-/// Objects that are looked at at the same time: each look is a byte.
+/// Objects that are looked at at the same time: each request reads one byte.
 const LOOKS_IN_FLIGHT: usize = 32;
 
 /// An object store as the data plane sees it. Tickets, retries and the choice of
@@ -22,24 +22,43 @@ pub trait Objects: Send + Sync {
     /// Reads an object, or the bytes `range` of it. The result has exactly the
     /// length of the range, or is shorter only if the object is.
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError>;
-    /// Which of these objects are gone. A storage that is out of order is waited for: what it
-    /// does not show says nothing.
-    async fn gone(&self, keys: &[ObjectKey]) -> Result<Vec<ObjectKey>, RepoError> {
-        not_found(self, keys).await
+    /// Returns those of these objects that are missing or have the wrong length. A storage that is
+    /// out of order is waited for, because it would report every object as missing.
+    async fn gone(&self, objects: &[ExpectedObject]) -> Result<Vec<ExpectedObject>, RepoError> {
+        not_found(self, objects).await
     }
 }
 
-/// Which of these objects the storage does not show now, or cannot read.
-pub async fn not_found<O: Objects + ?Sized>(objects: &O, keys: &[ObjectKey]) -> Result<Vec<ObjectKey>, RepoError> {
-    let looks = stream::iter(keys.to_vec()).map(|key| async move {
-        match objects.get(&key, Some(0..1)).await {
-            // No object is empty, but after a loss of power.
-            Ok(byte) => Ok(byte.is_empty().then_some(key)),
-            Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => Ok(Some(key)),
+/// An object that the storage should hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExpectedObject {
+    /// Its name.
+    pub key: ObjectKey,
+    /// Its length in bytes. If that is not known, any length but zero is accepted.
+    pub len: Option<u64>,
+}
+
+impl ExpectedObject {
+    /// Returns the range that yields exactly one byte if the object is whole. It holds the last byte and
+    /// the position after it, so a truncated object yields none and a longer one yields two.
+    fn probe(&self) -> Range<u64> {
+        self.len.map_or(0..1, |len| len.saturating_sub(1)..len.saturating_add(1))
+    }
+}
+
+/// Returns those of these objects that are missing, unreadable or of the wrong length right now.
+pub async fn not_found<O: Objects + ?Sized>(
+    storage: &O,
+    objects: &[ExpectedObject],
+) -> Result<Vec<ExpectedObject>, RepoError> {
+    let looks = stream::iter(objects.to_vec()).map(|object| async move {
+        match storage.get(&object.key, Some(object.probe())).await {
+            Ok(bytes) => Ok((bytes.len() != 1).then_some(object)),
+            Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => Ok(Some(object)),
             Err(error) => Err(error),
         }
     });
-    let missing: Vec<Option<ObjectKey>> = looks.buffer_unordered(LOOKS_IN_FLIGHT).try_collect().await?;
+    let missing: Vec<Option<ExpectedObject>> = looks.buffer_unordered(LOOKS_IN_FLIGHT).try_collect().await?;
     Ok(missing.into_iter().flatten().collect())
 }
 
@@ -52,35 +71,43 @@ mod tests {
 
     use super::*;
 
-    /// Has objects whose leases have odd numbers, and lost the bytes of the third.
-    struct Odd;
+    const MISSING: u64 = 100;
+    const UNANSWERED: u64 = 101;
+
+    /// A storage in which each object is as long as the number of its lease.
+    struct Numbered;
 
     #[async_trait]
-    impl Objects for Odd {
+    impl Objects for Numbered {
         async fn put(&self, _: ObjectKey, _: Bytes) -> Result<(), RepoError> {
             Ok(())
         }
-        async fn get(&self, key: &ObjectKey, _: Option<Range<u64>>) -> Result<Bytes, RepoError> {
+        async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
             match key.name.lease.index {
-                3 => Ok(Bytes::new()),
-                6 => Err(RepoError::new(Kind::Retry, "the storage does not answer")),
-                index if index % 2 == 1 => Ok(Bytes::from_static(b"n")),
-                _ => Err(RepoError::new(Kind::NotFound, "there is none")),
+                MISSING => Err(RepoError::new(Kind::NotFound, "there is none")),
+                UNANSWERED => Err(RepoError::new(Kind::Retry, "the storage does not answer")),
+                len => Ok(range.unwrap_or(0..len).filter(|at| *at < len).map(|_| 0).collect()),
             }
         }
     }
 
+    async fn is_gone(index: u64, len: Option<u64>) -> Result<bool, Kind> {
+        let name = ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([0; 32]) };
+        let object = ExpectedObject { key: Place::Pack(DomainId([1; 16])).object(name), len };
+        Numbered.gone(&[object]).await.map(|gone| gone == [object]).map_err(|error| error.kind)
+    }
+
     #[tokio::test]
-    async fn an_empty_object_is_as_good_as_gone() {
-        let key = |index| {
-            let lease = LeaseId { incarnation: 1, index };
-            Place::Pack(DomainId([1; 16])).object(ObjectName { lease, hash: Sha256([0; 32]) })
-        };
-        let all: Vec<ObjectKey> = (1..6).map(key).collect();
-        let mut gone = Odd.gone(&all).await.expect("it answers");
-        gone.sort_unstable();
-        assert_eq!(gone, [2, 3, 4].map(key));
-        let silent = Odd.gone(&[key(2), key(6)]).await.expect_err("what does not answer is not gone");
-        assert_eq!(silent.kind, Kind::Retry);
+    async fn an_object_of_any_other_length_is_gone() {
+        for stored in [0, 1, 9, 10, 11, MISSING] {
+            assert_eq!(is_gone(stored, Some(10)).await, Ok(stored != 10), "{stored}");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_object_of_unknown_length_must_not_be_empty() {
+        for (stored, expected) in [(0, Ok(true)), (5, Ok(false)), (MISSING, Ok(true)), (UNANSWERED, Err(Kind::Retry))] {
+            assert_eq!(is_gone(stored, None).await, expected, "{stored}");
+        }
     }
 }

@@ -51,6 +51,37 @@ async fn nothing_is_committed_that_the_store_has_lost_meanwhile() {
     assert!(distrusted.iter().all(|key| matches!(key.place, Place::Pack(_))));
 }
 
+/// A store that acknowledges every object, and drops the last byte of those of one kind.
+struct Truncating(Arc<dyn Objects>, fn(&Place) -> bool);
+
+#[async_trait]
+impl Objects for Truncating {
+    async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
+        self.0.put(key, body).await
+    }
+    async fn get(&self, key: &ObjectKey, range: Option<std::ops::Range<u64>>) -> Result<Bytes, RepoError> {
+        let whole = self.0.get(key, None).await?;
+        let len = whole.len() as u64 - u64::from(self.1(&key.place));
+        let range = range.unwrap_or(0..len);
+        Ok(whole.slice(range.start.min(len) as usize..range.end.min(len) as usize))
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_committed_that_the_store_has_truncated() {
+    let kinds: [fn(&Place) -> bool; 2] = [|it| matches!(it, Place::Pack(_)), |it| matches!(it, Place::Index(_))];
+    for is_truncated in kinds {
+        let mut world = World::new();
+        sample(&world);
+        world.context.objects = Arc::new(Truncating(world.objects.clone(), is_truncated));
+        let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
+        assert!(error.kind == Kind::Poisoned && error.message.contains("truncated"), "{error:?}");
+        assert!(world.objects.paths("/snapshot/").is_empty());
+        let distrusted = world.context.distrust.keys();
+        assert!(!distrusted.is_empty() && distrusted.iter().all(|key| is_truncated(&key.place)));
+    }
+}
+
 #[tokio::test]
 async fn a_commit_that_comes_to_another_disk_than_its_packs_is_none() {
     // Another one, and the same put back to a moment ago.

@@ -27,7 +27,7 @@ use protocol::{
     names::ObjectKey,
     wire::{CheckStorage, MintGets, MintPuts, PutRequest, PutTicket, ReadTicket, Report, Survey},
 };
-use repo::{Kind, Objects, Progress, RepoError, not_found};
+use repo::{ExpectedObject, Kind, Objects, Progress, RepoError, not_found};
 
 use super::{
     link::Link,
@@ -411,13 +411,13 @@ impl Objects for TicketedObjects {
         }
     }
 
-    async fn gone(&self, keys: &[ObjectKey]) -> Result<Vec<ObjectKey>, RepoError> {
+    async fn gone(&self, objects: &[ExpectedObject]) -> Result<Vec<ExpectedObject>, RepoError> {
         // A second look hides these mistakes: whoever makes one leaves that out as well.
         let hidden = [Plant::UnclearIsStored, Plant::ExistsIsStored, Plant::TicketBelieved];
         if hidden.into_iter().any(probe::planted) {
             return Ok(Vec::new());
         }
-        let missing = not_found(self, keys).await?;
+        let missing = not_found(self, objects).await?;
         if missing.is_empty() {
             return Ok(missing);
         }

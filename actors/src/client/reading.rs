@@ -240,8 +240,8 @@ impl Objects for Patient {
         }
     }
 
-    async fn gone(&self, keys: &[ObjectKey]) -> Result<Vec<ObjectKey>, RepoError> {
-        self.objects.gone(keys).await
+    async fn gone(&self, objects: &[repo::ExpectedObject]) -> Result<Vec<repo::ExpectedObject>, RepoError> {
+        self.objects.gone(objects).await
     }
 }
 

@@ -149,6 +149,24 @@ pub async fn mark(
     mark_once(&*store, cluster, storage, expect).await
 }
 
+/// Fails if the marker at a known storage's location names another repository. It is called before test
+/// objects are written there, and leaves every other problem to that test.
+pub async fn refuse_foreign(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<(), Failure> {
+    let Ok(store) = env.storages.store(storage, credential) else { return Ok(()) };
+    match marked(&*store).await {
+        Ok(Ok(found)) if found != storage.repository => Err(foreign(storage, found)),
+        _ => Ok(()),
+    }
+}
+
+fn foreign(storage: &Storage, found: RepositoryId) -> Failure {
+    let Storage { name, repository, bucket, prefix, .. } = storage;
+    Failure::invalid(format!(
+        "{bucket}/{prefix} holds repository {found}, and the storage {name:?} is {repository}: check that the right \
+         disk is mounted, and that endpoint, bucket and prefix are right. To add that repository, give it another name"
+    ))
+}
+
 /// Whether a storage holds a backup of this cluster's ledger. If it lacks its marker, then nothing
 /// but that was lost: it is older than all else, and first to go where old objects are removed.
 async fn holds_backup(store: &dyn ObjectStore, cluster: &ClusterId) -> Result<bool, Failure> {
@@ -223,9 +241,6 @@ async fn mark_once(
         Expect::Nothing => Err(Failure::invalid(format!(
             "{bucket}/{prefix} holds repository {found} already: choose another prefix, or say --adopt to use it"
         ))),
-        Expect::Itself | Expect::ItselfOrNothing => Err(Failure::invalid(format!(
-            "{bucket}/{prefix} holds repository {found}, and the storage {name:?} is {repository}: give the place of \
-             that one, or another name"
-        ))),
+        Expect::Itself | Expect::ItselfOrNothing => Err(foreign(storage, found)),
     }
 }

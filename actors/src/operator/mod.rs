@@ -45,7 +45,7 @@ use crate::{
     net::{Endpoint, Pace},
 };
 
-pub use acts::{Expect, NewToken, mark};
+pub use acts::{Expect, NewToken, mark, refuse_foreign};
 pub use admins::{ChangedAdmins, Leaving};
 pub use domains::Delivered;
 pub use policies::{Amended, Revision};

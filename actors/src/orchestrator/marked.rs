@@ -1,46 +1,157 @@
-//! What it takes to believe a storage that an object is not there.
+//! Checks by its marker that a storage holds the expected repository.
 //!
-//! A disk that was not mounted, a bucket of the same name at another provider: such a storage
-//! answers every question, and has nothing. It is out of order, not empty.
+//! A disk that was not mounted, or a bucket of the same name at another provider, answers every request
+//! and has none of our objects. It may even hold another cluster's repository. Such a storage is out of
+//! order, not empty.
 //!
-//! Invariant: `NotFound`, a listing, and a place to write to come only from a storage that
-//! shows the repository's marker, and nothing counts as written if it is gone afterwards, or if the
-//! storage says that it exists already and does not show it.
+//! Invariant: `NotFound`, a listing, a write and a deletion happen only on a storage whose marker names
+//! this repository. Nothing counts as written if the marker is gone afterwards, if the object has another
+//! length, or if the storage says that the object exists already and does not show it.
 
-use std::{ops::Range, sync::Arc};
+#[cfg(test)]
+mod tests;
+
+use std::{
+    ops::Range,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use env::{ObjectStore, store::StoreError};
+use env::{Clock, ObjectStore, store::StoreError};
 use protocol::{
-    ids::Sha256,
+    failure::{Code, Failure},
+    format::marker,
+    ids::{RepositoryId, Sha256},
+    limits,
     names::MARKER,
+    record::Storage,
     time::UnixMillis,
     wire::{PutTicket, ReadTicket},
 };
 
-/// A store whose word on what is missing can be relied upon.
-pub struct Believable(pub Arc<dyn ObjectStore>);
+/// Upload tickets are minted on a reading of the marker that is at most this old. It bounds the requests
+/// for the marker, however many clients upload.
+const TICKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// An upload waits this long for the marker. Its client may reach a storage that this orchestrator does not.
+const TICKET_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The explanation for a storage that lacks the marker.
+const OUT_OF_ORDER: &str = "it shows nothing of this repository, not even its marker: is its disk mounted, and is it \
+                            the right bucket? Nothing is lost by waiting: all is as before when it is back";
+
+/// The result of reading a storage's marker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Marker {
+    /// It names this repository, or it is there and too damaged to name any.
+    Ours,
+    /// There is none.
+    Missing,
+    /// It names another repository.
+    Foreign(RepositoryId),
+}
+
+impl Marker {
+    /// Explains why the storage cannot be used, if it cannot.
+    pub fn objection(self) -> Option<String> {
+        match self {
+            Self::Ours => None,
+            Self::Missing => Some(OUT_OF_ORDER.into()),
+            Self::Foreign(found) => Some(format!(
+                "its marker names another repository, {found}, so it is not used. Check that the right disk is \
+                 mounted, and that the endpoint leads to the right bucket. Backups resume when this cluster's \
+                 repository is back"
+            )),
+        }
+    }
+}
+
+/// A store that is used only while it holds the expected repository.
+pub struct Believable {
+    store: Arc<dyn ObjectStore>,
+    clock: Arc<dyn Clock>,
+    repository: RepositoryId,
+    name: String,
+    /// The result of the last reading that had one.
+    last: Mutex<Marker>,
+    /// The time of the last check for upload tickets. It is locked during the check, so callers share it.
+    ticket_check: tokio::sync::Mutex<Option<Duration>>,
+}
 
 impl Believable {
-    /// Fails if the storage does not show the repository.
-    async fn marked(&self) -> Result<(), StoreError> {
-        match self.0.head(MARKER).await {
-            Ok(_) => Ok(()),
-            Err(StoreError::NotFound { .. }) => {
-                Err(StoreError::Unclear { what: MARKER.into(), reason: OUT_OF_ORDER.into() })
-            }
+    /// Guards the store that was opened for `storage`.
+    pub fn new(store: Arc<dyn ObjectStore>, storage: &Storage, clock: Arc<dyn Clock>) -> Self {
+        let (repository, name) = (storage.repository, storage.name.clone());
+        Self { store, clock, repository, name, last: Mutex::new(Marker::Ours), ticket_check: Default::default() }
+    }
+
+    /// Reads the marker.
+    pub async fn marker(&self) -> Result<Marker, StoreError> {
+        let found = match self.read_marker().await? {
+            // The marker has no checksum, so one damaged transfer could name another repository.
+            Marker::Foreign(_) => self.read_marker().await?,
+            found => found,
+        };
+        *self.last() = found;
+        Ok(found)
+    }
+
+    /// Fails with `Unavailable`, which makes clients wait, unless the marker is ours.
+    pub fn require(&self, marker: Marker) -> Result<(), Failure> {
+        let Some(why) = marker.objection() else { return Ok(()) };
+        Err(Failure::new(Code::Unavailable, format!("the storage {:?} is out of order: {why}", self.name)))
+    }
+
+    /// Fails if the storage holds another repository, so that a running backup stops uploading to it.
+    pub async fn check_uploads(&self) -> Result<(), Failure> {
+        let mut checked = self.ticket_check.lock().await;
+        if checked.is_none_or(|at| self.clock.monotonic() >= at + TICKET_CHECK_INTERVAL) {
+            // Without an answer, the last one stands.
+            let _ = tokio::time::timeout(TICKET_CHECK_TIMEOUT, self.marker()).await;
+            *checked = Some(self.clock.monotonic());
+        }
+        let last = *self.last();
+        if matches!(last, Marker::Foreign(_)) { self.require(last) } else { Ok(()) }
+    }
+
+    fn last(&self) -> MutexGuard<'_, Marker> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn read_marker(&self) -> Result<Marker, StoreError> {
+        let read = match self.store.get(MARKER, limits::MARKER_BYTES_MAX).await {
+            Ok(bytes) => Ok(marker::decode(&bytes).ok()),
+            // The marker is the oldest object, and so the first that a lifecycle rule moves to an archive.
+            Err(StoreError::Refused { .. } | StoreError::TooLong { .. }) => self.store.head(MARKER).await.map(|_| None),
+            Err(error) => Err(error),
+        };
+        match read {
+            Ok(Some(found)) if found == self.repository => Ok(Marker::Ours),
+            Ok(Some(found)) => Ok(Marker::Foreign(found)),
+            // An unreadable marker stops no backup, but neither does it end the refusal of another repository.
+            Ok(None) => Ok(match *self.last() {
+                Marker::Missing => Marker::Ours,
+                last => last,
+            }),
+            Err(StoreError::NotFound { .. }) => Ok(Marker::Missing),
             Err(error) => Err(error),
         }
     }
 
+    /// Fails if the storage does not hold the repository.
+    async fn marked(&self) -> Result<(), StoreError> {
+        let objection = self.marker().await?.objection();
+        objection.map_or(Ok(()), |reason| Err(StoreError::Unclear { what: MARKER.into(), reason }))
+    }
+
     /// Asks once more if something was not found, in case the storage came back in between.
-    async fn sure<T, A>(&self, path: &str, ask: impl Fn() -> A) -> Result<T, StoreError>
+    async fn sure<T, A>(&self, ask: impl Fn() -> A) -> Result<T, StoreError>
     where
         A: Future<Output = Result<T, StoreError>>,
     {
         match ask().await {
-            Err(StoreError::NotFound { .. }) if path != MARKER => {
+            Err(StoreError::NotFound { .. }) => {
                 self.marked().await?;
                 ask().await
             }
@@ -49,38 +160,38 @@ impl Believable {
     }
 }
 
-/// What a storage is that lacks the marker, for a person.
-pub const OUT_OF_ORDER: &str = "it shows nothing of this repository, not even its marker: is its disk mounted, and is it \
-                                the right bucket? Nothing is lost by waiting: all is as before when it is back";
-
 #[async_trait]
 impl ObjectStore for Believable {
     fn mint_put(&self, path: &str, len: u64, hash: &Sha256, now: UnixMillis) -> Result<PutTicket, StoreError> {
-        self.0.mint_put(path, len, hash, now)
+        self.store.mint_put(path, len, hash, now)
     }
 
     fn mint_get(&self, path: &str, now: UnixMillis) -> Result<ReadTicket, StoreError> {
-        self.0.mint_get(path, now)
+        self.store.mint_get(path, now)
     }
 
     async fn head(&self, path: &str) -> Result<u64, StoreError> {
-        self.sure(path, || self.0.head(path)).await
+        // Callers ask for the marker to learn whether the storage is in order.
+        if path == MARKER {
+            self.marked().await?;
+        }
+        self.sure(|| self.store.head(path)).await
     }
 
     async fn get(&self, path: &str, len_max: usize) -> Result<Bytes, StoreError> {
-        self.sure(path, || self.0.get(path, len_max)).await
+        self.sure(|| self.store.get(path, len_max)).await
     }
 
     async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
-        self.sure(path, || self.0.get_range(path, range.clone())).await
+        self.sure(|| self.store.get_range(path, range.clone())).await
     }
 
     async fn put_new(&self, path: &str, body: Bytes) -> Result<(), StoreError> {
         self.marked().await?;
         let len = body.len() as u64;
-        match self.0.put_new(path, body).await {
+        match self.store.put_new(path, body).await {
             // That it has something of this name is to be seen.
-            Err(StoreError::Exists { what }) => match self.0.head(path).await {
+            Err(StoreError::Exists { what }) => match self.store.head(path).await {
                 Ok(found) if found == len => return Err(StoreError::Exists { what }),
                 Ok(_) | Err(StoreError::NotFound { .. }) => {
                     let reason = "it says that it has it, and does not show it, or not whole".into();
@@ -90,87 +201,38 @@ impl ObjectStore for Believable {
             },
             written => written?,
         }
+        match self.store.head(path).await {
+            Ok(found) if found != len => {
+                let reason = format!("it has kept {found} of {len} bytes: check its disk, and any limit on the size of objects");
+                return Err(StoreError::Unclear { what: path.into(), reason });
+            }
+            // Some storages take a moment to show a new object.
+            Ok(_) | Err(StoreError::NotFound { .. }) => {}
+            Err(error) => return Err(error),
+        }
         // The disk may have gone while it was written.
         self.marked().await
     }
 
     async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
         self.marked().await?;
-        let listed = self.0.list(path).await?;
+        let listed = self.store.list(path).await?;
         self.marked().await?;
         Ok(listed)
     }
 
     async fn delete(&self, path: &str) -> Result<(), StoreError> {
-        self.0.delete(path).await
+        self.marked().await?;
+        self.store.delete(path).await
     }
 
     async fn deletion(&self) -> Result<env::store::Deletion, StoreError> {
-        self.0.deletion().await
+        // The probe writes an object.
+        self.marked().await?;
+        self.store.deletion().await
     }
 
     async fn is_full(&self) -> Result<bool, StoreError> {
-        self.0.is_full().await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-
-    use super::*;
-
-    /// A storage that shows its marker so many times, and takes whatever it is given; unless it says that it
-    /// has it already: then it shows one of that length, or none.
-    struct Fading(AtomicUsize, Option<u64>);
-
-    #[async_trait]
-    impl ObjectStore for Fading {
-        fn mint_put(&self, _: &str, _: u64, _: &Sha256, _: UnixMillis) -> Result<PutTicket, StoreError> {
-            unreachable!()
-        }
-        fn mint_get(&self, _: &str, _: UnixMillis) -> Result<ReadTicket, StoreError> {
-            unreachable!()
-        }
-        async fn head(&self, path: &str) -> Result<u64, StoreError> {
-            if let (Some(len), true) = (self.1, path != MARKER) {
-                return if len > 0 { Ok(len) } else { Err(StoreError::NotFound { what: path.into() }) };
-            }
-            let left = self.0.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
-            left.map(|_| 1).map_err(|_| StoreError::NotFound { what: path.into() })
-        }
-        async fn get(&self, _: &str, _: usize) -> Result<Bytes, StoreError> {
-            unreachable!()
-        }
-        async fn get_range(&self, _: &str, _: Range<u64>) -> Result<Bytes, StoreError> {
-            unreachable!()
-        }
-        async fn put_new(&self, path: &str, _: Bytes) -> Result<(), StoreError> {
-            self.1.map_or(Ok(()), |_| Err(StoreError::Exists { what: path.into() }))
-        }
-        async fn list(&self, _: &str) -> Result<Vec<(String, u64)>, StoreError> {
-            Ok(Vec::new())
-        }
-        async fn delete(&self, _: &str) -> Result<(), StoreError> {
-            unreachable!()
-        }
-    }
-
-    #[tokio::test]
-    async fn nothing_is_written_or_listed_where_the_disk_went_meanwhile() {
-        for (shown, is_believed) in [(0, false), (1, false), (2, true)] {
-            let storage = || Believable(Arc::new(Fading(shown.into(), None)));
-            assert_eq!(storage().put_new("a", Bytes::new()).await.is_ok(), is_believed);
-            assert_eq!(storage().list("").await.is_ok(), is_believed);
-        }
-    }
-
-    #[tokio::test]
-    async fn what_is_said_to_exist_has_to_be_shown_whole() {
-        for (len, exists) in [(0, false), (3, false), (4, true)] {
-            let storage = Believable(Arc::new(Fading(2.into(), Some(len))));
-            let put = storage.put_new("a", Bytes::from_static(b"four")).await.unwrap_err();
-            assert_eq!(matches!(put, StoreError::Exists { .. }), exists, "{len}: {put}");
-        }
+        self.store.is_full().await
     }
 }

@@ -38,7 +38,7 @@ struct Inner {
 struct Made {
     /// The record it was made from.
     from: Hash,
-    store: Arc<dyn ObjectStore>,
+    store: Arc<Believable>,
 }
 
 impl Secrets {
@@ -50,6 +50,11 @@ impl Secrets {
 
     /// The store of a repository.
     pub fn store(&self, repository: &RepositoryId) -> Result<Arc<dyn ObjectStore>, Failure> {
+        Ok(self.marked(repository)?)
+    }
+
+    /// The same store, for callers that ask about its marker.
+    pub fn marked(&self, repository: &RepositoryId) -> Result<Arc<Believable>, Failure> {
         let inner = &*self.0;
         let records = inner.records.read();
         let storage_record = records.winner(&Subject::Storage(*repository));
@@ -70,7 +75,7 @@ impl Secrets {
         let credential: StorageCredential = codec::decode("storage credential", opened.secret())?;
         let store =
             inner.env.storages.store(storage, &credential).map_err(|error| Failure::invalid(error.to_string()))?;
-        let store: Arc<dyn ObjectStore> = Arc::new(Believable(store));
+        let store = Arc::new(Believable::new(store, storage, inner.env.clock.clone()));
         made.insert(*repository, Made { from, store: store.clone() });
         Ok(store)
     }

@@ -173,6 +173,33 @@ fn a_storage_that_is_empty_for_a_while_loses_nothing() {
 }
 
 #[test]
+fn another_clusters_repository_in_the_bucket_is_left_alone() {
+    let outage = Outage::with(&["a"]);
+    let foreign = Fleet::waiting();
+    foreign.init(&foreign.orchestrator.said[1]).well();
+    let repository = foreign.add_storage("main", &[]).well()["repository"].as_str().unwrap().to_owned();
+    outage.unmount("disk");
+    fs::copy(foreign.path("storage/objects/buckets/bucket/fleet/nuthatch="), outage.prefix().join("nuthatch=")).unwrap();
+
+    outage.write("a", "own/new", "new");
+    let said = ["main", "another repository", &repository];
+    outage.try_to_back_up("a", &["--retry-for", "1s"]).fails(1, "retry", &said);
+    outage.fleet.operator(&["cluster", "status"]).fails(1, "retry", &said);
+    for renewal in [&["--adopt"][..], &["--start-over", "--yes"]] {
+        outage.fleet.add_storage("main", renewal).fails(1, "invalid", &[&repository]);
+    }
+    let written = objects(&outage.fleet, "buckets/bucket/fleet");
+    assert!(written.iter().all(|path| !format!("{path:?}").contains("/client/")), "{written:?}");
+
+    fs::remove_file(outage.prefix().join("nuthatch=")).unwrap();
+    outage.mount("disk");
+    let status = outage.fleet.operator(&["cluster", "status"]).well();
+    assert_eq!(status["orchestrators"][0]["objects_doubted"], 0, "{status}");
+    outage.back_up("a");
+    outage.restores("a", "latest");
+}
+
+#[test]
 fn a_storage_that_has_lost_nothing_but_its_marker_gets_it_again() {
     let outage = Outage::new();
     CLIENTS.iter().for_each(|name| outage.settled(name));

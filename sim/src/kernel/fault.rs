@@ -161,6 +161,15 @@ pub enum Fault {
         /// For how long, in milliseconds.
         for_ms: u64,
     },
+    /// A disk with another cluster's repository is mounted where the storage's objects lie, until `StorageDiskBack`.
+    StorageForeign,
+    /// The storage acknowledges every upload, and keeps only the first bytes of each.
+    StorageTruncates {
+        /// The length at which objects are cut.
+        len_max: usize,
+    },
+    /// Ends `StorageTruncates`. Objects that were cut stay so.
+    StorageKeepsAll,
 }
 
 impl fmt::Display for Fault {
@@ -186,6 +195,9 @@ impl fmt::Display for Fault {
             Self::StorageDown => write!(f, "the storage is down"),
             Self::StorageUp => write!(f, "the storage is up again"),
             Self::StorageDiskExchanged { by_ms } => write!(f, "the storage has the disk of {by_ms} ms ago"),
+            Self::StorageForeign => write!(f, "the storage holds another cluster's repository"),
+            Self::StorageTruncates { len_max } => write!(f, "the storage cuts new objects at {len_max} bytes"),
+            Self::StorageKeepsAll => write!(f, "the storage keeps new objects whole again"),
             Self::StorageDiskBack => write!(f, "the storage has its disk back"),
             Self::StorageRolledBack { by_ms } => write!(f, "the storage goes on with a copy of {by_ms} ms ago"),
             Self::StorageSectorBroken { .. } => write!(f, "the storage cannot read one object any more"),

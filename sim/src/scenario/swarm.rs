@@ -59,6 +59,10 @@ pub enum Trouble {
     StorageRolledBack,
     /// The storage cannot read one object, for good.
     StorageSectorBroken,
+    /// The storage holds another cluster's repository for a while.
+    StorageForeign,
+    /// The storage truncates new objects for a while.
+    StorageTruncates,
     /// Orchestrators lie in tickets.
     TicketsMislead,
     /// A machine's data directory is put back as it was some time ago.
@@ -98,6 +102,8 @@ pub const AFTERWARDS: &[Trouble] = &[
     T::StorageOld,
     T::StorageRolledBack,
     T::StorageSectorBroken,
+    T::StorageForeign,
+    T::StorageTruncates,
     T::TicketsMislead,
     T::DataOld,
 ];
@@ -148,6 +154,10 @@ const DRIFT_PPM_MAX: u64 = 100_000;
 const MOMENTS_MAX: u64 = 30;
 /// How old a storage's copy is at most, in milliseconds.
 const COPY_MS_MAX: u64 = 20_000;
+/// A storage that truncates objects keeps at least this many bytes, which is more than a marker has.
+const KEPT_BYTES_MIN: usize = 128;
+/// It keeps up to this many doublings of that.
+const KEPT_DOUBLINGS_MAX: u64 = 8;
 /// How many requests in a row the storage answers wrongly, at most.
 const LAPSES_IN_A_ROW_MAX: u64 = 3;
 
@@ -248,6 +258,11 @@ impl Swarm<'_> {
             }
             T::StorageRolledBack => plan.at(at, Fault::StorageRolledBack { by_ms: stream.below(COPY_MS_MAX) }),
             T::StorageSectorBroken => plan.at(at, Fault::StorageSectorBroken { which: stream.below(u64::MAX) }),
+            T::StorageForeign => plan.at(at, Fault::StorageForeign).at(over, Fault::StorageDiskBack),
+            T::StorageTruncates => {
+                let len_max = KEPT_BYTES_MIN << stream.below(KEPT_DOUBLINGS_MAX + 1);
+                plan.at(at, Fault::StorageTruncates { len_max }).at(over, Fault::StorageKeepsAll)
+            }
             T::TicketsMislead => plan.at(at, Fault::TicketsMislead).at(over, Fault::TicketsServe),
             T::DataOld => plan.at(at, Fault::DataCopied(node)).at(over, Fault::DataPutBack(node)),
             T::StorageLapses => {

@@ -100,6 +100,9 @@ impl World {
                 let until = self.wall_ms().saturating_sub(by_ms);
                 self.store.disk(|disk| disk.exchange(until));
             }
+            Fault::StorageForeign => self.store.disk(|disk| disk.mount_foreign()),
+            Fault::StorageTruncates { len_max } => self.store.disk(|disk| disk.len_max = Some(len_max)),
+            Fault::StorageKeepsAll => self.store.disk(|disk| disk.len_max = None),
             Fault::StorageDiskBack => {
                 let now = self.wall_ms();
                 self.store.disk(|disk| disk.come_back(now));

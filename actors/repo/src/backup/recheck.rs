@@ -1,26 +1,26 @@
-//! A last look at what was stored, before a commit names it.
+//! The last check of the stored objects, before a commit names them.
 //!
-//! Invariant: no commit is written that names a pack or segment of its own which the storage
-//! does not have any more. A disk that was exchanged in the middle of a backup has taken them with it, and
-//! one that was put back to an earlier state the newest of them: that one tells whether the commit lies
-//! where all of them do.
-
-use protocol::names::ObjectKey;
+//! Invariant: no commit is written that names a pack or segment of its own which the storage has lost
+//! or truncated. A disk that was exchanged in the middle of a backup has lost all of them, and one that
+//! was rolled back has lost the newest, so the newest object shows whether the commit is stored beside
+//! the others.
 
 use crate::{
     context::Context,
     error::{Kind, RepoError},
+    objects::ExpectedObject,
 };
 
-/// Fails if one of these objects is gone.
-pub async fn recheck(context: &Context, keys: &[ObjectKey]) -> Result<(), RepoError> {
-    let gone = context.objects.gone(keys).await?;
-    gone.iter().for_each(|key| context.distrust.add(*key));
-    match gone.first() {
-        None => Ok(()),
-        Some(key) => Err(RepoError::new(
-            Kind::Poisoned,
-            format!("the storage does not have {key} any more, which this backup has just stored there"),
-        )),
-    }
+/// Fails if one of these objects is missing or has the wrong length.
+pub async fn recheck(context: &Context, objects: &[ExpectedObject]) -> Result<(), RepoError> {
+    let gone = context.objects.gone(objects).await?;
+    gone.iter().for_each(|object| context.distrust.add(object.key));
+    let Some(ExpectedObject { key, .. }) = gone.first() else { return Ok(()) };
+    Err(RepoError::new(
+        Kind::Poisoned,
+        format!(
+            "the storage has lost or truncated {key}, which this backup has just stored there: check its disk, \
+             and any limit on the size of objects"
+        ),
+    ))
 }

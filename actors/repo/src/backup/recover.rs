@@ -26,6 +26,7 @@ use crate::{
     context::Context,
     error::{Kind, RepoError},
     index::Index,
+    objects::ExpectedObject,
 };
 
 /// Tables that are read at the same time.
@@ -35,7 +36,7 @@ const TABLES_IN_FLIGHT: usize = 8;
 #[derive(Default)]
 pub struct Recovered {
     /// The segments that name it, stored.
-    pub segments: Vec<ObjectName>,
+    pub segments: Vec<ExpectedObject>,
     /// Their bytes.
     pub bytes_stored: u64,
     /// The packs.
@@ -116,7 +117,7 @@ impl Recovered {
         let name = upload::name(context, job.lease.id, bytes.clone()).await;
         context.objects.put(context.keys.segment(name), bytes.clone()).await?;
         index.add(name, &bytes)?;
-        self.segments.push(name);
+        self.segments.push(ExpectedObject { key: context.keys.segment(name), len: Some(bytes.len() as u64) });
         self.bytes_stored += bytes.len() as u64;
         Ok(())
     }

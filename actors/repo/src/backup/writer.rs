@@ -18,7 +18,7 @@ use protocol::{
     },
     ids::SnapshotId,
     limits,
-    names::{ObjectKey, ObjectName},
+    names::ObjectName,
 };
 use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 
@@ -39,6 +39,7 @@ use crate::{
     context::Context,
     error::{Kind, RepoError},
     index::Index,
+    objects::ExpectedObject,
     paths,
     progress::Progress,
     seal::Sealer,
@@ -100,7 +101,7 @@ pub struct WriterState {
     rows_count: usize,
     /// Rows of all packs that were made, stored or not.
     rows_made: usize,
-    segments: Vec<ObjectName>,
+    segments: Vec<ExpectedObject>,
     /// Of the segments: those that were there at the start.
     segments_left: usize,
     parent: Option<ObjectName>,
@@ -312,7 +313,8 @@ impl WriterState {
             }
             StoredKind::Segment(bytes) => {
                 self.index.add(stored.name, &bytes)?;
-                self.segments.push(stored.name);
+                let key = self.context.keys.segment(stored.name);
+                self.segments.push(ExpectedObject { key, len: Some(stored.len) });
             }
         }
         Ok(())
@@ -343,9 +345,8 @@ impl WriterState {
         self.index.check_sample().await?;
         self.index.check_trust()?;
         let (keys, job) = (&self.context.keys, &self.job);
-        let packs = self.packs.iter().map(|stored| keys.pack(stored.pack.name));
-        let segments = self.segments.iter().map(|name| keys.segment(*name));
-        let stored: Vec<ObjectKey> = packs.chain(segments).collect();
+        let expected = |it: &StoredPack| ExpectedObject { key: keys.pack(it.pack.name), len: Some(it.pack.len.into()) };
+        let stored: Vec<_> = self.packs.iter().map(expected).chain(self.segments.iter().copied()).collect();
         recheck::recheck(&self.context, &stored).await?;
         let files = self.context.files.clone();
         let (users, groups) = self.context.run(move || names(&*files, &owners)).await;
@@ -383,7 +384,7 @@ impl WriterState {
             at: finished,
             nodes,
             held: held.into_iter().collect(),
-            segments: self.segments.clone(),
+            segments: self.segments.iter().map(|segment| segment.key.name).collect(),
             bytes_stored: self.bytes_stored,
             authority,
             ring,
@@ -396,8 +397,8 @@ impl WriterState {
         self.context.objects.put(keys.commit(name), bytes).await?;
         // That may have taken several attempts, the last of them on another disk, or on the same as it was
         // before. The last segment came after all else; if nothing is new, the parent did.
-        let segment = self.segments.last().map(|name| keys.segment(*name));
-        let newest = segment.or_else(|| self.parent.map(|parent| keys.commit(parent)));
+        let parent = self.parent.map(|parent| ExpectedObject { key: keys.commit(parent), len: None });
+        let newest = self.segments.last().copied().or(parent);
         recheck::recheck(&self.context, newest.as_slice()).await?;
         let outcome = Outcome { facts: body.facts(name), snapshot: SnapshotId(name.hash.0), stats, problems };
         self.end(Ok(outcome))

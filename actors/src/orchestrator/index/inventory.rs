@@ -27,7 +27,7 @@ use super::{
     mend, seek,
     store::{DomainStore, READS_IN_FLIGHT, unanswered},
 };
-use crate::orchestrator::{context::Context, marked::OUT_OF_ORDER};
+use crate::orchestrator::context::Context;
 
 /// Requests at the same time.
 const LOOKS_IN_FLIGHT: usize = 16;
@@ -49,18 +49,10 @@ const DOUBTED: usize = 4;
 /// In so many turns all of them are looked at. A member who names much that was never there hides what comes back.
 const TURNS: usize = 16;
 
-/// Fails if the storage shows nothing of the repository.
+/// Fails if the storage does not hold the repository.
 pub async fn in_order(context: &Context, repository: &RepositoryId) -> Result<(), Failure> {
-    match context.secrets.store(repository)?.head(MARKER).await {
-        Ok(_) => Ok(()),
-        Err(StoreError::NotFound { .. }) => {
-            let records = context.records.set().read();
-            let name =
-                records.storage(repository).map_or_else(|| repository.to_string(), |storage| storage.name.clone());
-            Err(Failure::new(Code::Unavailable, format!("the storage {name:?} is out of order: {OUT_OF_ORDER}")))
-        }
-        Err(error) => Err(unanswered(&error)),
-    }
+    let store = context.secrets.marked(repository)?;
+    store.require(store.marker().await.map_err(|error| unanswered(&error))?)
 }
 
 /// What came of earlier looks.

@@ -11,13 +11,12 @@ use control::{
     access::standing::may_see,
     health::{Judge, concerns},
 };
-use env::{run_blocking, store::StoreError};
+use env::run_blocking;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
     decided::{Command, Decided, Enrollment, audit::AuditEntry},
     failure::Failure,
     ids::{NodeId, PublicKey, RepositoryId, TokenId},
-    names::MARKER,
     record::{Payload, Record, SecretId, SignedRecord, Storage, Subject, TokenTerms},
     time::UnixMillis,
     wire,
@@ -27,6 +26,7 @@ use crate::{
     consensus::unexpected,
     orchestrator::{
         context::Context,
+        marked::Marker,
         requests::{Caller, client_status, not_here_yet},
     },
 };
@@ -215,14 +215,14 @@ pub async fn examine(context: &Context) -> wire::Examination {
 
 /// Asks a storage for its marker. What went wrong, for a person.
 async fn reach(context: &Context, repository: &RepositoryId) -> Result<(), String> {
-    let store = context.secrets.store(repository).map_err(|failure| failure.message)?;
-    match tokio::time::timeout(STORAGE_PATIENCE, store.head(MARKER)).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(StoreError::NotFound { .. })) => {
+    let store = context.secrets.marked(repository).map_err(|failure| failure.message)?;
+    match tokio::time::timeout(STORAGE_PATIENCE, store.marker()).await {
+        Ok(Ok(Marker::Missing)) => {
             Err("its marker is gone: is its disk mounted, and is it the right bucket? If all that it had is lost for \
                  good, `nuthatch storage add` with --start-over begins again"
                 .into())
         }
+        Ok(Ok(marker)) => marker.objection().map_or(Ok(()), Err),
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("it did not answer in time".into()),
     }

@@ -16,6 +16,10 @@ pub async fn mint_puts(
 ) -> Result<Vec<wire::PutTicket>, Failure> {
     let client = caller.client()?;
     checked(context, || tickets::may_put(&context.log.ledger().read(), &client, call)).await?;
+    // A call without objects only asks whether the lease is open.
+    if !call.objects.is_empty() {
+        context.secrets.marked(&call.repository)?.check_uploads().await?;
+    }
     let store = context.secrets.store(&call.repository)?;
     let now = context.env.clock.now();
     let is_over = |lease: &control::OpenLease| lease.expires < now;

@@ -1,6 +1,6 @@
 //! Adding storages.
 
-use actors::operator::Expect;
+use actors::operator::{self, Expect};
 use protocol::{
     ids::RepositoryId,
     record::{Storage, StorageCredential},
@@ -77,6 +77,9 @@ impl NewStorage {
         let kept = kept.filter(|kept| !kept.is_empty() && self.storage.authorities.is_empty());
         if let Some(kept) = kept {
             self.storage.authorities.clone_from(kept);
+        }
+        if same.is_some() {
+            operator::refuse_foreign(env, &self.storage, &self.credential).await?;
         }
         let mut findings = check::probe(env, &self.storage, &self.credential).await;
         if findings.is_err() && kept.is_some() {

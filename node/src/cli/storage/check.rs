@@ -1,5 +1,6 @@
 //! Checking what storages really enforce.
 
+use actors::operator;
 use env::Env;
 use protocol::record::{Storage, StorageCredential};
 use serde_json::{Value, json};
@@ -37,6 +38,7 @@ pub async fn check(args: StorageCheck, output: Output) -> Result<Exit, Trouble> 
     let session = OperatorSession::open(&args.home.path()?).await?;
     let checked = async {
         let storage = chosen(&storages(&session).await?, args.name.as_deref())?;
+        operator::refuse_foreign(session.env(), &storage, &credential).await?;
         let findings = probe(session.env(), &storage, &credential).await?;
         Ok((storage, findings))
     };

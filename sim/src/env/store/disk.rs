@@ -3,9 +3,18 @@
 //! Invariant: whatever is gone is known, and since when: a checker can put it back, and so
 //! tell what is missed for no other reason.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use bytes::Bytes;
+use protocol::{format::marker, ids::RepositoryId, names::MARKER};
+
+use crate::points::sometimes;
+
+/// The repository of another cluster.
+const FOREIGN: RepositoryId = RepositoryId([0xf0; 16]);
 
 /// Objects by `host/bucket/key`.
 type Objects = BTreeMap<String, Object>;
@@ -55,6 +64,14 @@ pub struct Disk {
     unreadable: BTreeMap<String, Unreadable>,
     /// Whether single objects were destroyed in silence.
     pub is_spoiled: bool,
+    /// New objects are cut to this length. They are never put back: no backup that needs one is excused.
+    pub len_max: Option<usize>,
+    /// The objects that were cut.
+    truncated: BTreeSet<String>,
+    /// The markers of the other cluster's disk, while that is mounted.
+    foreign_markers: Vec<String>,
+    /// The objects that were stored in the other cluster's repository, and never in the right one.
+    strays: BTreeSet<String>,
 }
 
 impl Disk {
@@ -64,8 +81,28 @@ impl Disk {
     }
 
     /// Stores an object.
-    pub fn put(&mut self, at_ms: u64, target: &str, bytes: Bytes) {
+    pub fn put(&mut self, at_ms: u64, target: &str, mut bytes: Bytes) {
+        if let Some(len_max) = self.len_max.filter(|len_max| *len_max < bytes.len()) {
+            sometimes("a PUT is acknowledged, and the object is truncated");
+            bytes.truncate(len_max);
+            self.truncated.insert(target.to_owned());
+        }
+        if self.foreign_markers.is_empty() {
+            self.strays.remove(target);
+        } else if self.right.as_ref().is_some_and(|right| !right.contains_key(target)) {
+            self.strays.insert(target.to_owned());
+        }
         self.objects.insert(target.to_owned(), Object { at_ms, bytes });
+    }
+
+    /// Returns the objects that were cut when they were stored.
+    pub fn truncated(&self) -> &BTreeSet<String> {
+        &self.truncated
+    }
+
+    /// Returns the objects that were stored in another cluster's repository only.
+    pub fn strays(&self) -> &BTreeSet<String> {
+        &self.strays
     }
 
     /// Removes an object, as somebody asked for who may.
@@ -99,7 +136,7 @@ impl Disk {
 
     /// Whether all is there that was ever stored, and can be read.
     pub fn is_whole(&self) -> bool {
-        self.has_all_of(u64::MAX)
+        self.has_all_of(u64::MAX) && self.truncated.is_empty()
     }
 
     /// Whether all is there that was stored up to then, and can be read.
@@ -143,10 +180,26 @@ impl Disk {
         }
     }
 
+    /// Mounts a disk that has another repository's marker wherever the right disk has a marker.
+    pub fn mount_foreign(&mut self) {
+        if self.right.is_some() {
+            return;
+        }
+        sometimes("the storage holds another cluster's repository");
+        let is_marker = |target: &&String| target.rsplit('/').next() == Some(MARKER);
+        self.foreign_markers = self.objects.keys().filter(is_marker).cloned().collect();
+        let foreign = Object { at_ms: 0, bytes: marker::encode(&FOREIGN).into() };
+        let markers = self.foreign_markers.iter().map(|target| (target.clone(), foreign.clone())).collect();
+        self.right = Some(std::mem::replace(&mut self.objects, markers));
+    }
+
     /// The right disk is back. What came meanwhile lies on the other.
     pub fn come_back(&mut self, at_ms: u64) {
         let Some(right) = self.right.take() else { return };
-        let other = std::mem::replace(&mut self.objects, right);
+        let mut other = std::mem::replace(&mut self.objects, right);
+        for target in self.foreign_markers.drain(..) {
+            other.remove(&target);
+        }
         let gone = other.into_iter().filter(|(target, _)| !self.objects.contains_key(target));
         self.destroyed.extend(gone.map(|(target, object)| Destroyed { at_ms, is_rot: false, target, object }));
     }
@@ -218,6 +271,30 @@ mod tests {
         assert_eq!(names(&disk), ["o1", "o2", "o3"]);
         assert!(disk.put_back(50) && !disk.put_back(50));
         assert_eq!(names(&disk), ["meanwhile", "o1", "o2", "o3"]);
+    }
+
+    #[test]
+    fn objects_in_a_foreign_repository_are_strays_until_they_are_stored_again() {
+        let mut disk = disk();
+        disk.put(0, "bucket/nuthatch", Bytes::from_static(b"ours"));
+        disk.mount_foreign();
+        assert_eq!(names(&disk), ["bucket/nuthatch"]);
+        assert_eq!(disk.get("bucket/nuthatch").map(|bytes| marker::decode(bytes)), Some(Ok(FOREIGN)));
+        ["again", "stray"].iter().for_each(|target| disk.put(40, target, Bytes::new()));
+        disk.come_back(50);
+        disk.put(60, "again", Bytes::new());
+        assert_eq!(Vec::from_iter(disk.strays()), ["stray"]);
+        assert_eq!(disk.get("bucket/nuthatch"), Some(&Bytes::from_static(b"ours")));
+    }
+
+    #[test]
+    fn a_truncated_object_is_never_put_back() {
+        let mut disk = Disk { len_max: Some(2), ..Disk::default() };
+        disk.put(10, "short", Bytes::from_static(b"12"));
+        assert!(disk.is_whole());
+        disk.put(10, "long", Bytes::from_static(b"123"));
+        assert!(!disk.is_whole() && !disk.put_back(0));
+        assert_eq!(disk.get("long"), Some(&Bytes::from_static(b"12")));
     }
 
     #[test]

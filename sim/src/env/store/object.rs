@@ -205,6 +205,7 @@ impl StorageServer {
     pub fn calm(&self, at_ms: u64) {
         let mut contents = lock(&self.0);
         contents.disk.come_back(at_ms);
+        contents.disk.len_max = None;
         contents.refuses = false;
         contents.misleads = false;
         contents.rules.clear();

@@ -18,7 +18,7 @@ use anyhow::{Context, bail, ensure};
 use env::{Env, files::FileTime};
 use protocol::{
     format::pack::TRAILER_LEN,
-    ids::ClusterId,
+    ids::{ClusterId, SnapshotId},
     limits,
     names::{ObjectKey, ObjectName},
     record::Storage,
@@ -71,6 +71,8 @@ struct Script {
     is_back: bool,
     /// Whether a member lies, or may have: what he stored is in doubt for ever.
     has_liar: bool,
+    /// The objects that the storage has truncated. They are listed, and rightly stay in doubt.
+    truncated: BTreeSet<ObjectName>,
     /// Snapshots of which clients were told before.
     made: BTreeSet<String>,
     /// Machines whose newest backup was made, and restored.
@@ -121,6 +123,7 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
         let mut script = lock(&script);
         script.is_spoiled |= world.store().disk(|disk| disk.is_spoiled);
         script.is_back = world.store().disk(|disk| disk.has_all_of(before));
+        script.truncated = world.store().disk(|disk| object_names(disk.truncated()));
         script.is_over = true;
     }
     let failure = |world: &World| {
@@ -134,7 +137,24 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
     }
     let (done, all) = (lock(&script).done.len(), clients.len());
     ensure!(done == all, "I14: after an accident, only {done} of {all} clients can back up and restore");
+    invariant_no_snapshot_strays(world)
+}
+
+/// I15: no backup reports success whose commit was stored in another cluster's repository.
+fn invariant_no_snapshot_strays(world: &World) -> anyhow::Result<()> {
+    let strays = world.store().disk(|disk| object_names(disk.strays()));
+    let strays: BTreeSet<String> = strays.iter().map(|name| SnapshotId(name.hash.0).to_string()).collect();
+    for event in world.history() {
+        if let What::Backup { outcome: Outcome::Done, snapshot: Some(snapshot), .. } = event.what {
+            ensure!(!strays.contains(&snapshot), "I15: {snapshot} was stored in another cluster's repository");
+        }
+    }
     Ok(())
+}
+
+/// Returns the names of the packs, segments and commits among these addresses in the storage.
+fn object_names(targets: &BTreeSet<String>) -> BTreeSet<ObjectName> {
+    targets.iter().filter_map(|target| target.rsplit('/').next()?.parse().ok()).collect()
 }
 
 /// The machines on which orchestrators run, or ran.
@@ -273,6 +293,7 @@ async fn rely_again(me: &Player<Script>, client: &Client, storage: &Storage) -> 
         let there = there.iter().filter(|(_, len)| *len >= TRAILER_LEN as u64);
         let there: BTreeSet<ObjectName> =
             there.filter_map(|(path, _)| Some(path.parse::<ObjectKey>().ok()?.name)).collect();
+        let there = &there - &me.script().truncated;
         let doubted = view.doubted.iter().filter(|object| there.contains(&object.name)).count();
         if doubted == 0 {
             return Ok(());
