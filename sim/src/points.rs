@@ -15,6 +15,7 @@ pub const POINTS: &[&str] = &[
     "a member lies to the others, whose backups come back all the same",
     "a snapshot does not come back, as the storage has lost what it needs",
     "an orchestrator lies in a ticket",
+    "backups go on beside a copy of an orchestrator",
     "power is lost after a packet has left",
     "power is lost after a request to the storage has left",
     "power is lost between a sync and what follows it",

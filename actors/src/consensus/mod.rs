@@ -55,7 +55,10 @@ use self::{
     sync::Syncs,
     types::{Member, Raft},
 };
-use crate::{net::Peers, shared::Shared};
+use crate::{
+    net::{Peers, Process},
+    shared::Shared,
+};
 
 /// Well above fsync plus round trip on slow disks, since an append lives that long.
 const HEARTBEAT_MS: u64 = 250;
@@ -250,7 +253,7 @@ impl Log {
     }
 
     /// Takes a message of replication from a node.
-    pub async fn take_raft(&self, from: NodeId, call: &wire::Raft) -> Result<Vec<u8>, Failure> {
+    pub async fn take_raft(&self, from: (NodeId, Process), call: &wire::Raft) -> Result<Vec<u8>, Failure> {
         if call.to != self.core.voter {
             return Err(Failure::denied(format!("voter {} is no longer at this node: its disk was replaced", call.to)));
         }

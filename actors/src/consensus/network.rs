@@ -30,7 +30,7 @@ use super::{
     memory::Memory,
     types::{LogId, Member, Raft, TypeConfig},
 };
-use crate::net::Peers;
+use crate::net::{Peers, Process};
 
 /// How long replication waits after a peer was unreachable.
 const BACKOFF: Duration = Duration::from_millis(200);
@@ -287,7 +287,7 @@ fn is_in_order(request: &AppendEntriesRequest<TypeConfig>) -> bool {
 }
 
 /// Takes a message of replication from another voter, at node `from`, and makes the answer.
-pub async fn take(raft: &Raft, network: &Network, from: NodeId, message: &[u8]) -> Result<Vec<u8>, Failure> {
+pub async fn take(raft: &Raft, network: &Network, (from, process): (NodeId, Process), message: &[u8]) -> Result<Vec<u8>, Failure> {
     let (level, message) = message.split_first().ok_or_else(too_short)?;
     network.mark.check(*level)?;
     let (time, message) = split_time(message)?;
@@ -299,6 +299,8 @@ pub async fn take(raft: &Raft, network: &Network, from: NodeId, message: &[u8]) 
         }
     }
     network.memory.meet(&network.peers, from).await?;
+    // The meeting may have made the first connection to that node, and it may lead to another process.
+    network.peers.admit(from, process).await?;
     // Who sends holds to what it sends: it is the first to whom a candidate gives its vote,
     // and the first to whom a leader sends its entries.
     let (vote, last) = match &message {

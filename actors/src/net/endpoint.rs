@@ -72,7 +72,7 @@ impl Endpoint {
         let refuse = |error: std::io::Error| {
             Failure::internal(format!("cannot listen on {listen}: {error}; is another program using that port?"))
         };
-        let credentials = Arc::new(Credentials::new(identity)?);
+        let credentials = Arc::new(Credentials::new(identity, &*env.rng)?);
         // A reset key that survives restarts: a node that came back answers packets of
         // its old life with a stateless reset, and peers drop the dead connection at once.
         let reset_seed = blake3::derive_key("nuthatch v2 stateless reset", identity.tls_seed());

@@ -12,5 +12,5 @@ pub use connections::{Connections, Rank, Ranks};
 pub use endpoint::{Endpoint, Pace};
 pub use handshakes::Handshakes;
 pub use peer::Peer;
-pub use peers::{PASS_ON_PATIENCE, Peers};
+pub use peers::{PASS_ON_PATIENCE, Peers, Process};
 pub use server::{Incoming, Meter, Service};

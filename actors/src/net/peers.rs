@@ -6,6 +6,8 @@
 //! its own, so that a caller that gives up never aborts a handshake; the callee's
 //! key is pinned to what the newest keyset says.
 
+mod copies;
+
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
@@ -15,13 +17,15 @@ use std::{
 
 use control::{network::addresses, records::RecordSet};
 use protocol::{
-    failure::Failure,
+    failure::{Code, Failure},
     ids::{NodeId, PublicKey},
     record::Orchestrator,
     wire::{self, Call},
 };
 use tokio::sync::watch;
 
+pub use self::copies::Process;
+use self::copies::WatchedCopy;
 use super::{Connections, Endpoint, Pace, Peer, peer::CLOSE_SILENT};
 use crate::{shared::Shared, tasks::Tasks};
 
@@ -46,6 +50,8 @@ struct Slot {
     silences: u32,
     /// Where it was reached last.
     at: Option<SocketAddr>,
+    /// A second process that was seen with its key.
+    copy: Option<WatchedCopy>,
 }
 
 struct Inner {
@@ -55,6 +61,8 @@ struct Inner {
     /// Those who call us.
     callers: Connections,
     slots: Mutex<BTreeMap<NodeId, Slot>>,
+    /// The orchestrator that has refused this process, because it works with another that has our key.
+    refused_by: watch::Sender<Option<NodeId>>,
     tasks: Tasks,
 }
 
@@ -65,7 +73,8 @@ pub struct Peers(Arc<Inner>);
 impl Peers {
     /// The peers of `me`, as the roster in `records` names them.
     pub fn new(endpoint: Endpoint, records: Shared<RecordSet>, me: NodeId, callers: Connections) -> Self {
-        Self(Arc::new(Inner { endpoint, records, me, callers, slots: Mutex::default(), tasks: Tasks::new() }))
+        let refused_by = watch::Sender::new(None);
+        Self(Arc::new(Inner { endpoint, records, me, callers, refused_by, slots: Mutex::default(), tasks: Tasks::new() }))
     }
 
     /// The roster without this node, each with the addresses at which it is reached.
@@ -107,7 +116,12 @@ impl Peers {
         .unwrap_or_else(|_| Err(Failure::retry(format!("orchestrator {node} did not answer within {patience:?}"))));
         // A peer that asks us to try again is not silent.
         self.note(node, called.is_err());
-        called?
+        let answer = called?;
+        if answer.as_ref().is_err_and(|failure| failure.code == Code::Superseded) {
+            self.0.refused_by.send_replace(Some(node));
+            return Err(Failure::retry("another process runs with this orchestrator's keys: try another orchestrator"));
+        }
+        answer
     }
 
     /// Passes something on to all others. Returns what those said that answered soon.
@@ -143,7 +157,7 @@ impl Peers {
 
     fn with_slot<R>(&self, node: NodeId, look: impl FnOnce(&mut Slot) -> R) -> R {
         let mut slots = self.0.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        look(slots.entry(node).or_insert_with(|| Slot { dial: watch::Sender::new(Dial::Never), silences: 0, at: None }))
+        look(slots.entry(node).or_insert_with(|| Slot { dial: watch::Sender::new(Dial::Never), silences: 0, at: None, copy: None }))
     }
 
     /// Counts silences, and gives up a connection that has been silent too often.
@@ -221,12 +235,17 @@ impl Peers {
         let Some(from) = self.0.callers.from(&other.key) else { return Err(refused) };
         let Ok(peer) = dial(&addresses::around(from, &other.address)).await else { return Err(refused) };
         probe::sometimes("an orchestrator that moved is found where it calls from");
+        self.tell_moved(&peer);
+        Ok(peer)
+    }
+
+    /// Tells a node at which address it was reached.
+    fn tell_moved(&self, peer: &Peer) {
         let told = peer.clone();
         self.0.tasks.spawn(async move {
             // If it does not hear, it is told when it is dialed next.
             let _ = told.call(wire::Moved { to: told.address().into() }, DIAL_PATIENCE).await;
         });
-        Ok(peer)
     }
 }
 

@@ -28,6 +28,7 @@ use super::{
     endpoint::Endpoint,
     handshakes::Handshakes,
     peer::{CLOSE_DENIED, exporter},
+    peers::Process,
     tls,
 };
 use crate::tasks::Tasks;
@@ -49,6 +50,11 @@ pub struct Incoming {
 }
 
 impl Incoming {
+    /// The process that calls.
+    pub fn process(&self) -> Process {
+        Process::of(&self.connection)
+    }
+
     /// Keying material of the caller's TLS session.
     pub fn exporter(&self, label: &[u8]) -> Result<[u8; 32], Failure> {
         exporter(&self.connection, label)

@@ -2,11 +2,17 @@
 //!
 //! Invariant: a certificate proves possession of an Ed25519 key and nothing else.
 //! Names, dates and issuers in it are ignored; who the key is stands in signed
-//! records and is asked for on every message.
+//! records and is asked for on every message. The serial number is drawn at each start, so that two
+//! processes with one key can be distinguished (`ProcessId`).
 
 use std::sync::Arc;
 
-use protocol::{failure::Failure, ids::PublicKey, wire};
+use env::Rng;
+use protocol::{
+    failure::Failure,
+    ids::{Hash, PublicKey},
+    wire,
+};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rcgen::{CertificateParams, DnType, KeyPair, SerialNumber, date_time_ymd};
 use rustls::{
@@ -34,13 +40,13 @@ pub struct Credentials {
 
 impl Credentials {
     /// Makes the self-signed certificate of these keys.
-    pub fn new(identity: &Identity) -> Result<Self, Failure> {
+    pub fn new(identity: &Identity, rng: &dyn Rng) -> Result<Self, Failure> {
         let refuse = |error: rcgen::Error| Failure::internal(format!("cannot make a certificate: {error}"));
         let key = PrivatePkcs8KeyDer::from([&PKCS8_ED25519_PREFIX[..], identity.tls_seed()].concat());
         let pair = KeyPair::from_pkcs8_der_and_sign_algo(&key, &rcgen::PKCS_ED25519).map_err(refuse)?;
         let mut params = CertificateParams::new(vec![wire::SERVER_NAME.into()]).map_err(refuse)?;
         params.distinguished_name.push(DnType::CommonName, wire::SERVER_NAME);
-        params.serial_number = Some(SerialNumber::from_slice(identity.node().as_bytes()));
+        params.serial_number = Some(SerialNumber::from_slice(&rng.array::<16>()));
         // Dates mean nothing here; these only keep other tools from complaining.
         params.not_before = date_time_ymd(2020, 1, 1);
         params.not_after = date_time_ymd(4096, 1, 1);
@@ -95,8 +101,23 @@ pub fn key_of(certificate: &CertificateDer<'_>) -> Option<PublicKey> {
 
 /// The key that the other side of a connection has proved to hold.
 pub fn peer_key(connection: &quinn::Connection) -> Option<PublicKey> {
-    let identity = connection.peer_identity()?;
-    key_of(identity.downcast_ref::<Vec<CertificateDer<'static>>>()?.first()?)
+    key_of(&peer_certificate(connection)?)
+}
+
+/// Identifies one running process among those that hold a key, by the hash of its certificate. All
+/// processes of release 0.1.0 that hold a key have the same id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ProcessId(Option<Hash>);
+
+impl ProcessId {
+    /// Returns the id of the process at the other end of a connection.
+    pub fn of(connection: &quinn::Connection) -> Self {
+        Self(peer_certificate(connection).map(|certificate| Hash::of(&certificate)))
+    }
+}
+
+fn peer_certificate(connection: &quinn::Connection) -> Option<CertificateDer<'static>> {
+    connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?.into_iter().next()
 }
 
 /// Accepts any certificate with an Ed25519 key, once its holder has signed the handshake.

@@ -129,6 +129,8 @@ pub enum Message {
     Removed,
     /// Another voter remembers what this disk has forgotten.
     Forgotten(String),
+    /// This orchestrator refuses this process, because it works with another that has the same keys.
+    Duplicate(NodeId),
 }
 
 struct Orchestrator;
@@ -227,6 +229,15 @@ impl Actor for Orchestrator {
                 }
             }
             Message::Removed => state.leave(&myself).await,
+            Message::Duplicate(by) => {
+                let why = format!(
+                    "a copy of its data directory is in use: orchestrator {} works with another process that has \
+                     the same keys. Stop the one that you do not want, and delete its data directory; if that is \
+                     the other one, restart this one then",
+                    by.short()
+                );
+                state.stand_aside(&myself, why).await;
+            }
             Message::Forgotten(why) => {
                 // Without this note it would vote the next time that nobody else is there.
                 disk::condemn(&state.env, &why).map_err(|failure| failure.message)?;
@@ -350,6 +361,16 @@ impl State {
                 && let Some(why) = &*why
             {
                 let _ = myself.cast(Message::Forgotten(why.clone()));
+            }
+        });
+    }
+
+    /// Tells this actor when another orchestrator refuses this process as a duplicate.
+    fn watch_duplicate(&self, myself: &ActorRef<Message>, context: &Context) {
+        let (myself, mut refused_by) = (myself.clone(), context.peers.refused_by());
+        self.tasks.spawn(async move {
+            if let Ok(Some(by)) = refused_by.wait_for(Option::is_some).await.map(|by| *by) {
+                let _ = myself.cast(Message::Duplicate(by));
             }
         });
     }

@@ -60,6 +60,9 @@ impl Requests {
     pub async fn answer(&self, incoming: Incoming) -> Answer {
         let context = &self.context;
         let standing = permit(context, &incoming).await?;
+        if let Standing::Orchestrator(node) = standing {
+            context.peers.admit(node, incoming.process()).await?;
+        }
         self.check_budget(&standing, &incoming.request)?;
         let caller = Caller { standing, incoming: &incoming };
         match incoming.request.clone() {

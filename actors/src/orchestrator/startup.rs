@@ -157,6 +157,7 @@ impl State {
         began.note(&log).await?;
         self.watch_roster(myself, &context);
         self.watch_memory(myself, &log);
+        self.watch_duplicate(myself, &context);
         self.gate.open(Requests::new(context));
         // Who came while there was nobody to judge them is looked at now.
         self.connections.review(&*self.gate);

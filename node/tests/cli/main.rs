@@ -50,5 +50,6 @@ mod storage;
 mod threats;
 mod trash;
 mod undelete;
+mod twins;
 mod upgrades;
 mod usage;

@@ -1,6 +1,6 @@
 //! What an orchestrator finds wrong by itself, in words.
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
 use protocol::{
     decided::{Concern, Severity},
@@ -45,6 +45,14 @@ pub fn forged(by: Option<&str>, at: UnixMillis, first: &str, count: u64) -> Conc
     let advice = "That one, or a leader before it, was taken over: believe no list of clients, and do as THREATS.md \
                   says under \"Forged ledger\".";
     concern("unfounded", Severity::Critical, text, advice.into())
+}
+
+/// A second process with the keys of this orchestrator runs at this address.
+pub fn copied_orchestrator(name: &str, at: &SocketAddr) -> Concern {
+    let text = format!("A copy of the orchestrator {name} runs at {at} with the same keys, and is shut out.");
+    let advice = "Stop the one of the two that you do not want, and delete its data directory. Restart the other if \
+                  it does not take part. To add an orchestrator, start it with an empty data directory.";
+    concern("copied", Severity::Warning, text, advice.into())
 }
 
 /// Alerts do not arrive at the target of this name. Why they do not may tell where it is, which is for admins.

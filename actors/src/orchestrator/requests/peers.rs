@@ -9,7 +9,7 @@ pub async fn take_raft(context: &Context, caller: &Caller<'_>, call: &wire::Raft
     let Standing::Orchestrator(from) = caller.standing else {
         return Err(Failure::denied("only an orchestrator takes part in the log"));
     };
-    let answer = context.log.take_raft(from, call).await?;
+    let answer = context.log.take_raft((from, caller.incoming.process()), call).await?;
     context.began.note(&context.log).await?;
     Ok(answer)
 }

@@ -10,7 +10,7 @@ const IDLE: Duration = Duration::from_secs(6);
 
 /// What a node needs to accept and make connections, with a new key and certificate.
 pub fn identity(env: &Env) -> anyhow::Result<(quinn::ServerConfig, quinn::ClientConfig)> {
-    let credentials = Credentials::new(&Identity::of_client(env.rng.array(), env.rng.array()))?;
+    let credentials = Credentials::new(&Identity::of_client(env.rng.array(), env.rng.array()), &*env.rng)?;
     let mut transport = quinn::TransportConfig::default();
     transport.max_idle_timeout(Some(IDLE.try_into()?));
     transport.keep_alive_interval(Some(IDLE / 3));

@@ -14,6 +14,7 @@ pub mod person;
 mod player;
 pub mod published;
 pub mod tree;
+pub mod twin;
 
 use std::{
     fmt,
