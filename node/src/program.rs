@@ -88,6 +88,7 @@ async fn execute(command: Command, output: Output) -> Result<Exit, Trouble> {
         Command::Token(TokenCommand::List(home)) => tokens::list(&home, output).await?,
         Command::Token(TokenCommand::Revoke(args)) => tokens::revoke(args, output).await?,
         Command::Client(ClientCommand::Show(args)) => clients::show(args, output).await?,
+        Command::Client(ClientCommand::Rename(args)) => clients::rename(args, output).await?,
         Command::Client(ClientCommand::Revoke(args)) => clients::revoke(args, output).await?,
         Command::Client(ClientCommand::List(home)) => clients::list(&home, output).await?,
         Command::Client(ClientCommand::Tag(args)) => policy::tag(args, output).await?,

@@ -9,6 +9,7 @@
 
 pub mod reconcile;
 
+mod client_name;
 mod domain;
 mod domain_secrets;
 mod keyset;
@@ -35,6 +36,7 @@ use crate::{
 };
 
 pub use self::{
+    client_name::ClientName,
     domain::{Chunker, Codec, Domain, Trust},
     domain_secrets::{AdminSecrets, MemberSecrets},
     keyset::{Admin, Keyset, NodeAddress, Orchestrator, is_address},

@@ -60,7 +60,7 @@ use protocol::{
 };
 pub use publish::{Published, Reuse};
 use redeem::TokenUse;
-pub use redeem::{Refusals, read_redemption};
+pub use redeem::{Refusals, check_name, read_redemption};
 use rotation::Rotation;
 use shares::Shares;
 use time::Time;

@@ -10,6 +10,7 @@
 //! as reconciliation wants it.
 
 mod digest;
+mod names;
 pub mod reconcile;
 #[cfg(test)]
 mod tests;
@@ -340,11 +341,6 @@ impl RecordSet {
         })
     }
 
-    /// The domain of this name; of several, the one with the lowest id.
-    pub fn domain_by_name(&self, name: &str) -> Option<&Domain> {
-        self.domains().find(|domain| domain.name == name)
-    }
-
     /// A repository's storage.
     pub fn storage(&self, id: &RepositoryId) -> Option<&Storage> {
         match self.winner(&Subject::Storage(*id))?.payload() {
@@ -360,11 +356,6 @@ impl RecordSet {
             Payload::Storage(storage) => Some(storage),
             _ => None,
         })
-    }
-
-    /// The storage of this name; of several, the one with the lowest id.
-    pub fn storage_by_name(&self, name: &str) -> Option<&Storage> {
-        self.storages().find(|storage| storage.name == name)
     }
 
     /// A token's terms. Its record, which redeeming needs, is the subject's winner.

@@ -21,11 +21,25 @@ use crate::net::{Endpoint, Pace};
 /// What a person can do when all orchestrators have moved since the token was made.
 const REMEDY: Remedy = Remedy { text: "ask the operator for a new token, which says where they are", told: |_| None };
 
+/// The result of joining a cluster.
+#[derive(Debug)]
+pub struct Joined {
+    /// The new client.
+    pub enrollment: Enrollment,
+    /// Whether another client has the same name.
+    pub is_name_in_use: bool,
+}
+
 /// Redeems a token for this machine, under a name for people.
 ///
 /// It may be repeated after any interruption: the keys stay the same, and so does
 /// the answer.
 pub async fn enroll(env: &Env, token: &Token, name: &str) -> Result<Enrollment, Failure> {
+    Ok(join_cluster(env, token, name).await?.enrollment)
+}
+
+/// Does the same as `enroll`, and also returns what a person should be warned of.
+pub async fn join_cluster(env: &Env, token: &Token, name: &str) -> Result<Joined, Failure> {
     let _guard = lock(env, "enroll")?;
     let _keys = Profile::lock_soon(env).await?;
     let trust = Trust::of(token);
@@ -68,9 +82,9 @@ fn resume(profile: Profile, token: &Token) -> Result<Option<Profile>, Failure> {
     }
 }
 
-async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env: &Env) -> Result<Enrollment, Failure> {
+async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env: &Env) -> Result<Joined, Failure> {
     let (signer, keys, authority) = (token.signer(), profile.keys(), profile.authority());
-    let enrollment = link
+    let mut enrollment = link
         .exchange(|peer| {
             let (signer, authority, name) = (&signer, authority.clone(), name.to_owned());
             async move {
@@ -87,6 +101,8 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
     if (enrollment.keys, enrollment.token) != (keys, token.id()) {
         return Err(Failure::new(Code::Corrupt, "the orchestrator answered with the enrollment of another client"));
     }
+    let is_name_in_use = enrollment.more.get(Enrollment::NAME_IN_USE).is_some();
+    enrollment.more.remove(Enrollment::NAME_IN_USE);
     if profile.welcome.is_none() {
         profile.enrollment = Some(enrollment.clone());
     }
@@ -118,7 +134,7 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
     if late {
         profile.save(&*env.disk)?;
     }
-    Ok(enrollment)
+    Ok(Joined { enrollment, is_name_in_use })
 }
 
 /// An orchestrator that does not know the token is right more often than not.

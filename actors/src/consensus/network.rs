@@ -287,7 +287,12 @@ fn is_in_order(request: &AppendEntriesRequest<TypeConfig>) -> bool {
 }
 
 /// Takes a message of replication from another voter, at node `from`, and makes the answer.
-pub async fn take(raft: &Raft, network: &Network, (from, process): (NodeId, Process), message: &[u8]) -> Result<Vec<u8>, Failure> {
+pub async fn take(
+    raft: &Raft,
+    network: &Network,
+    (from, process): (NodeId, Process),
+    message: &[u8],
+) -> Result<Vec<u8>, Failure> {
     let (level, message) = message.split_first().ok_or_else(too_short)?;
     network.mark.check(*level)?;
     let (time, message) = split_time(message)?;

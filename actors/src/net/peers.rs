@@ -74,7 +74,15 @@ impl Peers {
     /// The peers of `me`, as the roster in `records` names them.
     pub fn new(endpoint: Endpoint, records: Shared<RecordSet>, me: NodeId, callers: Connections) -> Self {
         let refused_by = watch::Sender::new(None);
-        Self(Arc::new(Inner { endpoint, records, me, callers, refused_by, slots: Mutex::default(), tasks: Tasks::new() }))
+        Self(Arc::new(Inner {
+            endpoint,
+            records,
+            me,
+            callers,
+            refused_by,
+            slots: Mutex::default(),
+            tasks: Tasks::new(),
+        }))
     }
 
     /// The roster without this node, each with the addresses at which it is reached.
@@ -157,7 +165,12 @@ impl Peers {
 
     fn with_slot<R>(&self, node: NodeId, look: impl FnOnce(&mut Slot) -> R) -> R {
         let mut slots = self.0.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        look(slots.entry(node).or_insert_with(|| Slot { dial: watch::Sender::new(Dial::Never), silences: 0, at: None, copy: None }))
+        look(slots.entry(node).or_insert_with(|| Slot {
+            dial: watch::Sender::new(Dial::Never),
+            silences: 0,
+            at: None,
+            copy: None,
+        }))
     }
 
     /// Counts silences, and gives up a connection that has been silent too often.

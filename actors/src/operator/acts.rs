@@ -70,7 +70,7 @@ impl Operator {
         let credential = self.commit_to(codec::encode(credential));
         storage.credential = credential.hash(&id);
         let secret = self.seal(id, &credential).await?;
-        self.submit(vec![Payload::Storage(storage.clone()), Payload::Secret(secret)]).await?;
+        self.submit_named(vec![Payload::Storage(storage.clone()), Payload::Secret(secret)]).await?;
         Ok(storage)
     }
 

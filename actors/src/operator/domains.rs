@@ -94,7 +94,7 @@ impl Operator {
         };
         let index = Payload::Secret(self.seal(index_id, &index).await?);
         let secrets = self.for_admins(&self.keyset().await?.1, id, secrets)?;
-        self.submit(vec![Payload::Domain(domain.clone()), secrets, index]).await?;
+        self.submit_named(vec![Payload::Domain(domain.clone()), secrets, index]).await?;
         Ok(domain)
     }
 

@@ -8,6 +8,7 @@ mod admins;
 mod domains;
 mod durable;
 mod fleet;
+mod names;
 mod places;
 mod policies;
 mod rebuild;
@@ -353,6 +354,11 @@ impl Operator {
 
     /// Signs payloads, each a version above what is there, and submits them together.
     pub async fn submit(&self, payloads: Vec<Payload>) -> Result<(), Failure> {
+        self.call(self.submission(payloads).await?).await
+    }
+
+    /// Signs payloads, each a version above what is there.
+    async fn submission(&self, payloads: Vec<Payload>) -> Result<wire::Submit, Failure> {
         let (number, present) = self.versions(payloads.iter().map(Payload::subject).collect()).await?;
         // A secret and what commits to it win together, also if both are renewed where nobody knows of this: the later
         // ones, if clocks are right.
@@ -365,7 +371,7 @@ impl Operator {
             let next = next_version(version, number)?;
             Ok(self.sign(Version { counter: next.counter.max(least), ..next }, payload))
         });
-        self.call(wire::Submit { records: records.collect::<Result<_, Failure>>()? }).await
+        Ok(wire::Submit { records: records.collect::<Result<_, Failure>>()? })
     }
 
     /// The newest version of each of these records that any orchestrator has. One that was

@@ -144,10 +144,9 @@ impl Remains {
                 alike.ok_or_else(|| unread.err().unwrap_or_else(unknown))?.repository
             }
         };
-        if let Some(name) = without.storages.iter().find(|name| all.iter().all(|storage| storage.name != **name)) {
-            return Err(Failure::not_found(format!("the lost orchestrators knew no storage {name:?}")));
-        }
-        let is_left_out = |other: &Storage| without.storages.contains(&other.name);
+        let left_out: Vec<_> =
+            without.storages.iter().map(|name| place::named(&all, name)).collect::<Result<_, _>>()?;
+        let is_left_out = |other: &Storage| left_out.contains(&other.repository);
         // The one that was named may have been away, or put back: others may know who was revoked since, and where the
         // others are by now.
         let (mut looked, mut away): (Vec<Place>, Vec<(Place, Failure)>) = Default::default();

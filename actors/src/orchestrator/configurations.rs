@@ -110,7 +110,7 @@ pub fn of_member(
     let selection = Selection::of(records, enrollment)?;
     let orders = orders::told(ledger, enrollment, &selection.member, now);
     let mut subjects: BTreeSet<Subject> = storages(&enrollment.domain, records, ledger).collect();
-    subjects.insert(Subject::Storage(selection.storage(records)?.repository));
+    subjects.extend(selection.storage_candidates(records)?.iter().map(|storage| Subject::Storage(storage.repository)));
     records
         .domain(&enrollment.domain)
         .iter()

@@ -203,7 +203,8 @@ impl ObjectStore for Believable {
         }
         match self.store.head(path).await {
             Ok(found) if found != len => {
-                let reason = format!("it has kept {found} of {len} bytes: check its disk, and any limit on the size of objects");
+                let reason =
+                    format!("it has kept {found} of {len} bytes: check its disk, and any limit on the size of objects");
                 return Err(StoreError::Unclear { what: path.into(), reason });
             }
             // Some storages take a moment to show a new object.

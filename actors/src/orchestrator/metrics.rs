@@ -55,7 +55,7 @@ fn clients(context: &Context, page: &mut Page) {
             after = Some(enrollment.client);
             let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) else { continue };
             let (id, tags) = (enrollment.client.to_string(), health.tags.join(","));
-            let (who, report) = ([("client", &*id), ("name", &enrollment.name)], health.report.as_ref());
+            let (who, report) = ([("client", &*id), ("name", records.client_name(enrollment))], health.report.as_ref());
             let (domain, agent) = (records.domain(&enrollment.domain), report.map_or("", |(_, report)| &report.agent));
             let info =
                 [who[0], who[1], ("domain", domain.map_or("", |it| &it.name)), ("tags", &tags), ("agent", agent)];

@@ -47,13 +47,15 @@ pub struct Requests {
     damage: damage::Looks,
     /// How often each client may have the log decide something here.
     budgets: Arc<Mutex<Budgets>>,
+    /// Held from the check of a new record's name until the record is inserted.
+    naming: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Requests {
     /// Nothing is under way.
     pub fn new(context: Context) -> Self {
-        let (commits, damage, budgets) = Default::default();
-        Self { context, commits, damage, budgets }
+        let (commits, damage, budgets, naming) = Default::default();
+        Self { context, commits, damage, budgets, naming }
     }
 
     /// Answers one call.
@@ -103,7 +105,7 @@ impl Requests {
             Request::ListSnapshots(call) => {
                 snapshots::list_snapshots(context, &caller, &call).await.map(Reply::Snapshots)
             }
-            Request::Submit(call) => admin::submit(context, call).await.map(Reply::Submitted),
+            Request::Submit(call) => admin::submit(context, &self.naming, call).await.map(Reply::Submitted),
             Request::PutRelease(call) => joining::put_release(context, &caller, call).await.map(Reply::PuttedRelease),
             Request::Status(_) => Ok(Reply::StatusIs(admin::status(context))),
             Request::Inspect(_) => {
@@ -291,7 +293,7 @@ pub fn client_status(
 ) -> wire::ClientStatus {
     let client = &enrollment.client;
     let mut status = wire::ClientStatus {
-        enrollment: enrollment.clone(),
+        enrollment: Enrollment { name: records.client_name(enrollment).into(), ..enrollment.clone() },
         revoked: records.keys_revoked(client, enrollment.authority),
         connected,
         snapshots: ledger.snapshots_count(client) as u64,

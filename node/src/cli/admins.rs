@@ -169,6 +169,7 @@ fn what(record: &Record) -> String {
             format!("storage {} at {}", text::safe(&storage.name), text::safe(&storage.endpoint))
         }
         Payload::Token(terms) => format!("token {}, for {} clients", text::safe(&terms.name), terms.uses),
+        Payload::ClientName(named) => format!("the name {} of a client", text::safe(&named.name)),
         Payload::ClientRevocation(ended) => format!("the end of a client{}", because(&ended.reason)),
         Payload::TokenRevocation(ended) => format!("the end of a token{}", because(&ended.reason)),
         Payload::AdminSecrets(secrets) => format!("the secrets of a domain, up to generation {}", secrets.generation),

@@ -155,6 +155,7 @@ fn described(record: &Record, first: bool) -> (&'static str, String) {
             (if first { "token made" } else { "token changed" }, what)
         }
         Payload::TokenRevocation(ended) => ("token revoked", format!("{}{}", ended.id.short(), because(&ended.reason))),
+        Payload::ClientName(named) => ("client renamed", format!("{} to {}", named.client.short(), named.name)),
         Payload::ClientRevocation(ended) => {
             ("client revoked", format!("{}{}", ended.id.short(), because(&ended.reason)))
         }
@@ -180,6 +181,7 @@ fn subject_only(subject: &Subject) -> (&'static str, String) {
         Subject::MemberSecrets(id) => ("secrets sent", id.short()),
         Subject::Token(id) => ("token signed", id.short()),
         Subject::TokenRevocation(id) => ("token revoked", id.short()),
+        Subject::ClientName(id) => ("client renamed", id.short()),
         Subject::ClientRevocation(id) => ("client revoked", id.short()),
         Subject::Address(node) => ("orchestrator moved", node.short()),
         Subject::Policies => ("policies changed", String::new()),

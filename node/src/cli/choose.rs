@@ -1,6 +1,8 @@
 //! What a person means by a name, or by the first digits of an id; and what happens
 //! before something is taken away.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use super::{
@@ -11,6 +13,10 @@ use super::{
 
 /// Digits that are enough to mean an id.
 const DIGITS_MIN: usize = 4;
+/// The most ids that a message lists, and the most shared names that are reported.
+const LISTED_MAX: usize = 5;
+/// The digits of an id that a message shows.
+const DIGITS_SHOWN: usize = 12;
 
 /// The one item with this name, this id, or an id that begins so. `kind` is what a
 /// person calls it, `list` the command that shows all.
@@ -34,11 +40,23 @@ pub fn choose<'a, T>(
             "`{list}` shows those that there are. Give a name, or {DIGITS_MIN} or more digits of an id."
         ))),
         several => {
-            let ids: Vec<String> = several.iter().take(5).map(|item| id(item)[..12].to_owned()).collect();
+            let ids: Vec<String> =
+                several.iter().take(LISTED_MAX).map(|item| id(item)[..DIGITS_SHOWN].to_owned()).collect();
             Err(Trouble::invalid(format!("{wanted:?} means {} {kind}s", several.len()))
                 .hint(format!("Say which by its id: {}.", ids.join(", "))))
         }
     }
+}
+
+/// Returns a warning for each name that several of these have. Each item is a name and an id.
+pub fn shared_names<'a>(kind: &str, items: impl Iterator<Item = (&'a str, String)>, advice: &str) -> Vec<String> {
+    let mut by_name: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    items.for_each(|(name, id)| by_name.entry(name).or_default().push(id));
+    let warning = |(name, ids): (&str, Vec<String>)| {
+        let shown: Vec<&str> = ids.iter().take(LISTED_MAX).map(|id| &id[..DIGITS_SHOWN]).collect();
+        format!("{} {kind}s are called {name:?} ({}). {advice}", ids.len(), shown.join(", "))
+    };
+    by_name.into_iter().filter(|(_, ids)| ids.len() > 1).take(LISTED_MAX).map(warning).collect()
 }
 
 /// Shows what would be done instead of doing it. True if it is to be done.
@@ -100,6 +118,13 @@ mod tests {
             ("abce", "ffff00000000"),
         ];
         choose(&ALL, wanted, "client", "nuthatch client list", |one| one.0, |one| one.1.into()).map(|one| one.1)
+    }
+
+    #[test]
+    fn only_shared_names_are_warned_of() {
+        let all = [("ada", "aaaa00000000ff"), ("bob", "abcd00000000ff"), ("bob", "abce00000000ff")];
+        let warnings = shared_names("domain", all.into_iter().map(|(name, id)| (name, id.into())), "Use an id.");
+        assert_eq!(warnings, ["2 domains are called \"bob\" (abcd00000000, abce00000000). Use an id."]);
     }
 
     #[test]

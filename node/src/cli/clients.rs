@@ -10,7 +10,7 @@ use protocol::{
 use serde_json::{Value, json};
 
 use super::{
-    args::{ClientRevoke, ClientShow, HomeArgs},
+    args::{ClientRename, ClientRevoke, ClientShow, HomeArgs},
     choose,
     domain::domains,
     escrow, human,
@@ -33,7 +33,10 @@ pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
     // With thousands of clients, building the objects takes longer than building the table.
     let objects: Vec<_> = clients.iter().filter(|_| output.is_json()).map(object).collect();
     output.result(json!({ "clients": objects }), || list_text(&clients, now));
-    protection::notes(&clients).iter().for_each(|note| output.note(note));
+    let present = clients.iter().filter(|client| !client.is_ended()).map(|client| &client.enrollment);
+    let named = present.map(|enrollment| (enrollment.name.as_str(), enrollment.client.to_string()));
+    let shared = choose::shared_names("client", named, "`nuthatch client rename ID NAME` gives one another name.");
+    protection::notes(&clients).iter().chain(&shared).for_each(|note| output.note(note));
     Ok(())
 }
 
@@ -113,6 +116,32 @@ pub async fn show(args: ClientShow, output: Output) -> Result<(), Trouble> {
         let table = if snapshots.is_empty() { String::new() } else { human::columns(&table, &[2]) };
         format!("{}\n{table}", human::columns(&rows, &[]))
     });
+    Ok(())
+}
+
+/// `client rename`.
+pub async fn rename(args: ClientRename, output: Output) -> Result<(), Trouble> {
+    let name = &args.name;
+    let (before, is_shown) = OperatorSession::with(&args.home, async |session| {
+        let all = session.operator.clients().await?;
+        let before = among(&all, &args.client)?.enrollment.clone();
+        let others = all.iter().filter(|other| other.enrollment.client != before.client && !other.is_ended());
+        if let Some(other) = others.map(|other| &other.enrollment).find(|other| other.name == *name) {
+            return Err(Trouble::invalid(format!("the client {} is called {name:?} already", other.client.short()))
+                .hint("Choose another name, or rename that client first."));
+        }
+        session.operator.rename_client(before.client, name).await?;
+        let is_shown = find(session, &before.client.to_string()).await?.enrollment.name == *name;
+        Ok((before, is_shown))
+    })
+    .await?;
+    let object = json!({ "client": before.client.to_string(), "name": name, "old_name": before.name });
+    output.result(object, || format!("Renamed {:?} ({}) to {name:?}.", before.name, before.client.short()));
+    if !is_shown {
+        output.note(
+            "Note: An orchestrator still shows the old name. Those of release 0.1.0 do so until they are upgraded.",
+        );
+    }
     Ok(())
 }
 

@@ -16,12 +16,13 @@ use serde_json::{Value, json};
 
 use super::{
     args::{ClusterInit, HomeArgs},
+    domain,
     health::{self, Answers, Findings},
     human, input, orchestrators,
     output::Output,
     protection, root,
     session::{OperatorSession, operator_env},
-    text, time,
+    storage, text, time,
     trouble::{Exit, Trouble},
 };
 use crate::home::Home;
@@ -124,6 +125,10 @@ pub async fn status(home: &HomeArgs, output: Output) -> Result<Exit, Trouble> {
     let session = OperatorSession::open(&home.path()?).await?;
     let asked = async {
         let mut look = look_twice(&session).await?;
+        // The status is most needed when little answers, so a failure here is no reason to withhold it.
+        if let (Ok(domains), Ok(storages)) = tokio::join!(domain::domains(&session), storage::storages(&session)) {
+            look.findings.warnings.extend([domain::shared_names(&domains), storage::shared_names(&storages)].concat());
+        }
         let mut clients = None;
         // Without a majority nobody can tell, and the question would wait for one.
         if !look.findings.undecided {

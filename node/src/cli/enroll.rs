@@ -2,7 +2,7 @@
 
 use std::{path::Path, process::Stdio, time::Duration};
 
-use actors::client::{Client, Profile, is_scheduled};
+use actors::client::{Client, Profile, enroll::join_cluster, is_scheduled};
 use control::keys::Consent;
 use env::Env;
 use protocol::{decided::Ownership, token::Token};
@@ -35,14 +35,25 @@ pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
     let name = args.name.unwrap_or_else(host_name);
     let real = client_env(&path).await?;
     let is_new = Profile::enrolled(&*real.env().disk).is_err();
-    if let Err(failure) = actors::client::enroll(real.env(), &token, &name).await {
-        real.close().await;
-        return Err(failure.into());
-    }
+    let joined = match join_cluster(real.env(), &token, &name).await {
+        Ok(joined) => joined,
+        Err(failure) => {
+            real.close().await;
+            return Err(failure.into());
+        }
+    };
+    let warning = joined.is_name_in_use.then(|| {
+        format!(
+            "Another client has the same name, so commands need an id to tell the two apart. An admin renames this \
+             one with `nuthatch client rename {} NAME`.",
+            joined.enrollment.client.short()
+        )
+    });
     let may_start = is_new && !args.no_start && path == Path::new(SERVICE_DATA);
     let (env, mut session) = (real.env().clone(), ClientSession::of(real)?);
     let done =
-        settle(&env, &mut session.client, (is_new, args.owner.map(Into::into)), (&path, may_start), output).await;
+        settle(&env, &mut session.client, (is_new, args.owner.map(Into::into)), (&path, may_start), warning, output)
+            .await;
     session.close(done).await
 }
 
@@ -52,6 +63,7 @@ async fn settle(
     client: &mut Client,
     (is_new, ownership): (bool, Option<Ownership>),
     (path, may_start): (&Path, bool),
+    warning: Option<String>,
     output: Output,
 ) -> Result<(), Trouble> {
     let ownership = ownership.unwrap_or(client.profile().consent.ownership);
@@ -94,6 +106,9 @@ async fn settle(
             path.display()
         )
     });
+    if let Some(warning) = warning {
+        output.note(&format!("Note: {warning}"));
+    }
     key::offer(client, output).await
 }
 

@@ -7,7 +7,12 @@ use protocol::{
 };
 use tokio::sync::OnceCell;
 
-use super::{clients, domain::domains, session::OperatorSession, trouble::Trouble};
+use super::{
+    clients,
+    domain::{self, domains},
+    session::OperatorSession,
+    trouble::Trouble,
+};
 
 /// The names of domains and clients, asked for when one is needed: those of clients take a majority.
 pub struct Names<'a> {
@@ -39,15 +44,7 @@ impl<'a> Names<'a> {
             Some(("client", name)) => {
                 Ok(Selector::Client(clients::among(self.clients().await?, name)?.enrollment.client))
             }
-            Some(("domain", name)) => {
-                let domain =
-                    self.domains().await?.iter().find(|domain| domain.name == name || domain.id.to_string() == name);
-                let unknown = || {
-                    Trouble::not_found(format!("there is no domain {name:?}"))
-                        .hint("`nuthatch domain list` shows them.")
-                };
-                domain.map(|domain| Selector::Domain(domain.id)).ok_or_else(unknown)
-            }
+            Some(("domain", name)) => Ok(Selector::Domain(domain::among(self.domains().await?, name)?.id)),
             _ => Err(Trouble::usage(format!("{text:?} does not say whom this is for"))
                 .hint("Write cluster, domain:NAME, tag:NAME or client:NAME.")),
         }
@@ -59,7 +56,8 @@ impl<'a> Names<'a> {
             Selector::Cluster => "cluster".into(),
             Selector::Tag(tag) => format!("tag:{tag}"),
             Selector::Domain(id) => {
-                let domain = self.domains().await.unwrap_or_default().iter().find(|domain| domain.id == *id);
+                let all = self.domains().await.unwrap_or_default();
+                let domain = all.iter().find(|it| it.id == *id && domain::among(all, &it.name).is_ok());
                 format!("domain:{}", domain.map_or_else(|| id.to_string(), |domain| domain.name.clone()))
             }
             Selector::Client(id) => {

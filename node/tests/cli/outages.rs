@@ -179,7 +179,8 @@ fn another_clusters_repository_in_the_bucket_is_left_alone() {
     foreign.init(&foreign.orchestrator.said[1]).well();
     let repository = foreign.add_storage("main", &[]).well()["repository"].as_str().unwrap().to_owned();
     outage.unmount("disk");
-    fs::copy(foreign.path("storage/objects/buckets/bucket/fleet/nuthatch="), outage.prefix().join("nuthatch=")).unwrap();
+    fs::copy(foreign.path("storage/objects/buckets/bucket/fleet/nuthatch="), outage.prefix().join("nuthatch="))
+        .unwrap();
 
     outage.write("a", "own/new", "new");
     let said = ["main", "another repository", &repository];

@@ -29,7 +29,9 @@ fn stopped_and_copied() -> Cluster {
 #[track_caller]
 fn wait_until_named(cluster: &Cluster, copy: &str) {
     let said = format!("A copy of the orchestrator one runs at {}", cluster.node(copy).said[0]);
-    cluster.wait_status(|status: &Value| status["problems"] == json!([]) && status["warnings"].to_string().contains(&said));
+    cluster.wait_status(|status: &Value| {
+        status["problems"] == json!([]) && status["warnings"].to_string().contains(&said)
+    });
 }
 
 #[test]

@@ -124,6 +124,11 @@ pub struct Enrollment {
     pub more: Extensions,
 }
 
+impl Enrollment {
+    /// The empty extension by which the answer to `Redeem` says that another client has the same name.
+    pub const NAME_IN_USE: u32 = 2;
+}
+
 /// The client that a machine was, until it became one of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Former {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    AdminSecrets, Authors, Domain, Keyset, MemberSecrets, NodeAddress, Order, Person, Policy, PolicyIndex,
+    AdminSecrets, Authors, ClientName, Domain, Keyset, MemberSecrets, NodeAddress, Order, Person, Policy, PolicyIndex,
     SharedSecret, Storage, Subject, Target, TokenTerms, WHAT, root,
 };
 use crate::{
@@ -26,6 +26,8 @@ pub enum Payload {
     MemberSecrets(MemberSecrets),
     /// A domain's secrets, for admins.
     AdminSecrets(AdminSecrets),
+    /// The name that an admin has given to a client.
+    ClientName(ClientName),
     /// The end of a client.
     ClientRevocation(Revocation<ClientId>),
     /// The end of a token.
@@ -92,6 +94,7 @@ impl Payload {
             Self::Token(terms) => Subject::Token(terms.token),
             Self::MemberSecrets(secrets) => Subject::MemberSecrets(secrets.client),
             Self::AdminSecrets(secrets) => Subject::AdminSecrets(secrets.domain),
+            Self::ClientName(named) => Subject::ClientName(named.client),
             Self::ClientRevocation(revocation) => Subject::ClientRevocation(revocation.id),
             Self::TokenRevocation(revocation) => Subject::TokenRevocation(revocation.id),
             Self::Secret(secret) => Subject::Secret(secret.id),
@@ -114,6 +117,7 @@ impl Payload {
             Self::Token(terms) => codec::encode(terms),
             Self::MemberSecrets(secrets) => codec::encode(secrets),
             Self::AdminSecrets(secrets) => codec::encode(secrets),
+            Self::ClientName(named) => codec::encode(named),
             Self::ClientRevocation(revocation) => codec::encode(revocation),
             Self::TokenRevocation(revocation) => codec::encode(revocation),
             Self::Secret(secret) => codec::encode(secret),
@@ -148,6 +152,7 @@ impl Payload {
             Subject::Token(_) => Self::Token(read(body)?),
             Subject::MemberSecrets(_) => Self::MemberSecrets(read(body)?),
             Subject::AdminSecrets(_) => Self::AdminSecrets(read(body)?),
+            Subject::ClientName(_) => Self::ClientName(read(body)?),
             Subject::ClientRevocation(_) => Self::ClientRevocation(read(body)?),
             Subject::TokenRevocation(_) => Self::TokenRevocation(read(body)?),
             Subject::Secret(_) => Self::Secret(read(body)?),
@@ -183,6 +188,7 @@ impl Payload {
             Self::Token(terms) => terms.more.understood("token", &[]),
             Self::MemberSecrets(secrets) => secrets.more.understood("secrets", &[]),
             Self::AdminSecrets(secrets) => secrets.more.understood("secrets", &[]),
+            Self::ClientName(named) => named.more.understood("client name", &[]),
             Self::ClientRevocation(revocation) => revocation.more.understood("revocation", &[]),
             Self::TokenRevocation(revocation) => revocation.more.understood("revocation", &[]),
             Self::Secret(secret) => secret.more.understood("shared secret", &[]),

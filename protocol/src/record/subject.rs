@@ -38,6 +38,8 @@ pub enum Subject {
     Target(Hash),
     /// What somebody may do who is no admin.
     Person(PublicKey),
+    /// The name that an admin has given to a client.
+    ClientName(ClientId),
     /// The end of a client. Terminal.
     ClientRevocation(ClientId),
     /// The end of a token. Terminal.
@@ -118,6 +120,7 @@ impl Subject {
             Self::Policy(id) => (73, SubjectId::of(&id.0)),
             Self::Target(id) => (74, SubjectId::of(&id.0)),
             Self::Person(id) => (75, SubjectId::of(&id.0)),
+            Self::ClientName(id) => (90, SubjectId::of(&id.0)),
             Self::ClientRevocation(id) => (128, SubjectId::of(&id.0)),
             Self::TokenRevocation(id) => (130, SubjectId::of(&id.0)),
             Self::Secret(id) => (160, SubjectId::of(&id.to_bytes())),
@@ -165,6 +168,7 @@ impl TryFrom<(u32, Blob)> for Subject {
             73 => Self::Policy(Hash(whole(&id)?)),
             74 => Self::Target(Hash(whole(&id)?)),
             75 => Self::Person(PublicKey(whole(&id)?)),
+            90 => Self::ClientName(ClientId(whole(&id)?)),
             128 => Self::ClientRevocation(ClientId(whole(&id)?)),
             130 => Self::TokenRevocation(TokenId(whole(&id)?)),
             160 => match whole(&id).ok().and_then(SecretId::from_bytes) {

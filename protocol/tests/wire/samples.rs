@@ -547,8 +547,9 @@ pub fn calls() -> Vec<(Request, Reply)> {
     let decision = wire::Decision { index: 258, outcomes: vec![Ok(Decided::Closed), Err(Failure::fenced("why"))] };
     let token_id = token().id();
     let is_later = |subject: &Subject| {
-        use Subject::{AdminSecrets, MemberSecrets, Order, Person, Policies, Policy, Target};
+        use Subject::{AdminSecrets, ClientName, MemberSecrets, Order, Person, Policies, Policy, Target};
         matches!(subject, MemberSecrets(_) | AdminSecrets(_) | Policies | Policy(_) | Target(_) | Person(_) | Order(_))
+            || matches!(subject, ClientName(_))
     };
     let first_subjects = subjects().into_iter().filter(|subject| !is_later(subject)).collect();
     let first = vec![

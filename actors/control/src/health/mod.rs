@@ -69,6 +69,7 @@ pub struct Judge(BTreeMap<Vec<Hash>, Arc<Terms>>);
 
 /// What is known of one client.
 struct Case<'a> {
+    name: &'a str,
     enrollment: &'a Enrollment,
     terms: &'a Terms,
     protection: Protection,
@@ -104,6 +105,7 @@ impl Judge {
         let terms = self.terms(selection.as_ref().ok());
         let (reported, protection) = (ledger.reported(client), ledger.protection(client));
         let case = Case {
+            name: records.client_name(enrollment),
             enrollment,
             terms: &terms,
             protection,
@@ -206,11 +208,11 @@ pub fn verdict(health: &Health) -> &str {
 
 impl Case<'_> {
     fn concern(&self, kind: &str, severity: Severity, text: &str, advice: &str) -> Concern {
-        let name = &self.enrollment.name;
+        let name = self.name;
         // It is in commands that people copy, and a client says itself what it is called.
         let is_plain =
             name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) && !name.starts_with('-');
-        let name = if is_plain { name.clone() } else { self.enrollment.client.short() };
+        let name = if is_plain { name.to_owned() } else { self.enrollment.client.short() };
         Concern { kind: kind.into(), severity, text: text.into(), advice: advice.replace("CLIENT", &name) }
     }
 

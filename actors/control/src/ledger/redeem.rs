@@ -75,7 +75,7 @@ pub fn read_redemption(signed: &Signed) -> Result<Redemption, Failure> {
 }
 
 /// Refuses what is no name for a client.
-pub(super) fn check_name(name: &str) -> Result<(), Failure> {
+pub fn check_name(name: &str) -> Result<(), Failure> {
     if name.is_empty() || name.len() > limits::LABEL_BYTES_MAX {
         return Err(Failure::invalid(format!(
             "a client's name has 1 to {} bytes, and this one has {}: choose another",

@@ -127,10 +127,26 @@ impl<'a> Selection<'a> {
         values
     }
 
-    /// Where the client backs up to.
+    /// Returns the storage that the client backs up to.
     pub fn storage(&self, records: &'a RecordSet) -> Result<&'a Storage, Failure> {
+        match self.storage_candidates(records)?[..] {
+            [storage] => Ok(storage),
+            ref several => {
+                let ids: Vec<String> = several.iter().map(|storage| storage.repository.to_string()).collect();
+                Err(Failure::invalid(format!(
+                    "the policy of this client names a storage by a name that {} storages have: set `storage` to the \
+                     id of one of them ({})",
+                    ids.len(),
+                    ids.join(", ")
+                )))
+            }
+        }
+    }
+
+    /// Returns the storages that the client's policy may mean. There are several if they share a name.
+    pub fn storage_candidates(&self, records: &'a RecordSet) -> Result<Vec<&'a Storage>, Failure> {
         match self.only("storage").storage {
-            Some(name) => records.storage_by_name(&name).ok_or_else(|| {
+            Some(name) => Some(records.storages_called(&name)).filter(|found| !found.is_empty()).ok_or_else(|| {
                 Failure::retry(format!(
                     "the policy of this client names the storage {name:?}, and no record says where that is"
                 ))
@@ -138,7 +154,8 @@ impl<'a> Selection<'a> {
             None => {
                 let storage =
                     records.domain(&self.member.domain).and_then(|domain| records.storage(&domain.repository));
-                storage.ok_or_else(|| Failure::retry("no record says where the domain of this client stores"))
+                let missing = || Failure::retry("no record says where the domain of this client stores");
+                Ok(vec![storage.ok_or_else(missing)?])
             }
         }
     }

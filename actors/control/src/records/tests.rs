@@ -223,11 +223,16 @@ fn things_are_found_by_id_and_name() {
         record(ADMINS[0], 1, Payload::Token(terms(1, 1, 1))),
     ];
     let set = set_of(&records);
-    assert_eq!(set.domain_by_name("first").map(|domain| domain.id), Some(DomainId([0; 16])), "the lowest of two");
-    assert_eq!(set.domain_by_name("last").map(|domain| domain.id), Some(DomainId([0xff; 16])));
-    assert_eq!(set.domain_by_name("not admitted"), None);
     assert_eq!(set.domains().count(), 3);
-    assert_eq!(set.storage_by_name("b").map(|storage| storage.repository), Some(repository(2)));
+    let called = |text: &str| Vec::from_iter(set.storages_called(text).iter().map(|storage| storage.repository));
+    assert_eq!(
+        [called("b"), called(&repository(2).to_string()), called("c")],
+        [vec![repository(2)], vec![repository(2)], vec![]]
+    );
+    let is_free = |record: Record| set.check_name_is_free(&record).is_ok();
+    assert!(!is_free(domain(10, 1, 5, "last")) && !is_free(storage(ADMINS[0], 3, "a")));
+    assert!(is_free(domain(10, 1, 5, "a")) && is_free(storage(ADMINS[0], 3, "last")));
+    assert!(is_free(domain(10, 2, 3, "first")), "a domain that shares its name can still be changed");
     assert_eq!(set.storage(&repository(1)).map(|storage| storage.name.as_str()), Some("a"));
     assert_eq!(set.storages().count(), 2);
     assert_eq!(set.token(&token(1)).map(|terms| terms.uses), Some(1));

@@ -4,7 +4,9 @@ use std::{net::IpAddr, sync::Arc};
 
 use env::{Env, ObjectStore, store::StoreError};
 use protocol::{
+    failure::Failure,
     format::marker,
+    ids::RepositoryId,
     limits,
     names::MARKER,
     record::{Storage, StorageCredential},
@@ -71,6 +73,20 @@ fn is_local(endpoint: &str) -> bool {
         None => authority.split(':').next().unwrap_or(authority),
     };
     host == "localhost" || host.ends_with(".localhost") || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+/// Returns the repository of the one storage that has this name or this id.
+pub(super) fn named(all: &[Storage], text: &str) -> Result<RepositoryId, Failure> {
+    let is_meant = |storage: &&Storage| storage.name == text || storage.repository.to_string() == text;
+    let found: Vec<RepositoryId> = all.iter().filter(is_meant).map(|storage| storage.repository).collect();
+    match found[..] {
+        [one] => Ok(one),
+        [] => Err(Failure::not_found(format!("the lost orchestrators knew no storage {text:?}"))),
+        _ => {
+            let ids: Vec<String> = found.iter().map(ToString::to_string).collect();
+            Err(Failure::invalid(format!("{text:?} means {} storages: give an id ({})", ids.len(), ids.join(", "))))
+        }
+    }
 }
 
 #[cfg(test)]

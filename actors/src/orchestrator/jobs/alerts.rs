@@ -122,7 +122,7 @@ struct Case<'a> {
 
 impl Case<'_> {
     fn condition(&self, records: &RecordSet, concern: Concern) -> Condition {
-        let (client, about) = (Some(self.enrollment.client), self.enrollment.name.clone());
+        let (client, about) = (Some(self.enrollment.client), records.client_name(self.enrollment).to_owned());
         let notify = alerts::notified(records, &self.terms.values.notify);
         Condition { client, about, tags: self.tags.iter().take(TAGS_MAX).cloned().collect(), notify, concern }
     }

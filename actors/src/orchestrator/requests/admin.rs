@@ -39,7 +39,7 @@ const STORAGES_AT_A_TIME: usize = 16;
 const UNREACHED_MAX: usize = 16;
 
 /// Takes records from an admin, and passes them on.
-pub async fn submit(context: &Context, call: wire::Submit) -> Result<(), Failure> {
+pub async fn submit(context: &Context, naming: &tokio::sync::Mutex<()>, call: wire::Submit) -> Result<(), Failure> {
     let records = context.records.open(call.records)?;
     let is_act = |record: &&Record| {
         !matches!(record.payload(), Payload::Address(_) | Payload::MemberSecrets(_) | Payload::Policy(_))
@@ -48,7 +48,10 @@ pub async fn submit(context: &Context, call: wire::Submit) -> Result<(), Failure
     check_authors(context, &records)?;
     let push = wire::Push { records: records.iter().map(|record| record.signed().clone()).collect() };
     let keyset = records.iter().any(|record| matches!(record.payload(), Payload::Keyset(_)));
+    let turn = naming.lock().await;
+    check_names(context, &records)?;
     context.records.insert(records).await?;
+    drop(turn);
     context.acts.note(acts);
     // Whoever acts on a fresh record next may ask any orchestrator: those that are
     // alive have it when this returns, the others pull it when they are back.
@@ -63,6 +66,15 @@ pub async fn submit(context: &Context, call: wire::Submit) -> Result<(), Failure
         )));
     }
     Ok(())
+}
+
+/// Refuses a new domain or storage whose name is in use. A rebuild hands over what there was, duplicates included.
+fn check_names(context: &Context, records: &[Record]) -> Result<(), Failure> {
+    let (set, ledger) = (context.records.set().read(), context.log.ledger().read());
+    if ledger.is_importing() || context.is_rebuilt_later(&ledger) {
+        return Ok(());
+    }
+    records.iter().try_for_each(|record| set.check_name_is_free(record))
 }
 
 /// What would not be kept is not taken: its sender should hear that now.

@@ -63,7 +63,12 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
         _ => {}
     }
     match context.log.propose(Command::Redeem { terms, redemption: call.redemption }).await? {
-        Decided::Redeemed(enrollment) => Ok(enrollment),
+        Decided::Redeemed(mut enrollment) => {
+            if context.records.set().read().shares_name(&context.log.ledger().read(), &enrollment) {
+                enrollment.more.set(Enrollment::NAME_IN_USE, &());
+            }
+            Ok(enrollment)
+        }
         other => Err(unexpected(&other)),
     }
 }

@@ -33,8 +33,8 @@ pub use self::{
     generate::{Completions, Man},
     key::{KeyChangePassphrase, KeyCheck, KeyCommand, KeyExport, KeyRotate},
     operator::{
-        ClientCommand, ClientRevoke, ClientShow, ClusterCommand, ClusterInit, ClusterRebuild, ClusterReconnect,
-        ClusterRotateRoot, ClusterSetTime, TokenCommand, TokenCreate, TokenRevoke,
+        ClientCommand, ClientRename, ClientRevoke, ClientShow, ClusterCommand, ClusterInit, ClusterRebuild,
+        ClusterReconnect, ClusterRotateRoot, ClusterSetTime, TokenCommand, TokenCreate, TokenRevoke,
     },
     orchestrator::{OrchestratorAdd, OrchestratorCommand, OrchestratorRemove},
     order::{OrderArgs, OrderCommand, OrderShow, ScheduleCommand},

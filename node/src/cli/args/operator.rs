@@ -297,7 +297,30 @@ separated from another machine.")]
     List(HomeArgs),
     Show(ClientShow),
     Tag(super::ClientTag),
+    Rename(ClientRename),
     Revoke(ClientRevoke),
+}
+
+/// Give a machine another name.
+///
+/// Commands, alerts and metrics use the new name from then on. The machine's
+/// id, snapshots and policies stay as they are.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Example:
+  nuthatch client rename 3fa2c1d0 web-2
+
+JSON: client, name, old_name")]
+pub struct ClientRename {
+    /// Its name, or the first digits of its id.
+    #[arg(value_name = "CLIENT")]
+    pub client: String,
+    /// Its new name, which no other client may have.
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub home: HomeArgs,
 }
 
 /// Show one machine, and its snapshots.

@@ -21,7 +21,7 @@ use super::{
     choose, human,
     output::Output,
     session::OperatorSession,
-    storage::storages,
+    storage::{self, storages},
     text,
     trouble::Trouble,
 };
@@ -37,22 +37,16 @@ impl OperatorSession {
     ) -> Result<Domain, Trouble> {
         let _guard = self.home.lock()?;
         let known = storages(self).await?;
-        let storage = known.iter().find(|known| known.name == storage).ok_or_else(|| {
-            Trouble::not_found(format!("there is no storage {storage:?}"))
-                .hint("`nuthatch storage list` shows those that there are, `nuthatch storage add` adds one.")
-        })?;
+        let storage = storage::among(&known, storage)?;
         if domains(self).await?.iter().any(|domain| domain.name == name) {
             return Err(Trouble::invalid(format!("there is a domain {name:?} already: choose another name")));
         }
         Ok(self.operator.add_domain(name, storage, trust, &self.operator.make_secrets(cipher)).await?)
     }
 
-    /// The domain of this name.
+    /// The domain of this name or id.
     pub async fn domain(&self, name: &str) -> Result<Domain, Trouble> {
-        domains(self).await?.into_iter().find(|domain| domain.name == name).ok_or_else(|| {
-            Trouble::not_found(format!("there is no domain {name:?}"))
-                .hint("`nuthatch domain list` shows those that there are, `nuthatch domain create` makes one.")
-        })
+        among(&domains(self).await?, name).cloned()
     }
 
     /// Its members, but for those that were revoked for good.
@@ -83,6 +77,17 @@ pub async fn domains(session: &OperatorSession) -> Result<Vec<Domain>, Trouble> 
         _ => None,
     };
     Ok(records.iter().filter_map(domain).collect())
+}
+
+/// Returns the one domain that a person means by a name or an id.
+pub fn among<'a>(domains: &'a [Domain], wanted: &str) -> Result<&'a Domain, Trouble> {
+    choose::choose(domains, wanted, "domain", "nuthatch domain list", |it| &it.name, |it| it.id.to_string())
+}
+
+/// Returns a warning for each name that several domains have.
+pub fn shared_names(domains: &[Domain]) -> Vec<String> {
+    let named = domains.iter().map(|domain| (domain.name.as_str(), domain.id.to_string()));
+    choose::shared_names("domain", named, "Commands need the id in place of that name.")
 }
 
 /// `domain create`.
@@ -151,6 +156,7 @@ pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
         }));
         human::columns(&rows, &[])
     });
+    shared_names(&domains).iter().for_each(|warning| output.note(warning));
     Ok(())
 }
 

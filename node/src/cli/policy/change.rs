@@ -37,7 +37,7 @@ pub struct Amendment<'a> {
 
 /// The names that policies can refer to.
 struct Known {
-    storages: Vec<String>,
+    storages: Vec<protocol::record::Storage>,
     targets: Vec<String>,
 }
 
@@ -47,7 +47,7 @@ impl<'a> Amendment<'a> {
         if !args.dry_run {
             session.operator.policy_base().await.map_err(repeat)?;
         }
-        let storages = storages(session).await?.into_iter().map(|storage| storage.name).collect();
+        let storages = storages(session).await?;
         let targets = session.operator.targets().await?.into_iter().map(|target| target.name).collect();
         Ok(Self { session, args, names: Names::new(session), known: Known { storages, targets } })
     }
@@ -129,11 +129,8 @@ fn check(before: &Policies, after: &Policies, known: &Known) -> Result<(), Failu
         Rules { places: places(&layers, |resolved| resolved), ..Rules::default() }.check()?;
         if let Some(Given::One(name)) = layer.settings.get("storage").map(|setting| &setting.value)
             && name != "default"
-            && !known.storages.contains(name)
         {
-            return Err(Failure::not_found(format!(
-                "there is no storage {name:?}: `nuthatch storage list` shows them"
-            )));
+            super::super::storage::check_policy_value(&known.storages, name)?;
         }
         let named_before = notified(before.get(selector));
         let mut new = notified(Some(layer)).iter().filter(|name| *name != "*" && !named_before.contains(name));

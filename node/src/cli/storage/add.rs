@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::{
     super::{args::StorageAdd, choose, output::Output, session::OperatorSession, text::word, trouble::Trouble},
+    among,
     check::{self, dangers},
     read_place, storages,
 };
@@ -38,14 +39,30 @@ pub struct Added {
 }
 
 impl NewStorage {
+    /// Returns the known storage that is meant, if there is one. A renewal may name it by its id.
+    fn existing<'a>(&self, known: &'a [Storage]) -> Result<Option<&'a Storage>, Trouble> {
+        if !self.adopt && !self.start_over {
+            return Ok(known.iter().find(|known| known.name == self.storage.name));
+        }
+        match among(known, &self.storage.name) {
+            Err(trouble) if trouble.code == "not_found" => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
     /// Tries the storage, and adds it.
     pub async fn add(mut self, session: &OperatorSession) -> Result<Added, Trouble> {
         let _guard = session.home.lock()?;
         let known = storages(session).await?;
         let env = session.env();
-        let same = known.iter().find(|known| known.name == self.storage.name);
+        let same = self.existing(&known)?;
+        if let Some(same) = same {
+            self.storage.name.clone_from(&same.name);
+        }
         let place = |storage: &Storage| (storage.endpoint.clone(), storage.bucket.clone(), storage.prefix.clone());
-        let here = known.iter().find(|known| place(known) == place(&self.storage) && known.name != self.storage.name);
+        let here = known.iter().find(|known| {
+            place(known) == place(&self.storage) && same.is_none_or(|same| same.repository != known.repository)
+        });
         if let Some(other) = here {
             return Err(Trouble::invalid(format!("this is the place of the storage {:?}", other.name))
                 .hint("Choose another prefix; or give that name, with --adopt, to renew what is known of it."));

@@ -8,13 +8,12 @@ use serde_json::{Value, json};
 use super::{
     super::{
         args::StorageCheck,
-        choose::choose,
         human,
         output::Output,
         session::OperatorSession,
         trouble::{Exit, Trouble},
     },
-    read_credential, storages,
+    among, read_credential, storages,
 };
 use crate::s3::{Finding, S3Storages, Verdict};
 
@@ -57,12 +56,8 @@ pub async fn check(args: StorageCheck, output: Output) -> Result<Exit, Trouble> 
 
 /// The storage that is meant.
 pub fn chosen(known: &[Storage], name: Option<&str>) -> Result<Storage, Trouble> {
-    const LIST: &str = "nuthatch storage list";
     match (name, known) {
-        (Some(name), _) => {
-            let id = |storage: &Storage| storage.repository.to_string();
-            choose(known, name, "storage", LIST, |storage| &storage.name, id).cloned()
-        }
+        (Some(name), _) => among(known, name).cloned(),
         (None, [one]) => Ok(one.clone()),
         (None, []) => Err(Trouble::not_found("there is no storage yet").hint("Add one: nuthatch storage add")),
         (None, several) => {

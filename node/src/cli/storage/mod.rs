@@ -5,7 +5,10 @@ mod check;
 mod credential;
 mod undelete;
 
-use protocol::record::{Payload, Record, Storage};
+use protocol::{
+    failure::Failure,
+    record::{Payload, Record, Storage},
+};
 use serde_json::{Value, json};
 
 pub use self::{
@@ -14,7 +17,7 @@ pub use self::{
     credential::{read_authorities, read_credential, read_place},
     undelete::undelete,
 };
-use super::{args::HomeArgs, human, output::Output, session::OperatorSession, trouble::Trouble};
+use super::{args::HomeArgs, choose, human, output::Output, session::OperatorSession, trouble::Trouble};
 
 /// The storages of the cluster.
 pub async fn storages(session: &OperatorSession) -> Result<Vec<Storage>, Trouble> {
@@ -24,6 +27,28 @@ pub async fn storages(session: &OperatorSession) -> Result<Vec<Storage>, Trouble
         _ => None,
     };
     Ok(records.iter().filter_map(storage).collect())
+}
+
+/// Returns the one storage that a person means by a name or a repository id.
+pub fn among<'a>(storages: &'a [Storage], wanted: &str) -> Result<&'a Storage, Trouble> {
+    choose::choose(storages, wanted, "storage", "nuthatch storage list", |it| &it.name, |it| it.repository.to_string())
+}
+
+/// Refuses a policy's `storage` unless it is the name or the whole repository id of exactly one storage.
+pub fn check_policy_value(storages: &[Storage], value: &str) -> Result<(), Failure> {
+    let meant = storages.iter().filter(|storage| storage.name == value || storage.repository.to_string() == value);
+    let ids: Vec<String> = meant.map(|storage| storage.repository.to_string()).collect();
+    match ids.len() {
+        0 => Err(Failure::not_found(format!("there is no storage {value:?}: `nuthatch storage list` shows them"))),
+        1 => Ok(()),
+        count => Err(Failure::invalid(format!("{value:?} means {count} storages: give an id ({})", ids.join(", ")))),
+    }
+}
+
+/// Returns a warning for each name that several storages have.
+pub fn shared_names(storages: &[Storage]) -> Vec<String> {
+    let named = storages.iter().map(|storage| (storage.name.as_str(), storage.repository.to_string()));
+    choose::shared_names("storage", named, "Commands and policies need the id in place of that name.")
 }
 
 /// `storage list`.
@@ -39,6 +64,7 @@ pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
         rows.extend(found.iter().map(row));
         human::columns(&rows, &[])
     });
+    shared_names(&found).iter().for_each(|warning| output.note(warning));
     Ok(())
 }
 

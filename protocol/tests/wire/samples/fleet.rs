@@ -8,8 +8,8 @@ use protocol::{
     },
     ids::{ClientId, Hash, OrderId, PublicKey},
     record::{
-        Channel, Keyset, Layer, Matcher, Order, Payload, Person, Policy, PolicyIndex, Role, Selector, Setting,
-        SignedRecord, Target, Task, Value, Version,
+        Channel, ClientName, Keyset, Layer, Matcher, Order, Payload, Person, Policy, PolicyIndex, Role, Selector,
+        Setting, SignedRecord, Target, Task, Value, Version,
     },
     release::{Release, ReleaseFile},
     time::UnixMillis,
@@ -74,6 +74,7 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
     vec![
         ("Policies", Payload::Policies(PolicyIndex { number: 3, message: "why".into(), policies, more: more() })),
         ("Policy", Payload::Policy(policy)),
+        ("ClientName", Payload::ClientName(ClientName { client: CLIENT, name: "laptop-8".into(), more: more() })),
         (
             "Target",
             Payload::Target(Target {

@@ -87,7 +87,8 @@ pub fn invariant_twins_stop_nothing(world: &mut World) -> anyhow::Result<()> {
         world.run_for(Duration::from_millis(1));
         let image = world.disk(original).context("an orchestrator has a disk")?.image();
         let machine = Machine::new("twin", [10, 0, 6, 1].into());
-        let twin = world.add_node(machine, |env, info| founding::orchestrate(Player::new(env, info, Shared::<()>::default())));
+        let twin =
+            world.add_node(machine, |env, info| founding::orchestrate(Player::new(env, info, Shared::<()>::default())));
         world.disk(twin).context("a copy has a disk")?.roll_back(&image);
         world.strike(Fault::Boot(twin));
         let head_start = Duration::from_millis(stream.below(DELAY_MS_MAX));
