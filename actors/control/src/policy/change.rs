@@ -1,8 +1,10 @@
 //! What a person changes of one layer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::record::{Layer, Setting, Value};
+
+use super::Field;
 
 /// One change of one field.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,24 +24,29 @@ enum Edit {
 }
 
 impl Change {
-    /// `field=value`, `field+=item` or `field-=item`.
+    /// Parses `field=value`, `field+=item` or `field-=item`, and converts name and value to their stored form.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let (field, value) =
+        let (name, value) =
             text.split_once('=').ok_or("write FIELD=VALUE; for lists also FIELD+=ITEM or FIELD-=ITEM")?;
-        let (field, edit) = match (field.strip_suffix('+'), field.strip_suffix('-')) {
-            (Some(field), _) => (field, Edit::Add(value.into())),
-            (_, Some(field)) => (field, Edit::Remove(value.into())),
-            _ => (field, Edit::Set(value.into())),
+        let (name, edit): (_, fn(String) -> Edit) = match (name.strip_suffix('+'), name.strip_suffix('-')) {
+            (Some(name), _) => (name, Edit::Add),
+            (_, Some(name)) => (name, Edit::Remove),
+            _ => (name, Edit::Set),
         };
-        match super::field(field)?.is_list || matches!(edit, Edit::Set(_)) {
-            true => Ok(Self { field: field.into(), edit }),
-            false => Err(format!("{field} is no list: write {field}=VALUE")),
+        let field = Field::spelled(name).map_or_else(|| super::field(name), Ok)?;
+        // In `exclude += *.iso` the second space belongs to the operator, and not to the pattern.
+        let value = if name.ends_with(' ') { value.trim_start() } else { value };
+        match edit(field.normalize(value)) {
+            Edit::Add(_) | Edit::Remove(_) if !field.is_list => {
+                Err(format!("{0} is no list: write {0}=VALUE", field.name))
+            }
+            edit => Ok(Self { field: field.name.into(), edit }),
         }
     }
 
     /// The layer is to say nothing of a field, which may be one that this program does not know.
     pub fn unset(field: &str) -> Self {
-        Self { field: field.into(), edit: Edit::Unset }
+        Self { field: Field::spelled(field).map_or(field, |field| field.name).into(), edit: Edit::Unset }
     }
 
     /// Makes changes to a layer, or to what that says of a path. What they set is `fixed` or not, if that is said.
@@ -48,41 +55,58 @@ impl Change {
             Some(path) => layer.paths.entry(path.into()).or_default(),
             None => &mut layer.settings,
         };
-        for (place, change) in changes.iter().enumerate() {
-            let is_set = |earlier: &Self| earlier.field == change.field && matches!(earlier.edit, Edit::Set(_));
-            change.apply(settings, changes[..place].iter().any(is_set), fixed);
+        let mut by_field = BTreeMap::<&str, Vec<&Edit>>::new();
+        changes.iter().for_each(|change| by_field.entry(&change.field).or_default().push(&change.edit));
+        for (name, edits) in by_field {
+            let mut before = settings.remove(name);
+            let mut since_unset = edits.rsplit(|edit| **edit == Edit::Unset);
+            let edits = since_unset.next().unwrap_or_default();
+            if since_unset.next().is_some() {
+                before = None;
+            }
+            let fixed = fixed.or(before.as_ref().map(|before| before.fixed)).unwrap_or(false);
+            let value = match edits.last() {
+                None => continue,
+                Some(Edit::Set(text)) if !Field::named(name).is_some_and(|field| field.is_list) => {
+                    Value::One(text.clone())
+                }
+                Some(_) => edit_list(before.map(|before| before.value), edits),
+            };
+            settings.insert(name.into(), Setting { value, fixed });
         }
         layer.paths.retain(|_, settings| !settings.is_empty());
     }
+}
 
-    /// A list that is set `again` by the same command has both.
-    fn apply(&self, settings: &mut BTreeMap<String, Setting>, again: bool, fixed: Option<bool>) {
-        let before = settings.remove(&self.field);
-        let fixed = fixed.or(before.as_ref().map(|before| before.fixed)).unwrap_or(false);
-        let (mut replace, mut remove, mut add) = match before.map(|before| before.value) {
-            Some(Value::List { replace, remove, add }) => (replace, remove, add),
-            _ => Default::default(),
-        };
-        let is_list = super::field(&self.field).is_ok_and(|field| field.is_list);
-        let (item, is_in) = match &self.edit {
-            Edit::Unset => return,
-            Edit::Set(text) if !is_list => {
-                settings.insert(self.field.clone(), Setting { value: Value::One(text.clone()), fixed });
-                return;
-            }
-            Edit::Set(item) => {
-                (replace, remove) = (true, Vec::new());
-                add.retain(|_| again);
-                (item, !item.is_empty())
-            }
+/// Applies the edits of one command to a list. A list that the command sets several times gets all those items.
+fn edit_list(before: Option<Value>, edits: &[&Edit]) -> Value {
+    let (mut replace, mut remove, mut add) = match before {
+        Some(Value::List { replace, remove, add }) => (replace, remove, add),
+        _ => Default::default(),
+    };
+    let first_set = edits.iter().position(|edit| matches!(edit, Edit::Set(_)));
+    if first_set.is_some() {
+        (replace, remove, add) = (true, Vec::new(), Vec::new());
+    }
+    // The last edit of an item decides whether it is in the list, and where.
+    let (mut edited, mut last_edits) = (BTreeSet::new(), Vec::new());
+    for edit in edits[first_set.unwrap_or(0)..].iter().rev() {
+        let (item, is_in) = match edit {
+            Edit::Set(item) => (item, !item.is_empty()),
             Edit::Add(item) => (item, true),
             Edit::Remove(item) => (item, false),
+            Edit::Unset => continue,
         };
-        [&mut add, &mut remove].into_iter().for_each(|items| items.retain(|other| other != item));
+        if edited.insert(item) {
+            last_edits.push((item, is_in));
+        }
+    }
+    [&mut add, &mut remove].into_iter().for_each(|items| items.retain(|item| !edited.contains(item)));
+    for (item, is_in) in last_edits.into_iter().rev() {
         match is_in {
             true => add.push(item.clone()),
             false => remove.extend((!replace).then(|| item.clone())),
         }
-        settings.insert(self.field.clone(), Setting { value: Value::List { replace, remove, add }, fixed });
     }
+    Value::List { replace, remove, add }
 }

@@ -8,6 +8,8 @@
 mod change;
 mod fields;
 mod resolved;
+mod review;
+mod spelling;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -27,6 +29,7 @@ pub use self::{
     change::Change,
     fields::{FIELDS, Field, Scope, Values},
     resolved::{Item, Layers, Origin, Resolved, Unheeded},
+    review::{Requirement, abbreviate, normalize, normalize_path, requirements, warnings},
     values::{Bandwidth, Battery, FileErrors, Overdue, action, percent},
 };
 use crate::{
@@ -267,16 +270,23 @@ pub fn version_of(agent: &str) -> Option<semver::Version> {
 
 /// The field of this name.
 pub fn field(name: &str) -> Result<&'static Field, String> {
-    Field::named(name).ok_or_else(|| format!("there is no field {name:?}: `nuthatch policy fields` lists them"))
+    Field::named(name)
+        .ok_or_else(|| abbreviate(format!("there is no field {name:?}: `nuthatch policy fields` lists them")))
+}
+
+/// Parses a percentage as people write it, such as `30%` or `30 %`.
+pub fn written_percent(text: &str) -> Result<u8, String> {
+    percent(&spelling::percent(text.trim())?)
 }
 
 /// Refuses what makes no sense in a layer, unless it stood there `before`: a later program may have written it.
 pub fn check(selector: &Selector, layer: &Layer, before: Option<&Layer>) -> Result<(), String> {
+    review::check_size(layer)?;
     let machine = [(None, &layer.settings, before.map(|before| &before.settings))];
     let paths =
         layer.paths.iter().map(|(path, settings)| (Some(path), settings, before.and_then(|it| it.paths.get(path))));
     for (path, settings, before) in machine.into_iter().chain(paths) {
-        path.map(|path| values::path(path).map_err(|why| format!("{path:?}: {why}"))).transpose()?;
+        path.map(|path| values::path(path).map_err(|why| abbreviate(format!("{path:?}: {why}")))).transpose()?;
         let origin = Origin::Policy(selector.clone(), path.cloned());
         let mut new = settings.iter().filter(|(name, setting)| before.and_then(|it| it.get(*name)) != Some(setting));
         new.try_for_each(|(name, setting)| resolved::check(name, setting, &origin).map(drop))?;

@@ -79,9 +79,11 @@ impl Layers {
     /// What they say at a path: what they say of the machine, and then of each directory on the way there.
     pub fn resolve_at(&self, path: &Path) -> Resolved {
         let mut resolved = self.resolve();
-        for above in self.paths().into_iter().filter(|above| path.starts_with(above)) {
+        let path: PathBuf = path.components().collect();
+        let ancestors: Vec<&str> = path.ancestors().filter_map(Path::to_str).collect();
+        for above in ancestors.into_iter().rev() {
             for (selector, layer) in &self.layers {
-                let Some((name, settings)) = layer.paths.get_key_value(&*above.to_string_lossy()) else { continue };
+                let Some((name, settings)) = layer.paths.get_key_value(above) else { continue };
                 resolved.merge_all(settings, &Origin::Policy(selector.clone(), Some(name.clone())));
             }
         }
@@ -162,15 +164,16 @@ impl Resolved {
             Value::One(text) => (true, &[][..], std::slice::from_ref(text)),
             Value::List { replace, remove, add } => (*replace, &remove[..], &add[..]),
         };
+        let (removed, added): (BTreeSet<_>, BTreeSet<_>) = (remove.iter().collect(), add.iter().collect());
         let items = self.items.entry(field.name).or_default();
-        if let Some(kept) = items.iter().find(|item| item.fixed && remove.contains(&item.text)) {
+        if let Some(kept) = items.iter().find(|item| item.fixed && removed.contains(&item.text)) {
             in_vain(Some(kept.origin.clone()));
         }
-        items.retain(|item| item.fixed || !(replace || remove.contains(&item.text) || add.contains(&item.text)));
-        for text in add {
-            if items.iter().all(|item| item.text != *text) {
-                items.push(Item { text: text.clone(), origin: origin.clone(), fixed: setting.fixed });
-            }
+        items.retain(|item| item.fixed || !(replace || removed.contains(&item.text) || added.contains(&item.text)));
+        let mut missing = added;
+        items.iter().for_each(|item| _ = missing.remove(&item.text));
+        for text in add.iter().filter(|text| missing.remove(*text)) {
+            items.push(Item { text: text.clone(), origin: origin.clone(), fixed: setting.fixed });
         }
         // Where the last that fits counts, what is added would undo what was fixed.
         if ["exclude", "bandwidth"].contains(&name) {
@@ -201,6 +204,8 @@ pub fn check(name: &str, setting: &Setting, origin: &Origin) -> Result<&'static 
         Value::One(_) => return Err(format!("{name} is a list")),
         Value::List { .. } => return Err(format!("{name} is one value, and no list")),
     };
-    texts.iter().try_for_each(|text| field.check(text).map_err(|why| format!("{name} cannot be {text:?}: {why}")))?;
+    for text in texts {
+        field.check(text).map_err(|why| super::abbreviate(format!("{name} cannot be {text:?}: {why}")))?;
+    }
     Ok(field)
 }

@@ -1,4 +1,6 @@
-//! The values of fields, from text. Each error says what to write instead.
+//! Parsers for the stored form of policy values. Each error says what to write instead.
+//!
+//! Older clients parse the same text, so new spellings belong in `spelling`, and not here.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -6,7 +8,7 @@ use jiff::civil::DateTime;
 use protocol::limits;
 use semver::Version;
 
-use crate::{schedule::Window, units};
+use crate::{schedule::Window, units::stored};
 
 /// Bytes a second below which transfers would be taken to have stalled.
 const BANDWIDTH_MIN: u64 = 100_000;
@@ -164,11 +166,11 @@ pub fn switch(text: &str) -> Result<bool, String> {
 }
 
 pub fn size_or_none(text: &str) -> Result<Option<u64>, String> {
-    (text != "none").then(|| units::size(text)).transpose()
+    (text != "none").then(|| stored::size(text)).transpose()
 }
 
 pub fn span(text: &str) -> Result<Duration, String> {
-    Some(units::duration(text)?).filter(|span| *span <= SPAN_MAX).ok_or_else(|| "that is more than ten years".into())
+    Some(stored::duration(text)?).filter(|span| *span <= SPAN_MAX).ok_or_else(|| "that is more than ten years".into())
 }
 
 pub fn positive_span(text: &str) -> Result<Duration, String> {

@@ -6,6 +6,7 @@
 //! says how many they were. Where the clock leaves a doubt, there is a run too many rather than one too few.
 
 mod calendar;
+pub(crate) mod spelling;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -22,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use self::calendar::Calendar;
 pub use self::window::Window;
-use crate::units;
+use crate::units::stored;
 
 /// A clock that steps back by no more than this is waited for: it was a little ahead, or knows nothing of summer time.
 const STEP_BACK_MS: u64 = 2 * 3600 * 1000;
@@ -71,7 +72,7 @@ impl Schedule {
                         rules.push(Rule::At(Calendar::systemd(time)?));
                     }
                 }
-                Some(("every", span)) => match u64::try_from(units::duration(span)?.as_millis()) {
+                Some(("every", span)) => match u64::try_from(stored::duration(span)?.as_millis()) {
                     Ok(millis @ 1000..) => rules.push(Rule::Every(millis)),
                     _ => return Err(format!("nothing is done every {span}")),
                 },

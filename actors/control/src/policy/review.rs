@@ -1,0 +1,158 @@
+//! Prepares a layer that a person wrote for signing: converts its spellings, bounds its size, and finds the settings
+//! that deserve a warning.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::{
+    codec, limits,
+    record::{Layer, Setting, Value},
+};
+use semver::Version;
+
+use super::{FIELDS, Field, spelling, values};
+
+type Settings = BTreeMap<String, Setting>;
+
+/// Characters of a message that quotes input: enough for the cause, and a few lines at most.
+const MESSAGE_CHARS_MAX: usize = 400;
+
+/// Refuses a layer that is too large to be signed. This runs before any work that grows with its size.
+pub fn check_size(layer: &Layer) -> Result<(), String> {
+    let (bytes, most) = (codec::encode(layer).len(), limits::RECORD_BYTES_MAX);
+    match bytes <= most {
+        true => Ok(()),
+        false => Err(format!("a policy is too long ({bytes} bytes; the limit is {most}): divide it among tags")),
+    }
+}
+
+/// Converts field names, paths and values to their stored form. Invalid ones are left for [`super::check`] to refuse.
+pub fn normalize(layer: Layer) -> Result<Layer, String> {
+    check_size(&layer)?;
+    let mut paths = BTreeMap::new();
+    for (path, settings) in layer.paths {
+        if paths.insert(normalize_path(&path), normalize_settings(settings)?).is_some() {
+            return Err(abbreviate(format!("the path {:?} has two sections", normalize_path(&path))));
+        }
+    }
+    Ok(Layer { settings: normalize_settings(layer.settings)?, paths })
+}
+
+/// Returns the stored form of the path of a section, or the text itself if it has none.
+pub fn normalize_path(text: &str) -> String {
+    values::path(text).err().and_then(|_| spelling::path(text).ok()).unwrap_or_else(|| text.into())
+}
+
+fn normalize_settings(settings: Settings) -> Result<Settings, String> {
+    let mut normalized = Settings::new();
+    for (name, mut setting) in settings {
+        let Some(field) = Field::spelled(&name) else {
+            normalized.insert(name, setting);
+            continue;
+        };
+        match &mut setting.value {
+            Value::One(text) => *text = field.normalize(text),
+            Value::List { remove, add, .. } => {
+                remove.iter_mut().chain(add).for_each(|text| *text = field.normalize(text));
+            }
+        }
+        if normalized.insert(field.name.into(), setting).is_some() {
+            return Err(format!("{} is set twice, in different spellings", field.name));
+        }
+    }
+    Ok(normalized)
+}
+
+/// Shortens a message that quotes long input. Its beginning and its end name the place and the cause.
+pub fn abbreviate(message: String) -> String {
+    let (count, half) = (message.chars().count(), MESSAGE_CHARS_MAX / 2);
+    if count <= MESSAGE_CHARS_MAX {
+        return message;
+    }
+    message.chars().take(half).chain(" ... ".chars()).chain(message.chars().skip(count - half)).collect()
+}
+
+/// A setting that older clients ignore.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Requirement {
+    /// The name of the field.
+    pub field: &'static str,
+    /// The first release that reads the setting.
+    pub version: Version,
+}
+
+/// Returns the changed settings of a layer that have no form which release 0.1.0 reads.
+pub fn requirements(layer: &Layer, before: Option<&Layer>) -> Vec<Requirement> {
+    requirements_among(FIELDS, layer, before)
+}
+
+fn requirements_among(fields: &[Field], layer: &Layer, before: Option<&Layer>) -> Vec<Requirement> {
+    let mut needed = BTreeMap::new();
+    for (name, setting, _) in changed(layer, before) {
+        let Some(field) = fields.iter().find(|field| field.name == name) else { continue };
+        let Some(since) = &field.since else { continue };
+        // A client ignores a whole list if it cannot read one item, so unchanged items count too.
+        if since.only_if.is_none_or(|is_new| texts(setting).iter().any(|text| is_new(text))) {
+            needed.extend(since.version.parse::<Version>().ok().map(|version| (field.name, version)));
+        }
+    }
+    needed.into_iter().map(|(field, version)| Requirement { field, version }).collect()
+}
+
+/// Returns a warning for each new value that is valid but probably does not do what its author meant.
+pub fn warnings(layer: &Layer, before: Option<&Layer>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, setting, previous) in changed(layer, before) {
+        let known: BTreeSet<&String> = previous.into_iter().flat_map(texts).collect();
+        let new = texts(setting).iter().filter(|text| !known.contains(text));
+        warnings.extend(new.filter_map(|text| Some(abbreviate(format!("{name}={text}: {}", pitfall(name, text)?)))));
+    }
+    warnings
+}
+
+fn pitfall(field: &str, text: &str) -> Option<&'static str> {
+    let is_list = Field::named(field).is_some_and(|field| field.is_list);
+    match field {
+        "bandwidth" if ["Kb", "Mb", "Gb"].iter().any(|unit| text.trim_end_matches("/s").ends_with(unit)) => {
+            Some("this rate is read as bytes per second. For bits, write the unit as in 10Mbit.")
+        }
+        "schedule" | "verify" if text.split(';').any(has_times_after_day) => Some(
+            "after a day, a comma separates minutes, as in systemd. For two times of day, write mon 08:00; mon 20:00.",
+        ),
+        "sources" if text.contains(['*', '?']) => {
+            Some("a source is a literal path, and wildcards are not expanded. Name the directory above, or each path.")
+        }
+        "sources" if !text.contains(",/") && !text.contains(", /") => None,
+        "bandwidth" | "windows" => None,
+        _ if is_list && text.contains(',') && !text.contains('{') => {
+            Some("this is one item with a comma in it. To set several items, give each one separately.")
+        }
+        _ => None,
+    }
+}
+
+/// Detects `mon 08:00,20:00`, which means 08:00 and 08:20.
+fn has_times_after_day(rule: &str) -> bool {
+    let Some((days, time)) = rule.trim().rsplit_once(' ') else { return false };
+    let is_time = |time: &str| time.split_once(':').is_some_and(|(hour, _)| hour.parse::<u8>().is_ok());
+    !days.contains(':') && time.contains(',') && time.split(',').all(is_time)
+}
+
+/// Lists the settings that differ from the layer before, each with its field's name and the setting that it replaces.
+fn changed<'a>(layer: &'a Layer, before: Option<&'a Layer>) -> Vec<(&'a str, &'a Setting, Option<&'a Setting>)> {
+    let machine = [(&layer.settings, before.map(|before| &before.settings))];
+    let paths = layer.paths.iter().map(|(path, settings)| (settings, before.and_then(|it| it.paths.get(path))));
+    let all = machine.into_iter().chain(paths).flat_map(|(settings, before)| {
+        settings.iter().map(move |(name, setting)| (name.as_str(), setting, before.and_then(|it| it.get(name))))
+    });
+    all.filter(|(_, setting, previous)| Some(*setting) != *previous).collect()
+}
+
+fn texts(setting: &Setting) -> &[String] {
+    match &setting.value {
+        Value::One(text) => std::slice::from_ref(text),
+        Value::List { add, .. } => add,
+    }
+}

@@ -1,0 +1,95 @@
+//! Converts policy values from everyday spellings to the form that is signed.
+//!
+//! Clients parse policy text themselves and ignore a setting that they cannot read. A value is therefore stored in a form
+//! that release 0.1.0 reads, and the parsers in `values` accept nothing else. The field table names a converter from
+//! this module for each field; [`super::Field::normalize`] calls it only for text that is not in the stored form already.
+
+use super::values;
+pub use crate::schedule::spelling::{schedule, window};
+use crate::units;
+
+/// Words for "no limit" or "not set".
+const NONE: [&str; 5] = ["none", "unlimited", "off", "no", "never"];
+
+fn is_none(text: &str) -> bool {
+    NONE.iter().any(|word| text.eq_ignore_ascii_case(word))
+}
+
+/// The default converter: keywords in any letter case.
+pub fn keyword(text: &str) -> Result<String, String> {
+    Ok(text.to_lowercase())
+}
+
+pub fn switch(text: &str) -> Result<String, String> {
+    units::switch(text).map(|is_on| is_on.to_string())
+}
+
+/// Converts a duration. A single word is taken for a keyword of the field, such as `never`.
+pub fn duration(text: &str) -> Result<String, String> {
+    match text.chars().all(char::is_alphabetic) {
+        true => keyword(text),
+        false => units::duration(text).map(units::duration_text),
+    }
+}
+
+pub fn size_or_none(text: &str) -> Result<String, String> {
+    if is_none(text) { Ok("none".into()) } else { units::size(text).map(units::size_text) }
+}
+
+/// Converts `[WINDOW] RATE`.
+pub fn bandwidth(text: &str) -> Result<String, String> {
+    let words: Vec<&str> = text.split_whitespace().collect();
+    // The unit may be several words, as in `10 MB per second`.
+    let starts_rate = |word: &&str| is_none(word) || word.starts_with(|c: char| c.is_ascii_digit() || c == '.');
+    let (hours, rate) = words.split_at(words.iter().rposition(starts_rate).unwrap_or(0));
+    let rate = match rate.join(" ") {
+        rate if is_none(&rate) => "none".into(),
+        rate if rate.contains(':') => return Err("the rate comes last: write 08:00-18:00 1MB".into()),
+        rate => units::size_text(units::rate(&rate)?),
+    };
+    if hours.is_empty() { Ok(rate) } else { Ok(format!("{} {rate}", window(&hours.join(" "))?)) }
+}
+
+/// Removes trailing and doubled slashes and `.` from an absolute path.
+pub fn path(text: &str) -> Result<String, String> {
+    if text.starts_with(['~', '$']) {
+        return Err("a policy does not expand ~ or variables: write an absolute path like /home/ada".into());
+    }
+    let names: Vec<&str> = text.split('/').filter(|name| !["", "."].contains(name)).collect();
+    match text.starts_with('/') && !names.contains(&"..") {
+        true => Ok(format!("/{}", names.join("/"))),
+        false => Err("write an absolute path: it begins with a slash and has no .. in it".into()),
+    }
+}
+
+/// Converts `30 %`, or a keyword.
+pub fn percent(text: &str) -> Result<String, String> {
+    keyword(&text.strip_suffix('%').map_or_else(|| text.into(), |number| format!("{}%", number.trim_end())))
+}
+
+/// Converts `v1.2.0` or `1.2`.
+pub fn version(text: &str) -> Result<String, String> {
+    let number = text.trim_start_matches(['v', 'V']);
+    let whole = format!("{number}.0");
+    Ok(match values::version(&whole) {
+        _ if is_none(text) => "none".into(),
+        Ok(_) if values::version(number).is_err() => whole,
+        _ => number.into(),
+    })
+}
+
+/// Converts `VERSION [PERCENT]`.
+pub fn rollout(text: &str) -> Result<String, String> {
+    match text.split_once(char::is_whitespace) {
+        Some((number, share)) => Ok(format!("{} {}", version(number)?, percent(share.trim())?)),
+        None => version(text),
+    }
+}
+
+/// Lowers the case of a URL's scheme, but not of its path.
+pub fn address(text: &str) -> Result<String, String> {
+    match text.split_once("://") {
+        Some((scheme, rest)) => Ok(format!("{}://{rest}", scheme.to_lowercase())),
+        None => keyword(text),
+    }
+}
