@@ -18,6 +18,7 @@ use crate::{
         time, token, tokens, verify,
     },
     demo, service,
+    settings::LogLevel,
 };
 
 /// Does what was asked.
@@ -75,7 +76,7 @@ async fn execute(command: Command, output: Output) -> Result<Exit, Trouble> {
         Command::Admin(AdminCommand::Recover(args)) => root::recover(args, output).await?,
         Command::Admin(AdminCommand::List(home)) => admins::list(&home, output).await?,
         Command::Audit(home) => audit::audit(&home, output).await?,
-        Command::Storage(StorageCommand::Add(args)) => storage::add(args, output).await?,
+        Command::Storage(StorageCommand::Add(args)) => Box::pin(storage::add(args, output)).await?,
         Command::Storage(StorageCommand::Check(args)) => return storage::check(args, output).await,
         Command::Storage(StorageCommand::Undelete(args)) => return storage::undelete(args, output).await,
         Command::Storage(StorageCommand::List(home)) => storage::list(&home, output).await?,
@@ -138,8 +139,11 @@ fn log_warnings() {
     // those who know its insides.
     const QUIET: &str = "quinn=error,foyer=off,foyer_memory=off,foyer_storage=off";
     let asked = std::env::var("NUTHATCH_LOG").ok().filter(|asked| !asked.is_empty());
-    let directives = format!("{QUIET},{}", asked.as_deref().unwrap_or("warn"));
-    let filter = EnvFilter::try_new(directives).unwrap_or_else(|_| EnvFilter::new(format!("{QUIET},warn")));
+    let LogLevel { directives, mut warning } = LogLevel::read(asked.as_deref().unwrap_or_default(), "warn");
+    let filter = EnvFilter::try_new(format!("{QUIET},{directives}")).unwrap_or_else(|error| {
+        warning = Some(format!("NUTHATCH_LOG cannot be used, so warn is used: {error}"));
+        EnvFilter::new(format!("{QUIET},warn"))
+    });
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
@@ -151,4 +155,5 @@ fn log_warnings() {
         // To where it cannot be written, nothing can be said of that.
         .log_internal_errors(false)
         .init();
+    warning.inspect(|warning| tracing::warn!("{warning}"));
 }

@@ -35,7 +35,7 @@ use crate::{
     cli::{self, NodeRun, NodeVouch, Output, StopSignals, Trouble, line},
     env::{CacheSettings, DataDir, EnvSettings, REPORTED, RealEnv, SystemClock, ThisProgram, Unwritten},
     s3_server::{StorageActor, StorageArguments, StorageMessage, StorageSettings, recognise},
-    settings::{LogFormat, RoleName, Settings, StorageRole},
+    settings::{LogFormat, LogLevel, RoleName, Settings, StorageRole},
 };
 
 /// How much libraries may say.
@@ -306,9 +306,10 @@ fn end_with_parent() -> Result<(), Trouble> {
 
 fn start_log(settings: &Settings) -> Result<(), Trouble> {
     let level = std::env::var("NUTHATCH_LOG").unwrap_or_else(|_| settings.log_level.clone());
+    let LogLevel { directives, warning } = LogLevel::read(&level, "info");
     // What others write below warnings is about their insides. A person's own
     // directives come later, and so win.
-    let filter = EnvFilter::try_new(format!("{QUIET},{level}")).map_err(|error| {
+    let filter = EnvFilter::try_new(format!("{QUIET},{directives}")).map_err(|error| {
         Trouble::usage(format!("log.level = {level:?} cannot be used: {error}"))
             .hint("Write error, warn, info, debug or trace.")
     })?;
@@ -319,5 +320,6 @@ fn start_log(settings: &Settings) -> Result<(), Trouble> {
         LogFormat::Text => log.with_ansi(ansi).fmt_fields(cli::text::SafeFields).init(),
         LogFormat::Json => log.json().init(),
     }
+    warning.inspect(|warning| tracing::warn!("{warning}"));
     Ok(())
 }

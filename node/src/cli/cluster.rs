@@ -25,7 +25,7 @@ use super::{
     storage, text, time,
     trouble::{Exit, Trouble},
 };
-use crate::home::Home;
+use crate::{home::Home, passphrase::Passphrase};
 
 /// How often `cluster status` looks until something that may pass has passed, and
 /// how long it waits in between: an election fits.
@@ -41,7 +41,7 @@ pub struct NewCluster<'a> {
     /// Whose the admin key is.
     pub admin: &'a str,
     /// Seals the root key.
-    pub passphrase: &'a str,
+    pub passphrase: &'a Passphrase,
 }
 
 impl NewCluster<'_> {

@@ -5,7 +5,10 @@ use std::{path::Path, process::Stdio, time::Duration};
 use actors::client::{Client, Profile, enroll::join_cluster, is_scheduled};
 use control::keys::Consent;
 use env::Env;
-use protocol::{decided::Ownership, token::Token};
+use protocol::{
+    decided::Ownership,
+    token::{self, Token},
+};
 use serde_json::json;
 
 use super::{
@@ -16,7 +19,7 @@ use super::{
     session::{ClientSession, client_env},
     trouble::Trouble,
 };
-use crate::env::host_name;
+use crate::{env::host_name, text_file};
 
 /// The unit of the resident client, and the data directory with which that runs.
 const SERVICE: &str = "nuthatch-client";
@@ -27,10 +30,10 @@ const SERVICE_SECS: u32 = 10;
 /// `enroll`.
 pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
     let text = match &args.token_file {
-        Some(path) => input::read_secret(path)?,
-        None => input::read_stdin("Token: ")?,
+        Some(path) => input::read_word(token::TEXT, path)?,
+        None => text_file::word(token::TEXT, &input::read_stdin("Token: ")?),
     };
-    let token: Token = text.trim().parse().map_err(|error| Trouble::invalid(format!("{error}")))?;
+    let token: Token = text.parse().map_err(|error| Trouble::invalid(format!("{error}")))?;
     let path = args.data.path()?;
     let name = args.name.unwrap_or_else(host_name);
     let real = client_env(&path).await?;

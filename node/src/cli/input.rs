@@ -3,13 +3,12 @@
 //! machine can read.
 
 use std::{
-    fs::OpenOptions,
-    io::{self, IsTerminal as _, Read},
+    io::{self, IsTerminal as _},
     os::unix::fs::PermissionsExt as _,
     path::Path,
 };
 
-use protocol::limits::EXCLUDES_BYTES_MAX;
+use protocol::{codec::text::Text, limits::EXCLUDES_BYTES_MAX};
 use zeroize::Zeroizing;
 
 use super::{
@@ -17,6 +16,7 @@ use super::{
     text,
     trouble::Trouble,
 };
+use crate::{passphrase::Passphrase, text_file};
 
 /// Nothing that is read whole is longer: tokens, passphrases, credentials, configurations.
 const INPUT_BYTES_MAX: u64 = 64 << 10;
@@ -25,35 +25,27 @@ const LONG_BYTES_MAX: u64 = 256 << 20;
 
 /// A whole small file.
 pub fn read_file(path: &Path) -> Result<Zeroizing<String>, Trouble> {
-    let opened = OpenOptions::new().read(true).open(path);
-    let text = opened.and_then(|file| bounded(file, INPUT_BYTES_MAX));
-    text.map_err(|error| Trouble::file("read", path, &error))
+    read_text(path, INPUT_BYTES_MAX)
 }
 
-/// A whole small file that need not be text.
+/// A whole file of certificates, in PEM or DER.
 pub fn read_bytes(path: &Path) -> Result<Vec<u8>, Trouble> {
-    let read = || {
-        let mut bytes = Vec::new();
-        OpenOptions::new().read(true).open(path)?.take(INPUT_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-        match bytes.len() as u64 <= INPUT_BYTES_MAX {
-            true => Ok(bytes),
-            false => Err(too_long(INPUT_BYTES_MAX)),
-        }
-    };
-    read().map_err(|error| Trouble::file("read", path, &error))
+    text_file::read_pem_or_der(path, INPUT_BYTES_MAX).map_err(|error| Trouble::file("read", path, &error))
 }
 
 /// A whole list of patterns.
 pub fn read_list(path: &Path) -> Result<String, Trouble> {
-    let opened = OpenOptions::new().read(true).open(path);
-    let text = opened.and_then(|file| bounded(file, EXCLUDES_BYTES_MAX as u64));
-    text.map(|text| text.to_string()).map_err(|error| Trouble::file("read", path, &error))
+    read_text(path, EXCLUDES_BYTES_MAX as u64).map(|text| text.to_string())
 }
 
 /// A whole file that may have a line for each client of a fleet.
 pub fn read_long(path: &Path) -> Result<Zeroizing<String>, Trouble> {
-    let opened = OpenOptions::new().read(true).open(path);
-    opened.and_then(|file| bounded(file, LONG_BYTES_MAX)).map_err(|error| Trouble::file("read", path, &error))
+    read_text(path, LONG_BYTES_MAX)
+}
+
+fn read_text(path: &Path, len_max: u64) -> Result<Zeroizing<String>, Trouble> {
+    let text = text_file::read_bytes(path, len_max).and_then(|bytes| text_file::decode(&bytes));
+    text.map_err(|error| Trouble::file("read", path, &error))
 }
 
 /// Whether a person is there to be asked.
@@ -68,18 +60,29 @@ pub fn agrees(question: &str) -> bool {
     io::stdin().read_line(&mut answer).is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
 }
 
-/// A secret from a file: the first line, without what surrounds it.
+/// Reads a secret from the first line of a file that is not blank.
 pub fn read_secret(path: &Path) -> Result<Zeroizing<String>, Trouble> {
     let text = read_file(path)?;
     warn_if_open(path);
-    let secret = text.lines().next().unwrap_or_default().trim();
-    if secret.is_empty() {
-        return Err(Trouble::invalid(format!(
-            "{} is empty: it should hold a secret on its first line",
-            path.display()
-        )));
-    }
-    Ok(Zeroizing::new(secret.to_owned()))
+    text_file::first_line(&text).map(|secret| Zeroizing::new(secret.to_owned())).ok_or_else(|| empty(path))
+}
+
+/// Reads a token or a similar word from a file, which may be a saved mail.
+pub fn read_word(kind: Text, path: &Path) -> Result<Zeroizing<String>, Trouble> {
+    let text = read_file(path)?;
+    warn_if_open(path);
+    text_file::first_line(&text).map(|_| text_file::word(kind, &text)).ok_or_else(|| empty(path))
+}
+
+fn read_passphrase(path: &Path) -> Result<Passphrase, Trouble> {
+    let read = text_file::read_bytes(path, INPUT_BYTES_MAX).and_then(|bytes| Passphrase::from_file(&bytes));
+    let passphrase = read.map_err(|error| Trouble::file("read", path, &error))?;
+    warn_if_open(path);
+    passphrase.ok_or_else(|| empty(path))
+}
+
+fn empty(path: &Path) -> Trouble {
+    Trouble::invalid(format!("{} is empty: it should hold a secret on its first line", path.display()))
 }
 
 /// A secret that others can read is none: it is used, and that is said.
@@ -96,64 +99,40 @@ pub fn read_stdin(prompt: &str) -> Result<Zeroizing<String>, Trouble> {
     let text = if io::stdin().is_terminal() {
         rpassword::prompt_password(prompt).map(Zeroizing::new)
     } else {
-        bounded(io::stdin().lock(), INPUT_BYTES_MAX)
+        text_file::read_bounded(io::stdin().lock(), INPUT_BYTES_MAX).and_then(|bytes| text_file::decode(&bytes))
     };
     text.map_err(|error| Trouble::invalid(format!("cannot read standard input: {error}")))
 }
 
-fn bounded(reader: impl Read, len_max: u64) -> io::Result<Zeroizing<String>> {
-    let mut text = Zeroizing::new(String::new());
-    reader.take(len_max + 1).read_to_string(&mut text).map_err(|error| match error.kind() {
-        io::ErrorKind::InvalidData => io::Error::new(error.kind(), "it holds no text: is it the right file?"),
-        _ => error,
-    })?;
-    if text.len() as u64 > len_max {
-        return Err(too_long(len_max));
-    }
-    Ok(text)
-}
-
-fn too_long(len_max: u64) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("it is longer than {len_max} bytes"))
-}
-
 /// The passphrase of a key: from a file, or typed.
-pub fn passphrase(file: Option<&Path>, what: &str) -> Result<Zeroizing<String>, Trouble> {
-    if let Some(path) = file {
-        return read_secret(path);
+pub fn passphrase(file: Option<&Path>, what: &str) -> Result<Passphrase, Trouble> {
+    match file {
+        Some(path) => read_passphrase(path),
+        None => ask_passphrase(&format!("Passphrase for {what}: "), what),
     }
-    if !io::stdin().is_terminal() {
-        return Err(no_terminal(what));
-    }
-    rpassword::prompt_password(format!("Passphrase for {what}: "))
-        .map(Zeroizing::new)
-        .map_err(|error| Trouble::invalid(format!("cannot read the passphrase: {error}")))
-}
-
-fn no_terminal(what: &str) -> Trouble {
-    Trouble::usage(format!("a passphrase for {what} is needed, and there is no terminal to ask at"))
-        .hint("Write it into a file that only you can read, and add --passphrase-file FILE.")
 }
 
 /// A new passphrase for something: from a file, or typed twice.
-pub fn new_passphrase(file: Option<&Path>, what: &str) -> Result<Zeroizing<String>, Trouble> {
+pub fn new_passphrase(file: Option<&Path>, what: &str) -> Result<Passphrase, Trouble> {
     if let Some(path) = file {
-        return read_secret(path);
+        return read_passphrase(path);
     }
-    if !io::stdin().is_terminal() {
-        return Err(no_terminal(what));
-    }
-    let ask = |prompt: &str| {
-        rpassword::prompt_password(prompt)
-            .map(Zeroizing::new)
-            .map_err(|error| Trouble::invalid(format!("cannot read the passphrase: {error}")))
-    };
-    let first = ask(&format!("New passphrase for {what}: "))?;
-    if first.is_empty() {
+    let first = ask_passphrase(&format!("New passphrase for {what}: "), what)?;
+    if first.as_str().is_empty() {
         return Err(Trouble::invalid("the passphrase is empty"));
     }
-    if ask("The same again: ")? != first {
+    if ask_passphrase("The same again: ", what)?.as_str() != first.as_str() {
         return Err(Trouble::invalid("the two passphrases differ: nothing was made"));
     }
     Ok(first)
+}
+
+fn ask_passphrase(prompt: &str, what: &str) -> Result<Passphrase, Trouble> {
+    if !io::stdin().is_terminal() {
+        return Err(Trouble::usage(format!("a passphrase for {what} is needed, and there is no terminal to ask at"))
+            .hint("Write it into a file that only you can read, and add --passphrase-file FILE."));
+    }
+    rpassword::prompt_password(prompt)
+        .map(|typed| Passphrase::new(&Zeroizing::new(typed)))
+        .map_err(|error| Trouble::invalid(format!("cannot read the passphrase: {error}")))
 }

@@ -15,7 +15,10 @@ use super::{
     text,
     trouble::Trouble,
 };
-use crate::home::{Home, KeyKind, SealedKey};
+use crate::{
+    home::{Home, KeyKind, SealedKey},
+    passphrase::Passphrase,
+};
 
 /// What an admin is called who does not say.
 pub fn user() -> String {
@@ -27,7 +30,7 @@ pub fn user() -> String {
 pub fn furnish(
     env: &Env,
     path: &Path,
-    (file, passphrase): (&Path, &str),
+    (file, passphrase): (&Path, &Passphrase),
     name: &str,
     addresses: &[String],
 ) -> Result<(Signer, SealedKey), Trouble> {

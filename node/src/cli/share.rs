@@ -21,6 +21,7 @@ use super::{
     reader, text,
     trouble::Trouble,
 };
+use crate::text_file;
 
 /// `share create`.
 pub async fn create(args: ShareCreate, output: Output) -> Result<(), Trouble> {
@@ -111,7 +112,7 @@ fn path(own: &OwnShare) -> &str {
 /// The share in a file, with whatever else; with `-`, from standard input.
 pub fn read(path: &Path) -> Result<ShareToken, Trouble> {
     let text = if path.as_os_str() == "-" { input::read_stdin("Share: ")? } else { input::read_file(path)? };
-    share::TEXT.find(&text).next().unwrap_or_default().parse().map_err(|error| Trouble::invalid(format!("{error}")))
+    text_file::word(share::TEXT, &text).parse().map_err(|error| Trouble::invalid(format!("{error}")))
 }
 
 fn snapshot(own: &OwnShare) -> SnapshotId {

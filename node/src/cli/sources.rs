@@ -89,6 +89,9 @@ struct Source {
 impl Source {
     /// A symbolic link is backed up as a link, unless it is written with a trailing slash.
     fn find(given: &Path) -> Result<Self, Trouble> {
+        if given.as_os_str().is_empty() {
+            return Err(Trouble::usage("a path to back up is empty").hint("Check whether a shell variable is not set."));
+        }
         let mut path: PathBuf = absolute(given)?.components().collect();
         let mut link = None;
         if given.as_os_str().as_bytes().ends_with(b"/") && path.is_symlink() {

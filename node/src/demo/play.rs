@@ -26,8 +26,9 @@ use super::{
     sample,
     stage::Stage,
 };
-use crate::cli::{
-    Demo, NewCluster, NewStorage, NewToken, OperatorSession, Output, Shown, Trouble, client_env, line, watch,
+use crate::{
+    cli::{Demo, NewCluster, NewStorage, NewToken, OperatorSession, Output, Shown, Trouble, client_env, line, watch},
+    passphrase::Passphrase,
 };
 
 const DOMAIN: &str = "demo";
@@ -147,7 +148,8 @@ async fn set_up(stage: &mut Stage) -> Result<Token, Trouble> {
     let access = stage.start_storage().await?;
     let home = stage.path("home");
     // The root key of the demo's cluster protects nothing for longer than the demo.
-    let new = NewCluster { name: "demo", candidates: &candidates, admin: "demo", passphrase: "demo" };
+    let passphrase = Passphrase::new("demo");
+    let new = NewCluster { name: "demo", candidates: &candidates, admin: "demo", passphrase: &passphrase };
     new.make(&home).await?;
     let session = OperatorSession::open(&home).await?;
     let made = async {

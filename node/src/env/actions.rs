@@ -12,11 +12,11 @@ use std::{
 };
 
 use ::env::host::Action;
-use rustix::process::{Pid, Signal, geteuid, kill_process_group};
+use rustix::process::{Pid, Signal, geteuid, kill_process_group, test_kill_process_group};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     process::{Child, ChildStderr, Command},
-    time::timeout,
+    time::{interval, timeout},
 };
 
 const DIRECTORY: &str = "/etc/nuthatch/actions";
@@ -24,6 +24,9 @@ const DIRECTORY: &str = "/etc/nuthatch/actions";
 const COMPLAINTS_BYTES: usize = 400;
 /// How long they may take once it has ended: what it has started may keep the pipe open.
 const COMPLAINTS_PATIENCE: Duration = Duration::from_millis(100);
+/// Time between SIGTERM and SIGKILL for a hook that has timed out, in which it can release a lock or thaw a file system.
+const TERMINATION_GRACE: Duration = Duration::from_secs(10);
+const TERMINATION_POLL: Duration = Duration::from_millis(20);
 const STICKY: u32 = 0o1000;
 
 /// A directory of actions.
@@ -47,6 +50,20 @@ impl Group {
     pub fn has_ended(&mut self) {
         self.0 = None;
     }
+
+    /// Sends SIGTERM to the group and waits until it is empty. Dropping the group kills any process that remains.
+    async fn terminate(&mut self, child: &mut Child) {
+        let Some(group) = self.0 else { return };
+        // A stopped process handles SIGTERM only once it continues.
+        [Signal::TERM, Signal::CONT].into_iter().for_each(|signal| _ = kill_process_group(group, signal));
+        let _ = child.wait().await;
+        // The hook's own children may still be cleaning up.
+        let mut poll = interval(TERMINATION_POLL);
+        while test_kill_process_group(group).is_ok() {
+            poll.tick().await;
+        }
+        self.has_ended();
+    }
 }
 
 impl Drop for Group {
@@ -58,6 +75,10 @@ impl Drop for Group {
 impl Actions {
     /// Runs one to its end. What went wrong, for a person.
     pub async fn run(&self, action: Action<'_>) -> Result<(), String> {
+        self.run_with_grace(action, TERMINATION_GRACE).await
+    }
+
+    async fn run_with_grace(&self, action: Action<'_>, grace: Duration) -> Result<(), String> {
         let name = control::policy::action(action.name)?;
         let refused = |error: io::Error| format!("the action {} cannot be run: {error}", self.0.join(&name).display());
         let mut child = Command::new(self.trusted(&name).map_err(refused)?)
@@ -95,7 +116,19 @@ impl Actions {
                 }
                 format!("has failed ({status})")
             }
-            Err(_) => format!("was ended after {}", control::units::duration_text(action.patience)),
+            Err(_) => {
+                // The pipe is drained meanwhile, so that a hook cannot block on its last messages.
+                let drain = async {
+                    listen(&mut complaints, &mut said).await;
+                    std::future::pending().await
+                };
+                let terminated = async {
+                    tokio::select! { () = group.terminate(&mut child) => (), () = drain => () }
+                };
+                let _ = timeout(grace, terminated).await;
+                drop(group);
+                format!("was ended after {}", control::units::duration_text(action.patience))
+            }
         };
         let _ = timeout(COMPLAINTS_PATIENCE, listen(&mut complaints, &mut said)).await;
         Err(format!("the action {name} {how}: {}", String::from_utf8_lossy(&said).trim()).trim_end_matches(": ").into())
@@ -145,6 +178,51 @@ mod tests {
         writeln!(writer.stdin.take().unwrap(), "#!/bin/sh\n{text}").unwrap();
         writer.wait().unwrap();
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
+    }
+
+    /// Runs a hook that times out once it has created the file `ready`, and returns the error and its directory.
+    async fn time_out(text: &str, grace: Duration) -> (String, tempfile::TempDir) {
+        let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir().unwrap();
+        script(&dir.path().join("hook"), &format!("cd {}\n{text}", dir.path().display()), 0o755);
+        let (actions, patience) = (Actions(dir.path().into()), Duration::from_secs(3600));
+        let expire = async {
+            let mut poll = interval(TERMINATION_POLL);
+            while !dir.path().join("ready").exists() {
+                poll.tick().await;
+            }
+            tokio::time::pause();
+            tokio::time::advance(patience).await;
+            tokio::time::resume();
+        };
+        let action = Action { name: "hook", variables: &[], input: &[], patience };
+        let (ended, ()) = tokio::join!(actions.run_with_grace(action, grace), expire);
+        (ended.unwrap_err(), dir)
+    }
+
+    #[tokio::test]
+    async fn a_hook_that_times_out_can_clean_up_in_a_child_process() {
+        let text =
+            "(trap 'sleep 0.2; echo thawed >&2; touch done; exit' TERM; : >ready; while :; do sleep 0.1; done) & wait";
+        let (why, dir) = time_out(text, Duration::from_secs(60)).await;
+        assert!(why.contains("was ended") && why.contains("thawed"), "{why}");
+        assert!(dir.path().join("done").exists());
+    }
+
+    #[tokio::test]
+    async fn a_hook_that_ignores_sigterm_is_killed() {
+        let text = "trap '' TERM; echo $$ >pid; : >ready; exec sleep 600";
+        let (why, dir) = time_out(text, Duration::from_millis(100)).await;
+        assert!(why.contains("was ended"), "{why}");
+        let pid = std::fs::read_to_string(dir.path().join("pid")).unwrap();
+        let is_running =
+            || std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).is_ok_and(|it| !it.contains(") Z"));
+        let mut poll = interval(TERMINATION_POLL);
+        let killed = async {
+            while is_running() {
+                poll.tick().await;
+            }
+        };
+        timeout(Duration::from_secs(60), killed).await.unwrap();
     }
 
     #[tokio::test]

@@ -20,7 +20,7 @@ use protocol::{
 use zeroize::Zeroizing;
 
 use super::OsRandom;
-use crate::passphrase::Kdf;
+use crate::passphrase::{Kdf, Passphrase};
 
 /// How a sealed file begins: behind it stand a `Kdf` and what was sealed. No file with keys begins like this in the clear.
 const MAGIC: &[u8] = b"nuthseal\x01";
@@ -30,7 +30,6 @@ const PASSPHRASE_COMMAND: &str = "NUTHATCH_PASSPHRASE_COMMAND";
 /// No file with keys, or a passphrase, is longer.
 const BYTES_MAX: u64 = 16 << 20;
 
-type Passphrase = Zeroizing<String>;
 /// A key, and how it was made.
 type Key = (Kdf, Zeroizing<[u8; 32]>);
 
@@ -119,7 +118,7 @@ impl Secrets {
 
     /// What seals with another passphrase, which is tried from now on, too.
     pub fn add(&self, passphrase: &str) -> io::Result<Key> {
-        let (mut known, passphrase) = (self.known(), Zeroizing::new(passphrase.to_owned()));
+        let (mut known, passphrase) = (self.known(), Passphrase::new(passphrase));
         known.next = Some(passphrase.clone());
         known.new_key(&passphrase)
     }
@@ -136,8 +135,9 @@ impl Secrets {
             return Ok(found);
         }
         let now = known.passphrase(&self.directory)?;
-        for passphrase in [Some(now), known.next.clone()].into_iter().flatten() {
-            let key = (kdf.clone(), kdf.derive(&passphrase).map_err(io::Error::other)?);
+        let passphrases = [Some(now), known.next.clone()];
+        for spelling in passphrases.iter().flatten().flat_map(Passphrase::spellings) {
+            let key = (kdf.clone(), kdf.derive(spelling).map_err(io::Error::other)?);
             if let Some(opened) = open(&key) {
                 known.keys.push(key.clone());
                 return Ok((key, opened));
@@ -164,7 +164,7 @@ impl Known {
 
     fn new_key(&mut self, passphrase: &Passphrase) -> io::Result<Key> {
         let kdf = Kdf::new(&OsRandom);
-        let key = (kdf.clone(), kdf.derive(passphrase).map_err(io::Error::other)?);
+        let key = (kdf.clone(), kdf.derive(passphrase.as_str()).map_err(io::Error::other)?);
         self.keys.push(key.clone());
         Ok(key)
     }
@@ -200,17 +200,15 @@ fn ask(directory: &Path) -> io::Result<Passphrase> {
         }
         Zeroizing::new(run.stdout)
     } else if io::stdin().is_terminal() {
-        return rpassword::prompt_password(format!("Passphrase for {}: ", directory.display())).map(Zeroizing::new);
+        let typed = rpassword::prompt_password(format!("Passphrase for {}: ", directory.display()))?;
+        return Ok(Passphrase::new(&Zeroizing::new(typed)));
     } else {
         return Err(io::Error::other(format!(
             "its keys are sealed with a passphrase, and there is no terminal to ask at: set {PASSPHRASE_FILE} or {PASSPHRASE_COMMAND}"
         )));
     };
-    let text = std::str::from_utf8(&read).map_err(|error| about("the passphrase is no text", &error))?;
-    match text.lines().next().unwrap_or_default().trim() {
-        "" => Err(io::Error::other("the passphrase is empty")),
-        passphrase => Ok(Zeroizing::new(passphrase.to_owned())),
-    }
+    let passphrase = Passphrase::from_file(&read).map_err(|error| about("cannot read the passphrase", &error))?;
+    passphrase.ok_or_else(|| io::Error::other("the passphrase is empty"))
 }
 
 fn whole(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
@@ -221,4 +219,18 @@ fn whole(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
 
 fn about(what: &str, error: &dyn fmt::Display) -> io::Error {
     io::Error::other(format!("{what}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_encrypted_with_the_raw_bytes_of_a_passphrase_file_still_open() {
+        let (raw, kdf) = ("\u{feff}cafe\u{301}", Kdf::new(&OsRandom));
+        let file = sealed(&(kdf.clone(), kdf.derive(raw).unwrap()), "client", b"keys");
+        let secrets = Secrets::of(Path::new("/unused"));
+        secrets.known().now = Passphrase::from_file(format!("{raw}\r\n").as_bytes()).unwrap();
+        assert_eq!(secrets.open("client", file).unwrap(), b"keys");
+    }
 }

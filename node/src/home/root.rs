@@ -4,18 +4,19 @@ use env::Rng;
 use protocol::{crypto::sign::Signer, failure::Failure, ids::PublicKey};
 
 use super::{Home, KeyKind, SealedKey};
+use crate::passphrase::Passphrase;
 
 const ROOT: &str = "root.json";
 const NEXT: &str = "root-next.json";
 
 impl Home {
     /// The root key: made and sealed, or, after an attempt that was interrupted, opened again.
-    pub fn root_key(&self, passphrase: &str, rng: &dyn Rng) -> Result<Signer, Failure> {
+    pub fn root_key(&self, passphrase: &Passphrase, rng: &dyn Rng) -> Result<Signer, Failure> {
         self.key_in(ROOT, None, passphrase, rng)
     }
 
     /// The same for the one that is to follow it, in the cluster of this first root key.
-    pub fn next_root_key(&self, first: PublicKey, passphrase: &str, rng: &dyn Rng) -> Result<Signer, Failure> {
+    pub fn next_root_key(&self, first: PublicKey, passphrase: &Passphrase, rng: &dyn Rng) -> Result<Signer, Failure> {
         self.key_in(NEXT, Some(first), passphrase, rng).map_err(|failure| match self.disk.exists(NEXT) {
             Ok(true) => {
                 Failure::new(failure.code, format!("{NEXT} is from an attempt that was interrupted, and has its passphrase: {failure}. If that is forgotten, and `admin list` still shows the old key, delete the file"))
@@ -29,7 +30,13 @@ impl Home {
         self.disk.exists(NEXT).unwrap_or(false)
     }
 
-    fn key_in(&self, name: &str, first: Option<PublicKey>, passphrase: &str, rng: &dyn Rng) -> Result<Signer, Failure> {
+    fn key_in(
+        &self,
+        name: &str,
+        first: Option<PublicKey>,
+        passphrase: &Passphrase,
+        rng: &dyn Rng,
+    ) -> Result<Signer, Failure> {
         if let Some(sealed) = self.read::<SealedKey>(name)? {
             return sealed.open(KeyKind::Root, passphrase);
         }
@@ -39,7 +46,7 @@ impl Home {
     }
 
     /// The root key that is there.
-    pub fn open_root_key(&self, passphrase: &str) -> Result<Signer, Failure> {
+    pub fn open_root_key(&self, passphrase: &Passphrase) -> Result<Signer, Failure> {
         let sealed = self.read::<SealedKey>(ROOT)?.ok_or_else(|| {
             Failure::not_found(format!(
                 "the root key is not in {}: run this where the cluster was made, or put a copy of its {ROOT} here",

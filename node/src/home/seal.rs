@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::VERSION;
-use crate::passphrase::Kdf;
+use crate::passphrase::{Kdf, Passphrase};
 
 /// What a key is for: none does for the other.
 #[derive(Debug, Clone, Copy)]
@@ -57,13 +57,13 @@ impl SealedKey {
         kind: KeyKind,
         seed: &[u8; 32],
         first: Option<PublicKey>,
-        passphrase: &str,
+        passphrase: &Passphrase,
         rng: &dyn Rng,
     ) -> Result<Self, Failure> {
         let kdf = Kdf::new(rng);
         let public = Signer::from_seed(seed).public();
         let mut buffer = seed.to_vec();
-        let key = kdf.derive(passphrase)?;
+        let key = kdf.derive(passphrase.as_str())?;
         sealed::seal_in_place(&key, &sealed::nonce(0), &public.0, &mut buffer);
         Ok(Self {
             kind: format!("nuthatch {}", kind.name()),
@@ -88,7 +88,7 @@ impl SealedKey {
     }
 
     /// Opens the key.
-    pub fn open(&self, kind: KeyKind, passphrase: &str) -> Result<Signer, Failure> {
+    pub fn open(&self, kind: KeyKind, passphrase: &Passphrase) -> Result<Signer, Failure> {
         let name = kind.name();
         if self.kind.strip_prefix("nuthatch ") != Some(name) {
             return Err(Failure::invalid(format!("this is a {:?}, and no {name}", self.kind)));
@@ -100,11 +100,14 @@ impl SealedKey {
             )));
         }
         let public = self.public()?;
-        let mut buffer = Zeroizing::new(HEXLOWER.decode(self.sealed.as_bytes()).map_err(|_| damaged())?);
-        let key = self.kdf.derive(passphrase)?;
-        sealed::open_in_place(name, &key, &sealed::nonce(0), &public.0, &mut buffer)
-            .map_err(|_| Failure::denied(format!("the passphrase does not open the {name}")))?;
-        Ok(Signer::from_seed(buffer.as_slice().try_into().map_err(|_| damaged())?))
+        let encrypted = HEXLOWER.decode(self.sealed.as_bytes()).map_err(|_| damaged())?;
+        for spelling in passphrase.spellings() {
+            let (key, mut buffer) = (self.kdf.derive(spelling)?, Zeroizing::new(encrypted.clone()));
+            if sealed::open_in_place(name, &key, &sealed::nonce(0), &public.0, &mut buffer).is_ok() {
+                return Ok(Signer::from_seed(buffer.as_slice().try_into().map_err(|_| damaged())?));
+            }
+        }
+        Err(Failure::denied(format!("the passphrase does not open the {name}")))
     }
 }
 
@@ -118,17 +121,37 @@ mod tests {
     use crate::env::OsRandom;
 
     #[test]
+    fn a_passphrase_opens_its_key_in_either_unicode_form() {
+        let [composed, decomposed] = ["caf\u{e9}", "cafe\u{301}"].map(Passphrase::new);
+        let mut file = SealedKey::seal(KeyKind::Root, &[7; 32], None, &decomposed, &OsRandom).unwrap();
+        file.open(KeyKind::Root, &composed).unwrap();
+
+        // Release 0.1.0 derived the key from the bytes as they were typed.
+        let (key, mut buffer) = (file.kdf.derive("cafe\u{301}").unwrap(), vec![7; 32]);
+        sealed::seal_in_place(&key, &sealed::nonce(0), &file.public().unwrap().0, &mut buffer);
+        file.sealed = HEXLOWER.encode(&buffer);
+        file.open(KeyKind::Root, &decomposed).unwrap();
+        file.open(KeyKind::Root, &composed).unwrap();
+    }
+
+    #[test]
     fn only_the_passphrase_opens_it() {
         let seed = [7; 32];
-        let file = SealedKey::seal(KeyKind::Root, &seed, None, "correct horse", &OsRandom).unwrap();
+        let file = SealedKey::seal(KeyKind::Root, &seed, None, &Passphrase::new("correct horse"), &OsRandom).unwrap();
         let text = serde_json::to_string(&file).unwrap();
         assert!(!text.contains(&HEXLOWER.encode(&seed)));
         let mut read: SealedKey = serde_json::from_str(&text).unwrap();
-        assert_eq!(read.open(KeyKind::Root, "correct horse").unwrap().public(), Signer::from_seed(&seed).public());
-        assert_eq!(read.open(KeyKind::Root, "correct hors").unwrap_err().code, protocol::failure::Code::Denied);
-        read.open(KeyKind::Release, "correct horse").unwrap_err();
+        assert_eq!(
+            read.open(KeyKind::Root, &Passphrase::new("correct horse")).unwrap().public(),
+            Signer::from_seed(&seed).public()
+        );
+        assert_eq!(
+            read.open(KeyKind::Root, &Passphrase::new("correct hors")).unwrap_err().code,
+            protocol::failure::Code::Denied
+        );
+        read.open(KeyKind::Release, &Passphrase::new("correct horse")).unwrap_err();
         // The public half is bound to it.
         read.public = Signer::from_seed(&[8; 32]).public().to_string();
-        read.open(KeyKind::Root, "correct horse").unwrap_err();
+        read.open(KeyKind::Root, &Passphrase::new("correct horse")).unwrap_err();
     }
 }

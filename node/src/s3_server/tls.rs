@@ -1,8 +1,7 @@
 //! The certificate with which the storage proves its name.
 
 use std::{
-    fs::OpenOptions,
-    io::{self, Read as _},
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -13,6 +12,8 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
 use tokio_rustls::TlsAcceptor;
+
+use crate::text_file;
 
 /// No chain of certificates is longer, with whatever is written around it.
 const PEM_BYTES_MAX: u64 = 64 << 10;
@@ -50,18 +51,7 @@ impl TlsFiles {
 }
 
 fn read(path: &Path) -> io::Result<Vec<u8>> {
-    let read = || {
-        let mut bytes = Vec::new();
-        OpenOptions::new().read(true).open(path)?.take(PEM_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-        io::Result::Ok(bytes)
-    };
-    match read() {
-        Ok(bytes) if bytes.len() as u64 > PEM_BYTES_MAX => {
-            Err(wrong(path, &format!("it is longer than {PEM_BYTES_MAX} bytes")))
-        }
-        Ok(bytes) => Ok(bytes),
-        Err(error) => Err(wrong(path, &error.to_string())),
-    }
+    text_file::read_pem_or_der(path, PEM_BYTES_MAX).map_err(|error| wrong(path, &error.to_string()))
 }
 
 fn wrong(path: &Path, reason: &str) -> io::Error {

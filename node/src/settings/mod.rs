@@ -3,6 +3,7 @@
 //! Invariant: `Settings` makes sense as it is: every unit was read, every secret
 //! named by file, and no key of the file was ignored.
 
+mod log;
 pub mod units;
 
 use std::{
@@ -12,11 +13,16 @@ use std::{
 };
 
 use protocol::record::is_address;
-use serde::{Deserialize, Deserializer, de::Error as _};
+use serde::{
+    Deserialize, Deserializer,
+    de::{Error as _, IntoDeserializer as _},
+};
 
+pub use self::log::LogLevel;
 use crate::{
     cli::{Trouble, read_file},
     s3_server::TlsFiles,
+    text_file::parse_toml,
 };
 
 /// What a node does.
@@ -99,7 +105,7 @@ const CLIENT_REFRESH_MIN: Duration = Duration::from_secs(1);
 #[serde(deny_unknown_fields)]
 struct File {
     data_dir: PathBuf,
-    roles: Vec<RoleName>,
+    roles: Vec<AnyCase<RoleName>>,
     listen: Option<SocketAddr>,
     address: Option<String>,
     admin_listen: Option<SocketAddr>,
@@ -127,8 +133,8 @@ struct StorageFile {
 #[serde(deny_unknown_fields)]
 struct ClientFile {
     refresh: Option<Span>,
-    schedule: Option<bool>,
-    upgrade: Option<bool>,
+    schedule: Option<Switch>,
+    upgrade: Option<Switch>,
 }
 
 #[derive(Default, Deserialize)]
@@ -136,7 +142,7 @@ struct ClientFile {
 struct LogFile {
     level: Option<String>,
     #[serde(default)]
-    format: LogFormat,
+    format: AnyCase<LogFormat>,
 }
 
 struct Span(Duration);
@@ -145,6 +151,29 @@ impl<'de> Deserialize<'de> for Span {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
         units::duration(&text).map(Self).map_err(D::Error::custom)
+    }
+}
+
+/// A keyword in any letter case.
+#[derive(Default)]
+struct AnyCase<T>(T);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for AnyCase<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        T::deserialize(String::deserialize(deserializer)?.to_lowercase().into_deserializer()).map(Self)
+    }
+}
+
+/// A boolean of TOML, or a word such as `"yes"`.
+struct Switch(bool);
+
+impl<'de> Deserialize<'de> for Switch {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = match toml::Value::deserialize(deserializer)? {
+            toml::Value::String(text) => text,
+            other => other.to_string(),
+        };
+        units::switch(&text).map(Self).map_err(D::Error::custom)
     }
 }
 
@@ -160,17 +189,19 @@ impl Settings {
 
     /// Checks the text of a file.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let file: File = toml::from_str(text).map_err(|error| error.to_string())?;
+        let file: File = parse_toml(text)?;
         if !file.data_dir.is_absolute() {
             return Err(format!("data_dir = {:?} is not an absolute path", file.data_dir));
         }
-        if file.roles.is_empty() {
+        let roles: Vec<RoleName> = file.roles.iter().map(|role| role.0).collect();
+        let upgrade = file.client.upgrade.map(|switch| switch.0);
+        if roles.is_empty() {
             return Err("roles is empty: name one or more of orchestrator, client, storage".into());
         }
-        if let Some(twice) = file.roles.iter().enumerate().find(|(place, role)| file.roles[..*place].contains(role)) {
+        if let Some(twice) = roles.iter().enumerate().find(|(place, role)| roles[..*place].contains(role)) {
             return Err(format!("roles names {:?} twice", twice.1));
         }
-        let storage = match (file.roles.contains(&RoleName::Storage), file.storage) {
+        let storage = match (roles.contains(&RoleName::Storage), file.storage) {
             (true, Some(storage)) => Some(storage.check(&file.data_dir)?),
             (true, None) => return Err("the role storage needs a section [storage] with its key files".into()),
             (false, Some(_)) => return Err("there is a section [storage], but storage is not among the roles".into()),
@@ -183,23 +214,23 @@ impl Settings {
         if let Some(address) = file.address.as_ref().filter(|address| !is_address(address)) {
             return Err(format!("address = {address:?} is not HOST:PORT"));
         }
-        let is_only_client = file.roles == [RoleName::Client];
-        if file.client.upgrade == Some(true) && !is_only_client {
+        let is_only_client = roles == [RoleName::Client];
+        if upgrade == Some(true) && !is_only_client {
             return Err("client.upgrade is for a node without other roles: those are upgraded one at a time".into());
         }
         Ok(Self {
             storage,
-            client_upgrade: if is_only_client { file.client.upgrade } else { Some(false) },
+            client_upgrade: if is_only_client { upgrade } else { Some(false) },
             client_refresh,
-            client_schedule: file.client.schedule.unwrap_or(true),
+            client_schedule: file.client.schedule.is_none_or(|switch| switch.0),
             admin_listen: file.admin_listen,
             metrics_listen: file.metrics_listen,
             address: file.address,
             data_dir: file.data_dir,
-            roles: file.roles,
+            roles,
             listen: file.listen.unwrap_or_else(|| ([0, 0, 0, 0], PORT).into()),
             log_level: file.log.level.unwrap_or_else(|| "info".into()),
-            log_format: file.log.format,
+            log_format: file.log.format.0,
         })
     }
 }
@@ -270,6 +301,18 @@ mod tests {
             let shows = |line: &str| line.trim_start_matches("# ").starts_with(&format!("{key} = "));
             assert!(all.lines().any(shows), "no example shows {key}");
         }
+    }
+
+    #[test]
+    fn values_are_read_in_everyday_spellings() {
+        let parse = |role: &str, refresh: &str, schedule: &str, format: &str| {
+            let client = format!("[client]\nrefresh = '{refresh}'\nschedule = {schedule}");
+            Settings::parse(&format!("data_dir = '/x'\nroles = ['{role}']\n{client}\n[log]\nformat = '{format}'"))
+        };
+        assert_eq!(
+            parse("Client", "1m 30s", "'No'", "JSON").unwrap(),
+            parse("client", "90s", "false", "json").unwrap()
+        );
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use control::units::{duration, size};
+pub use control::units::{duration, size, switch};
 
 /// How long a token, a role or an order may be good for: more than no time, and at most ten years.
 pub fn lifetime(text: &str) -> Result<Duration, String> {

@@ -62,6 +62,12 @@ pub fn nuthatch() -> Command {
         "NUTHATCH_LOG",
         "NUTHATCH_PASSPHRASE_FILE",
         "NUTHATCH_PASSPHRASE_COMMAND",
+        "AWS_ACCESS_KEY_ID",
+        "AWS_SECRET_ACCESS_KEY",
+        "AWS_SESSION_TOKEN",
+        "AWS_PROFILE",
+        "AWS_DEFAULT_PROFILE",
+        "AWS_SHARED_CREDENTIALS_FILE",
     ] {
         command.env_remove(name);
     }

@@ -14,7 +14,7 @@ use benches::{
     process::{Reading, read, read_all},
     trouble::Trouble,
 };
-use node::{env::DataDir, home::Home};
+use node::{env::DataDir, home::Home, passphrase::Passphrase};
 use protocol::{
     format::ledger::Head,
     ids::{ClusterId, RepositoryId},
@@ -59,7 +59,7 @@ pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Res
     let operator = Operator::new(nuthatch, work)?;
     found(&nodes, &operator, work).await?;
     let home = DataDir::open(&operator.home()).map_err(|error| Trouble::about("open", &operator.home(), &error))?;
-    let root = Home::on(Arc::new(home)).open_root_key(operator.passphrase())?;
+    let root = Home::on(Arc::new(home)).open_root_key(&Passphrase::new(operator.passphrase()))?;
     let cluster = ClusterId::of_root(&root.public());
     let storage = nodes.storage(RepositoryId([0; 16]));
     let store = env.storages.store(&storage, &credential());

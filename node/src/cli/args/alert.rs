@@ -5,7 +5,10 @@ use std::{path::PathBuf, time::Duration};
 use clap::{ArgGroup, Args, Subcommand};
 use control::health::KINDS;
 
-use super::{HomeArgs, operator::label};
+use super::{
+    HomeArgs,
+    operator::{keyword, label},
+};
 use crate::settings::units::lifetime;
 
 /// Commands about alerts.
@@ -118,10 +121,11 @@ pub struct AlertAdd {
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = lifetime, help_heading = "Others")]
     pub every: Duration,
     /// Only alerts of this kind. May be repeated.
-    #[arg(long = "kind", value_name = "KIND", value_parser = KINDS, help_heading = "Which alerts")]
+    #[arg(long = "kind", value_name = "KIND", value_parser = keyword(KINDS), ignore_case = true, help_heading = "Which alerts")]
     pub kinds: Vec<String>,
     /// Only those that are at least so severe.
-    #[arg(long, default_value = "warning", value_parser = ["info", "warning", "critical"], help_heading = "Which alerts")]
+    #[arg(long, default_value = "warning", ignore_case = true, help_heading = "Which alerts")]
+    #[arg(value_parser = keyword(["info", "warning", "critical"]))]
     pub severity: String,
     /// Only those about machines with this tag. May be repeated.
     #[arg(long = "tag", value_name = "TAG", value_parser = label, help_heading = "Which alerts")]

@@ -35,7 +35,7 @@ pub struct Enroll {
     #[arg(long, value_parser = label)]
     pub name: Option<String>,
     /// Whose the machine is. Default: personal.
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     pub owner: Option<Owner>,
     /// Do not start the resident client.
     #[arg(long)]

@@ -68,7 +68,7 @@ pub struct DomainCreate {
     pub strangers: bool,
     /// How what they store is sealed. Choose ChaCha20 if some have processors without instructions for
     /// AES, as a Raspberry Pi 4 has.
-    #[arg(long, value_enum, default_value_t = CipherArg::Aes256Gcm)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = CipherArg::Aes256Gcm)]
     pub cipher: CipherArg,
     #[command(flatten)]
     #[allow(missing_docs)]

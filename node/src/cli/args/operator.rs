@@ -3,7 +3,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use actors::operator::Candidate;
-use clap::{Args, Subcommand};
+use clap::{
+    Args, Subcommand,
+    builder::{PossibleValuesParser, TypedValueParser},
+};
 use protocol::{
     crypto::adoption::NotACode,
     limits::{LABEL_BYTES_MAX, TOKEN_USES_MAX},
@@ -378,15 +381,23 @@ pub struct ClientRevoke {
 
 /// A name that a person gives.
 pub fn label(text: &str) -> Result<String, String> {
-    if text.is_empty() || text.len() > LABEL_BYTES_MAX || text.chars().any(char::is_control) {
+    if text.trim().is_empty() {
+        return Err("a name cannot be empty or consist of spaces".into());
+    }
+    if text.len() > LABEL_BYTES_MAX || text.chars().any(char::is_control) {
         return Err(format!("a name has 1 to {LABEL_BYTES_MAX} bytes and no control characters"));
     }
     Ok(text.into())
 }
 
+/// Accepts one of these lower-case keywords in any letter case. The argument must also set `ignore_case`.
+pub fn keyword<const N: usize>(words: [&'static str; N]) -> impl TypedValueParser<Value = String> {
+    PossibleValuesParser::new(words).map(|word| word.to_lowercase())
+}
+
 /// What a person says of a decision.
-fn reason(text: &str) -> Result<String, String> {
-    if text.is_empty() { Ok(String::new()) } else { label(text) }
+pub fn reason(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() { Ok(String::new()) } else { label(text) }
 }
 
 /// `[NAME=]HOST:PORT#CODE`.

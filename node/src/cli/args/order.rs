@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use control::policy::percent;
+use control::policy::written_percent;
 
 use super::{DataArgs, HomeArgs};
 use crate::settings::units::{duration, lifetime};
@@ -110,7 +110,7 @@ pub struct OrderVerify {
     #[allow(missing_docs)]
     pub order: OrderArgs,
     /// How much of the data is read.
-    #[arg(long, value_name = "PERCENT", default_value = "1%", value_parser = percent)]
+    #[arg(long, value_name = "PERCENT", default_value = "1%", value_parser = written_percent)]
     pub read: u8,
 }
 

@@ -5,7 +5,10 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use protocol::ids::PublicKey;
 
-use super::{HomeArgs, operator::label};
+use super::{
+    HomeArgs,
+    operator::{keyword, label},
+};
 use crate::settings::units::lifetime;
 
 /// Commands about people.
@@ -48,7 +51,7 @@ pub struct PersonAdd {
     /// Their key.
     pub key: PublicKey,
     /// What they may do.
-    #[arg(long, value_parser = ["viewer", "operator", "owner"])]
+    #[arg(long, value_parser = keyword(["viewer", "operator", "owner"]), ignore_case = true)]
     pub role: String,
     /// The machine of an owner.
     #[arg(long, required_if_eq("role", "owner"))]

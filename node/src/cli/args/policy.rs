@@ -5,8 +5,11 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use control::policy::Change;
 
-use super::{HomeArgs, operator::label};
-use crate::settings::units::size;
+use super::{
+    HomeArgs,
+    operator::{keyword, label, reason},
+};
+use crate::settings::units::{size, switch};
 
 /// Commands about policies.
 #[derive(Debug, Subcommand)]
@@ -51,7 +54,7 @@ JSON: changes: [number, at_ms, by, message]")]
 #[derive(Debug, Args)]
 pub struct AmendArgs {
     /// Why, for the history.
-    #[arg(long, short, value_parser = label)]
+    #[arg(long, short, value_parser = reason)]
     pub message: Option<String>,
     /// Only show what would change.
     #[arg(long)]
@@ -97,10 +100,11 @@ pub struct PolicySet {
     #[arg(long)]
     pub clear: bool,
     /// First have it say what a ready-made policy does.
-    #[arg(long, value_parser = ["laptop", "server", "database"])]
+    #[arg(long, value_parser = keyword(["laptop", "server", "database"]), ignore_case = true)]
     pub preset: Option<String>,
     /// More specific layers cannot undo these settings; --fixed=false lets them again.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    #[arg(value_parser = switch)]
     pub fixed: Option<bool>,
     #[command(flatten)]
     #[allow(missing_docs)]

@@ -153,7 +153,7 @@ pub struct Restore {
     #[arg(value_name = "DEST")]
     pub destination: PathBuf,
     /// What becomes of what is in DEST already.
-    #[arg(long, value_name = "WHEN", value_enum)]
+    #[arg(long, value_name = "WHEN", value_enum, ignore_case = true)]
     pub overwrite: Option<OverwriteMode>,
     /// Only this path and what is below it. May be given several times; from the root of
     /// the snapshot, or from its PATH.

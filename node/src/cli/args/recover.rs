@@ -41,7 +41,7 @@ pub struct Recover {
     #[arg(long, value_name = "PATH", requires = "to")]
     pub first: Vec<PathBuf>,
     /// What becomes of what is in DEST already.
-    #[arg(long, value_name = "WHEN", value_enum, requires = "to")]
+    #[arg(long, value_name = "WHEN", value_enum, ignore_case = true, requires = "to")]
     pub overwrite: Option<OverwriteMode>,
     /// As root, restore into directories whose owner or permissions differ from the snapshot, even where another
     /// user could have swapped them. Use it only if nobody else is working in DEST.
@@ -51,7 +51,7 @@ pub struct Recover {
     #[arg(long)]
     pub new_kit: bool,
     /// Whose this machine is. Default: a person's own, which seals to no escrow key until somebody agrees here.
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     pub owner: Option<Owner>,
     /// Act, instead of only showing what would happen.
     #[arg(long)]

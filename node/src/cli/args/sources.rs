@@ -2,13 +2,17 @@
 
 use std::{ffi::OsString, path::PathBuf};
 
-use clap::{Args, builder::NonEmptyStringValueParser};
+use clap::{
+    Args,
+    builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValueParser as _},
+};
 
 /// What is backed up.
 #[derive(Debug, Args)]
 pub struct SourceArgs {
     /// What to back up; with --stdin-from-command: the command. Without any: what the policy says, with its actions.
-    #[arg(value_name = "PATH")]
+    // The usual parser for paths refuses an empty word, which is a valid argument of a command.
+    #[arg(value_name = "PATH", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub paths: Vec<PathBuf>,
     /// Make a snapshot even if the stream is empty, or if every PATH is a pipe, a device or a symbolic link.
     #[arg(long)]

@@ -148,14 +148,21 @@ pub struct CredentialArgs {
     /// and, if there is one, `aws_session_token = ...`.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["access_key_file", "secret_key_file", "session_token_file"])]
     pub credentials_file: Option<PathBuf>,
+    /// The profile to use from --credentials-file, or from ~/.aws/credentials. Default: AWS_PROFILE, or `default`.
+    ///
+    /// Without any of these flags, the credential comes from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and
+    /// AWS_SESSION_TOKEN, or else from AWS_PROFILE and AWS_SHARED_CREDENTIALS_FILE. No metadata service is asked.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["access_key_file", "secret_key_file", "session_token_file"])]
+    pub profile: Option<String>,
 }
 
 impl CredentialArgs {
-    /// Whether any file is named.
+    /// Whether any file or a profile is named.
     pub fn is_given(&self) -> bool {
         [&self.access_key_file, &self.secret_key_file, &self.session_token_file, &self.credentials_file]
             .iter()
             .any(|file| file.is_some())
+            || self.profile.is_some()
     }
 }
 

@@ -26,6 +26,7 @@ use crate::{
         trouble::Trouble,
     },
     env::OsRandom,
+    text_file,
 };
 
 /// `escrow create`.
@@ -138,7 +139,7 @@ fn join(paths: &[PathBuf]) -> Result<SealingSecret, Trouble> {
     let mut parts: Vec<KeyPart> = Vec::new();
     for path in paths {
         let text = input::read_file(path)?;
-        let part: Result<KeyPart, _> = PART.read(PART.find(&text).next().unwrap_or_default());
+        let part: Result<KeyPart, _> = PART.read(&text_file::word(PART, &text));
         let part = part.map_err(|error| Trouble::invalid(format!("{}: {error}", text::safe_path(path))))?;
         if parts.first().is_some_and(|first| first.key != part.key) {
             return Err(Trouble::invalid(format!(

@@ -18,6 +18,7 @@ use super::{
     super::{input, output::say, trouble::Trouble},
     rows,
 };
+use crate::text_file;
 
 /// The kits in a file, of which one that was made for a machine has several if that was another client before; with `-`, what
 /// is typed, or comes from a pipe.
@@ -31,7 +32,7 @@ pub fn read(path: &Path) -> Result<Vec<KitWords>, Trouble> {
 /// The same where what comes from escrow does as well.
 pub fn read_openers(path: &Path) -> Result<Vec<RingOpener>, Trouble> {
     let Some(text) = text(path)? else { return Ok(vec![RingOpener::Kit(typed()?)]) };
-    let rings: Result<Vec<_>, _> = ANSWER.find(&text).map(|word| ANSWER.read(word)).collect();
+    let rings: Result<Vec<_>, _> = text_file::words(ANSWER, &text).iter().map(|word| ANSWER.read(word)).collect();
     match rings.map_err(|error| Trouble::invalid(error.to_string()))? {
         rings if rings.is_empty() => Ok(kits(&text)?.into_iter().map(RingOpener::Kit).collect()),
         rings => Ok(vec![RingOpener::Escrow(rings)]),

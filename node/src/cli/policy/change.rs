@@ -6,7 +6,7 @@ use actors::{
     client::policy::places,
     operator::{Amended, Revision},
 };
-use control::policy::{self, Change, Layers, Policies};
+use control::policy::{self, Change, Field, Layers, Policies};
 use protocol::{
     failure::{Code, Failure},
     record::{Layer, Selector, Value as Given},
@@ -14,7 +14,7 @@ use protocol::{
 use repo::Rules;
 use serde_json::{Value, json};
 
-use super::form;
+use super::{form, warnings};
 use crate::cli::{
     args::{AmendArgs, ClientTag, PolicyEdit, PolicySet},
     human, input,
@@ -101,7 +101,8 @@ impl<'a> Amendment<'a> {
         };
         let (changes, shown) = differences(&self.names, &before, &after).await;
         // A tag that was mistyped concerns nobody.
-        let concerned = self.names.clients().await.ok().map(|all| {
+        let clients = self.names.clients().await.ok();
+        let concerned = clients.map(|all| {
             let there = all.iter().filter(|client| !client.is_ended()).map(|client| &client.enrollment);
             there.filter(|client| Layers::of(&before, client) != Layers::of(&after, client)).count() as u64
         });
@@ -116,6 +117,7 @@ impl<'a> Amendment<'a> {
                 (_, false) => format!("{shown}The policies are number {number}.{concerned}"),
             }
         });
+        warnings::report(&warnings::about_change(&before, &after, clients), output);
         Ok(())
     }
 }
@@ -132,7 +134,7 @@ fn check(before: &Policies, after: &Policies, known: &Known) -> Result<(), Failu
         {
             super::super::storage::check_policy_value(&known.storages, name)?;
         }
-        let named_before = notified(before.get(selector));
+        let named_before = BTreeSet::from_iter(notified(before.get(selector)));
         let mut new = notified(Some(layer)).iter().filter(|name| *name != "*" && !named_before.contains(name));
         if let Some(name) = new.find(|name| !known.targets.contains(name)) {
             return Err(Failure::not_found(format!(
@@ -173,8 +175,10 @@ pub async fn differences(names: &Names<'_>, before: &Policies, after: &Policies)
         if was == is {
             continue;
         }
-        let mut sides = [(&was, &is), (&is, &was)]
-            .map(|(one, other)| one.iter().filter(|line| !other.contains(line)).collect::<Vec<_>>());
+        let mut sides = [(&was, &is), (&is, &was)].map(|(one, other)| {
+            let other = BTreeSet::from_iter(other);
+            one.iter().filter(|line| !other.contains(line)).collect::<Vec<_>>()
+        });
         // Of patterns, the order counts.
         if sides.iter().all(Vec::is_empty) {
             sides = [was.iter().collect(), is.iter().collect()];
@@ -196,18 +200,20 @@ pub async fn set(session: &OperatorSession, args: &PolicySet, output: Output) ->
     let preset = preset.map(|(_, text)| form::read(text)).transpose().map_err(Trouble::invalid)?.unwrap_or_default();
     let changes: Vec<Change> =
         args.unset.iter().map(|field| Change::unset(field)).chain(args.changes.iter().cloned()).collect();
+    let path = args.path.as_deref().map(policy::normalize_path);
     let change = |layer: &mut Layer| {
-        let said = args.path.as_ref().map_or(Some(&layer.settings), |path| layer.paths.get(path));
-        let mut unsaid = args.unset.iter().filter(|field| said.is_none_or(|said| !said.contains_key(*field)));
+        let said = path.as_ref().map_or(Some(&layer.settings), |path| layer.paths.get(path));
+        let unknown = args.unset.iter().filter(|field| Field::spelled(field).is_none());
+        let mut unsaid = unknown.filter(|field| said.is_none_or(|said| !said.contains_key(*field)));
         unsaid.try_for_each(|field| policy::field(field).map(drop)).map_err(Failure::invalid)?;
-        match (&args.path, args.clear) {
+        match (&path, args.clear) {
             (Some(path), true) => _ = layer.paths.remove(path),
             (None, true) => *layer = Layer::default(),
             (_, false) => {}
         }
         layer.settings.extend(preset.settings.clone());
         layer.paths.extend(preset.paths.clone());
-        Change::apply_all(&changes, layer, args.path.as_deref(), args.fixed);
+        Change::apply_all(&changes, layer, path.as_deref(), args.fixed);
         Ok(())
     };
     amendment.of_one(&amendment.names.parse(&args.who).await?, change, output).await

@@ -9,7 +9,7 @@ use control::policy::{self, Policies};
 use protocol::failure::Failure;
 use serde_json::json;
 
-use super::{change::Amendment, form};
+use super::{change::Amendment, form, warnings};
 use crate::cli::{
     args::{PolicyApply, PolicyExport},
     choose, human, input,
@@ -29,7 +29,9 @@ fn file_of(who: &str) -> PathBuf {
 }
 
 /// The files of policies in a directory, each with whom it is for. One that lies where none is looked for is an error.
-fn files_in(dir: &Path) -> Result<Vec<(PathBuf, String)>, Trouble> {
+///
+/// A file that looks like a policy but is skipped because of its name is added to `skipped`.
+fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, String)>, Trouble> {
     let list = |dir: &Path| {
         let paths: io::Result<Vec<PathBuf>> =
             fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
@@ -43,7 +45,16 @@ fn files_in(dir: &Path) -> Result<Vec<(PathBuf, String)>, Trouble> {
     all.sort();
     for path in all {
         let within = path.strip_prefix(dir).unwrap_or(&path).to_string_lossy().into_owned();
-        let Some(name) = within.strip_suffix(".toml").filter(|name| !name.starts_with('.')) else { continue };
+        let Some((name, _)) = within.rsplit_once('.').filter(|(_, ending)| ending.eq_ignore_ascii_case("toml")) else {
+            let is_among_policies = within.split_once('/').is_some_and(|(kind, _)| KINDS.contains(&kind));
+            if !is_hidden(&path) && (is_among_policies || within.to_lowercase().contains(".toml")) {
+                skipped.push(format!("{} was skipped, because its name does not end in .toml.", path.display()));
+            }
+            continue;
+        };
+        if within.starts_with('.') {
+            continue;
+        }
         let who = match name.split_once('/') {
             None if name == "cluster" => name.to_owned(),
             Some((kind, name)) if KINDS.contains(&kind) => {
@@ -61,7 +72,9 @@ fn files_in(dir: &Path) -> Result<Vec<(PathBuf, String)>, Trouble> {
 
 /// `policy apply`.
 pub async fn apply(session: &OperatorSession, args: &PolicyApply, output: Output) -> Result<(), Trouble> {
-    let (files, amendment) = (files_in(&args.dir)?, Amendment::begin(session, &args.amend).await?);
+    let mut skipped = Vec::new();
+    let (files, amendment) = (files_in(&args.dir, &mut skipped)?, Amendment::begin(session, &args.amend).await?);
+    warnings::report(&skipped, output);
     // If they cannot be read, they are lost, and this mends that.
     let (mut policies, before) = (Policies::new(), session.operator.policies().await.unwrap_or_default().1);
     for (path, who) in files {
@@ -93,7 +106,7 @@ pub async fn export(session: &OperatorSession, args: &PolicyExport, output: Outp
     for (selector, layer) in &policies {
         wanted.push((args.dir.join(file_of(&names.show(selector).await)), layer));
     }
-    let there = if args.dir.exists() { files_in(&args.dir)? } else { Vec::new() };
+    let there = if args.dir.exists() { files_in(&args.dir, &mut Vec::new())? } else { Vec::new() };
     let (mut stale, mut same) = (Vec::new(), Vec::new());
     for (path, _) in there {
         let layer = input::read_list(&path).ok().and_then(|text| form::read(&text).ok());

@@ -3,10 +3,16 @@
 //! Invariant: what is written is read as the same. A list says whether it adds or replaces: a plain one would be taken for
 //! either, and what is backed up depends on that.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+};
 
+use control::policy;
 use protocol::record::{Layer, Setting, Value};
 use toml::{Table, Value as Toml};
+
+use crate::text_file::parse_toml;
 
 type Settings = BTreeMap<String, Setting>;
 
@@ -17,15 +23,18 @@ pub const PRESETS: [(&str, &str); 3] = [
     ("database", include_str!("../../../../deploy/policies/database.toml")),
 ];
 
-/// Reads TOML. Whether there are such fields and values is not asked here.
+/// Reads TOML, and converts everyday spellings to their stored form. It does not check fields and values.
 pub fn read(text: &str) -> Result<Layer, String> {
-    let mut table: Table = text.parse().map_err(|error: toml::de::Error| error.to_string())?;
+    read_layer(parse_toml(text)?).map_err(policy::abbreviate)
+}
+
+fn read_layer(mut table: Table) -> Result<Layer, String> {
     let mut paths = BTreeMap::new();
     for (path, settings) in table.remove("path").map(|paths| section("path", paths)).transpose()?.unwrap_or_default() {
         paths.insert(path.clone(), read_settings(section(&path, settings)?)?);
     }
     paths.retain(|_, settings: &mut Settings| !settings.is_empty());
-    Ok(Layer { settings: read_settings(table)?, paths })
+    policy::normalize(Layer { settings: read_settings(table)?, paths })
 }
 
 fn section(name: &str, value: Toml) -> Result<Table, String> {
@@ -36,7 +45,7 @@ fn read_settings(mut table: Table) -> Result<Settings, String> {
     let texts = |name: &str, value: Option<Toml>| -> Result<Vec<String>, String> {
         value.map_or(Ok(Vec::new()), |value| value.try_into().map_err(|_| format!("{name} is no list of texts")))
     };
-    let fixed = texts("fixed", table.remove("fixed"))?;
+    let fixed = BTreeSet::from_iter(texts("fixed", table.remove("fixed"))?);
     if let Some(name) = fixed.iter().find(|name| !table.contains_key(*name)) {
         return Err(format!("{name} is fixed, and not set"));
     }
@@ -145,11 +154,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn everyday_spellings_are_converted_when_a_file_is_read() {
+        let written = "Min-Version = 'v1.2'\nfixed = ['Min-Version']\nsources.remove = ['/opt/']\n\
+                       [path.'/srv/']\nlargest_file = '1.5 GB'";
+        let stored = ["least_version=1.2.0 (fixed)", "sources-=/opt", "/srv: largest_file=1500MB"];
+        assert_eq!(lines(&read(written).unwrap()), stored);
+        assert!(read("nice = 1\nNice = 2").unwrap_err().contains("set twice"));
+        assert!(read("path.'/a'.nice = 1\npath.'/a/'.nice = 2").unwrap_err().contains("two sections"));
+    }
+
+    #[test]
     fn what_is_written_is_read_as_the_same() {
         let odd = "nice = 5\nwindows.only = []\nfixed = ['nice']\n[path.'/a \"b\"']\nexclude = { add = ['\\#x'], remove = ['y'] }";
         for text in PRESETS.map(|(_, text)| text).into_iter().chain([odd]) {
             let layer = read(text).unwrap();
-            control::policy::check(&Selector::Cluster, &layer, None).unwrap();
+            policy::check(&Selector::Cluster, &layer, None).unwrap();
             assert_eq!(read(&write(&layer)).as_ref(), Ok(&layer), "{}", write(&layer));
         }
         assert_eq!(

@@ -4,6 +4,7 @@ mod change;
 mod explain;
 mod files;
 mod form;
+mod warnings;
 
 use control::policy::{FIELDS, Policies, Scope};
 use protocol::ids::PublicKey;

@@ -1,6 +1,7 @@
 //! Storages: adding, checking and listing them.
 
 mod add;
+mod aws;
 mod check;
 mod credential;
 mod undelete;
