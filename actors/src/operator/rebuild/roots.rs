@@ -46,14 +46,18 @@ pub struct Roots {
     /// Commits that cannot be read.
     pub damaged: Vec<String>,
     items: Vec<Item>,
-    gained: BTreeSet<ClientId>,
+    /// The chains that gained a snapshot.
+    gained: BTreeSet<(ClientId, RepositoryId)>,
 }
 
 impl Roots {
     /// Adds what was found to what the backup holds.
     pub fn add_to(self, items: &mut Vec<Item>) {
-        // A commit has what the leases before it had left.
-        items.retain(|item| !matches!(item, Item::Left { client, .. } if self.gained.contains(client)));
+        // A commit adopts the uncommitted leases before it, but only those of its own repository.
+        items.retain(|item| match item {
+            Item::Left { client, repository, .. } => !self.gained.contains(&(*client, *repository)),
+            _ => true,
+        });
         items.extend(self.items);
     }
 }
@@ -182,7 +186,7 @@ pub async fn find(
             roots.items.push(Item::Snapshot(found));
             roots.items.extend(own);
             roots.snapshots += 1;
-            roots.gained.insert(client);
+            roots.gained.insert((client, repository));
         }
     }
     Ok(roots)

@@ -324,3 +324,16 @@ async fn what_the_log_would_not_take_is_no_snapshot() {
     let found = find(&shelf, REPOSITORY, &[member.item()], &Still::default(), 1000).await.unwrap();
     assert_eq!((found.snapshots, found.damaged.len()), (0, 0));
 }
+
+#[tokio::test]
+async fn found_commit_keeps_uncommitted_leases_of_other_repositories() {
+    let (mut shelf, member) = (Shelf::default(), Member::new(1));
+    shelf.commit(&member, 1, None);
+    let lease = LeaseId { incarnation: 1, index: 0 };
+    let left = |repository| Item::Left { client: member.id(), repository, lease };
+    let other = RepositoryId([8; 16]);
+    let mut items = vec![member.item(), left(REPOSITORY), left(other)];
+    find(&shelf, REPOSITORY, &items, &Still::default(), 1000).await.unwrap().add_to(&mut items);
+    let [_, Item::Left { repository, .. }, Item::Snapshot(snapshot)] = &items[..] else { panic!("{items:?}") };
+    assert_eq!((*repository, &snapshot.adopted[..]), (other, &[lease][..]));
+}
