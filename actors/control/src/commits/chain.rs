@@ -1,15 +1,18 @@
-//! Which of a client's commits are its snapshots, told by the commits alone.
+//! Orders a client's commits into snapshots without the ledger.
 //!
-//! The log decides that, and a client whose orchestrators are gone cannot ask it. But each
-//! commit signs its number and the one before it, so whatever a later one goes on from was
-//! decided, and what stands beside that was not: its lease had ended.
+//! Each commit signs its sequence number and the id of the snapshot before it. A commit that another one follows
+//! was therefore accepted by the cluster, and a commit that the next snapshot bypasses was not: its lease had ended.
 //!
-//! Invariant: nothing that is there is left out. Of the newest nobody can tell whether it was
-//! decided, so it counts: rather a snapshot too many than one too few.
+//! Invariant: no commit is left out, and one that cannot be judged counts as a snapshot. A client can upload a commit
+//! with any number, so a single commit never discredits one that another follows. It can still pass for a retry of
+//! the newest snapshot, so this classification must never decide what is deleted.
 
-use std::ops::RangeInclusive;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
 
-use protocol::{decided::SnapshotRecord, ids::SnapshotId};
+use protocol::{decided::SnapshotRecord, format::commit::CommitFacts, ids::SnapshotId};
 
 /// A client's commits, as they follow each other.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -29,41 +32,46 @@ impl Chain {
         // A lease is granted when those before it have ended, whatever their commits are numbered: after a loss of
         // the orchestrators a client may number again from an earlier snapshot.
         commits.sort_by_key(|commit| commit.commit.lease);
+        let numbers: Numbers = commits.iter().map(|commit| (commit.id, commit.commit.sequence)).collect();
+        let followed: BTreeSet<SnapshotId> = commits.iter().filter_map(|commit| commit.commit.previous).collect();
         let mut chain = Self::default();
-        // The number of the oldest so far, and what it goes on from.
-        let mut oldest: Option<(u64, Option<SnapshotId>)> = None;
         for commit in commits.into_iter().rev() {
-            let number = commit.commit.sequence;
-            if let Some((next, previous)) = oldest {
-                let is_before = match next.checked_sub(number) {
-                    None | Some(0) => false,
-                    Some(1) => previous == Some(commit.id),
-                    // What the later one goes on from is not there.
-                    Some(_) => true,
-                };
-                if !is_before {
-                    chain.undecided.push(commit);
-                    continue;
-                }
-                chain.miss(number + 1, next);
-            }
-            oldest = Some((number, commit.commit.previous));
-            chain.snapshots.push(commit);
-        }
-        if let Some((first, _)) = oldest {
-            chain.miss(1, first);
+            let is_snapshot = followed.contains(&commit.id)
+                || chain.snapshots.last().is_none_or(|next| !bypasses(&next.commit, &commit.commit, &numbers));
+            if is_snapshot { &mut chain.snapshots } else { &mut chain.undecided }.push(commit);
         }
         chain.snapshots.reverse();
         chain.undecided.reverse();
-        chain.missing.reverse();
+        chain.missing = gaps(chain.snapshots.iter().map(|snapshot| snapshot.commit.sequence).collect());
         chain
     }
+}
 
-    fn miss(&mut self, from: u64, to: u64) {
-        if from < to {
-            self.missing.push(from..=to - 1);
-        }
+/// The sequence numbers of all commits that were read.
+type Numbers = BTreeMap<SnapshotId, u64>;
+
+/// Whether the next snapshot shows that a commit, which no other follows, was never accepted.
+fn bypasses(next: &CommitFacts, commit: &CommitFacts, numbers: &Numbers) -> bool {
+    match next.sequence.checked_sub(commit.sequence) {
+        Some(0 | 1) => true,
+        // If the predecessor of the next one is lost, this commit may have come before that.
+        Some(_) => is_linked(next, numbers),
+        // The numbering went back: the ledger was rebuilt, or one of the two has an invented number.
+        None => !is_linked(commit, numbers),
     }
+}
+
+/// Whether the predecessor of a commit was read, and has the number before it.
+fn is_linked(commit: &CommitFacts, numbers: &Numbers) -> bool {
+    let previous = commit.previous.and_then(|previous| numbers.get(&previous));
+    previous.is_some_and(|number| number.checked_add(1) == Some(commit.sequence))
+}
+
+/// The numbers from 1 up to the highest of these that are not among them.
+fn gaps(numbers: BTreeSet<u64>) -> Vec<RangeInclusive<u64>> {
+    let before = std::iter::once(&0).chain(&numbers);
+    let apart = before.zip(&numbers).filter(|(before, number)| *number - *before > 1);
+    apart.map(|(before, number)| before + 1..=number - 1).collect()
 }
 
 #[cfg(test)]

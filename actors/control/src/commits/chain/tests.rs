@@ -99,6 +99,29 @@ fn numbers_that_began_again_count_by_their_leases() {
     let fourth = commit(4, Some(&third));
     let again = commit(9, Some(&second));
     let chain = Chain::of(vec![third.clone(), again.clone(), first.clone(), fourth.clone(), second.clone()]);
-    assert_eq!(ids(&chain.snapshots), ids(&[first, second, again]));
-    assert_eq!((ids(&chain.undecided), chain.missing), (ids(&[third, fourth]), Vec::new()));
+    assert_eq!(ids(&chain.snapshots), ids(&[first, second, third, fourth, again]));
+    assert_eq!((chain.undecided, chain.missing), (Vec::new(), Vec::new()));
+}
+
+#[test]
+fn uploaded_commit_numbered_one_hides_no_snapshot() {
+    let mut real: Vec<SnapshotRecord> = stored(&[true; 4]).into_iter().map(|(commit, _)| commit).collect();
+    let invented = [commit(10, None)];
+    let all = [&real[..], &invented].concat();
+    assert_eq!(ids(&Chain::of(all.clone()).snapshots), ids(&all), "the newest commit cannot be judged");
+
+    real.push(commit(11, real.last()));
+    let chain = Chain::of([&real[..], &invented].concat());
+    assert_eq!((ids(&chain.snapshots), ids(&chain.undecided), chain.missing), (ids(&real), ids(&invented), vec![]));
+}
+
+#[test]
+fn uploaded_commit_with_a_high_number_is_undecided_after_the_next_snapshot() {
+    let first = commit(1, None);
+    let mut invented = commit(2, Some(&first));
+    invented.commit.sequence = u64::MAX;
+    let second = commit(3, Some(&first));
+    let chain = Chain::of(vec![first.clone(), invented.clone(), second.clone()]);
+    assert_eq!(ids(&chain.snapshots), ids(&[first, second]));
+    assert_eq!((ids(&chain.undecided), chain.missing), (vec![invented.id], vec![]));
 }
