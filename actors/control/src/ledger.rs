@@ -31,6 +31,7 @@ mod redeem;
 mod rotation;
 mod separate;
 mod shares;
+mod sources;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -63,6 +64,7 @@ use redeem::TokenUse;
 pub use redeem::{Refusals, check_name, read_redemption};
 use rotation::Rotation;
 use shares::Shares;
+pub use sources::PackSources;
 use time::Time;
 
 /// Everything that the log has decided.

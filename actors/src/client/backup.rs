@@ -13,6 +13,7 @@ use env::store::Throttle;
 use protocol::{
     decided::Lease,
     failure::{Code, Failure},
+    format::keys::KeeperKey,
     ids::{LeaseId, RepositoryId},
     time::UnixMillis,
     wire::{self, Call},
@@ -238,7 +239,7 @@ impl Run<'_> {
         {
             context.keys = Arc::new(client.keys_with(&self.configuration, whose, &later)?);
         }
-        let keeper = context.keys.keeper();
+        self.register_keeper(context.keys.keeper()).await?;
         let wind_up = CancellationToken::new();
         let job = BackupJob {
             sources: request.sources.clone(),
@@ -274,10 +275,6 @@ impl Run<'_> {
             // Under this one nothing is decided any more, unless it has been.
             self.persist(wire::Close { lease: lease.id }).await?;
         }
-        // Who does not know it cannot say whether the snapshot is whole; it is one all the same.
-        if let Err(failure) = client.link.call(wire::Keep { keeper }).await {
-            tracing::debug!(%failure, "the orchestrators cannot tell whether snapshots are whole");
-        }
         if let Err(failure) = client.deposit_under(&self.configuration).await {
             tracing::debug!(%failure, "the orchestrators have not got the key ring");
         }
@@ -302,6 +299,21 @@ impl Run<'_> {
             }
         }
         Err(RepoError::internal("the orchestrators decided another snapshot than was committed"))
+    }
+
+    /// Registers the keeper key, without which orchestrators can neither attest a snapshot nor prune its domain.
+    /// Registering it under each lease also covers a ledger that was rebuilt since the last one.
+    async fn register_keeper(&self, keeper: KeeperKey) -> Result<(), RepoError> {
+        match self.persist(wire::Keep { keeper }).await {
+            Err(refusal) if refusal.kind == Kind::Invalid => {
+                // The remedy needs the key ring, which a client that has never committed may not have deposited.
+                self.persist_with(|| self.client.deposit_under(&self.configuration)).await?;
+                let message = "the orchestrators refuse this machine's keeper key, so they could not check its snapshots. \
+                    Someone else may have used this client's keys: run `nuthatch key rotate`, then back up again";
+                Err(RepoError::invalid(message).because(refusal))
+            }
+            done => done,
+        }
     }
 
     /// Returns when another backup has taken the place of this one. If the lease ends otherwise,

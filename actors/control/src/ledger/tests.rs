@@ -8,6 +8,7 @@ mod keys;
 mod level;
 mod separate;
 mod sharing;
+mod sources;
 mod time;
 
 use protocol::{

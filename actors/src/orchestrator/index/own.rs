@@ -133,7 +133,7 @@ async fn read(
     };
     let index = store.index.clone();
     let opened = store.run(move || open(bytes, &index)).await;
-    let (whole, rows) = match opened {
+    let (whole, mut rows) = match opened {
         Ok(opened) => opened,
         // This orchestrator may not have heard of a rotation yet.
         Err(error @ DecodeError::MissingKey { .. }) => return Err(Failure::invalid(format!("{key}: {error}"))),
@@ -149,6 +149,12 @@ async fn read(
     }
     if scope.repository != store.repository || scope.domain != store.domain {
         return Ok(denied(&key, client, "it was written for another repository or domain"));
+    }
+    let (sources, before) = (store.pack_sources(client, &name), rows.len());
+    rows.retain(|row| sources.contains(row.pack.name.lease));
+    if rows.len() < before {
+        let count = before - rows.len();
+        tracing::error!(%key, %client, count, "a client's segment names packs of other leases; these rows are left out");
     }
     match compare(store, client, rows, lost).await? {
         Some(rows) => Ok(Own::Rows(rows)),

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use control::ledger::{Published, Reuse};
+use control::ledger::{PackSources, Published, Reuse};
 use env::{Env, ObjectStore, run_blocking, store::StoreError};
 use protocol::{
     codec::DecodeError,
@@ -114,6 +114,11 @@ impl DomainStore {
     /// Who may have signed a client's commits and own segments.
     pub fn commit_keys(&self, client: &ClientId) -> Vec<PublicKey> {
         self.log().ledger().read().commit_keys(client)
+    }
+
+    /// The leases whose packs one of a client's own segments may name.
+    pub fn pack_sources(&self, client: &ClientId, segment: &ObjectName) -> PackSources {
+        self.log().ledger().read().pack_sources(client, &self.repository, segment.lease)
     }
 
     /// Whom a client goes back to, if its machine was copied: together they are believed of as much as one.

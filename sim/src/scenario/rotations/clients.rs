@@ -3,7 +3,7 @@
 use std::{net::Ipv4Addr, time::Duration};
 
 use actors::{
-    client::{Client, Guest, NewShare, Profile, Reader, Recovery, Stamina, kit, profile::MachineKeys},
+    client::{Client, Guest, NewShare, Profile, Reader, Stamina, kit, profile::MachineKeys},
     net::{Endpoint, Pace},
 };
 use anyhow::{Context, ensure};
@@ -18,14 +18,10 @@ use protocol::{
 };
 
 use super::{
-    BETWEEN, LAPTOP, LAST_DAY, OPERATOR, SECOND, Script, Step,
+    BETWEEN, LAST_DAY, OPERATOR, SECOND, Script, Step,
     admins::{restore_all, share},
 };
-use crate::{
-    points::sometimes,
-    scenario::stage::{MayRetry as _, ORCHESTRATORS, Player, founding::candidate, person, tree},
-    world::KeyCopy,
-};
+use crate::scenario::stage::{MayRetry as _, Player, founding::candidate, person, tree};
 
 /// How long one orchestrator may take to answer the thief.
 const PATIENCE: Duration = Duration::from_secs(4);
@@ -168,20 +164,7 @@ pub async fn take_over(me: Player<Script>) -> anyhow::Result<()> {
 /// `recover`, or `key rotate`, until this machine has the keys of this authority.
 async fn succeed(me: &Player<Script>, authority: u64) -> anyhow::Result<()> {
     let words = me.script().kit.0.clone().context("the laptop has a kit")?;
-    let addresses: Vec<String> = (0..ORCHESTRATORS).map(|number| candidate(number).address).collect();
-    let attempt = || async {
-        if Recovery::resume(&me.env, "person").await?.is_some() {
-            sometimes("rotations: a succession is gone on with after an interruption");
-        }
-        if Profile::enrolled(&*me.env.disk).is_ok_and(|(_, enrollment, _)| enrollment.authority >= authority) {
-            return Ok(());
-        }
-        Recovery::find(&me.env, &words, &addresses).await?.succeed(&me.env, false, "person").await.map(drop)
-    };
-    me.persist(attempt).await.context("recover")?;
-    let client = me.script().clients[&LAPTOP].to_string();
-    me.info.copies.renew(&client, KeyCopy { node: me.info.node, keys: me.env.disk.read("client")? });
-    Ok(())
+    person::take_over(me, &words, authority).await
 }
 
 /// The company's machine, which is off for a year.

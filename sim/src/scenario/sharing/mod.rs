@@ -23,7 +23,12 @@ use protocol::{
 
 use super::{
     Scenario,
-    stage::{ORCHESTRATORS, Stage, Untold, founding, published::invariant_published_rows_are_true, tree},
+    stage::{
+        ORCHESTRATORS, Stage, Untold, founding,
+        liar::FOREIGN_PACK,
+        published::{self, invariant_published_rows_are_true},
+        tree,
+    },
     swarm::{LAPSES_PASSING, OF_MACHINES, OF_STORAGE, Swarm, millis, nodes},
 };
 use crate::{
@@ -126,7 +131,8 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         let files = stage.world.files(client).context("a client has files")?;
         tree::plant(&files, &mut stage.world.stream("tree"))?;
     }
-    stage.person("liar", roles::lie);
+    let liar = stage.person("liar", roles::lie);
+    tree::plant_little(&stage.world.files(liar).context("a client has files")?, "the liar's own")?;
     let files = stage.world.files(clients[0]).context("a client has files")?;
     let large = |entry: &Entry| entry.content.len() as u64 >= limits::PRIVATE_FILE_BYTES_MAX;
     let shared = files.entries(tree::SOURCE)?.into_values().filter(large).map(|entry| entry.content);
@@ -144,6 +150,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.wait("word of what was never stored", |script| script.found_out || !script.has_liar)?;
     if let Some(Seen { repository, domain, index, segments }) = stage.script().seen.take() {
         let storage = founding::storage(repository);
+        published::invariant_pack_is_never_published(stage.world, &index, FOREIGN_PACK)?;
         for name in segments {
             invariant_published_rows_are_true(stage.world, &storage, (domain, &index), name)?;
         }

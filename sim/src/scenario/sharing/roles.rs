@@ -51,6 +51,8 @@ pub async fn lie(me: Player<Script>) -> anyhow::Result<()> {
         let first = me.told(|script| script.first).await;
         liar::pester(&me, &hand, first, |script| script.published).await;
         liar::is_found_out(&hand).await?;
+        drop(hand);
+        Box::pin(liar::backs_up_only_with_its_keeper_key(&me)).await?;
         me.script().found_out = true;
     }
     Ok(())

@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use anyhow::Context;
+use actors::client::Stamina;
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use protocol::{
     codec::blob::Blob,
@@ -25,7 +26,7 @@ use protocol::{
 };
 use repo::{Cutter, Sealer};
 
-use super::{ORCHESTRATORS, Player, hand::Hand, person};
+use super::{MayRetry as _, ORCHESTRATORS, Player, hand::Hand, person};
 use crate::points::sometimes;
 
 /// How often it looks whether it is found out.
@@ -35,6 +36,9 @@ const LOOPS_OF: u32 = 3;
 const LOOP_MAX: usize = 400;
 /// Between two rounds of nonsense.
 const BREATH: Duration = Duration::from_millis(1500);
+
+/// A pack that the liar's segment names under a lease that the liar never held.
+pub const FOREIGN_PACK: ObjectName = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([9; 32]) };
 
 /// Joins, stores and commits: these contents are said to be there.
 pub async fn lie<S>(me: &Player<S>, token: &str, contents: &[Vec<u8>]) -> anyhow::Result<Hand> {
@@ -53,8 +57,10 @@ pub async fn lie<S>(me: &Player<S>, token: &str, contents: &[Vec<u8>]) -> anyhow
     let row = PackRow { name: key.name, len: pack.bytes.len() as u32, tail: pack.tail };
     hand.put(&lease, key, &Bytes::from(pack.bytes)).await.context("a false pack")?;
 
-    let rows = pack.rows.iter().map(|row| ChunkRow { id: row.id, pack: 0, offset: row.offset, len: row.len });
-    let segment = hand.segment(&lease, &[row], rows.collect());
+    let rows = pack.rows.iter().map(|row| ChunkRow { id: row.id, pack: 1, offset: row.offset, len: row.len });
+    let foreign = ChunkRow { id: ChunkId(me.env.rng.array()), pack: 0, offset: 0, len: 100 };
+    let packs = [PackRow { name: FOREIGN_PACK, ..row }, row];
+    let segment = hand.segment(&lease, &packs, rows.chain([foreign]).collect());
     let key = hand.name(&lease, Place::Index(lease.domain), &segment);
     hand.put(&lease, key, &Bytes::from(segment)).await.context("a segment of it")?;
 
@@ -78,6 +84,26 @@ pub async fn is_found_out(hand: &Hand) -> anyhow::Result<()> {
         }
         hand.env.clock.sleep(PAUSE).await;
     }
+}
+
+/// Checks that the real client commits nothing after `pester` registered a false keeper key in its name, and that the
+/// remedy in its error message works.
+pub async fn backs_up_only_with_its_keeper_key<S>(me: &Player<S>) -> anyhow::Result<()> {
+    let mut client = person::open(me).await?;
+    let refusal = loop {
+        match person::back_up(me, &mut client, Stamina::default()).await {
+            Ok(outcome) => bail!("snapshot {} was committed without its keeper key", outcome.snapshot),
+            Err(error) if error.may_retry() => me.pause().await,
+            Err(error) => break error,
+        }
+    };
+    ensure!(refusal.message.contains("nuthatch key rotate"), "{}", refusal.told());
+    let words = client.profile().present().kit().context("the kit is still on the machine")?;
+    client.close().await?;
+    person::take_over(me, &words, 2).await?;
+    let mut client = person::open(me).await?;
+    person::back_up_until(me, &mut client, &mut (0..), |_, _| true).await?;
+    Ok(client.close().await?)
 }
 
 /// The chunks of a file as every member makes them: their ids, and lengths as they are stored.

@@ -3,7 +3,7 @@
 use std::{ops::RangeFrom, path::PathBuf, sync::Arc, time::Duration};
 
 use actors::{
-    client::{BackupRequest, Client, Means, Reader as _, RestoreRequest, Stamina, enroll},
+    client::{BackupRequest, Client, Means, Profile, Reader as _, Recovery, RestoreRequest, Stamina, enroll},
     net::Pace,
 };
 use anyhow::{Context, ensure};
@@ -14,12 +14,14 @@ use protocol::{
     record::{Payload, Record},
     token::Token,
     wire,
+    words::KitWords,
 };
 use repo::{CancellationToken, Damage, Outcome, Progress, ReadData, RepoError, RestoreOptions, Rules};
 
-use super::{MayRetry, Player, tree};
+use super::{MayRetry, ORCHESTRATORS, Player, founding::candidate, tree};
 use crate::{
     history::{Outcome as Done, What},
+    points::sometimes,
     world::KeyCopy,
 };
 
@@ -61,6 +63,24 @@ pub async fn recorded_join<S>(
 fn keep_keys<S>(me: &Player<S>, client: &ClientId) -> std::io::Result<()> {
     let copy = || Ok(KeyCopy { node: me.info.node, keys: me.env.disk.read("client")? });
     me.info.copies.keep(&client.to_string(), copy)
+}
+
+/// Runs `recover`, or `key rotate`, until this machine has the keys of this authority, and copies them elsewhere.
+pub async fn take_over<S>(me: &Player<S>, words: &KitWords, authority: u64) -> anyhow::Result<()> {
+    let addresses: Vec<String> = (0..ORCHESTRATORS).map(|number| candidate(number).address).collect();
+    let attempt = || async {
+        if Recovery::resume(&me.env, "person").await?.is_some() {
+            sometimes("rotations: a succession is gone on with after an interruption");
+        }
+        if Profile::enrolled(&*me.env.disk).is_ok_and(|(_, enrollment, _)| enrollment.authority >= authority) {
+            return Ok(());
+        }
+        Recovery::find(&me.env, words, &addresses).await?.succeed(&me.env, false, "person").await.map(drop)
+    };
+    me.persist(attempt).await.context("recover")?;
+    let client = Profile::enrolled(&*me.env.disk)?.1.client.to_string();
+    me.info.copies.renew(&client, KeyCopy { node: me.info.node, keys: me.env.disk.read("client")? });
+    Ok(())
 }
 
 /// Under which name this machine stands in the history.

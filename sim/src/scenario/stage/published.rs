@@ -32,6 +32,20 @@ pub fn invariant_published_rows_are_true(
     Ok(())
 }
 
+/// No segment that an orchestrator has written names this pack.
+pub fn invariant_pack_is_never_published(world: &World, index: &IndexKeys, pack: ObjectName) -> anyhow::Result<()> {
+    for target in world.store().objects().into_keys() {
+        let key = target.find("domain/").and_then(|start| target[start..].parse::<ObjectKey>().ok());
+        let Some(ObjectKey { place: Place::Index(_), name }) = key.filter(|key| key.name.lease.is_claim()) else {
+            continue;
+        };
+        let bytes = world.store().object(&target).context("a listed object")?;
+        let is_named = rows(&bytes, index)?.iter().any(|(named, _)| named.name == pack);
+        ensure!(!is_named, "I11: published segment {name} names pack {pack}, which its author did not store");
+    }
+    Ok(())
+}
+
 /// All rows of a segment, with their packs.
 fn rows(bytes: &[u8], index: &IndexKeys) -> anyhow::Result<Vec<(PackRow, ChunkRow)>> {
     let segment = IndexObject::open(bytes, index)?;
