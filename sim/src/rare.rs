@@ -1,9 +1,12 @@
 //! How rarely the product does what is rare but legal, in one run.
 //!
 //! Swarm style: each seed draws which points there are at all, and how often each says
-//! yes, so that no point hides what another would show.
+//! yes, so that no point hides what another would show. Some seeds also shrink sizes, so that
+//! their small trees fill several packs, segments, batches and pages.
 
-use probe::Point;
+use std::ops::Range;
+
+use probe::{Limit, Point};
 
 use crate::kernel::rng::Stream;
 
@@ -13,11 +16,29 @@ const ENABLED_PPM: u64 = 400_000;
 const SHARE_PPM_MIN: u64 = 10_000;
 const SHARE_PPM_MAX: u64 = 500_000;
 
+/// Of a million seeds, so many shrink sizes; each of those shrinks about half of them.
+const SHRUNK_PPM: u32 = 400_000;
+
 /// Switches the points of this process on as this seed draws them.
 pub fn loosen(seed: u64) {
     let mut stream = Stream::new(seed, "rare", 0);
     let shares: Vec<u32> = Point::ALL.iter().map(|_| share_ppm(&mut stream)).collect();
     probe::loosen(seed, |point| shares.get(point as usize).copied().unwrap_or_default());
+    let mut stream = Stream::new(seed, "limits", 0);
+    let shrinks = stream.chance(SHRUNK_PPM);
+    probe::shrink(|limit| (shrinks && stream.chance(500_000)).then(|| stream.within(&small(limit)) as usize));
+}
+
+/// The values that a shrunk limit takes. They suit trees of about a hundred files and a few megabytes.
+fn small(limit: Limit) -> Range<u64> {
+    match limit {
+        Limit::PackBytes | Limit::BatchBytes | Limit::RestoreWaveBytes => 128 << 10..1 << 20,
+        Limit::TreePackBytes => 1 << 10..8 << 10,
+        Limit::RestoreBufferBytes => 4 << 10..64 << 10,
+        Limit::BatchItems | Limit::KnownChunks => 4..32,
+        Limit::OwnSegmentRows | Limit::PublishedSegmentRows => 24..64,
+        Limit::OpenIndexBlocks | Limit::AttestBatchIds | Limit::PageItems => 1..5,
+    }
 }
 
 fn share_ppm(stream: &mut Stream) -> u32 {

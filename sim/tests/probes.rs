@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, io, path::Path};
 
-use probe::{PATHS, Plant, Point};
+use probe::{Limit, PATHS, Plant, Point};
 
 /// Where the product is, from here.
 const PRODUCT: &[&str] = &["../actors/control/src", "../actors/repo/src", "../actors/src", "../node/src"];
@@ -52,4 +52,11 @@ fn every_planted_fault_and_every_rare_point_stands_in_the_product() {
     assert_eq!(plants, Plant::ALL.iter().map(|plant| plant.name()).collect());
     let points: BTreeSet<&str> = arguments(&product, "probe::buggify(Point::", ')').into_iter().collect();
     assert_eq!(points, Point::ALL.iter().map(|point| point.name()).collect());
+}
+
+#[test]
+fn every_limit_is_used_in_the_product() {
+    let product = product();
+    let limits: BTreeSet<&str> = arguments(&product, "probe::limit(Limit::", ',').into_iter().collect();
+    assert_eq!(limits, Limit::ALL.iter().map(|limit| limit.name()).collect());
 }

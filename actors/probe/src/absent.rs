@@ -1,7 +1,7 @@
 //! What stands in for the switches in a build without them: constants, and nothing to
 //! switch.
 
-use crate::{Plant, Point};
+use crate::{Limit, Plant, Point};
 
 pub(crate) const fn reach(_: &'static str) {}
 
@@ -12,6 +12,13 @@ pub(crate) const fn strikes(_: Plant) -> bool {
 pub(crate) const fn draw(_: Point) -> bool {
     false
 }
+
+pub(crate) const fn ceiling(_: Limit) -> usize {
+    usize::MAX
+}
+
+/// Shrinks nothing.
+pub fn shrink(_: impl FnMut(Limit) -> Option<usize>) {}
 
 /// Plants nothing.
 pub fn plant(_: Option<Plant>) {}

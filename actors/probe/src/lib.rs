@@ -1,17 +1,18 @@
 //! Where the simulator looks into the product, and where it meddles: interesting
-//! paths that were taken (`sometimes`), rare but legal behaviour (`buggify`), and
+//! paths that were taken (`sometimes`), rare but legal behaviour (`buggify`), smaller sizes (`limit`), and
 //! faults that are there to be found (`planted`).
 //!
-//! Invariant: without `debug_assertions` none of it exists: the three functions are
+//! Invariant: without `debug_assertions` none of it exists: the four functions are
 //! constants there, and what stands behind an `if` on them is not compiled in. With
 //! them, nothing happens either until somebody switches it on, which only the simulator
-//! does: it runs one seed in a process, so the switches are the process's.
+//! and some tests do. The switches belong to the process, so the simulator runs one seed in each.
 //!
 //! A name that is written at a place in the product is used at no other, so that a report
 //! names the place.
 
 #[cfg(not(debug_assertions))]
 mod absent;
+mod limit;
 mod names;
 mod plant;
 mod point;
@@ -20,10 +21,11 @@ mod switches;
 
 #[cfg(not(debug_assertions))]
 use absent as switches;
+pub use limit::Limit;
 pub use plant::Plant;
 pub use point::Point;
 /// What the simulator switches, and what it reads afterwards.
-pub use switches::{buggified, loosen, plant, reached, struck};
+pub use switches::{buggified, loosen, plant, reached, shrink, struck};
 
 /// Whether this build has probes at all.
 pub const LIVE: bool = cfg!(debug_assertions);
@@ -89,6 +91,13 @@ pub fn sometimes(name: &'static str) {
 #[inline(always)]
 pub fn buggify(point: Point) -> bool {
     switches::draw(point)
+}
+
+/// The size to use here: `usual`, unless a smaller one was set with `shrink`.
+#[must_use]
+#[inline(always)]
+pub fn limit(limit: Limit, usual: usize) -> usize {
+    usual.min(switches::ceiling(limit))
 }
 
 /// Whether to do here what is wrong.

@@ -7,11 +7,11 @@ use std::{
     collections::BTreeMap,
     sync::{
         Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
 
-use crate::{ALWAYS_PPM, Plant, Point};
+use crate::{ALWAYS_PPM, Limit, Plant, Point};
 
 /// Which fault is planted.
 static PLANTED: AtomicU8 = AtomicU8::new(NOTHING);
@@ -21,6 +21,9 @@ const _: () = assert!(Plant::ALL.len() < NOTHING as usize);
 static STRUCK: AtomicU64 = AtomicU64::new(0);
 /// How often each path was taken.
 static REACHED: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
+
+/// The largest value of each limit.
+static CEILINGS: [AtomicUsize; Limit::ALL.len()] = [const { AtomicUsize::new(usize::MAX) }; Limit::ALL.len()];
 
 struct Dice {
     share_ppm: AtomicU32,
@@ -60,6 +63,10 @@ pub(crate) fn draw(point: Point) -> bool {
     yes
 }
 
+pub(crate) fn ceiling(limit: Limit) -> usize {
+    CEILINGS[limit as usize].load(Relaxed)
+}
+
 /// Odd, and far from any pattern: the step of SplitMix64 (Steele, Lea, Flood 2014).
 const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
@@ -81,6 +88,13 @@ pub fn loosen(seed: u64, share_ppm: impl Fn(Point) -> u32) {
         let dice = &DICE[*point as usize];
         dice.share_ppm.store(share_ppm(*point).min(ALWAYS_PPM), Relaxed);
         dice.state.store(mix(seed ^ number.wrapping_mul(GOLDEN)), Relaxed);
+    }
+}
+
+/// Sets each limit of this process to a smaller value, or to its usual one with `None`.
+pub fn shrink(mut size: impl FnMut(Limit) -> Option<usize>) {
+    for limit in Limit::ALL {
+        CEILINGS[*limit as usize].store(size(*limit).unwrap_or(usize::MAX).max(1), Relaxed);
     }
 }
 

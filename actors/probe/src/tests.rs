@@ -38,3 +38,11 @@ fn names_are_found_and_stand_for_one_thing() {
     paths.dedup();
     assert_eq!(paths.len(), PATHS.len());
 }
+
+#[test]
+fn limit_shrinks_only_on_request_and_never_grows() {
+    assert_eq!(limit(Limit::PackBytes, 100), 100);
+    shrink(|limit| (limit == Limit::PackBytes).then_some(10));
+    assert_eq!(limit(Limit::PackBytes, 100), if LIVE { 10 } else { 100 });
+    assert_eq!((limit(Limit::PackBytes, 5), limit(Limit::BatchBytes, 100)), (5, 100));
+}

@@ -18,7 +18,7 @@ use control::network::{
     failover::{Candidates, Next},
 };
 use env::{Disk, Env};
-use probe::Point;
+use probe::{Limit, Point};
 use protocol::{
     decided::Enrollment,
     failure::{Code, Failure},
@@ -284,8 +284,9 @@ impl Link {
         let mut list: Vec<T> = Vec::new();
         loop {
             let page = self.call(call(list.last())).await?;
-            let more = page.more && !page.items.is_empty();
-            list.extend(page.items);
+            let taken = probe::limit(Limit::PageItems, page.items.len());
+            let more = page.more && taken > 0 || taken < page.items.len();
+            list.extend(page.items.into_iter().take(taken));
             if list.len() > limits::LIST_ITEMS_MAX {
                 return Err(Failure::invalid(format!("a list has more than {} items", limits::LIST_ITEMS_MAX)));
             }

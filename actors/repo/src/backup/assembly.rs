@@ -15,7 +15,7 @@ use env::{
     Cache,
     files::{is_access_list, named},
 };
-use probe::Point;
+use probe::{Limit, Point};
 use protocol::{
     codec::blob::Blob,
     format::{
@@ -146,8 +146,8 @@ impl Assembly {
             links: BTreeMap::new(),
             owners: Owners::default(),
             volumes: Vec::new(),
-            data: OpenPack::new(limits::PACK_BYTES_TARGET),
-            trees: OpenPack::new(limits::TREE_PACK_BYTES_TARGET),
+            data: OpenPack::new(probe::limit(Limit::PackBytes, limits::PACK_BYTES_TARGET)),
+            trees: OpenPack::new(probe::limit(Limit::TreePackBytes, limits::TREE_PACK_BYTES_TARGET)),
             pending: BTreeSet::new(),
             ready: Vec::new(),
             stats: Stats::default(),

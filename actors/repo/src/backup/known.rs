@@ -10,6 +10,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use probe::Limit;
 use protocol::{
     format::chunk::{ChunkRef, MessageKey},
     limits,
@@ -61,7 +62,7 @@ impl KnownChunks {
     pub fn insert(&self, reference: ChunkRef, doubtful: bool) {
         let mut halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
         let [newer, older] = &mut *halves;
-        if newer.len() >= limits::KNOWN_CHUNKS_MAX / 2 {
+        if newer.len() >= probe::limit(Limit::KnownChunks, limits::KNOWN_CHUNKS_MAX) / 2 {
             std::mem::swap(newer, older);
             newer.clear();
         }

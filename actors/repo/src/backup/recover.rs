@@ -94,7 +94,7 @@ pub async fn recover(
         rows_count += rows.len();
         recovered.packs.push(left);
         packs.push((left.pack, rows));
-        if rows_count >= limits::SEGMENT_ROWS_MAX {
+        if rows_count >= segments::rows_max() {
             rows_count = 0;
             recovered.write(context, job, index, std::mem::take(&mut packs)).await?;
         }

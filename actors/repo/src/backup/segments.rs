@@ -1,15 +1,24 @@
 //! Makes an index segment of packs.
 
 use bytes::Bytes;
-use protocol::format::{
-    index::{self, ChunkRow, PackRow, Scope},
-    pack::Row,
+use probe::Limit;
+use protocol::{
+    format::{
+        index::{self, ChunkRow, PackRow, Scope},
+        pack::Row,
+    },
+    limits,
 };
 
 use crate::{context::Context, error::RepoError};
 
 /// A pack, and what is in it.
 pub type PackContents = (PackRow, Vec<Row>);
+
+/// The number of rows at which a segment is written.
+pub fn rows_max() -> usize {
+    probe::limit(Limit::OwnSegmentRows, limits::SEGMENT_ROWS_MAX)
+}
 
 /// The segment of these packs: its bytes are the same in whatever order they come.
 pub async fn encode(context: &Context, mut packs: Vec<PackContents>) -> Result<Bytes, RepoError> {

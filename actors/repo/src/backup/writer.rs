@@ -219,7 +219,7 @@ impl WriterState {
         let is_done = self.in_flight == 0 || probe::planted(Plant::CommitBeforeUploads);
         if self.assembled.is_some() && is_done {
             if self.rows.is_empty() { self.commit().await } else { self.segment().await }
-        } else if self.rows_count >= limits::SEGMENT_ROWS_MAX {
+        } else if self.rows_count >= segments::rows_max() {
             self.segment().await
         } else {
             Ok(())
@@ -295,7 +295,7 @@ impl WriterState {
             self.uploads.give(ready, len)?;
         }
         // What is on its way when the walk pauses must find room in this commit, too.
-        if self.segments_left + self.rows_made / limits::SEGMENT_ROWS_MAX >= limits::SEGMENTS_WIND_UP {
+        if self.segments_left + self.rows_made / segments::rows_max() >= limits::SEGMENTS_WIND_UP {
             self.job.wind_up.cancel();
         }
         Ok(())
@@ -325,7 +325,7 @@ impl WriterState {
         if self.segments.len() >= limits::SEGMENTS_PER_COMMIT_MAX {
             return Err(RepoError::internal("the backup went on although its commit was full"));
         }
-        let packs = segments::take(&mut self.rows, limits::SEGMENT_ROWS_MAX);
+        let packs = segments::take(&mut self.rows, segments::rows_max());
         self.rows_count = self.rows.iter().map(|(_, rows)| rows.len()).sum();
         if let Some(assembly) = &mut self.assembly {
             assembly.settle(packs.iter().flat_map(|(_, rows)| rows).map(|row| &row.id));

@@ -3,6 +3,7 @@
 
 use std::{any::Any, collections::BTreeMap, sync::Arc};
 
+use probe::Limit;
 use protocol::{
     format::index::{IndexObject, Row},
     limits,
@@ -70,7 +71,7 @@ impl Blocks {
 
     pub fn insert<R: Row>(&mut self, place: BlockPlace, rows: Arc<Vec<R>>) {
         self.uses += 1;
-        if self.by_place.len() >= limits::INDEX_BLOCKS_OPEN_MAX {
+        if self.by_place.len() >= probe::limit(Limit::OpenIndexBlocks, limits::INDEX_BLOCKS_OPEN_MAX) {
             let oldest = self.by_place.iter().min_by_key(|(_, (used, _))| *used).map(|(place, _)| *place);
             oldest.and_then(|place| self.by_place.remove(&place));
         }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use env::files::{Metadata, SourceFile};
-use probe::Plant;
+use probe::{Limit, Plant};
 use protocol::format::{chunk::ChunkRef, content::Piece};
 
 use super::{
@@ -98,7 +98,7 @@ impl Comparer {
         while let Some(data) = source.data_after(at)?.filter(|data| data.start < end) {
             at = data.start;
             while at < data.end.min(end) {
-                let len = (data.end.min(end) - at).min(ZEROS_BYTES as u64);
+                let len = (data.end.min(end) - at).min(probe::limit(Limit::RestoreBufferBytes, ZEROS_BYTES) as u64);
                 self.buffer.resize(len as usize, 0);
                 source.seek(at);
                 if !read_full(source, &mut self.buffer)? || self.buffer.iter().any(|byte| *byte != 0) {

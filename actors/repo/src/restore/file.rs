@@ -15,7 +15,7 @@ use std::{
 };
 
 use env::files::{Directory, FLAGS, Kind, LOCKS, Metadata, SourceFile, TargetFile};
-use probe::Plant;
+use probe::{Limit, Plant};
 use protocol::format::content::Piece;
 
 use super::{
@@ -296,7 +296,7 @@ impl PartWriter {
             let end = data.end.min(to);
             source.seek(at);
             while at < end {
-                buffer.resize((end - at).min(COPY_BYTES) as usize, 0);
+                buffer.resize(probe::limit(Limit::RestoreBufferBytes, (end - at).min(COPY_BYTES) as usize), 0);
                 if !compare::read_full(&mut **source, &mut buffer)? {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }

@@ -8,6 +8,7 @@ use std::{collections::VecDeque, path::Path, pin::pin, sync::Arc};
 
 use env::files::Kind;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use probe::Limit;
 use protocol::format::{
     content::Piece,
     tree::{Entry, What},
@@ -205,7 +206,7 @@ impl Planner {
             context: context.clone(),
             trees,
             survey: Some(survey),
-            wave_len: job.memory_bytes / WAVES_IN_MEMORY,
+            wave_len: probe::limit(Limit::RestoreWaveBytes, job.memory_bytes / WAVES_IN_MEMORY),
             dry,
             room,
             sets_target_mode,

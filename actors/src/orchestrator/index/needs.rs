@@ -10,6 +10,7 @@ use std::{
 
 use control::ledger::Published;
 use futures_util::{StreamExt as _, stream};
+use probe::Limit;
 use protocol::{
     failure::Failure,
     format::{
@@ -92,7 +93,8 @@ impl<'a> Looker<'a> {
             let (mut below_known, mut needed_known) = (BTreeSet::new(), BTreeSet::new());
             // What cannot be read of the base says nothing, and is no part of this.
             let mut unread = Missing::default();
-            for some in known.into_iter().collect::<Vec<_>>().chunks(NODES_AT_ONCE) {
+            for some in known.into_iter().collect::<Vec<_>>().chunks(probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE))
+            {
                 self.needs(some, &mut unread, &mut |needs| {
                     // What is known of a large base saves reading as far as there is room for it.
                     if below_known.len() + needed_known.len() + needs.nodes.len() + needs.chunks.len() <= IDS_MAX / 2 {
@@ -104,7 +106,8 @@ impl<'a> Looker<'a> {
                 .await?;
             }
             let mut below = BTreeSet::new();
-            for some in fresh.into_iter().collect::<Vec<_>>().chunks(NODES_AT_ONCE) {
+            for some in fresh.into_iter().collect::<Vec<_>>().chunks(probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE))
+            {
                 let held = seen.len() + needed_known.len();
                 self.needs(some, &mut missing, &mut |needs| {
                     below.extend(needs.nodes);
@@ -112,7 +115,7 @@ impl<'a> Looker<'a> {
                     check(held + below.len() + chunks.len())
                 })
                 .await?;
-                if chunks.len() >= CHUNKS_AT_ONCE {
+                if chunks.len() >= probe::limit(Limit::AttestBatchIds, CHUNKS_AT_ONCE) {
                     self.count(std::mem::take(&mut chunks), &mut missing).await?;
                 }
             }

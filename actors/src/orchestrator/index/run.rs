@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use env::store::StoreError;
+use probe::Limit;
 use protocol::{
     decided::NewSegment,
     failure::Failure,
@@ -46,7 +47,7 @@ impl<'a> RunWriter<'a> {
     pub async fn push(&mut self, location: Location) -> Result<(), Failure> {
         if self.homes.first().is_some_and(|last| last.id != location.id) {
             self.close_chunk();
-            if self.rows.len() >= limits::SEGMENT_ROWS_MAX {
+            if self.rows.len() >= probe::limit(Limit::PublishedSegmentRows, limits::SEGMENT_ROWS_MAX) {
                 self.write().await?;
             }
         }

@@ -5,6 +5,7 @@ use actors::{
     net::Pace,
 };
 use anyhow::{Context, bail, ensure};
+use probe::Limit;
 use protocol::{
     decided::{Enrollment, View},
     limits,
@@ -102,7 +103,9 @@ pub async fn come_second(me: Player<Script>) -> anyhow::Result<()> {
     let segments = view.shared.iter().map(|segment| segment.name).collect();
     let repository = person::repository(&me, &client).await?;
     me.script().seen = Some(Seen { repository, domain, index: welcome.index.clone(), segments });
-    ensure!(view.shared.len() <= 2 * limits::RUNS_PER_CLASS_MAX, "{} segments", view.shared.len());
+    // A run is one segment here, unless this seed cuts runs into small ones.
+    let is_cut = probe::limit(Limit::PublishedSegmentRows, usize::MAX) < usize::MAX;
+    ensure!(is_cut || view.shared.len() <= 2 * limits::RUNS_PER_CLASS_MAX, "{} segments", view.shared.len());
     restore(&me, client).await
 }
 

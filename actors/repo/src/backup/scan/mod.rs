@@ -29,6 +29,7 @@ use env::{
     Clock, Files,
     files::{Metadata, SourceFile, Xattr},
 };
+use probe::Limit;
 use protocol::{
     codec::blob::Blob,
     format::{
@@ -203,7 +204,7 @@ impl Scanner {
 
     /// Bytes of the largest batch: two of the longest chunks always fit.
     pub fn batch_len_max(&self) -> usize {
-        limits::BATCH_BYTES.max(2 * self.cutter.max())
+        probe::limit(Limit::BatchBytes, limits::BATCH_BYTES).max(2 * self.cutter.max())
     }
 
     /// Goes on until a batch is full, something is needed, or the walk has come to its end,
@@ -230,8 +231,8 @@ impl Scanner {
                     return step;
                 }
             } else if self.ended
-                || self.filled >= limits::BATCH_BYTES
-                || self.filling.items.len() >= limits::BATCH_ITEMS_MAX
+                || self.filled >= probe::limit(Limit::BatchBytes, limits::BATCH_BYTES)
+                || self.filling.items.len() >= probe::limit(Limit::BatchItems, limits::BATCH_ITEMS_MAX)
             {
                 return Step::Batch(self.end_batch(0));
             } else if let Some(step) = self.walk() {

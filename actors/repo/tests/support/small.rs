@@ -1,0 +1,22 @@
+//! Small sizes, with which a few hundred kilobytes fill many chunks, packs, segments, batches and waves.
+//!
+//! Tests include this file by its path, because `node` shares the rest of `support` and does not depend on `probe`.
+
+use probe::Limit;
+use protocol::record::Chunker;
+
+use crate::support::World;
+
+/// A world with small chunks. The other limits shrink for the whole process, so all tests of a binary must use this.
+pub fn world() -> World {
+    probe::shrink(|limit| match limit {
+        Limit::PackBytes | Limit::BatchBytes | Limit::RestoreWaveBytes => Some(16 << 10),
+        Limit::TreePackBytes => Some(1 << 10),
+        Limit::RestoreBufferBytes => Some(5000),
+        Limit::BatchItems | Limit::KnownChunks => Some(16),
+        Limit::OwnSegmentRows => Some(48),
+        Limit::OpenIndexBlocks => Some(4),
+        _ => None,
+    });
+    World::with_chunker(Chunker { min: 256, average: 1 << 10, max: 4 << 10 })
+}
