@@ -1,0 +1,228 @@
+//! A client with its files, its journal and a backup that may be paused, and the checks of its snapshots.
+
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{Arc, Mutex, atomic::Ordering},
+};
+
+use env::files::Kind as FileKind;
+use proptest::sample::Index;
+use repo::{
+    BackupJob, CancellationToken, Checkpoint, Context, Journal, Kind, Progress, RepoError, RestoreJob, RestoreOptions,
+    Segments, StoredPack,
+};
+
+use crate::{
+    cluster::{Cluster, Kept},
+    prune::{self, Packs},
+    small,
+    support::{
+        MemoryCache, World,
+        files::{MemoryFiles, Seen},
+        noise,
+    },
+};
+
+/// The number of files that are edited.
+pub const FILES: u8 = 4;
+const SOURCE: &str = "/src";
+/// More leases than any of these backups takes.
+const LEASES_MAX: usize = 100;
+
+pub type Tree = BTreeMap<PathBuf, Seen>;
+
+#[derive(Debug, Clone)]
+pub enum Edit {
+    Write {
+        seed: u64,
+        len: usize,
+    },
+    /// Inserts a few kilobytes.
+    Patch {
+        seed: u64,
+        at: Index,
+    },
+    Sparse {
+        seed: u64,
+    },
+    Remove,
+    /// Adds so many small files that their directory takes several nodes.
+    Crowd,
+}
+
+/// The end of a lease.
+#[derive(Debug, Clone, Copy)]
+pub enum Ending {
+    Committed,
+    /// The process dies after so many uploads.
+    Crash {
+        puts: usize,
+    },
+    /// The lease expires after so many uploads, and the process lives on.
+    Fenced {
+        puts: usize,
+    },
+    /// The lease expires after the commit object was uploaded.
+    CommitRefused,
+}
+
+#[derive(Default)]
+struct MemoryJournal(Mutex<Vec<StoredPack>>);
+
+impl Journal for MemoryJournal {
+    fn stored(&self, pack: StoredPack) {
+        self.0.lock().unwrap().push(pack);
+    }
+}
+
+pub struct Machine {
+    pub cluster: Cluster,
+    world: World,
+    journal: Arc<MemoryJournal>,
+    checkpoint: Option<Checkpoint>,
+    has_lost_pack: bool,
+}
+
+impl Machine {
+    pub fn new() -> Self {
+        let (cluster, journal) = (Cluster::default(), Arc::default());
+        let mut machine = Self { cluster, world: small::world(), journal, checkpoint: None, has_lost_pack: false };
+        for (file, len) in [(0, 110_000), (1, 40_000), (2, 9_000)] {
+            machine.edit(file, &Edit::Write { seed: file.into(), len });
+        }
+        machine
+    }
+
+    pub fn edit(&mut self, file: u8, edit: &Edit) {
+        self.checkpoint = None;
+        let (files, path) = (&self.world.files, format!("{SOURCE}/d{}/f{file}", file / 2));
+        let exists = files.metadata(path.as_ref()).is_ok();
+        match *edit {
+            Edit::Write { seed, len } => files.write(path, noise(seed, len)),
+            Edit::Patch { seed, at } => {
+                let old = if exists { files.read(&path) } else { Vec::new() };
+                let (head, tail) = old.split_at(at.index(old.len() + 1));
+                files.write(path, [head, &noise(100 + seed, 3000), tail].concat());
+            }
+            Edit::Sparse { seed } => {
+                files.write_sparse(path, 200_000, &[(0, noise(seed, 20_000)), (100_000, noise(seed + 1, 20_000))]);
+            }
+            Edit::Remove if exists => files.unlink(path),
+            Edit::Remove => {}
+            Edit::Crowd => {
+                (0..200).for_each(|number| files.write(format!("{SOURCE}/crowd/{number}"), noise(number, 512)))
+            }
+        }
+    }
+
+    /// Backs up under one lease. Returns whether that committed a complete snapshot.
+    pub async fn back_up(&mut self, part_bytes: u64, ending: Ending) -> bool {
+        if self.checkpoint.is_none() {
+            // A new process remembers nothing of the objects that the last one found damaged.
+            self.world.context.distrust = Arc::default();
+        }
+        let (world, lease) = (&self.world, self.cluster.grant(self.world.lease()));
+        let (left, journal) = (self.journal.0.lock().unwrap().clone(), self.journal.clone());
+        let job = BackupJob { lease: lease.clone(), left, journal, part_bytes, ..world.job(&[SOURCE]) };
+        let failure = match ending {
+            Ending::Crash { puts } => Some((puts, Kind::Retry)),
+            Ending::Fenced { puts } => Some((puts, Kind::Fenced)),
+            Ending::Committed | Ending::CommitRefused => None,
+        };
+        let before = world.objects.puts.load(Ordering::SeqCst);
+        *world.objects.fail_put_from.lock().unwrap() =
+            failure.map(|(puts, kind)| (before + puts, RepoError::new(kind, "interrupted")));
+        match world.go_on(job, &mut self.checkpoint).await {
+            Ok(_) if matches!(ending, Ending::CommitRefused) => {}
+            Ok(outcome) => {
+                assert_eq!(outcome.problems.count, 0, "{:?}", outcome.problems);
+                let commit = repo::show(&world.context, outcome.facts.object).await.unwrap().commit;
+                self.cluster.commit(&lease, &outcome, [commit.nodes, commit.held].concat(), world.files.seen(SOURCE));
+                self.checkpoint.take_if(|_| outcome.facts.complete);
+                return outcome.facts.complete;
+            }
+            Err(error) => {
+                let is_injected = failure.is_some_and(|(_, kind)| kind == error.kind);
+                assert!(is_injected || error.kind == Kind::Poisoned && self.has_lost_pack, "{}", error.told());
+                self.checkpoint.take_if(|_| error.kind != Kind::Fenced);
+            }
+        }
+        false
+    }
+
+    pub async fn finish(&mut self, part_bytes: u64) {
+        for _ in 0..LEASES_MAX {
+            if self.back_up(part_bytes, Ending::Committed).await {
+                return;
+            }
+        }
+        panic!("the backup does not finish");
+    }
+
+    /// Deletes a pack. The orchestrators notice that only if a commit has put it into the index.
+    pub fn lose_pack(&mut self, which: Index) {
+        let packs = Packs::read(&self.world);
+        let count = packs.chunks_by_pack.len();
+        let Some((key, chunks)) = packs.chunks_by_pack.iter().nth(which.index(count.max(1))) else { return };
+        for kept in &mut self.cluster.kept {
+            let live = packs.mark(&self.world, kept.roots.clone()).live;
+            kept.is_damaged |= chunks.iter().any(|id| live.contains(id));
+            kept.is_checked = false;
+        }
+        self.world.objects.remove(&key.to_string());
+        self.has_lost_pack = true;
+        if !self.cluster.left.contains(&key.name.lease) {
+            self.cluster.doubt(key.name);
+        }
+    }
+
+    /// Forgets all but the newest snapshots, and prunes. Returns the number of deleted packs.
+    pub fn prune(&mut self, keep: usize) -> usize {
+        let kept = &mut self.cluster.kept;
+        kept.drain(..kept.len().saturating_sub(keep));
+        kept.iter_mut().for_each(|kept| kept.is_checked = false);
+        self.checkpoint.take_if(|_| !self.cluster.may_go_on());
+        prune::prune(&self.world, &mut self.cluster)
+    }
+
+    /// Restores every snapshot that is new, or from whose storage something was deleted since its last restore.
+    pub async fn check(&mut self) {
+        for (number, kept) in self.cluster.kept.iter().enumerate().filter(|(_, kept)| !kept.is_checked) {
+            match self.restore(kept).await {
+                Ok(restored) => compare(kept, &restored, number),
+                Err(why) => assert!(kept.is_damaged, "snapshot {number} does not restore: {why}"),
+            }
+        }
+        self.cluster.kept.iter_mut().for_each(|kept| kept.is_checked = true);
+    }
+
+    /// Restores on another machine, which has nothing in its cache.
+    async fn restore(&self, kept: &Kept) -> Result<Tree, String> {
+        let (files, cache) = (Arc::new(MemoryFiles::new()), Arc::new(MemoryCache::default()));
+        let context = Context { files: files.clone(), cache, distrust: Arc::default(), ..self.world.context.clone() };
+        let job = RestoreJob {
+            snapshot: kept.parent.object,
+            segments: Segments::of_view(&self.cluster.view()),
+            path: None,
+            target: "/out".into(),
+            options: RestoreOptions::default(),
+            memory_bytes: 96 << 20,
+            downloads: 4,
+            cancel: CancellationToken::new(),
+        };
+        match repo::restore(context, job, Arc::new(Progress::default())).await {
+            Ok(outcome) if outcome.problems.count == 0 => Ok(files.seen(format!("/out{SOURCE}"))),
+            Ok(outcome) => Err(format!("{:?}", outcome.problems)),
+            Err(error) => Err(error.told()),
+        }
+    }
+}
+
+/// A complete snapshot holds the whole source, and a partial one some of its files.
+fn compare(kept: &Kept, restored: &Tree, number: usize) {
+    assert!(!kept.complete || restored.keys().eq(kept.source.keys()), "snapshot {number} holds {:?}", restored.keys());
+    for (path, seen) in restored.iter().filter(|(_, seen)| seen.kind == FileKind::File) {
+        assert!(kept.source.get(path) == Some(seen), "snapshot {number} restores a wrong {}", path.display());
+    }
+}

@@ -1,0 +1,190 @@
+//! Restores generated files over generated variants of them, in every overwrite mode, and compares the bytes.
+
+#![allow(clippy::unwrap_used, reason = "a test says by a panic that it failed")]
+
+#[path = "support/small.rs"]
+mod small;
+mod support;
+
+use std::{path::PathBuf, sync::Arc};
+
+use env::files::FileTime;
+use proptest::{collection::vec, prelude::*, sample::Index};
+use repo::{Overwrite, Progress};
+use support::{World, noise};
+
+const MODES: [Overwrite; 5] =
+    [Overwrite::Refuse, Overwrite::Never, Overwrite::IfNewer, Overwrite::IfChanged, Overwrite::Always];
+/// The modification time of every file in the snapshot.
+const MTIME: i64 = 1_000;
+
+/// The bytes of one stretch of a file.
+#[derive(Debug, Clone, Copy)]
+enum Fill {
+    /// Data from one of a few seeds, so that stretches repeat within and between files.
+    Data(u64),
+    Hole,
+    /// Zeros that are allocated.
+    Zeros,
+    /// A hole, except for one allocated zero and one other byte.
+    Specks(Index, Index),
+}
+
+/// One stretch, as it is in the snapshot and in the target.
+#[derive(Debug, Clone)]
+struct Extent {
+    len: usize,
+    wanted: Fill,
+    /// None: the same as in the snapshot.
+    found: Option<Fill>,
+}
+
+/// The end of the file in the target.
+#[derive(Debug, Clone, Copy)]
+enum End {
+    Same,
+    Shorter(Index),
+    Longer(usize, Fill),
+    /// The file does not exist.
+    Absent,
+}
+
+#[derive(Debug, Clone)]
+struct Pair {
+    extents: Vec<Extent>,
+    end: End,
+    /// Seconds by which the file in the target is newer.
+    newer: i64,
+}
+
+fn fill() -> impl Strategy<Value = Fill> {
+    prop_oneof![
+        3 => (0..3_u64).prop_map(Fill::Data),
+        2 => Just(Fill::Hole),
+        1 => Just(Fill::Zeros),
+        3 => any::<(Index, Index)>().prop_map(|(zero, other)| Fill::Specks(zero, other)),
+    ]
+}
+
+fn extent() -> impl Strategy<Value = Extent> {
+    // A backup keeps holes from 64 KiB on, and files of up to 512 bytes lie in their directory entry.
+    let stretch = prop_oneof![
+        2 => (0..300_usize, fill()),
+        3 => (300..30_000_usize, fill()),
+        3 => (72_000..100_000_usize, prop_oneof![4 => Just(Fill::Hole), 1 => fill()]),
+    ];
+    (stretch, prop::option::weighted(0.3, fill())).prop_map(|((len, wanted), found)| Extent { len, wanted, found })
+}
+
+fn pair() -> impl Strategy<Value = Pair> {
+    let end = prop_oneof![
+        4 => Just(End::Same),
+        2 => any::<Index>().prop_map(End::Shorter),
+        2 => (1..80_000_usize, fill()).prop_map(|(len, fill)| End::Longer(len, fill)),
+        1 => Just(End::Absent),
+    ];
+    (vec(extent(), 0..7), end, -1..=1_i64).prop_map(|(extents, end, newer)| Pair { extents, end, newer })
+}
+
+/// A sparse file.
+#[derive(Default)]
+struct Content {
+    len: usize,
+    pieces: Vec<(u64, Vec<u8>)>,
+}
+
+impl Content {
+    fn of(stretches: impl Iterator<Item = (usize, Fill)>) -> Self {
+        let mut content = Self::default();
+        for (len, fill) in stretches.filter(|(len, _)| *len > 0) {
+            let start = content.len as u64;
+            content.pieces.extend(match fill {
+                Fill::Data(seed) => vec![(start, noise(seed, len))],
+                Fill::Hole => Vec::new(),
+                Fill::Zeros => vec![(start, vec![0; len])],
+                Fill::Specks(zero, other) => {
+                    vec![(start + zero.index(len) as u64, vec![0]), (start + other.index(len) as u64, vec![1])]
+                }
+            });
+            content.len += len;
+        }
+        content
+    }
+
+    /// Writes the file, and returns its bytes.
+    fn write(&self, world: &World, path: &str, secs: i64) -> Vec<u8> {
+        world.files.write_sparse(path, self.len as u64, &self.pieces);
+        world.files.change(path, |metadata| metadata.mtime = FileTime { secs, nanos: 0 });
+        world.files.read(path)
+    }
+}
+
+impl Pair {
+    fn wanted(&self) -> Content {
+        Content::of(self.extents.iter().map(|extent| (extent.len, extent.wanted)))
+    }
+
+    fn found(&self) -> Option<Content> {
+        let stretches = self.extents.iter().map(|extent| (extent.len, extent.found.unwrap_or(extent.wanted)));
+        match self.end {
+            End::Same => Some(Content::of(stretches)),
+            End::Shorter(at) => {
+                let whole = Content::of(stretches);
+                Some(Content { len: at.index(whole.len.max(1)), ..whole })
+            }
+            End::Longer(len, fill) => Some(Content::of(stretches.chain([(len, fill)]))),
+            End::Absent => None,
+        }
+    }
+
+    /// Whether the mode promises to leave the bytes of the target's file as they are.
+    fn is_kept(&self, mode: Overwrite, same_len: bool) -> bool {
+        match mode {
+            Overwrite::Refuse | Overwrite::Never => true,
+            Overwrite::IfNewer => self.newer >= 0,
+            Overwrite::IfChanged => same_len && self.newer == 0,
+            Overwrite::Always => false,
+        }
+    }
+}
+
+async fn restore_in_every_mode(pairs: &[Pair]) {
+    let mut world = small::world();
+    let write = |(number, pair): (usize, &Pair)| pair.wanted().write(&world, &format!("/src/{number}"), MTIME);
+    let sources: Vec<Vec<u8>> = pairs.iter().enumerate().map(write).collect();
+    world.backup(&["/src"]).await;
+    for mode in MODES {
+        let target = format!("/{mode:?}");
+        world.files.dir(&target);
+        let is_refused = mode == Overwrite::Refuse && pairs.iter().any(|pair| !matches!(pair.end, End::Absent));
+        let mut expected = Vec::new();
+        for (number, (pair, wanted)) in pairs.iter().zip(&sources).enumerate() {
+            let found =
+                pair.found().map(|found| found.write(&world, &format!("{target}/{number}"), MTIME + pair.newer));
+            let kept = found.filter(|found| pair.is_kept(mode, found.len() == wanted.len()));
+            let bytes = kept.or_else(|| (!is_refused).then(|| wanted.clone()));
+            expected.extend(bytes.map(|bytes| (PathBuf::from(number.to_string()), bytes)));
+        }
+
+        let mut job = world.restore_job(Some("/src"), &target);
+        job.options.overwrite = mode;
+        match repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await {
+            Ok(outcome) => assert!(!is_refused && outcome.problems.count == 0, "{mode:?}: {outcome:?}"),
+            Err(error) => assert!(is_refused, "{mode:?}: {error}"),
+        }
+
+        let after = world.files.seen(&target);
+        assert!(after.keys().eq(expected.iter().map(|(name, _)| name)), "{mode:?} leaves {:?}", after.keys());
+        for (name, bytes) in &expected {
+            assert!(after[name].data.bytes() == *bytes, "{mode:?} leaves wrong bytes in file {}", name.display());
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 128, max_shrink_iters: 200, ..ProptestConfig::default() })]
+    #[test]
+    fn every_overwrite_mode_leaves_the_promised_bytes(pairs in vec(pair(), 1..4)) {
+        tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(restore_in_every_mode(&pairs));
+    }
+}
