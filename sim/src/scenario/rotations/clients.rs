@@ -1,6 +1,6 @@
 //! What the people at the clients do, and the thief of one.
 
-use std::{net::Ipv4Addr, time::Duration};
+use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use actors::{
     client::{Client, Guest, NewShare, Profile, Reader, Stamina, kit, profile::MachineKeys},
@@ -8,6 +8,7 @@ use actors::{
 };
 use anyhow::{Context, ensure};
 use control::keys::Consent;
+use env::Env;
 use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::{self, Signed, Signer},
@@ -21,7 +22,10 @@ use super::{
     BETWEEN, LAST_DAY, OPERATOR, SECOND, Script, Step,
     admins::{restore_all, share},
 };
-use crate::scenario::stage::{MayRetry as _, Player, founding::candidate, person, tree};
+use crate::{
+    env::cache::MemoryCache,
+    scenario::stage::{MayRetry as _, Player, founding::candidate, person, tree},
+};
 
 /// How long one orchestrator may take to answer the thief.
 const PATIENCE: Duration = Duration::from_secs(4);
@@ -59,9 +63,13 @@ async fn back_up_under_newest(me: &Player<Script>, client: &mut Client) -> anyho
     }
 }
 
-/// The laptop: backs up while keys change, shares, and is stolen.
+/// The laptop: backs up while keys change, shares, is stolen, and takes its place back once it is found.
 pub async fn be_stolen(me: Player<Script>) -> anyhow::Result<()> {
     let work = async |day| {
+        if day == LAST_DAY {
+            me.after(Step::Held(3)).await;
+            return hold(&me, 4).await;
+        }
         let mut client =
             if day == 0 { Box::pin(join(&me, Ownership::Personal)).await? } else { Client::open(&me.env, Pace::Busy)? };
         match day {
@@ -135,7 +143,8 @@ async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The machine that takes the laptop's place, with the kit of the first day, and gets new keys once more.
+/// The machine that takes the laptop's place, with the kit of the first day, gets new keys once more, and later takes
+/// that place a second time.
 pub async fn take_over(me: Player<Script>) -> anyhow::Result<()> {
     let work = async |day| {
         if day < LAST_DAY {
@@ -148,17 +157,31 @@ pub async fn take_over(me: Player<Script>) -> anyhow::Result<()> {
             client.close().await?;
             return succeed(&me, 3).await;
         }
-        let mut client = person::open(&me).await?;
-        back_up_under_newest(&me, &mut client).await?;
+        hold(&me, 3).await?;
+        me.after(Step::Held(4)).await;
+        hold(&me, 5).await
+    };
+    Box::pin(me.today(work)).await
+}
+
+/// Gets the keys of this authority, backs up, and restores every snapshot with an empty cache.
+async fn hold(me: &Player<Script>, authority: u64) -> anyhow::Result<()> {
+    let work = async {
+        succeed(me, authority).await?;
+        let mut client = person::open(me).await?;
+        back_up_under_newest(me, &mut client).await?;
+        client.close().await?;
+        let env = Env { cache: Arc::<MemoryCache>::default(), ..me.env.clone() };
+        let mut client = Client::open(&env, Pace::Busy)?;
         for snapshot in me.persist(|| client.snapshots()).await? {
-            while let Err(error) = person::restore(&me, &mut client, &snapshot, &format!("/{}", snapshot.id)).await {
+            while let Err(error) = person::restore(me, &mut client, &snapshot, &format!("/{}", snapshot.id)).await {
                 ensure!(error.may_retry(), "I8: {error:#}");
                 me.pause().await;
             }
         }
         Ok(client.close().await?)
     };
-    Box::pin(me.today(work)).await
+    me.once(Step::Held(authority), Box::pin(work)).await
 }
 
 /// `recover`, or `key rotate`, until this machine has the keys of this authority.

@@ -4,7 +4,8 @@
 //!
 //! What must hold: the kit of the first day opens the last snapshot, and all before it (I8). Who was away goes on, under
 //! the newest secret and the newest root (I1, I14). The thief and who has left get nothing (I4), and escrow only what
-//! it may.
+//! it may. On the last day the laptop and the spare machine take their place back from each other. Every holder of the
+//! keys writes a snapshot, and restores those of all earlier holders.
 
 mod admins;
 mod clients;
@@ -43,7 +44,7 @@ pub const SCENARIO: Scenario = Scenario {
 
 const OPERATOR: Node = Node(ORCHESTRATORS);
 const SECOND: Node = Node(ORCHESTRATORS + 1);
-/// A person's own. It is stolen on the third day.
+/// A person's own. It is stolen on the third day, and found on the last.
 const LAPTOP: Node = Node(ORCHESTRATORS + 2);
 /// It takes the laptop's place.
 const SPARE: Node = Node(ORCHESTRATORS + 3);
@@ -57,7 +58,7 @@ const DAYS: [&[Node]; 4] = [
     &[OPERATOR, LAPTOP, AWAY, LEAVER],
     &[OPERATOR, SECOND, LAPTOP, LEAVER],
     &[OPERATOR, LAPTOP, SPARE],
-    &[OPERATOR, SPARE, AWAY],
+    &[OPERATOR, LAPTOP, SPARE, AWAY],
 ];
 const LAST_DAY: usize = DAYS.len() - 1;
 const BETWEEN: Duration = Duration::from_secs(122 * 86_400);
@@ -81,6 +82,8 @@ enum Step {
     Spoilt,
     /// The spare machine has the laptop's place.
     Succeeded,
+    /// The machine with the keys of this authority has backed up, and restored all snapshots.
+    Held(u64),
     Calm,
     /// Whoever sits here has done all of this day.
     Done(Node, usize),
@@ -190,7 +193,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
             Ok(())
         };
         if day == LAST_DAY {
-            work(&mut stage, &[SPARE, AWAY])?;
+            work(&mut stage, &[LAPTOP, SPARE, AWAY])?;
             stage.world.strike(Fault::Calm);
             stage.script().done.insert(Step::Calm);
             return work(&mut stage, people);
