@@ -14,6 +14,7 @@ pub const POINTS: &[&str] = &[
     "a machine and its copy part",
     "a member lies to the others, whose backups come back all the same",
     "a snapshot does not come back, as the storage has lost what it needs",
+    "a snapshot that does not restore is called lacking",
     "an orchestrator lies in a ticket",
     "backups go on beside a copy of an orchestrator",
     "power is lost after a packet has left",

@@ -18,7 +18,7 @@ use crate::{
     rare,
     scenario::{
         Scenario,
-        stage::{accident, comeback, copied, twin},
+        stage::{accident, comeback, copied, twin, verdicts},
     },
     world::World,
 };
@@ -109,6 +109,7 @@ fn play(scenario: &Scenario, run: &Run) -> anyhow::Result<Report> {
         .and_then(|()| accident::invariant_accidents_pass(&mut world))
         .and_then(|()| copied::invariant_copies_part(&mut world))
         .and_then(|()| twin::invariant_twins_stop_nothing(&mut world))
+        .and_then(|()| verdicts::invariant_verdicts_are_true(&mut world))
         .and_then(|()| comeback::invariant_everything_comes_back(&mut world));
     let mut failure = played.err().map(|error| format!("{error:#}"));
     let expected = |panic: &&String| scenario.panics.iter().any(|part| panic.contains(part));

@@ -15,6 +15,7 @@ mod player;
 pub mod published;
 pub mod tree;
 pub mod twin;
+pub mod verdicts;
 
 use std::{
     fmt,
