@@ -10,7 +10,7 @@ use std::{
 };
 
 use protocol::{
-    decided::{Attest, ClientAttest, SnapshotRecord, levels},
+    decided::{Attest, ClientAttest, Lacking, SnapshotRecord, levels},
     failure::Failure,
     format::keys::KeeperKey,
     ids::{ClientId, DomainId, RepositoryId, SnapshotId},
@@ -175,10 +175,27 @@ impl Ledger {
                 let epoch = epochs.get(&(*repository, holder.enrollment.domain));
                 let counts = epoch.is_none_or(|epoch| epoch.is_some_and(|epoch| attest.epoch >= epoch));
                 let through = if counts { attest.through } else { 0 };
-                ClientAttest { client: *client, repository: *repository, attest: Attest { through, ..attest.clone() } }
+                let attest = Attest { through, lacking: self.lacking(holder, repository), ..*attest };
+                ClientAttest { client: *client, repository: *repository, attest }
             });
             attests.collect::<Vec<_>>()
         })
+    }
+
+    /// The snapshots that attestation found lacking, and those whose commit object is suspect: the loss of a commit
+    /// starts no new attestation.
+    fn lacking(&self, holder: &Client, repository: &RepositoryId) -> Vec<Lacking> {
+        let mut lacking = holder.keeping.attests.get(repository).map(|found| found.lacking.clone()).unwrap_or_default();
+        let reuse = self.reuse.get(&(*repository, holder.enrollment.domain));
+        let commits = reuse.into_iter().flat_map(|reuse| reuse.doubts.commits_of(&holder.enrollment.client));
+        let mut lost: BTreeSet<SnapshotId> = commits.map(|name| SnapshotId(name.hash.0)).collect();
+        lacking.iter().for_each(|known| _ = lost.remove(&known.snapshot));
+        if let Some(chain) = holder.chains.get(repository).filter(|_| !lost.is_empty()) {
+            let lost = looked_at(chain).filter(|snapshot| lost.contains(&snapshot.id));
+            lacking.extend(lost.map(|snapshot| Lacking { snapshot: snapshot.id, chunks: 1, never_stored: false }));
+            super::lease::keep_newest(&mut lacking, limits::LACKING_MAX);
+        }
+        lacking
     }
 
     /// What a client would get back.
@@ -187,7 +204,7 @@ impl Ledger {
         let Some(holder) = self.clients.get(client) else { return protection };
         for (repository, chain) in &holder.chains {
             let attest = holder.keeping.attests.get(repository);
-            let lacking = attest.map_or(&[][..], |attest| &attest.lacking);
+            let lacking = self.lacking(holder, repository);
             protection.lacking += lacking.len() as u64;
             for snapshot in chain.snapshots.values().rev().filter(|snapshot| snapshot.commit.complete) {
                 let at = Some(self.time.corrected(snapshot.at));

@@ -59,6 +59,11 @@ impl Doubts {
         doubted.into_iter().for_each(|doubted| doubted.doubt.is_missing = false);
     }
 
+    /// The names of a client's suspect commits.
+    pub fn commits_of(&self, client: &ClientId) -> impl Iterator<Item = ObjectName> {
+        self.private.get(client).into_iter().flat_map(BTreeMap::keys).map(|key| key.name)
+    }
+
     pub fn has_segment(&self, name: &ObjectName) -> bool {
         self.segments.contains_key(name)
     }

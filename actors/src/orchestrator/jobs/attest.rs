@@ -220,8 +220,12 @@ impl Work {
 
     /// The nodes of a snapshot's root directory. None if its commit is not there, or damaged.
     async fn nodes(&self, store: &DomainStore, snapshot: &SnapshotRecord) -> Result<Option<Vec<ChunkId>>, Failure> {
-        let path = Place::Snapshot(snapshot.client).object(snapshot.commit.object).to_string();
-        let bytes = match store.objects.get(&path, limits::COMMIT_BYTES_MAX).await {
+        let key = Place::Snapshot(snapshot.client).object(snapshot.commit.object);
+        // One unreadable commit must not keep the client's other snapshots from being attested.
+        if store.is_damaged(&key) {
+            return Ok(None);
+        }
+        let bytes = match store.objects.get(&key.to_string(), limits::COMMIT_BYTES_MAX).await {
             Ok(bytes) => bytes,
             Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => return Ok(None),
             Err(error) => return Err(unanswered(&error)),

@@ -89,6 +89,25 @@ fn each_snapshot_is_looked_at_once_and_all_again_when_doubts_change() {
 }
 
 #[test]
+fn snapshot_is_lacking_while_its_commit_is_lost() {
+    let mut ledger = ready();
+    keep(&mut ledger).unwrap();
+    let snapshot = commit(&mut ledger);
+    attest(&mut ledger, 1, 0, &[], false).unwrap();
+    let lacking = |ledger: &Ledger| {
+        let listed = ledger.attests(None, None).flat_map(|one| one.attest.lacking).map(|lacking| lacking.snapshot);
+        let protection = ledger.protection(&client(0));
+        (listed.collect::<Vec<_>>(), protection.lacking, protection.is_present)
+    };
+    let key = Place::Snapshot(client(0)).object(ledger.snapshots(&client(0))[0].commit.object);
+    let objects = vec![Doubt { key, is_missing: true }];
+    apply(&mut ledger, 1, Command::Doubt { repository: repository(1), domain: DOMAIN, objects }).unwrap();
+    assert_eq!(lacking(&ledger), (vec![snapshot], 1, false));
+    apply(&mut ledger, 1, Command::EndDoubt { repository: repository(1), domain: DOMAIN, objects: vec![key] }).unwrap();
+    assert_eq!(lacking(&ledger), (Vec::new(), 0, true));
+}
+
+#[test]
 fn nothing_is_built_upon_what_was_never_stored() {
     let mut ledger = ready();
     keep(&mut ledger).unwrap();
