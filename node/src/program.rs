@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use protocol::decided::MarkAction;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::EnvFilter;
 
@@ -14,8 +15,8 @@ use crate::{
             TokenCommand,
         },
         audit, backup, clients, cluster, diff, domain, enroll, escrow, generate, key, orchestrators, order, people,
-        policy, rebuild, reconnect, recover, release, restore, root, schedule, separate, share, snapshot, storage,
-        time, token, tokens, verify,
+        policy, rebuild, reconnect, recover, release, restore, retention, root, schedule, separate, share, snapshot,
+        storage, time, token, tokens, verify,
     },
     demo, service,
     settings::LogLevel,
@@ -80,6 +81,8 @@ async fn execute(command: Command, output: Output) -> Result<Exit, Trouble> {
         Command::Storage(StorageCommand::Check(args)) => return storage::check(args, output).await,
         Command::Storage(StorageCommand::Undelete(args)) => return storage::undelete(args, output).await,
         Command::Storage(StorageCommand::List(home)) => storage::list(&home, output).await?,
+        Command::Storage(StorageCommand::Usage(args)) => storage::usage::usage(args, output).await?,
+        Command::Storage(StorageCommand::Prune(args)) => storage::prune::prune(args, output).await?,
         Command::Domain(DomainCommand::Create(args)) => domain::create(args, output).await?,
         Command::Domain(DomainCommand::List(home)) => domain::list(&home, output).await?,
         Command::Domain(DomainCommand::Explain(args)) => domain::explain(args, output).await?,
@@ -119,7 +122,17 @@ async fn execute(command: Command, output: Output) -> Result<Exit, Trouble> {
         Command::Key(KeyCommand::Rotate(args)) => recover::rotate(args, output).await?,
         Command::Key(KeyCommand::ChangePassphrase(args)) => key::change_passphrase(&args, output)?,
         Command::Snapshot(SnapshotCommand::Create(args)) => return backup::create(args, output).await,
-        Command::Snapshot(SnapshotCommand::List(args)) => return snapshot::list(args, output).await,
+        Command::Snapshot(SnapshotCommand::List(args)) if args.forgotten => {
+            retention::list_forgotten(args.read, output).await?
+        }
+        Command::Snapshot(SnapshotCommand::List(args)) => return snapshot::list(args.read, output).await,
+        Command::Snapshot(SnapshotCommand::Forget(args)) => retention::forget(args, output).await?,
+        Command::Snapshot(SnapshotCommand::Undelete(args)) => {
+            retention::mark(args, MarkAction::Undelete, output).await?
+        }
+        Command::Snapshot(SnapshotCommand::Pin(args)) => retention::mark(args, MarkAction::Pin, output).await?,
+        Command::Snapshot(SnapshotCommand::Unpin(args)) => retention::mark(args, MarkAction::Unpin, output).await?,
+        Command::Snapshot(SnapshotCommand::Retention(args)) => retention::preview(args, output).await?,
         Command::Snapshot(SnapshotCommand::Show(args)) => snapshot::show(args, output).await?,
         Command::Snapshot(SnapshotCommand::Ls(args)) => snapshot::ls(args, output).await?,
         Command::Snapshot(SnapshotCommand::Diff(args)) => diff::diff(args, output).await?,

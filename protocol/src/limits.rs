@@ -358,3 +358,28 @@ pub const ORDER_SECS_MAX: u64 = 30 * 24 * 3600;
 pub const ALERTS_MAX: usize = 20_000;
 /// Changes of alerts in one command: it stays below `ENTRY_BYTES_MAX`.
 pub const ALERT_CHANGES_MAX: usize = 32;
+/// Snapshots, packs or clients in one command of retention or pruning: it stays far below `REQUEST_BYTES_MAX`.
+pub const MARKS_AT_ONCE: usize = 1024;
+/// Time during which a forgotten snapshot can be undeleted, in seconds: a week covers a holiday weekend and a mistake
+/// that is only noticed at the next restore.
+pub const GRACE_SECS: u64 = 7 * 86_400;
+/// Time after `recover` during which nothing expires, in seconds: backups of the new, empty machine must not displace
+/// the snapshots that its owner has yet to restore.
+pub const RECOVERY_HOLD_SECS: u64 = 30 * 86_400;
+/// Packs in one prune batch: a terabyte of data, and 3 MB in the ledger.
+pub const PRUNE_BATCH_MAX: usize = 65_536;
+/// Bytes that repacking copies for one batch: the storage needs this much spare room until the batch is deleted.
+pub const PRUNE_COPY_BYTES_MAX: u64 = 64 << 30;
+/// Time between the fence and the deletion, in seconds, in which running restores can finish.
+pub const PRUNE_WAIT_SECS: u64 = 86_400;
+/// Time between scheduled prune runs, and between audits, in seconds. It is half of the 14 days for which a storage
+/// keeps deleted objects.
+pub const PRUNE_INTERVAL_SECS: u64 = 7 * 86_400;
+/// Time after which the uploads of a silent client's interrupted backup are given up, in seconds.
+pub const ABANDON_SECS: u64 = 30 * 86_400;
+/// Stored chunks that one mark can hold: 24 bytes each, 768 MiB in all.
+pub const MARK_CHUNKS_MAX: usize = 32 << 20;
+/// Distinct tree nodes of one client that a mark can hold: about 250 MB.
+pub const MARK_NODES_MAX: usize = 4 << 20;
+/// Leases of commit objects that pruning has been told to ignore, for one domain.
+pub const IGNORED_COMMITS_MAX: usize = 16_384;

@@ -3,7 +3,7 @@
 //! Invariant: `apply` reads nothing but this state and the entry, so replicas
 //! that applied the same entries are equal, serialized or not. A decision that
 //! was given out is never taken back: a token stays redeemed by the keys that
-//! came first, a lease ends once, a committed snapshot stays. Voters hold their
+//! came first, a lease ends once, the record of a snapshot stays. Voters hold their
 //! leader to that (`continuity`).
 //!
 //! What the log cannot know, its proposers check before they propose: that
@@ -25,9 +25,13 @@ mod found;
 mod lease;
 mod level;
 mod machines;
+mod marks;
 mod parts;
+mod prune_orders;
+mod pruning;
 mod publish;
 mod redeem;
+mod roots;
 mod rotation;
 mod separate;
 mod shares;
@@ -35,6 +39,7 @@ mod sources;
 #[cfg(test)]
 mod tests;
 mod time;
+mod usage;
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -49,6 +54,7 @@ pub use lease::OpenLease;
 use lease::{Chain, Wish};
 use level::Later;
 use machines::Machines;
+use marks::Holds;
 pub use parts::PartKey;
 use protocol::{
     codec::DecodeError,
@@ -59,9 +65,13 @@ use protocol::{
     record::{Keyset, TokenTerms},
     time::UnixMillis,
 };
+use prune_orders::PruneOrders;
+pub use prune_orders::PruneTask;
+pub use pruning::{Batch, Phase, Pruning};
 pub use publish::{Published, Reuse};
 use redeem::TokenUse;
 pub use redeem::{Refusals, check_name, read_redemption};
+pub use roots::{MarkInput, MemberRoots, Root, StrayCommits};
 use rotation::Rotation;
 use shares::Shares;
 pub use sources::PackSources;
@@ -98,10 +108,12 @@ pub struct Ledger {
     guests: BTreeMap<PublicKey, ClientId>,
     /// The newest generation of each domain that was rotated.
     rotations: BTreeMap<DomainId, Rotation>,
-    /// How many depositions and successions were decided.
+    /// The number of changes that must be backed up soon, such as depositions, successions and pins.
     key_changes: u64,
     /// Policies, orders and alerts.
     fleet: Fleet,
+    /// The instructions about pruning each storage.
+    prune_orders: BTreeMap<RepositoryId, PruneOrders>,
 }
 
 /// One enrolled client.
@@ -123,13 +135,17 @@ struct Client {
     shares: Shares,
     /// What it has said of its runs.
     reported: Option<Reported>,
+    /// The signed statements about its snapshots, by their numbers from 1.
+    statements: BTreeMap<u64, marks::Statement>,
+    /// Facts that hold back the expiry of its snapshots.
+    holds: Holds,
 }
 
 impl Client {
     /// One that has nothing yet.
     fn new(enrollment: Enrollment, welcomed: bool) -> Self {
-        let (machines, keeping, tenures, custody, shares, reported) = Default::default();
-        Self { enrollment, welcomed, chains: BTreeMap::new(), machines, keeping, tenures, custody, shares, reported }
+        let (chains, machines, keeping, tenures, custody, shares, reported, statements, holds) = Default::default();
+        Self { enrollment, welcomed, chains, machines, keeping, tenures, custody, shares, reported, statements, holds }
     }
 }
 
@@ -162,6 +178,7 @@ impl Ledger {
             rotations: BTreeMap::new(),
             key_changes: 0,
             fleet: Fleet::default(),
+            prune_orders: BTreeMap::new(),
         }
     }
 
@@ -247,6 +264,21 @@ impl Ledger {
             Command::Alert { changes } => {
                 changes.iter().for_each(|change| self.alert(place.index, change));
                 Ok(Decided::Noted)
+            }
+            Command::Mark { statement, person } => self.mark(statement, person.as_ref()).map(|()| Decided::Noted),
+            Command::Expire { expiry } => self.expire(expiry).map(|()| Decided::Noted),
+            Command::OrderPrune { statement } => self.order_prune(place, statement).map(|()| Decided::Noted),
+            Command::BeginPrune { repository, domain } => {
+                self.begin_prune(place, repository, domain).map(Decided::Claimed)
+            }
+            Command::Prune { repository, domain, run, step } => {
+                self.prune(place, (repository, domain), run, step).map(|()| Decided::Noted)
+            }
+            Command::Measure { repository, domain, measurement } => {
+                self.measure(repository, domain, measurement).map(|()| Decided::Noted)
+            }
+            Command::Reindexed { repository, domain, claim, request, segments } => {
+                self.reindexed((repository, domain), claim, *request, segments).map(|()| Decided::Noted)
             }
         }
     }
@@ -357,8 +389,13 @@ impl Ledger {
         self.open_leases().filter(move |lease| self.expires(lease) <= now)
     }
 
-    /// A client's snapshots in all repositories, the oldest first.
+    /// A client's snapshots in all repositories, oldest first, without the forgotten ones.
     pub fn snapshots(&self, client: &ClientId) -> Vec<&SnapshotRecord> {
+        self.history(client).into_iter().filter(|snapshot| !self.is_forgotten(snapshot)).collect()
+    }
+
+    /// The same with the forgotten ones.
+    pub fn history(&self, client: &ClientId) -> Vec<&SnapshotRecord> {
         let mut snapshots: Vec<_> = self.chains(client).flat_map(|chain| chain.snapshots.values()).collect();
         snapshots.sort_by_key(|snapshot| (snapshot.at, snapshot.commit.lease));
         snapshots
@@ -366,7 +403,7 @@ impl Ledger {
 
     /// How many snapshots a client has.
     pub fn snapshots_count(&self, client: &ClientId) -> usize {
-        self.chains(client).map(|chain| chain.snapshots.len()).sum()
+        self.chains(client).map(|chain| chain.snapshots.len()).sum::<usize>() - self.forgotten(client).count()
     }
 
     /// How many snapshots all of them have.

@@ -34,6 +34,8 @@ use crate::AGENT;
 const LEASE_LOOK: Duration = Duration::from_secs(10);
 /// How often it begins anew because chunks of others turned out to be false.
 const POISONED_MAX: u32 = 8;
+/// The number of times that a backup starts again because a prune has fenced it.
+const PRUNED_MAX: u32 = 8;
 /// How often it is asked whether the storage has a commit object that it took.
 const COMMIT_LOOKS: u32 = 5;
 /// An answer that took no longer than this tells how things are now.
@@ -68,11 +70,23 @@ impl Run<'_> {
         let mut checkpoint = None;
         let mut last = None;
         let mut standstill = Standstill::default();
-        let mut poisoned = 0;
+        let (mut poisoned, mut pruned) = (0, 0);
         // A stream cannot be read a second time.
         let can_begin_anew = self.request.stream.is_none();
         loop {
-            let lease = self.next_lease(last, &mut standstill).await?;
+            let lease = match self.next_lease(last, &mut standstill).await {
+                // The storage was pruned since the last lease, so the chunks that the walk has reused may be gone.
+                Err(error)
+                    if error.kind == Kind::Fenced && (last.is_none() || can_begin_anew) && pruned < PRUNED_MAX =>
+                {
+                    tracing::warn!(%error, "the backup starts again, and keeps what it has uploaded");
+                    (checkpoint, last, pruned) = (None, None, pruned + 1);
+                    self.progress.walk_again();
+                    parts.begin_anew();
+                    continue;
+                }
+                lease => lease?,
+            };
             // Before anything can be stored under it.
             self.client.remember(lease.id).await;
             last = Some(lease.id);

@@ -14,6 +14,7 @@ mod journal;
 pub mod kit;
 pub mod link;
 mod lock;
+pub(crate) mod marks;
 mod objects;
 mod parts;
 pub mod policy;

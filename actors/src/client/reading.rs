@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use env::Clock;
 use protocol::{
-    decided::{ClientAttest, Company, SnapshotRecord},
+    decided::{ClientAttest, Company, Forgotten, SnapshotRecord},
     failure::Failure,
     format::tree::Entry,
     ids::RepositoryId,
@@ -26,7 +26,7 @@ use repo::{
     RestoreJob, RestoreOptions, RestoreOutcome, Segments, Snapshot, VerifyJob, VerifyReport,
 };
 
-use super::{Client, Link, Means, damage, presence::Memory};
+use super::{Client, Link, Means, damage, marks, presence::Memory};
 
 /// What a person asks to be restored.
 #[derive(Debug, Clone)]
@@ -86,6 +86,12 @@ pub trait Reader: Send + Sync {
     /// What orchestrators found of the snapshots, if there are any that can tell.
     async fn attests(&self) -> Vec<ClientAttest> {
         Vec::new()
+    }
+
+    /// The snapshots that `snapshots` leaves out because they are forgotten, oldest first. Only orchestrators know the
+    /// details; a storage shows the purged ones without.
+    async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
+        Ok(Vec::new())
     }
 
     /// Reads what a snapshot says of itself.
@@ -292,6 +298,11 @@ impl Reader for Client {
 
     fn is_shared(&self) -> bool {
         Client::is_shared(self)
+    }
+
+    async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
+        let all = marks::review(&self.link, self.enrollment.client, None).await?.snapshots.items;
+        Ok(all.into_iter().filter_map(|it| Some((it.record, Some(*it.mark?.forgotten()?)))).collect())
     }
 
     async fn attests(&self) -> Vec<ClientAttest> {

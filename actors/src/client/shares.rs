@@ -159,13 +159,15 @@ impl Client {
         let job = ExcerptJob { snapshot: snapshot.commit.object, segments, path, follows, data_dir };
         let excerpt = Box::pin(repo::excerpt(&context, job)).await?;
         let token = self.share_token(&salt)?;
-        self.offer(offers, &token, Some(Share { salt, expires, sealed: token.seal(&excerpt) })).await?;
+        self.offer(offers, &token, Some((Share { salt, expires, sealed: token.seal(&excerpt) }, snapshot.id))).await?;
         Ok(token)
     }
 
-    async fn offer(&self, offers: u64, token: &ShareToken, share: Option<Share>) -> Result<(), Failure> {
+    async fn offer(&self, offers: u64, token: &ShareToken, share: Option<(Share, SnapshotId)>) -> Result<(), Failure> {
         let (client, number) = (self.enrollment.client, offers.saturating_add(1));
-        let offer = Offer { client, number, guest: token.guest(), share, more: Default::default() };
+        let (share, snapshot) = share.unzip();
+        let mut offer = Offer { client, number, guest: token.guest(), share, more: Default::default() };
+        snapshot.iter().for_each(|snapshot| offer.more.set(Offer::SNAPSHOT, snapshot));
         let offer = Signed::new(&self.profile.commit_signer(), sign::OFFER, codec::encode(&offer));
         self.link.call(wire::PutShare { offer }).await
     }

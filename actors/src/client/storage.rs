@@ -10,13 +10,16 @@ mod index;
 mod objects;
 mod rings;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use async_trait::async_trait;
 use control::commits::chain::Chain;
 use env::Env;
 use protocol::{
-    decided::{Enrollment, SnapshotRecord},
+    decided::{Enrollment, Forgotten, SnapshotRecord},
     failure::{Code, Failure},
     format::{commit::CommitObject, kit::Authority},
     ids::{ClientId, RepositoryId},
@@ -28,7 +31,7 @@ use repo::{Context, Keys, Kind, RepoError, Segments};
 
 pub use self::rings::RingOpener;
 use self::{index::Listing, objects::StoredObjects};
-use super::{Profile, Reader, presence::Memory, reading::record};
+use super::{Profile, Reader, marks, presence::Memory, reading::record};
 
 /// A client's snapshots, as a storage shows them.
 pub struct StorageReader {
@@ -39,12 +42,20 @@ pub struct StorageReader {
     chain: Chain,
     /// Commits that cannot be read, and why.
     damaged: Vec<(ObjectKey, RepoError)>,
+    /// Snapshots that a prune record names. They are left out of the chain, and can still be read by their ids.
+    purged: Vec<SnapshotRecord>,
 }
 
 impl StorageReader {
     fn new(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<Self, RepoError> {
         let objects = Arc::new(StoredObjects::new(env, env.storages.store(storage, credential)?));
-        Ok(Self { contexts: BTreeMap::new(), objects, chain: Chain::default(), damaged: Vec::new() })
+        Ok(Self {
+            contexts: BTreeMap::new(),
+            objects,
+            chain: Chain::default(),
+            damaged: Vec::new(),
+            purged: Vec::new(),
+        })
     }
 
     /// Finds the snapshots of the client whose key rings this opens. Its keys are in each of its commits.
@@ -72,7 +83,7 @@ impl StorageReader {
                         found.extend(this.read(env, keys, &commits).await?);
                     }
                     this.chain = Chain::of(found);
-                    return Ok(this);
+                    return Ok(this.without_purged().await);
                 }
                 // Others may have ids that begin like this one's.
                 Err(error) => failed = Some(error),
@@ -142,8 +153,26 @@ impl StorageReader {
         }
         match failed.filter(|_| this.contexts.is_empty()) {
             Some(error) => Err(error),
-            None => Ok(this),
+            None => Ok(this.without_purged().await),
         }
+    }
+
+    /// Hides the snapshots that prune records name. Records that cannot be read hide nothing.
+    async fn without_purged(mut self) -> Self {
+        let domains: BTreeSet<_> = self.contexts.values().map(|context| context.keys.domain().id).collect();
+        for domain in domains {
+            match marks::purged(self.objects.store(), &domain).await {
+                Ok(purged) => {
+                    let purged = purged.unwrap_or_default();
+                    self.purged.extend(self.chain.snapshots.extract_if(.., |it| purged.contains(&it.id)));
+                    self.purged.extend(self.chain.undecided.extract_if(.., |it| purged.contains(&it.id)));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "the prune records cannot be read, so purged snapshots may be listed")
+                }
+            }
+        }
+        self
     }
 
     /// Reads commits with these keys, and keeps the keys for them.
@@ -183,6 +212,10 @@ impl StorageReader {
 impl Reader for StorageReader {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         Ok(self.chain.snapshots.clone())
+    }
+
+    async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
+        Ok(self.purged.iter().map(|snapshot| (snapshot.clone(), None)).collect())
     }
 
     async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {

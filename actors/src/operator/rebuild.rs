@@ -8,6 +8,7 @@ mod backup;
 mod founding;
 mod objects;
 mod place;
+mod pruned;
 mod roots;
 mod search;
 
@@ -18,7 +19,7 @@ use env::{Env, ObjectStore};
 use protocol::{
     codec,
     crypto::sign::Signer,
-    decided::ledger::Item,
+    decided::{ledger::Item, levels},
     failure::{Code, Failure},
     names::ObjectName,
     record::{Committed, Keyset, SecretId, Storage, StorageCredential},
@@ -185,6 +186,12 @@ impl Remains {
             remains.succeeded.extend(roots.succeeded.iter().cloned());
             remains.damaged.extend_from_slice(&roots.damaged);
             roots.add_to(&mut remains.items);
+            let domains: Vec<_> = remains.records.domains().map(|domain| domain.id).collect();
+            let adjusted = pruned::adjust(&*store, other.repository, &domains, &mut remains.items).await;
+            adjusted.map_err(|failure| lost_too(&other, &failure))?;
+        }
+        if remains.items.iter().any(Item::is_about_retention) {
+            remains.level = remains.level.max(levels::RETENTION);
         }
         remains.incarnation = remains
             .incarnation

@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, atomic::AtomicBool};
 
-use control::{Ledger, Standing, health::concerns};
+use control::{Ledger, Standing, health::concerns, retention::SignedDates};
 use env::Env;
 use protocol::{
     crypto::sign::Signed,
@@ -78,6 +78,12 @@ pub struct Context {
     pub acts: Acts,
     /// Whether this node was adopted so that a lost ledger begins again.
     pub rebuilds: bool,
+    /// Held while index segments are written and published, so that the publisher and a prune run take turns.
+    pub publishing: Arc<tokio::sync::Mutex<()>>,
+    /// A cache of the dates in commit objects whose signatures this node has verified.
+    pub signed_dates: Shared<SignedDates>,
+    /// The confirmed finding of this node's audit of retention and pruning.
+    pub audit_finding: Shared<Option<Concern>>,
 }
 
 impl Context {

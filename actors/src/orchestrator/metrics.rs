@@ -44,7 +44,41 @@ pub fn measure(context: Option<Context>, page: &mut Page) {
             );
         }
     }
+    usage(&context, page);
     clients(&context, page);
+}
+
+/// The figures of `storage usage`, and the results of pruning.
+fn usage(context: &Context, page: &mut Page) {
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    for ((repository, domain), reuse) in ledger.reuses() {
+        let Some((storage, domain)) = records.storage(repository).zip(records.domain(domain)) else { continue };
+        let (labels, usage) = ([("storage", &*storage.name), ("domain", &*domain.name)], reuse.usage());
+        page.time("usage_timestamp_seconds", "The time of the last measurement.", &labels, usage.map(|it| it.at));
+        for (name, help, value) in [
+            ("usage_stored_bytes", "All packs and index segments.", usage.map(|it| it.stored)),
+            ("usage_live_bytes", "Data that snapshots need, each chunk counted once.", usage.map(|it| it.live)),
+            ("usage_referenced_bytes", "The same without deduplication.", usage.map(|it| it.referenced)),
+            ("usage_forgotten_bytes", "Data that only forgotten snapshots need.", usage.map(|it| it.forgotten)),
+            ("usage_freeable_bytes", "Space that the next prune frees.", usage.map(|it| it.freeable)),
+        ] {
+            page.gauge(name, help, &labels, value);
+        }
+        let last = reuse.pruning().last();
+        page.time("prune_last_timestamp_seconds", "The end of the last prune run.", &labels, last.map(|it| it.at));
+        page.gauge(
+            "prune_last_freed_bytes",
+            "The space that it freed.",
+            &labels,
+            last.map(|it| it.totals.bytes_freed()),
+        );
+        page.gauge(
+            "prune_last_failed",
+            "Whether it stopped early.",
+            &labels,
+            last.map(|it| it.problem.is_some().into()),
+        );
+    }
 }
 
 fn clients(context: &Context, page: &mut Page) {
@@ -65,6 +99,17 @@ fn clients(context: &Context, page: &mut Page) {
             page.gauge("client_overdue_after_seconds", "How old that may be.", &who, health.overdue_secs);
             let next_run = report.and_then(|(_, report)| report.next_run);
             page.time("client_next_run_timestamp_seconds", "When it says that its next backup is due.", &who, next_run);
+            for storage in records.storages() {
+                let usage = ledger.client_usage(&enrollment.client, &storage.repository);
+                let labels = [who[0], who[1], ("storage", &storage.name)];
+                page.gauge("client_own_bytes", "Data that only this client needs.", &labels, usage.map(|it| it.own));
+                page.gauge(
+                    "client_shared_bytes",
+                    "Its data that other clients need too.",
+                    &labels,
+                    usage.map(|it| it.shared),
+                );
+            }
             for concern in &health.concerns {
                 let labels = [who[0], who[1], ("kind", &concern.kind), ("severity", concern.severity.name())];
                 page.gauge("client_concern", "Something that is wrong with it.", &labels, Some(1));

@@ -17,10 +17,12 @@ mod index;
 mod jobs;
 mod marked;
 mod metrics;
+mod prune;
 mod records;
 mod referral;
 mod release_values;
 mod requests;
+mod retention;
 mod scrub;
 mod secrets;
 mod startup;
@@ -37,6 +39,7 @@ use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, RpcReplyPort, Super
 
 #[cfg(fuzzing)]
 pub use self::gossip::read as read_gossip;
+pub use self::prune::mark;
 use self::{audit::Acts, context::Context, gate::Gate};
 pub use crate::consensus::disk::vouch;
 use crate::{

@@ -13,6 +13,7 @@ mod joining;
 mod keys;
 mod leases;
 mod peers;
+mod retention;
 mod snapshots;
 mod tickets;
 
@@ -132,6 +133,11 @@ impl Requests {
             Request::ListOrders(call) => fleet::list_orders(context, &caller, &call).await.map(Reply::Orders),
             Request::ListAlerts(call) => fleet::list_alerts(context, &call).await.map(Reply::Alerts),
             Request::TestAlert(call) => fleet::test_alert(context, &call).await.map(Reply::Tested),
+            Request::ReviewSnapshots(call) => retention::review(context, call).await.map(Reply::ReviewedSnapshots),
+            Request::MarkSnapshots(call) => retention::mark(context, &caller, call).await.map(Reply::MarkedSnapshots),
+            Request::OrderPrune(call) => retention::order_prune(context, call).await.map(Reply::OrderedPrune),
+            Request::GetPruning(_) => retention::status(context).await.map(Reply::Pruning),
+            Request::ListUsage(call) => retention::list_usage(context, &call).await.map(Reply::Usages),
             Request::Raft(call) => peers::take_raft(context, &caller, &call).await.map(Reply::Rafted),
             Request::Recall(call) => Ok(Reply::Recalled(context.log.recall(call.voter))),
             Request::Propose(call) => context.log.take_proposals(call.commands).await.map(Reply::Proposed),

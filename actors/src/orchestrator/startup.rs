@@ -22,7 +22,7 @@ use super::{
     context::{Context, FIRST_INCARNATION},
     gossip::{self, Gossip},
     index,
-    jobs::{self, ledger_backup, upkeep},
+    jobs::{self, background, ledger_backup, upkeep},
     not_naming,
     records::{Loaded, Records},
     release_values::ReleaseValues,
@@ -130,6 +130,9 @@ impl State {
             acts: self.acts.clone(),
             // A cluster begins with keyset 1; one that begins with a later one was lost before.
             rebuilds: keyset.version().keyset > 1 && founding.is_some(),
+            publishing: Arc::default(),
+            signed_dates: Shared::new(BTreeMap::new()),
+            audit_finding: Shared::new(None),
         };
         upkeep::start(context.clone(), self.gate.clone(), &supervisor)
             .await
@@ -149,6 +152,9 @@ impl State {
         jobs::alerts::start(context.clone(), self.seen.clone(), &supervisor)
             .await
             .map_err(|error| Failure::internal(format!("cannot start the alerts: {error}")))?;
+        background::start("retention", &supervisor, Box::pin(jobs::retention::run(context.clone()))).await?;
+        background::start("pruning", &supervisor, Box::pin(jobs::prune::run(context.clone()))).await?;
+        background::start("the audit of pruning", &supervisor, Box::pin(jobs::audit::run(context.clone()))).await?;
         if let Some(keyset) = founding {
             let members: BTreeMap<u64, NodeId> =
                 keyset.orchestrators.iter().map(|member| (member.voter, member.id())).collect();

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
-    decided::audit::{Act, AuditEntry},
+    decided::{
+        MarkAction, PruneAction,
+        audit::{Act, AuditEntry},
+    },
     ids::{ClusterId, NodeId},
     record::{Payload, Record, Subject},
 };
@@ -87,6 +90,33 @@ impl<'a> Told<'a> {
             Act::Succeeded { client, name, new_kit } => {
                 let about = format!("{name} ({}){}", client.short(), if *new_kit { ", and a new kit" } else { "" });
                 Self { entry, who: "a recovery kit".into(), act: "new keys", about, verified: None }
+            }
+            Act::Marked { by, client, name, action, snapshots } => {
+                let act = match action {
+                    MarkAction::Forget => "snapshots forgotten",
+                    MarkAction::ForgetNow => "snapshots forgotten now",
+                    MarkAction::Undelete => "snapshots undeleted",
+                    MarkAction::Pin => "snapshots pinned",
+                    MarkAction::Unpin => "snapshots unpinned",
+                };
+                let about = format!("{snapshots} of {name} ({})", client.short());
+                Self { entry, who: by.clone(), act, about, verified: None }
+            }
+            Act::Pruning { by, repository, action } => {
+                let act = match action {
+                    PruneAction::Enable(_) => "pruning enabled",
+                    PruneAction::Disable => "pruning disabled",
+                    PruneAction::Run(_) => "prune started",
+                    PruneAction::Measure(_) => "usage measured",
+                    PruneAction::Reindex => "index rebuilt",
+                };
+                Self {
+                    entry,
+                    who: by.clone(),
+                    act,
+                    about: format!("repository {}", repository.short()),
+                    verified: None,
+                }
             }
             Act::Rebuilt(incarnation) => {
                 let about = format!("incarnation {incarnation}");

@@ -129,19 +129,21 @@ pub async fn status(home: &HomeArgs, output: Output) -> Result<Exit, Trouble> {
         if let (Ok(domains), Ok(storages)) = tokio::join!(domain::domains(&session), storage::storages(&session)) {
             look.findings.warnings.extend([domain::shared_names(&domains), storage::shared_names(&storages)].concat());
         }
-        let mut clients = None;
+        let (mut clients, mut pruning) = (None, None);
         // Without a majority nobody can tell, and the question would wait for one.
         if !look.findings.undecided {
             let untold = |failure: &Failure| {
                 look.findings.warnings.push(format!("Who is protected could not be asked: {failure}"))
             };
             clients = session.operator.clients().await.inspect_err(untold).ok();
+            // Older orchestrators do not know this call.
+            pruning = session.operator.pruning().await.ok();
         }
-        Ok((look, clients))
+        Ok((look, clients, pruning))
     }
     .await;
     let trust = session.operator.trust();
-    let (Look { roster, answers, findings }, clients) = session.close(asked).await?;
+    let (Look { roster, answers, findings }, clients, pruning) = session.close(asked).await?;
     let (counts, concerns) =
         (clients.as_deref().map(protection::counts), protection::notes(&clients.unwrap_or_default()));
     // Who was added later has not been told it.
@@ -161,6 +163,7 @@ pub async fn status(home: &HomeArgs, output: Output) -> Result<Exit, Trouble> {
         "concerns": concerns,
         "may_lose_one": health::may_lose_one(&roster, &findings),
         "time": time_json(&roster),
+        "pruning": pruning.as_ref().map(super::storage::usage::status_json),
         "backup": health::backup(inspections).map(|backup| json!({
             "at_ms": backup.at.map(|at| at.0),
             "applied": backup.applied,
@@ -196,7 +199,8 @@ pub async fn status(home: &HomeArgs, output: Output) -> Result<Exit, Trouble> {
             let (clients, snapshots) = (human::counted(clients, "client"), human::counted(snapshots, "snapshot"));
             format!("The ledger was last backed up at {}, with {clients} and {snapshots}.\n", human::time(at))
         });
-        format!("Cluster {name:?}, keyset {keyset}. {verdict}\n{counts}{}\n{table}\n{spare}", backed_up.unwrap_or_default())
+        let pruning = pruning.as_ref().map(super::storage::usage::status_text).unwrap_or_default();
+        format!("Cluster {name:?}, keyset {keyset}. {verdict}\n{counts}{}{pruning}\n{table}\n{spare}", backed_up.unwrap_or_default())
     });
     for problem in &findings.problems {
         output.note(&format!("Problem: {problem}"));

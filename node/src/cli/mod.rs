@@ -31,6 +31,7 @@ pub(crate) mod reconnect;
 pub(crate) mod recover;
 pub(crate) mod release;
 pub(crate) mod restore;
+pub(crate) mod retention;
 pub(crate) mod root;
 pub(crate) mod schedule;
 mod selectors;

@@ -236,7 +236,7 @@ pub async fn choose(
     undecided: &[SnapshotRecord],
     wanted: &str,
 ) -> Result<SnapshotRecord, Trouble> {
-    pick(&candidates(reader, wanted).await?, undecided, wanted).cloned()
+    pick_any(reader, &candidates(reader, wanted).await?, undecided, wanted).await
 }
 
 /// The snapshot that `SNAPSHOT[:PATH]` means. `latest:PATH` is the newest complete snapshot that contains PATH.
@@ -247,7 +247,7 @@ pub async fn resolve(
     output: Output,
 ) -> Result<SnapshotRecord, Trouble> {
     let mut snapshots = candidates(reader, &address.snapshot).await?;
-    let chosen = pick(&snapshots, undecided, &address.snapshot)?.clone();
+    let chosen = pick_any(reader, &snapshots, undecided, &address.snapshot).await?;
     let Some(path) = address.path.as_deref().filter(|_| is_latest(&address.snapshot)) else { return Ok(chosen) };
     snapshots.retain(|snapshot| snapshot.commit.complete);
     snapshots.reverse();
@@ -307,6 +307,39 @@ async fn candidates(reader: &dyn Reader, wanted: &str) -> Result<Vec<SnapshotRec
         snapshots.retain(|snapshot| !reader.is_shared() || reader.made(snapshot));
     }
     Ok(snapshots)
+}
+
+/// Picks among `snapshots` and `undecided`, or else among the forgotten ones.
+async fn pick_any(
+    reader: &dyn Reader,
+    snapshots: &[SnapshotRecord],
+    undecided: &[SnapshotRecord],
+    wanted: &str,
+) -> Result<SnapshotRecord, Trouble> {
+    match pick(snapshots, undecided, wanted) {
+        Err(unknown) if unknown.code == "not_found" && !is_latest(wanted) => {
+            among_forgotten(reader, wanted, unknown).await
+        }
+        picked => picked.cloned(),
+    }
+}
+
+/// A snapshot that a storage's prune record names can still be read, because the record may be false. One that the
+/// orchestrators have forgotten has to be undeleted first.
+async fn among_forgotten(reader: &dyn Reader, wanted: &str, unknown: Trouble) -> Result<SnapshotRecord, Trouble> {
+    let (forgotten, details): (Vec<_>, Vec<_>) = reader.forgotten().await.unwrap_or_default().into_iter().unzip();
+    let snapshot = pick(&forgotten, &[], wanted).map_err(|_| unknown)?;
+    let id = snapshot.id.short();
+    match forgotten.iter().zip(details).find(|(it, _)| it.id == snapshot.id).and_then(|(_, details)| details) {
+        None => Ok(snapshot.clone()),
+        Some(details) if details.purged.is_some() => {
+            Err(Trouble::not_found(format!("snapshot {id} was forgotten, and purged at {}", human::time(details.at))))
+        }
+        Some(_) => Err(Trouble::not_found(format!("snapshot {id} is forgotten")).hint(format!(
+            "An admin can bring it back: nuthatch snapshot undelete --client {} {id}",
+            snapshot.client.short()
+        ))),
+    }
 }
 
 /// Whether a person means the newest.

@@ -199,6 +199,9 @@ fn row(record: &SnapshotRecord, shown: &Result<Snapshot, RepoError>, is_decided:
             if !record.commit.complete {
                 paths.push_str(" (partial)");
             }
+            if record.is_pinned() {
+                paths.push_str(" (pinned)");
+            }
             if !is_decided {
                 paths.push_str(" (interrupted)");
             }
@@ -234,6 +237,7 @@ fn record_json(record: &SnapshotRecord, shown: Result<&Snapshot, &RepoError>) ->
         "at_ms": record.at.0,
         "complete": record.commit.complete,
         "bytes_stored": record.commit.bytes_stored,
+        "pinned": record.is_pinned(),
         "error": shown.as_ref().err().map(|error| error.to_string()),
     });
     if let Ok(Snapshot { manifest, .. }) = shown {

@@ -13,7 +13,7 @@ use super::{
     fleet::{Done, nuthatch, put, run},
 };
 
-const NAMES: [&str; 3] = ["one", "two", "three"];
+pub const NAMES: [&str; 3] = ["one", "two", "three"];
 /// Lines of a file that never changes, of which each has more than six bytes.
 const KEPT_LINES: u64 = 100_000;
 
@@ -50,7 +50,7 @@ fn from_storage(cluster: &Cluster, prefix: &str, named: &[String], more: &[&str]
     command
 }
 
-fn rebuild(cluster: &Cluster, named: &[String], more: &[&str]) -> Done {
+pub fn rebuild(cluster: &Cluster, named: &[String], more: &[&str]) -> Done {
     run(&mut command(cluster, named, more))
 }
 

@@ -6,7 +6,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ids::{ClientId, Hash, NodeId, PublicKey},
+    decided::{MarkAction, PruneAction},
+    ids::{ClientId, Hash, NodeId, PublicKey, RepositoryId},
     record::{SignedRecord, Subject, Version},
     time::UnixMillis,
 };
@@ -72,5 +73,27 @@ pub enum Act {
         name: String,
         /// Whether it has a new kit, too.
         new_kit: bool,
+    },
+    /// A person has changed the marks of snapshots. Level 5.
+    Marked {
+        /// The person's name.
+        by: String,
+        /// The client.
+        client: ClientId,
+        /// Its name.
+        name: String,
+        /// The change.
+        action: MarkAction,
+        /// The number of snapshots.
+        snapshots: u64,
+    },
+    /// An admin has started, scheduled or stopped pruning. Level 5.
+    Pruning {
+        /// The admin's name.
+        by: String,
+        /// The storage.
+        repository: RepositoryId,
+        /// The instruction.
+        action: PruneAction,
     },
 }

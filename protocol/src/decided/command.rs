@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlertChange, Attest, ClientReport, Company, Doubt, Enrollment, Lease, LedgerBackup, Presence, Publication,
-    ledger::Item, levels,
+    AlertChange, Attest, ClientReport, Company, Doubt, Enrollment, Expiry, Lease, LedgerBackup, Measurement, Presence,
+    PruneStep, Publication, ledger::Item, levels,
 };
 use crate::{
     codec::{self, blob::Blob},
@@ -13,7 +13,7 @@ use crate::{
     format::{commit::CommitFacts, keys::KeeperKey},
     ids::{AttemptId, ClientId, DomainId, Hash, LeaseId, LineageId, NodeId, RepositoryId, SnapshotId, TokenId},
     limits,
-    names::ObjectKey,
+    names::{ObjectKey, ObjectName},
     record::SignedRecord,
     time::UnixMillis,
 };
@@ -233,6 +233,64 @@ pub enum Command {
         #[serde(deserialize_with = "codec::at_most::<{ limits::ALERT_CHANGES_MAX }, _, _>")]
         changes: Vec<AlertChange>,
     },
+    /// Forgets, undeletes, pins or unpins snapshots. Level 5.
+    Mark {
+        /// A `MarkStatement`.
+        statement: Signed,
+        /// The `Person` that has signed it, unless an admin has.
+        person: Option<SignedRecord>,
+    },
+    /// Applies the retention policy. Level 5.
+    Expire {
+        /// The result of its evaluation.
+        expiry: Expiry,
+    },
+    /// Starts, schedules or stops pruning. Level 5.
+    OrderPrune {
+        /// A `PruneStatement`, signed by an admin.
+        statement: Signed,
+    },
+    /// Begins a prune run or takes over its batch. The earlier run and the publisher's claim end. Level 5.
+    BeginPrune {
+        /// The repository.
+        repository: RepositoryId,
+        /// The domain.
+        domain: DomainId,
+    },
+    /// Takes one step of a prune run. Level 5.
+    Prune {
+        /// The repository.
+        repository: RepositoryId,
+        /// The domain.
+        domain: DomainId,
+        /// The claim that `BeginPrune` returned.
+        run: LeaseId,
+        /// The step.
+        step: PruneStep,
+    },
+    /// Records how much space is used. Level 5.
+    Measure {
+        /// The repository.
+        repository: RepositoryId,
+        /// The domain.
+        domain: DomainId,
+        /// The figures.
+        measurement: Measurement,
+    },
+    /// Records that all packs of a pruned domain were indexed again. Level 5.
+    Reindexed {
+        /// The repository.
+        repository: RepositoryId,
+        /// The domain.
+        domain: DomainId,
+        /// The publisher's claim.
+        claim: LeaseId,
+        /// The log position of the request that this answers, if there was one.
+        request: Option<LeaseId>,
+        /// The damaged published segments that are no longer needed.
+        #[serde(deserialize_with = "codec::at_most::<{ limits::MARKS_AT_ONCE }, _, _>")]
+        segments: Vec<ObjectName>,
+    },
 }
 
 impl Command {
@@ -257,6 +315,14 @@ impl Command {
             Self::Deposit { .. } | Self::Succeed { .. } | Self::Rotate { .. } | Self::Offer { .. } => {
                 levels::KEYS_CHANGE
             }
+            Self::Mark { .. }
+            | Self::Expire { .. }
+            | Self::OrderPrune { .. }
+            | Self::BeginPrune { .. }
+            | Self::Prune { .. }
+            | Self::Measure { .. }
+            | Self::Reindexed { .. } => levels::RETENTION,
+            Self::Import { items, .. } if items.iter().any(Item::is_about_retention) => levels::RETENTION,
             Self::Import { items, .. } if items.iter().any(Item::is_about_keys) => levels::KEYS_CHANGE,
             Self::Under { .. } | Self::Amend { .. } | Self::Tell { .. } | Self::Order { .. } | Self::Alert { .. } => {
                 levels::FLEET
@@ -319,6 +385,6 @@ pub enum Decided {
     Rotated(SignedRecord),
     /// The share is as its client says, now or since earlier.
     Offered,
-    /// The ledger has the index, report, order or changes of alerts.
+    /// The ledger has applied a command of level 4 or 5 that has no other result.
     Noted,
 }

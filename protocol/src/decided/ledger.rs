@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     codec::{self, DecodeError, extensions::Extensions},
     crypto::sign::{self, Context, Signed, Signer},
-    decided::{Custody, Doubt, Enrollment, NewSegment, SnapshotRecord, Tenure},
+    decided::{Custody, Doubt, Enrollment, Mark, NewSegment, SnapshotRecord, Tenure},
     format::keys::KeeperKey,
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, PublicKey, RepositoryId},
     names::ObjectName,
@@ -105,11 +105,36 @@ pub enum Item {
     Tenure(ClientId, Tenure),
     /// Who can open a client's backups. Level 3.
     Custody(ClientId, Custody),
+    /// The mark of a snapshot that was named before. Level 5.
+    Mark {
+        /// Its client.
+        client: ClientId,
+        /// Its repository.
+        repository: RepositoryId,
+        /// Its sequence number.
+        sequence: u64,
+        /// The mark.
+        mark: Mark,
+    },
+    /// A domain from which data may have been deleted. Level 5.
+    Pruned {
+        /// The repository.
+        repository: RepositoryId,
+        /// The domain.
+        domain: DomainId,
+        /// Whether its packs have to be indexed again.
+        reindex: bool,
+    },
 }
 
 impl Item {
     pub(super) fn is_about_keys(&self) -> bool {
         matches!(self, Self::Tenure(..) | Self::Custody(..))
+    }
+
+    /// Whether it needs level 5.
+    pub fn is_about_retention(&self) -> bool {
+        matches!(self, Self::Mark { .. } | Self::Pruned { .. })
     }
 }
 

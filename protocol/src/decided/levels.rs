@@ -10,6 +10,8 @@
 //! - Level 2: `NoteBackup`. The ledger knows of its last backup.
 //! - Level 3: `Deposit`, `Succeed`, `Rotate`, `Offer`, and keysets of later root keys. Keys change.
 //! - Level 4: `Under`, `Amend`, `Tell`, `Order`, `Alert`. The fleet is looked after.
+//! - Level 5: `Mark`, `Expire`, `OrderPrune`, `BeginPrune`, `Prune`, `Measure`, `Reindexed`. Snapshots are forgotten, and
+//!   their data is deleted.
 
 use std::fmt;
 
@@ -29,6 +31,8 @@ pub const BACKUPS_NOTED: u8 = 2;
 pub const KEYS_CHANGE: u8 = 3;
 /// The level from which there are policies, reports, orders and alerts.
 pub const FLEET: u8 = 4;
+/// The level from which snapshots can be forgotten and pruned.
+pub const RETENTION: u8 = 5;
 
 /// The levels that a program speaks: all from the first to the last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +45,7 @@ pub struct Levels {
 
 impl Levels {
     /// Those of this program.
-    pub const OWN: Self = Self { first: FIRST, last: FLEET };
+    pub const OWN: Self = Self { first: FIRST, last: RETENTION };
 
     /// Whether this level is one of them.
     pub const fn speaks(&self, level: u8) -> bool {

@@ -15,7 +15,9 @@ mod command;
 mod custody;
 mod index;
 mod lease;
+mod prune;
 mod report;
+mod retention;
 mod share;
 mod snapshot;
 
@@ -28,7 +30,12 @@ pub use self::{
     index::{Doubt, NewSegment, Publication},
     lease::{DoubtedObject, Lease, ParentSnapshot, SharedSegment, View},
     ledger::LedgerBackup,
+    prune::{
+        ClientUsage, Measurement, PruneAction, PruneOptions, PruneProgress, PruneReport, PruneStatement, PruneStep,
+        PruneTotals, Usage,
+    },
     report::{Cause, ClientReport, DETAILS, FailedUpgrade, OrderAnswer, Run},
+    retention::{Expiry, Forgotten, ForgottenBy, Mark, MarkAction, MarkStatement},
     share::{Offer, Share},
     snapshot::SnapshotRecord,
 };

@@ -23,6 +23,11 @@ pub struct Offer {
     pub more: Extensions,
 }
 
+impl Offer {
+    /// The extension with the `SnapshotId` that the share reads. Retention keeps that snapshot.
+    pub const SNAPSHOT: u32 = 2;
+}
+
 /// A share, as the log knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {

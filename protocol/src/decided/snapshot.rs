@@ -30,3 +30,13 @@ pub struct SnapshotRecord {
     /// What later programs add.
     pub more: Extensions,
 }
+
+impl SnapshotRecord {
+    /// The extension, empty, that a pinned snapshot has in the answer to `ListSnapshots`.
+    pub const PINNED: u32 = 2;
+
+    /// Whether the orchestrator that listed it said that it is pinned.
+    pub fn is_pinned(&self) -> bool {
+        self.more.get(Self::PINNED).is_some()
+    }
+}

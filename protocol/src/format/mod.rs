@@ -20,6 +20,7 @@ pub mod manifest;
 pub mod marker;
 pub mod node;
 pub mod pack;
+pub mod pruned;
 pub mod tree;
 
 use crate::codec::DecodeError;

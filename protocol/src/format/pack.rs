@@ -173,6 +173,12 @@ pub fn open_end(index: &IndexKeys, end: &[u8], pack_len: u64) -> Result<End, Dec
     Ok(End::Table(rows(&table, chunks_end)?, Tail::of(tail)))
 }
 
+/// The number of the index key that encrypts a pack's table, from the pack's last bytes.
+pub fn key_number(end: &[u8]) -> Option<u32> {
+    let [_, _, _, _, a, b, c, d, ..] = *end.last_chunk::<TRAILER_LEN>()?;
+    Some(u32::from_le_bytes([a, b, c, d]))
+}
+
 /// Reads a table of contents of chunks that end there.
 fn rows(table: &[u8], chunks_end: u64) -> Result<Vec<Row>, DecodeError> {
     const WHAT: &str = "pack's table of contents";

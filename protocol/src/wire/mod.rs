@@ -14,10 +14,11 @@ mod fleet;
 mod joining;
 mod keys;
 mod peer;
+mod retention;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{admin::*, client::*, fleet::*, joining::*, keys::*, peer::*};
+pub use self::{admin::*, client::*, fleet::*, joining::*, keys::*, peer::*, retention::*};
 use crate::{
     codec,
     decided::{Alert, ClientAttest, Company, Enrollment, Lease, SnapshotRecord, Tenure, View, audit::AuditEntry},
@@ -239,6 +240,16 @@ calls! {
     TestAlert => Tested(()),
     /// Where else people's commands are taken. From anyone.
     Refer => Referred(Option<String>),
+    /// A client's snapshots with their marks. From that client, its owner, or who may look.
+    ReviewSnapshots => ReviewedSnapshots(SnapshotReview),
+    /// Forgets, undeletes, pins or unpins snapshots. From an admin or the machine's owner.
+    MarkSnapshots => MarkedSnapshots(()),
+    /// Starts, schedules or stops pruning. From an admin.
+    OrderPrune => OrderedPrune(()),
+    /// The state of pruning, and each domain's usage. From who may look.
+    GetPruning => Pruning(PruningStatus),
+    /// Each client's usage. From who may look.
+    ListUsage => Usages(Page<NamedUsage>),
 }
 
 /// One page of a list. The next page is asked for with what is last on this one.

@@ -6,7 +6,7 @@ use protocol::{crypto::sign, limits, wire};
 const DOCUMENT: &str = include_str!("../../WIRE.md");
 
 /// The sources whose types travel.
-const SOURCES: [(&str, &str); 45] = [
+const SOURCES: [(&str, &str); 48] = [
     ("wire/mod.rs", include_str!("../../src/wire/mod.rs")),
     ("wire/joining.rs", include_str!("../../src/wire/joining.rs")),
     ("wire/client.rs", include_str!("../../src/wire/client.rs")),
@@ -49,6 +49,9 @@ const SOURCES: [(&str, &str); 45] = [
     ("decided/alert.rs", include_str!("../../src/decided/alert.rs")),
     ("wire/fleet.rs", include_str!("../../src/wire/fleet.rs")),
     ("format/escrow.rs", include_str!("../../src/format/escrow.rs")),
+    ("decided/retention.rs", include_str!("../../src/decided/retention.rs")),
+    ("decided/prune.rs", include_str!("../../src/decided/prune.rs")),
+    ("wire/retention.rs", include_str!("../../src/wire/retention.rs")),
     ("release.rs", include_str!("../../src/release.rs")),
     ("share.rs", include_str!("../../src/share.rs")),
     ("control/ledger/parts.rs", include_str!("../../../actors/control/src/ledger/parts.rs")),
@@ -170,6 +173,8 @@ fn every_constant_stands_in_the_document() {
         sign::DEPOSITION.0.to_owned(),
         sign::OFFER.0.to_owned(),
         sign::RELEASE.0.to_owned(),
+        sign::MARKS.0.to_owned(),
+        sign::PRUNE.0.to_owned(),
         String::from_utf8_lossy(wire::KIT_EXPORTER).into_owned(),
     ];
     for text in texts {
@@ -222,6 +227,9 @@ fn every_constant_stands_in_the_document() {
         ("ORDER_SECS_MAX", limits::ORDER_SECS_MAX as usize),
         ("ALERTS_MAX", limits::ALERTS_MAX),
         ("ALERT_CHANGES_MAX", limits::ALERT_CHANGES_MAX),
+        ("MARKS_AT_ONCE", limits::MARKS_AT_ONCE),
+        ("GRACE_SECS", limits::GRACE_SECS as usize),
+        ("PRUNE_BATCH_MAX", limits::PRUNE_BATCH_MAX),
         ("SHARES_MAX", limits::SHARES_MAX),
         ("SHARE_BYTES_MAX", limits::SHARE_BYTES_MAX),
     ];

@@ -2,6 +2,7 @@
 
 mod fleet;
 mod keys;
+mod retention;
 
 use protocol::{
     codec,
@@ -251,7 +252,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Keep", Command::Keep { client, keeper: KeeperKey([0x91; 32]) }),
         ("Attest", Command::Attest { client, repository: RepositoryId([0x22; 16]), attest: attest() }),
     ];
-    [first, keys::commands(), fleet::commands()].concat()
+    [first, keys::commands(), fleet::commands(), retention::commands()].concat()
 }
 
 fn doubt() -> Doubt {
@@ -654,7 +655,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
             }),
         ),
     ];
-    [first, keys::calls(), fleet::calls()].concat()
+    [first, keys::calls(), fleet::calls(), retention::calls()].concat()
 }
 
 pub fn envelope(request: Request) -> Envelope {
@@ -689,7 +690,7 @@ pub fn all() -> Vec<(String, Vec<u8>)> {
     for (name, outcome) in outcomes() {
         add("outcome", name, codec::encode(&outcome));
     }
-    for (name, bytes) in keys::others().into_iter().chain(fleet::others()) {
+    for (name, bytes) in keys::others().into_iter().chain(fleet::others()).chain(retention::others()) {
         add("keys", name, bytes);
     }
     for (name, failure) in failures() {

@@ -93,6 +93,11 @@ pub enum What {
         /// What came of it.
         digest: String,
     },
+    /// An admin began to forget a snapshot, so its data may be deleted.
+    Forget {
+        /// The snapshot.
+        snapshot: String,
+    },
     /// A client was revoked.
     Revoke {
         /// Which client.

@@ -13,6 +13,7 @@ pub mod joins;
 pub mod leases;
 pub mod minority;
 pub mod network;
+pub mod pruning;
 pub mod rebuilds;
 pub mod removals;
 pub mod residents;
@@ -71,6 +72,7 @@ pub const ALL: &[&Scenario] = &[
     &decay::SCENARIO,
     &rotations::SCENARIO,
     &fleet::SCENARIO,
+    &pruning::SCENARIO,
 ];
 
 /// Scenarios that must fail, or the checks are blind.

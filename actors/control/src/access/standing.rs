@@ -167,6 +167,14 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::Tell(_) => (matches!(standing, Client(_)), "enrolled clients"),
         Request::ListAttests(_) => (may_look || matches!(standing, Client(_)), "clients and who may look"),
         Request::ListSnapshots(list) => (may_list(standing, list), "that client and admins"),
+        Request::ReviewSnapshots(review) => {
+            // The policy's reasons take reads in the storage, so a machine cannot ask for them.
+            let is_own = *standing == Client(review.client) && review.retention.is_none();
+            let owns = *standing == Person(Role::Owner(review.client));
+            (may_look || is_own || owns, "that client, its owner and admins")
+        }
+        // Malware holds a machine's own key, so that key never forgets anything.
+        Request::MarkSnapshots(_) => (matches!(standing, Admin(_)) || is_owner, "admins and the machine's owner"),
         Request::ListClients(_) | Request::ListOrders(_) => (may_look || is_owner, "admins and people with a role"),
         Request::GetRecords(_) => {
             (matches!(standing, Admin(_) | Orchestrator(_) | Person(_)), "admins and people with a role")
@@ -178,6 +186,8 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::Inspect(_)
         | Request::Examine(_)
         | Request::ListAmendments(_)
+        | Request::GetPruning(_)
+        | Request::ListUsage(_)
         | Request::ListAlerts(_) => (may_look, "admins, operators and viewers"),
         Request::Submit(_)
         | Request::Found(_)
@@ -187,6 +197,7 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::ListAudit(_)
         | Request::SetTime(_)
         | Request::ListTenures(_)
+        | Request::OrderPrune(_)
         | Request::Rotate(_) => (matches!(standing, Admin(_)), "admins"),
         Request::PutRelease(_) => (matches!(standing, Admin(_) | Orchestrator(_)), "admins and orchestrators"),
         Request::Raft(_)

@@ -60,3 +60,16 @@ pub fn unreached(target: &str) -> Concern {
     let text = format!("Its alerts do not arrive at {target:?}, and are sent again.");
     concern("unreached", Severity::Warning, text, "`nuthatch alert test NAME` or its log says why.".into())
 }
+
+/// A prune run in this storage has stopped early.
+pub fn prune_stopped(storage: &str, problem: &str) -> Concern {
+    let advice = "No space is freed until that is fixed. `nuthatch storage prune` tries again.";
+    concern("prune", Severity::Warning, format!("Pruning of {storage:?} has stopped: {problem}"), advice.into())
+}
+
+/// An orchestrator's own audit has found that data was deleted, or expired, that should have stayed.
+pub fn audit_failed(finding: &str) -> Concern {
+    let advice = "Run `nuthatch storage prune --disable` now. The storage keeps deleted objects for 14 days: see \"Undoing a \
+                  prune\" in docs/retention.md.";
+    concern("audit", Severity::Critical, format!("Its audit has found that {finding}."), advice.into())
+}

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use probe::Plant;
 use protocol::{
-    decided::{Cause, ClientReport, Concern, Enrollment, Severity},
+    decided::{Cause, ClientReport, Concern, Enrollment, ForgottenBy, Severity},
     ids::{ClientId, Hash, SnapshotId},
     time::UnixMillis,
     wire::Health,
@@ -24,16 +24,18 @@ use crate::{
     Ledger, RecordSet,
     ledger::Protection,
     policy::{self, FileErrors, Layers, Selection, Values},
+    quota, retention,
     units::duration_text,
 };
 
 /// The kinds of concerns about clients, and then those about the cluster.
-pub const KINDS: [&str; 19] = [
+pub const KINDS: [&str; 23] = [
     "late",
     "damaged",
     "unfounded",
     "failing",
     "outdated",
+    "quota",
     "unscheduled",
     "file_errors",
     "empty",
@@ -41,6 +43,7 @@ pub const KINDS: [&str; 19] = [
     "upgrade_failed",
     "no_kit",
     "copied",
+    "forgotten",
     "policy",
     "paused",
     "missed",
@@ -48,9 +51,13 @@ pub const KINDS: [&str; 19] = [
     "orchestrator_down",
     "ledger_backup",
     "clocks",
+    "prune",
+    "audit",
 ];
 /// How long a client may be without a recovery kit before somebody should look.
 const KIT_SECS: u64 = 24 * 3600;
+/// The time for which admins are warned that an owner has forgotten snapshots.
+const OWNER_ALERT_SECS: u64 = 24 * 3600;
 
 /// After so long a resident client tells the same again: orchestrators may have lost it, and know by it that it is there.
 pub const TELL_AGAIN: Duration = Duration::from_secs(6 * 3600);
@@ -61,6 +68,8 @@ pub struct Terms {
     /// All fields.
     pub values: Values,
     overdue: Option<Duration>,
+    /// The number of settings that only orchestrators apply. Version 0.1.0 reports each as not understood.
+    central: usize,
 }
 
 /// Judges clients. Few of them have policies of their own, so what these come to is kept.
@@ -139,6 +148,19 @@ impl Judge {
             let text = "Several machines work as this client, and their snapshots are mixed.";
             concerns.push(case.concern("copied", Severity::Warning, text, "On one of them: `nuthatch separate`."));
         }
+        if let Some(text) = quota::exceeded(ledger, enrollment, terms.values.quota, terms.values.domain_quota) {
+            let text = format!("{text} New backups are refused.");
+            concerns.push(case.concern("quota", Severity::Critical, &text, quota::ADVICE));
+        }
+        let by_owner = ledger.forgotten(client).filter(|it| it.by == ForgottenBy::Owner && it.purged.is_none());
+        let recent = by_owner.filter(|it| ledger.corrected(it.at).plus_secs(OWNER_ALERT_SECS) > now).count();
+        if recent > 0 {
+            let text =
+                format!("Its owner has forgotten {recent} of its snapshots. They can be undeleted for seven days.");
+            let advice =
+                "`nuthatch snapshot retention CLIENT` lists them; `nuthatch snapshot undelete` brings one back.";
+            concerns.push(case.concern("forgotten", Severity::Warning, &text, advice));
+        }
         if let Err(failure) = selection.as_ref().map_err(Clone::clone).and_then(|selection| selection.storage(records))
         {
             concerns.retain(|concern| concern.kind != "policy");
@@ -171,7 +193,10 @@ impl Judge {
         let policies = selection.iter().flat_map(|selection| &selection.policies);
         let terms = self.0.entry(policies.map(|(_, record, _)| *record.hash()).collect()).or_insert_with(|| {
             let values = selection.map_or_else(Layers::default, Selection::layers).resolve().values();
-            Arc::new(Terms { overdue: values.overdue_after(), values })
+            let layers = selection.iter().flat_map(|selection| &selection.policies);
+            let fields = layers.flat_map(|(_, _, layer)| layer.settings.keys());
+            let central = fields.filter(|name| retention::is_field(name) || quota::is_field(name)).count();
+            Arc::new(Terms { overdue: values.overdue_after(), values, central })
         });
         terms.clone()
     }
@@ -334,7 +359,8 @@ impl Case<'_> {
             let (why, advice) = words(failed.cause);
             add("upgrade_failed", severity, format!("It has not got {}: {why}.", failed.version), advice);
         }
-        if report.not_understood > 0 {
+        let is_old = policy::is_older(Some(&report.agent), &semver::Version::new(0, 2, 0));
+        if report.not_understood as usize > if is_old { self.terms.central } else { 0 } {
             let text = "Its program does not understand all of its policies, and follows the rest.".into();
             add("policy", Severity::Warning, text, "Update nuthatch on the machine.");
         }

@@ -48,6 +48,16 @@ impl Keeping {
         *self == Self::default()
     }
 
+    /// Stops reporting that a forgotten snapshot lacks data.
+    pub fn forget(&mut self, repository: &RepositoryId, snapshot: &SnapshotId) {
+        self.attests.get_mut(repository).into_iter().for_each(|it| it.lacking.retain(|it| it.snapshot != *snapshot));
+    }
+
+    /// Has the snapshots from this sequence number on attested again.
+    pub fn attest_again(&mut self, repository: &RepositoryId, sequence: u64) {
+        self.attests.get_mut(repository).into_iter().for_each(|it| it.through = it.through.min(sequence - 1));
+    }
+
     /// Snapshots that need what nobody ever stored.
     pub fn hollow(&self, repository: &RepositoryId) -> BTreeSet<SnapshotId> {
         let lacking = self.attests.get(repository).into_iter().flat_map(|attest| &attest.lacking);
@@ -87,8 +97,8 @@ pub struct Protection {
 
 /// The snapshots that are looked at: the newest, as many as can be named as lacking something.
 fn looked_at(chain: &Chain) -> impl DoubleEndedIterator<Item = &SnapshotRecord> {
-    let older = chain.snapshots.len().saturating_sub(limits::LACKING_MAX);
-    chain.snapshots.values().skip(older)
+    let newest_first: Vec<&SnapshotRecord> = chain.visible().rev().take(limits::LACKING_MAX).collect();
+    newest_first.into_iter().rev()
 }
 
 impl Ledger {
@@ -131,9 +141,12 @@ impl Ledger {
         if known < found.lacking.len() || found.through > newest || found.epoch > epoch.unwrap_or(0) {
             return Err(Failure::invalid("what was found is about snapshots that this client does not have"));
         }
+        let visible = chain.into_iter().flat_map(Chain::visible).map(|snapshot| snapshot.id);
+        let visible: BTreeSet<SnapshotId> = visible.filter(|id| lacking.contains(id)).collect();
         let known = holder.keeping.attests.entry(*repository).or_default();
         if (found.epoch, found.through) >= (known.epoch, known.through) {
             known.clone_from(found);
+            known.lacking.retain(|lacking| visible.contains(&lacking.snapshot));
         }
         Ok(())
     }
@@ -198,6 +211,12 @@ impl Ledger {
         lacking
     }
 
+    /// The snapshots of a client that are known to lack data.
+    pub fn lacking_snapshots(&self, client: &ClientId) -> BTreeSet<SnapshotId> {
+        let Some(holder) = self.clients.get(client) else { return BTreeSet::new() };
+        holder.chains.keys().flat_map(|repository| self.lacking(holder, repository)).map(|it| it.snapshot).collect()
+    }
+
     /// What a client would get back.
     pub fn protection(&self, client: &ClientId) -> Protection {
         let (mut protection, mut newest_lacking) = (Protection::default(), None);
@@ -206,7 +225,7 @@ impl Ledger {
             let attest = holder.keeping.attests.get(repository);
             let lacking = self.lacking(holder, repository);
             protection.lacking += lacking.len() as u64;
-            for snapshot in chain.snapshots.values().rev().filter(|snapshot| snapshot.commit.complete) {
+            for snapshot in chain.visible().rev().filter(|snapshot| snapshot.commit.complete) {
                 let at = Some(self.time.corrected(snapshot.at));
                 if lacking.iter().any(|lacking| lacking.snapshot == snapshot.id) {
                     newest_lacking = newest_lacking.max(at);
@@ -242,7 +261,8 @@ impl Ledger {
     }
 
     fn is_due(&self, id: &ClientId, client: &Client, repository: &RepositoryId, epoch: u64) -> bool {
-        let Some(newest) = client.chains.get(repository).and_then(Chain::newest) else { return false };
+        let newest = client.chains.get(repository).and_then(|chain| chain.visible().next_back());
+        let Some(newest) = newest else { return false };
         let Some(reuse) = self.reuse.get(&(*repository, client.enrollment.domain)) else { return false };
         let is_behind = client.keeping.attests.get(repository).is_none_or(|attest| {
             attest.through < newest.commit.sequence
@@ -263,7 +283,9 @@ impl Ledger {
         }
         let known = holder.keeping.attests.get(repository).filter(|attest| attest.epoch >= epoch);
         let mut found = known.cloned().unwrap_or(Attest { epoch: reuse.epoch, ..Attest::default() });
-        let there: BTreeSet<SnapshotId> = looked_at(chain).map(|snapshot| snapshot.id).collect();
+        // Those after `through` are looked at anew: an undelete may have set it back.
+        let attested = looked_at(chain).filter(|snapshot| snapshot.commit.sequence <= found.through);
+        let there: BTreeSet<SnapshotId> = attested.map(|snapshot| snapshot.id).collect();
         found.lacking.retain(|lacking| there.contains(&lacking.snapshot));
         let lacking: BTreeSet<SnapshotId> = found.lacking.iter().map(|lacking| lacking.snapshot).collect();
         let is_new = |snapshot: &&SnapshotRecord| snapshot.commit.sequence > found.through;
@@ -285,12 +307,14 @@ impl Ledger {
 impl Reuse {
     /// Whether nothing that this client has stored waits to be published.
     fn is_indexed(&self, client: &ClientId) -> bool {
-        self.own_of(client).next().is_none() && !self.lost.iter().any(|(holder, _)| holder == client)
+        !self.needs_reindex()
+            && self.own_of(client).next().is_none()
+            && !self.lost.iter().any(|(holder, _)| holder == client)
     }
 
     /// Whether everything that members of the domain have stored is published: then nobody has stored what is not.
     pub fn is_settled(&self) -> bool {
-        self.own.is_empty() && self.lost.is_empty()
+        self.own.is_empty() && self.lost.is_empty() && !self.needs_reindex()
     }
 
     /// Whether all that is lost is known to be.

@@ -27,7 +27,9 @@ impl Ledger {
         ];
         let whole = whole.into_iter().filter(|(is_so, _)| *is_so).map(|(_, what)| what.to_owned());
         let of_clients = earlier.clients.iter().filter_map(|(id, was)| {
-            let what = self.clients.get(id).map_or(Some("is gone"), |now| now.contradiction(was, earlier.level()))?;
+            let what = self.clients.get(id).map_or(Some("is gone"), |now| {
+                now.contradiction(was, earlier.level()).or_else(|| self.mark_contradiction(earlier, now, was))
+            })?;
             Some(format!("the client {:?} {what}", was.enrollment.name))
         });
         whole.chain(of_clients).collect()

@@ -158,7 +158,9 @@ impl Ledger {
         if enrollment.keys == keys {
             return Ok(enrollment.clone());
         }
+        let recovered = (self.level() >= levels::RETENTION).then(|| self.decided());
         let holder = self.holder(&client)?;
+        holder.holds.recovered = recovered;
         let new_kit = authority.kit != holder.tenure().kit;
         (holder.enrollment.keys, holder.enrollment.kit) = (keys, authority.kit);
         holder.enrollment.authority = authority.number;
@@ -240,7 +242,7 @@ impl Ledger {
         self.clients.get(client).into_iter().flat_map(|client| client.commit_keys()).collect()
     }
 
-    /// Goes up whenever keys have changed, or who can open what: that is known nowhere else.
+    /// Goes up whenever keys, custody or the marks of snapshots change, or data is deleted: only the ledger knows that.
     pub fn key_changes(&self) -> u64 {
         self.key_changes
     }

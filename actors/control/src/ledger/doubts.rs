@@ -64,6 +64,11 @@ impl Doubts {
         self.private.get(client).into_iter().flat_map(BTreeMap::keys).map(|key| key.name)
     }
 
+    /// The names of the segments among them.
+    pub fn segments(&self) -> impl Iterator<Item = ObjectName> {
+        self.segments.keys().copied()
+    }
+
     pub fn has_segment(&self, name: &ObjectName) -> bool {
         self.segments.contains_key(name)
     }

@@ -10,12 +10,14 @@ use std::sync::Arc;
 use protocol::{
     crypto::sign::Signed,
     decided::{
+        Forgotten, ForgottenBy, Mark,
         audit::Act,
         ledger::{self, Charter, EMPTY_DIGEST, Item},
     },
     failure::Failure,
-    ids::Hash,
+    ids::{Hash, LeaseId},
     limits,
+    time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 
@@ -163,6 +165,22 @@ impl Ledger {
             }
             Item::Tenure(client, tenure) => self.put_tenure(client, tenure.clone()).ok_or_else(unknown)?,
             Item::Custody(client, custody) => self.holder(client)?.custody = Some(*custody),
+            Item::Mark { client, repository, sequence, mark } => {
+                let mark = imported(*mark, self.decided());
+                let chain = self.holder(client)?.chains.get_mut(repository);
+                let chain = chain.filter(|chain| chain.snapshots.contains_key(sequence));
+                chain
+                    .ok_or_else(|| Failure::invalid("a mark comes before its snapshot"))?
+                    .marks
+                    .insert(*sequence, mark);
+            }
+            Item::Pruned { repository, domain, reindex } => {
+                // The lost ledger may have fenced any of its leases.
+                let start = LeaseId { incarnation: self.incarnation, index: 0 };
+                let state = &mut self.reuse.entry((*repository, *domain)).or_default().pruning.state;
+                (state.is_pruned, state.fence) = (true, Some(start));
+                state.reindex = state.reindex.or(reindex.then_some(start));
+            }
             Item::Leap { from, to } => self.time.take_leap(*from, *to),
             Item::Reading { decided, clock } => self.time.take_reading(*decided, *clock),
         }
@@ -178,7 +196,13 @@ impl Ledger {
             let rest = client.chains.iter().flat_map(|(repository, chain)| {
                 let left = chain.left.iter().copied().chain(chain.lease.as_ref().map(|lease| lease.id));
                 let left = left.map(|lease| Item::Left { client: *id, repository: *repository, lease });
-                chain.snapshots.values().cloned().map(Item::Snapshot).chain(left)
+                let marks = chain.marks.iter().map(|(sequence, mark)| Item::Mark {
+                    client: *id,
+                    repository: *repository,
+                    sequence: *sequence,
+                    mark: *mark,
+                });
+                chain.snapshots.values().cloned().map(Item::Snapshot).chain(marks).chain(left)
             });
             let tenures = client.tenures.iter().map(|tenure| Item::Tenure(*id, tenure.clone()));
             let custody = client.custody.map(|custody| Item::Custody(*id, custody));
@@ -187,4 +211,16 @@ impl Ledger {
         let reuse = self.reuse.iter().flat_map(|((repository, domain), reuse)| reuse.items(*repository, *domain));
         clients.chain(reuse).chain(self.time.items())
     }
+}
+
+/// A mark as a rebuilt ledger takes it. The grace period begins anew, because a recent undelete may be lost.
+fn imported(mark: Mark, now: UnixMillis) -> Mark {
+    let Mark::Forgotten(Forgotten { at, by, purged }) = mark else { return mark };
+    let by = match by {
+        // The new ledger numbers its policy amendments from the start.
+        ForgottenBy::Policy(_) => ForgottenBy::Policy(u64::MAX),
+        ForgottenBy::AdminNow if purged.is_none() => ForgottenBy::Admin,
+        other => other,
+    };
+    Mark::Forgotten(Forgotten { at: if purged.is_some() { at } else { now }, by, purged })
 }

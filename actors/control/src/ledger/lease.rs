@@ -2,7 +2,7 @@
 //!
 //! Invariant: a client has at most one open lease in a repository. A lease ends
 //! once, by `Commit`, by `Close` or by the next `Grant`; its expiry only prompts
-//! others to close it. A committed snapshot never disappears, and the snapshots
+//! others to close it. The record of a snapshot never disappears, and the snapshots
 //! of one client in one repository are a chain without gaps. An attempt at a lease
 //! has one answer, however often and however late its command comes.
 
@@ -13,7 +13,7 @@ use std::{
 
 use probe::Plant;
 use protocol::{
-    decided::{Lease, ParentSnapshot, SnapshotRecord, View},
+    decided::{ClientUsage, Lease, Mark, ParentSnapshot, SnapshotRecord, View, levels},
     failure::{Code, Failure},
     format::commit::CommitFacts,
     ids::{AttemptId, ClientId, DomainId, LeaseId, LineageId, RepositoryId, SnapshotId},
@@ -85,6 +85,10 @@ pub(super) struct Chain {
     /// The attempts at leases, oldest first, and what was granted for each: the newest
     /// `ATTEMPTS_KEPT_MAX`.
     pub attempts: Vec<(AttemptId, LeaseId)>,
+    /// The marks of snapshots, by sequence number. Level 5.
+    pub marks: BTreeMap<u64, Mark>,
+    /// The space that the snapshots took when it was last measured. Level 5.
+    pub usage: Option<ClientUsage>,
 }
 
 impl Chain {
@@ -120,7 +124,7 @@ impl Chain {
     }
 
     pub fn newest_whole(&self) -> Option<&SnapshotRecord> {
-        self.snapshots.values().rev().find(|snapshot| snapshot.commit.complete)
+        self.visible().rev().find(|snapshot| snapshot.commit.complete)
     }
 
     /// The leases under which the packs were stored that segments of this one name.
@@ -172,6 +176,14 @@ impl Ledger {
             probe::sometimes("a lease is refused, since another backup has begun");
             return Err(superseded(&after));
         }
+        // A backup that slept through a prune may rely on chunks that it reused before, and that no snapshot holds.
+        if after.is_some_and(|after| {
+            Some(after) < reuse.pruning.state.fence && !chain.visible().rev().any(|it| it.commit.lease == after)
+        }) {
+            return Err(Failure::fenced(
+                "the storage was pruned while this backup was paused: start it again, and it keeps what it has uploaded",
+            ));
+        }
         let now = self.time.decided();
         if let Some(one) = chain.snapshots.values().nth_back(limits::SNAPSHOTS_A_DAY_MAX - 1)
             && one.at.plus_secs(86_400) > now
@@ -184,7 +196,7 @@ impl Ledger {
         let newest = chain.newest();
         // What nobody ever stored, its owner would take over from there again.
         let is_whole = |snapshot: &&SnapshotRecord| !hollow.contains(&snapshot.id);
-        let newest_first = || chain.snapshots.values().rev().filter(is_whole);
+        let newest_first = || chain.visible().rev().filter(is_whole);
         let of_lineage = || newest_first().filter(|snapshot| snapshot.commit.lineage == *lineage);
         let base = of_lineage().next().or_else(|| newest_first().next());
         let lease = OpenLease {
@@ -262,7 +274,12 @@ impl Ledger {
             more: Default::default(),
         };
         chain.snapshots.insert(commit.sequence, snapshot);
-        self.reuse.entry((repository, domain)).or_default().wrote(client, &commit.segments);
+        let is_counted = self.level() >= levels::RETENTION;
+        let reuse = self.reuse.entry((repository, domain)).or_default();
+        reuse.wrote(client, &commit.segments);
+        if is_counted {
+            reuse.measured.committed = reuse.measured.committed.saturating_add(commit.bytes_stored);
+        }
         Ok(id)
     }
 

@@ -10,7 +10,7 @@ use probe::Plant;
 use protocol::{
     crypto::sign::Signed,
     decided::{
-        Command, Entry, LedgerBackup,
+        Command, Entry, LedgerBackup, PruneStep,
         audit::Act,
         levels::{self, Statement},
     },
@@ -101,7 +101,12 @@ impl Ledger {
         let quiet = |command: &Command| {
             matches!(
                 command,
-                Command::NoteBackup { .. } | Command::Attest { .. } | Command::Tell { .. } | Command::Alert { .. }
+                Command::NoteBackup { .. }
+                    | Command::Attest { .. }
+                    | Command::Tell { .. }
+                    | Command::Alert { .. }
+                    | Command::Measure { .. }
+                    | Command::Prune { step: PruneStep::Progress(_), .. }
             )
         };
         if self.level() >= levels::BACKUPS_NOTED && !entry.commands.iter().all(quiet) {

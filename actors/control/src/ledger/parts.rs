@@ -14,7 +14,7 @@ use std::{
 
 use protocol::{
     codec::{self, DecodeError},
-    decided::{Enrollment, SnapshotRecord, audit::AuditEntry, levels},
+    decided::{Enrollment, Mark, SnapshotRecord, audit::AuditEntry, levels},
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, OrderId, RepositoryId, TokenId},
     names::ObjectName,
 };
@@ -26,12 +26,16 @@ use super::{
     doubts::Doubted,
     found::Import,
     lease::Chain,
+    marks::Holds,
+    pruning::Pruning,
     publish::{Claim, Published, Reuse},
     shares::Shares,
 };
 
 /// Snapshots in one part: a client's next one writes half of them again, on average.
 const SNAPSHOTS_PER_PART: u64 = 16;
+/// Marks of snapshots in one part.
+const MARKS_PER_PART: u64 = 256;
 /// Entries of the audit trail in one part.
 const AUDIT_ENTRIES_PER_PART: u64 = 64;
 
@@ -62,6 +66,8 @@ pub enum PartKey {
     Order(OrderId),
     /// An alert. Level 4.
     Alert(Hash),
+    /// The instructions about pruning a storage. Level 5.
+    PruneOrders(RepositoryId),
 }
 
 /// What there is of a client.
@@ -83,6 +89,14 @@ pub enum OfClient {
     Shares,
     /// What it has said of its runs. Level 4.
     Reported,
+    /// Marks of its snapshots in a repository: those whose sequence number, divided, is this. Level 5.
+    Marks(RepositoryId, u64),
+    /// The statement about its snapshots that has this number. Level 5.
+    Statement(u64),
+    /// Facts that hold back the expiry of its snapshots. Level 5.
+    Holds,
+    /// Its measured usage in a repository. Level 5.
+    Usage(RepositoryId),
 }
 
 /// What there is of what is shared. Objects are divided by the first byte of their SHA-256, lost leases by that of
@@ -99,6 +113,22 @@ pub enum OfReuse {
     Doubted(u8),
     /// Leases whose packs are to be indexed again.
     Lost(u8),
+    /// The state of pruning. Level 5.
+    Pruning,
+    /// Packs of the open batch. Level 5.
+    Retired(u8),
+    /// Packs that left it. Level 5.
+    Spared(u8),
+    /// Packs of the last condemned batch. Level 5.
+    Condemned(u8),
+    /// Segments that were in use at the fence. Level 5.
+    InUse(u8),
+    /// Replaced segments that still serve for reading. Level 5.
+    Replaced(u8),
+    /// Leases whose commit objects are not snapshots. Level 5.
+    Ignored,
+    /// The measured usage. Level 5.
+    Usage,
 }
 
 type Parts = BTreeMap<PartKey, Vec<u8>>;
@@ -132,7 +162,8 @@ impl Ledger {
             .chain(each(before.map(|before| &before.fleet.orders), &self.fleet.orders, PartKey::Order))
             .chain(each(before.map(|before| &before.fleet.alerts), &self.fleet.alerts, PartKey::Alert));
         let first = changed(of_cluster, self.of_cluster()).into_iter().chain(tokens);
-        first.chain(clients).chain(reuse).chain(of_keys).chain(fleet)
+        let prune_orders = each(before.map(|before| &before.prune_orders), &self.prune_orders, PartKey::PruneOrders);
+        first.chain(clients).chain(reuse).chain(of_keys).chain(fleet).chain(prune_orders)
     }
 
     /// Takes a part of another ledger. All of them make an empty one equal to that, if those of a client come in order.
@@ -166,8 +197,7 @@ impl Ledger {
                 if snapshots.iter().any(|snapshot| (snapshot.client, snapshot.repository) != (id, repository)) {
                     return Err(misplaced("its snapshots are another client's, or lie elsewhere"));
                 }
-                let chain = self.client_mut(&id)?.chains.get_mut(&repository);
-                let chain = chain.ok_or_else(|| misplaced("its snapshots come before their chain"))?;
+                let chain = self.chain_mut(&id, &repository)?;
                 chain.snapshots.extend(snapshots.into_iter().map(|snapshot| (snapshot.commit.sequence, snapshot)));
             }
             PartKey::Client(id, OfClient::Keeping) => self.client_mut(&id)?.keeping = read(bytes)?,
@@ -175,6 +205,21 @@ impl Ledger {
             PartKey::Client(id, OfClient::Custody) => self.client_mut(&id)?.custody = Some(read(bytes)?),
             PartKey::Client(id, OfClient::Shares) => self.put_shares(&id, read(bytes)?).ok_or_else(no_client)?,
             PartKey::Client(id, OfClient::Reported) => self.client_mut(&id)?.reported = Some(read(bytes)?),
+            PartKey::Client(id, OfClient::Marks(repository, _)) => {
+                let (marks, chain): (Vec<(u64, Mark)>, _) = (read(bytes)?, self.chain_mut(&id, &repository)?);
+                if marks.iter().any(|(sequence, _)| !chain.snapshots.contains_key(sequence)) {
+                    return Err(misplaced("it marks a snapshot that is not there"));
+                }
+                chain.marks.extend(marks);
+            }
+            PartKey::Client(id, OfClient::Statement(number)) => {
+                self.client_mut(&id)?.statements.insert(number, read(bytes)?);
+            }
+            PartKey::Client(id, OfClient::Holds) => self.client_mut(&id)?.holds = read(bytes)?,
+            PartKey::Client(id, OfClient::Usage(repository)) => {
+                self.chain_mut(&id, &repository)?.usage = Some(read(bytes)?)
+            }
+            PartKey::PruneOrders(repository) => _ = self.prune_orders.insert(repository, read(bytes)?),
             PartKey::Amendment(entry) => _ = self.fleet.amendments.insert(entry, read(bytes)?),
             PartKey::Order(id) => _ = self.fleet.orders.insert(id, read(bytes)?),
             PartKey::Alert(key) => _ = self.fleet.alerts.insert(key, read(bytes)?),
@@ -189,6 +234,13 @@ impl Ledger {
 
     fn client_mut(&mut self, id: &ClientId) -> Result<&mut Client, DecodeError> {
         self.clients.get_mut(id).map(Arc::make_mut).ok_or_else(no_client)
+    }
+
+    fn chain_mut(&mut self, id: &ClientId, repository: &RepositoryId) -> Result<&mut Chain, DecodeError> {
+        self.client_mut(id)?
+            .chains
+            .get_mut(repository)
+            .ok_or_else(|| misplaced("its snapshots come before their chain"))
     }
 
     /// What is about nobody alone.
@@ -213,7 +265,19 @@ impl Ledger {
 
 impl Client {
     fn parts(&self, id: ClientId) -> Parts {
-        let Self { enrollment, welcomed, machines, chains, keeping, tenures, custody, shares, reported } = self;
+        let Self {
+            enrollment,
+            welcomed,
+            machines,
+            chains,
+            keeping,
+            tenures,
+            custody,
+            shares,
+            reported,
+            statements,
+            holds,
+        } = self;
         let enrollment = codec::encode(&(enrollment, welcomed, machines));
         let mut parts = Parts::from([(PartKey::Client(id, OfClient::Enrollment), enrollment)]);
         if !keeping.is_empty() {
@@ -224,7 +288,12 @@ impl Client {
         parts.extend(custody.iter().map(|custody| part(OfClient::Custody, codec::encode(custody))));
         parts.extend((*shares != Shares::default()).then(|| part(OfClient::Shares, codec::encode(shares))));
         parts.extend(reported.iter().map(|reported| part(OfClient::Reported, codec::encode(reported))));
-        for (repository, Chain { lease, snapshots, left, attempts }) in chains {
+        parts.extend(statements.iter().map(|(number, it)| part(OfClient::Statement(*number), codec::encode(it))));
+        parts.extend((*holds != Holds::default()).then(|| part(OfClient::Holds, codec::encode(holds))));
+        for (repository, Chain { lease, snapshots, left, attempts, marks, usage }) in chains {
+            let marks = marks.iter().map(|mark| (mark.0 / MARKS_PER_PART, mark));
+            parts.extend(encoded(gathered(marks), |number| PartKey::Client(id, OfClient::Marks(*repository, number))));
+            parts.extend(usage.iter().map(|usage| part(OfClient::Usage(*repository), codec::encode(usage))));
             let chain = codec::encode(&(lease, left, attempts));
             parts.insert(PartKey::Client(id, OfClient::Chain(*repository)), chain);
             let snapshots = snapshots.iter().map(|(sequence, snapshot)| (sequence / SNAPSHOTS_PER_PART, snapshot));
@@ -237,7 +306,7 @@ impl Client {
 
 fn read_chain(bytes: &[u8]) -> Result<Chain, DecodeError> {
     let (lease, left, attempts) = read(bytes)?;
-    Ok(Chain { lease, left, attempts, snapshots: BTreeMap::new() })
+    Ok(Chain { lease, left, attempts, ..Chain::default() })
 }
 
 impl Reuse {
@@ -252,6 +321,22 @@ impl Reuse {
         parts.extend(encoded(gathered(doubted), |number| key(OfReuse::Doubted(number))));
         let lost = self.lost.iter().map(|lost| (lost.0.0[0], lost));
         parts.extend(encoded(gathered(lost), |number| key(OfReuse::Lost(number))));
+        let Pruning { state, retired, spared, condemned, replaced, in_use, ignored } = &self.pruning;
+        let sets = [
+            (retired, OfReuse::Retired as fn(u8) -> OfReuse),
+            (spared, OfReuse::Spared),
+            (condemned, OfReuse::Condemned),
+            (in_use, OfReuse::InUse),
+        ];
+        for (names, of) in sets {
+            parts.extend(encoded(gathered(names.iter().map(|name| (of_object(name), name))), |number| key(of(number))));
+        }
+        let replaced = replaced.iter().map(|replaced| (of_object(replaced.0), replaced));
+        parts.extend(encoded(gathered(replaced), |number| key(OfReuse::Replaced(number))));
+        parts.extend((*state != Default::default()).then(|| (key(OfReuse::Pruning), codec::encode(state))));
+        parts.extend((!ignored.is_empty()).then(|| (key(OfReuse::Ignored), codec::encode(ignored))));
+        let measured = &self.measured;
+        parts.extend((*measured != Default::default()).then(|| (key(OfReuse::Usage), codec::encode(measured))));
         parts
     }
 
@@ -264,6 +349,14 @@ impl Reuse {
                 read::<Vec<Doubted>>(bytes)?.into_iter().for_each(|doubted| self.doubts.insert(doubted));
             }
             OfReuse::Lost(_) => self.lost.extend(read::<BTreeSet<(ClientId, LeaseId)>>(bytes)?),
+            OfReuse::Pruning => self.pruning.state = read(bytes)?,
+            OfReuse::Retired(_) => self.pruning.retired.extend(read::<Vec<ObjectName>>(bytes)?),
+            OfReuse::Spared(_) => self.pruning.spared.extend(read::<Vec<ObjectName>>(bytes)?),
+            OfReuse::Condemned(_) => self.pruning.condemned.extend(read::<Vec<ObjectName>>(bytes)?),
+            OfReuse::InUse(_) => self.pruning.in_use.extend(read::<Vec<ObjectName>>(bytes)?),
+            OfReuse::Replaced(_) => self.pruning.replaced.extend(read::<Vec<(ObjectName, Published)>>(bytes)?),
+            OfReuse::Ignored => self.pruning.ignored = read(bytes)?,
+            OfReuse::Usage => self.measured = read(bytes)?,
         }
         Ok(())
     }

@@ -22,6 +22,8 @@ use serde::{Deserialize, Serialize};
 use super::{
     Ledger, Place,
     doubts::{Doubted, Doubts},
+    pruning::Pruning,
+    usage::Measured,
 };
 
 /// What the members of a domain may reuse in one repository.
@@ -39,6 +41,8 @@ pub struct Reuse {
     /// Leases of which an own segment was lost before it was published: what they
     /// stored is to be indexed again, from the packs' tables of contents.
     pub(super) lost: BTreeSet<(ClientId, LeaseId)>,
+    pub(super) pruning: Pruning,
+    pub(super) measured: Measured,
 }
 
 /// Who publishes, and under which name.
@@ -64,6 +68,11 @@ pub struct Published {
 }
 
 impl Reuse {
+    /// The current claim, and the node that has it.
+    pub fn claim(&self) -> Option<(LeaseId, NodeId)> {
+        self.claim.map(|claim| (claim.id, claim.node))
+    }
+
     /// Own segments that wait to be published.
     pub fn own(&self) -> &BTreeSet<(ClientId, ObjectName)> {
         &self.own
@@ -132,8 +141,9 @@ impl Reuse {
             private: segment.scope.is_some(),
         });
         let uses = |name: &ObjectName| {
+            // A pruned domain withdraws a lost segment, and keeps the doubt about it.
             let published = self.published.get(name);
-            published.is_some_and(|published| published.scope.is_none_or(|scope| scope == *client))
+            published.map_or(self.pruning.is_pruned(), |published| published.scope.is_none_or(|scope| scope == *client))
         };
         let mut doubted = self.doubts.view(client, uses);
         if probe::planted(Plant::DoubtedForgotten) {
@@ -161,7 +171,10 @@ impl Reuse {
             client: *client,
             lease: *lease,
         });
-        doubted.chain(own).chain(published).chain(lost)
+        // The rows of an open batch may be in replaced segments only, and those are not handed over.
+        let reindex = self.pruning.batch().is_some() || self.needs_reindex();
+        let pruned = self.pruning.is_pruned().then_some(Item::Pruned { repository, domain, reindex });
+        doubted.chain(own).chain(published).chain(lost).chain(pruned)
     }
 
     /// Takes one of those pieces.
@@ -180,6 +193,8 @@ impl Reuse {
             Item::Client { .. }
             | Item::Tenure(..)
             | Item::Custody(..)
+            | Item::Mark { .. }
+            | Item::Pruned { .. }
             | Item::Snapshot(_)
             | Item::Left { .. }
             | Item::Leap { .. }
@@ -189,9 +204,9 @@ impl Reuse {
 
     /// Lets go of published segments in doubt, once all that was stored is published again:
     /// then they know nothing that stands in no other. Not while an own one is in doubt: its
-    /// packs may be missing for now, too.
+    /// packs may be missing for now, too. In a pruned domain `Reindexed` does this instead.
     fn forget_replaced(&mut self) {
-        if !self.own.is_empty() || !self.lost.is_empty() || self.doubts.has_own() {
+        if !self.own.is_empty() || !self.lost.is_empty() || self.doubts.has_own() || self.pruning.is_pruned() {
             return;
         }
         let doubts = &mut self.doubts;
@@ -295,7 +310,9 @@ impl Ledger {
         }
         reuse.check(publication)?;
         covers_own.iter().for_each(|own| _ = reuse.own.remove(own));
-        covers.iter().for_each(|name| _ = reuse.published.remove(name));
+        for (name, segment) in covers.iter().filter_map(|name| reuse.published.remove_entry(name)) {
+            reuse.pruning.keep_replaced(name, segment);
+        }
         for (client, lease) in mends {
             reuse.lost.remove(&(*client, *lease));
             reuse.doubts.made_up_for(*client, *lease);
@@ -323,6 +340,7 @@ impl Ledger {
         let damaged = objects.iter().filter(|doubt| !doubt.is_missing);
         damaged.for_each(|doubt| reuse.doubts.came_back_damaged(&doubt.key));
         let fresh = objects.iter().filter(|doubt| !reuse.is_doubted(&doubt.key) && !is_segment(&doubt.key));
+        let fresh = fresh.filter(|doubt| !reuse.may_be_deleted(&doubt.key));
         let fresh: BTreeMap<ObjectKey, Doubt> = fresh.map(|doubt| (doubt.key, *doubt)).collect();
         if fresh.is_empty() {
             return Ok(reuse.epoch);
@@ -374,6 +392,18 @@ impl Ledger {
             // What it knows may stand nowhere else.
             match (doubted.own, key.place) {
                 (Some(client), ObjectPlace::Pack(_)) => _ = reuse.lost.insert((client, key.name.lease)),
+                // Its packs may have been deleted since, so those that are left are indexed instead.
+                (Some(client), _) if reuse.pruning.is_pruned() => {
+                    let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
+                    let sources = chain.into_iter().flat_map(|chain| chain.sources(key.name.lease));
+                    reuse.lost.extend(sources.map(|lease| (client, lease)));
+                }
+                // The index was rebuilt without it, and the packs that it names may have come back as well.
+                (None, ObjectPlace::Index(_))
+                    if reuse.pruning.is_pruned() && !reuse.published.contains_key(&key.name) =>
+                {
+                    reuse.pruning.state.reindex = Some(key.name.lease);
+                }
                 (own, _) => reuse.own.extend(own.map(|client| (client, key.name))),
             }
         }
@@ -383,9 +413,10 @@ impl Ledger {
     /// A published segment is in doubt, and which own segments it had replaced is not kept:
     /// all of its scope wait to be published again, and what was made up for from packs is
     /// made up for again. Rows that are published still are then there twice, until the next
-    /// merge.
+    /// merge. A pruned domain no longer has those segments, and is indexed from its packs instead.
     fn uncover(&mut self, repository: &RepositoryId, domain: &DomainId, scope: &Option<ClientId>) {
-        let Some(reuse) = self.reuse.get_mut(&(*repository, *domain)) else { return };
+        let reuse = self.reuse.get_mut(&(*repository, *domain));
+        let Some(reuse) = reuse.filter(|reuse| !reuse.pruning.is_pruned()) else { return };
         let members = self
             .clients
             .iter()

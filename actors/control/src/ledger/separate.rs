@@ -115,7 +115,7 @@ impl Ledger {
         mark: Option<MarkId>,
     ) -> Result<Enrollment, Failure> {
         probe::sometimes("a machine separates again, with the same keys");
-        let has_begun = self.snapshots_count(id) > 0 || self.leases(id).next().is_some();
+        let has_begun = !self.history(id).is_empty() || self.leases(id).next().is_some();
         let until = self.lease_id(place)?;
         let new = self.clients.get_mut(id).map(Arc::make_mut).ok_or_else(|| not_enrolled(id))?;
         let former = new.enrollment.former.as_mut().filter(|former| former.client == *from);
@@ -138,19 +138,19 @@ impl Ledger {
     }
 
     /// What a client may read: its own snapshots, and those of whom it was before, as far as they
-    /// were begun until then. The oldest first.
+    /// were begun until then. The oldest first, forgotten ones included.
     pub fn readable_snapshots(&self, client: &ClientId) -> Vec<&SnapshotRecord> {
-        let mut snapshots = self.snapshots(client);
+        let mut snapshots = self.history(client);
         for former in self.formers(client) {
             let earlier =
-                self.snapshots(&former.client).into_iter().filter(|snapshot| snapshot.commit.lease < former.until);
+                self.history(&former.client).into_iter().filter(|snapshot| snapshot.commit.lease < former.until);
             snapshots.splice(0..0, earlier);
         }
         snapshots
     }
 
     /// What a client reads by: what it could reuse now, and what among strangers was for the
-    /// client alone that it was before.
+    /// client alone that it was before. Segments that an open prune batch has replaced are its last resort.
     pub fn reading(&self, client: &ClientId, repository: &RepositoryId) -> Option<View> {
         let mut view = self.survey(client, repository)?;
         let formers: Vec<ClientId> = self.formers(client).map(|former| former.client).collect();
@@ -161,6 +161,13 @@ impl Ledger {
             let Published { first, last, .. } = *segment;
             SharedSegment { name: *name, first, last, private: true }
         }));
+        let replaced = self.reuse.get(&(*repository, domain)).into_iter().flat_map(|reuse| reuse.pruning.replaced());
+        let may_read = |scope: ClientId| scope == *client || formers.contains(&scope);
+        let replaced = replaced.filter(|(_, segment)| segment.scope.is_none_or(may_read)).map(|(name, segment)| {
+            SharedSegment { name: *name, first: segment.first, last: segment.last, private: segment.scope.is_some() }
+        });
+        // A reader asks the last segments first.
+        view.shared.splice(0..0, replaced);
         Some(view)
     }
 

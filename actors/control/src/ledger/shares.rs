@@ -7,10 +7,12 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use protocol::{
     crypto::sign::{self, Signed},
-    decided::{Offer, Share},
+    decided::{Offer, Share, levels},
     failure::Failure,
     ids::{ClientId, PublicKey},
-    limits, wire,
+    limits,
+    time::UnixMillis,
+    wire,
 };
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +24,13 @@ pub(super) struct Shares {
     /// How many of its offers were decided.
     offers: u64,
     by_guest: BTreeMap<PublicKey, Share>,
+}
+
+impl Shares {
+    /// The guests whose shares have not expired.
+    pub fn open(&self, now: UnixMillis) -> impl Iterator<Item = &PublicKey> {
+        self.by_guest.iter().filter(move |(_, share)| share.expires > now).map(|(guest, _)| guest)
+    }
 }
 
 impl Ledger {
@@ -54,6 +63,12 @@ impl Ledger {
                 "this client has {} shares, and may have no more: end one with `nuthatch share end`",
                 limits::SHARES_MAX
             )));
+        }
+        if self.level() >= levels::RETENTION {
+            let shared = &mut self.holder(&client)?.holds.shared;
+            shared.remove(&guest);
+            shared.extend(more.read(WHAT, Offer::SNAPSHOT).ok().flatten().map(|snapshot| (guest, snapshot)));
+            shared.retain(|guest, _| shares.by_guest.contains_key(guest));
         }
         self.put_shares(&client, Shares { offers: number, ..shares });
         Ok(())

@@ -6,6 +6,7 @@ mod fleet;
 mod founding;
 mod keys;
 mod level;
+mod retention;
 mod separate;
 mod sharing;
 mod sources;

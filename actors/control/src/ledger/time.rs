@@ -10,6 +10,7 @@ use std::sync::Arc;
 use protocol::{
     crypto::sign::Signed,
     decided::{
+        Mark,
         audit::Act,
         ledger::{Item, TimeCheck},
     },
@@ -218,6 +219,7 @@ impl Ledger {
         self.tokens.values_mut().filter_map(|token: &mut TokenUse| token.refused.as_mut()).for_each(|refusals| {
             refusals.last_at = time.corrected(refusals.last_at);
         });
+        self.reuse.values_mut().for_each(|reuse| reuse.pruning.correct(|date| time.corrected(date)));
         self.time.set_back();
         self.enter(Act::TimeSet { from, to: self.decided() });
         Ok(self.decided())
@@ -229,15 +231,23 @@ impl Ledger {
 fn correct(client: &mut Arc<Client>, time: &Time) {
     let dates = client.chains.values().flat_map(|chain| {
         let snapshots = chain.snapshots.values().map(|snapshot| snapshot.at);
-        snapshots.chain(chain.lease.iter().map(|lease| lease.granted))
+        let forgotten = chain.marks.values().filter_map(Mark::forgotten).map(|forgotten| forgotten.at);
+        snapshots.chain(forgotten).chain(chain.lease.iter().map(|lease| lease.granted))
     });
+    let dates = dates.chain(client.holds.recovered);
     if dates.chain([client.enrollment.at]).chain(client.machines.last()).all(|date| time.corrected(date) == date) {
         return;
     }
     let client = Arc::make_mut(client);
     client.enrollment.at = time.corrected(client.enrollment.at);
     client.machines.correct(|date| time.corrected(date));
+    client.holds.recovered = client.holds.recovered.map(|date| time.corrected(date));
     for chain in client.chains.values_mut() {
+        for mark in chain.marks.values_mut() {
+            if let Mark::Forgotten(forgotten) = mark {
+                forgotten.at = time.corrected(forgotten.at);
+            }
+        }
         for snapshot in chain.snapshots.values_mut() {
             snapshot.at = time.corrected(snapshot.at);
         }

@@ -209,6 +209,24 @@ fields! {
     Machine verify_read: u8 = one(parse::percent, ["1%"]) from percent;
     /// How old the newest snapshot may be: 36h, never, or auto: the schedule's longest gap plus 50%, at least 2h more.
     Machine overdue: Overdue = one(Overdue::parse, ["auto"]) from duration;
+    /// Retention: keeps the newest N snapshots, and the newest of each of the last N days. With no keep_ field, all stay.
+    Machine keep_last: u32 = one(parse::keep_count, ["0"]);
+    /// Keeps the newest snapshot of each of the last N hours that have one: a number, or unlimited.
+    Machine keep_hourly: u32 = one(parse::keep_count, ["0"]);
+    /// Keeps the newest snapshot of each of the last N days that have one.
+    Machine keep_daily: u32 = one(parse::keep_count, ["0"]);
+    /// Keeps the newest snapshot of each of the last N weeks that have one.
+    Machine keep_weekly: u32 = one(parse::keep_count, ["0"]);
+    /// Keeps the newest snapshot of each of the last N months that have one.
+    Machine keep_monthly: u32 = one(parse::keep_count, ["0"]);
+    /// Keeps the newest snapshot of each of the last N years that have one.
+    Machine keep_yearly: u32 = one(parse::keep_count, ["0"]);
+    /// Keeps every snapshot within this time before the newest one: 30d, or none.
+    Machine keep_within: Option<Duration> = one(parse::span_or_none, ["none"]) from duration;
+    /// New backups are refused while the client stores this much: 500GB, or none.
+    Machine quota: Option<u64> = one(parse::size_or_none, ["none"]) from size_or_none;
+    /// New backups are refused while the client's whole domain stores this much: 4TB, or none.
+    Machine domain_quota: Option<u64> = one(parse::size_or_none, ["none"]) from size_or_none;
     /// The targets that hear of its alerts; * is all that need not be named.
     Machine notify: Vec<String> = list(parse::name, ["*"]);
     /// Older programs do not back up: 1.2.0, or none.

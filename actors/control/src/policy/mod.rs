@@ -279,6 +279,11 @@ pub fn written_percent(text: &str) -> Result<u8, String> {
     percent(&spelling::percent(text.trim())?)
 }
 
+/// Sets one field of resolved values to another value, for a preview.
+pub fn override_value(values: &mut Values, name: &str, text: &str) -> Result<(), String> {
+    (field(name)?.set)(values, &[text]).map_err(|why| format!("{name} cannot be {text:?}: {why}"))
+}
+
 /// Refuses what makes no sense in a layer, unless it stood there `before`: a later program may have written it.
 pub fn check(selector: &Selector, layer: &Layer, before: Option<&Layer>) -> Result<(), String> {
     review::check_size(layer)?;

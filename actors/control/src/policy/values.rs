@@ -197,3 +197,16 @@ fn number(text: &str, least: u8, most: u8) -> Result<u8, String> {
 pub fn version(text: &str) -> Result<Option<Version>, String> {
     (text != "none").then(|| text.parse()).transpose().map_err(|_| "write a version like 1.2.0, or none".into())
 }
+
+/// The count of a retention rule.
+pub fn keep_count(text: &str) -> Result<u32, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "unlimited" => Ok(u32::MAX),
+        "none" => Ok(0),
+        count => count.parse().map_err(|_| "write a whole number, or unlimited".into()),
+    }
+}
+
+pub fn span_or_none(text: &str) -> Result<Option<Duration>, String> {
+    (text != "0" && !text.eq_ignore_ascii_case("none")).then(|| positive_span(text)).transpose()
+}

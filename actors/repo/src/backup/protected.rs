@@ -18,9 +18,9 @@ use protocol::{format::marker, ids::RepositoryId, limits, names::MARKER, record:
 use super::rule_files::head;
 use crate::paths;
 
-/// The directories of the built-in storage that hold objects: complete ones, and those being uploaded.
+/// The directories of the built-in storage that hold objects: complete ones, those being uploaded, and deleted ones.
 const BUCKETS: &str = "buckets";
-const DRAFTS: &str = "drafts";
+const OBJECT_DIRECTORIES: [&str; 3] = [BUCKETS, "drafts", "trash"];
 
 /// The protected directories of a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Identities {
         if is_data {
             return Some(Protection::DataDirectory);
         }
-        let has_objects = entry.kind == Kind::Directory && (path.ends_with(BUCKETS) || path.ends_with(DRAFTS));
+        let has_objects = entry.kind == Kind::Directory && OBJECT_DIRECTORIES.iter().any(|name| path.ends_with(name));
         (has_objects && self.is_storage(parent, entry.uid).unwrap_or(false)).then_some(Protection::Storage)
     }
 

@@ -36,6 +36,11 @@ impl StoredObjects {
         Self { env: env.clone(), store, readable: Readable::default(), is_told: AtomicBool::new(false) }
     }
 
+    /// The store itself.
+    pub fn store(&self) -> &dyn ObjectStore {
+        &*self.store
+    }
+
     /// Paths and lengths of all objects below a path.
     pub async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, RepoError> {
         self.persist(|| self.store.list(path)).await

@@ -141,6 +141,10 @@ pub async fn check_own(
     };
     let mut newest = newest_published(&store, Some(client)).await?;
     let segments = snapshots.iter().filter_map(|snapshot| snapshot.commit.segments.last().copied());
+    // Pruning deletes a client's segments once they are published, and some of the packs that they name.
+    let unpublished =
+        store.reuse(|reuse| reuse.pruning().is_pruned()).unwrap_or(false).then(|| store.own_segments(&client));
+    let segments = segments.filter(|name| unpublished.as_ref().is_none_or(|own| own.contains(name)));
     // What it says of their lengths counts for nothing.
     newest.extend(segments_and_packs(&store, segments.collect()).await?.iter().map(|wanted| Wanted::from(wanted.key)));
     let commits = snapshots.iter().map(|snapshot| Place::Snapshot(client).object(snapshot.commit.object));

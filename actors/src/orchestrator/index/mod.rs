@@ -12,12 +12,13 @@
 pub mod charged;
 pub mod inventory;
 mod mend;
-mod merge;
+pub mod merge;
 pub mod needs;
 mod own;
 mod promote;
+pub mod reindex;
 mod run;
-mod seek;
+pub mod seek;
 pub mod store;
 mod tables;
 mod unread;
@@ -28,15 +29,17 @@ use std::{
     time::Duration,
 };
 
-use control::index::{
-    aside::{Aside, Piece},
-    publishing::{self, Chore},
+use control::{
+    index::{
+        aside::{Aside, Piece},
+        publishing::{self, Chore},
+    },
+    ledger::Reuse,
 };
 use probe::Point;
 use protocol::{
-    decided::{Command, Decided},
     failure::{Code, Failure},
-    ids::{DomainId, LeaseId, RepositoryId},
+    ids::{DomainId, RepositoryId},
 };
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
@@ -46,7 +49,7 @@ use self::{
     unread::Round,
 };
 use super::context::Context;
-use crate::{consensus::unexpected, tasks::Tasks};
+use crate::tasks::Tasks;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often it looks whether something in doubt is in the storage again. Whoever is about to
@@ -83,8 +86,6 @@ struct State {
 /// What a publisher knows beside the ledger, and may forget.
 #[derive(Default)]
 struct Memory {
-    /// The claims under which it publishes.
-    claims: BTreeMap<(RepositoryId, DomainId), LeaseId>,
     /// Until when nothing is done in a place where all failed, and how long that is.
     rests: BTreeMap<(RepositoryId, DomainId), (Duration, Duration)>,
     aside: Aside,
@@ -114,8 +115,6 @@ impl Actor for IndexPublisher {
         state.tasks.spawn(async move {
             if work.context.log.leads() {
                 work.round().await;
-            } else {
-                work.memory(|memory| memory.claims.clear());
             }
             let is_late = probe::buggify(Point::PublisherSleeps);
             clock.sleep(if is_late { 6 * INTERVAL } else { INTERVAL }).await;
@@ -158,7 +157,8 @@ impl Work {
             };
             tracing::warn!(%failure, domain = place.1.short(), "index segments were not published");
             self.memory(|memory| match failure.code {
-                Code::Fenced => drop(memory.claims.remove(&place)),
+                // The next turn takes a new claim.
+                Code::Fenced => {}
                 // The storage takes nothing, or the log decides nothing: much was read in vain.
                 _ => {
                     let pause = memory.rests.get(&place).map_or(INTERVAL, |(_, pause)| (2 * *pause).min(REST_MAX));
@@ -185,14 +185,27 @@ impl Work {
             inventory::check_all(&self.context, repository, domain).await?;
             self.memory(|memory| memory.compare_at.insert(place, now + COMPARISON_INTERVAL));
         }
+        // Even if this fails, the chores merge what it has published, so that the next attempt has room.
+        let reindexed = self.reindex(repository, domain).await;
+        self.chores(repository, domain).await.and(reindexed)
+    }
+
+    async fn reindex(&self, repository: RepositoryId, domain: DomainId) -> Result<(), Failure> {
+        if !self.context.log.ledger().read().reuse(&repository, &domain).is_some_and(Reuse::needs_reindex) {
+            return Ok(());
+        }
+        let _publishing = self.context.publishing.lock().await;
+        reindex::reindex(&self.context, &Publisher::open(&self.context, repository, domain).await?).await
+    }
+
+    async fn chores(&self, repository: RepositoryId, domain: DomainId) -> Result<(), Failure> {
         for _ in 0..CHORES_PER_TURN {
             if probe::buggify(Point::PublisherRests) {
                 return Ok(());
             }
+            let _publishing = self.context.publishing.lock().await;
             let Some(chore) = self.next(&repository, &domain) else { return Ok(()) };
-            let claim = self.claim(repository, domain).await?;
-            let store = DomainStore::open(&self.context, repository, domain)?;
-            let store = Publisher { store, claim, signer: self.context.identity.signer() };
+            let store = Publisher::open(&self.context, repository, domain).await?;
             let mut round = Round::new(&store);
             let done = self.carry_out(chore, &store, &mut round).await;
             self.memory(|memory| memory.aside.extend(round.aside));
@@ -227,20 +240,5 @@ impl Work {
             memory.aside.forget(now);
             publishing::next(reuse, trust, &memory.aside, now)
         })
-    }
-
-    /// The claim of this node, taken up when there is something to be done.
-    async fn claim(&self, repository: RepositoryId, domain: DomainId) -> Result<LeaseId, Failure> {
-        let place = (repository, domain);
-        if let Some(claim) = self.memory(|memory| memory.claims.get(&place).copied()) {
-            return Ok(claim);
-        }
-        match self.context.log.propose(Command::Claim { node: self.context.me, repository, domain }).await? {
-            Decided::Claimed(claim) => {
-                self.memory(|memory| memory.claims.insert(place, claim));
-                Ok(claim)
-            }
-            other => Err(unexpected(&other)),
-        }
     }
 }

@@ -73,7 +73,12 @@ pub struct Looker<'a> {
 
 impl<'a> Looker<'a> {
     pub fn new(store: &'a DomainStore, client: ClientId, keepers: Vec<KeeperKey>) -> Self {
-        let published = store.published(|scope| scope.is_none_or(|scope| scope == client));
+        // A backup that began before a prune's fence may have reused a chunk that only a replaced segment still names.
+        let published = store.reuse(|reuse| {
+            let all = reuse.published().iter().chain(reuse.pruning().replaced());
+            all.filter(|(_, it)| it.scope.is_none_or(|scope| scope == client)).map(|(name, it)| (*name, *it)).collect()
+        });
+        let published = published.unwrap_or_default();
         Self { store, keepers, published, heads: Heads::default(), all_read: AtomicBool::new(true) }
     }
 

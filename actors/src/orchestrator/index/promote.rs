@@ -72,7 +72,7 @@ async fn in_common(publisher: &Publisher, client: ClientId, mut ids: Vec<ChunkId
 async fn publish(publisher: &Publisher, packs: &[PackRow], attempts: &mut Attempts<'_>) -> Result<bool, Failure> {
     let (mut rows, mut bad, mut goes_on) = (Vec::new(), Vec::new(), true);
     for pack in packs {
-        let read = match attempts.take(locations(publisher, pack).await) {
+        let read = match attempts.take(locations(publisher, pack.name).await) {
             Ok(None) => continue,
             Ok(Some(read)) => read,
             Err(failure) => {
@@ -105,15 +105,18 @@ async fn publish(publisher: &Publisher, packs: &[PackRow], attempts: &mut Attemp
 }
 
 /// The chunks of a pack, if all of them are in it; or why it is bad.
-async fn locations(store: &DomainStore, pack: &PackRow) -> Result<Result<Vec<Location>, (Doubt, String)>, Failure> {
-    let bytes = match store.read(store.pack(pack.name)).await? {
+pub async fn locations(
+    store: &DomainStore,
+    name: ObjectName,
+) -> Result<Result<Vec<Location>, (Doubt, String)>, Failure> {
+    let bytes = match store.read(store.pack(name)).await? {
         Read::Sound(bytes) => bytes,
         Read::Bad { doubt, reason } => return Ok(Err((doubt, reason))),
     };
-    let (pack, index) = (*pack, store.index.clone());
+    let index = store.index.clone();
     let check = move || {
         let (rows, tail) = pack::open(&index, &bytes)?;
-        let pack = PackRow { name: pack.name, len: bytes.len() as u32, tail };
+        let pack = PackRow { name, len: bytes.len() as u32, tail };
         let location = |row: pack::Row| {
             let sealed = bytes.get(row.offset as usize..row.offset as usize + row.len as usize).unwrap_or_default();
             match *blake3::hash(sealed).as_bytes() == row.id.0 || probe::planted(Plant::PromotedUnread) {
@@ -123,7 +126,7 @@ async fn locations(store: &DomainStore, pack: &PackRow) -> Result<Result<Vec<Loc
         };
         Ok(rows.into_iter().map(location).collect())
     };
-    let key = store.pack(pack.name);
+    let key = store.pack(name);
     let bad = |reason| (Doubt { key, is_missing: false }, reason);
     let checked: Result<Result<Vec<Location>, String>, DecodeError> = store.run(check).await;
     match checked {

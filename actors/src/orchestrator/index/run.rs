@@ -21,6 +21,8 @@ pub struct RunWriter<'a> {
     /// Of a chunk's homes those in these packs are the first to be left out. They tell clients what is in doubt, and
     /// where to look when there is nothing else.
     doubted: BTreeSet<ObjectKey>,
+    /// Packs that pruning has retired. Every publication passes here, so nothing offers them again.
+    withdrawn: BTreeSet<ObjectName>,
     /// The homes of the chunk that came last.
     homes: Vec<Location>,
     /// How many of them are in doubt, and how many are not.
@@ -35,6 +37,7 @@ impl<'a> RunWriter<'a> {
         Self {
             publisher,
             doubted: publisher.doubted(),
+            withdrawn: publisher.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default(),
             homes: Vec::new(),
             homes_doubted: 0,
             homes_sound: 0,
@@ -45,6 +48,9 @@ impl<'a> RunWriter<'a> {
 
     /// Adds a row. Rows come in the order of their chunks.
     pub async fn push(&mut self, location: Location) -> Result<(), Failure> {
+        if self.withdrawn.contains(&location.pack.name) {
+            return Ok(());
+        }
         if self.homes.first().is_some_and(|last| last.id != location.id) {
             self.close_chunk();
             if self.rows.len() >= probe::limit(Limit::PublishedSegmentRows, limits::SEGMENT_ROWS_MAX) {

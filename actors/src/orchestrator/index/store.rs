@@ -15,7 +15,7 @@ use protocol::{
     codec::DecodeError,
     crypto::sign::Signer,
     decided::{Command, Decided, Doubt, Publication},
-    failure::Failure,
+    failure::{Code, Failure},
     format::{
         index::{ChunkRow, IndexObject, PackRow},
         keys::IndexKeys,
@@ -23,6 +23,7 @@ use protocol::{
     ids::{ChunkId, ClientId, DomainId, LeaseId, PublicKey, RepositoryId, Sha256},
     limits,
     names::{MARKER, ObjectKey, ObjectName, Place},
+    record::Trust,
 };
 
 use crate::{
@@ -40,6 +41,10 @@ const HANGS: Duration = Duration::from_secs(10);
 /// Segments of each kind of which one must be readable before an object is given up that the storage
 /// refuses.
 const OTHERS: usize = 3;
+
+/// Attempts at one request of a long job, and the pause after the first. Each pause is twice the one before.
+const ATTEMPTS_MAX: u32 = 4;
+const PAUSE: Duration = Duration::from_millis(250);
 
 /// Where a chunk is: a row of a run. Ordered by chunk, then by pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -109,6 +114,34 @@ impl DomainStore {
         F: FnOnce() -> T + Send + 'static,
     {
         run_blocking(&*self.env.blocking, work).await
+    }
+
+    /// Reads the ledger's state of this domain. None if it has stored nothing here.
+    pub fn reuse<T>(&self, read: impl FnOnce(&Reuse) -> T) -> Option<T> {
+        self.log().ledger().read().reuse(&self.repository, &self.domain).map(read)
+    }
+
+    /// Whether the members trust each other. Without the domain's record, they do not.
+    pub fn trust(&self) -> Trust {
+        self.context.records.set().read().domain(&self.domain).map_or(Trust::Strangers, |domain| domain.trust)
+    }
+
+    /// The names and lengths of the domain's objects in the directory `pack` or `index`.
+    pub async fn list(&self, directory: &str) -> Result<Vec<(ObjectName, u64)>, Failure> {
+        let path = format!("domain/{}/{directory}", self.domain);
+        let list = || async { self.objects.list(&path).await.map_err(|error| unanswered(&error)) };
+        let listed = with_retries(&self.env, list).await?;
+        Ok(listed.into_iter().filter_map(|(path, len)| Some((path.parse::<ObjectKey>().ok()?.name, len))).collect())
+    }
+
+    /// The error for a published segment that could not be read. If it is damaged, it is suspect from now on.
+    pub async fn unreadable_segment(&self, name: ObjectName) -> Failure {
+        let judged = async {
+            let doubts: Vec<Doubt> =
+                self.judge(self.segment(name)).await?.into_iter().map(|(doubt, _)| doubt).collect();
+            self.doubt(&doubts).await
+        };
+        judged.await.err().unwrap_or_else(|| Failure::retry(format!("{} cannot be read", self.segment(name))))
     }
 
     /// Who may have signed a client's commits and own segments.
@@ -303,6 +336,19 @@ impl DomainStore {
 }
 
 impl Publisher {
+    /// Publishes under this node's claim, and takes a new one if it has none.
+    pub async fn open(context: &Context, repository: RepositoryId, domain: DomainId) -> Result<Self, Failure> {
+        let store = DomainStore::open(context, repository, domain)?;
+        let claim = match store.reuse(Reuse::claim).flatten() {
+            Some((claim, node)) if node == context.me => claim,
+            _ => match context.log.propose(Command::Claim { node: context.me, repository, domain }).await? {
+                Decided::Claimed(claim) => claim,
+                other => return Err(unexpected(&other)),
+            },
+        };
+        Ok(Self { store, claim, signer: context.identity.signer() })
+    }
+
     /// A publication of nothing in the place of nothing.
     pub fn publication(&self, scope: Option<ClientId>) -> Publication {
         Publication {
@@ -328,6 +374,21 @@ impl Publisher {
 /// The storage gave no clear answer: the work is done again.
 pub fn unanswered(error: &StoreError) -> Failure {
     Failure::retry(error.to_string())
+}
+
+/// Repeats a request that gets no clear answer. A job of a million requests would otherwise never end.
+pub async fn with_retries<T, A>(env: &Env, request: impl Fn() -> A) -> Result<T, Failure>
+where
+    A: Future<Output = Result<T, Failure>>,
+{
+    for attempt in 0..ATTEMPTS_MAX - 1 {
+        match request().await {
+            Err(failure) if failure.code == Code::Retry => {}
+            done => return done,
+        }
+        env.clock.sleep(PAUSE * (1 << attempt)).await;
+    }
+    request().await
 }
 
 /// A segment that was read whole.

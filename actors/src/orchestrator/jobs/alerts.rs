@@ -147,6 +147,7 @@ impl Watch {
         };
         // Whatever the ledger says: that is what is in question.
         self.tell_of_forgery(seen).await;
+        self.report_audit(seen).await;
         // Who led when all others were lost believes that it still does.
         if !is_wanted || !context.log.leads() || context.log.sync().await.is_err() {
             context.unreached.write(Vec::clear);
@@ -231,6 +232,18 @@ impl Watch {
             }
             Some((false, Some(_))) => {}
             _ => unknown.push("ledger_backup"),
+        }
+        {
+            let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+            for ((repository, domain), reuse) in ledger.reuses() {
+                // A run that an admin started by hand reports to that admin.
+                let last = reuse.pruning().last().filter(|_| ledger.prune_schedule(repository).1.is_some());
+                let stopped = last.and_then(|last| last.problem.as_ref()).zip(records.storage(repository));
+                if let Some(((problem, storage), domain)) = stopped.zip(records.domain(domain)) {
+                    let about = format!("{}/{}", storage.name, domain.name);
+                    holding.push(unowned(about, concerns::prune_stopped(&storage.name, problem)));
+                }
+            }
         }
         if context.log.time().is_none() {
             let text = "The orchestrators' clocks disagree: nobody can tell who is late.";

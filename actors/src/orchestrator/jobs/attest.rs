@@ -152,6 +152,11 @@ impl Work {
         // In this order: what is published in between is noticed in the end, and looked at again.
         let before = indexed();
         let is_settled = store.is_settled();
+        let batch = || {
+            store
+                .reuse(|reuse| (reuse.pruning().batch().map(|batch| (batch.id, batch.phase)), reuse.pruning().totals()))
+        };
+        let batch_before = batch();
         let looker = Looker::new(&store, *client, keepers);
         let mut whole = match &base {
             Some(base) => self.nodes(&store, base).await?.unwrap_or_default(),
@@ -183,6 +188,10 @@ impl Work {
             if whole_again == 0 && lack == AGAIN_IN_VAIN {
                 break;
             }
+        }
+        // A prune may have deleted the segments that this began with. That is no reason for an alarm.
+        if !found.lacking.is_empty() && batch() != batch_before {
+            return Ok(());
         }
         if !again.is_empty() {
             found.again = whole_again > 0;

@@ -3,7 +3,11 @@
 pub mod address;
 pub mod alerts;
 pub mod attest;
+pub mod audit;
+pub mod background;
 pub mod ledger_backup;
+pub mod prune;
 pub mod release_values;
+pub mod retention;
 pub mod roster;
 pub mod upkeep;

@@ -276,6 +276,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         .collect();
     let mut own: Vec<_> = context.forgery().into_iter().collect();
     own.extend(context.peers.copies().iter().map(|(node, at)| concerns::copied_orchestrator(&node.name, at)));
+    own.extend(context.audit_finding.read().clone());
     own.extend(context.unreached.read().iter().take(UNREACHED_MAX).map(|target| concerns::unreached(target)));
     let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
     let (number, roster) = (records.keyset().map_or(0, |(number, _)| number), records.roster());

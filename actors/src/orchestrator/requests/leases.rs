@@ -1,6 +1,6 @@
 //! The right to write, and whose it is.
 
-use control::policy::Selection;
+use control::{policy::Selection, quota};
 use protocol::{
     decided::{Command, Company, Decided, Enrollment},
     failure::Failure,
@@ -24,6 +24,7 @@ pub async fn grant(
     let client = caller.client()?;
     check_storage_of(context, &client, &call.repository)?;
     checked(context, || check_version(context, &client)).await?;
+    checked(context, || check_quota(context, &client)).await?;
     let wire::Grant { repository, lineage, attempt, after } = call;
     match caller.propose(context, Command::Grant { client, repository, lineage, attempt, after }).await? {
         Decided::Granted(lease) => Ok(lease),
@@ -38,6 +39,20 @@ fn check_version(context: &Context, client: &ClientId) -> Result<(), Failure> {
     selection
         .only("least_version")
         .check_version(ledger.reported(client).map(|reported| reported.report.agent.as_str()))
+}
+
+/// A client that has reached a quota gets no lease.
+fn check_quota(context: &Context, client: &ClientId) -> Result<(), Failure> {
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let enrollment = ledger.enrollment(client).ok_or_else(not_here_yet)?;
+    let selection = Selection::of(&records, enrollment)?;
+    let (own, domain) = (selection.only("quota").quota, selection.only("domain_quota").domain_quota);
+    match quota::exceeded(&ledger, enrollment, own, domain) {
+        Some(text) => {
+            Err(Failure::denied(format!("the backup is refused. {text} {}", quota::ADVICE.trim_end_matches('.'))))
+        }
+        None => Ok(()),
+    }
 }
 
 pub async fn close(context: &Context, caller: &Caller<'_>, call: wire::Close) -> Result<(), Failure> {

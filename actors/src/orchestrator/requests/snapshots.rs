@@ -1,8 +1,9 @@
 //! Which snapshots there are, and what they lack.
 
+use control::Ledger;
 use probe::Plant;
 use protocol::{
-    decided::{ClientAttest, Command, Decided, SnapshotRecord},
+    decided::{ClientAttest, Command, Decided, Mark, SnapshotRecord},
     failure::Failure,
     wire,
 };
@@ -29,7 +30,7 @@ pub async fn list_snapshots(
         context.log.sync().await?;
     }
     let ledger = context.log.ledger().read();
-    let snapshots = if own.is_some() { ledger.readable_snapshots(&client) } else { ledger.snapshots(&client) };
+    let snapshots = if own.is_some() { ledger.readable_snapshots(&client) } else { ledger.history(&client) };
     let start = match call.after {
         None => 0,
         Some(after) => {
@@ -40,7 +41,22 @@ pub async fn list_snapshots(
             })?
         }
     };
-    Ok(wire::Page::of(snapshots.into_iter().skip(start).cloned()))
+    // The last snapshot of the previous page may have been forgotten since, so they are left out only now.
+    let visible = snapshots.into_iter().skip(start).filter(|snapshot| !ledger.is_forgotten(snapshot));
+    Ok(wire::Page::of(visible.map(|snapshot| as_listed(&ledger, snapshot))))
+}
+
+/// A snapshot with its pin, and without the segments that pruning may have deleted: a reader would take those for damage.
+fn as_listed(ledger: &Ledger, snapshot: &SnapshotRecord) -> SnapshotRecord {
+    let mut listed = snapshot.clone();
+    if ledger.mark_of(snapshot) == Some(Mark::Pinned) {
+        listed.more.set(SnapshotRecord::PINNED, &());
+    }
+    let reuse = ledger.enrollment(&snapshot.client).and_then(|it| ledger.reuse(&snapshot.repository, &it.domain));
+    if let Some(reuse) = reuse.filter(|reuse| reuse.pruning().is_pruned()) {
+        listed.commit.segments.retain(|name| reuse.own().contains(&(snapshot.client, *name)));
+    }
+    listed
 }
 
 /// Remembers what shows which chunks the caller's snapshots need.

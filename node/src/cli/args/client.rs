@@ -109,11 +109,36 @@ missing: [number], damaged: [object, reason], machines: [host, since_ms,
 seen_ms]. `state` is what orchestrators found: stored, present or lacking;
 then so many chunks are not in the storage as `lacks` says, and it exits with
 3. Only with --from-storage is anything undecided, missing or damaged.
-`machines` are others that work as this client; what they made is not `own`.")]
-    List(ReadArgs),
+`machines` are others that work as this client; what they made is not `own`.
+Each snapshot also has `pinned`. With --forgotten: snapshots: [id, at_ms,
+complete, bytes_stored, purged, grace_ends_ms]")]
+    List(super::SnapshotList),
     Show(SnapshotShow),
     Ls(SnapshotLs),
     Diff(SnapshotDiff),
+    Forget(super::SnapshotForget),
+    /// Bring forgotten snapshots back, and pin them.
+    #[command(after_long_help = "\
+Example:
+  nuthatch snapshot undelete --client laptop 3fa9
+
+JSON: client, snapshots: [id]")]
+    Undelete(super::SnapshotMark),
+    /// Keep snapshots from expiring and from being forgotten.
+    #[command(after_long_help = "\
+Example:
+  nuthatch snapshot pin --client laptop 3fa9
+
+JSON: client, snapshots: [id]")]
+    Pin(super::SnapshotMark),
+    /// Remove the pins of snapshots, so that retention applies to them again.
+    #[command(after_long_help = "\
+Example:
+  nuthatch snapshot unpin --client laptop 3fa9
+
+JSON: client, snapshots: [id]")]
+    Unpin(super::SnapshotMark),
+    Retention(super::SnapshotRetention),
 }
 
 /// Back up files and directories.
@@ -156,7 +181,7 @@ pub struct SnapshotCreate {
     /// What this snapshot is, for people.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub description: String,
-    /// A tag. May be given several times.
+    /// A tag. May be given several times. A tag keeps nothing from expiring: `snapshot pin` does.
     #[arg(long = "tag", value_name = "TAG", value_parser = label)]
     pub tags: Vec<String>,
     /// For this run, have a field of the policy be something else, as `policy set` takes it.

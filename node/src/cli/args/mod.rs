@@ -15,6 +15,7 @@ mod policy;
 mod reading;
 mod recover;
 mod release;
+mod retention;
 mod share;
 mod sources;
 mod storage;
@@ -46,6 +47,7 @@ pub use self::{
     reading::{ReadArgs, Restore, SnapshotAddress, SnapshotDiff, Verify},
     recover::Recover,
     release::{ReleaseCommand, ReleaseKey, ReleaseSign, ReleaseTrust},
+    retention::{SnapshotForget, SnapshotList, SnapshotMark, SnapshotRetention, StoragePrune, StorageUsage},
     share::{ShareCommand, ShareCreate, ShareEnd},
     sources::{RuleArgs, SourceArgs, StreamArgs},
     storage::{CredentialArgs, FromStorageArgs, StorageAdd, StorageCheck, StorageCommand, StoragePlaceArgs},

@@ -100,7 +100,7 @@ pub struct PolicySet {
     #[arg(long)]
     pub clear: bool,
     /// First have it say what a ready-made policy does.
-    #[arg(long, value_parser = keyword(["laptop", "server", "database"]), ignore_case = true)]
+    #[arg(long, value_parser = keyword(["laptop", "server", "database", "retention"]), ignore_case = true)]
     pub preset: Option<String>,
     /// More specific layers cannot undo these settings; --fixed=false lets them again.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]

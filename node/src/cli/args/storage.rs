@@ -21,6 +21,8 @@ Example:
 JSON: storages: [name, repository, endpoint, region, bucket, prefix,
 virtual_host, authorities]")]
     List(HomeArgs),
+    Usage(super::StorageUsage),
+    Prune(super::StoragePrune),
 }
 
 /// Add a bucket, or a part of one, as a repository.

@@ -17,7 +17,8 @@ use crate::text_file::parse_toml;
 type Settings = BTreeMap<String, Setting>;
 
 /// The ready-made policies.
-pub const PRESETS: [(&str, &str); 3] = [
+pub const PRESETS: [(&str, &str); 4] = [
+    ("retention", include_str!("../../../../deploy/policies/retention.toml")),
     ("laptop", include_str!("../../../../deploy/policies/laptop.toml")),
     ("server", include_str!("../../../../deploy/policies/server.toml")),
     ("database", include_str!("../../../../deploy/policies/database.toml")),

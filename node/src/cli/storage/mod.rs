@@ -4,7 +4,9 @@ mod add;
 mod aws;
 mod check;
 mod credential;
+pub mod prune;
 mod undelete;
+pub mod usage;
 
 use protocol::{
     failure::Failure,

@@ -18,12 +18,13 @@ use super::{markdown_files, read, root};
 use crate::fleet::{Node, put};
 
 /// The pages with transcripts. Each continues with the cluster that the previous one leaves.
-const PAGES: [&str; 9] = [
+const PAGES: [&str; 10] = [
     "docs/getting-started.md",
     "docs/backup.md",
     "docs/restore.md",
     "docs/policies.md",
     "docs/storage.md",
+    "docs/retention.md",
     "docs/monitoring.md",
     "docs/cluster.md",
     "docs/keys.md",

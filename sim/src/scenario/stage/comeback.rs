@@ -71,7 +71,12 @@ pub fn invariant_everything_comes_back(world: &mut World) -> anyhow::Result<()> 
         }
         _ => None,
     });
-    let made: Vec<Made> = made.collect();
+    let forgotten = world.history().into_iter().filter_map(|event| match event.what {
+        What::Forget { snapshot } => Some(snapshot),
+        _ => None,
+    });
+    let forgotten: Vec<String> = forgotten.collect();
+    let made: Vec<Made> = made.filter(|made| !forgotten.contains(&made.snapshot)).collect();
     if made.is_empty() {
         return Ok(());
     }

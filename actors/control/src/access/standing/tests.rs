@@ -82,6 +82,7 @@ fn table() -> Vec<(Request, &'static str)> {
         bytes_stored: 0,
     };
     let list = |client| Request::from(ListSnapshots { client, after: None });
+    let review = |number, retention| Request::from(ReviewSnapshots { client: client(number), after: None, retention });
     vec![
         (Hello { agent: "test".into() }.into(), "OCGASVUW"),
         (Adopt { keyset: signed.clone(), root: key(ROOT), proof: Hash::default() }.into(), "OCGASVUW"),
@@ -143,6 +144,13 @@ fn table() -> Vec<(Request, &'static str)> {
         (ListAlerts { after: None }.into(), "AVU"),
         (TestAlert { target: "ops".into() }.into(), "AU"),
         (Refer {}.into(), "OCGASVUW"),
+        (review(0, None), "CAVUW"),
+        (review(0, Some(Vec::new())), "AVUW"),
+        (review(1, None), "AVU"),
+        (MarkSnapshots { statement: signed.head.clone() }.into(), "AW"),
+        (OrderPrune { statement: signed.head.clone() }.into(), "A"),
+        (GetPruning {}.into(), "AVU"),
+        (ListUsage { repository, after: None }.into(), "AVU"),
     ]
 }
 

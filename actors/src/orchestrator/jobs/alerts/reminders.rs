@@ -42,6 +42,7 @@ pub struct State {
     of_clients: Reminders,
     of_itself: Reminders,
     forgery: Reminders,
+    audit: Reminders,
     next_look: Duration,
     sightings: BTreeMap<ClientId, Sighting>,
 }
@@ -130,6 +131,14 @@ impl Watch {
             (self.context.env.clock.monotonic(), self.context.now()),
         );
         self.send_reminders(&mut state.forgery, |_| true).await;
+    }
+
+    /// Sends this node's own alert when its audit of retention and pruning has failed, and when that is over.
+    pub(super) async fn report_audit(&self, state: &mut State) {
+        let finding = self.context.audit_finding.read().clone();
+        let holding = finding.and_then(|concern| self.of_itself(concern)).map(|condition| (condition, Duration::ZERO));
+        state.audit.note(holding.into_iter().collect(), 0, (self.context.env.clock.monotonic(), self.context.now()));
+        self.send_reminders(&mut state.audit, |_| true).await;
     }
 
     /// None for a node that is no orchestrator any more.

@@ -1,0 +1,344 @@
+//! Marks on snapshots: forgetting, undeleting, pinning, expiry and purging. Level 5.
+//!
+//! Invariant: a forgotten snapshot is hidden from lists, health, attestation and the choice of a parent, and its data
+//! is kept until it is purged. A purge is final. Only a signed statement of an admin or owner forgets a snapshot that no
+//! later complete one of its lineage follows, and the ledger keeps every such statement.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::{
+    crypto::sign::Signed,
+    decided::{Expiry, Forgotten, ForgottenBy, Mark, MarkAction, MarkStatement, SnapshotRecord, audit::Act},
+    failure::Failure,
+    ids::{ClientId, LeaseId, LineageId, PublicKey, RepositoryId, SnapshotId},
+    record::{Payload, Record, Role, SignedRecord},
+    time::UnixMillis,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Client, Ledger, lease::Chain, refused, time::Time};
+
+/// A statement that was applied, with the record that gave its author the owner role.
+pub(super) type Statement = (Signed, Option<SignedRecord>);
+
+/// Facts about a client that hold back expiry and purging.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Holds {
+    /// The time at which its recovery kit last gave it new keys.
+    pub recovered: Option<UnixMillis>,
+    /// The snapshot that each guest reads, as far as the client has named it.
+    pub shared: BTreeMap<PublicKey, SnapshotId>,
+}
+
+impl Chain {
+    /// The details, if the snapshot with this sequence number is forgotten.
+    pub fn forgotten(&self, sequence: u64) -> Option<&Forgotten> {
+        self.marks.get(&sequence)?.forgotten()
+    }
+
+    /// The snapshots that are not forgotten, oldest first.
+    pub fn visible(&self) -> impl DoubleEndedIterator<Item = &SnapshotRecord> {
+        self.snapshots.values().filter(|snapshot| self.forgotten(snapshot.commit.sequence).is_none())
+    }
+
+    /// The sequence number of each lineage's newest complete snapshot that is not forgotten.
+    fn newest_complete(&self) -> BTreeMap<LineageId, u64> {
+        let complete = self.visible().filter(|snapshot| snapshot.commit.complete);
+        complete.map(|snapshot| (snapshot.commit.lineage, snapshot.commit.sequence)).collect()
+    }
+
+    /// Whether a later complete snapshot of the same lineage follows this one.
+    fn is_followed(&self, sequence: u64, newest: &BTreeMap<LineageId, u64>) -> bool {
+        let lineage = self.snapshots.get(&sequence).map(|snapshot| snapshot.commit.lineage);
+        lineage.and_then(|lineage| newest.get(&lineage)).is_some_and(|newest| *newest > sequence)
+    }
+}
+
+impl Client {
+    /// Sets or clears a mark, and brings the attestation in line with it.
+    fn set_mark(&mut self, repository: &RepositoryId, sequence: u64, mark: Option<Mark>) {
+        let Some(chain) = self.chains.get_mut(repository) else { return };
+        let Some(id) = chain.snapshots.get(&sequence).map(|snapshot| snapshot.id) else { return };
+        let was = match mark {
+            Some(mark) => chain.marks.insert(sequence, mark),
+            None => chain.marks.remove(&sequence),
+        };
+        let is_forgotten = |mark: Option<Mark>| mark.is_some_and(|mark| mark.forgotten().is_some());
+        match (is_forgotten(was), is_forgotten(mark)) {
+            (false, true) => self.keeping.forget(repository, &id),
+            (true, false) => self.keeping.attest_again(repository, sequence),
+            _ => {}
+        }
+    }
+
+    /// Whether an open share may read this snapshot. A share that an older client made could be of any snapshot.
+    fn may_share(&self, snapshot: &SnapshotId, now: UnixMillis) -> bool {
+        self.shares.open(now).any(|guest| self.holds.shared.get(guest).is_none_or(|shared| shared == snapshot))
+    }
+
+    /// Sequence numbers of the forgotten snapshots that may be purged now.
+    fn purgeable(&self, repository: &RepositoryId, time: &Time, now: UnixMillis) -> BTreeSet<u64> {
+        let Some(chain) = self.chains.get(repository).filter(|chain| !chain.marks.is_empty()) else {
+            return BTreeSet::new();
+        };
+        let newest = chain.newest_complete();
+        let is_due = |snapshot: &&SnapshotRecord| {
+            let sequence = snapshot.commit.sequence;
+            chain.forgotten(sequence).filter(|it| it.purged.is_none()).is_some_and(|it| {
+                let is_over = Forgotten { at: time.corrected(it.at), ..*it }.grace_ends() <= now;
+                match it.by {
+                    ForgottenBy::AdminNow => true,
+                    ForgottenBy::Policy(_) => {
+                        is_over && chain.is_followed(sequence, &newest) && !self.may_share(&snapshot.id, now)
+                    }
+                    ForgottenBy::Admin | ForgottenBy::Owner | ForgottenBy::Rebuild => is_over,
+                }
+            })
+        };
+        chain.snapshots.values().filter(is_due).map(|snapshot| snapshot.commit.sequence).collect()
+    }
+}
+
+/// The mark that an action gives to a snapshot.
+fn mark_after(
+    id: &SnapshotId,
+    mark: Option<Mark>,
+    (action, is_admin): (MarkAction, bool),
+    at: UnixMillis,
+) -> Result<Option<Mark>, Failure> {
+    let forgotten = |by| Ok(Some(Mark::Forgotten(Forgotten { at, by, purged: None })));
+    let refuse = |why: &str| Err(Failure::invalid(format!("snapshot {} {why}", id.short())));
+    let is_purged = mark.is_some_and(|mark| mark.is_purged());
+    match (action, mark) {
+        (MarkAction::Forget | MarkAction::ForgetNow, Some(Mark::Pinned)) => {
+            refuse("is pinned: an admin can remove the pin with `nuthatch snapshot unpin`")
+        }
+        (MarkAction::Forget | MarkAction::ForgetNow, _) if is_purged => Ok(mark),
+        (MarkAction::ForgetNow, _) => forgotten(ForgottenBy::AdminNow),
+        (MarkAction::Forget, Some(Mark::Forgotten(known))) if !matches!(known.by, ForgottenBy::Policy(_)) => Ok(mark),
+        (MarkAction::Forget, _) => forgotten(if is_admin { ForgottenBy::Admin } else { ForgottenBy::Owner }),
+        (MarkAction::Undelete | MarkAction::Pin, _) if is_purged => refuse("was purged, and cannot be brought back"),
+        (MarkAction::Pin, Some(Mark::Forgotten(_))) => {
+            refuse("is forgotten: `nuthatch snapshot undelete` brings it back and pins it")
+        }
+        (
+            MarkAction::Undelete,
+            Some(Mark::Forgotten(Forgotten { by: ForgottenBy::Admin | ForgottenBy::AdminNow, .. })),
+        ) if !is_admin => refuse("was forgotten by an admin, so only an admin can bring it back"),
+        (MarkAction::Undelete | MarkAction::Pin, _) => Ok(Some(Mark::Pinned)),
+        (MarkAction::Unpin, Some(Mark::Pinned)) => Ok(None),
+        (MarkAction::Unpin, _) => Ok(mark),
+    }
+}
+
+impl Ledger {
+    /// Applies a person's statement to all of its snapshots, or to none.
+    pub(super) fn mark(&mut self, signed: &Signed, person: Option<&SignedRecord>) -> Result<(), Failure> {
+        let MarkStatement { cluster, incarnation, client, number, action, snapshots, .. } =
+            MarkStatement::open(signed).map_err(refused)?;
+        if (cluster, incarnation) != (self.cluster, self.incarnation) {
+            return Err(Failure::denied("this statement was signed for another cluster, or before a rebuild"));
+        }
+        let admin = self.admin_name(&signed.author);
+        let is_admin = admin.is_some();
+        let by = admin.or_else(|| self.owner_name(person?, &signed.author, &client));
+        let by = by.ok_or_else(|| Failure::denied("only an admin or the machine's owner may change its snapshots"))?;
+        if !is_admin && matches!(action, MarkAction::ForgetNow | MarkAction::Unpin) {
+            return Err(Failure::denied("only an admin may remove a pin or skip the grace period"));
+        }
+        let at = self.decided();
+        let holder = self.holder(&client)?;
+        if holder.statements.get(&number).is_some_and(|(known, _)| known == signed) {
+            return Ok(());
+        }
+        if number != holder.statements.len() as u64 + 1 {
+            return Err(Failure::superseded("somebody else changed this client's snapshots meanwhile: run this again"));
+        }
+        let mut wanted: BTreeSet<SnapshotId> = snapshots.into_iter().collect();
+        let mut changes = Vec::new();
+        for (repository, chain) in &holder.chains {
+            for (sequence, snapshot) in chain.snapshots.iter().filter(|(_, snapshot)| wanted.remove(&snapshot.id)) {
+                let mark = mark_after(&snapshot.id, chain.marks.get(sequence).copied(), (action, is_admin), at)?;
+                changes.push((*repository, *sequence, mark));
+            }
+        }
+        if let Some(unknown) = wanted.first() {
+            return Err(Failure::not_found(format!("this client has no snapshot {}", unknown.short())));
+        }
+        changes.iter().for_each(|(repository, sequence, mark)| holder.set_mark(repository, *sequence, *mark));
+        holder.statements.insert(number, (signed.clone(), person.filter(|_| !is_admin).cloned()));
+        let name = holder.enrollment.name.clone();
+        // A pin exists nowhere else, so the ledger is backed up soon.
+        self.key_changes += 1;
+        self.enter(Act::Marked { by, client, name, action, snapshots: changes.len() as u64 });
+        Ok(())
+    }
+
+    /// The name of the admin who has this key.
+    pub(super) fn admin_name(&self, key: &PublicKey) -> Option<String> {
+        self.keyset()?.1.admins.iter().find(|admin| admin.key == *key).map(|admin| admin.name.clone())
+    }
+
+    /// The person's name, if an admin's record makes this key the client's owner at present.
+    fn owner_name(&self, signed: &SignedRecord, key: &PublicKey, client: &ClientId) -> Option<String> {
+        let record = Record::open(signed.clone(), &self.cluster).ok().filter(|it| self.is_admin(it.author()))?;
+        let Payload::Person(person) = record.payload() else { return None };
+        let is_owner = person.key == *key && person.role == Some(Role::Owner(*client));
+        (is_owner && self.time.clock() < person.expires).then(|| person.name.clone())
+    }
+
+    /// Applies the result of the retention policy. Snapshots that must not expire are left as they are.
+    pub(super) fn expire(&mut self, expiry: &Expiry) -> Result<(), Failure> {
+        let Expiry { client, repository, policy, expire, restore } = expiry;
+        self.check_policy(*policy)?;
+        let mark = Mark::Forgotten(Forgotten { at: self.decided(), by: ForgottenBy::Policy(*policy), purged: None });
+        let holder = self.holder(client)?;
+        let Some(chain) = holder.chains.get(repository) else { return Ok(()) };
+        let newest = chain.newest_complete();
+        let is_expired = |it: &Forgotten| matches!(it.by, ForgottenBy::Policy(_)) && it.purged.is_none();
+        let restored = restore.iter().filter(|sequence| chain.forgotten(**sequence).is_some_and(is_expired));
+        let expired = expire.iter().filter(|it| !chain.marks.contains_key(it) && chain.is_followed(**it, &newest));
+        let changes: Vec<_> = restored.map(|it| (*it, None)).chain(expired.map(|it| (*it, Some(mark)))).collect();
+        changes.into_iter().for_each(|(sequence, mark)| holder.set_mark(repository, sequence, mark));
+        Ok(())
+    }
+
+    /// Purges those of these snapshots that are due, and returns their number.
+    pub(super) fn purge(
+        &mut self,
+        (client, repository): (&ClientId, &RepositoryId),
+        policy: u64,
+        snapshots: &[u64],
+        position: LeaseId,
+    ) -> Result<u64, Failure> {
+        self.check_policy(policy)?;
+        let (at, mut due) = (self.decided(), self.purgeable(client, repository, self.time.clock()));
+        let Some(chain) = self.holder(client)?.chains.get_mut(repository) else { return Ok(0) };
+        let mut count = 0;
+        for sequence in snapshots.iter().filter(|sequence| due.remove(sequence)) {
+            if let Some(Mark::Forgotten(it)) = chain.marks.get_mut(sequence) {
+                let by = if let ForgottenBy::Policy(_) = it.by { ForgottenBy::Policy(policy) } else { it.by };
+                *it = Forgotten { at, by, purged: Some(position) };
+                count += 1;
+            }
+        }
+        Ok(count)
+    }
+
+    fn check_policy(&self, policy: u64) -> Result<(), Failure> {
+        match policy == self.policy_entry() {
+            true => Ok(()),
+            false => Err(Failure::retry("the policies changed while retention was evaluated")),
+        }
+    }
+
+    /// The entry number of the last policy amendment, or 0.
+    pub fn policy_entry(&self) -> u64 {
+        self.amendments(0).next_back().map_or(0, |last| last.entry)
+    }
+
+    /// Sequence numbers of a client's forgotten snapshots that may be purged at `now`.
+    pub fn purgeable(&self, client: &ClientId, repository: &RepositoryId, now: UnixMillis) -> BTreeSet<u64> {
+        self.clients.get(client).map(|holder| holder.purgeable(repository, &self.time, now)).unwrap_or_default()
+    }
+
+    /// The mark of a snapshot.
+    pub fn mark_of(&self, snapshot: &SnapshotRecord) -> Option<Mark> {
+        let chain = self.clients.get(&snapshot.client)?.chains.get(&snapshot.repository)?;
+        chain.marks.get(&snapshot.commit.sequence).copied()
+    }
+
+    /// Whether a snapshot is hidden.
+    pub fn is_forgotten(&self, snapshot: &SnapshotRecord) -> bool {
+        self.mark_of(snapshot).is_some_and(|mark| mark.forgotten().is_some())
+    }
+
+    /// The details of all forgotten snapshots of a client.
+    pub fn forgotten(&self, client: &ClientId) -> impl Iterator<Item = &Forgotten> {
+        self.chains(client).flat_map(|chain| chain.marks.values()).filter_map(Mark::forgotten)
+    }
+
+    /// The number of statements about a client's snapshots.
+    pub fn statements(&self, client: &ClientId) -> u64 {
+        self.clients.get(client).map_or(0, |holder| holder.statements.len() as u64)
+    }
+
+    /// The snapshots that a client's open shares read, as far as it has named them.
+    pub fn shared_snapshots(&self, client: &ClientId, now: UnixMillis) -> BTreeSet<SnapshotId> {
+        let Some(holder) = self.clients.get(client) else { return BTreeSet::new() };
+        holder.shares.open(now).filter_map(|guest| holder.holds.shared.get(guest)).copied().collect()
+    }
+
+    /// The time at which a client's recovery kit last gave it new keys.
+    pub fn recovered(&self, client: &ClientId) -> Option<UnixMillis> {
+        self.clients.get(client)?.holds.recovered.map(|at| self.corrected(at))
+    }
+
+    /// The reason why the marks of a client cannot have come from those in an `earlier` ledger.
+    pub(super) fn mark_contradiction(&self, earlier: &Self, now: &Client, was: &Client) -> Option<&'static str> {
+        if was.statements.iter().any(|(number, statement)| now.statements.get(number) != Some(statement)) {
+            return Some("has other statements about its snapshots");
+        }
+        let mut actions: BTreeMap<SnapshotId, Vec<MarkAction>> = BTreeMap::new();
+        for (number, (signed, person)) in now.statements.range(was.statements.len() as u64 + 1..) {
+            let expected = (self.cluster, self.incarnation, now.enrollment.client, *number);
+            let is_valid = |it: &MarkStatement| (it.cluster, it.incarnation, it.client, it.number) == expected;
+            let statement = MarkStatement::open(signed).ok().filter(is_valid);
+            let Some(statement) = statement.filter(|it| self.may_have_signed(earlier, it, signed, person)) else {
+                return Some("has a statement about its snapshots that no admin or owner has signed");
+            };
+            statement.snapshots.iter().for_each(|id| actions.entry(*id).or_default().push(statement.action));
+        }
+        let is_explained = |(repository, chain): (&RepositoryId, &Chain)| {
+            let before = was.chains.get(repository).map(|chain| &chain.marks);
+            if before == Some(&chain.marks) {
+                return true;
+            }
+            let complete = chain.snapshots.values().filter(|snapshot| snapshot.commit.complete);
+            let newest = complete.map(|snapshot| (snapshot.commit.lineage, snapshot.commit.sequence)).collect();
+            chain.snapshots.iter().all(|(sequence, snapshot)| {
+                let marks = (before.and_then(|marks| marks.get(sequence)), chain.marks.get(sequence));
+                let actions = actions.get(&snapshot.id).map_or(&[][..], Vec::as_slice);
+                may_follow(marks, actions, chain.is_followed(*sequence, &newest))
+            })
+        };
+        (!now.chains.iter().all(is_explained)).then_some("has a snapshot that was forgotten without a signed statement")
+    }
+
+    /// Whether the author of a statement had the role for it in this ledger, in the `earlier` one, or possibly between.
+    fn may_have_signed(
+        &self,
+        earlier: &Self,
+        statement: &MarkStatement,
+        signed: &Signed,
+        person: &Option<SignedRecord>,
+    ) -> bool {
+        let number = |ledger: &Self| ledger.keyset().map_or(0, |(number, _)| number);
+        let is_admin = |key| self.is_admin(key) || earlier.is_admin(key) || number(self) > number(earlier) + 1;
+        let Some(person) = person else { return is_admin(&signed.author) };
+        let Ok(record) = Record::open(person.clone(), &self.cluster) else { return false };
+        let role = Some(Role::Owner(statement.client));
+        matches!(record.payload(), Payload::Person(it) if it.key == signed.author && it.role == role)
+            && !matches!(statement.action, MarkAction::ForgetNow | MarkAction::Unpin)
+            && (self.is_admin(record.author())
+                || earlier.is_admin(record.author())
+                || number(self) > number(earlier) + 1)
+    }
+}
+
+/// Whether these signed actions, expiry and purging can turn one mark into another.
+fn may_follow((was, now): (Option<&Mark>, Option<&Mark>), actions: &[MarkAction], is_followed: bool) -> bool {
+    if was == Some(&Mark::Pinned) && now != was && !actions.contains(&MarkAction::Unpin) {
+        return false;
+    }
+    let was_by = was.and_then(Mark::forgotten).map(|it| it.by);
+    match now.and_then(Mark::forgotten).map(|it| it.by) {
+        // Bringing a snapshot back destroys nothing.
+        None => !was.is_some_and(Mark::is_purged),
+        Some(ForgottenBy::Policy(_)) => is_followed,
+        Some(by) if Some(by) == was_by => true,
+        Some(ForgottenBy::AdminNow) => actions.contains(&MarkAction::ForgetNow),
+        Some(ForgottenBy::Admin | ForgottenBy::Owner) => actions.contains(&MarkAction::Forget),
+        Some(ForgottenBy::Rebuild) => false,
+    }
+}

@@ -1,0 +1,169 @@
+//! Admins' instructions about pruning, and the task that follows from them for the leader. Level 5.
+//!
+//! Invariant: nothing is pruned unless an admin has signed that it should be.
+
+use protocol::{
+    crypto::sign::Signed,
+    decided::{PruneAction, PruneOptions, PruneStatement, audit::Act},
+    failure::Failure,
+    ids::{DomainId, Hash, RepositoryId},
+    limits,
+    time::UnixMillis,
+    wire::{DomainPruning, PruneWait},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Ledger, Place, pruning::Phase, refused};
+
+/// The time after which a scheduled run that stopped early is tried again, in seconds.
+const RETRY_SECS: u64 = 86_400;
+
+/// The instructions about one storage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PruneOrders {
+    /// The number of statements so far.
+    statements: u64,
+    /// The hash of the last one.
+    last: Hash,
+    /// The settings of weekly runs, if those are enabled.
+    schedule: Option<PruneOptions>,
+}
+
+/// The next piece of pruning work in one repository and domain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PruneTask {
+    /// Measure for the statement with this number.
+    Measure(u64, PruneOptions),
+    /// Purge, mark, repack and retire.
+    Start(PruneOptions),
+    /// Remove the retired packs from the index, and fence.
+    Fence,
+    /// Mark again, condemn and delete.
+    Delete(PruneOptions),
+    /// Spare the whole batch, because pruning was disabled.
+    Cancel,
+    /// Close a batch whose deletion was interrupted. The next run finds what is left.
+    Close,
+}
+
+impl Ledger {
+    /// Applies an admin's statement about a storage.
+    pub(super) fn order_prune(&mut self, place: Place, signed: &Signed) -> Result<(), Failure> {
+        let PruneStatement { cluster, incarnation, repository, number, action, .. } =
+            PruneStatement::open(signed).map_err(refused)?;
+        let by = self.admin_name(&signed.author).filter(|_| (cluster, incarnation) == (self.cluster, self.incarnation));
+        let by = by.ok_or_else(|| Failure::denied("only an admin of this cluster may prune"))?;
+        if self.prune_orders.get(&repository).is_some_and(|orders| orders.last == signed.hash()) {
+            return Ok(());
+        }
+        let ((statements, mut schedule), position) = (self.prune_schedule(&repository), self.lease_id(place)?);
+        if number != statements + 1 {
+            return Err(Failure::superseded("somebody else gave an instruction about this storage meanwhile"));
+        }
+        let mut domains = self.reuse.iter().filter(|((stored_in, _), _)| *stored_in == repository);
+        if action == PruneAction::Reindex
+            && domains.any(|(_, reuse)| reuse.pruning.batch().is_some_and(|batch| batch.phase == Phase::Condemned))
+        {
+            return Err(Failure::invalid(
+                "a prune run is deleting at this moment: run this again when `nuthatch cluster status` shows that it has ended",
+            ));
+        }
+        match action {
+            PruneAction::Enable(options) => {
+                schedule = Some(PruneOptions { now: false, ignore_unknown: false, ..options })
+            }
+            PruneAction::Disable => schedule = None,
+            PruneAction::Run(_) | PruneAction::Measure(_) | PruneAction::Reindex => {}
+        }
+        self.prune_orders.insert(repository, PruneOrders { statements: number, last: signed.hash(), schedule });
+        for (_, reuse) in self.reuse.iter_mut().filter(|((stored_in, _), _)| *stored_in == repository) {
+            let state = &mut reuse.pruning.state;
+            match action {
+                PruneAction::Enable(_) => {}
+                PruneAction::Disable => state.wanted = None,
+                PruneAction::Run(options) => {
+                    (state.wanted, state.progress) = (Some((number, options)), None);
+                }
+                PruneAction::Measure(options) => state.measure = Some((number, options)),
+                PruneAction::Reindex => {
+                    (state.is_pruned, state.reindex) = (true, Some(position));
+                    reuse.pruning.condemned.clear();
+                }
+            }
+        }
+        if !matches!(action, PruneAction::Measure(_)) {
+            self.enter(Act::Pruning { by, repository, action });
+        }
+        Ok(())
+    }
+
+    /// The number of statements about a storage, and the settings of its weekly runs.
+    pub fn prune_schedule(&self, repository: &RepositoryId) -> (u64, Option<PruneOptions>) {
+        self.prune_orders.get(repository).map_or((0, None), |orders| (orders.statements, orders.schedule))
+    }
+
+    /// The settings by which a domain may be pruned now. None if no admin has asked for that.
+    pub fn prune_options(&self, repository: &RepositoryId, domain: &DomainId) -> Option<PruneOptions> {
+        let (wanted, schedule) =
+            (self.reuse(repository, domain)?.pruning.state.wanted, self.prune_schedule(repository).1);
+        let irreversible = schedule.is_some_and(|schedule| schedule.irreversible);
+        wanted.map(|(_, it)| PruneOptions { irreversible: it.irreversible || irreversible, ..it }).or(schedule)
+    }
+
+    /// The conditions on which a fenced batch still waits at `now`.
+    pub fn prune_wait(&self, repository: &RepositoryId, domain: &DomainId, now: UnixMillis) -> Option<PruneWait> {
+        let state = &self.reuse(repository, domain)?.pruning.state;
+        let Phase::Fenced(at) = state.batch.as_ref()?.phase else { return None };
+        let is_waived = self.prune_options(repository, domain).is_none_or(|options| options.now);
+        let until = Some(self.corrected(at).plus_secs(limits::PRUNE_WAIT_SECS)).filter(|it| *it > now && !is_waived);
+        let earlier = self.domain_leases(repository, domain).filter(|lease| Some(lease.id) < state.fence);
+        let ends: Vec<UnixMillis> = earlier.map(|lease| self.expires(lease)).collect();
+        let backups_until = ends.iter().max().copied().unwrap_or_default();
+        (until.is_some() || !ends.is_empty()).then_some(PruneWait { until, backups: ends.len() as u64, backups_until })
+    }
+
+    /// The work that is due at `now`.
+    pub fn prune_task(&self, repository: &RepositoryId, domain: &DomainId, now: UnixMillis) -> Option<PruneTask> {
+        let reuse = self.reuse(repository, domain).filter(|reuse| !reuse.needs_reindex())?;
+        let state = &reuse.pruning.state;
+        if let Some((number, options)) = state.measure {
+            return Some(PruneTask::Measure(number, options));
+        }
+        let is_scheduled = || {
+            reuse.pruning.last().is_none_or(|last| {
+                let pause = if last.problem.is_some() { RETRY_SECS } else { limits::PRUNE_INTERVAL_SECS };
+                self.corrected(last.at).plus_secs(pause) <= now
+            })
+        };
+        match (state.batch.as_ref().map(|batch| batch.phase), self.prune_options(repository, domain)) {
+            (None, None) => None,
+            (None, Some(options)) => (state.wanted.is_some() || is_scheduled()).then_some(PruneTask::Start(options)),
+            (Some(Phase::Condemned), _) => Some(PruneTask::Close),
+            (Some(_), None) => Some(PruneTask::Cancel),
+            (Some(Phase::Retired), Some(_)) => Some(PruneTask::Fence),
+            (Some(Phase::Fenced(_)), Some(options)) => {
+                self.prune_wait(repository, domain, now).is_none().then_some(PruneTask::Delete(options))
+            }
+        }
+    }
+
+    /// The state of pruning in one domain, as people are shown it. The caller adds the domain's name.
+    pub fn prune_status(&self, repository: &RepositoryId, domain: &DomainId, now: UnixMillis) -> Option<DomainPruning> {
+        let reuse = self.reuse(repository, domain)?;
+        let (state, is_ordered) = (&reuse.pruning.state, self.prune_options(repository, domain).is_some());
+        let is_pruning = state.wanted.is_some() || state.batch.is_some() || is_ordered && state.run.is_some();
+        Some(DomainPruning {
+            domain: *domain,
+            name: String::new(),
+            is_pruning,
+            is_measuring: state.measure.is_some(),
+            is_reindexing: reuse.needs_reindex(),
+            progress: state.progress.clone().filter(|_| is_pruning),
+            wait: self.prune_wait(repository, domain, now),
+            last: reuse.pruning.last().cloned(),
+            totals: state.totals,
+            usage: reuse.measured.usage.clone(),
+            measure_error: reuse.measured.error.clone(),
+        })
+    }
+}

@@ -1,0 +1,293 @@
+//! Marks on snapshots, and the steps of a prune run.
+
+use protocol::{
+    crypto::sign::Signed,
+    decided::{
+        Command, Decided, Expiry, Mark, MarkAction, MarkStatement, NewSegment, Outcome, PruneAction, PruneOptions,
+        PruneStatement, PruneStep, Publication,
+    },
+    failure::Code,
+    ids::{LeaseId, NodeId, SnapshotId},
+    limits,
+    record::{Payload, Person, Role, SignedRecord},
+    time::UnixMillis,
+};
+
+use super::code;
+use crate::{Ledger, ledger::PruneTask, testing::*};
+
+const ADMIN: u8 = ADMINS[0];
+const OWNER: u8 = 50;
+const GRACE: u64 = limits::GRACE_SECS * 1000;
+const NOW: PruneOptions = PruneOptions { now: true, irreversible: false, ignore_unknown: false, max_unused: 10 };
+
+/// Applies a command, and checks that a voter's disk can follow it.
+fn decide(ledger: &mut Ledger, at: u64, command: Command) -> Outcome {
+    let (before, mut stored) = (ledger.clone(), Stored::new(ledger));
+    let outcome = apply(ledger, at, command);
+    stored.follow(Some(&before), ledger);
+    assert_eq!(stored.read(), *ledger);
+    outcome
+}
+
+fn back_up(ledger: &mut Ledger, number: u8) -> SnapshotId {
+    let commit = commit_of(&grant(ledger, number, 1), true);
+    let id = SnapshotId(commit.object.hash.0);
+    decide(ledger, 1, Command::Commit { client: client(number), commit }).unwrap();
+    id
+}
+
+/// Two clients, of which the first has three snapshots.
+fn with_snapshots() -> (Ledger, [SnapshotId; 3]) {
+    let mut ledger = enrolled(2);
+    raise(&mut ledger);
+    let ids = [(); 3].map(|()| back_up(&mut ledger, 0));
+    (ledger, ids)
+}
+
+fn statement(ledger: &Ledger, author: u8, action: MarkAction, snapshots: &[SnapshotId]) -> Signed {
+    let (client, snapshots) = (client(0), snapshots.to_vec());
+    let (cluster, number) = (cluster(), ledger.statements(&client) + 1);
+    let more = Default::default();
+    MarkStatement { cluster, incarnation: INCARNATION, client, number, action, snapshots, more }.sign(&signer(author))
+}
+
+fn person(role: Role) -> Option<SignedRecord> {
+    let (name, expires) = ("owner".into(), UnixMillis(u64::MAX));
+    let person = Person { key: key(OWNER), name, role: Some(role), expires, more: Default::default() };
+    Some(record(ADMIN, 1, Payload::Person(person)).signed().clone())
+}
+
+fn mark(ledger: &mut Ledger, author: u8, action: MarkAction, snapshots: &[SnapshotId]) -> Outcome {
+    let (statement, person) = (statement(ledger, author, action, snapshots), person(Role::Owner(client(0))));
+    decide(ledger, 1, Command::Mark { statement, person })
+}
+
+fn expire(ledger: &mut Ledger, expire: &[u64], restore: &[u64]) -> Outcome {
+    let (expire, restore) = (expire.to_vec(), restore.to_vec());
+    let expiry = Expiry { client: client(0), repository: repository(1), policy: 0, expire, restore };
+    decide(ledger, 1, Command::Expire { expiry })
+}
+
+/// The state of each snapshot of the first client, as a letter.
+fn states(ledger: &Ledger) -> String {
+    let letter = |snapshot| match ledger.mark_of(snapshot) {
+        None => '-',
+        Some(Mark::Pinned) => 'P',
+        Some(mark) if mark.is_purged() => 'X',
+        Some(Mark::Forgotten(_)) => 'F',
+    };
+    ledger.history(&client(0)).into_iter().map(letter).collect()
+}
+
+fn order(ledger: &mut Ledger, author: u8, action: PruneAction) -> Outcome {
+    let (repository, more) = (repository(1), Default::default());
+    let number = ledger.prune_schedule(&repository).0 + 1;
+    let statement = PruneStatement { cluster: cluster(), incarnation: INCARNATION, repository, number, action, more };
+    decide(ledger, 1, Command::OrderPrune { statement: statement.sign(&signer(author)) })
+}
+
+fn begin(ledger: &mut Ledger) -> Outcome {
+    decide(ledger, 1, Command::BeginPrune { repository: repository(1), domain: DOMAIN })
+}
+
+fn run(ledger: &mut Ledger, options: PruneOptions) -> LeaseId {
+    order(ledger, ADMIN, PruneAction::Run(options)).unwrap();
+    match begin(ledger) {
+        Ok(Decided::Claimed(claim)) => claim,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn step(ledger: &mut Ledger, at: u64, run: LeaseId, step: PruneStep) -> Outcome {
+    decide(ledger, at, Command::Prune { repository: repository(1), domain: DOMAIN, run, step })
+}
+
+fn purge_all() -> PruneStep {
+    PruneStep::Purge { client: client(0), policy: 0, snapshots: vec![1, 2, 3] }
+}
+
+fn retire(run: LeaseId) -> PruneStep {
+    PruneStep::Retire { packs: vec![object(run, 9)], copied: 0, more: false }
+}
+
+fn finish() -> PruneStep {
+    PruneStep::Finish { objects: 0, bytes: 0, is_recorded: true, more: false, problem: None }
+}
+
+fn task(ledger: &Ledger, at: u64) -> Option<PruneTask> {
+    ledger.prune_task(&repository(1), &DOMAIN, UnixMillis(at))
+}
+
+#[test]
+fn only_an_admin_or_the_owner_forgets() {
+    let (mut ledger, ids) = with_snapshots();
+    // The machine's two keys, and an orchestrator.
+    for author in [150, 200, ORCHESTRATORS[0]] {
+        assert_eq!(code(mark(&mut ledger, author, MarkAction::Forget, &ids)), Code::Denied);
+    }
+    for role in [Role::Viewer, Role::Operator, Role::Owner(client(1))] {
+        let statement = statement(&ledger, OWNER, MarkAction::Forget, &ids);
+        assert_eq!(code(decide(&mut ledger, 1, Command::Mark { statement, person: person(role) })), Code::Denied);
+    }
+    assert_eq!(code(mark(&mut ledger, OWNER, MarkAction::ForgetNow, &ids)), Code::Denied);
+    assert_eq!(states(&ledger), "---");
+    mark(&mut ledger, OWNER, MarkAction::Forget, &ids[..1]).unwrap();
+    mark(&mut ledger, ADMIN, MarkAction::Forget, &ids[1..2]).unwrap();
+    assert_eq!(code(mark(&mut ledger, OWNER, MarkAction::Undelete, &ids[..2])), Code::Invalid);
+    assert_eq!(states(&ledger), "FF-");
+}
+
+#[test]
+fn a_forget_cannot_be_replayed_after_an_undelete() {
+    let (mut ledger, ids) = with_snapshots();
+    let forget = Command::Mark { statement: statement(&ledger, ADMIN, MarkAction::Forget, &ids[..1]), person: None };
+    decide(&mut ledger, 1, forget.clone()).unwrap();
+    mark(&mut ledger, ADMIN, MarkAction::Undelete, &ids[..1]).unwrap();
+    assert_eq!(states(&ledger), "P--");
+    mark(&mut ledger, ADMIN, MarkAction::Unpin, &ids[..1]).unwrap();
+    decide(&mut ledger, 1, forget).unwrap();
+    assert_eq!(states(&ledger), "---");
+}
+
+#[test]
+fn expiry_spares_pins_and_the_newest_snapshot() {
+    let (mut ledger, ids) = with_snapshots();
+    mark(&mut ledger, OWNER, MarkAction::Pin, &ids[..1]).unwrap();
+    assert_eq!(code(mark(&mut ledger, ADMIN, MarkAction::ForgetNow, &ids)), Code::Invalid);
+    expire(&mut ledger, &[1, 2, 3], &[]).unwrap();
+    assert_eq!(states(&ledger), "PF-");
+    expire(&mut ledger, &[], &[1, 2, 3]).unwrap();
+    assert_eq!(states(&ledger), "P--");
+}
+
+#[test]
+fn the_next_backup_builds_on_a_snapshot_that_is_not_forgotten() {
+    let (mut ledger, ids) = with_snapshots();
+    mark(&mut ledger, ADMIN, MarkAction::Forget, &ids[2..]).unwrap();
+    let lease = grant(&mut ledger, 0, 1);
+    assert_eq!((lease.parent.map(|it| it.id), lease.previous, lease.sequence), (Some(ids[1]), Some(ids[2]), 4));
+}
+
+#[test]
+fn a_purge_waits_for_the_grace_period_and_is_final() {
+    let (mut ledger, ids) = with_snapshots();
+    mark(&mut ledger, ADMIN, MarkAction::Forget, &ids[..1]).unwrap();
+    mark(&mut ledger, ADMIN, MarkAction::ForgetNow, &ids[1..2]).unwrap();
+    let run = run(&mut ledger, NOW);
+    step(&mut ledger, GRACE, run, purge_all()).unwrap();
+    assert_eq!(states(&ledger), "FX-");
+    step(&mut ledger, GRACE + 1, run, purge_all()).unwrap();
+    assert_eq!(states(&ledger), "XX-");
+    assert_eq!(code(mark(&mut ledger, ADMIN, MarkAction::Undelete, &ids[..1])), Code::Invalid);
+}
+
+#[test]
+fn an_expired_snapshot_is_not_purged_once_its_successors_are_forgotten() {
+    let (mut ledger, ids) = with_snapshots();
+    expire(&mut ledger, &[1, 2], &[]).unwrap();
+    mark(&mut ledger, ADMIN, MarkAction::Forget, &ids[2..]).unwrap();
+    let run = run(&mut ledger, NOW);
+    step(&mut ledger, 2 * GRACE, run, purge_all()).unwrap();
+    assert_eq!(states(&ledger), "FFX");
+}
+
+#[test]
+fn nothing_is_pruned_unless_an_admin_asks() {
+    let (mut ledger, _) = with_snapshots();
+    assert_eq!(code(order(&mut ledger, ORCHESTRATORS[0], PruneAction::Run(NOW))), Code::Denied);
+    assert_eq!((task(&ledger, GRACE), code(begin(&mut ledger))), (None, Code::Fenced));
+    let run = run(&mut ledger, NOW);
+    step(&mut ledger, 1, run, retire(run)).unwrap();
+    step(&mut ledger, 1, run, PruneStep::Fence).unwrap();
+    order(&mut ledger, ADMIN, PruneAction::Disable).unwrap();
+    assert_eq!(code(step(&mut ledger, 1, run, PruneStep::Condemn)), Code::Fenced);
+    assert_eq!(task(&ledger, 1), Some(PruneTask::Cancel));
+}
+
+#[test]
+fn a_batch_is_condemned_only_after_earlier_backups_have_ended() {
+    let (mut ledger, _) = with_snapshots();
+    let run = run(&mut ledger, NOW);
+    step(&mut ledger, 1, run, retire(run)).unwrap();
+    assert_eq!(code(step(&mut ledger, 1, run, PruneStep::Condemn)), Code::Invalid);
+    assert_eq!(code(step(&mut ledger, 1, run, purge_all())), Code::Invalid);
+    assert_eq!(code(step(&mut ledger, 1, run, finish())), Code::Invalid);
+    let earlier = grant(&mut ledger, 1, 1);
+    step(&mut ledger, 1, run, PruneStep::Fence).unwrap();
+    grant(&mut ledger, 0, 1);
+    assert_eq!((task(&ledger, 1), code(step(&mut ledger, 1, run, PruneStep::Condemn))), (None, Code::Invalid));
+
+    decide(&mut ledger, 1, Command::Commit { client: client(1), commit: commit_of(&earlier, true) }).unwrap();
+    assert_eq!(task(&ledger, 1), Some(PruneTask::Delete(NOW)), "a backup that began later is not waited for");
+    step(&mut ledger, 1, run, PruneStep::Condemn).unwrap();
+    assert_eq!(code(order(&mut ledger, ADMIN, PruneAction::Reindex)), Code::Invalid, "its packs would be indexed");
+    step(&mut ledger, 1, run, finish()).unwrap();
+    assert_eq!(task(&ledger, 1), None);
+}
+
+#[test]
+fn a_scheduled_run_waits_a_day_before_deleting_and_a_week_before_the_next() {
+    let ((mut ledger, _), options) = (with_snapshots(), PruneOptions::default());
+    order(&mut ledger, ADMIN, PruneAction::Enable(options)).unwrap();
+    assert_eq!(task(&ledger, 1), Some(PruneTask::Start(options)));
+    let Ok(Decided::Claimed(run)) = begin(&mut ledger) else { panic!() };
+    step(&mut ledger, 1, run, retire(run)).unwrap();
+    step(&mut ledger, 1, run, PruneStep::Fence).unwrap();
+    let (day, week) = (limits::PRUNE_WAIT_SECS * 1000 + 1, limits::PRUNE_INTERVAL_SECS * 1000);
+    assert_eq!([task(&ledger, day - 1), task(&ledger, day)], [None, Some(PruneTask::Delete(options))]);
+    step(&mut ledger, day, run, PruneStep::Condemn).unwrap();
+    step(&mut ledger, day, run, finish()).unwrap();
+    assert_eq!([task(&ledger, day + week - 1), task(&ledger, day + week)], [None, Some(PruneTask::Start(options))]);
+}
+
+#[test]
+fn a_deposed_leader_takes_no_more_steps() {
+    let (mut ledger, _) = with_snapshots();
+    let run = run(&mut ledger, NOW);
+    step(&mut ledger, 1, run, retire(run)).unwrap();
+    let Ok(Decided::Claimed(next)) = begin(&mut ledger) else { panic!() };
+    assert_eq!(code(step(&mut ledger, 1, run, PruneStep::Fence)), Code::Fenced);
+    step(&mut ledger, 1, next, PruneStep::Fence).unwrap();
+}
+
+#[test]
+fn a_backup_that_slept_through_a_fence_cannot_continue() {
+    let (mut ledger, _) = with_snapshots();
+    let slept = grant(&mut ledger, 1, 1);
+    decide(&mut ledger, 1, Command::Close { client: client(1), lease: slept.id }).unwrap();
+    let run = run(&mut ledger, NOW);
+    step(&mut ledger, 1, run, retire(run)).unwrap();
+    step(&mut ledger, 1, run, PruneStep::Fence).unwrap();
+    let mut again = fresh_grant(&ledger, 1, 1);
+    if let Command::Grant { after, .. } = &mut again {
+        *after = Some(slept.id);
+    }
+    assert_eq!(code(decide(&mut ledger, 1, again)), Code::Fenced);
+    back_up(&mut ledger, 1);
+}
+
+#[test]
+fn a_segment_that_returns_after_the_index_was_rebuilt_has_it_rebuilt_again() {
+    let (mut ledger, _) = with_snapshots();
+    let (repository, domain) = (repository(1), DOMAIN);
+    run(&mut ledger, NOW);
+    let claimed = decide(&mut ledger, 1, Command::Claim { node: NodeId([1; 16]), repository, domain });
+    let Ok(Decided::Claimed(claim)) = claimed else { panic!("{claimed:?}") };
+    let name = object(claim, 1);
+    let segments = vec![NewSegment { name, rows: 1, first: 0, last: 0 }];
+    let (covers_own, covers, mends) = Default::default();
+    let publication = Publication { claim, repository, domain, scope: None, segments, covers_own, covers, mends };
+    decide(&mut ledger, 1, Command::Publish { publication }).unwrap();
+    let needs_reindex = |ledger: &Ledger| ledger.reuse(&repository, &domain).unwrap().needs_reindex();
+
+    decide(&mut ledger, 1, Command::Doubt { repository, domain, objects: vec![missing_segment(name)] }).unwrap();
+    assert!(needs_reindex(&ledger));
+    decide(&mut ledger, 1, Command::Reindexed { repository, domain, claim, request: None, segments: vec![name] })
+        .unwrap();
+    assert!(!needs_reindex(&ledger));
+    let view = grant(&mut ledger, 0, 1).view;
+    assert!(view.shared.is_empty() && view.doubted.iter().any(|it| it.is_segment), "{view:?}");
+    decide(&mut ledger, 1, Command::EndDoubt { repository, domain, objects: vec![missing_segment(name).key] }).unwrap();
+    assert!(needs_reindex(&ledger));
+}

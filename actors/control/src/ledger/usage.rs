@@ -1,0 +1,81 @@
+//! Measured usage, and the estimate between two measurements that quotas go by. Level 5.
+
+use protocol::{
+    decided::{ClientUsage, Measurement, Usage},
+    failure::Failure,
+    ids::{ClientId, DomainId, RepositoryId},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Ledger, pruning::bounded, publish::Reuse};
+
+/// The usage of one domain in one repository.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Measured {
+    /// The bytes that commits have added since level 5, as their clients count them.
+    pub committed: u64,
+    /// The last measurement.
+    pub usage: Option<Usage>,
+    /// The reason why a later one failed.
+    pub error: Option<String>,
+}
+
+impl Reuse {
+    /// The last measurement.
+    pub fn usage(&self) -> Option<&Usage> {
+        self.measured.usage.as_ref()
+    }
+}
+
+impl Ledger {
+    /// Records a part of a measurement.
+    pub(super) fn measure(
+        &mut self,
+        repository: &RepositoryId,
+        domain: &DomainId,
+        measurement: &Measurement,
+    ) -> Result<(), Failure> {
+        match measurement {
+            Measurement::Clients(clients) => {
+                for (client, usage) in clients {
+                    let chain = self.holder(client)?.chains.get_mut(repository);
+                    chain.into_iter().for_each(|chain| chain.usage = Some(*usage));
+                }
+            }
+            Measurement::Domain { request, result } => {
+                let reuse = self.pruned_mut(repository, domain)?;
+                reuse.pruning.state.measure.take_if(|(number, _)| number == request);
+                reuse.measured.error = result.as_ref().err().map(|error| bounded(error));
+                if let Ok(usage) = result {
+                    let blocked = usage.blocked.as_deref().map(bounded);
+                    reuse.measured.usage = Some(Usage { blocked, ..**usage });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A client's measured usage in one repository.
+    pub fn client_usage(&self, client: &ClientId, repository: &RepositoryId) -> Option<ClientUsage> {
+        self.clients.get(client)?.chains.get(repository)?.usage
+    }
+
+    /// The bytes that count against a client's quota: the measured ones, and all that it has committed since.
+    pub fn bytes_of_client(&self, client: &ClientId) -> u64 {
+        let bytes = self.chains(client).flat_map(|chain| {
+            let ClientUsage { own, shared, through } = chain.usage.unwrap_or_default();
+            let later = chain.snapshots.range(through.saturating_add(1)..);
+            later.map(|(_, snapshot)| snapshot.commit.bytes_stored).chain([own, shared])
+        });
+        bytes.fold(0, u64::saturating_add)
+    }
+
+    /// The same for a domain's quota.
+    pub fn bytes_of_domain(&self, domain: &DomainId) -> u64 {
+        let bytes = self.reuse.iter().filter(|((_, member), _)| member == domain).map(|(_, reuse)| {
+            let (live, then) = reuse.usage().map_or((0, 0), |usage| (usage.live, usage.committed));
+            live.saturating_add(reuse.measured.committed.saturating_sub(then))
+        });
+        bytes.fold(0, u64::saturating_add)
+    }
+}

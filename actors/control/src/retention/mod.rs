@@ -1,0 +1,216 @@
+//! Retention: the snapshots that a client's policy keeps, and the reason for each.
+//!
+//! Invariant: a snapshot expires only if two evaluations agree. One uses the ledger's dates, which only a leader
+//! controls. The other uses the dates in the signed commits, which only the client controls.
+
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::{
+    decided::{Expiry, Forgotten, ForgottenBy, Mark, SnapshotRecord},
+    failure::Failure,
+    ids::{ClientId, RepositoryId, SnapshotId},
+    limits,
+    time::UnixMillis,
+};
+
+pub use self::rules::{Dated, Keep, Reason};
+use crate::{
+    Ledger, RecordSet,
+    policy::{self, Selection},
+};
+
+/// The prefix of the policy fields for retention.
+const FIELD_PREFIX: &str = "keep_";
+/// The age up to which an audit checks purged snapshots, in seconds: after it, the storage has let their data go.
+const AUDITED_SECS: u64 = 15 * 86_400;
+
+/// The dates in commit objects whose signatures were verified. A commit that is lost or damaged has none.
+pub type SignedDates = BTreeMap<SnapshotId, UnixMillis>;
+
+/// Whether any policy sets a field that `is_wanted` names.
+pub fn any_policy_sets(records: &RecordSet, is_wanted: impl Fn(&str) -> bool) -> bool {
+    let hashes = records.policy_index().ok().flatten().into_iter().flat_map(|index| index.policies.values());
+    let mut layers = hashes.filter_map(|hash| records.policy(hash).ok());
+    layers.any(|(_, layer)| layer.settings.keys().any(|name| is_wanted(name)))
+}
+
+/// Whether a field is one of retention.
+pub fn is_field(name: &str) -> bool {
+    name.starts_with(FIELD_PREFIX)
+}
+
+/// One client's snapshots and retention rules, copied out of the ledger.
+#[derive(Debug, Clone)]
+pub struct History {
+    /// The client.
+    pub client: ClientId,
+    /// The rules.
+    pub keep: Keep,
+    /// The entry number of the policy amendment that the rules come from.
+    pub policy: u64,
+    /// The reason why nothing expires at present, for a person.
+    pub hold: Option<String>,
+    /// All snapshots with their marks, oldest first. Dates are corrected for wrong clocks.
+    pub snapshots: Vec<(SnapshotRecord, Option<Mark>)>,
+    lacking: BTreeSet<SnapshotId>,
+    shared: BTreeSet<SnapshotId>,
+}
+
+impl History {
+    /// Fails if one of the client's policies is missing, or has a retention setting that this program cannot read.
+    /// `overrides` set fields to other values.
+    pub fn of(
+        (records, ledger): (&RecordSet, &Ledger),
+        client: &ClientId,
+        overrides: &[(String, String)],
+        now: UnixMillis,
+    ) -> Result<Self, Failure> {
+        let enrollment = ledger.enrollment(client);
+        let enrollment =
+            enrollment.ok_or_else(|| Failure::not_found(format!("there is no client {}", client.short())))?;
+        check_policies_are_current(records, ledger)?;
+        let resolved = Selection::of(records, enrollment)?.layers().resolve();
+        let is_relevant = |name: &str| is_field(name) || name == "time_zone";
+        if let Some(unread) = resolved.unheeded.iter().find(|it| it.fixed_by.is_none() && is_relevant(&it.field)) {
+            let field = &unread.field;
+            return Err(Failure::invalid(format!(
+                "this orchestrator cannot read the policy field {field}: upgrade it"
+            )));
+        }
+        let mut values = resolved.values();
+        for (name, text) in overrides {
+            if !is_relevant(name) {
+                return Err(Failure::invalid(format!("{name} has no effect on retention: give keep_* or time_zone")));
+            }
+            policy::override_value(&mut values, name, text).map_err(Failure::invalid)?;
+        }
+        let dated =
+            |snapshot: &SnapshotRecord| SnapshotRecord { at: ledger.corrected(snapshot.at), ..snapshot.clone() };
+        let lacking = ledger.lacking_snapshots(client);
+        Ok(Self {
+            client: *client,
+            keep: Keep::of(&values),
+            policy: ledger.policy_entry(),
+            hold: hold(ledger, client, now),
+            snapshots: ledger.history(client).into_iter().map(|it| (dated(it), ledger.mark_of(it))).collect(),
+            lacking,
+            shared: ledger.shared_snapshots(client, now),
+        })
+    }
+
+    /// The snapshots that retention judges: all but those that a person has forgotten, and purged ones.
+    pub fn judged(&self) -> impl Iterator<Item = &(SnapshotRecord, Option<Mark>)> {
+        self.snapshots.iter().filter(|(_, mark)| mark.as_ref().and_then(Mark::forgotten).is_none_or(is_expired))
+    }
+
+    /// The reasons for keeping each judged snapshot. One without any expires.
+    pub fn reasons(&self, signed: &SignedDates) -> BTreeMap<SnapshotId, BTreeSet<Reason>> {
+        let judged = || self.judged().map(|(snapshot, _)| snapshot);
+        let by_ledger = self.evaluate(judged(), |it| Some(it.at), &self.lacking);
+        let mut by_client = self.evaluate(judged(), |it| signed.get(&it.id).copied(), &BTreeSet::new());
+        let reasons = self.judged().map(|(snapshot, mark)| {
+            let mut reasons = by_ledger.get(&snapshot.id).cloned().unwrap_or_default();
+            reasons.extend((*mark == Some(Mark::Pinned)).then_some(Reason::Pinned));
+            reasons.extend(self.shared.contains(&snapshot.id).then_some(Reason::Shared));
+            match by_client.remove(&snapshot.id) {
+                _ if !reasons.is_empty() => {}
+                None => _ = reasons.insert(Reason::Unreadable),
+                Some(signed) if !signed.is_empty() => _ = reasons.insert(Reason::ClientClock),
+                Some(_) if self.hold.is_some() && mark.is_none() => _ = reasons.insert(Reason::Held),
+                Some(_) => {}
+            }
+            (snapshot.id, reasons)
+        });
+        reasons.collect()
+    }
+
+    /// The commands that bring the ledger's marks in line with the policy.
+    pub fn expiries(&self, signed: &SignedDates) -> Vec<Expiry> {
+        let (reasons, mut all) = (self.reasons(signed), Vec::<Expiry>::new());
+        for (snapshot, mark) in self.judged() {
+            let is_kept = reasons.get(&snapshot.id).is_some_and(|reasons| !reasons.is_empty());
+            let is_marked = mark.is_some_and(|mark| mark.forgotten().is_some());
+            if is_kept != is_marked {
+                continue;
+            }
+            let has_room = |it: &Expiry| {
+                it.repository == snapshot.repository && it.expire.len() + it.restore.len() < limits::MARKS_AT_ONCE
+            };
+            if !all.last().is_some_and(has_room) {
+                let (client, repository, policy) = (self.client, snapshot.repository, self.policy);
+                all.push(Expiry { client, repository, policy, expire: Vec::new(), restore: Vec::new() });
+            }
+            if let Some(Expiry { expire, restore, .. }) = all.last_mut() {
+                (if is_kept { restore } else { expire }).push(snapshot.commit.sequence);
+            }
+        }
+        all
+    }
+
+    /// The snapshots that an audit at `now` compares: every one that can have justified a recent expiry.
+    pub fn audited(&self, now: UnixMillis) -> impl Iterator<Item = &(SnapshotRecord, Option<Mark>)> {
+        let is_recent = move |it: &Forgotten| it.purged.is_none() || it.at.plus_secs(AUDITED_SECS) > now;
+        self.snapshots.iter().filter(move |(_, mark)| mark.as_ref().and_then(Mark::forgotten).is_none_or(is_recent))
+    }
+
+    /// The expired snapshots that the signed policy keeps by their signed dates. Adding snapshots to an evaluation never
+    /// makes it keep more of the others, so later snapshots cannot turn an honest expiry into one of these.
+    pub fn unjustified(&self, signed: &SignedDates, now: UnixMillis) -> Vec<SnapshotId> {
+        // A lost commit may have been the one that displaced them. The mark reports the loss.
+        if !self.keep.is_off() && self.audited(now).any(|(snapshot, _)| !signed.contains_key(&snapshot.id)) {
+            return Vec::new();
+        }
+        let all = self.audited(now).map(|(snapshot, _)| snapshot);
+        let kept = self.evaluate(all, |it| Some(signed.get(&it.id).copied().unwrap_or(it.at)), &BTreeSet::new());
+        let is_checked = |it: &Forgotten| is_expired(it) || it.by == ForgottenBy::Policy(self.policy);
+        let expired =
+            self.audited(now).filter(|(_, mark)| mark.as_ref().and_then(Mark::forgotten).is_some_and(is_checked));
+        let ids = expired.map(|(snapshot, _)| snapshot.id);
+        ids.filter(|id| kept.get(id).is_some_and(|reasons| !reasons.is_empty())).collect()
+    }
+
+    /// Applies the rules to each repository and lineage. Snapshots without a date are left out.
+    fn evaluate<'a>(
+        &self,
+        snapshots: impl Iterator<Item = &'a SnapshotRecord>,
+        date: impl Fn(&SnapshotRecord) -> Option<UnixMillis>,
+        lacking: &BTreeSet<SnapshotId>,
+    ) -> BTreeMap<SnapshotId, BTreeSet<Reason>> {
+        let mut lineages: BTreeMap<(RepositoryId, _), (Vec<SnapshotId>, Vec<Dated>)> = BTreeMap::new();
+        for snapshot in snapshots {
+            let Some(at) = date(snapshot) else { continue };
+            let (ids, dated) = lineages.entry((snapshot.repository, snapshot.commit.lineage)).or_default();
+            let (sequence, is_complete) = (snapshot.commit.sequence, snapshot.commit.complete);
+            ids.push(snapshot.id);
+            dated.push(Dated { sequence, at, is_complete, is_lacking: lacking.contains(&snapshot.id) });
+        }
+        lineages.into_values().flat_map(|(ids, dated)| ids.into_iter().zip(self.keep.reasons(&dated))).collect()
+    }
+}
+
+/// Whether the policy forgot a snapshot, and can still bring it back.
+pub fn is_expired(forgotten: &Forgotten) -> bool {
+    matches!(forgotten.by, ForgottenBy::Policy(_)) && forgotten.purged.is_none()
+}
+
+/// Fails if the ledger has a policy amendment that the records lack.
+fn check_policies_are_current(records: &RecordSet, ledger: &Ledger) -> Result<(), Failure> {
+    let last = ledger.amendments(0).next_back().filter(|last| records.get(&last.index.hash()).is_none());
+    match last.and_then(|last| records.decided_index(last.index.clone())) {
+        Some(_) => Err(Failure::retry("the newest policies have not reached this orchestrator yet")),
+        None => Ok(()),
+    }
+}
+
+/// The reason why none of a client's snapshots expires at present.
+fn hold(ledger: &Ledger, client: &ClientId, now: UnixMillis) -> Option<String> {
+    if !ledger.machines(client).is_empty() {
+        return Some("several machines back up as this client; run `nuthatch separate` on one of them".into());
+    }
+    let until = ledger.recovered(client)?.plus_secs(limits::RECOVERY_HOLD_SECS);
+    (now < until).then(|| format!("this client was recovered or got new keys, so retention pauses until {until}"))
+}

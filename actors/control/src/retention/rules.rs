@@ -1,0 +1,200 @@
+//! The `keep_*` rules, applied to the snapshots of one lineage. They keep everything that restic's rules keep.
+
+use std::{collections::BTreeSet, fmt, time::Duration};
+
+use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use protocol::time::UnixMillis;
+
+use crate::{policy::Values, units::duration_text};
+
+/// A client's retention rules. A count of 0 keeps nothing by that rule, and `u32::MAX` has no limit.
+#[derive(Debug, Clone)]
+pub struct Keep {
+    /// The number of newest snapshots.
+    pub last: u32,
+    /// The number of hours, days, weeks, months and years whose newest snapshot is kept.
+    pub periods: [u32; 5],
+    /// The span before the newest snapshot in which all are kept.
+    pub within: Option<Duration>,
+    /// The time zone of the periods.
+    pub zone: TimeZone,
+}
+
+/// A snapshot, as the rules see it.
+#[derive(Debug, Clone, Copy)]
+pub struct Dated {
+    /// Its position in the client's chain.
+    pub sequence: u64,
+    /// Its date.
+    pub at: UnixMillis,
+    /// Whether it is a whole backup.
+    pub is_complete: bool,
+    /// Whether it is known to lack data. Such a snapshot displaces no other.
+    pub is_lacking: bool,
+}
+
+/// A reason for keeping a snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    /// A person has pinned it.
+    Pinned,
+    /// An open share reads it.
+    Shared,
+    /// No rule is set.
+    NoRules,
+    /// It is the newest complete snapshot of its lineage.
+    Newest,
+    /// `keep_last`.
+    Last,
+    /// `keep_last`, which also keeps one snapshot for each of so many days.
+    LastDay,
+    /// `keep_hourly`.
+    Hourly,
+    /// `keep_daily`.
+    Daily,
+    /// `keep_weekly`.
+    Weekly,
+    /// `keep_monthly`.
+    Monthly,
+    /// `keep_yearly`.
+    Yearly,
+    /// `keep_within`.
+    Within,
+    /// It is the oldest, and a count is not filled yet.
+    Oldest,
+    /// It is partial, and no complete snapshot follows it.
+    Unfinished,
+    /// The rules keep it by the date that the client signed.
+    ClientClock,
+    /// Its commit cannot be read, so its signed date is unknown.
+    Unreadable,
+    /// Retention is paused for this client.
+    Held,
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Pinned => "pinned",
+            Self::Shared => "shared",
+            Self::NoRules => "no retention is set",
+            Self::Newest => "newest",
+            Self::Last => "last",
+            Self::LastDay => "last of its day",
+            Self::Hourly => "hourly",
+            Self::Daily => "daily",
+            Self::Weekly => "weekly",
+            Self::Monthly => "monthly",
+            Self::Yearly => "yearly",
+            Self::Within => "within",
+            Self::Oldest => "oldest",
+            Self::Unfinished => "unfinished backup",
+            Self::ClientClock => "kept by the client's clock",
+            Self::Unreadable => "commit cannot be read",
+            Self::Held => "retention is paused",
+        })
+    }
+}
+
+/// A calendar period: the field that counts it, the reason that it gives, and a key that is equal within one period.
+type Period = (&'static str, Reason, fn(DateTime) -> (i16, i16, i8));
+
+const DAY: fn(DateTime) -> (i16, i16, i8) = |at| (at.year(), at.day_of_year(), 0);
+const PERIODS: [Period; 5] = [
+    ("keep_hourly", Reason::Hourly, |at| (at.year(), at.day_of_year(), at.hour())),
+    ("keep_daily", Reason::Daily, DAY),
+    ("keep_weekly", Reason::Weekly, |at| (at.iso_week_date().year(), 0, at.iso_week_date().week())),
+    ("keep_monthly", Reason::Monthly, |at| (at.year(), 0, at.month())),
+    ("keep_yearly", Reason::Yearly, |at| (at.year(), 0, 0)),
+];
+
+impl Keep {
+    /// The rules of a resolved policy. Orchestrators do not know a machine's local time zone, so that means UTC.
+    pub fn of(values: &Values) -> Self {
+        Self {
+            last: values.keep_last,
+            periods: [
+                values.keep_hourly,
+                values.keep_daily,
+                values.keep_weekly,
+                values.keep_monthly,
+                values.keep_yearly,
+            ],
+            within: values.keep_within,
+            zone: values.time_zone.clone().unwrap_or(TimeZone::UTC),
+        }
+    }
+
+    /// Whether no rule is set. Then nothing expires.
+    pub fn is_off(&self) -> bool {
+        self.last == 0 && self.periods == [0; 5] && self.within.is_none()
+    }
+
+    /// The rules that are set, as `field=value`.
+    pub fn texts(&self) -> Vec<String> {
+        let counts = [("keep_last", self.last)].into_iter().chain(PERIODS.map(|it| it.0).into_iter().zip(self.periods));
+        let counts = counts.filter(|(_, count)| *count > 0).map(|(name, count)| match count {
+            u32::MAX => format!("{name}=unlimited"),
+            _ => format!("{name}={count}"),
+        });
+        counts.chain(self.within.map(|within| format!("keep_within={}", duration_text(within)))).collect()
+    }
+
+    /// The reasons for keeping each of these snapshots of one lineage, in their order.
+    pub fn reasons(&self, snapshots: &[Dated]) -> Vec<BTreeSet<Reason>> {
+        if self.is_off() {
+            return vec![BTreeSet::from([Reason::NoRules]); snapshots.len()];
+        }
+        let mut reasons = vec![BTreeSet::new(); snapshots.len()];
+        let mut keep = |index: usize, reason| _ = reasons[index].insert(reason);
+        let complete = || snapshots.iter().enumerate().filter(|(_, it)| it.is_complete);
+        let mut good: Vec<(usize, &Dated)> = complete().filter(|(_, it)| !it.is_lacking).collect();
+        let newest_good = good.iter().max_by_key(|(_, it)| it.sequence).copied();
+        for (index, _) in complete().max_by_key(|(_, it)| it.sequence).into_iter().chain(newest_good) {
+            keep(index, Reason::Newest);
+        }
+        for (index, partial) in snapshots.iter().enumerate().filter(|(_, it)| !it.is_complete) {
+            if newest_good.is_none_or(|(_, newest)| newest.sequence < partial.sequence) {
+                keep(index, Reason::Unfinished);
+            }
+        }
+        good.sort_by_key(|(_, it)| std::cmp::Reverse((it.at, it.sequence)));
+        good.iter().take(self.last as usize).for_each(|(index, _)| keep(*index, Reason::Last));
+        // Malware can make any number of snapshots in a day, but it cannot make days.
+        let periods = PERIODS.into_iter().zip(self.periods).chain([(("keep_last", Reason::LastDay, DAY), self.last)]);
+        for ((_, reason, period), count) in periods.filter(|(_, count)| *count > 0) {
+            let (mut left, mut previous) = (count, None);
+            for (position, (index, snapshot)) in good.iter().enumerate() {
+                if left == 0 {
+                    break;
+                }
+                let key = Some(period(self.local(snapshot.at)));
+                if key != previous {
+                    (left, previous) = (left - 1, key);
+                    if reason != Reason::LastDay || position >= self.last as usize {
+                        keep(*index, reason);
+                    }
+                } else if position + 1 == good.len() && reason != Reason::LastDay {
+                    keep(*index, Reason::Oldest);
+                }
+            }
+        }
+        if let Some(within) = self.within.map(|within| u64::try_from(within.as_millis()).unwrap_or(u64::MAX)) {
+            let (mut age, mut later) = (0_u64, None::<UnixMillis>);
+            for (index, snapshot) in &good {
+                // A long sleep or a clock jump must not age the whole history at once.
+                age = age.saturating_add(later.map_or(0, |later| later.since(snapshot.at).min(within / 2)));
+                later = Some(snapshot.at);
+                if age <= within {
+                    keep(*index, Reason::Within);
+                }
+            }
+        }
+        reasons
+    }
+
+    fn local(&self, at: UnixMillis) -> DateTime {
+        let at = i64::try_from(at.0).ok().and_then(|millis| Timestamp::from_millisecond(millis).ok());
+        self.zone.to_datetime(at.unwrap_or(Timestamp::MAX))
+    }
+}

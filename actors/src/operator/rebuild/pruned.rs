@@ -1,0 +1,76 @@
+//! Brings a ledger's backup in line with the prunes that came after it.
+//!
+//! Invariant: no index segment that pruning has deleted is handed to the new ledger. Clients cache segments, and would
+//! otherwise deduplicate against deleted packs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use env::ObjectStore;
+use protocol::{
+    decided::{Forgotten, ForgottenBy, Mark, NewSegment, ledger::Item},
+    failure::Failure,
+    ids::{ClientId, DomainId, RepositoryId, SnapshotId},
+    names::{ObjectKey, ObjectName, Place},
+    time::UnixMillis,
+};
+
+use super::objects::{named, unusable};
+use crate::client::marks::purged;
+
+/// Reads the prune records of these domains in one repository, and adjusts the items.
+pub async fn adjust(
+    store: &dyn ObjectStore,
+    repository: RepositoryId,
+    domains: &[DomainId],
+    items: &mut Vec<Item>,
+) -> Result<(), Failure> {
+    for domain in domains.iter().copied() {
+        let recorded = purged(store, &domain).await.map_err(unusable)?;
+        let is_pruned = |item: &Item| matches!(item, Item::Pruned { repository: of, domain: by, .. } if (*of, *by) == (repository, domain));
+        if recorded.is_some() || items.iter().any(is_pruned) {
+            let listed = store.list(&format!("domain/{domain}/index")).await.map_err(unusable)?;
+            let segments = listed.iter().filter_map(|(path, _)| named(path)).collect();
+            apply((repository, domain), &recorded.unwrap_or_default(), &segments, items);
+        }
+    }
+    Ok(())
+}
+
+fn apply(
+    (repository, domain): (RepositoryId, DomainId),
+    purged: &BTreeSet<SnapshotId>,
+    segments: &BTreeSet<ObjectName>,
+    items: &mut Vec<Item>,
+) {
+    let mut deleted = BTreeSet::new();
+    items.retain(|item| match item {
+        Item::Own { repository: of, domain: by, name, .. }
+        | Item::Published { repository: of, domain: by, segment: NewSegment { name, .. }, .. }
+            if (*of, *by) == (repository, domain) && !segments.contains(name) =>
+        {
+            deleted.insert(Place::Index(domain).object(*name));
+            false
+        }
+        _ => true,
+    });
+    let is_deleted = |key: &ObjectKey| deleted.contains(key);
+    items.retain(|item| !matches!(item, Item::Doubted { repository: of, doubt, .. } if *of == repository && is_deleted(&doubt.key)));
+    // A record may be false, so its snapshots get a new grace period, and a mark in the backup wins over it.
+    let mut unmarked: BTreeMap<(ClientId, u64), UnixMillis> = BTreeMap::new();
+    for item in items.iter() {
+        match item {
+            Item::Snapshot(it) if it.repository == repository && purged.contains(&it.id) => {
+                unmarked.insert((it.client, it.commit.sequence), it.at);
+            }
+            Item::Mark { client, repository: of, sequence, .. } if *of == repository => {
+                unmarked.remove(&(*client, *sequence));
+            }
+            _ => {}
+        }
+    }
+    items.extend(unmarked.into_iter().map(|((client, sequence), at)| {
+        let mark = Mark::Forgotten(Forgotten { at, by: ForgottenBy::Rebuild, purged: None });
+        Item::Mark { client, repository, sequence, mark }
+    }));
+    items.push(Item::Pruned { repository, domain, reindex: !deleted.is_empty() });
+}

@@ -1,0 +1,70 @@
+//! An operator's calls about retention, pruning and usage.
+
+use protocol::{
+    decided::{MarkAction, MarkStatement, PruneAction, PruneStatement},
+    failure::{Code, Failure},
+    ids::{ClientId, RepositoryId, SnapshotId},
+    limits, wire,
+};
+
+use super::Operator;
+use crate::client::marks::review;
+
+/// Attempts at a statement whose number another admin has just used.
+const ATTEMPTS_MAX: usize = 5;
+
+impl Operator {
+    /// All snapshots of a client with their marks. With `retention`, the policy's reasons are added, with those fields
+    /// set to other values.
+    pub async fn review_snapshots(
+        &self,
+        client: ClientId,
+        retention: Option<Vec<(String, String)>>,
+    ) -> Result<wire::SnapshotReview, Failure> {
+        review(&self.link, client, retention).await
+    }
+
+    /// Changes the marks of snapshots. It is refused if somebody else has changed the client's marks since `seen`.
+    pub async fn mark_snapshots(
+        &self,
+        (client, seen): (ClientId, &wire::SnapshotReview),
+        action: MarkAction,
+        snapshots: &[SnapshotId],
+    ) -> Result<(), Failure> {
+        let (cluster, incarnation) = (self.cluster, seen.incarnation);
+        for (number, some) in (seen.statements + 1..).zip(snapshots.chunks(limits::MARKS_AT_ONCE)) {
+            let (snapshots, more) = (some.to_vec(), Default::default());
+            let statement = MarkStatement { cluster, incarnation, client, number, action, snapshots, more };
+            self.call(wire::MarkSnapshots { statement: statement.sign(&self.signer) }).await?;
+        }
+        Ok(())
+    }
+
+    /// The state of pruning in every storage.
+    pub async fn pruning(&self) -> Result<wire::PruningStatus, Failure> {
+        self.call(wire::GetPruning {}).await
+    }
+
+    /// Starts, schedules or stops the pruning of a storage.
+    pub async fn order_prune(&self, repository: RepositoryId, action: PruneAction) -> Result<(), Failure> {
+        let mut attempts = 0;
+        loop {
+            let wire::PruningStatus { incarnation, storages, .. } = self.pruning().await?;
+            let number = storages.iter().find(|it| it.repository == repository).map_or(0, |it| it.statements) + 1;
+            let (cluster, more) = (self.cluster, Default::default());
+            let statement = PruneStatement { cluster, incarnation, repository, number, action, more };
+            attempts += 1;
+            match self.call(wire::OrderPrune { statement: statement.sign(&self.signer) }).await {
+                Err(failure) if failure.code == Code::Superseded && attempts < ATTEMPTS_MAX => {}
+                done => return done,
+            }
+        }
+    }
+
+    /// The measured usage of each client in a storage.
+    pub async fn usage(&self, repository: RepositoryId) -> Result<Vec<wire::NamedUsage>, Failure> {
+        let page =
+            |last: Option<&wire::NamedUsage>| wire::ListUsage { repository, after: last.map(|last| last.client) };
+        self.link.list(page).await
+    }
+}

@@ -1,0 +1,102 @@
+//! Rebuilds the index of a pruned domain from its packs, because the clients' own segments are gone or outdated there.
+//!
+//! Invariant: among strangers, a row is published for all members only after its chunk was hashed (I11).
+
+use futures_util::{StreamExt as _, stream};
+use protocol::{
+    decided::{Command, Doubt},
+    failure::{Code, Failure},
+    ids::ClientId,
+    limits,
+    names::ObjectName,
+    record::Trust,
+};
+
+use super::{
+    mend, promote,
+    run::RunWriter,
+    store::{Location, Publisher, with_retries},
+};
+use crate::orchestrator::context::Context;
+
+/// Packs that are read at the same time: among strangers each is read whole.
+const PACKS_IN_FLIGHT: usize = 4;
+
+/// Indexes every pack again, and then lets go of the published segments that are missing or damaged.
+pub async fn reindex(context: &Context, publisher: &Publisher) -> Result<(), Failure> {
+    let (repository, domain) = (publisher.repository, publisher.domain);
+    let state = publisher.reuse(|reuse| {
+        (reuse.pruning().reindex(), reuse.doubted_published().take(limits::MARKS_AT_ONCE).collect::<Vec<_>>())
+    });
+    let (request, segments) = state.unwrap_or_default();
+    let mut packs = publisher.list("pack").await?;
+    {
+        // A running backup brings its own segments.
+        let ledger = context.log.ledger().read();
+        packs.retain(|(name, _)| ledger.open_lease(&name.lease).is_none());
+    }
+    tracing::info!(domain = domain.short(), packs = packs.len(), "the index is rebuilt from the packs");
+    index_packs(publisher, packs).await?;
+    context
+        .log
+        .propose(Command::Reindexed { repository, domain, claim: publisher.claim, request, segments })
+        .await
+        .map(drop)
+}
+
+/// Publishes the chunks of these packs for the whole domain. Packs that cannot be read are left out.
+pub async fn index_packs(publisher: &Publisher, mut packs: Vec<(ObjectName, u64)>) -> Result<(), Failure> {
+    let (trust, withdrawn) =
+        (publisher.trust(), publisher.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default());
+    packs.retain(|(name, len)| !withdrawn.contains(name) && *len <= limits::OBJECT_BYTES_MAX as u64);
+    let reads = stream::iter(packs).map(|(name, len)| async move {
+        with_retries(&publisher.env, || locations(publisher, trust, name, len as u32)).await
+    });
+    let (mut reads, mut rows, mut damaged) = (reads.buffered(PACKS_IN_FLIGHT), Vec::new(), Vec::new());
+    while let Some(read) = reads.next().await {
+        match read {
+            Ok(Ok(more)) => rows.extend(more),
+            // Anybody can store junk, so it takes only a part of the room that there is for suspect objects.
+            Ok(Err(doubt)) => damaged.extend((damaged.len() < limits::DOUBTED_OWN_MAX).then_some(doubt)),
+            Err(failure) if failure.code == Code::Invalid => {
+                tracing::warn!(%failure, "a pack is left out of the index")
+            }
+            Err(failure) => return Err(failure),
+        }
+        if rows.len() >= limits::SEGMENT_ROWS_MAX {
+            publish_rows(publisher, None, std::mem::take(&mut rows)).await?;
+        }
+    }
+    match publisher.doubt(&damaged).await {
+        Err(failure) if failure.code != Code::Invalid => Err(failure),
+        _ => publish_rows(publisher, None, rows).await,
+    }
+}
+
+async fn locations(
+    publisher: &Publisher,
+    trust: Trust,
+    name: ObjectName,
+    len: u32,
+) -> Result<Result<Vec<Location>, Doubt>, Failure> {
+    match trust {
+        Trust::Trusting => mend::locations(publisher, publisher.pack(name), len).await,
+        Trust::Strangers => Ok(promote::locations(publisher, name).await?.map_err(|(doubt, _)| doubt)),
+    }
+}
+
+/// Publishes rows, in any order, as one run.
+pub async fn publish_rows(
+    publisher: &Publisher,
+    scope: Option<ClientId>,
+    mut rows: Vec<Location>,
+) -> Result<(), Failure> {
+    rows.sort_unstable();
+    let mut writer = RunWriter::new(publisher);
+    for row in rows {
+        writer.push(row).await?;
+    }
+    let mut publication = publisher.publication(scope);
+    publication.segments = writer.finish().await?;
+    if publication.segments.is_empty() { Ok(()) } else { publisher.publish(publication).await }
+}

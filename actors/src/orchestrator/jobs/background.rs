@@ -1,0 +1,55 @@
+//! Runs a job's endless loop under the orchestrator's supervisor.
+//!
+//! Invariant: if the loop ends or panics, its actor fails, so that the orchestrator reopens all of its parts.
+
+use protocol::failure::Failure;
+use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
+
+use crate::tasks::Tasks;
+
+/// Starts `work`, which is called `name` in errors.
+pub async fn start(
+    name: &'static str,
+    supervisor: &ActorCell,
+    work: impl Future<Output = ()> + Send + 'static,
+) -> Result<(), Failure> {
+    let (tasks, job) = (Tasks::new(), Job(name));
+    let started = Actor::spawn_linked(None, job, tasks.clone(), supervisor.clone()).await;
+    let (actor, _) = started.map_err(|error| Failure::internal(format!("cannot start {name}: {error}")))?;
+    let ended = Ended(actor);
+    tasks.spawn(async move {
+        let _ended = ended;
+        work.await;
+    });
+    Ok(())
+}
+
+struct Job(&'static str);
+
+impl Actor for Job {
+    type Msg = ();
+    type State = Tasks;
+    type Arguments = Tasks;
+
+    async fn pre_start(&self, _: ActorRef<()>, tasks: Tasks) -> Result<Tasks, ActorProcessingErr> {
+        Ok(tasks)
+    }
+
+    async fn handle(&self, _: ActorRef<()>, (): (), _: &mut Tasks) -> Result<(), ActorProcessingErr> {
+        Err(format!("{} has ended", self.0).into())
+    }
+
+    async fn post_stop(&self, _: ActorRef<()>, tasks: &mut Tasks) -> Result<(), ActorProcessingErr> {
+        tasks.abort_all();
+        Ok(())
+    }
+}
+
+/// Notifies the actor when the loop is dropped.
+struct Ended(ActorRef<()>);
+
+impl Drop for Ended {
+    fn drop(&mut self) {
+        let _ = self.0.cast(());
+    }
+}

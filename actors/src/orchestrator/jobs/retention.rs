@@ -1,0 +1,101 @@
+//! The leader's job of expiring snapshots. It evaluates a client when its snapshots or the policies have changed, and
+//! once a day.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use control::{Ledger, retention};
+use protocol::{
+    decided::levels,
+    ids::{ClientId, Hash},
+    record::Subject,
+};
+
+use crate::orchestrator::{context::Context, retention::apply};
+
+/// The pause between two rounds: at least this, and this many times as long as a round took.
+const INTERVAL: Duration = Duration::from_secs(2);
+const REST_FACTOR: u32 = 10;
+/// The time after which a client is evaluated again although nothing has changed, and after a failure.
+const AGAIN: Duration = Duration::from_secs(86_400);
+const RETRY: Duration = Duration::from_secs(60);
+/// Clients that are compared without letting the log go on.
+const AT_ONCE: usize = 500;
+
+/// The inputs of an evaluation, as far as is needed to see that they changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Inputs {
+    policies: Option<Hash>,
+    visible: usize,
+    expired: usize,
+    statements: u64,
+    lacking: usize,
+}
+
+impl Inputs {
+    fn of(ledger: &Ledger, client: &ClientId, policies: Option<Hash>) -> Self {
+        Self {
+            policies,
+            visible: ledger.snapshots_count(client),
+            expired: ledger.forgotten(client).filter(|it| retention::is_expired(it)).count(),
+            statements: ledger.statements(client),
+            lacking: ledger.lacking_snapshots(client).len(),
+        }
+    }
+}
+
+/// The inputs of each client's last evaluation, and the time of its next one.
+type Evaluated = BTreeMap<ClientId, (Inputs, Duration)>;
+
+/// Runs for as long as the orchestrator does.
+pub async fn run(context: Context) {
+    let (clock, mut evaluated, mut last) = (context.env.clock.clone(), Evaluated::new(), None);
+    loop {
+        let (began, mut rest) = (clock.monotonic(), INTERVAL);
+        let state = {
+            let ledger = context.log.ledger().read();
+            let is_ready = ledger.level() >= levels::RETENTION && !ledger.is_importing();
+            is_ready.then(|| (ledger.applied(), began.as_secs() / RETRY.as_secs()))
+        };
+        if state.is_some() && state != last && context.log.leads() {
+            last = state;
+            let due = due(&context, &evaluated).await;
+            rest = rest.max((clock.monotonic() - began) * REST_FACTOR);
+            for (client, inputs) in due.into_iter().take_while(|_| context.log.leads()) {
+                let applied = apply(&context, &client).await;
+                if let Err(failure) = &applied {
+                    tracing::warn!(client = client.short(), %failure, "retention was not applied; it is tried again");
+                }
+                evaluated.insert(client, (inputs, clock.monotonic() + if applied.is_ok() { AGAIN } else { RETRY }));
+            }
+        }
+        clock.sleep(rest).await;
+    }
+}
+
+/// The clients that have to be evaluated.
+async fn due(context: &Context, evaluated: &Evaluated) -> Vec<(ClientId, Inputs)> {
+    let (has_rules, policies) = {
+        let records = context.records.set().read();
+        let policies = records.winner(&Subject::Policies).map(|record| *record.hash());
+        (retention::any_policy_sets(&records, retention::is_field), policies)
+    };
+    let (now, mut due, mut after) = (context.env.clock.monotonic(), Vec::new(), None);
+    loop {
+        let before = after;
+        {
+            let ledger = context.log.ledger().read();
+            for client in ledger.enrollments_after(before).take(AT_ONCE).map(|enrollment| enrollment.client) {
+                after = Some(client);
+                let inputs = Inputs::of(&ledger, &client, policies);
+                let is_current = evaluated.get(&client).is_some_and(|(last, next)| *last == inputs && now < *next);
+                if !is_current && (has_rules && inputs.visible > 1 || inputs.expired > 0) {
+                    due.push((client, inputs));
+                }
+            }
+        }
+        if after == before {
+            return due;
+        }
+        tokio::task::yield_now().await;
+    }
+}

@@ -1,0 +1,265 @@
+//! A census of one domain: the mark, run on the ledger's snapshots and the storage's listing.
+//!
+//! Invariant: the roots are read linearizably, and the packs are listed after that. A stale listing therefore only
+//! hides candidates or makes a snapshot look broken.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use control::{
+    ledger::{MarkInput, MemberRoots, Root, StrayCommits},
+    prune::{Chunks, Indexed, Plan},
+};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use protocol::{
+    decided::{ClientUsage, Command, Measurement, PruneOptions, Usage},
+    failure::Failure,
+    format::commit::CommitObject,
+    ids::{ClientId, SnapshotId},
+    limits,
+    names::{ObjectKey, ObjectName, Place},
+};
+
+use super::{
+    Activity,
+    mark::{self, Found, PackSource, Tree},
+};
+use crate::orchestrator::{
+    context::Context,
+    index::{
+        seek,
+        store::{DomainStore, READS_IN_FLIGHT, Read, unanswered, with_retries},
+    },
+};
+
+/// Snapshots that one message names.
+const NAMED_MAX: usize = 20;
+
+/// A snapshot, and the name of its client.
+pub type NamedSnapshot = (String, SnapshotId);
+
+/// The result of a mark.
+pub struct Census {
+    /// All chunks, and who needs them.
+    pub chunks: Chunks,
+    /// The figures that do not follow from the chunks.
+    pub usage: Usage,
+    /// The bytes of all index segments, and of those that nothing uses any more.
+    pub segments: (u64, u64),
+    /// Snapshots of which data is missing.
+    pub lacking: Vec<NamedSnapshot>,
+    /// The clients in the order of the mark, each with its newest sequence number.
+    clients: Vec<(ClientId, u64)>,
+}
+
+#[async_trait]
+impl PackSource for DomainStore {
+    async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
+        with_retries(&self.env, || self.part(self.pack(pack), range.clone())).await
+    }
+}
+
+/// Finds the commit objects in the storage that are not snapshots.
+pub async fn strays(context: &Context, store: &DomainStore) -> Result<StrayCommits, Failure> {
+    let list = || async { store.objects.list("client").await.map_err(|error| unanswered(&error)) };
+    let listed = with_retries(&store.env, list).await?;
+    let listed: Vec<ObjectKey> = listed.into_iter().filter_map(|(path, _)| path.parse().ok()).collect();
+    context.log.sync().await?;
+    Ok(context.log.ledger().read().stray_commits(&store.repository, &store.domain, &listed))
+}
+
+/// Fails if the storage holds commits that this ledger never saw: their data would look unneeded.
+pub fn check_known(strays: &StrayCommits, options: PruneOptions) -> Result<(), Failure> {
+    let Some(first) = strays.unknown.first().filter(|_| !options.ignore_unknown) else { return Ok(()) };
+    Err(Failure::invalid(format!(
+        "the storage holds {} commit(s) that the orchestrators do not know, such as {first}. That happens when an \
+         orchestrator was restored from an old disk, or the cluster was rebuilt. If those snapshots matter, restore them \
+         with --from-storage first. `nuthatch storage prune --ignore-unknown` deletes their data",
+        strays.unknown.len()
+    )))
+}
+
+/// The members whose interrupted backups a run with these options gives up.
+pub fn abandonable(context: &Context, store: &DomainStore, options: PruneOptions) -> Vec<ClientId> {
+    let now = context.now();
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    ledger.abandonable((&store.repository, &store.domain), now, |client| options.now || records.client_revoked(client))
+}
+
+/// Some snapshots in words.
+pub fn named(snapshots: &[NamedSnapshot]) -> String {
+    let some = snapshots.iter().take(NAMED_MAX).map(|(client, id)| format!("{} of {client:?}", id.short()));
+    let more = snapshots.len().saturating_sub(NAMED_MAX);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    format!("snapshot {}{more}", some.collect::<Vec<_>>().join(", "))
+}
+
+/// Marks everything that the unpurged snapshots need. A `preview` leaves out what a run with those options would purge
+/// and give up first.
+pub async fn take(
+    context: &Context,
+    store: &DomainStore,
+    preview: Option<PruneOptions>,
+    activity: &Activity,
+) -> Result<Census, Failure> {
+    context.log.sync().await?;
+    let (input, mut usage) = roots(context, store, preview)?;
+    activity.begin("listing the storage", 0);
+    let (packs, segments) = (store.list("pack").await?, store.list("index").await?);
+    let (chunks, unreadable) = mark::load(store, &store.index, packs, activity).await?;
+    let mut chunks = store.run(move || chunks.sorted()).await;
+    usage.unreadable = unreadable;
+    classify(store, &input, &mut chunks).await?;
+    activity.begin("finding the data that snapshots need", input.members.len());
+    let (mut broken, mut lacking) = (Vec::new(), Vec::new());
+    for (number, member) in input.members.iter().enumerate() {
+        let found = walk(store, &mut chunks, number as u32, member).await;
+        let found = found.map_err(|it| Failure::new(it.code, format!("client {:?}: {}", member.name, it.message)))?;
+        for (root, found) in member.roots.iter().zip(found) {
+            broken.extend(found.is_broken.then(|| (member.name.clone(), root.id)));
+            // After a rebuild, a snapshot that was purged can count as merely forgotten.
+            lacking.extend((found.is_lacking && !root.is_forgotten).then(|| (member.name.clone(), root.id)));
+            *(if root.is_forgotten { &mut usage.snapshots_forgotten } else { &mut usage.snapshots }) += 1;
+            usage.referenced = usage.referenced.saturating_add(if root.is_forgotten { 0 } else { found.bytes });
+        }
+        activity.advance(1);
+    }
+    usage.blocked = (!broken.is_empty()).then(|| {
+        format!(
+            "the directories of {} cannot be read, so it is unknown which data they need. If the storage has lost them \
+             for good, run `nuthatch snapshot forget --client NAME --now --yes ID`; if the client has not backed up since \
+             its keys changed, one backup may be enough",
+            named(&broken)
+        )
+    });
+    let (in_use, claim) = store.reuse(|reuse| (reuse.segments_in_use(), reuse.claim())).unwrap_or_default();
+    let is_stale = |name: &ObjectName| {
+        let is_current = name.lease >= input.horizon || claim.is_some_and(|(claim, _)| claim == name.lease);
+        !in_use.contains(name) && !input.pending.contains(&name.lease) && !is_current
+    };
+    let stale = segments.iter().filter(|(name, _)| is_stale(name)).map(|(_, len)| len).sum();
+    let clients = input.members.iter().map(|member| (member.client, member.through)).collect();
+    Ok(Census { chunks, usage, segments: (segments.iter().map(|(_, len)| len).sum(), stale), lacking, clients })
+}
+
+fn roots(context: &Context, store: &DomainStore, preview: Option<PruneOptions>) -> Result<(MarkInput, Usage), Failure> {
+    let abandoned = preview.map(|options| abandonable(context, store, options)).unwrap_or_default();
+    let now = context.now();
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    let input = ledger.mark_input(&store.repository, &store.domain, &abandoned);
+    let mut input = input.ok_or_else(|| Failure::not_found("this domain has stored nothing in this storage"))?;
+    for member in &mut input.members {
+        ledger.enrollment(&member.client).into_iter().for_each(|it| member.name = records.client_name(it).into());
+    }
+    let mut usage = Usage { at: now, committed: input.committed, ..Usage::default() };
+    for member in input.members.iter_mut().filter(|_| preview.is_some()) {
+        let due = ledger.purgeable(&member.client, &store.repository, now);
+        member.roots.retain(|root| !due.contains(&root.sequence));
+        usage.snapshots_due += due.len() as u64;
+    }
+    Ok((input, usage))
+}
+
+/// Notes for each pack how the index names it, and whether a backup may still use it.
+async fn classify(store: &DomainStore, input: &MarkInput, chunks: &mut Chunks) -> Result<(), Failure> {
+    let numbers: BTreeMap<ObjectName, usize> = chunks.packs.iter().map(|pack| pack.row.name).zip(0..).collect();
+    let (doubted, withdrawn) = (store.doubted(), store.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default());
+    for pack in &mut chunks.packs {
+        pack.is_pending = pack.row.name.lease >= input.horizon || input.pending.contains(&pack.row.name.lease);
+        pack.is_doubted = doubted.contains(&store.pack(pack.row.name));
+    }
+    let segments: Vec<(ObjectName, Option<Indexed>)> = store
+        .reuse(|reuse| {
+            let scope = |is_private| Some(if is_private { Indexed::Privately } else { Indexed::ForAll });
+            let published = reuse.published().iter().map(|(name, it)| (*name, scope(it.scope.is_some())));
+            published.chain(reuse.own().iter().map(|(_, name)| (*name, None))).collect()
+        })
+        .unwrap_or_default();
+    let reads = stream::iter(segments).map(|(name, indexed)| async move {
+        (name, indexed, with_retries(&store.env, || seek::packs(store, name)).await)
+    });
+    let mut reads = reads.buffered(READS_IN_FLIGHT);
+    while let Some((name, indexed, named)) = reads.next().await {
+        let named = match named? {
+            None if indexed.is_some() => return Err(store.unreadable_segment(name).await),
+            named => named.unwrap_or_default(),
+        };
+        for number in named.iter().filter(|row| !withdrawn.contains(&row.name)).filter_map(|row| numbers.get(&row.name))
+        {
+            let pack = &mut chunks.packs[*number];
+            pack.indexed = pack.indexed.max(indexed.unwrap_or_default());
+            pack.is_pending |= indexed.is_none();
+        }
+    }
+    Ok(())
+}
+
+/// Marks one client's snapshots.
+async fn walk(
+    store: &DomainStore,
+    chunks: &mut Chunks,
+    number: u32,
+    member: &MemberRoots,
+) -> Result<Vec<Found>, Failure> {
+    let trees = stream::iter(member.roots.clone()).map(|root| tree(store, member, root)).buffered(READS_IN_FLIGHT);
+    let trees: Vec<Option<Tree>> = trees.try_collect().await?;
+    let readable: Vec<Tree> = trees.iter().flatten().cloned().collect();
+    let mut found = mark::walk(store, chunks, (number, &member.keepers), &readable).await?.into_iter();
+    Ok(trees.iter().map(|tree| tree.as_ref().and_then(|_| found.next()).unwrap_or(Found::BROKEN)).collect())
+}
+
+/// None if the commit is lost or damaged.
+async fn tree(store: &DomainStore, member: &MemberRoots, root: Root) -> Result<Option<Tree>, Failure> {
+    let key = Place::Snapshot(member.client).object(root.object);
+    let Read::Sound(bytes) = with_retries(&store.env, || store.read(key)).await? else { return Ok(None) };
+    let body = CommitObject::open(&bytes, &member.commit_keys).ok();
+    Ok(body.map(|body| Tree { nodes: [body.nodes, body.held].concat(), is_kept: !root.is_forgotten }))
+}
+
+impl Census {
+    /// Fails if some snapshot's needs are unknown.
+    pub fn check_complete(&self) -> Result<(), Failure> {
+        self.usage.blocked.as_ref().map_or(Ok(()), |why| Err(Failure::invalid(why.clone())))
+    }
+
+    /// Plans a batch. The plan's usage is complete.
+    pub async fn plan(self, store: &DomainStore, options: PruneOptions) -> (Self, Plan) {
+        store
+            .run(move || {
+                let (mut plan, (segments, stale)) = (self.chunks.plan(options.max_unused), self.segments);
+                let Usage { stored, live, forgotten, freeable, to_copy, unused, pending, .. } = plan.usage;
+                let (stored, freeable) = (stored + self.usage.unreadable + segments, freeable + stale);
+                plan.usage =
+                    Usage { stored, live, forgotten, freeable, to_copy, unused, pending, ..self.usage.clone() };
+                (self, plan)
+            })
+            .await
+    }
+
+    /// Writes the figures into the ledger.
+    pub async fn record(
+        self,
+        context: &Context,
+        store: &DomainStore,
+        request: u64,
+        usage: Usage,
+    ) -> Result<(), Failure> {
+        let Self { chunks, clients, .. } = self;
+        let count = clients.len();
+        let bytes = store.run(move || chunks.own_and_shared(count)).await;
+        let clients = clients.into_iter().zip(bytes);
+        let clients: Vec<_> =
+            clients.map(|((client, through), (own, shared))| (client, ClientUsage { own, shared, through })).collect();
+        let mut parts: Vec<_> =
+            clients.chunks(limits::MARKS_AT_ONCE).map(|some| Measurement::Clients(some.to_vec())).collect();
+        parts.push(Measurement::Domain { request, result: Ok(Box::new(usage)) });
+        for measurement in parts {
+            context
+                .log
+                .propose(Command::Measure { repository: store.repository, domain: store.domain, measurement })
+                .await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,139 @@
+//! The second half of a run: mark again, verify the copies, condemn and delete.
+//!
+//! Invariant: a pack with a needed chunk is condemned only if that chunk was just read and hashed in another pack that
+//! the index names for the whole domain. Segments are deleted before packs, so that no segment left in the storage
+//! names a deleted pack.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control::prune::{Chunks, Home, Pack};
+use futures_util::{StreamExt as _, stream};
+use protocol::{
+    decided::{PruneOptions, PruneStep},
+    failure::Failure,
+    ids::ChunkId,
+    names::{ObjectKey, ObjectName},
+};
+
+use super::{Ending, Run, census, check_deletion, mark};
+use crate::orchestrator::index::{
+    seek::{Heads, seek},
+    store::{unanswered, with_retries},
+};
+
+/// Chunks whose copies are looked up together.
+const CHUNKS_AT_ONCE: usize = 64 << 10;
+/// Objects that are deleted between two checks that this run is still current, and at the same time.
+const DELETES_PER_CHECK: usize = 128;
+const DELETES_IN_FLIGHT: usize = 8;
+
+/// Needed chunks of retired packs: the lowest index key among those packs, and their names.
+type Wanted = BTreeMap<ChunkId, (u32, Vec<ObjectName>)>;
+
+impl Run<'_> {
+    /// Deletes the packs of the fenced batch that are still unneeded, and the segments that nothing uses.
+    pub async fn delete(&self, options: PruneOptions) -> Result<(), Failure> {
+        let (context, store) = (self.context, &self.store);
+        check_deletion(context, &store.repository, options).await?;
+        let strays = census::strays(context, store).await?;
+        census::check_known(&strays, options)?;
+        let mut census = census::take(context, store, None, self.activity).await?;
+        census.check_complete()?;
+        let retired = self.reuse(|reuse| reuse.pruning().retired().clone());
+        let unneeded = self.unneeded(&census.chunks, &retired).await?;
+        self.spare(&retired.iter().filter(|name| !unneeded.contains_key(name)).copied().collect::<Vec<_>>()).await?;
+        self.write_records(&strays, true).await?;
+        let segments = store.list("index").await?;
+        self.step(PruneStep::Condemn).await?;
+
+        let (segments, more) = self
+            .reuse(|reuse| (reuse.condemned_segments(&segments), reuse.pruning().batch().is_some_and(|it| it.more)));
+        let segment_bytes: u64 = segments.iter().map(|(_, len)| len).sum();
+        let segments: Vec<_> = segments.into_iter().map(|(name, len)| (store.segment(name), len)).collect();
+        let packs: Vec<_> = unneeded.iter().map(|(name, len)| (store.pack(*name), *len)).collect();
+        self.activity.begin("deleting", segments.len() + packs.len());
+        let mut ending = Ending { is_recorded: true, more: more && !packs.is_empty(), ..Ending::default() };
+        for objects in [segments, packs] {
+            if let Err(failure) = self.delete_all(objects, &mut ending).await {
+                return self.finish(Ending { more: false, problem: Some(failure.message), ..ending }).await;
+            }
+        }
+        census.chunks.packs.iter_mut().for_each(|pack| pack.is_deleted = unneeded.contains_key(&pack.row.name));
+        census.segments = (census.segments.0.saturating_sub(segment_bytes), 0);
+        let (census, plan) = census.plan(store, options).await;
+        census.record(context, store, 0, plan.usage).await?;
+        self.finish(ending).await
+    }
+
+    /// The retired packs that may be deleted, with their lengths. A pack that the mark could not read is not among them.
+    async fn unneeded(
+        &self,
+        chunks: &Chunks,
+        retired: &BTreeSet<ObjectName>,
+    ) -> Result<BTreeMap<ObjectName, u64>, Failure> {
+        let store = &self.store;
+        let packs: BTreeMap<ObjectName, Pack> = chunks.packs.iter().map(|pack| (pack.row.name, *pack)).collect();
+        let candidates = retired.iter().filter_map(|name| packs.get(name)).filter(|pack| !pack.is_pending);
+        let mut unneeded: BTreeMap<ObjectName, u64> = candidates.map(|it| (it.row.name, it.row.len.into())).collect();
+        let sources: Vec<_> =
+            chunks.needed_packs().into_iter().filter_map(|name| Some((name, *unneeded.get(&name)?))).collect();
+        self.activity.begin("verifying the copies of needed data", sources.len());
+        let mut wanted = Wanted::new();
+        for (number, source) in sources.iter().copied().enumerate() {
+            match mark::table(store, &store.index, source).await? {
+                None => _ = unneeded.remove(&source.0),
+                Some(table) => {
+                    for row in table.rows.iter().filter(|row| chunks.is_needed(&row.id)) {
+                        let (key, holders) = wanted.entry(row.id).or_insert((table.key, Vec::new()));
+                        *key = table.key.min(*key);
+                        holders.push(source.0);
+                    }
+                }
+            }
+            if wanted.len() >= CHUNKS_AT_ONCE || number + 1 == sources.len() {
+                for id in self.without_copy(&wanted, &packs).await? {
+                    wanted.get(&id).into_iter().flat_map(|(_, holders)| holders).for_each(|it| _ = unneeded.remove(it));
+                }
+                wanted.clear();
+            }
+            self.activity.advance(1);
+        }
+        Ok(unneeded)
+    }
+
+    /// The chunks among these that cannot be read from a pack that stays.
+    async fn without_copy(&self, wanted: &Wanted, packs: &BTreeMap<ObjectName, Pack>) -> Result<Vec<ChunkId>, Failure> {
+        let (store, ids) = (&self.store, wanted.keys().copied().collect::<Vec<_>>());
+        let (found, _) = seek(store, store.published(Option::is_none), &ids, &Heads::default()).await?;
+        let (withdrawn, doubted) = (self.reuse(|reuse| reuse.pruning().withdrawn()), store.doubted());
+        let mut homes: BTreeMap<ChunkId, Vec<Home>> = ids.into_iter().map(|id| (id, Vec::new())).collect();
+        for location in found {
+            let name = location.pack.name;
+            let is_old_enough =
+                packs.get(&name).zip(wanted.get(&location.id)).is_some_and(|(it, (key, _))| it.key <= *key);
+            if is_old_enough && !withdrawn.contains(&name) && !doubted.contains(&store.pack(name)) {
+                let home = Home { pack: location.pack, offset: location.offset, len: location.len };
+                homes.entry(location.id).or_default().push(home);
+            }
+        }
+        mark::read_chunks(store, homes, &mut |_, _| Ok(())).await
+    }
+
+    async fn delete_all(&self, objects: Vec<(ObjectKey, u64)>, ending: &mut Ending) -> Result<(), Failure> {
+        let store = &self.store;
+        for some in objects.chunks(DELETES_PER_CHECK).map(<[_]>::to_vec) {
+            self.check_current().await?;
+            let deletes = stream::iter(some).map(|(key, len)| async move {
+                let path = key.to_string();
+                let delete = || async { store.objects.delete(&path).await.map_err(|error| unanswered(&error)) };
+                with_retries(&store.env, delete).await.map(|()| len)
+            });
+            let mut deletes = deletes.buffer_unordered(DELETES_IN_FLIGHT);
+            while let Some(len) = deletes.next().await.transpose()? {
+                (ending.objects, ending.bytes) = (ending.objects + 1, ending.bytes + len);
+                self.activity.advance(1);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,172 @@
+//! A prune run: purge, mark, repack, retire, fence, wait, mark again, condemn, delete.
+//!
+//! Invariant: nothing that an unpurged snapshot or an open lease needs is deleted (I13). Every step can be interrupted
+//! and repeated by another leader. `docs/design/pruning.md` gives the reason for each.
+
+mod activity;
+pub mod census;
+mod delete;
+pub mod mark;
+mod repack;
+mod rewrite;
+mod start;
+
+use control::ledger::{Reuse, StrayCommits};
+use env::store::{Deletion, StoreError};
+use protocol::{
+    decided::{Command, Decided, PruneOptions, PruneStep},
+    failure::Failure,
+    format::pruned,
+    ids::{DomainId, LeaseId, RepositoryId, Sha256, SnapshotId},
+    limits,
+    names::ObjectName,
+};
+
+pub use self::activity::Activity;
+use super::{
+    context::Context,
+    index::store::{DomainStore, unanswered, with_retries},
+};
+use crate::consensus::unexpected;
+
+/// A run in one repository and domain.
+pub struct Run<'a> {
+    context: &'a Context,
+    store: DomainStore,
+    /// The claim under which it takes steps and names the packs that it writes.
+    pub claim: LeaseId,
+    activity: &'a Activity,
+}
+
+/// The way in which a run ends.
+#[derive(Default)]
+struct Ending {
+    objects: u64,
+    bytes: u64,
+    is_recorded: bool,
+    more: bool,
+    problem: Option<String>,
+}
+
+impl<'a> Run<'a> {
+    /// Goes on under `claim` if that is still the current run. Otherwise it begins one, or takes over the open batch.
+    pub async fn open(
+        context: &'a Context,
+        (repository, domain): (RepositoryId, DomainId),
+        claim: Option<LeaseId>,
+        activity: &'a Activity,
+    ) -> Result<Self, Failure> {
+        let store = DomainStore::open(context, repository, domain)?;
+        let current = store.reuse(|reuse| reuse.pruning().run()).flatten();
+        if let Some(claim) = claim.filter(|claim| Some(*claim) == current) {
+            return Ok(Self { context, store, claim, activity });
+        }
+        // This ends the publisher's claim, which should not happen in the middle of its work.
+        let _publishing = context.publishing.lock().await;
+        match context.log.propose(Command::BeginPrune { repository, domain }).await? {
+            Decided::Claimed(claim) => Ok(Self { context, store, claim, activity }),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Commits one step to the log.
+    pub async fn step(&self, step: PruneStep) -> Result<(), Failure> {
+        let (repository, domain, run) = (self.store.repository, self.store.domain, self.claim);
+        self.context.log.propose(Command::Prune { repository, domain, run, step }).await.map(drop)
+    }
+
+    /// Whether a batch is open.
+    pub fn has_batch(&self) -> bool {
+        self.reuse(|reuse| reuse.pruning().batch().is_some())
+    }
+
+    /// Ends the run without deleting anything. The packs of its batch go back into the index.
+    pub async fn cancel(&self, problem: &str) -> Result<(), Failure> {
+        let retired: Vec<ObjectName> = self.reuse(|reuse| reuse.pruning().retired().iter().copied().collect());
+        self.spare(&retired).await?;
+        self.finish(Ending { problem: Some(problem.into()), ..Ending::default() }).await
+    }
+
+    /// Closes a batch whose deletion was interrupted. Its checks may be old by now, so another run decides on the rest.
+    pub async fn close_interrupted(&self) -> Result<(), Failure> {
+        self.finish(Ending { more: true, ..Ending::default() }).await
+    }
+
+    async fn finish(&self, Ending { objects, bytes, is_recorded, more, problem }: Ending) -> Result<(), Failure> {
+        tracing::info!(domain = self.store.domain.short(), objects, bytes, more, problem, "a prune run has ended");
+        self.step(PruneStep::Finish { objects, bytes, is_recorded, more, problem }).await
+    }
+
+    fn reuse<T: Default>(&self, read: impl FnOnce(&Reuse) -> T) -> T {
+        self.store.reuse(read).unwrap_or_default()
+    }
+
+    /// Fails unless a quorum confirms that this is still the current run.
+    async fn check_current(&self) -> Result<(), Failure> {
+        self.context.log.sync().await?;
+        match self.reuse(|reuse| reuse.pruning().run()) == Some(self.claim) {
+            true => Ok(()),
+            false => Err(Failure::fenced("another prune run has taken over")),
+        }
+    }
+
+    /// Writes the prune records of the snapshots that were purged since the last ones, and of the stray commits, which a
+    /// rebuild would take for snapshots. With `always`, it writes one even if there are none: a rebuild learns from it
+    /// that something was deleted.
+    async fn write_records(&self, strays: &StrayCommits, always: bool) -> Result<(), Failure> {
+        let DomainStore { repository, domain, objects, env, .. } = &self.store;
+        let mut purged = self.context.log.ledger().read().unrecorded(repository, domain);
+        purged.extend(strays.names().map(|name| SnapshotId(name.hash.0)));
+        let mut records: Vec<Vec<u8>> = purged.chunks(limits::PRUNE_BATCH_MAX).map(pruned::encode).collect();
+        records.extend((always && purged.is_empty()).then(|| pruned::encode(&[])));
+        for record in records.into_iter().map(bytes::Bytes::from) {
+            let path = format!(
+                "{}/{}",
+                pruned::directory(domain),
+                ObjectName { lease: self.claim, hash: Sha256::of(&record) }
+            );
+            let put = || async {
+                match objects.put_new(&path, record.clone()).await {
+                    Ok(()) | Err(StoreError::Exists { .. }) => Ok(()),
+                    Err(error) => Err(unanswered(&error)),
+                }
+            };
+            with_retries(env, put).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Fails unless the storage lets orchestrators delete, and keeps deleted objects for a while or the admin has waived that.
+pub async fn check_deletion(
+    context: &Context,
+    repository: &RepositoryId,
+    options: PruneOptions,
+) -> Result<(), Failure> {
+    match context.secrets.store(repository)?.deletion().await.map_err(|error| unanswered(&error))? {
+        Deletion::Delayed => Ok(()),
+        Deletion::Immediate(_) if options.irreversible => Ok(()),
+        Deletion::Immediate(why) => Err(Failure::invalid(format!(
+            "this storage deletes at once, so a mistake or a compromised orchestrator could not be undone. {why} To prune \
+             it as it is, add --irreversible"
+        ))),
+        Deletion::Refused(why) => {
+            Err(Failure::invalid(format!("the orchestrators may not delete in this storage. {why}")))
+        }
+    }
+}
+
+/// Measures a domain's usage and what a run with these options would free. It changes nothing in the storage.
+pub async fn measure(
+    context: &Context,
+    (repository, domain): (RepositoryId, DomainId),
+    request: u64,
+    options: PruneOptions,
+) -> Result<(), Failure> {
+    let store = DomainStore::open(context, repository, domain)?;
+    let strays = census::strays(context, &store).await?;
+    let mut census = census::take(context, &store, Some(options), &Activity::default()).await?;
+    census.usage.blocked = census::check_known(&strays, options).err().map(|it| it.message).or(census.usage.blocked);
+    let (census, plan) = census.plan(&store, options).await;
+    census.record(context, &store, request, plan.usage).await
+}

@@ -1,0 +1,90 @@
+//! Applies the retention policy to one client: reads the dates that it signed, and proposes the marks that follow.
+
+use control::retention::{History, SignedDates};
+use env::store::StoreError;
+use futures_util::{StreamExt as _, stream};
+use protocol::{
+    decided::{Command, SnapshotRecord},
+    failure::Failure,
+    format::commit::CommitObject,
+    ids::{ClientId, Sha256},
+    limits,
+    names::Place,
+    time::UnixMillis,
+};
+
+use super::{
+    context::Context,
+    index::store::{READS_IN_FLIGHT, unanswered},
+};
+
+/// Signed dates that are cached: about 100 MB.
+const DATES_CACHED_MAX: usize = 2 << 20;
+
+/// A client's snapshots and rules, as this node knows them.
+pub fn history(context: &Context, client: &ClientId, overrides: &[(String, String)]) -> Result<History, Failure> {
+    let now = context.now();
+    let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
+    History::of((&records, &ledger), client, overrides, now)
+}
+
+/// Brings a client's marks in line with its policy. Returns the history that was evaluated.
+pub async fn apply(context: &Context, client: &ClientId) -> Result<History, Failure> {
+    context.serve_decided().await?;
+    let history = history(context, client, &[])?;
+    for expiry in history.expiries(&judged_dates(context, &history).await?) {
+        tracing::info!(
+            client = client.short(),
+            expired = expiry.expire.len(),
+            restored = expiry.restore.len(),
+            "retention is applied"
+        );
+        context.log.propose(Command::Expire { expiry }).await?;
+    }
+    Ok(history)
+}
+
+/// The signed dates that an evaluation needs. Without rules it needs none.
+pub async fn judged_dates(context: &Context, history: &History) -> Result<SignedDates, Failure> {
+    let judged = history.judged().filter(|_| !history.keep.is_off());
+    let snapshots: Vec<SnapshotRecord> = judged.map(|(snapshot, _)| snapshot.clone()).collect();
+    signed_dates(context, snapshots).await
+}
+
+/// The dates in the commit objects of these snapshots. Fails if a storage does not answer.
+pub async fn signed_dates(context: &Context, snapshots: Vec<SnapshotRecord>) -> Result<SignedDates, Failure> {
+    let (mut dates, mut unread) = (SignedDates::new(), Vec::new());
+    for snapshot in snapshots {
+        let cached = context.signed_dates.read().get(&snapshot.id).copied();
+        match cached {
+            Some(at) => _ = dates.insert(snapshot.id, at),
+            None => unread.push(snapshot),
+        }
+    }
+    let reads = stream::iter(unread).map(|snapshot| async move { (snapshot.id, read_date(context, &snapshot).await) });
+    let mut reads = reads.buffer_unordered(READS_IN_FLIGHT);
+    while let Some((id, date)) = reads.next().await {
+        let Some(at) = date? else { continue };
+        dates.insert(id, at);
+        context.signed_dates.write(|cache| {
+            if cache.len() >= DATES_CACHED_MAX {
+                cache.clear();
+            }
+            cache.insert(id, at);
+        });
+    }
+    Ok(dates)
+}
+
+/// None if the commit is lost, damaged, or not the one that the ledger describes.
+async fn read_date(context: &Context, snapshot: &SnapshotRecord) -> Result<Option<UnixMillis>, Failure> {
+    let path = Place::Snapshot(snapshot.client).object(snapshot.commit.object).to_string();
+    let bytes = match context.secrets.store(&snapshot.repository)?.get(&path, limits::COMMIT_BYTES_MAX).await {
+        Ok(bytes) if Sha256::of(&bytes) == snapshot.commit.object.hash => bytes,
+        Ok(_) | Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => return Ok(None),
+        Err(error) => return Err(unanswered(&error)),
+    };
+    let keys = context.log.ledger().read().commit_keys(&snapshot.client);
+    let body = CommitObject::open(&bytes, &keys).ok();
+    Ok(body.filter(|body| body.facts(snapshot.commit.object) == snapshot.commit).map(|body| body.at))
+}

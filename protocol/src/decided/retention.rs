@@ -1,0 +1,138 @@
+//! Marks on snapshots: pinned, forgotten and purged.
+//!
+//! Invariant: a snapshot's record and commit object are never removed. Only its mark changes, so the
+//! client's signed chain and its key rings stay complete.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    codec::{self, DecodeError, extensions::Extensions},
+    crypto::sign::{self, Signed, Signer},
+    ids::{ClientId, ClusterId, LeaseId, RepositoryId, SnapshotId},
+    limits,
+    time::UnixMillis,
+};
+
+/// The mark of a snapshot. An ordinary snapshot has none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Mark {
+    /// It cannot be forgotten, and it never expires.
+    Pinned,
+    /// It is hidden.
+    Forgotten(Forgotten),
+}
+
+impl Mark {
+    /// The details, if the snapshot is forgotten.
+    pub fn forgotten(&self) -> Option<&Forgotten> {
+        match self {
+            Self::Pinned => None,
+            Self::Forgotten(forgotten) => Some(forgotten),
+        }
+    }
+
+    /// Whether the snapshot's data may be deleted.
+    pub fn is_purged(&self) -> bool {
+        self.forgotten().is_some_and(|forgotten| forgotten.purged.is_some())
+    }
+}
+
+/// The details of a forgotten snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Forgotten {
+    /// The decided time at which it was forgotten, or purged if it has been.
+    pub at: UnixMillis,
+    /// The authority by which it was forgotten.
+    pub by: ForgottenBy,
+    /// The log position of the purge. A purged snapshot cannot be undeleted.
+    pub purged: Option<LeaseId>,
+}
+
+impl Forgotten {
+    /// The time from which a prune may purge it.
+    pub fn grace_ends(&self) -> UnixMillis {
+        if self.by == ForgottenBy::AdminNow { self.at } else { self.at.plus_secs(limits::GRACE_SECS) }
+    }
+}
+
+/// The authority by which a snapshot was forgotten.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ForgottenBy {
+    /// The retention policy, as it was after the amendment with this entry number.
+    Policy(u64),
+    /// An admin.
+    Admin,
+    /// An admin who waived the grace period.
+    AdminNow,
+    /// The owner of the machine.
+    Owner,
+    /// A prune record that was found when the cluster was rebuilt.
+    Rebuild,
+}
+
+/// A change that a person makes to the marks of snapshots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MarkAction {
+    /// Hide them, and purge them after the grace period.
+    Forget,
+    /// Hide them, and let the next prune purge them.
+    ForgetNow,
+    /// Bring forgotten ones back, pinned.
+    Undelete,
+    /// Pin them.
+    Pin,
+    /// Remove their pins.
+    Unpin,
+}
+
+/// A person's signed instruction about snapshots of one client (`sign::MARKS`).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MarkStatement {
+    /// The cluster that it is meant for.
+    pub cluster: ClusterId,
+    /// The ledger's incarnation, so that it cannot be replayed after a rebuild.
+    pub incarnation: u32,
+    /// The client whose snapshots these are.
+    pub client: ClientId,
+    /// One more than the number of statements about this client, so that it cannot be replayed after an undelete.
+    pub number: u64,
+    /// The change.
+    pub action: MarkAction,
+    /// The snapshots.
+    #[serde(deserialize_with = "codec::at_most::<{ limits::MARKS_AT_ONCE }, _, _>")]
+    pub snapshots: Vec<SnapshotId>,
+    /// Room to grow.
+    pub more: Extensions,
+}
+
+impl MarkStatement {
+    const WHAT: &str = "statement about snapshots";
+
+    /// Signs it.
+    pub fn sign(&self, person: &Signer) -> Signed {
+        Signed::new(person, sign::MARKS, codec::encode(self))
+    }
+
+    /// Checks the signature and decodes it. The caller checks the author's role.
+    pub fn open(signed: &Signed) -> Result<Self, DecodeError> {
+        let statement: Self = signed.open(Self::WHAT, sign::MARKS)?;
+        statement.more.understood(Self::WHAT, &[]).map(|()| statement)
+    }
+}
+
+/// The result of applying the retention policy to one client's snapshots in one repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Expiry {
+    /// The client.
+    pub client: ClientId,
+    /// The repository.
+    pub repository: RepositoryId,
+    /// The entry number of the last policy amendment that the proposer knew. An outdated one is refused.
+    pub policy: u64,
+    /// Sequence numbers of snapshots that the policy no longer keeps.
+    #[serde(deserialize_with = "codec::at_most::<{ limits::MARKS_AT_ONCE }, _, _>")]
+    pub expire: Vec<u64>,
+    /// Sequence numbers of expired snapshots that it keeps again.
+    #[serde(deserialize_with = "codec::at_most::<{ limits::MARKS_AT_ONCE }, _, _>")]
+    pub restore: Vec<u64>,
+}

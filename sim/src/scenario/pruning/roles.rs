@@ -1,0 +1,195 @@
+//! The work of the admin, and of the people at the clients.
+
+use std::time::Duration;
+
+use actors::{
+    client::{Client, Reader as _, Stamina},
+    operator::Operator,
+};
+use anyhow::{Context, ensure};
+use env::files::{FileTime, Name};
+use protocol::{
+    decided::{MarkAction, PruneAction, PruneOptions},
+    ids::{ClientId, RepositoryId, SnapshotId},
+    wire::{self, DomainPruning},
+};
+use repo::ReadData;
+
+use super::{CLIENTS, Script};
+use crate::{
+    history::What,
+    kernel::rng::Stream,
+    scenario::stage::{MayRetry, Player, founding::found, person, tree},
+};
+
+const BACKUPS: i64 = 6;
+/// The files of a client, and the contents that they can have.
+const FILES: u8 = 6;
+const POOL: u8 = 20;
+/// Runs after which a quiet storage holds nothing unneeded. The first ones may find work of earlier runs to finish.
+const LAST_RUNS_MAX: usize = 6;
+const THOROUGH: PruneOptions = PruneOptions { now: true, irreversible: true, ignore_unknown: false, max_unused: 0 };
+
+/// A number below `bound`.
+fn draw(me: &Player<Script>, bound: u8) -> u8 {
+    let [byte] = me.env.rng.array();
+    byte % bound
+}
+
+/// The admin makes the cluster, and then forgets and prunes until the clients rest.
+pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
+    let founded = found(&me.env).await?;
+    let (operator, repository) = (&founded.operator, founded.domain.repository);
+    let token = founded.token(&me, "all", CLIENTS.len() as u32).await?;
+    *me.script().storage = Some((repository, founded.secrets.index.clone()));
+    me.script().token = Some(token);
+    me.until(|script| !script.made.is_empty()).await;
+    while me.script().rested < CLIENTS.len() {
+        let clients: Vec<ClientId> = me.script().keys.keys().copied().collect();
+        for client in clients {
+            forget_some(&me, operator, client).await?;
+        }
+        let options = PruneOptions { max_unused: draw(&me, 3) * 20, ..THOROUGH };
+        me.decide(|| operator.order_prune(repository, PruneAction::Run(options))).await?;
+        if draw(&me, 5) == 0 {
+            me.env.clock.sleep(Duration::from_millis(500) * u32::from(draw(&me, 20))).await;
+            me.decide(|| operator.order_prune(repository, PruneAction::Disable)).await?;
+        }
+        end_of_run(&me, operator).await?;
+    }
+    prune_everything(&me, operator, repository).await?;
+    me.script().is_pruned = true;
+    founded.operator.close().await;
+    Ok(())
+}
+
+/// Forgets most snapshots of a client. That may include the parent of its running backup.
+async fn forget_some(me: &Player<Script>, operator: &Operator, client: ClientId) -> anyhow::Result<()> {
+    let review = me.persist(|| operator.review_snapshots(client, None)).await?;
+    let unmarked = review.snapshots.items.iter().filter(|it| it.mark.is_none()).map(|it| it.record.id);
+    let mut chosen: Vec<SnapshotId> = unmarked.filter(|_| draw(me, 3) > 0).collect();
+    {
+        let mut script = me.script();
+        chosen.retain(|id| !script.restoring.contains(id));
+        script.forgotten.extend(&chosen);
+    }
+    chosen.iter().for_each(|id| me.info.recorder.note(What::Forget { snapshot: id.to_string() }));
+    Ok(me.decide(|| operator.mark_snapshots((client, &review), MarkAction::ForgetNow, &chosen)).await?)
+}
+
+async fn end_of_run(me: &Player<Script>, operator: &Operator) -> anyhow::Result<DomainPruning> {
+    loop {
+        me.env.clock.sleep(Duration::from_secs(1)).await;
+        let status = me.persist(|| operator.pruning()).await?;
+        let domain = status.storages.into_iter().flat_map(|storage| storage.domains).next();
+        if let Some(domain) = domain.filter(|domain| !domain.is_pruning) {
+            me.note(format_args!("pruned: {:?}", domain.last));
+            return Ok(domain);
+        }
+    }
+}
+
+/// Prunes until nothing unneeded is left.
+async fn prune_everything(me: &Player<Script>, operator: &Operator, repository: RepositoryId) -> anyhow::Result<()> {
+    let mut last = None;
+    for _ in 0..LAST_RUNS_MAX {
+        me.decide(|| operator.order_prune(repository, PruneAction::Run(THOROUGH))).await?;
+        let domain = end_of_run(me, operator).await?;
+        let is_clean = domain.usage.as_ref().is_some_and(|it| it.freeable + it.unused + it.forgotten + it.pending == 0);
+        if is_clean && domain.last.as_ref().is_some_and(|last| last.problem.is_none()) {
+            return Ok(());
+        }
+        last = Some(domain);
+        me.env.clock.sleep(Duration::from_secs(20)).await;
+    }
+    anyhow::bail!("pruning leaves unneeded data: {last:?}")
+}
+
+/// The person at a client changes files, backs up and restores, and verifies everything in the end.
+pub async fn work(me: Player<Script>, name: &str) -> anyhow::Result<()> {
+    let token = me.told(|script| script.token.clone()).await;
+    person::join(&me, &token, name).await?;
+    let mut client = person::open(&me).await?;
+    for round in 0..BACKUPS {
+        change_files(&me, round)?;
+        let snapshot = back_up(&me, &mut client).await?;
+        let is_kept = {
+            let mut script = me.script();
+            script.made.insert(snapshot);
+            round % 2 == 1 && !script.forgotten.contains(&snapshot) && script.restoring.insert(snapshot)
+        };
+        // A prune may begin or end between the backup and the restore.
+        me.env.clock.sleep(Duration::from_secs(u64::from(draw(&me, 8)))).await;
+        if is_kept {
+            restore(&me, &mut client, snapshot).await?;
+            me.script().restoring.remove(&snapshot);
+        }
+    }
+    me.script().rested += 1;
+    me.until(|script| script.is_pruned).await;
+    while let Err(error) = verify(&me, &mut client).await {
+        ensure!(error.may_retry(), "{error:#}");
+        me.pause().await;
+    }
+    client.close().await?;
+    me.script().done += 1;
+    Ok(())
+}
+
+/// Gives some of the files other contents from the pool.
+fn change_files(me: &Player<Script>, round: i64) -> anyhow::Result<()> {
+    let directory = me.env.files.directory(tree::SOURCE.as_ref())?;
+    for file in (0..FILES).filter(|_| round == 0 || draw(me, 2) == 0) {
+        let which = draw(me, POOL);
+        // Strangers share only the large ones.
+        let mut content = vec![0; if which.is_multiple_of(4) { 140_000 } else { 6_000 }];
+        Stream::new(u64::from(which), "pool", 0).fill(&mut content);
+        tree::make(&*directory, "draft", &content, FileTime { secs: 1_700_000_000 + round, nanos: 7 })?;
+        directory.rename(Name::new("draft")?, Name::new(&format!("f{file}"))?)?;
+    }
+    Ok(())
+}
+
+async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<SnapshotId> {
+    let part_bytes = if draw(me, 3) == 0 { 20_000 } else { u64::MAX };
+    let outcome = loop {
+        match person::back_up(me, client, Stamina { part_bytes, ..Stamina::default() }).await {
+            Err(error) if error.may_retry() => me.pause().await,
+            done => break done.context("backup")?,
+        }
+    };
+    ensure!(outcome.problems.count == 0, "backup: {:?}", outcome.problems);
+    let id = client.enrollment().client;
+    while !me.script().keys.contains_key(&id) {
+        let snapshots = me.persist(|| client.snapshots()).await?;
+        match client.reading(snapshots.first().context("the first snapshot is listed")?).await {
+            Ok(it) => _ = me.script().keys.insert(id, (it.keys.keeper(), it.keys.commit_keys().to_vec())),
+            Err(error) if error.may_retry() => me.pause().await,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(outcome.snapshot)
+}
+
+async fn restore(me: &Player<Script>, client: &mut Client, id: SnapshotId) -> anyhow::Result<()> {
+    let snapshots = me.persist(|| client.snapshots()).await?;
+    let snapshot = snapshots.iter().find(|it| it.id == id).context("a snapshot that is not forgotten is listed")?;
+    loop {
+        match person::restore(me, client, snapshot, &format!("/during/{id}")).await {
+            Err(error) if error.may_retry() => me.pause().await,
+            done => return done.context("restore during a prune"),
+        }
+    }
+}
+
+async fn verify(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
+    let snapshots = client.snapshots().await?;
+    ensure!(snapshots.iter().all(|it| !me.script().forgotten.contains(&it.id)), "a forgotten snapshot is listed");
+    if !snapshots.is_empty() {
+        person::verify(client, &snapshots, ReadData::All).await?;
+    }
+    let repository = person::repository(me, client).await?;
+    let view = client.link().call(wire::Survey { repository }).await?;
+    ensure!(view.doubted.is_empty(), "deleted objects count as damage: {:?}", view.doubted);
+    Ok(())
+}
