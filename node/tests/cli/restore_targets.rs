@@ -89,6 +89,12 @@ fn a_target_may_hold_other_files_but_none_that_collides() {
         assert_eq!(read(&fleet.path(target).join(file)), "mine\n");
         assert_eq!(fs::read_dir(fleet.path(target)).unwrap().count(), 1, "nothing is written");
     }
+    chmod(&fleet.path("source/sub"), 0o700);
+    fleet.back_up("a").well();
+    put(&fleet.path("open/mine"), "mine\n");
+    chmod(&fleet.path("open"), 0o755);
+    let exposed = restore(&fleet, "source/sub", "open", &[]);
+    assert!(exposed.code == 0 && exposed.stderr.contains("other users may be able to read"), "{exposed:?}");
     // Only the selected names count.
     assert_eq!(restore(&fleet, "source", "x", &["--path", "top"]).well()["files"], 1);
 }

@@ -172,6 +172,20 @@ pub fn stays(
     overwrite.keeps(found, wanted) && !(rights.all && is_begun_at(held, path).unwrap_or(false))
 }
 
+/// Warns if a directory that was private in the snapshot keeps permissions that let others in. Files often rely on their
+/// directory for that protection.
+pub fn warn_if_exposed(found: &Metadata, wanted: &Attributes, path: &Path) {
+    const OTHERS_ENTER: u32 = 0o001;
+    if found.mode & !wanted.mode & OTHERS_ENTER != 0 {
+        tracing::warn!(
+            "{} keeps its permissions, {:o}, but had {:o} in the snapshot: other users may be able to read the restored files",
+            path.display(),
+            found.mode & 0o7777,
+            wanted.mode & 0o7777
+        );
+    }
+}
+
 /// What a directory keeps, though the snapshot says otherwise.
 pub struct Kept {
     /// What it had.

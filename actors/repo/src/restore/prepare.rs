@@ -99,6 +99,7 @@ impl Prepared {
             kept.problem = Some(ANOTHER);
         }
         match (&kept, &options.dry_run) {
+            (Some(_), None) if stays => found.into_iter().for_each(|it| movers::warn_if_exposed(it, wanted, target)),
             (Some(_), _) => {}
             (None, Some(listing)) => {
                 let differs = |found: &Metadata| !is_alike(found, wanted);

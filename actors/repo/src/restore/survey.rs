@@ -264,8 +264,10 @@ impl Survey {
         let within = if self.rights.all { movers.within(&*directory, &found) } else { Within::NOBODY };
         let keeps = movers::stays(self.overwrite, &*directory, &self.rights, (&found, wanted), path);
         let kept = movers.keep(&*directory, &self.rights, wanted, path, keeps)?;
-        if kept.is_none() && self.dry.is_none() {
-            movers::close(&*directory, &self.rights, wanted, path);
+        match (&kept, &self.dry) {
+            (None, None) => movers::close(&*directory, &self.rights, wanted, path),
+            (Some(_), None) if keeps => movers::warn_if_exposed(&found, wanted, path),
+            _ => {}
         }
         // It must be writable for as long as something is restored into it; root needs no permission.
         if !self.rights.all && self.dry.is_none() && found.mode & OWNER_BITS != OWNER_BITS {
