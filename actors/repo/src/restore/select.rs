@@ -63,6 +63,7 @@ impl Chooser {
     /// Refuses malformed patterns. `start` is the path in the snapshot that is restored to `target`.
     pub fn new(selection: &Selection, start: Option<&Path>, target: &Path) -> Result<Self, RepoError> {
         let include = compile(&selection.include)?;
+        check_start(&selection.exclude, start)?;
         // `./a` is `a`.
         let paths =
             selection.paths.iter().map(|path| path.components().filter(|name| *name != Component::CurDir).collect());
@@ -158,6 +159,20 @@ impl Chooser {
             () => Verdict::Out,
         };
         if self.paths.is_empty() { Verdict::In } else { self.paths.iter().map(here).max().unwrap_or(Verdict::Out) }
+    }
+}
+
+/// Fails if an exclusion spells out the path at which the restore starts, or a directory above it. The walk tests only
+/// the names below the start.
+fn check_start(exclude: &[String], start: Option<&Path>) -> Result<(), RepoError> {
+    let Some(start) = start.filter(|_| exclude.iter().all(|text| !text.starts_with('!'))) else { return Ok(()) };
+    let is_above = |path: &Path| path.is_absolute() && path.parent().is_some() && start.starts_with(path);
+    match exclude.iter().find(|text| is_above(Path::new(text))) {
+        Some(text) => Err(RepoError::invalid(format!(
+            "nothing was restored: --exclude {text} rules out all of {}",
+            start.display()
+        ))),
+        None => Ok(()),
     }
 }
 
@@ -262,6 +277,15 @@ mod tests {
         }
         // This pattern covers the target only by accident.
         assert_eq!(file(&chooser(&[], &[], &["/mnt/**"]), "thesis"), Verdict::In);
+    }
+
+    #[test]
+    fn an_exclusion_of_the_start_or_its_parent_is_refused() {
+        for (text, is_refused) in [("/d/thesis", true), ("/d/", true), ("/d/thesis/old", false), ("/d/the", false)] {
+            let selection = Selection { exclude: vec![text.into()], ..Selection::default() };
+            let made = Chooser::new(&selection, Some("/d/thesis".as_ref()), "/d/thesis".as_ref());
+            assert_eq!(made.is_err(), is_refused, "{text}");
+        }
     }
 
     #[test]
