@@ -66,8 +66,8 @@ fn a_name_that_was_given_on_both_sides_of_a_partition_needs_an_id() {
     fleet.operator(&["domain", "create", "new", "--storage", "twice"]).fails(1, "invalid", &storage_ids);
     fleet.operator(&["policy", "set", "client:c", "storage=twice"]).fails(1, "invalid", &storage_ids);
     fleet.add_storage("twice", &["--adopt", "--prefix", "left"]).fails(1, "invalid", &storage_ids);
-    // A policy that has become ambiguous stops backups, and no restore.
-    fleet.back_up("c").fails(1, "invalid", &storage_ids);
+    // A policy that has become ambiguous stops nothing.
+    fleet.back_up("c").well();
     fleet.client("c", &["restore", "latest", &fleet.file("target")]).well();
 
     let token = fleet.operator(&["token", "create", "--domain", domain_ids[1]]).well();

@@ -130,20 +130,11 @@ impl<'a> Selection<'a> {
         values
     }
 
-    /// Returns the storage that the client backs up to.
+    /// Returns the storage that the client backs up to. Of several with one name it is the one with the lowest id, as
+    /// for clients of 0.1.0: refusing would stop backups that work. `cluster status` warns of the shared name.
     pub fn storage(&self, records: &'a RecordSet) -> Result<&'a Storage, Failure> {
-        match self.storage_candidates(records)?[..] {
-            [storage] => Ok(storage),
-            ref several => {
-                let ids: Vec<String> = several.iter().map(|storage| storage.repository.to_string()).collect();
-                Err(Failure::invalid(format!(
-                    "the policy of this client names a storage by a name that {} storages have: set `storage` to the \
-                     id of one of them ({})",
-                    ids.len(),
-                    ids.join(", ")
-                )))
-            }
-        }
+        let lowest = self.storage_candidates(records)?.into_iter().min_by_key(|storage| storage.repository);
+        lowest.ok_or_else(|| Failure::internal("the policy of this client names no storage"))
     }
 
     /// Returns the storages that the client's policy may mean. There are several if they share a name.

@@ -51,7 +51,11 @@ pub fn check_policy_value(storages: &[Storage], value: &str) -> Result<(), Failu
 /// Returns a warning for each name that several storages have.
 pub fn shared_names(storages: &[Storage]) -> Vec<String> {
     let named = storages.iter().map(|storage| (storage.name.as_str(), storage.repository.to_string()));
-    choose::shared_names("storage", named, "Commands and policies need the id in place of that name.")
+    choose::shared_names(
+        "storage",
+        named,
+        "Commands need the id in place of that name. A policy that gives the name uses the one with the lowest id.",
+    )
 }
 
 /// `storage list`.
