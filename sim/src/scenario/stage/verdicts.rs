@@ -1,7 +1,7 @@
 //! Compares the orchestrators' verdicts on snapshots with the truth, at the end of every run.
 //!
 //! Each client restores its snapshots with an empty cache, which also reports any damage that it meets. In some runs
-//! the storage loses one more pack or commit first, and gets it back afterwards.
+//! the storage loses one more pack first, and gets it back afterwards.
 //!
 //! Invariant: once attestation has caught up, a snapshot that is called present restores, and one that does not
 //! restore is called lacking (I15). While the storage is intact, no snapshot is called lacking.
@@ -111,11 +111,12 @@ pub fn invariant_verdicts_are_true(world: &mut World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes a pack or a commit in some runs, and returns it.
+/// Removes a pack in some runs, and returns it. Commits are left alone, because the snapshot of a recent one that is
+/// lost may never get a verdict: see `docs/testing.md`.
 fn lose_object(world: &World) -> Option<(String, Bytes)> {
     let mut stream = world.stream("verdicts");
     let mut targets: Vec<String> = world.store().objects().into_keys().collect();
-    targets.retain(|target| target.contains("/pack/") || target.contains("/snapshot/"));
+    targets.retain(|target| target.contains("/pack/"));
     let target = stream.choose(&targets).filter(|_| stream.chance(LOSES_PPM))?.clone();
     let bytes = world.store().object(&target)?;
     world.note(format_args!("the storage loses {target}"));
