@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{
     cluster::Cluster,
-    fleet::{Done, nuthatch, put, run},
+    fleet::{Done, Fleet, nuthatch, put, run},
 };
 
 pub const NAMES: [&str; 3] = ["one", "two", "three"];
@@ -349,4 +349,16 @@ fn a_cluster_begins_again_though_one_storage_has_moved_and_another_is_lost() {
     assert_eq!((&rebuilt["clients"], &rebuilt["snapshots"]), (&json!(2), &json!(1)), "{rebuilt}");
     assert_eq!(restore(&cluster, &first, "then"), "first\n");
     back_up(&cluster, "c");
+}
+
+/// The heads of the ledger backups that the storage has now.
+pub fn ledger_backups(fleet: &Fleet) -> Vec<PathBuf> {
+    let directory = fleet.path("storage/objects/buckets/bucket/fleet").join(protocol::format::ledger::HEADS);
+    std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect()
+}
+
+/// Removes all ledger backups but these.
+pub fn keep_ledger_backups(fleet: &Fleet, kept: &[PathBuf]) {
+    let others = ledger_backups(fleet).into_iter().filter(|head| !kept.contains(head));
+    others.for_each(|head| std::fs::remove_file(head).unwrap());
 }

@@ -9,7 +9,7 @@ use super::{
     fleet::{Done, Fleet, put},
     kits::{by_kit, keep},
     people::key_of,
-    rebuild::{NAMES, rebuild},
+    rebuild::{NAMES, keep_ledger_backups, ledger_backups, rebuild},
     shared::{number, objects, plant, published, two_clients},
 };
 
@@ -180,10 +180,13 @@ fn a_cluster_that_is_rebuilt_after_a_prune_reuses_nothing_that_was_deleted() {
     let [old, new] = [1, 2].map(|seed| back_up(&cluster.fleet, "a", seed));
     published(&cluster.fleet);
     cluster.wait_status(|status| status["backup"]["clients"] == 2);
+    let early = ledger_backups(&cluster.fleet);
     admin(&cluster.fleet, &format!("snapshot forget --client a {old} --now --yes")).well();
     admin(&cluster.fleet, "storage prune --now --max-unused 0").well();
 
+    // The rebuild starts from a ledger that knows nothing of the prune.
     NAMES.iter().for_each(|name| cluster.lose(name));
+    keep_ledger_backups(&cluster.fleet, &early);
     let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
     rebuild(&cluster, &named, &["--yes"]).well();
     let fleet = &cluster.fleet;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use protocol::{
-    decided::{Mark, SnapshotRecord},
+    decided::{ForgottenBy, Mark, SnapshotRecord},
     format::keys::KeeperKey,
     ids::{ClientId, DomainId, LeaseId, PublicKey, RepositoryId, SnapshotId},
     limits,
@@ -54,6 +54,8 @@ pub struct Root {
     pub object: ObjectName,
     /// Whether it is forgotten.
     pub is_forgotten: bool,
+    /// Whether a rebuild found it in a prune record, so that its data is expected to be gone.
+    pub was_purged: bool,
 }
 
 /// Commit objects in the storage that are not snapshots in the ledger.
@@ -96,7 +98,8 @@ impl Ledger {
             let root = |snapshot: &SnapshotRecord| {
                 let (sequence, object) = (snapshot.commit.sequence, snapshot.commit.object);
                 let forgotten = chain.forgotten(sequence);
-                let root = Root { id: snapshot.id, sequence, object, is_forgotten: forgotten.is_some() };
+                let was_purged = forgotten.is_some_and(|it| it.by == ForgottenBy::Rebuild);
+                let root = Root { id: snapshot.id, sequence, object, is_forgotten: forgotten.is_some(), was_purged };
                 forgotten.is_none_or(|it| it.purged.is_none()).then_some(root)
             };
             members.push(MemberRoots {

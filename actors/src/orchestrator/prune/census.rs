@@ -117,8 +117,8 @@ pub async fn take(
         let found = walk(store, &mut chunks, number as u32, member).await;
         let found = found.map_err(|it| Failure::new(it.code, format!("client {:?}: {}", member.name, it.message)))?;
         for (root, found) in member.roots.iter().zip(found) {
-            broken.extend(found.is_broken.then(|| (member.name.clone(), root.id)));
             // After a rebuild, a snapshot that was purged can count as merely forgotten.
+            broken.extend((found.is_broken && !root.was_purged).then(|| (member.name.clone(), root.id)));
             lacking.extend((found.is_lacking && !root.is_forgotten).then(|| (member.name.clone(), root.id)));
             *(if root.is_forgotten { &mut usage.snapshots_forgotten } else { &mut usage.snapshots }) += 1;
             usage.referenced = usage.referenced.saturating_add(if root.is_forgotten { 0 } else { found.bytes });
