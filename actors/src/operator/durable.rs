@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use protocol::{failure::Failure, wire};
+use protocol::{failure::Failure, ids::Hash, wire};
 
 use super::Operator;
 
@@ -18,12 +18,21 @@ impl Operator {
         applied.ok_or_else(|| Failure::retry("no orchestrator answers"))
     }
 
-    /// Returns once a backup was made after the log had come further than this.
+    /// Returns once a backup has all records that were submitted to a majority before this call.
+    ///
+    /// `applied` is the log position before they were submitted. It is all that a leader of 0.1.0 can be judged by,
+    /// and it is not enough: a backup that began a moment before the records arrived is beyond it too.
     pub(super) async fn wait_for_backup(&self, applied: u64) -> Result<(), Failure> {
         let (roster, give_up) = (self.roster().await?, self.env.clock.monotonic() + PATIENCE);
         loop {
-            let asked = self.ask_each(&roster, wire::Inspect {}).await;
-            if asked.into_iter().filter_map(|seen| seen.ok()?.backup).any(|backup| backup.applied > applied) {
+            let (inspections, statuses) =
+                futures_util::join!(self.ask_each(&roster, wire::Inspect {}), self.ask_each(&roster, wire::Status {}));
+            let digests: Vec<_> = statuses.iter().map(|status| status.as_ref().ok().map(|it| it.records)).collect();
+            let is_done = |(inspection, status): (Result<wire::Inspection, _>, Result<wire::NodeStatus, _>)| {
+                let is_later = inspection.is_ok_and(|it| it.backup.is_some_and(|backup| backup.applied > applied));
+                is_later && status.is_ok_and(|status| has_majority_records(status.records_backed_up(), &digests))
+            };
+            if inspections.into_iter().zip(statuses).any(is_done) {
                 return Ok(());
             }
             if self.env.clock.monotonic() >= give_up {
@@ -33,5 +42,27 @@ impl Operator {
             }
             self.env.clock.sleep(PAUSE).await;
         }
+    }
+}
+
+/// Whether a backup has the same records as a majority of the orchestrators. At least one of those has received
+/// whatever was submitted to a majority earlier.
+fn has_majority_records(backed_up: Option<Option<Hash>>, digests: &[Option<Hash>]) -> bool {
+    backed_up.is_none_or(|backed_up| {
+        backed_up.is_some() && digests.iter().filter(|digest| **digest == backed_up).count() > digests.len() / 2
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_that_began_before_the_records_arrived_does_not_count() {
+        let (old, new) = (Some(Hash([1; 32])), Some(Hash([2; 32])));
+        assert!(!has_majority_records(Some(old), &[old, new, new]));
+        assert!(!has_majority_records(Some(None), &[new, None, None]));
+        assert!(has_majority_records(Some(new), &[new, new, None]));
+        assert!(has_majority_records(None, &[old, new, new]), "a leader of 0.1.0 does not report it");
     }
 }

@@ -10,7 +10,7 @@ use protocol::{
     crypto::sign::Signed,
     decided::{Concern, levels::Levels},
     failure::Failure,
-    ids::{NodeId, PublicKey},
+    ids::{Hash, NodeId, PublicKey},
     record::SignedRecord,
     time::UnixMillis,
     wire::BackupStatus,
@@ -72,6 +72,8 @@ pub struct Context {
     pub backups: watch::Receiver<Option<BackupStatus>>,
     /// Whether somebody has asked since the last of them was begun.
     pub backups_asked: Arc<AtomicBool>,
+    /// The digest of the records in the newest backup that all working storages have, while this node leads.
+    pub records_backed_up: Shared<Option<Hash>>,
     /// The targets at which this node's alerts do not arrive.
     pub unreached: Shared<Vec<String>>,
     /// What is to be entered into the audit trail.

@@ -126,6 +126,7 @@ impl State {
             client_bytes: self.client_bytes.clone(),
             backups: reported,
             backups_asked: Arc::default(),
+            records_backed_up: Shared::new(None),
             unreached: Shared::new(Vec::new()),
             acts: self.acts.clone(),
             // A cluster begins with keyset 1; one that begins with a later one was lost before.

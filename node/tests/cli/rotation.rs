@@ -10,6 +10,7 @@ use super::{
     cluster::Cluster,
     fleet::{Fleet, put},
     kits::{by_kit, keep},
+    rebuild::{keep_ledger_backups, ledger_backups},
     recovery::{at_work, recover},
     shared::{number, plant, published},
 };
@@ -132,14 +133,12 @@ fn a_rebuild_finishes_a_rotation_of_which_the_backup_has_the_beginning() {
     let kit = keep(fleet, "a", "kit");
     fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
     // The next backup comes five seconds after the one that the command has waited for.
-    let directory = fleet.path("storage/objects/buckets/bucket/fleet").join(protocol::format::ledger::HEADS);
-    let heads = || fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path());
-    let early: Vec<_> = heads().collect();
+    let early = ledger_backups(fleet);
     plant(&fleet.path("source"), 1, 1);
     fleet.back_up("a").well();
     published(fleet);
     ["one", "two", "three"].iter().for_each(|name| cluster.stop(name));
-    heads().filter(|head| !early.contains(head)).for_each(|head| fs::remove_file(head).unwrap());
+    keep_ledger_backups(&cluster.fleet, &early);
     burn_and_rebuild(&mut cluster);
 
     let (fleet, at) = (&cluster.fleet, &cluster.node("one").said[0]);

@@ -87,6 +87,19 @@ pub struct NodeStatus {
 
 impl NodeStatus {
     const CONCERNS: u32 = 2;
+    const RECORDS_BACKED_UP: u32 = 4;
+
+    /// The digest of the records in the newest ledger backup that this orchestrator wrote as the leader. The outer
+    /// option is none if its program does not report that.
+    pub fn records_backed_up(&self) -> Option<Option<Hash>> {
+        self.more.read("status", Self::RECORDS_BACKED_UP).ok().flatten()
+    }
+
+    /// The same status, which reports that digest.
+    pub fn with_records_backed_up(mut self, digest: Option<Hash>) -> Self {
+        self.more.set(Self::RECORDS_BACKED_UP, &digest);
+        self
+    }
 
     /// What is wrong, and only this orchestrator knows.
     pub fn concerns(&self) -> Vec<Concern> {

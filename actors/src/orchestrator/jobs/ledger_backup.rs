@@ -21,7 +21,7 @@ use protocol::{
     codec::extensions::Extensions,
     decided::{Command, LedgerBackup, levels},
     format::ledger::{Head, sealing_key},
-    ids::RepositoryId,
+    ids::{Hash, RepositoryId},
     record::{Committed, SecretId},
     wire::BackupStatus,
 };
@@ -98,8 +98,8 @@ struct Work {
     /// What is done at the others, and which these are.
     at_work: JoinSet<(Place, Done)>,
     busy: BTreeMap<task::Id, RepositoryId>,
-    /// What the newest backup in each storage has.
-    newest: BTreeMap<RepositoryId, LedgerBackup>,
+    /// The newest backup in each storage, and the digest of its records.
+    newest: BTreeMap<RepositoryId, (LedgerBackup, Hash)>,
     /// What is wrong with a storage, or with all backups, and since when, by the monotonic clock.
     troubles: BTreeMap<Option<RepositoryId>, (Duration, Reason)>,
     /// A backup that the log is to remember, and what sees to that.
@@ -126,7 +126,7 @@ struct Newest {
 
 /// What was done at a storage.
 enum Done {
-    Written(LedgerBackup),
+    Written(LedgerBackup, Hash),
     Failed(Failed),
     Tidied,
 }
@@ -150,7 +150,7 @@ impl Place {
                 let Head { at, applied, clients, snapshots, .. } = content.head;
                 tracing::debug!(applied, bytes = written.bytes, "the ledger is backed up");
                 self.last = Some(Newest { of: content.of, began, written });
-                (self, Done::Written(LedgerBackup { at, applied, clients, snapshots }))
+                (self, Done::Written(LedgerBackup { at, applied, clients, snapshots }, content.of.records))
             }
             Err(failed) => (self, Done::Failed(failed)),
         }
@@ -174,6 +174,7 @@ impl Work {
                 *self = Self::new(self.context.clone(), self.report.clone());
             }
             self.report.send_replace(None);
+            self.context.records_backed_up.write(|digest| *digest = None);
             return INTERVAL;
         }
         let now = self.context.env.clock.monotonic();
@@ -245,8 +246,8 @@ impl Work {
                 place.rests_until = now + rest.max(time_for(bytes));
                 self.trouble(Some(storage), Some(why), now);
             }
-            Done::Written(backup) => {
-                self.newest.insert(storage, backup);
+            Done::Written(backup, records) => {
+                self.newest.insert(storage, (backup, records));
                 self.trouble(Some(storage), None, now);
                 if let (Ok(store), Some(last)) = (self.context.secrets.store(&storage), &place.last) {
                     let (env, newest) = (self.context.env.clone(), last.written.head);
@@ -284,12 +285,16 @@ impl Work {
             });
             let full = lasting().filter(|(_, (_, why))| why.is_full).filter_map(|(about, _)| about.as_ref().map(name));
             let well = records.storages().map(|storage| storage.repository).filter(is_well);
-            let newest: Option<Vec<LedgerBackup>> = well.map(|storage| self.newest.get(&storage).copied()).collect();
+            let newest: Option<Vec<_>> = well.map(|storage| self.newest.get(&storage).copied()).collect();
             (said.collect::<Vec<_>>().join("; "), full.collect(), newest)
         };
         let before = self.report.borrow().clone().unwrap_or_default();
         let mut status = BackupStatus { trouble: (!said.is_empty()).then_some(said), full, ..before.clone() };
-        let oldest = newest.and_then(|newest| newest.into_iter().min_by_key(|backup| backup.applied));
+        let newest = newest.unwrap_or_default();
+        let common = newest.first().map(|(_, records)| *records);
+        let common = common.filter(|common| newest.iter().all(|(_, records)| records == common));
+        self.context.records_backed_up.write(|digest| *digest = common);
+        let oldest = newest.into_iter().map(|(backup, _)| backup).min_by_key(|backup| backup.applied);
         let is_news = |backup: &LedgerBackup| {
             before.at.is_none() || (backup.applied, Some(backup.at)) > (before.applied, before.at)
         };

@@ -310,6 +310,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         more: Default::default(),
     }
     .with_concerns(&own)
+    .with_records_backed_up(*context.records_backed_up.read())
 }
 
 /// Has the log begin a lost ledger again, or go on with it.
