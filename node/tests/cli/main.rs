@@ -34,6 +34,7 @@ mod outages;
 mod output;
 mod people;
 mod policies;
+mod prune_under_load;
 mod rebuild;
 mod recovery;
 mod resident;
