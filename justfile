@@ -61,6 +61,14 @@ compare *ARGS:
     cargo build --profile dist -p node
     cargo run --profile dist -p benches --bin compare -- {{ARGS}}
 
+# Forget and prune beside restic, on one S3 server: `just compare-prune --s3 URL --bucket NAME`.
+compare-prune *ARGS: (compare "--prune 30 --tools nuthatch,restic" ARGS)
+
+# The mark of a prune run, with 1 million and 10 million chunks; it needs 1 GB of temporary space.
+mark *ARGS:
+    cargo run --profile dist -p benches --bin mark -- 1000000 {{ARGS}}
+    cargo run --profile dist -p benches --bin mark -- 10000000 {{ARGS}}
+
 # Every decoder, for so many seconds each; needs a nightly toolchain and cargo-fuzz.
 fuzz SECONDS="60":
     fuzz/run {{SECONDS}}

@@ -72,6 +72,10 @@ pub trait Contender {
     /// Restores the backup that was given `label`, the newest, into the empty directory `target`.
     fn restore(&self, source: &Path, label: &str, target: &Path) -> Command;
 
+    /// The commands that forget all but the newest snapshots and free their space at once. Only the tools that
+    /// [speak S3](Tool::speaks_s3) have them here.
+    fn forget_and_prune(&self) -> Vec<Command>;
+
     /// Where below `target` a restore puts `source`.
     fn restored(&self, source: &Path, target: &Path) -> PathBuf {
         target.join(source.strip_prefix("/").unwrap_or(source))

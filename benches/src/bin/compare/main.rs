@@ -16,6 +16,7 @@ mod corpus;
 mod measure;
 mod nuthatch;
 mod peers;
+mod prune;
 mod remote;
 mod report;
 mod round;
@@ -80,6 +81,9 @@ struct Arguments {
     work_dir: Option<PathBuf>,
     #[command(flatten)]
     remote: RemoteArguments,
+    /// Time forget and prune instead, on a history of so many snapshots of which three stay. It needs --s3.
+    #[arg(long, value_name = "SNAPSHOTS", requires = "s3", value_parser = clap::value_parser!(u64).range(prune::KEPT + 1..))]
+    prune: Option<u64>,
     /// Print one JSON object.
     #[arg(long)]
     json: bool,
@@ -146,7 +150,13 @@ fn compare(arguments: &Arguments) -> Result<(), Trouble> {
     let busy = if load > LOAD_IDLE { ": this machine is busy, and the figures will show it" } else { "" };
     eprintln!("load average at the start: {load:.2}{busy}");
 
-    let all = rounds(arguments, &tools, &nuthatch, remote.as_ref())?;
+    if let Some(snapshots) = arguments.prune {
+        let all = rounds(arguments, &tools, &nuthatch, remote.as_ref(), |round| prune::run(round, snapshots))?;
+        let object = json!({ "versions": versions, "load_at_start": load, "scale": arguments.scale, "pruned": all });
+        println!("{}", if arguments.json { object.to_string() } else { prune::text(&all) });
+        return Ok(());
+    }
+    let all = rounds(arguments, &tools, &nuthatch, remote.as_ref(), |round| round.run(&mut print_progress))?;
     let parts: Vec<String> = arguments.parts.iter().map(Part::to_string).collect();
     if arguments.json {
         let mut object =
@@ -161,13 +171,26 @@ fn compare(arguments: &Arguments) -> Result<(), Trouble> {
     Ok(())
 }
 
+fn print_progress(taken: &Taken) {
+    let Taken { seed, part, who, phase, usage, .. } = taken;
+    eprintln!(
+        "seed {seed} {part:5} {:10} {who:9} {:8.2} s {:8.2} s cpu {:6} MiB, stored {:6} MiB",
+        phase.name(),
+        usage.seconds,
+        usage.cpu_seconds,
+        usage.peak_bytes >> 20,
+        taken.stored_bytes >> 20
+    );
+}
+
 /// Runs all rounds, each in an empty directory.
-fn rounds(
+fn rounds<T>(
     arguments: &Arguments,
     tools: &[Tool],
     nuthatch: &Path,
     remote: Option<&Remote>,
-) -> Result<Vec<Taken>, Trouble> {
+    run: impl Fn(&Round<'_>) -> Result<Vec<T>, Trouble>,
+) -> Result<Vec<T>, Trouble> {
     let parent = arguments.work_dir.clone().unwrap_or_else(std::env::temp_dir);
     let (mut all, mut kept) = (Vec::new(), Vec::new());
     for (turn, seed) in arguments.seeds.0.iter().enumerate() {
@@ -191,17 +214,7 @@ fn rounds(
                 remote: remote.map(|(remote, name)| remote.below(&name.to_string_lossy())),
                 work: work.path(),
             };
-            all.extend(round.run(&mut |taken| {
-                let Taken { seed, part, who, phase, usage, .. } = taken;
-                eprintln!(
-                    "seed {seed} {part:5} {:10} {who:9} {:8.2} s {:8.2} s cpu {:6} MiB, stored {:6} MiB",
-                    phase.name(),
-                    usage.seconds,
-                    usage.cpu_seconds,
-                    usage.peak_bytes >> 20,
-                    taken.stored_bytes >> 20
-                );
-            })?);
+            all.extend(run(&round)?);
             // It goes at the end: see `round`.
             kept.push(work);
         }

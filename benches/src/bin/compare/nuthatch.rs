@@ -13,7 +13,12 @@ use benches::{
     trouble::Trouble,
 };
 
-use crate::{contender::Contender, measure, remote::Remote};
+use crate::{
+    contender::Contender,
+    measure,
+    prune::{KEPT, MAX_UNUSED},
+    remote::Remote,
+};
 
 /// The fewest that survive the loss of one.
 const ORCHESTRATORS: [&str; 3] = ["a", "b", "c"];
@@ -88,9 +93,13 @@ impl Nuthatch {
     }
 
     fn operator(&self, words: &[&str]) -> Result<(), Trouble> {
+        self.run(self.operator_command(words))
+    }
+
+    fn operator_command(&self, words: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         command.args(words).arg("--home").arg(self.path("home"));
-        self.run(command)
+        command
     }
 
     fn client(&self, words: &[&str]) -> Command {
@@ -117,6 +126,15 @@ impl Contender for Nuthatch {
         let mut command = self.client(&["restore", "latest"]);
         command.arg(target);
         command
+    }
+
+    fn forget_and_prune(&self) -> Vec<Command> {
+        let max_unused = MAX_UNUSED.to_string();
+        vec![
+            self.operator_command(&["policy", "set", "cluster", &format!("keep_last={KEPT}")]),
+            self.operator_command(&["snapshot", "forget", "--all-clients", "--expired", "--now", "--yes"]),
+            self.operator_command(&["storage", "prune", "--now", "--irreversible", "--max-unused", &max_unused]),
+        ]
     }
 
     fn stored(&self) -> PathBuf {

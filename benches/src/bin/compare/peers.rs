@@ -8,7 +8,12 @@ use std::{
 
 use benches::trouble::Trouble;
 
-use crate::{contender::Contender, measure, remote::Remote};
+use crate::{
+    contender::Contender,
+    measure,
+    prune::{KEPT, MAX_UNUSED},
+    remote::Remote,
+};
 
 const PASSWORD: &str = "benchmark";
 
@@ -24,6 +29,7 @@ pub struct Peer {
 struct Words {
     backup: fn(&Peer, &Path, &str) -> Vec<String>,
     restore: fn(&Peer, &Path, &str, &Path) -> Vec<String>,
+    forget_and_prune: Option<String>,
     /// Whether what is restored lies directly in the target.
     direct: bool,
 }
@@ -44,6 +50,7 @@ pub fn restic(work: &Path, remote: Option<Remote>) -> Result<Peer, Trouble> {
     let words = Words {
         backup: |_, source, _| words(&["-q", "backup", &text(source)]),
         restore: |_, _, _, target| words(&["-q", "restore", "latest", "--target", &text(target)]),
+        forget_and_prune: Some(format!("-q forget --keep-last {KEPT} --prune --max-unused {MAX_UNUSED}%")),
         direct: false,
     };
     let init = words_of("-q init");
@@ -61,6 +68,7 @@ pub fn rustic(work: &Path) -> Result<Peer, Trouble> {
     let words = Words {
         backup: |_, source, _| words(&["backup", &text(source)]),
         restore: |_, source, _, target| words(&["restore", &format!("latest:{}", source.display()), &text(target)]),
+        forget_and_prune: None,
         direct: true,
     };
     let init = words_of("init");
@@ -78,6 +86,7 @@ pub fn borg(work: &Path) -> Result<Peer, Trouble> {
     let words = Words {
         backup: |_, source, label| words(&["create", "-C", "zstd,3", &format!("::{label}"), &text(source)]),
         restore: |_, _, label, _| words(&["extract", &format!("::{label}")]),
+        forget_and_prune: None,
         direct: false,
     };
     let init = words_of("init -e repokey-blake2");
@@ -121,6 +130,10 @@ impl Contender for Peer {
         // borg restores to where it is.
         command.current_dir(target);
         command
+    }
+
+    fn forget_and_prune(&self) -> Vec<Command> {
+        self.words.forget_and_prune.iter().map(|line| self.command(&words_of(line))).collect()
     }
 
     fn restored(&self, source: &Path, target: &Path) -> PathBuf {

@@ -91,6 +91,9 @@ pub struct Round<'a> {
     pub work: &'a Path,
 }
 
+/// A contender, and the name of its tool.
+pub type Named = (&'static str, Box<dyn Contender>);
+
 /// The name by which copying takes part.
 pub const COPY: &str = "cp -a";
 
@@ -101,11 +104,7 @@ impl Round<'_> {
         let source = self.work.join("source");
         let at_source = |error| Trouble::about("make the corpus", &source, &error);
         corpus::make(self.part, &source, self.seed, self.scale).map_err(at_source)?;
-        let opened = self.tools.iter().map(|tool| {
-            let contender = tool.open(&self.work.join(tool.name()), self.nuthatch, self.remote.as_ref())?;
-            Ok((tool.name(), contender))
-        });
-        let contenders: Vec<_> = opened.collect::<Result<_, Trouble>>()?;
+        let contenders = self.contenders()?;
 
         let mut all = Vec::new();
         for phase in Phase::ALL {
@@ -126,6 +125,15 @@ impl Round<'_> {
         drop(contenders);
         empty(self.work)?;
         Ok(all)
+    }
+
+    /// Makes an empty repository for each tool.
+    pub fn contenders(&self) -> Result<Vec<Named>, Trouble> {
+        let opened = self.tools.iter().map(|tool| {
+            let contender = tool.open(&self.work.join(tool.name()), self.nuthatch, self.remote.as_ref())?;
+            Ok((tool.name(), contender))
+        });
+        opened.collect()
     }
 
     fn measure(
@@ -181,7 +189,8 @@ impl Round<'_> {
         Ok(target)
     }
 
-    fn check(&self, who: &str, source: &Path, restored: &Path) -> Result<(), Trouble> {
+    /// Fails unless a restore is identical to its source.
+    pub fn check(&self, who: &str, source: &Path, restored: &Path) -> Result<(), Trouble> {
         match tree::difference(source, restored) {
             Ok(None) => Ok(()),
             Ok(Some(difference)) => {
