@@ -3,6 +3,7 @@
 //! Invariant: nothing here decides anything that the simulator could not run.
 //! These modules implement the seams of `env`, and serve the built-in storage.
 
+mod child;
 pub mod cli;
 pub mod demo;
 pub mod env;
@@ -11,9 +12,11 @@ mod metrics;
 pub mod notify;
 pub mod passphrase;
 pub mod program;
+mod proxy;
 pub mod s3;
 pub mod s3_server;
 pub mod service;
 pub mod settings;
+mod setup;
 mod text_file;
 mod web;

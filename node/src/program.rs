@@ -20,6 +20,7 @@ use crate::{
     },
     demo, service,
     settings::LogLevel,
+    setup,
 };
 
 /// Does what was asked.
@@ -58,6 +59,7 @@ fn leave_no_dump() {
 async fn execute(command: Command, output: Output) -> Result<Exit, Trouble> {
     match command {
         Command::Demo(args) => return Box::pin(demo::run(args, output)).await,
+        Command::Setup(args) => Box::pin(setup::run(*args, output)).await?,
         Command::Node(NodeCommand::Run(args)) => service::run(args).await?,
         Command::Node(NodeCommand::Vouch(args)) => service::vouch(args, output).await?,
         Command::Node(NodeCommand::EmptyTrash(args)) => crate::cli::trash::empty(&args, output)?,
@@ -77,7 +79,9 @@ async fn execute(command: Command, output: Output) -> Result<Exit, Trouble> {
         Command::Admin(AdminCommand::Recover(args)) => root::recover(args, output).await?,
         Command::Admin(AdminCommand::List(home)) => admins::list(&home, output).await?,
         Command::Audit(home) => audit::audit(&home, output).await?,
-        Command::Storage(StorageCommand::Add(args)) => Box::pin(storage::add(args, output)).await?,
+        Command::Storage(StorageCommand::Add(args)) => Box::pin(storage::add(*args, output)).await?,
+        Command::Storage(StorageCommand::Policy(args)) => storage::policy(args, output).await?,
+        Command::Storage(StorageCommand::Remove(args)) => storage::remove(args, output).await?,
         Command::Storage(StorageCommand::Check(args)) => return storage::check(args, output).await,
         Command::Storage(StorageCommand::Undelete(args)) => return storage::undelete(args, output).await,
         Command::Storage(StorageCommand::List(home)) => storage::list(&home, output).await?,
@@ -86,6 +90,7 @@ async fn execute(command: Command, output: Output) -> Result<Exit, Trouble> {
         Command::Domain(DomainCommand::Create(args)) => domain::create(args, output).await?,
         Command::Domain(DomainCommand::List(home)) => domain::list(&home, output).await?,
         Command::Domain(DomainCommand::Explain(args)) => domain::explain(args, output).await?,
+        Command::Domain(DomainCommand::Remove(args)) => domain::remove(args, output).await?,
         Command::Domain(DomainCommand::Rotate(args)) => domain::rotate(args, output).await?,
         Command::Domain(DomainCommand::Deliver(args)) => domain::deliver(args, output).await?,
         Command::Token(TokenCommand::Create(args)) => token::create(args, output).await?,

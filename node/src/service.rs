@@ -34,7 +34,7 @@ use tracing_subscriber::EnvFilter;
 use crate::{
     cli::{self, NodeRun, NodeVouch, Output, StopSignals, Trouble, line},
     env::{CacheSettings, DataDir, EnvSettings, REPORTED, RealEnv, SystemClock, ThisProgram, Unwritten},
-    s3_server::{StorageActor, StorageArguments, StorageMessage, StorageSettings, recognise},
+    s3_server::{Access, StorageActor, StorageArguments, StorageMessage, StorageSettings, recognise},
     settings::{LogFormat, LogLevel, RoleName, Settings, StorageRole},
 };
 
@@ -252,22 +252,33 @@ async fn serve(
 
 /// The built-in storage. A port that was free at the first start is kept at the next.
 fn storage_role(env: &Env, role: &StorageRole) -> Result<Role, Trouble> {
-    let settings = StorageSettings {
-        directory: role.dir.clone(),
-        listen: role.listen,
-        tls: role.tls.clone(),
-        bucket: role.bucket.clone(),
-        credential: StorageCredential::new(secret(&role.access_key_file)?, secret(&role.secret_key_file)?),
-    };
-    let scheme = if settings.tls.is_some() { "https" } else { "http" };
-    let (env, bound) = (env.clone(), Arc::new(Mutex::new(None::<SocketAddr>)));
+    let given = role
+        .key_files
+        .as_ref()
+        .map(|(access, secret_key)| Ok::<_, Trouble>(StorageCredential::new(secret(access)?, secret(secret_key)?)));
+    let given = given.transpose()?;
+    let scheme = if role.tls.is_some() || !role.names.is_empty() { "https" } else { "http" };
+    let (env, role, bound) = (env.clone(), role.clone(), Arc::new(Mutex::new(None::<SocketAddr>)));
     let start: StartRole = Arc::new(move |supervisor| {
-        let (env, bound, mut settings) = (env.clone(), bound.clone(), settings.clone());
+        let (env, bound, role, given) = (env.clone(), bound.clone(), role.clone(), given.clone());
         Box::pin(async move {
-            let before = *bound.lock().unwrap_or_else(PoisonError::into_inner);
-            settings.listen = before.unwrap_or(settings.listen);
-            let (path, disk, rng) = (settings.directory.clone(), env.disk.clone(), env.rng.clone());
-            run_blocking(&*env.blocking, move || recognise(&path, &*disk, &*rng))
+            let listen = bound.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(role.listen);
+            let (disk, rng) = (env.disk.clone(), env.rng.clone());
+            let prepare = move || {
+                // This comes first, so that nothing is written where a disk is not mounted.
+                recognise(&role.dir, &*disk, &*rng)?;
+                let access = Access::of(&role.dir);
+                let credential = given.map_or_else(|| access.credential(&*rng), Ok)?;
+                let tls = if role.names.is_empty() { role.tls } else { Some(access.certificate(&role.names)?) };
+                std::io::Result::Ok(StorageSettings {
+                    directory: role.dir,
+                    listen,
+                    tls,
+                    bucket: role.bucket,
+                    credential,
+                })
+            };
+            let settings = run_blocking(&*env.blocking, prepare)
                 .await
                 .map_err(|error| Failure::invalid(format!("the storage does not start: {error}")))?;
             let arguments = StorageArguments { settings, clock: env.clock.clone() };

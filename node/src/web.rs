@@ -7,6 +7,8 @@ use reqx::{
     prelude::{Client, RedirectPolicy, RetryPolicy, StatusPolicy},
 };
 
+use crate::proxy::Proxy;
+
 /// `https://host[:port]` of an address.
 pub fn origin(url: &str) -> Result<String, String> {
     let uri = url.replace("{id}", "0").parse::<hyper::Uri>().ok();
@@ -18,10 +20,11 @@ pub fn origin(url: &str) -> Result<String, String> {
 
 /// What makes each request once, and believes the authorities of this machine; or, if it has none, those of browsers.
 pub fn client(origin: &str, redirects: RedirectPolicy) -> Result<Client, String> {
+    let proxy = Proxy::for_origin(origin);
     let client = |roots| {
         let builder = Client::builder(origin).client_name("nuthatch").tls_root_store(roots).auto_accept_encoding(false);
         let builder = builder.retry_policy(RetryPolicy::disabled()).redirect_policy(redirects);
-        builder.default_status_policy(StatusPolicy::Response).build()
+        proxy.apply(builder.default_status_policy(StatusPolicy::Response)).build()
     };
     client(TlsRootStore::System).or_else(|_| client(TlsRootStore::WebPki)).map_err(|error| failed(origin, &error))
 }

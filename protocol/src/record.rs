@@ -46,7 +46,7 @@ pub use self::{
     policy::{Layer, Policy, PolicyIndex, Selector, Setting, Value},
     root::NextRoot,
     secret::{Committed, SecretId, SharedSecret},
-    storage::{Storage, StorageCredential},
+    storage::{Storage, StorageCredential, StorageFlag},
     subject::{Authors, Subject, SubjectId},
     target::{Channel, Matcher, Target},
     token::TokenTerms,

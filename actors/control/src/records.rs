@@ -27,7 +27,7 @@ use protocol::{
     ids::{ClientId, ClusterId, DomainId, Hash, NodeId, PublicKey, RepositoryId, TokenId},
     record::{
         Authors, Domain, Keyset, NodeAddress, Orchestrator, Payload, Person, Record, SecretId, SignedRecord, Storage,
-        Subject, TokenTerms, Version,
+        StorageFlag, Subject, TokenTerms, Version,
     },
 };
 
@@ -341,19 +341,19 @@ impl RecordSet {
         })
     }
 
-    /// A repository's storage.
+    /// A repository's storage, unless it was removed.
     pub fn storage(&self, id: &RepositoryId) -> Option<&Storage> {
         match self.winner(&Subject::Storage(*id))?.payload() {
-            Payload::Storage(storage) => Some(storage),
+            Payload::Storage(storage) if !storage.has(StorageFlag::Removed) => Some(storage),
             _ => None,
         }
     }
 
-    /// All storages, by repository id.
+    /// All storages that were not removed, by repository id.
     pub fn storages(&self) -> impl Iterator<Item = &Storage> {
         let all = Subject::Storage(RepositoryId([0; 16]))..=Subject::Storage(RepositoryId([u8::MAX; 16]));
         self.winners_in(all).filter_map(|record| match record.payload() {
-            Payload::Storage(storage) => Some(storage),
+            Payload::Storage(storage) if !storage.has(StorageFlag::Removed) => Some(storage),
             _ => None,
         })
     }

@@ -57,6 +57,17 @@ pub enum StoreError {
         /// What happened.
         reason: String,
     },
+    /// The object is in an archive class, and cannot be read until it is thawed.
+    #[error(
+        "{what} is in an archive storage class such as Glacier. Thaw the repository first, for example with `rclone \
+         backend restore REMOTE:BUCKET/PREFIX -o lifetime=7 -o priority=Standard`, and wait until the provider is done"
+    )]
+    Archived {
+        /// Which object.
+        what: String,
+        /// Whether an admin has said that this storage archives objects on purpose.
+        is_intended: bool,
+    },
     /// The object is longer than whatever may have this name.
     #[error("{what} is longer than {len_max} bytes")]
     TooLong {
@@ -126,7 +137,7 @@ pub trait ObjectStore: Send + Sync {
     fn mint_put(&self, path: &str, len: u64, hash: &Sha256, now: UnixMillis) -> Result<PutTicket, StoreError>;
     /// Mints the right to read one object for a while. Computes only.
     fn mint_get(&self, path: &str, now: UnixMillis) -> Result<ReadTicket, StoreError>;
-    /// Length of an object.
+    /// Length of an object. It fails with `Archived` if the object cannot be read and no admin intends that.
     async fn head(&self, path: &str) -> Result<u64, StoreError>;
     /// A whole object of at most `len_max` bytes.
     async fn get(&self, path: &str, len_max: usize) -> Result<Bytes, StoreError>;
@@ -137,6 +148,10 @@ pub trait ObjectStore: Send + Sync {
     async fn put_new(&self, path: &str, body: Bytes) -> Result<(), StoreError>;
     /// Names below `path`, relative to the prefix, with their lengths, in order.
     async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError>;
+    /// The same without objects that are listed in an archive class, unless an admin intends that.
+    async fn list_readable(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
+        self.list(path).await
+    }
     /// The same of all names that begin with `start`, which may end in the middle of one.
     async fn list_beginning(&self, start: &str) -> Result<Vec<(String, u64)>, StoreError> {
         let (directory, _) = start.rsplit_once('/').unwrap_or_default();

@@ -44,18 +44,24 @@ pub struct RepoError {
     /// What happened, to what, and what to do next, for a person.
     pub message: String,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
+    is_intended_archive: bool,
 }
 
 impl RepoError {
     /// An error of this kind.
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), source: None }
+        Self { kind, message: message.into(), source: None, is_intended_archive: false }
     }
 
     /// With the error that caused it; its text is not repeated in `message`.
     pub fn because(mut self, source: impl std::error::Error + Send + Sync + 'static) -> Self {
         self.source = Some(Arc::new(source));
         self
+    }
+
+    /// Whether an object cannot be read because an admin has it archived on purpose.
+    pub fn is_intended_archive(&self) -> bool {
+        self.is_intended_archive
     }
 
     /// The job makes no sense.
@@ -158,6 +164,10 @@ impl From<StoreError> for RepoError {
             StoreError::Refused { .. } | StoreError::Full { .. } => Kind::Denied,
             StoreError::Unclear { .. } => Kind::Retry,
             StoreError::TooLong { .. } => Kind::Corrupt,
+            // Jobs go on without it, as they do without a damaged object.
+            StoreError::Archived { is_intended, .. } => {
+                return Self { is_intended_archive: *is_intended, ..Self::corrupt(error.to_string()) };
+            }
         };
         Self::new(kind, error.to_string())
     }

@@ -73,6 +73,7 @@ impl Run<'_> {
         let (mut poisoned, mut pruned) = (0, 0);
         // A stream cannot be read a second time.
         let can_begin_anew = self.request.stream.is_none();
+        let mut may_seem_old = self.configuration.storage.needs_new_clients();
         loop {
             let lease = match self.next_lease(last, &mut standstill).await {
                 // The storage was pruned since the last lease, so the chunks that the walk has reused may be gone.
@@ -83,6 +84,12 @@ impl Run<'_> {
                     (checkpoint, last, pruned) = (None, None, pruned + 1);
                     self.progress.walk_again();
                     parts.begin_anew();
+                    continue;
+                }
+                // The orchestrators know this program's version only from a report.
+                Err(error) if error.kind == Kind::Denied && may_seem_old => {
+                    may_seem_old = false;
+                    self.client.tell_runs().await?;
                     continue;
                 }
                 lease => lease?,

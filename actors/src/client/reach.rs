@@ -48,12 +48,16 @@ impl Reach {
             ),
         };
         let moved = match self.reached() {
-            0 => format!(". If they have moved: {remedy}"),
+            0 => format!(". {UDP} If they have moved: {remedy}"),
             _ => format!(". {READING}"),
         };
         Failure::new(last.code, format!("{found}: {}{moved}", each.join("; ")))
     }
 }
+
+/// The usual reason why a running orchestrator does not answer.
+const UDP: &str =
+    "Nuthatch uses UDP, not TCP: check that every firewall and router on the way passes UDP to that port.";
 
 /// What goes on without orchestrators.
 const READING: &str = "What is stored can be read without them: with --from-storage";

@@ -99,7 +99,10 @@ impl StorageReader {
             }
             Some(error) => error,
             None => {
-                let lacks = format!("no snapshot of client {}..., whose recovery kit this is: {TYPO}", opener.client());
+                let lacks = format!(
+                    "no snapshot of client {}..., whose recovery kit this is: {TYPO}. A copy of a storage must include its directory `client`",
+                    opener.client()
+                );
                 nothing(&this.objects, storage, &lacks).await
             }
         })

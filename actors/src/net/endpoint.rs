@@ -147,7 +147,7 @@ impl Endpoint {
         }
         peer.close();
         let dialed = tokio::time::timeout(patience, self.dial_one(to, Some(*peer.key()), pace)).await;
-        let connection = dialed.unwrap_or_else(|_| Err("no answer".into())).map_err(|reason| {
+        let connection = dialed.unwrap_or_else(|_| Err("no answer on this UDP port".into())).map_err(|reason| {
             Failure::retry(format!("cannot reach {to}, where {} takes people's commands: {reason}", peer.address()))
         })?;
         Peer::of(connection, peer.address())
@@ -173,7 +173,7 @@ impl Endpoint {
             }
             Err(last)
         };
-        tokio::time::timeout(patience, dial).await.map_err(|_| unreachable("no answer"))?
+        tokio::time::timeout(patience, dial).await.map_err(|_| unreachable("no answer on this UDP port"))?
     }
 
     async fn dial_one(

@@ -11,7 +11,7 @@ use protocol::{
     ids::{ClusterId, DomainId, RepositoryId},
     limits,
     names::MARKER,
-    record::{Payload, Record, SecretId, Storage, StorageCredential, Subject, TokenTerms},
+    record::{Payload, Record, SecretId, Storage, StorageCredential, StorageFlag, Subject, TokenTerms},
     time::UnixMillis,
     token::{PolicyTerms, Token, Welcome},
     wire,
@@ -62,6 +62,9 @@ impl Operator {
         expect: Expect,
     ) -> Result<Storage, Failure> {
         let cluster = ClusterId::of_root(&self.trust().root);
+        if storage.needs_new_orchestrators() {
+            self.require_new_orchestrators("this storage").await?;
+        }
         storage.repository = mark(&self.env, &cluster, &storage, credential, expect).await?;
         if expect == Expect::Another {
             self.refuse_copy(&storage).await?;
@@ -79,7 +82,9 @@ impl Operator {
     async fn refuse_copy(&self, storage: &Storage) -> Result<(), Failure> {
         let known = self.records(vec![Subject::Storage(storage.repository)]).await?;
         let name = known.iter().find_map(|record| match record.payload() {
-            Payload::Storage(known) if known.name != storage.name => Some(&known.name),
+            Payload::Storage(known) if known.name != storage.name && !known.has(StorageFlag::Removed) => {
+                Some(&known.name)
+            }
             _ => None,
         });
         match name {

@@ -12,6 +12,7 @@ mod names;
 mod places;
 mod policies;
 mod rebuild;
+mod removal;
 mod retention;
 mod root;
 mod roster;

@@ -22,7 +22,7 @@ use protocol::{
     decided::{ledger::Item, levels},
     failure::{Code, Failure},
     names::ObjectName,
-    record::{Committed, Keyset, SecretId, Storage, StorageCredential},
+    record::{Committed, Keyset, SecretId, Storage, StorageCredential, StorageFlag},
     time::UnixMillis,
 };
 
@@ -238,7 +238,9 @@ impl Remains {
                 Found::Hidden => {}
                 Found::Moved => {
                     let (repository, name) = (known.repository, known.name.clone());
-                    self.moved = Some(Storage { repository, name, ..named.clone() });
+                    let mut moved = Storage { repository, name, more: known.more.clone(), ..named.clone() };
+                    moved.set(StorageFlag::PlainHttp, named.has(StorageFlag::PlainHttp));
+                    self.moved = Some(moved);
                 }
             }
         }

@@ -8,7 +8,7 @@ use protocol::{
     decided::levels,
     failure::{Code, Failure},
     ids::{Hash, PublicKey},
-    record::{Admin, Payload, Record, Version},
+    record::{Admin, Payload, Record, StorageFlag, Version},
     wire,
 };
 
@@ -60,7 +60,8 @@ impl Operator {
             self.deliver(&domain).await?;
         }
         // Until then only the old key opens a backup of the ledger.
-        if self.records(Vec::new()).await?.iter().any(|record| matches!(record.payload(), Payload::Storage(_))) {
+        let is_in_use = |payload: &Payload| matches!(payload, Payload::Storage(it) if !it.has(StorageFlag::Removed));
+        if self.records(Vec::new()).await?.iter().any(|record| is_in_use(record.payload())) {
             self.wait_for_backup(before).await?;
         }
         Ok(number)

@@ -15,7 +15,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::NodeId,
     limits,
-    record::{Keyset, Orchestrator, Payload, Record, SecretId, SignedRecord, Subject, Version},
+    record::{Keyset, Orchestrator, Payload, Record, SecretId, SignedRecord, StorageFlag, Subject, Version},
     wire::{self, NodeStatus},
 };
 
@@ -266,7 +266,9 @@ impl Operator {
     async fn unsealed(&self, keyset: &Keyset) -> Result<Option<String>, Failure> {
         let records = self.records(Vec::new()).await?;
         let secrets = records.iter().filter_map(|record| match record.payload() {
-            Payload::Storage(storage) => Some(Subject::Secret(SecretId::StorageMinting(storage.repository))),
+            Payload::Storage(storage) if !storage.has(StorageFlag::Removed) => {
+                Some(Subject::Secret(SecretId::StorageMinting(storage.repository)))
+            }
             Payload::Domain(domain) => Some(Subject::Secret(SecretId::DomainIndex(domain.id))),
             _ => None,
         });

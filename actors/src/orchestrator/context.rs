@@ -10,7 +10,7 @@ use protocol::{
     crypto::sign::Signed,
     decided::{Concern, levels::Levels},
     failure::Failure,
-    ids::{Hash, NodeId, PublicKey},
+    ids::{DomainId, Hash, NodeId, PublicKey, RepositoryId},
     record::SignedRecord,
     time::UnixMillis,
     wire::BackupStatus,
@@ -89,6 +89,12 @@ pub struct Context {
 }
 
 impl Context {
+    /// Each storage that was not removed, with each domain that has stored something in it.
+    pub fn stored_domains(&self) -> Vec<(RepositoryId, DomainId)> {
+        let (records, ledger) = (self.records.set().read(), self.log.ledger().read());
+        ledger.reuses().map(|(key, _)| *key).filter(|(repository, _)| !records.is_storage_removed(repository)).collect()
+    }
+
     /// Who the holder of a key is, as far as this replica knows.
     pub fn standing(&self, key: &PublicKey) -> Standing {
         Standing::of(&self.records.set().read(), &self.log.ledger().read(), key)

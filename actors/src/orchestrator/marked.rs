@@ -123,7 +123,9 @@ impl Believable {
         let read = match self.store.get(MARKER, limits::MARKER_BYTES_MAX).await {
             Ok(bytes) => Ok(marker::decode(&bytes).ok()),
             // The marker is the oldest object, and so the first that a lifecycle rule moves to an archive.
-            Err(StoreError::Refused { .. } | StoreError::TooLong { .. }) => self.store.head(MARKER).await.map(|_| None),
+            Err(StoreError::Refused { .. } | StoreError::Archived { .. } | StoreError::TooLong { .. }) => {
+                self.store.head(MARKER).await.map(|_| None)
+            }
             Err(error) => Err(error),
         };
         match read {
@@ -218,6 +220,13 @@ impl ObjectStore for Believable {
     async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
         self.marked().await?;
         let listed = self.store.list(path).await?;
+        self.marked().await?;
+        Ok(listed)
+    }
+
+    async fn list_readable(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
+        self.marked().await?;
+        let listed = self.store.list_readable(path).await?;
         self.marked().await?;
         Ok(listed)
     }

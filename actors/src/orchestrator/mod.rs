@@ -94,10 +94,20 @@ impl Default for Settings {
 /// The name of its file.
 const CODE_FILE: &str = "adoption-code";
 
+/// Whether the node that has this data directory belongs to a cluster.
+pub fn is_adopted(disk: &dyn env::Disk) -> bool {
+    !disk.read(CLUSTER_FILE).is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+}
+
+/// The adoption code of the node that has this data directory. None if it has not started yet.
+pub fn adoption_code(disk: &dyn env::Disk) -> Option<AdoptionCode> {
+    small_file::read(disk, CODE_FILE).ok().flatten()
+}
+
 /// The code by which a node is adopted, drawn with its empty disk.
 pub(crate) fn load_or_create_code(env: &Env) -> AdoptionCode {
     // One that was adopted long ago must not fail over it.
-    if let Ok(Some(code)) = small_file::read(&*env.disk, CODE_FILE) {
+    if let Some(code) = adoption_code(&*env.disk) {
         return code;
     }
     let code = AdoptionCode::new(env.rng.array());

@@ -5,7 +5,10 @@
 //! does not give this one again and again, before and after it gives another; a storage that
 //! gives nothing proves nothing.
 
-use std::time::Duration;
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use env::{Env, ObjectStore, run_blocking, store::StoreError};
@@ -27,6 +30,8 @@ pub const PATIENCE: Duration = Duration::from_secs(300);
 const ATTEMPTS: u32 = 3;
 const BEFORE_LAST: u32 = ATTEMPTS - 1;
 const PAUSE: Duration = Duration::from_secs(2);
+/// The time for which an archived object is reported. The leader tries a suspect object again every hour.
+const ARCHIVED_REPORT: Duration = Duration::from_secs(6 * 3600);
 
 /// What was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,6 +49,8 @@ pub enum Verdict {
 pub struct Scrubber {
     /// What cannot be read for now, and is not given up yet.
     unread: Unread,
+    /// The object that was last found in an archive class against the admin's will, and when, by the monotonic clock.
+    archived: Arc<Mutex<Option<(ObjectKey, Duration)>>>,
 }
 
 impl Scrubber {
@@ -67,6 +74,14 @@ impl Scrubber {
             }
             Err(Failed::NotFound) => bad(true, "it is not in the storage".into()),
             Err(Failed::TooLong(reason)) => bad(false, reason),
+            Err(Failed::Archived { is_intended: true }) => {
+                self.was_read(key);
+                Verdict::Sound
+            }
+            Err(Failed::Archived { is_intended: false }) => {
+                *self.last_archived() = Some((*key, env.clock.monotonic()));
+                bad(false, "it is in an archive storage class".into())
+            }
             Err(Failed::Unclear(reason)) => Verdict::Unknown { reason, again: None },
             Err(Failed::Alone(reason)) => match self.unread.note(key, env.clock.monotonic()).left() {
                 None => bad(false, format!("the storage gives others, and not this one: {reason}")),
@@ -78,6 +93,16 @@ impl Scrubber {
     /// An object can be read.
     pub fn was_read(&self, key: &ObjectKey) {
         self.unread.was_read(key);
+        self.last_archived().take_if(|(archived, _)| archived == key);
+    }
+
+    /// An object that was recently found in an archive class.
+    pub fn archived(&self, now: Duration) -> Option<ObjectKey> {
+        self.last_archived().filter(|(_, at)| now.saturating_sub(*at) < ARCHIVED_REPORT).map(|(key, _)| key)
+    }
+
+    fn last_archived(&self) -> MutexGuard<'_, Option<(ObjectKey, Duration)>> {
+        self.archived.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -85,8 +110,10 @@ impl Scrubber {
 enum Failed {
     NotFound,
     TooLong(String),
-    /// Only this one cannot be read: it lies on a bad sector, was encrypted anew, or was moved to an
-    /// archive.
+    Archived {
+        is_intended: bool,
+    },
+    /// Only this one cannot be read: it lies on a bad sector, or was encrypted anew.
     Alone(String),
     Unclear(String),
 }
@@ -98,6 +125,7 @@ async fn read(env: &Env, store: &dyn ObjectStore, key: &ObjectKey, others: &[Obj
         let (reason, is_refused) = match read.await.map_err(|_| Failed::Unclear("the storage takes too long".into()))? {
             Ok(bytes) => return Ok(bytes),
             Err(StoreError::NotFound { .. }) => return Err(Failed::NotFound),
+            Err(StoreError::Archived { is_intended, .. }) => return Err(Failed::Archived { is_intended }),
             Err(error @ StoreError::TooLong { .. }) => return Err(Failed::TooLong(error.to_string())),
             Err(error @ StoreError::Unclear { .. }) => (error.to_string(), false),
             Err(error @ StoreError::Refused { .. }) if !probe::planted(Plant::RefusedUnjudged) => {

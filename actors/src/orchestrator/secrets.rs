@@ -57,6 +57,9 @@ impl Secrets {
     pub fn marked(&self, repository: &RepositoryId) -> Result<Arc<Believable>, Failure> {
         let inner = &*self.0;
         let records = inner.records.read();
+        if records.is_storage_removed(repository) {
+            return Err(Failure::not_found(format!("the storage of repository {repository} was removed")));
+        }
         let storage_record = records.winner(&Subject::Storage(*repository));
         // Whoever asks works by a record that names the repository: another orchestrator has
         // heard of its storage, if this one was away when it was added.

@@ -128,6 +128,7 @@ pub async fn status(home: &HomeArgs, output: Output) -> Result<Exit, Trouble> {
         // The status is most needed when little answers, so a failure here is no reason to withhold it.
         if let (Ok(domains), Ok(storages)) = tokio::join!(domain::domains(&session), storage::storages(&session)) {
             look.findings.warnings.extend([domain::shared_names(&domains), storage::shared_names(&storages)].concat());
+            look.findings.warnings.extend(storage::weaknesses(&storages));
         }
         let (mut clients, mut pruning) = (None, None);
         // Without a majority nobody can tell, and the question would wait for one.

@@ -1,6 +1,6 @@
 //! Joining.
 
-use std::{path::Path, process::Stdio, time::Duration};
+use std::{os::unix::process::CommandExt as _, path::Path, process::Stdio, time::Duration};
 
 use actors::client::{Client, Profile, enroll::join_cluster, is_scheduled};
 use control::keys::Consent;
@@ -17,13 +17,16 @@ use super::{
     orchestrators::again,
     output::Output,
     session::{ClientSession, client_env},
-    trouble::Trouble,
+    text::word,
+    trouble::{Exit, Trouble},
 };
 use crate::{env::host_name, text_file};
 
 /// The unit of the resident client, and the data directory with which that runs.
 const SERVICE: &str = "nuthatch-client";
 const SERVICE_DATA: &str = "/var/lib/nuthatch";
+/// The configuration, in the data directory, with which the agent runs where there is no service.
+const CONFIG: &str = "client.toml";
 /// How many seconds it may take to start.
 const SERVICE_SECS: u32 = 10;
 
@@ -54,21 +57,39 @@ pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
     });
     let may_start = is_new && !args.no_start && path == Path::new(SERVICE_DATA);
     let (env, mut session) = (real.env().clone(), ClientSession::of(real)?);
-    let done =
-        settle(&env, &mut session.client, (is_new, args.owner.map(Into::into)), (&path, may_start), warning, output)
-            .await;
-    session.close(done).await
+    let done = settle(
+        &env,
+        &mut session.client,
+        (is_new, args.owner.map(Into::into)),
+        (&path, may_start, args.run),
+        warning,
+        output,
+    )
+    .await;
+    let started = session.close(done).await?;
+    if args.run && !started {
+        let _ = output.finish(Exit::Well);
+        let program = std::env::current_exe().map_err(|error| Trouble::file("find", Path::new("nuthatch"), &error))?;
+        let mut agent = std::process::Command::new(&program);
+        return Err(Trouble::file(
+            "run",
+            &program,
+            &agent.args(["node", "run", "--config"]).arg(path.join(CONFIG)).exec(),
+        ));
+    }
+    Ok(())
 }
 
 /// Pins what the domain says of escrow, if the machine has joined just now; tells of it, and offers the recovery kit.
+/// Returns whether the service was started.
 async fn settle(
     env: &Env,
     client: &mut Client,
     (is_new, ownership): (bool, Option<Ownership>),
-    (path, may_start): (&Path, bool),
+    (path, may_start, runs): (&Path, bool, bool),
     warning: Option<String>,
     output: Output,
-) -> Result<(), Trouble> {
+) -> Result<bool, Trouble> {
     let ownership = ownership.unwrap_or(client.profile().consent.ownership);
     let asked = client.escrow_asked().await.map_err(again)?;
     let consent = Consent { ownership, escrow: if is_new { asked } else { client.profile().consent.escrow } };
@@ -86,11 +107,18 @@ async fn settle(
         "escrow": escrow.map(|key| key.to_string()),
         "started": started,
     });
-    let next = match started {
-        true => "The resident client runs, and backs up as the policy says: nuthatch schedule status\nNext",
-        false => {
-            "Next: systemctl enable --now nuthatch-client, which backs up as the policy says; or nuthatch snapshot create PATH\nThen"
-        }
+    let config = path.join(CONFIG);
+    if !started && !config.exists() {
+        let text = format!("data_dir = {}\nroles = [\"client\"]\n", toml::Value::from(&*path.to_string_lossy()));
+        env.disk.replace(CONFIG, text.as_bytes()).map_err(|error| Trouble::file("write", &config, &error))?;
+    }
+    let agent = format!("nuthatch node run --config {}", word(&config.to_string_lossy()));
+    let next = match (started, runs) {
+        (true, _) => "The resident client runs, and backs up as the policy says: nuthatch schedule status\nNext".into(),
+        (_, true) => format!("It backs up as the policy says until you press Ctrl-C. To start it again: {agent}\nNext"),
+        _ => format!(
+            "Next: systemctl enable --now nuthatch-client, which backs up as the policy says; or nuthatch snapshot create PATH\nWithout systemd: {agent}\nThen"
+        ),
     };
     let others = match (escrow, ownership) {
         (Some(key), _) => format!("So does whoever has the private half of its domain's escrow key, {key}."),
@@ -112,7 +140,7 @@ async fn settle(
     if let Some(warning) = warning {
         output.note(&format!("Note: {warning}"));
     }
-    key::offer(client, output).await
+    key::offer(client, output).await.map(|()| started)
 }
 
 /// Whether the resident client runs now, and after each boot: who forgets that has no backups.

@@ -60,6 +60,20 @@ pub fn agrees(question: &str) -> bool {
     io::stdin().read_line(&mut answer).is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
 }
 
+/// Asks that person for a line of text. An empty answer means the default, if there is one.
+pub fn ask(question: &str, default: Option<&str>) -> Result<String, Trouble> {
+    loop {
+        say(&default.map_or_else(|| question.to_owned(), |default| format!("{question} [{default}]")));
+        let mut answer = String::new();
+        if !io::stdin().read_line(&mut answer).is_ok_and(|len| len > 0) {
+            return Err(Trouble::cancelled("there was no answer"));
+        }
+        if let Some(answer) = Some(answer.trim()).filter(|answer| !answer.is_empty()).or(default) {
+            return Ok(answer.into());
+        }
+    }
+}
+
 /// Reads a secret from the first line of a file that is not blank.
 pub fn read_secret(path: &Path) -> Result<Zeroizing<String>, Trouble> {
     let text = read_file(path)?;

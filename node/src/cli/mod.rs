@@ -15,11 +15,11 @@ pub(crate) mod escrow;
 pub(crate) mod generate;
 mod health;
 pub mod human;
-mod input;
+pub(crate) mod input;
 pub(crate) mod key;
 pub(crate) mod orchestrators;
 pub(crate) mod order;
-mod output;
+pub(crate) mod output;
 mod patterns;
 pub(crate) mod people;
 pub(crate) mod policy;
@@ -36,7 +36,7 @@ pub(crate) mod root;
 pub(crate) mod schedule;
 mod selectors;
 pub(crate) mod separate;
-mod session;
+pub(crate) mod session;
 pub(crate) mod share;
 mod signals;
 mod since;
@@ -64,7 +64,7 @@ pub use self::{
     progress::{Shown, follow, watch},
     session::{ClientSession, OperatorSession, client_cache, client_env},
     signals::StopSignals,
-    storage::{NewStorage, read_authorities, read_credential},
+    storage::NewStorage,
     token::NewToken,
     trouble::{Exit, Trouble},
 };

@@ -1,6 +1,6 @@
 //! Reading a client's snapshots: as the orchestrators know them, or as a storage shows them.
 
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 use actors::client::{Guest, Reader, RingOpener, StorageReader};
 use env::Env;
@@ -14,17 +14,17 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{
-    args::{FromStorageArgs, ReadArgs, SnapshotAddress, StoragePlaceArgs},
+    args::{BucketArgs, FromStorageArgs, ReadArgs, SnapshotAddress},
     human, key,
     output::Output,
     separate,
     session::{ClientSession, reader_env},
     share,
-    storage::read_place,
+    storage::location::read_source,
     text::safe_path,
     trouble::Trouble,
 };
-use crate::env::RealEnv;
+use crate::{env::RealEnv, s3::S3Storages};
 
 /// A client's snapshots, and who reads them.
 pub struct ReaderSession {
@@ -53,7 +53,10 @@ impl ReadArgs {
             let (real, client) = ClientSession::open(&self.data.path()?).await?.into_parts();
             return Ok(ReaderSession { real, reader: Box::new(client), beside: Beside::default(), _nowhere: None });
         }
-        let place = place.map(|place| read_place(&place, "the storage")).transpose()?;
+        let place = match place {
+            Some((address, options)) => Some(read_source(address, &options).await?),
+            None => None,
+        };
         let openers = self.storage.kit_file.as_deref().map(key::read_openers).transpose()?;
         let nowhere = (openers.is_some() || share.is_some()).then(tempfile::tempdir).transpose();
         let nowhere = nowhere.map_err(|error| Trouble::file("make a directory in", &std::env::temp_dir(), &error))?;
@@ -61,17 +64,17 @@ impl ReadArgs {
             Some(directory) => reader_env(directory.path()).await?,
             None => reader_env(&self.data.path()?).await?,
         };
+        let storages = S3Storages::new(real.env().clock.clone(), real.env().blocking.clone()).with_directories();
+        let env = &Env { storages: Arc::new(storages), ..real.env().clone() };
         let stored = |reader: StorageReader| (Beside::of(&reader), Box::new(reader) as Box<dyn Reader>);
         let opened = match (&share, &place, &openers) {
             (Some(share), ..) => {
                 Guest::open(real.env(), share).await.map(|guest| (Beside::default(), Box::new(guest) as _))
             }
             (_, Some((storage, credential)), Some(openers)) => {
-                by_kit(real.env(), storage, credential, openers, output).await.map(stored)
+                by_kit(env, storage, credential, openers, output).await.map(stored)
             }
-            (_, Some((storage, credential)), None) => {
-                StorageReader::open(real.env(), storage, credential).await.map(stored)
-            }
+            (_, Some((storage, credential)), None) => StorageReader::open(env, storage, credential).await.map(stored),
             (None, None, _) => Err(RepoError::internal("there is nothing to read from")),
         };
         match opened {
@@ -118,22 +121,23 @@ async fn by_kit(
 
 impl FromStorageArgs {
     /// The storage to read from; none, if orchestrators are asked.
-    fn place(&self) -> Result<Option<StoragePlaceArgs>, Trouble> {
-        let (Some(endpoint), Some(bucket)) = (&self.endpoint, &self.bucket) else {
+    fn place(&self) -> Result<Option<(&str, BucketArgs)>, Trouble> {
+        let Some(endpoint) = &self.endpoint else {
             return match self.credential.is_given() {
                 false => Ok(None),
                 true => Err(Trouble::usage("a credential is only used with --from-storage")),
             };
         };
-        Ok(Some(StoragePlaceArgs {
-            endpoint: endpoint.clone(),
-            bucket: bucket.clone(),
+        let options = BucketArgs {
+            bucket: self.bucket.clone(),
+            allow_http: self.allow_http,
             prefix: self.prefix.clone(),
             region: self.region.clone(),
             credential: self.credential.clone(),
             virtual_host: self.virtual_host,
             ca_file: self.ca_file.clone(),
-        }))
+        };
+        Ok(Some((endpoint, options)))
     }
 }
 

@@ -26,7 +26,7 @@ pub async fn rebuild(args: ClusterRebuild, output: Output) -> Result<(), Trouble
 async fn rebuild_in(real: &RealEnv, args: &ClusterRebuild, output: Output) -> Result<(), Trouble> {
     let (env, home) = (real.env(), Home::of(real.env()));
     let _guard = home.lock()?;
-    let (storage, credential) = read_place(&args.place, "the storage")?;
+    let (storage, credential) = read_place(&args.place.endpoint, &args.place.options, "the storage").await?;
     if args.root_key.is_none() {
         // Before anybody is asked for a passphrase.
         home.admin()?;
@@ -134,7 +134,7 @@ fn advise(remains: &Remains, floor: u64, output: Output) {
     ));
     if let Some(moved) = &remains.moved {
         let (name, place) = (text::safe(&moved.name).to_string(), text::safe(&place_of(moved)).to_string());
-        output.note(&format!("Note: the storage {name} is not where it was: everybody finds it at {place} now"));
+        output.note(&format!("Note: the storage {name} is not where it was: everybody finds it at {place} now. If that is another provider, run `nuthatch storage add` with --adopt, which finds out the upload headers that it needs"));
     }
     if remains.is_unmarked {
         output.note("Note: the storage's marker is lost or damaged, and without it the storage counts as out of order: `nuthatch storage add --adopt` writes it again, or says what is in its way");

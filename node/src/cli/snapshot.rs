@@ -179,7 +179,7 @@ pub async fn list(args: ReadArgs, output: Output) -> Result<Exit, Trouble> {
     let incomplete = listed.iter().filter(|(record, _)| missing_of(record) > 0).count();
     if incomplete > 0 {
         output.note(&format!(
-            "{} cannot be restored whole, since the storage has lost something. Back up again: that stores again what is \
+            "{} cannot be restored whole, since the storage has lost or archived some data. Back up again: that stores again what is \
              still here, for older snapshots, too. `nuthatch verify` says which files it is about.",
             human::counted(incomplete as u64, "snapshot")
         ));

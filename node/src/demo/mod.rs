@@ -6,7 +6,6 @@
 mod compare;
 mod loss;
 mod play;
-mod process;
 mod report;
 mod sample;
 mod stage;
@@ -20,7 +19,7 @@ use crate::cli::{Demo, Exit, Output, StopSignals, Trouble};
 pub async fn run(args: Demo, output: Output) -> Result<Exit, Trouble> {
     let mut signals = StopSignals::listen()
         .map_err(|error| Trouble::new("internal", format!("cannot listen for signals: {error}")))?;
-    let mut stage = stage::Stage::open(&args)?;
+    let mut stage = stage::Stage::open(&args).await?;
     let played = signals.guard(Box::pin(play::play(&args, output, &mut stage))).await;
     let played =
         played.unwrap_or_else(|| Err(Trouble::cancelled("the demo was stopped: it has cleaned up behind itself")));

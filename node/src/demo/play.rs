@@ -153,9 +153,7 @@ async fn set_up(stage: &mut Stage) -> Result<Token, Trouble> {
     new.make(&home).await?;
     let session = OperatorSession::open(&home).await?;
     let made = async {
-        NewStorage { storage: access.storage, credential: access.credential, adopt: false, start_over: false }
-            .add(&session)
-            .await?;
+        NewStorage::new(access.storage, access.credential).add(&session).await?;
         stage.stores();
         session.create_domain(DOMAIN, "demo", Trust::Trusting, Cipher::Aes256Gcm).await?;
         let new = NewToken { domain: DOMAIN, uses: 1, lasts: TOKEN_LASTS, tags: &[], name: "demo" };

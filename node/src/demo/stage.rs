@@ -12,11 +12,9 @@ use env::Disk as _;
 use protocol::record::{Storage, StorageCredential};
 use serde_json::{Value, json};
 
-use super::{
-    process::{Process, address},
-    storage::{StorageAccess, random, storage},
-};
+use super::storage::{StorageAccess, random, storage};
 use crate::{
+    child::{Process, address},
     cli::{Demo, Trouble, say},
     env::DataDir,
 };
@@ -90,8 +88,8 @@ impl Kept {
 
 impl Stage {
     /// Makes the directory.
-    pub fn open(args: &Demo) -> Result<Self, Trouble> {
-        let elsewhere = StorageAccess::named(&args.storage)?;
+    pub async fn open(args: &Demo) -> Result<Self, Trouble> {
+        let elsewhere = StorageAccess::named(&args.storage).await?;
         let (work, made) = match &args.work_dir {
             Some(path) => given(path)?,
             None => {

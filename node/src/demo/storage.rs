@@ -1,18 +1,13 @@
 //! The demo's storage: its own, or one that a person named.
 
-use std::sync::Arc;
-
 use data_encoding::HEXLOWER;
 use env::{Rng, Storages as _, store::StoreError};
-use protocol::{
-    ids::RepositoryId,
-    record::{Storage, StorageCredential},
-};
+use protocol::record::{Storage, StorageCredential};
 
 use crate::{
-    cli::{DemoStorage, Trouble, read_authorities, read_credential},
-    env::{OsRandom, SystemClock, ThreadPool},
-    s3::S3Storages,
+    cli::{DemoStorage, Trouble, args::BucketArgs, storage::read_place},
+    env::OsRandom,
+    s3::{Bucket, S3Storages},
 };
 
 /// Where the demo's storage is, and what opens it.
@@ -26,22 +21,25 @@ pub struct StorageAccess {
 
 impl StorageAccess {
     /// The S3 that a person named, if they did: a part of it that nobody has used.
-    pub fn named(args: &DemoStorage) -> Result<Option<Self>, Trouble> {
-        let (Some(endpoint), Some(bucket)) = (&args.s3, &args.bucket) else { return Ok(None) };
-        let storage = Storage {
+    pub async fn named(args: &DemoStorage) -> Result<Option<Self>, Trouble> {
+        let Some(address) = &args.s3 else { return Ok(None) };
+        let options = BucketArgs {
+            bucket: args.bucket.clone(),
+            prefix: String::new(),
             region: args.region.clone(),
+            credential: args.credential.clone(),
             virtual_host: args.virtual_host,
-            authorities: args.ca_file.as_deref().map(read_authorities).transpose()?.unwrap_or_default(),
-            ..storage(endpoint.clone(), bucket, format!("nuthatch-demo-{}", random(16)))
+            ca_file: args.ca_file.clone(),
+            allow_http: args.allow_http,
         };
-        Ok(Some(Self { storage, credential: read_credential(&args.credential)? }))
+        let (mut storage, credential) = read_place(address, &options, "demo").await?;
+        storage.prefix = format!("{}/nuthatch-demo-{}", storage.prefix, random(16)).trim_start_matches('/').into();
+        Ok(Some(Self { storage, credential }))
     }
 
     /// Deletes what the demo stored, as far as the credential may. The error says what stays.
     pub async fn clear(&self) -> Result<(), Trouble> {
-        let pool =
-            ThreadPool::new().map_err(|error| Trouble::new("internal", format!("cannot start threads: {error}")))?;
-        let storages = S3Storages::new(Arc::new(SystemClock::new()), Arc::new(pool));
+        let storages = S3Storages::standalone()?;
         let clear = async {
             let store = storages.store(&self.storage, &self.credential)?;
             for (path, _) in store.list("").await? {
@@ -59,18 +57,7 @@ impl StorageAccess {
 
 /// A storage of the demo.
 pub fn storage(endpoint: String, bucket: &str, prefix: String) -> Storage {
-    Storage {
-        repository: RepositoryId([0; 16]),
-        name: "demo".into(),
-        endpoint,
-        region: "us-east-1".into(),
-        bucket: bucket.into(),
-        prefix,
-        virtual_host: false,
-        authorities: Vec::new(),
-        more: Default::default(),
-        credential: Default::default(),
-    }
+    Bucket { endpoint, name: bucket.into(), prefix, virtual_host: false }.storage("demo")
 }
 
 /// Up to 64 digits that nobody guesses.

@@ -5,13 +5,19 @@ use ::env::store::{HOW_TO_FREE_SPACE, StoreError};
 /// Characters kept of what a storage says about a failure.
 const TEXT_CHARS_MAX: usize = 300;
 
+const PROBE_AGAIN: &str = "If the bucket's settings have changed, run `nuthatch storage add` again with --adopt: it \
+    finds out which upload headers work";
+pub const BODY_LIMIT: &str = "The server, or a reverse proxy before it, limits the size of uploads. Allow 64 MiB; in \
+    nginx, set `client_max_body_size 0`";
+
 /// What one answer means that is not a success. `code` and `message` are those of
 /// S3's error document, as far as there is one.
 pub fn failure(what: &str, status: u16, code: Option<&str>, message: Option<&str>) -> StoreError {
     let what = what.to_string();
     let answer = text(status, code, message);
     match (status, code.unwrap_or_default()) {
-        (507, _) | (_, "QuotaExceeded" | "InsufficientStorage") => StoreError::Full { what, answer },
+        _ if is_full(status, code, message) => StoreError::Full { what, answer },
+        (_, "InvalidObjectState") => StoreError::Archived { what, is_intended: false },
         // Nothing the caller asks for is in a bucket that is not there.
         (_, "NoSuchBucket") => StoreError::Refused { what, answer },
         (404, _) => StoreError::NotFound { what },
@@ -25,6 +31,19 @@ pub fn failure(what: &str, status: u16, code: Option<&str>, message: Option<&str
         (300..=399 | 400..=499 | 501, _) => StoreError::Refused { what, answer },
         _ => StoreError::Unclear { what, reason: answer },
     }
+}
+
+/// Whether an answer says that the disk is full or a quota is reached. Servers agree on no code for that.
+fn is_full(status: u16, code: Option<&str>, message: Option<&str>) -> bool {
+    let words = format!("{} {}", code.unwrap_or_default(), message.unwrap_or_default()).to_lowercase();
+    // With 429 and 503, a quota is a limit on the rate of requests.
+    let says_so = || ["quota", "insufficientstorage", "cap exceeded"].iter().any(|word| words.contains(word));
+    status == 507 || !matches!(status, 429 | 503) && says_so()
+}
+
+/// Whether a request that got this status may succeed if it is repeated.
+pub fn is_transient(status: u16) -> bool {
+    matches!(failure("", status, None, None), StoreError::Unclear { .. }) && status >= 400
 }
 
 /// What an error document that stands in an answer's body means.
@@ -82,7 +101,13 @@ fn text(status: u16, code: Option<&str>, message: Option<&str>) -> String {
         true => format!("HTTP status {status}"),
         false => clean(&format!("{} (HTTP status {status})", said.join(": "))),
     };
-    match advice(status, code.unwrap_or_default()) {
+    let wants_checksum = status == 400 && message.is_some_and(|message| message.contains("Content-MD5"));
+    let advice = match advice(status, code.unwrap_or_default()) {
+        _ if is_full(status, code, message) => Some(HOW_TO_FREE_SPACE),
+        _ if wants_checksum => Some(PROBE_AGAIN),
+        advice => advice,
+    };
+    match advice {
         Some(advice) => format!("{said}. {advice}"),
         None => said,
     }
@@ -112,9 +137,11 @@ fn advice(status: u16, code: &str) -> Option<&'static str> {
         (_, "AccessDenied" | "AllAccessDisabled") | (401 | 403, "") => {
             "The key may not do this, or the ticket has expired: it must be allowed to put, get and list there (and to delete, for pruning), and clocks must be right"
         }
+        (_, "AccessControlListNotSupported") => PROBE_AGAIN,
+        (413, _) | (_, "EntityTooLarge") => BODY_LIMIT,
+        (407, _) => "The HTTP proxy wants a login: write it into HTTPS_PROXY as http://USER:PASSWORD@HOST:PORT",
         (405 | 501, _) => "It cannot do what is needed here: is there an S3 at this address?",
         (400, "") => "Is there an S3 at this address, and does it speak https?",
-        (_, "QuotaExceeded" | "InsufficientStorage") | (507, _) => HOW_TO_FREE_SPACE,
         _ => return None,
     })
 }
@@ -155,6 +182,13 @@ mod tests {
         }
         assert!(matches!(of(403, "QuotaExceeded"), StoreError::Full { .. }));
         assert!(matches!(of(507, ""), StoreError::Full { .. }));
+        assert!(matches!(of(400, "XMinioAdminBucketQuotaExceeded"), StoreError::Full { .. }));
+        assert!(matches!(of(429, "RateQuotaExceeded"), StoreError::Unclear { .. }));
+        assert!(matches!(of(403, "InvalidObjectState"), StoreError::Archived { .. }));
+        for message in ["Forbidden: Bucket size quota is reached", "Cannot upload files, storage cap exceeded"] {
+            let error = failure("a", 403, Some("AccessDenied"), Some(message));
+            assert!(matches!(error, StoreError::Full { .. }) && !error.to_string().contains("clocks"), "{error}");
+        }
         for (status, code) in
             [(500, "InternalError"), (503, "SlowDown"), (409, "ConditionalRequestConflict"), (400, "RequestTimeout")]
         {
@@ -183,6 +217,7 @@ mod tests {
             (403, "AccessDenied", "put, get and list"),
             (403, "", "put, get and list"),
             (400, "", "https"),
+            (413, "", "client_max_body_size"),
             (501, "NotImplemented", "an S3"),
             (403, "QuotaExceeded", "quota"),
             (507, "", "quota"),

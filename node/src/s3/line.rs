@@ -7,7 +7,7 @@
 use std::{
     pin::pin,
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -15,6 +15,7 @@ use std::{
 
 use ::env::{Clock, store::StoreError};
 use futures_util::future::{Either, select};
+use hyper::{HeaderMap, StatusCode};
 use protocol::limits::{STORE_BYTES_PER_SEC_MIN, STORE_STALL_SECS_MAX};
 use reqx::{
     RequestBuilder, ResponseStream, TlsRootStore,
@@ -26,6 +27,7 @@ use super::{
     distrust,
     place::{Place, invalid},
 };
+use crate::proxy::Proxy;
 
 /// How long an unused connection is kept: shorter than servers keep theirs, so
 /// that a request seldom meets one that is being closed.
@@ -36,6 +38,9 @@ const STALL: Duration = Duration::from_secs(STORE_STALL_SECS_MAX);
 /// What HTTP, TLS and the kernel take of a body before any of it arrives.
 const BUFFERED_BYTES_MAX: usize = 1 << 20;
 
+/// The longest `Retry-After` that is obeyed. A request waits for it with its ticket in hand, which must not expire.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
+
 /// The way to one storage.
 pub struct Line {
     /// Where it is.
@@ -43,11 +48,15 @@ pub struct Line {
     /// What requests are made of.
     pub http: Client,
     clock: Arc<dyn Clock>,
+    /// The time before which the storage wants no request, by the monotonic clock.
+    not_before: Mutex<Duration>,
 }
 
 impl Line {
     /// Connects when there is something to send.
     pub fn new(place: Arc<Place>, clock: Arc<dyn Clock>) -> Result<Self, StoreError> {
+        let proxy = Proxy::for_origin(&place.origin);
+        let client = |place, roots| client(place, roots, &proxy);
         let http = match place.tls && place.authorities.is_empty() {
             // The machine's own roots know a company's CA. A machine without any
             // gets those of Mozilla.
@@ -56,7 +65,7 @@ impl Line {
             false => client(&place, TlsRootStore::WebPki),
         };
         match http {
-            Ok(http) => Ok(Self { place, http, clock }),
+            Ok(http) => Ok(Self { place, http, clock, not_before: Mutex::default() }),
             Err(error) => invalid(format!("no connection to {} can be prepared: {error}", place.endpoint)),
         }
     }
@@ -64,7 +73,28 @@ impl Line {
     /// Sends a request that has no body worth watching and whose answer has at most `len` bytes.
     pub async fn send(&self, what: &str, request: RequestBuilder<'_>, len: u64) -> Result<ResponseStream, StoreError> {
         let request = request.timeout(time_for(len)).total_timeout(time_for(len));
-        self.soon(what, request.send_response_stream()).await?.map_err(|error| self.broken(what, &error))
+        self.wait_for_turn().await;
+        let response = self.soon(what, request.send_response_stream()).await?;
+        let response = response.map_err(|error| self.broken(what, &error))?;
+        self.note_retry_after(response.status(), response.headers());
+        Ok(response)
+    }
+
+    /// Waits until the time that the storage has named in `Retry-After`.
+    pub async fn wait_for_turn(&self) {
+        let not_before = *self.not_before.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(left) = not_before.checked_sub(self.clock.monotonic()) {
+            self.clock.sleep(left).await;
+        }
+    }
+
+    /// Holds back all requests to this storage, if an answer asks for that.
+    pub fn note_retry_after(&self, status: StatusCode, headers: &HeaderMap) {
+        let value = headers.get("retry-after").filter(|_| matches!(status.as_u16(), 429 | 503));
+        if let Some(pause) = value.and_then(|value| retry_after(value.to_str().ok()?, self.clock.now().0)) {
+            let mut not_before = self.not_before.lock().unwrap_or_else(PoisonError::into_inner);
+            *not_before = (self.clock.monotonic() + pause.min(RETRY_AFTER_MAX)).max(*not_before);
+        }
     }
 
     /// What comes of waiting for a byte, unless that takes too long.
@@ -99,14 +129,23 @@ impl Line {
     }
 }
 
+/// The pause that a `Retry-After` header asks for, in seconds or as a date.
+fn retry_after(value: &str, now_ms: u64) -> Option<Duration> {
+    value.trim().parse().map(Duration::from_secs).ok().or_else(|| {
+        let date = httpdate::parse_http_date(value).ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+        date.checked_sub(Duration::from_millis(now_ms))
+    })
+}
+
 /// Nothing came for too long.
 pub fn silent(what: &str) -> StoreError {
     let reason = format!("nothing moved for {STORE_STALL_SECS_MAX} seconds");
     StoreError::Unclear { what: what.to_string(), reason }
 }
 
-fn client(place: &Place, roots: TlsRootStore) -> reqx::Result<Client> {
-    let builder = Client::builder(&place.origin)
+fn client(place: &Place, roots: TlsRootStore, proxy: &Proxy) -> reqx::Result<Client> {
+    let builder = proxy
+        .apply(Client::builder(&place.origin))
         .client_name("nuthatch")
         // After a broken PUT the caller looks before it tries again.
         .retry_policy(RetryPolicy::disabled())
@@ -122,4 +161,17 @@ fn client(place: &Place, roots: TlsRootStore) -> reqx::Result<Client> {
 /// How long a transfer of this many bytes may take in all.
 pub fn time_for(len: u64) -> Duration {
     STALL + Duration::from_secs(len / STORE_BYTES_PER_SEC_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_read_as_seconds_or_as_a_date() {
+        let (date, at_ms) = ("Thu, 01 Jan 2026 00:00:00 GMT", 1_767_225_600_000);
+        assert_eq!(retry_after("7", 0), Some(Duration::from_secs(7)));
+        assert_eq!(retry_after(date, at_ms - 3000), Some(Duration::from_secs(3)));
+        assert_eq!([retry_after(date, at_ms + 1), retry_after("soon", 0), retry_after("-1", 0)], [None; 3]);
+    }
 }

@@ -23,6 +23,13 @@ pub struct Object {
     pub key: String,
     /// Its length in bytes.
     pub size: u64,
+    /// Its storage class, if the server has classes.
+    pub storage_class: Option<String>,
+}
+
+/// Whether objects of this storage class have to be thawed before they can be read.
+pub fn is_archive_class(class: &str) -> bool {
+    matches!(class, "GLACIER" | "DEEP_ARCHIVE")
 }
 
 /// Reads a page. The error says what is wrong with it.
@@ -43,7 +50,7 @@ mod tests {
   <Contents><Key>p/a</Key><LastModified>2026-01-01T00:00:00Z</LastModified><ETag>&quot;1&quot;</ETag>
     <Size>12</Size><Owner><ID>x</ID><DisplayName/></Owner></Contents>
   <Contents><Key>p/b&lt;</Key><Size>0</Size></Contents></ListBucketResult>"#;
-        let object = |key: &str, size| Object { key: key.into(), size };
+        let object = |key: &str, size| Object { key: key.into(), size, storage_class: None };
         let expected = Page {
             is_truncated: true,
             next_continuation_token: Some("a&b=".into()),

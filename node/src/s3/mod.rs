@@ -3,17 +3,23 @@
 //! Invariant: a `TicketedStore` holds no credential and sends nothing but what a ticket
 //! signed; only an `ObjectStore` holds one, and no error text ever contains it.
 
+mod address;
 mod answer;
 mod authority;
 mod body;
 pub(crate) mod built_in;
 mod deletion;
+mod directory_store;
 mod distrust;
+mod form;
 mod line;
 mod listing;
 mod object_store;
 mod place;
+mod policy;
 mod probe;
+mod provision;
+mod region;
 mod ticket_signer;
 mod ticketed_store;
 mod undelete;
@@ -23,24 +29,34 @@ use std::{fmt, sync::Arc};
 
 use ::env::{Blocking, Clock, ObjectStore, Storages, TicketedStore, store::StoreError};
 use protocol::{
-    record::{Storage, StorageCredential},
+    record::{Storage, StorageCredential, StorageFlag},
     time::UnixMillis,
 };
 
-#[cfg(fuzzing)]
-pub use self::{answer::failure_in, listing::page as listing_page};
 pub use self::{
+    address::{Address, Bucket},
     authority::certificates,
+    directory_store::directory_storage,
+    place::{PLAIN_HTTP_RISK, is_remote_http},
+    policy::{bucket_policy, user_policy},
     probe::{Finding, Verdict},
+    provision::Provisioned,
     undelete::{UndeleteError, UndeleteStats},
 };
+#[cfg(fuzzing)]
+pub use self::{answer::failure_in, listing::page as listing_page};
 pub(crate) use self::{deletion::PROBES, place::is_bucket};
-use self::{line::Line, object_store::S3ObjectStore, place::Place, ticketed_store::S3TicketedStore};
+use self::{
+    directory_store::DirectoryStore, form::UploadForm, line::Line, object_store::S3ObjectStore, place::Place,
+    ticketed_store::S3TicketedStore,
+};
 
 /// Connects to storages over HTTP.
 pub struct S3Storages {
     clock: Arc<dyn Clock>,
     blocking: Arc<dyn Blocking>,
+    /// Whether a `file://` endpoint is read from this machine. No record of a cluster can switch that on.
+    reads_directories: bool,
 }
 
 impl fmt::Debug for S3Storages {
@@ -52,7 +68,56 @@ impl fmt::Debug for S3Storages {
 impl S3Storages {
     /// `clock` times transfers out; `blocking` hashes what a store writes itself.
     pub fn new(clock: Arc<dyn Clock>, blocking: Arc<dyn Blocking>) -> Self {
-        Self { clock, blocking }
+        Self { clock, blocking, reads_directories: false }
+    }
+
+    /// The same, which also reads the repository in a directory that [`directory_storage`] describes.
+    pub fn with_directories(self) -> Self {
+        Self { reads_directories: true, ..self }
+    }
+
+    /// The same for a command that has no `Env`.
+    pub fn standalone() -> Result<Self, StoreError> {
+        let pool =
+            crate::env::ThreadPool::new().or_else(|error| place::invalid(format!("cannot start threads: {error}")))?;
+        Ok(Self::new(Arc::new(crate::env::SystemClock::new()), Arc::new(pool)))
+    }
+
+    /// Corrects a storage's region, and at AWS its endpoint, if the server names another. Any failure changes nothing.
+    pub async fn discover_region(&self, storage: &mut Storage, credential: &StorageCredential) {
+        let Ok(store) = self.s3_store(storage, credential) else { return };
+        if let Some(region) = Box::pin(region::ask(&store)).await {
+            region::apply(storage, region);
+        }
+    }
+
+    /// Creates a storage's bucket if it is missing, and with `with_key` a credential that is limited to the repository.
+    pub async fn provision(
+        &self,
+        storage: &Storage,
+        administrator: &StorageCredential,
+        with_key: bool,
+    ) -> Result<Provisioned, StoreError> {
+        Box::pin(provision::run(self, storage, administrator, with_key)).await
+    }
+
+    /// Finds out which upload headers a storage needs, probes it with those, and notes the results in its record.
+    pub async fn adapt(
+        &self,
+        storage: &mut Storage,
+        credential: &StorageCredential,
+        random: [u8; 16],
+    ) -> Result<Vec<Finding>, StoreError> {
+        Box::pin(form::detect(self, storage, credential)).await?.write_to(storage);
+        let findings = self.probe(storage, credential, random).await?;
+        let is_obeyed = |it: &Finding| it.verdict == Verdict::Bad && it.found.contains(probe::writes::COPY_SOURCE);
+        storage.set(StorageFlag::CopiesUnsigned, findings.iter().any(is_obeyed));
+        Ok(findings)
+    }
+
+    /// Whether uploads with a storage's recorded headers are refused, although other headers work.
+    pub async fn needs_other_headers(&self, storage: &Storage, credential: &StorageCredential) -> bool {
+        Box::pin(form::detect(self, storage, credential)).await.is_ok_and(|form| form != UploadForm::of(storage))
     }
 
     /// Tries what a storage really enforces, with the credential that is to be used.
@@ -64,7 +129,7 @@ impl S3Storages {
         credential: &StorageCredential,
         random: [u8; 16],
     ) -> Result<Vec<Finding>, StoreError> {
-        let store = self.s3_store(storage, credential)?;
+        let store = self.s3_store(storage, credential)?.retrying();
         Box::pin(probe::Probe::new(&store, &*self.clock, random).run()).await
     }
 
@@ -77,7 +142,7 @@ impl S3Storages {
         since: UnixMillis,
         dry_run: bool,
     ) -> Result<UndeleteStats, UndeleteError> {
-        undelete::undelete(&self.s3_store(storage, credential)?, since, dry_run).await
+        undelete::undelete(&self.s3_store(storage, credential)?.retrying(), since, dry_run).await
     }
 
     fn s3_store(&self, storage: &Storage, credential: &StorageCredential) -> Result<S3ObjectStore, StoreError> {
@@ -91,6 +156,9 @@ impl Storages for S3Storages {
     }
 
     fn store(&self, storage: &Storage, credential: &StorageCredential) -> Result<Arc<dyn ObjectStore>, StoreError> {
-        Ok(Arc::new(self.s3_store(storage, credential)?))
+        match storage.endpoint.strip_prefix(directory_store::SCHEME) {
+            Some(path) if self.reads_directories => Ok(Arc::new(DirectoryStore::open(path, self.blocking.clone())?)),
+            _ => Ok(Arc::new(self.s3_store(storage, credential)?)),
+        }
     }
 }

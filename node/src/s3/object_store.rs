@@ -4,7 +4,15 @@
 //! Requests of its own are pre-signed by the `s3` crate and sent like everything
 //! else, since that crate's own sender knows no storage's own authorities.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use ::env::{
     Blocking, Clock, ObjectStore, TicketedStore as _, run_blocking,
@@ -24,11 +32,11 @@ use protocol::{
 use reqx::ResponseStream;
 
 use super::{
-    answer::{failure_in, failure_of},
+    answer::{failure_in, failure_of, is_transient},
     body::{body_of, error_of},
     built_in, deletion,
     line::Line,
-    listing::{Page, page},
+    listing::{Page, is_archive_class, page},
     place::{Place, invalid},
     ticket_signer::TicketSigner,
     ticketed_store::S3TicketedStore,
@@ -41,6 +49,11 @@ pub(super) const EMPTY_PAGES_MAX: u32 = 10_000;
 /// How long a request of one's own is good for: as far as clocks may be apart.
 const OWN_REQUEST: Duration = Duration::from_secs(PUT_TICKET_SECS);
 
+/// The time for which a store that retries repeats one request, and its first pause. Each pause is twice the one before.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRIES_MAX: u32 = 6;
+
 /// The orchestrator's half of one storage.
 pub struct S3ObjectStore {
     pub(super) line: Arc<Line>,
@@ -49,6 +62,8 @@ pub struct S3ObjectStore {
     s3: s3::Client,
     clock: Arc<dyn Clock>,
     blocking: Arc<dyn Blocking>,
+    /// The number of times that a request without a clear answer is repeated.
+    retries: u32,
 }
 
 impl S3ObjectStore {
@@ -62,7 +77,50 @@ impl S3ObjectStore {
         let s3 = signer(&place, credential)?;
         let line = Arc::new(Line::new(place.clone(), clock.clone())?);
         let signer = TicketSigner::new(place, credential)?;
-        Ok(Self { ticketed: S3TicketedStore(line.clone()), line, signer, s3, clock, blocking })
+        Ok(Self { ticketed: S3TicketedStore(line.clone()), line, signer, s3, clock, blocking, retries: 0 })
+    }
+
+    /// The same store for a command that has no retry loop of its own.
+    pub(super) fn retrying(self) -> Self {
+        Self { retries: RETRIES_MAX, ..self }
+    }
+
+    /// Repeats a request while it gets no clear answer, if this store retries.
+    pub(super) async fn retry<T, A>(&self, request: impl Fn() -> A) -> Result<T, StoreError>
+    where
+        A: Future<Output = Result<T, StoreError>>,
+    {
+        self.retry_while(request, |_| false).await
+    }
+
+    /// The same for a request whose status the caller reads. The last answer is returned whatever its status.
+    pub(super) async fn send<'a>(
+        &'a self,
+        what: &str,
+        request: impl Fn() -> reqx::RequestBuilder<'a>,
+        len: u64,
+    ) -> Result<ResponseStream, StoreError> {
+        let attempt = || Box::pin(self.line.send(what, request(), len));
+        self.retry_while(attempt, |response| is_transient(response.status().as_u16())).await
+    }
+
+    async fn retry_while<T, A>(&self, request: impl Fn() -> A, is_unclear: fn(&T) -> bool) -> Result<T, StoreError>
+    where
+        A: Future<Output = Result<T, StoreError>>,
+    {
+        let (give_up, mut attempt) = (self.clock.monotonic() + RETRY_TIMEOUT, 0);
+        loop {
+            {
+                let result = request().await;
+                let is_unclear =
+                    result.as_ref().map_or_else(|error| matches!(error, StoreError::Unclear { .. }), is_unclear);
+                if !is_unclear || attempt >= self.retries || self.clock.monotonic() >= give_up {
+                    return result;
+                }
+            }
+            self.clock.sleep(RETRY_PAUSE * (1 << attempt)).await;
+            attempt += 1;
+        }
     }
 
     /// Makes one request of a key, or with an empty one of the bucket itself. The
@@ -76,16 +134,26 @@ impl S3ObjectStore {
         len: u64,
     ) -> Result<ResponseStream, StoreError> {
         let url = self.presigned(what, &method, key, query)?;
-        self.line.send(what, self.line.http.request(method, url), len).await
+        self.send(what, || self.line.http.request(method.clone(), url.clone()), len).await
     }
 
     /// Writes over an object, if the credential may; whether it may.
-    pub(super) async fn overwrite(&self, path: &str, body: Bytes) -> bool {
-        let send = async {
-            let url = self.presigned(path, &Method::PUT, &self.line.place.key(path)?, &[])?;
-            self.line.send(path, self.line.http.put(url).body(body), 0).await
-        };
-        send.await.is_ok_and(|answer| answer.status().is_success())
+    pub(super) async fn overwrite(&self, path: &str, body: Bytes) -> Result<bool, StoreError> {
+        // A bucket that demands a checksum would refuse a pre-signed upload for that reason alone.
+        let mut place = Place::clone(&self.line.place);
+        place.form.conditional = false;
+        let ticket =
+            self.signer.at(Arc::new(place)).put(path, body.len() as u64, &Sha256::of(&body), self.clock.now())?;
+        self.is_accepted(&ticket, body).await
+    }
+
+    /// Sends a ticket as it is. Only a clear answer counts as a refusal: anything else is repeated, and then an error.
+    pub(super) async fn is_accepted(&self, ticket: &PutTicket, body: Bytes) -> Result<bool, StoreError> {
+        match self.retry(|| Box::pin(self.ticketed.send("a test object", ticket, body.clone(), None))).await {
+            Ok(()) => Ok(true),
+            Err(error @ (StoreError::Unclear { .. } | StoreError::Full { .. })) => Err(error),
+            Err(_) => Ok(false),
+        }
     }
 
     fn presigned(&self, what: &str, method: &Method, key: &str, query: &[(&str, &str)]) -> Result<String, StoreError> {
@@ -102,34 +170,47 @@ impl S3ObjectStore {
         }
     }
 
-    /// Names of the repository's objects whose keys begin with this, and their lengths, in order.
-    async fn listed(&self, prefix: String) -> Result<Vec<(String, u64)>, StoreError> {
+    /// The repository's objects whose keys begin with this, sorted by path. Some servers list in an order of their own.
+    async fn listed(&self, prefix: String, with_archived: bool) -> Result<Vec<(String, u64)>, StoreError> {
         let place = &self.line.place;
         let what = format!("the listing of {prefix:?}");
         let mut found: Vec<(String, u64)> = Vec::new();
-        let (mut token, mut empty_pages) = (None, 0);
+        let (mut token, mut tokens, mut first_keys, mut empty_pages) = (None, BTreeSet::new(), BTreeSet::new(), 0);
         loop {
             let page = self.page(&what, &prefix, token.as_deref()).await?;
-            let before = found.len();
+            // Where much was deleted, pages may be empty, and others follow.
+            empty_pages = if page.contents.is_empty() { empty_pages + 1 } else { 0 };
+            if page.contents.first().is_some_and(|first| !first_keys.insert(first.key.clone())) {
+                return endless(what);
+            }
             for object in page.contents {
                 let Some(name) = object.key.strip_prefix(&place.key_prefix).filter(|_| object.key.starts_with(&prefix))
                 else {
                     return invalid(format!("asked for objects below {prefix:?}, the storage lists {:?}", object.key));
                 };
-                // Each page goes on where the last one ended, so this loop ends.
-                if found.last().is_some_and(|(last, _)| last.as_str() >= name) {
-                    return unordered(what);
+                if with_archived || !object.storage_class.as_deref().is_some_and(is_archive_class) {
+                    found.push((name.to_string(), object.size));
                 }
-                found.push((name.to_string(), object.size));
             }
-            // Where much was deleted, pages may be empty, and others follow.
-            empty_pages = if found.len() > before { 0 } else { empty_pages + 1 };
             match (page.is_truncated, page.next_continuation_token) {
-                (false, _) => return Ok(found),
-                (true, next @ Some(_)) if next != token && empty_pages <= EMPTY_PAGES_MAX => token = next,
-                (true, _) => return unordered(what),
+                (false, _) => break,
+                (true, Some(next)) if empty_pages <= EMPTY_PAGES_MAX && tokens.insert(next.clone()) => {
+                    token = Some(next)
+                }
+                (true, _) => return endless(what),
             }
         }
+        found.sort_unstable();
+        found.dedup_by(|one, other| one.0 == other.0);
+        Ok(found)
+    }
+
+    /// The prefix of all keys below a path.
+    fn directory(&self, path: &str) -> Result<String, StoreError> {
+        Ok(match path.trim_end_matches('/') {
+            "" => self.line.place.key_prefix.clone(),
+            path => format!("{}/", self.line.place.key(path)?),
+        })
     }
 
     async fn page(&self, what: &str, prefix: &str, token: Option<&str>) -> Result<Page, StoreError> {
@@ -175,16 +256,29 @@ impl ObjectStore for S3ObjectStore {
     async fn head(&self, path: &str) -> Result<u64, StoreError> {
         let response = self.ask(path, Method::HEAD, &self.line.place.key(path)?, &[], 0).await?;
         let response = self.well(path, response).await?;
+        let class = response.headers().get("x-amz-storage-class").and_then(|class| class.to_str().ok());
+        let may_be_archived =
+            class.is_some_and(is_archive_class) || response.headers().contains_key("x-amz-archive-status");
+        // Only a read shows whether it has been thawed. An archived marker still shows that the repository is there.
+        if may_be_archived
+            && path != MARKER
+            && !self.line.place.allows_archive
+            && let Err(archived @ StoreError::Archived { .. }) = self.get_range(path, 0..1).await
+        {
+            return Err(archived);
+        }
         let len = response.headers().get("content-length").and_then(|value| value.to_str().ok()?.parse().ok());
         len.ok_or_else(|| StoreError::Unclear { what: path.into(), reason: "the answer names no length".into() })
     }
 
     async fn get(&self, path: &str, len_max: usize) -> Result<Bytes, StoreError> {
-        self.ticketed.read(&self.signer.get(path, self.clock.now())?, None, len_max).await
+        let ticket = self.signer.get(path, self.clock.now())?;
+        self.retry(|| self.ticketed.read(&ticket, None, len_max)).await
     }
 
     async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
-        self.ticketed.read(&self.signer.get(path, self.clock.now())?, Some(range), OBJECT_BYTES_MAX).await
+        let ticket = self.signer.get(path, self.clock.now())?;
+        self.retry(|| self.ticketed.read(&ticket, Some(range.clone()), OBJECT_BYTES_MAX)).await
     }
 
     async fn put_new(&self, path: &str, body: Bytes) -> Result<(), StoreError> {
@@ -192,20 +286,35 @@ impl ObjectStore for S3ObjectStore {
         let hashed = body.clone();
         let hash = run_blocking(&*self.blocking, move || Sha256::of(&hashed)).await;
         let ticket = self.signer.put(path, body.len() as u64, &hash, self.clock.now())?;
-        self.ticketed.put(&ticket, body).await
+        let is_repeated = AtomicBool::new(false);
+        let put = || async {
+            match (is_repeated.swap(true, Relaxed), self.ticketed.put(&ticket, body.clone()).await) {
+                // The attempt whose answer was lost has stored it.
+                (true, Err(StoreError::Exists { .. })) => Ok(()),
+                (_, done) => done,
+            }
+        };
+        self.retry(put).await
     }
 
     async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
-        let place = &self.line.place;
-        let prefix = match path.trim_end_matches('/') {
-            "" => place.key_prefix.clone(),
-            path => format!("{}/", place.key(path)?),
-        };
-        self.listed(prefix).await
+        self.listed(self.directory(path)?, true).await
+    }
+
+    async fn list_readable(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
+        self.listed(self.directory(path)?, self.line.place.allows_archive).await
     }
 
     async fn list_beginning(&self, start: &str) -> Result<Vec<(String, u64)>, StoreError> {
-        self.listed(self.line.place.key(start)?).await
+        match self.listed(self.line.place.key(start)?, true).await {
+            // A server that encrypts names can list only whole directories. It refuses other prefixes, or finds nothing.
+            Err(StoreError::Refused { .. }) => {}
+            Ok(listed) if listed.is_empty() => {}
+            listed => return listed,
+        }
+        let mut listed = self.list(start.rsplit_once('/').unwrap_or_default().0).await?;
+        listed.retain(|(path, _)| path.starts_with(start));
+        Ok(listed)
     }
 
     async fn delete(&self, path: &str) -> Result<(), StoreError> {
@@ -226,6 +335,6 @@ impl ObjectStore for S3ObjectStore {
     }
 }
 
-pub(super) fn unordered<T>(what: String) -> Result<T, StoreError> {
-    Err(StoreError::Unclear { what, reason: "its pages do not go on in order".into() })
+pub(super) fn endless<T>(what: String) -> Result<T, StoreError> {
+    Err(StoreError::Unclear { what, reason: "its pages repeat, or never end".into() })
 }

@@ -1,7 +1,7 @@
 //! Where a repository lies: the checked form of a `Storage` record.
 //!
 //! Invariant: what stands here needs no escaping anywhere, in no URL, header or
-//! signature; and plain HTTP leads to this machine only.
+//! signature; and plain HTTP leads to this machine only, unless an admin has allowed it.
 
 use std::net::IpAddr;
 
@@ -10,9 +10,11 @@ use hyper::Uri;
 use protocol::{
     limits::{OBJECT_PATH_BYTES_MAX, STORAGE_CA_BYTES_MAX},
     names::is_path,
-    record::Storage,
+    record::{Storage, StorageFlag},
 };
 use rustls::{RootCertStore, pki_types::CertificateDer};
+
+use super::form::UploadForm;
 
 /// A repository's address.
 #[derive(Debug, Clone)]
@@ -36,12 +38,16 @@ pub struct Place {
     /// The only authorities, as certificates in DER, that may vouch for the server;
     /// none: those that the machine knows.
     pub authorities: Vec<Vec<u8>>,
+    /// The optional headers of uploads.
+    pub form: UploadForm,
+    /// Whether an admin has objects archived on purpose.
+    pub allows_archive: bool,
 }
 
 impl Place {
     /// Checks a storage's record.
     pub fn of(storage: &Storage) -> Result<Self, StoreError> {
-        let (tls, authority) = server(&storage.endpoint)?;
+        let (tls, authority) = server(&storage.endpoint, storage.has(StorageFlag::PlainHttp))?;
         let bucket = &storage.bucket;
         if !is_bucket(bucket) {
             return invalid(format!(
@@ -80,6 +86,8 @@ impl Place {
             virtual_host: storage.virtual_host,
             key_prefix,
             authorities: authorities(&storage.authorities, tls)?,
+            form: UploadForm::of(storage),
+            allows_archive: storage.has(StorageFlag::Archive),
         })
     }
 
@@ -111,7 +119,7 @@ impl Place {
 
 /// Whether the server is reached over TLS, and its `host[:port]`, without the port
 /// that goes without saying.
-fn server(endpoint: &str) -> Result<(bool, String), StoreError> {
+fn server(endpoint: &str, allows_http: bool) -> Result<(bool, String), StoreError> {
     let what_to_do = "expected https://host[:port]";
     let uri: Uri = match endpoint.trim_end_matches('/').parse() {
         Ok(uri) => uri,
@@ -126,10 +134,10 @@ fn server(endpoint: &str) -> Result<(bool, String), StoreError> {
     let host = authority.host().to_ascii_lowercase();
     let (tls, usual_port) = match scheme {
         "https" => (true, 443),
-        "http" if is_loopback(&host) => (false, 80),
+        "http" if allows_http || is_loopback(&host) => (false, 80),
         "http" => {
             return invalid(format!(
-                "{endpoint} is plain HTTP to another machine, where anyone on the way could read and change tickets: use https"
+                "{endpoint} is plain HTTP to another machine: use https, or on a network that you trust add --allow-http. {PLAIN_HTTP_RISK}"
             ));
         }
         _ => return invalid(format!("{endpoint:?}: {scheme} is not HTTP: {what_to_do}")),
@@ -138,6 +146,15 @@ fn server(endpoint: &str) -> Result<(bool, String), StoreError> {
         Some(port) if port != usual_port => (tls, format!("{host}:{port}")),
         _ => (tls, host),
     })
+}
+
+/// The consequences of plain HTTP, for a person.
+pub const PLAIN_HTTP_RISK: &str = "Over plain HTTP, files stay encrypted, but anyone on the network path can copy the \
+    encrypted objects, repeat captured requests, and make an upload seem stored when it is not.";
+
+/// Whether an endpoint is plain HTTP to another machine.
+pub fn is_remote_http(endpoint: &str) -> bool {
+    server(endpoint, true).is_ok() && server(endpoint, false).is_err()
 }
 
 fn address_of(host: &str) -> Option<IpAddr> {
@@ -217,6 +234,9 @@ mod tests {
             assert!(error.contains("use https"), "{error}");
         }
         Place::of(&storage("https://example.org", "", false)).unwrap();
+        let mut allowed = storage("http://10.0.0.1:9000", "", false);
+        allowed.set(StorageFlag::PlainHttp, true);
+        assert!(!Place::of(&allowed).unwrap().tls);
     }
 
     #[test]

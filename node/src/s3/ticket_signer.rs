@@ -1,10 +1,10 @@
 //! Mints tickets: the signed headers of one PUT, and pre-signed GETs.
 //!
 //! Invariant: a ticket fixes everything that a storage acts upon: method, path,
-//! host, length, hash of the body, that nothing may exist under that name, and
-//! that the object is private. It is signed in the headers, since some servers
-//! obey unsigned ones beside a signed query; and it is never for an empty body,
-//! since some then obey an unsigned `x-amz-copy-source`.
+//! host, length, hash of the body and, where the storage accepts those headers, that
+//! nothing may exist under that name and that the object is private. It is signed in
+//! the headers, since some servers obey unsigned ones beside a signed query; and it is
+//! never for an empty body, since more servers then obey an unsigned `x-amz-copy-source`.
 
 use std::{
     sync::Arc,
@@ -33,7 +33,7 @@ use protocol::{
 use super::place::{Place, invalid};
 
 /// Holds the credential, and signs with it. Debug output of `Identity` hides it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct TicketSigner {
     place: Arc<Place>,
     identity: Identity,
@@ -61,6 +61,11 @@ impl TicketSigner {
         Ok(Self { place, identity: key.into(), in_headers, in_query })
     }
 
+    /// A signer with the same credential for other settings.
+    pub fn at(&self, place: Arc<Place>) -> Self {
+        Self { place, ..self.clone() }
+    }
+
     /// The right to store `len` bytes with this hash at `path`, once.
     pub fn put(&self, path: &str, len: u64, hash: &Sha256, now: UnixMillis) -> Result<PutTicket, StoreError> {
         if len == 0 || len > OBJECT_BYTES_MAX as u64 {
@@ -71,14 +76,14 @@ impl TicketSigner {
         let request_path = self.place.request_path(&self.place.key(path)?);
         let url = format!("{}{request_path}", self.place.origin);
         let len_text = len.to_string();
-        let given = [
-            ("host", self.place.host.as_str()),
-            ("content-length", len_text.as_str()),
-            ("if-none-match", "*"),
-            ("x-amz-acl", "private"),
-        ];
+        let (form, checksum) = (self.place.form, data_encoding::BASE64.encode(&hash.0));
+        // Clients do not send `host` themselves, but those of 0.1.0 refuse a ticket that lacks it.
+        let mut given = vec![("host", self.place.host.as_str()), ("content-length", len_text.as_str())];
+        given.extend(form.conditional.then_some(("if-none-match", "*")));
+        given.extend(form.acl.then_some(("x-amz-acl", "private")));
+        given.extend(form.checksum.then_some(("x-amz-checksum-sha256", checksum.as_str())));
         let body = SignableBody::Precomputed(hash.to_string());
-        let signed = self.sign("PUT", &url, &given, body, &self.in_headers, now)?;
+        let signed = self.sign("s3", ("PUT", &url), &given, body, &self.in_headers, now)?;
         // x-amz-date, x-amz-content-sha256, authorization, and a session token if there is one
         let made = signed.headers();
         let headers =
@@ -90,16 +95,31 @@ impl TicketSigner {
     pub fn get(&self, path: &str, now: UnixMillis) -> Result<ReadTicket, StoreError> {
         let url = format!("{}{}", self.place.origin, self.place.request_path(&self.place.key(path)?));
         let given = [("host", self.place.host.as_str())];
-        let signed = self.sign("GET", &url, &given, SignableBody::UnsignedPayload, &self.in_query, now)?;
+        let signed = self.sign("s3", ("GET", &url), &given, SignableBody::UnsignedPayload, &self.in_query, now)?;
         let mut request = Request::get(&url).body(()).map_err(|error| cannot_sign(&error))?;
         signed.apply_to_request_http1x(&mut request);
         Ok(ReadTicket { url: request.uri().to_string(), expires: now.plus_secs(READ_TICKET_SECS) })
     }
 
+    /// The headers that authenticate any other request to this server, with a body.
+    pub fn authorize(
+        &self,
+        service: &str,
+        request: (&str, &str),
+        headers: &[(&str, &str)],
+        body: &[u8],
+        now: UnixMillis,
+    ) -> Result<Vec<(String, String)>, StoreError> {
+        let given = [&[("host", self.place.host.as_str())], headers].concat();
+        let signed = self.sign(service, request, &given, SignableBody::Bytes(body), &self.in_headers, now)?;
+        let all = headers.iter().copied().chain(signed.headers());
+        Ok(all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
     fn sign(
         &self,
-        method: &str,
-        url: &str,
+        service: &str,
+        (method, url): (&str, &str),
         headers: &[(&str, &str)],
         body: SignableBody<'_>,
         settings: &SigningSettings,
@@ -109,7 +129,7 @@ impl TicketSigner {
         let params = v4::SigningParams::builder()
             .identity(&self.identity)
             .region(&self.place.region)
-            .name("s3")
+            .name(service)
             .time(time)
             .settings(settings.clone())
             .build()

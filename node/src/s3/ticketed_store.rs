@@ -52,11 +52,20 @@ impl S3TicketedStore {
         let response = self.0.send(what, request, wanted).await?;
         match (response.status().as_u16(), range) {
             (200, None) => body_of(&self.0, what, response, len_max).await,
+            // `rclone serve s3` sends a part with the status 200.
+            (200, Some(range)) if response.headers().contains_key("content-range") => {
+                part_of(&self.0, what, response, &range, len_max).await
+            }
             // A server may ignore the range and send all.
             (200, Some(range)) => Ok(cut(body_of(&self.0, what, response, OBJECT_BYTES_MAX).await?, &range)),
             (206, Some(range)) => part_of(&self.0, what, response, &range, len_max).await,
             (416, Some(_)) => Ok(Bytes::new()),
-            (status, _) => Err(failure_in(what, status, &error_of(&self.0, what, response).await)),
+            (status, _) => Err(match failure_in(what, status, &error_of(&self.0, what, response).await) {
+                StoreError::Archived { what, .. } => {
+                    StoreError::Archived { what, is_intended: self.0.place.allows_archive }
+                }
+                error => error,
+            }),
         }
     }
 
@@ -67,6 +76,18 @@ impl S3TicketedStore {
         throttle: Option<Arc<dyn Throttle>>,
     ) -> Result<(), StoreError> {
         let what = self.check_put(ticket, &body)?;
+        self.send(what, ticket, body, throttle).await
+    }
+
+    /// Sends a ticket as it is, without checking it.
+    pub(super) async fn send(
+        &self,
+        what: &str,
+        ticket: &PutTicket,
+        body: Bytes,
+        throttle: Option<Arc<dyn Throttle>>,
+    ) -> Result<(), StoreError> {
+        self.0.wait_for_turn().await;
         let time = time_for(ticket.len);
         let mut request = self
             .0
@@ -75,7 +96,8 @@ impl S3TicketedStore {
             .timeout(time)
             .total_timeout(time)
             .max_response_body_bytes(STORE_ERROR_BYTES_MAX);
-        for (name, value) in &ticket.headers {
+        // The HTTP library names the host. Over HTTP/2, nginx refuses a `host` header beside `:authority`.
+        for (name, value) in ticket.headers.iter().filter(|(name, _)| name != "host") {
             request = request.try_header(name, value).map_err(|error| StoreError::Invalid {
                 reason: format!("the ticket for {what} is damaged: {error}"),
             })?;
@@ -86,6 +108,7 @@ impl S3TicketedStore {
             Either::Left((response, _)) => response.map_err(|error| self.0.broken(what, &error))?,
             Either::Right(_) => return Err(silent(what)),
         };
+        self.0.note_retry_after(response.status(), response.headers());
         match response.status() {
             status if status.is_success() => Ok(()),
             status => Err(failure_in(what, status.as_u16(), response.body())),
@@ -112,12 +135,12 @@ impl S3TicketedStore {
         if body.is_empty() || body.len() as u64 != ticket.len {
             return invalid(format!("{what} has {} bytes, but its ticket is for {}", body.len(), ticket.len));
         }
-        let required = [
+        let mut required = vec![
             ("host", self.0.place.host.clone()),
             ("content-length", ticket.len.to_string()),
             ("x-amz-content-sha256", ticket.hash.to_string()),
-            ("if-none-match", "*".into()),
         ];
+        required.extend(self.0.place.form.conditional.then(|| ("if-none-match", "*".into())));
         match required.iter().find(|(name, value)| header(name) != Some(value)) {
             Some((name, _)) => invalid(format!("the ticket for {what} has no fitting header {name}")),
             None => Ok(what),

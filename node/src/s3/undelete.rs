@@ -13,7 +13,7 @@ use super::{
     answer::{element, failure_in},
     body::body_of,
     built_in::TRASH_HEADER,
-    object_store::{EMPTY_PAGES_MAX, PAGE_KEYS, S3ObjectStore, unordered},
+    object_store::{EMPTY_PAGES_MAX, PAGE_KEYS, S3ObjectStore, endless},
     place::invalid,
     probe::bucket::setting,
     versions::{self, Version, VersionPage},
@@ -112,7 +112,7 @@ async fn list(store: &S3ObjectStore, prefix: &str, plan: &mut Plan) -> Result<()
         let advances = after.as_ref().is_none_or(|(key, _)| *key < next.0);
         pages_without_progress = if advances { 0 } else { pages_without_progress + 1 };
         if after.as_ref() == Some(&next) || pages_without_progress > EMPTY_PAGES_MAX {
-            return unordered(what);
+            return endless(what);
         }
         after = Some(next);
     }

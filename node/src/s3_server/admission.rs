@@ -11,7 +11,9 @@ use s3s::{S3Error, S3Result, s3_error};
 
 /// The headers of S3 that this storage acts upon, or may leave alone without
 /// promising anything.
-const KNOWN: &[&str] = &["x-amz-date", "x-amz-content-sha256", "x-amz-acl", "x-amz-checksum-mode"];
+const KNOWN: &[&str] = &["x-amz-date", "x-amz-content-sha256", "x-amz-acl", "x-amz-checksum-mode", CHECKSUM];
+/// A storage that was copied here from a bucket with Object Lock still has tickets with this header.
+const CHECKSUM: &str = "x-amz-checksum-sha256";
 
 /// Checks a request's head.
 pub fn check(parts: &Parts) -> S3Result<()> {
@@ -70,6 +72,11 @@ fn check_upload(headers: &HeaderMap) -> S3Result<()> {
     let hash = only(headers, "x-amz-content-sha256")?;
     if !hash.is_some_and(|hash| hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit())) {
         return Err(s3_error!(AccessDenied, "an upload signs the SHA-256 of its body"));
+    }
+    let signed = hash.and_then(|hash| data_encoding::HEXLOWER_PERMISSIVE.decode(hash.as_bytes()).ok());
+    if only(headers, CHECKSUM)?.is_some_and(|checksum| data_encoding::BASE64.decode(checksum.as_bytes()).ok() != signed)
+    {
+        return Err(s3_error!(BadDigest, "the checksum is not the SHA-256 that was signed"));
     }
     if headers.contains_key("transfer-encoding") || headers.contains_key("content-encoding") {
         return Err(s3_error!(NotImplemented, "bodies are stored as they are sent, in one piece"));

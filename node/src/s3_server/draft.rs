@@ -7,10 +7,14 @@ use std::{
     fs::File,
     io::{self, Write as _},
     path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
 };
 
 use bytes::Bytes;
-use rustix::fs::{AtFlags, CWD, Mode, OFlags};
+use rustix::{
+    fs::{AtFlags, CWD, Mode, OFlags, RenameFlags},
+    io::Errno,
+};
 
 /// An object that is being written.
 #[derive(Debug)]
@@ -39,15 +43,56 @@ impl Draft {
 
     /// Gives it a name that nothing may have yet: `AlreadyExists` otherwise.
     pub fn link(&self, path: &Path) -> io::Result<()> {
-        Ok(rustix::fs::linkat(CWD, &self.path, CWD, path, AtFlags::empty())?)
+        match rustix::fs::linkat(CWD, &self.path, CWD, path, AtFlags::empty()) {
+            // exFAT and many SMB shares have no hard links.
+            Err(Errno::PERM | Errno::OPNOTSUPP | Errno::NOSYS) => self.rename(path),
+            linked => Ok(linked?),
+        }
+    }
+
+    fn rename(&self, path: &Path) -> io::Result<()> {
+        match rustix::fs::renameat_with(CWD, &self.path, CWD, path, RenameFlags::NOREPLACE) {
+            // Some FUSE file systems lack that flag too. Only this process writes here, so a lock does the same.
+            Err(Errno::INVAL | Errno::NOSYS) => {
+                static RENAMING: Mutex<()> = Mutex::new(());
+                let _only_one = RENAMING.lock().unwrap_or_else(PoisonError::into_inner);
+                if path.try_exists()? {
+                    Err(io::ErrorKind::AlreadyExists.into())
+                } else {
+                    std::fs::rename(&self.path, path)
+                }
+            }
+            renamed => Ok(renamed?),
+        }
     }
 }
 
 impl Drop for Draft {
     fn drop(&mut self) {
         // What cannot be removed now is removed at the next start.
-        if let Err(error) = std::fs::remove_file(&self.path) {
+        if let Err(error) = std::fs::remove_file(&self.path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
             tracing::warn!(path = %self.path.display(), %error, "an unfinished object stays until the next start");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renaming_in_place_of_linking_never_overwrites() {
+        let root = tempfile::TempDir::new().unwrap();
+        let (object, draft) = (root.path().join("object"), |name: &'static str| {
+            let mut draft = Draft::create(root.path().join(name)).unwrap();
+            draft.write(&[name.into()]).unwrap();
+            draft
+        });
+        draft("first").rename(&object).unwrap();
+        assert_eq!(draft("second").rename(&object).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(std::fs::metadata(&object).unwrap().len(), 5);
+        assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! The built-in storage: one directory with an S3 interface, for a first try.
+//! The built-in storage: one directory with an S3 interface.
 //!
 //! Invariant: an object is visible only when its bytes have the length and hash
 //! that its ticket signed, and are on the disk; it never changes afterwards. What
@@ -8,6 +8,7 @@
 //! the `s3s` crate checks signatures and speaks S3, `handlers` answers, and
 //! `directory` keeps the objects. `trash` delays deletion, and `reserve` keeps space for pruning.
 
+mod access;
 mod admission;
 mod connections;
 mod directory;
@@ -27,6 +28,7 @@ use protocol::{limits::STORAGE_CONNECTIONS_MAX, record::StorageCredential};
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::timeout};
 
+pub use self::access::Access;
 #[cfg(fuzzing)]
 pub use self::admission::check as check_request;
 pub use self::directory_id::recognise;

@@ -88,10 +88,10 @@ pub struct StorageRole {
     pub dir: PathBuf,
     /// The bucket that exists from the start.
     pub bucket: String,
-    /// Holds the access key id on its first line.
-    pub access_key_file: PathBuf,
-    /// Holds the secret key on its first line.
-    pub secret_key_file: PathBuf,
+    /// The host names and addresses for which it makes its own certificate. Empty if it does not.
+    pub names: Vec<String>,
+    /// The files with the access key id and the secret key. Without them it makes its own credential.
+    pub key_files: Option<(PathBuf, PathBuf)>,
 }
 
 /// The port that orchestrators listen on, if nothing else is said.
@@ -125,8 +125,10 @@ struct StorageFile {
     bucket: Option<String>,
     certificate_file: Option<PathBuf>,
     certificate_key_file: Option<PathBuf>,
-    access_key_file: PathBuf,
-    secret_key_file: PathBuf,
+    #[serde(default)]
+    names: Vec<String>,
+    access_key_file: Option<PathBuf>,
+    secret_key_file: Option<PathBuf>,
 }
 
 #[derive(Default, Deserialize)]
@@ -203,7 +205,7 @@ impl Settings {
         }
         let storage = match (roles.contains(&RoleName::Storage), file.storage) {
             (true, Some(storage)) => Some(storage.check(&file.data_dir)?),
-            (true, None) => return Err("the role storage needs a section [storage] with its key files".into()),
+            (true, None) => return Err("the role storage needs a section [storage]".into()),
             (false, Some(_)) => return Err("there is a section [storage], but storage is not among the roles".into()),
             (false, None) => None,
         };
@@ -243,9 +245,21 @@ impl StorageFile {
             (None, None) => None,
             _ => return Err("storage.certificate_file and storage.certificate_key_file go together".into()),
         };
-        if tls.is_none() && !listen.ip().is_loopback() {
+        if tls.is_some() && !self.names.is_empty() {
+            return Err(
+                "storage.names is for a certificate that the storage makes itself: remove it, or certificate_file"
+                    .into(),
+            );
+        }
+        if let Some(name) = self.names.iter().find(|name| !is_host(name)) {
+            return Err(format!("storage.names has {name:?}, which is not a host name or an IP address"));
+        }
+        if self.access_key_file.is_some() != self.secret_key_file.is_some() {
+            return Err("storage.access_key_file and storage.secret_key_file go together".into());
+        }
+        if tls.is_none() && self.names.is_empty() && !listen.ip().is_loopback() {
             return Err(format!(
-                "storage.listen = {listen}: a storage that speaks plain HTTP listens on 127.0.0.1 or [::1] only; for TLS, give it certificate_file and certificate_key_file"
+                "storage.listen = {listen}: a storage that speaks plain HTTP listens on 127.0.0.1 or [::1] only; for TLS, list its host names in storage.names, or give it certificate_file and certificate_key_file"
             ));
         }
         Ok(StorageRole {
@@ -253,10 +267,15 @@ impl StorageFile {
             tls,
             dir: self.dir.unwrap_or_else(|| data_dir.join("objects")),
             bucket: self.bucket.unwrap_or_else(|| "nuthatch".into()),
-            access_key_file: self.access_key_file,
-            secret_key_file: self.secret_key_file,
+            names: self.names,
+            key_files: self.access_key_file.zip(self.secret_key_file),
         })
     }
+}
+
+/// Whether a text is a host name or an IP address, without a port.
+pub fn is_host(text: &str) -> bool {
+    rustls::pki_types::ServerName::try_from(text).is_ok()
 }
 
 #[cfg(test)]
@@ -289,6 +308,7 @@ mod tests {
             "metrics_listen",
             "dir",
             "bucket",
+            "names",
             "certificate_file",
             "certificate_key_file",
             "access_key_file",

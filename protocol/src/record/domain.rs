@@ -36,6 +36,19 @@ pub struct Domain {
 impl Domain {
     /// The extension that has an `Escrow`, signed by the root. Who skips it seals to nobody.
     const ESCROW: u32 = 2;
+    /// The empty extension of a domain that an admin has removed.
+    const REMOVED: u32 = 4;
+
+    /// Whether an admin has removed it. Its record stays, so that its data can still be pruned.
+    pub fn is_removed(&self) -> bool {
+        self.more.get(Self::REMOVED).is_some()
+    }
+
+    /// The same domain, marked as removed.
+    pub fn removed(mut self) -> Self {
+        self.more.set(Self::REMOVED, &());
+        self
+    }
 
     /// The key to which its members are to seal what opens their backups, if this root key says so.
     pub fn escrow(&self, root: &PublicKey) -> Option<EscrowKey> {

@@ -15,7 +15,7 @@ pub struct Storage {
     pub repository: RepositoryId,
     /// For people; unique among the living.
     pub name: String,
-    /// `https://host[:port]`; plain `http` only for loopback addresses.
+    /// `https://host[:port]`; plain `http` only for loopback addresses, or with `StorageFlag::PlainHttp`.
     pub endpoint: String,
     /// The region that signatures name.
     pub region: String,
@@ -32,6 +32,57 @@ pub struct Storage {
     pub credential: Hash,
     /// Room to grow.
     pub more: Extensions,
+}
+
+/// A property of a storage. The numbers are bits on the wire; 0.1.0 skips all of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StorageFlag {
+    /// Uploads omit `If-None-Match`, because the server rejects it.
+    NoCondition = 1,
+    /// Uploads omit `x-amz-acl`, because the server rejects it.
+    NoAcl = 2,
+    /// Uploads have `x-amz-checksum-sha256`, which Object Lock requires.
+    Checksum = 4,
+    /// An admin has allowed plain HTTP to another machine.
+    PlainHttp = 8,
+    /// The server obeys an unsigned `x-amz-copy-source` header beside a ticket.
+    CopiesUnsigned = 16,
+    /// An admin has said that objects are moved to an archive class on purpose.
+    Archive = 32,
+    /// An admin has removed the storage. Records cannot be deleted, so this one stays as a tombstone.
+    Removed = 64,
+}
+
+impl Storage {
+    /// The extension that holds the flags.
+    const FLAGS: u32 = 2;
+
+    fn flags(&self) -> u64 {
+        self.more.read("storage", Self::FLAGS).ok().flatten().unwrap_or(0)
+    }
+
+    /// Whether it has this property.
+    pub fn has(&self, flag: StorageFlag) -> bool {
+        self.flags() & flag as u64 != 0
+    }
+
+    /// Sets or clears a property. A storage without any is encoded as 0.1.0 encodes it.
+    pub fn set(&mut self, flag: StorageFlag, is_set: bool) {
+        match if is_set { self.flags() | flag as u64 } else { self.flags() & !(flag as u64) } {
+            0 => self.more.remove(Self::FLAGS),
+            flags => self.more.set(Self::FLAGS, &flags),
+        }
+    }
+
+    /// Whether a client of 0.1.0 cannot use it.
+    pub fn needs_new_clients(&self) -> bool {
+        self.has(StorageFlag::NoCondition) || self.has(StorageFlag::PlainHttp)
+    }
+
+    /// Whether an orchestrator of 0.1.0 would treat it wrongly.
+    pub fn needs_new_orchestrators(&self) -> bool {
+        self.flags() & !(StorageFlag::CopiesUnsigned as u64) != 0
+    }
 }
 
 /// A key for a storage. Never in a record but sealed.

@@ -73,3 +73,12 @@ pub fn audit_failed(finding: &str) -> Concern {
                   prune\" in docs/retention.md.";
     concern("audit", Severity::Critical, format!("Its audit has found that {finding}."), advice.into())
 }
+
+/// A storage refuses to read this object, because it is in an archive class.
+pub fn archived(example: &str) -> Concern {
+    let text =
+        format!("A storage has moved objects to an archive class, such as {example}. They cannot be restored now.");
+    let advice = "Remove the bucket's transition rule and thaw the objects. If they are archived on purpose, run \
+                  `nuthatch storage add` with --adopt --allow-archive.";
+    concern("archived", Severity::Critical, text, advice.into())
+}

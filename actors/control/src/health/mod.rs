@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The kinds of concerns about clients, and then those about the cluster.
-pub const KINDS: [&str; 23] = [
+pub const KINDS: [&str; 24] = [
     "late",
     "damaged",
     "unfounded",
@@ -53,6 +53,7 @@ pub const KINDS: [&str; 23] = [
     "clocks",
     "prune",
     "audit",
+    "archived",
 ];
 /// How long a client may be without a recovery kit before somebody should look.
 const KIT_SECS: u64 = 24 * 3600;
@@ -289,7 +290,8 @@ impl Case<'_> {
             Protection { is_behind: true, .. } => (Severity::Critical, "Its newest snapshot"),
             _ => (Severity::Warning, "An earlier snapshot"),
         };
-        let text = format!("{which} cannot be restored whole, since the storage has lost something.");
+        let text =
+            format!("{which} cannot be restored whole, since the storage has lost or archived some of its data.");
         let advice = "`nuthatch order back-up client:CLIENT` stores again what the machine still has.";
         Some(self.concern("damaged", severity, &text, advice))
     }

@@ -254,6 +254,17 @@ pub fn is_older(agent: Option<&str>, than: &semver::Version) -> bool {
     agent.and_then(version_of).is_none_or(|version| version < *than)
 }
 
+/// Refuses a client whose program cannot upload to this storage.
+pub fn check_version_for(storage: &protocol::record::Storage, agent: Option<&str>) -> Result<(), Failure> {
+    if storage.needs_new_clients() && is_older(agent, &semver::Version::new(0, 2, 0)) {
+        let name = &storage.name;
+        return Err(Failure::denied(format!(
+            "the storage {name:?} needs nuthatch 0.2.0 or later: upgrade this client"
+        )));
+    }
+    Ok(())
+}
+
 /// The version of a program that introduces itself so.
 pub fn version_of(agent: &str) -> Option<semver::Version> {
     agent.strip_prefix("nuthatch/")?.parse().ok()

@@ -6,8 +6,8 @@
 use protocol::{
     decided::Enrollment,
     failure::Failure,
-    ids::ClientId,
-    record::{Payload, Record, Storage, Subject},
+    ids::{ClientId, RepositoryId},
+    record::{Payload, Record, Storage, StorageFlag, Subject},
 };
 
 use super::RecordSet;
@@ -22,11 +22,19 @@ impl RecordSet {
         }
     }
 
+    /// Whether an admin has removed this storage. One whose record has not arrived yet is not removed.
+    pub fn is_storage_removed(&self, id: &RepositoryId) -> bool {
+        let payload = self.winner(&Subject::Storage(*id)).map(Record::payload);
+        matches!(payload, Some(Payload::Storage(storage)) if storage.has(StorageFlag::Removed))
+    }
+
     /// Refuses a record that would create a domain or a storage under a name that another one has.
     pub fn check_name_is_free(&self, record: &Record) -> Result<(), Failure> {
         let (kind, name) = match record.payload() {
             _ if self.winner(&record.subject()).is_some() => return Ok(()),
-            Payload::Domain(new) if self.domains().any(|domain| domain.name == new.name) => ("domain", &new.name),
+            Payload::Domain(new) if self.domains().any(|it| it.name == new.name && !it.is_removed()) => {
+                ("domain", &new.name)
+            }
             Payload::Storage(new) if self.storages().any(|storage| storage.name == new.name) => ("storage", &new.name),
             _ => return Ok(()),
         };

@@ -91,12 +91,14 @@ impl History {
         let dated =
             |snapshot: &SnapshotRecord| SnapshotRecord { at: ledger.corrected(snapshot.at), ..snapshot.clone() };
         let lacking = ledger.lacking_snapshots(client);
+        // The commits in a removed storage cannot be read, and its snapshots must not come back.
+        let present = ledger.history(client).into_iter().filter(|it| !records.is_storage_removed(&it.repository));
         Ok(Self {
             client: *client,
             keep: Keep::of(&values),
             policy: ledger.policy_entry(),
             hold: hold(ledger, client, now),
-            snapshots: ledger.history(client).into_iter().map(|it| (dated(it), ledger.mark_of(it))).collect(),
+            snapshots: present.map(|it| (dated(it), ledger.mark_of(it))).collect(),
             lacking,
             shared: ledger.shared_snapshots(client, now),
         })

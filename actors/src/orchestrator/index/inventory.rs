@@ -413,7 +413,8 @@ async fn compare(
     segments: &(dyn Fn() -> Vec<ObjectName> + Sync),
     word: Option<Word<'_>>,
 ) -> Result<(), Failure> {
-    let listed = store.objects.list(&format!("domain/{}", store.domain)).await.map_err(|error| unanswered(&error))?;
+    let listed = store.objects.list_readable(&format!("domain/{}", store.domain)).await;
+    let listed = listed.map_err(|error| unanswered(&error))?;
     let listed: BTreeMap<ObjectName, u64> =
         listed.into_iter().filter_map(|(path, len)| Some((path.parse::<ObjectKey>().ok()?.name, len))).collect();
     let mut seen = BTreeSet::new();

@@ -145,8 +145,7 @@ impl Work {
     }
 
     async fn round(&self) {
-        let places: Vec<_> = self.context.log.ledger().read().reuses().map(|(place, _)| *place).collect();
-        for place in places {
+        for place in self.context.stored_domains() {
             let now = || self.context.env.clock.monotonic();
             if self.memory(|memory| memory.rests.get(&place).is_some_and(|(until, _)| *until > now())) {
                 continue;

@@ -101,13 +101,12 @@ async fn check_expiries(context: &Context) -> Result<Option<String>, Failure> {
 
 /// Looks for an unpurged snapshot that lacks data, in every domain that is pruned.
 async fn check_data(context: &Context) -> Result<Option<String>, Failure> {
-    let places: Vec<_> = {
+    let mut places = context.stored_domains();
+    places.retain(|(repository, domain)| {
         let ledger = context.log.ledger().read();
-        let pruned = ledger.reuses().filter(|((repository, _), reuse)| {
-            reuse.pruning().is_pruned() || ledger.prune_schedule(repository).1.is_some()
-        });
-        pruned.map(|(place, _)| *place).collect()
-    };
+        let is_pruned = ledger.reuse(repository, domain).is_some_and(|reuse| reuse.pruning().is_pruned());
+        is_pruned || ledger.prune_schedule(repository).1.is_some()
+    });
     let mut failed = None;
     for (repository, domain) in places {
         let store = DomainStore::open(context, repository, domain)?;

@@ -56,8 +56,7 @@ pub async fn run(context: Context) {
             has_quota = retention::any_policy_sets(&context.records.set().read(), quota::is_field);
             quota_checked = clock.monotonic();
         }
-        let domains: Vec<DomainKey> = context.log.ledger().read().reuses().map(|(key, _)| *key).collect();
-        for key in domains {
+        for key in context.stored_domains() {
             let memory = memories.entry(key).or_default();
             let may_measure = has_quota && memory.measure_after <= clock.monotonic();
             let Some(task) = due(&context, key, may_measure).filter(|_| memory.rest_until <= clock.monotonic()) else {

@@ -277,6 +277,9 @@ pub fn status(context: &Context) -> wire::NodeStatus {
     let mut own: Vec<_> = context.forgery().into_iter().collect();
     own.extend(context.peers.copies().iter().map(|(node, at)| concerns::copied_orchestrator(&node.name, at)));
     own.extend(context.audit_finding.read().clone());
+    own.extend(
+        context.scrubber.archived(context.env.clock.monotonic()).map(|key| concerns::archived(&key.to_string())),
+    );
     own.extend(context.unreached.read().iter().take(UNREACHED_MAX).map(|target| concerns::unreached(target)));
     let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
     let (number, roster) = (records.keyset().map_or(0, |(number, _)| number), records.roster());
@@ -287,6 +290,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         alive: other.id() == context.me || alive.contains(&other.id()),
         voter: log.voters.contains(&other.id()),
     };
+    let stored = || ledger.reuses().filter(|((repository, _), _)| !records.is_storage_removed(repository));
     wire::NodeStatus {
         node: context.me,
         keyset: number,
@@ -304,8 +308,8 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         clients_shared: ledger.shared_clients().filter(|client| !records.client_revoked(client)).count() as u64,
         time_ahead: now.and_then(|now| ledger.misdated(now)),
         tokens_overused: ledger.refused_redemptions().filter(|(token, _)| !records.token_revoked(token)).count() as u64,
-        segments_waiting: ledger.reuses().map(|(_, reuse)| reuse.own().len() as u64).sum(),
-        objects_doubted: ledger.reuses().map(|(_, reuse)| reuse.doubted().count() as u64).sum(),
+        segments_waiting: stored().map(|(_, reuse)| reuse.own().len() as u64).sum(),
+        objects_doubted: stored().map(|(_, reuse)| reuse.doubted().count() as u64).sum(),
         voters: log.voters,
         more: Default::default(),
     }

@@ -1,10 +1,13 @@
 //! The right to write, and whose it is.
 
-use control::{policy::Selection, quota};
+use control::{
+    policy::{self, Selection},
+    quota,
+};
 use protocol::{
     decided::{Command, Company, Decided, Enrollment},
     failure::Failure,
-    ids::ClientId,
+    ids::{ClientId, RepositoryId},
     wire,
 };
 
@@ -23,7 +26,7 @@ pub async fn grant(
 ) -> Result<protocol::decided::Lease, Failure> {
     let client = caller.client()?;
     check_storage_of(context, &client, &call.repository)?;
-    checked(context, || check_version(context, &client)).await?;
+    checked(context, || check_version(context, &client, &call.repository)).await?;
     checked(context, || check_quota(context, &client)).await?;
     let wire::Grant { repository, lineage, attempt, after } = call;
     match caller.propose(context, Command::Grant { client, repository, lineage, attempt, after }).await? {
@@ -32,13 +35,13 @@ pub async fn grant(
     }
 }
 
-/// A program that is older than its policy allows gets no lease.
-fn check_version(context: &Context, client: &ClientId) -> Result<(), Failure> {
+/// A program that is older than its policy or its storage allows gets no lease.
+fn check_version(context: &Context, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
     let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
     let selection = Selection::of(&records, ledger.enrollment(client).ok_or_else(not_here_yet)?)?;
-    selection
-        .only("least_version")
-        .check_version(ledger.reported(client).map(|reported| reported.report.agent.as_str()))
+    let agent = ledger.reported(client).map(|reported| reported.report.agent.as_str());
+    records.storage(repository).map_or(Ok(()), |storage| policy::check_version_for(storage, agent))?;
+    selection.only("least_version").check_version(agent)
 }
 
 /// A client that has reached a quota gets no lease.

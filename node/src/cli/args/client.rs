@@ -40,6 +40,9 @@ pub struct Enroll {
     /// Do not start the resident client.
     #[arg(long)]
     pub no_start: bool,
+    /// Without the systemd service: stay in the foreground, and back up as the policy says until Ctrl-C.
+    #[arg(long, conflicts_with = "no_start")]
+    pub run: bool,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub data: DataArgs,

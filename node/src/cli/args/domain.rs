@@ -27,6 +27,7 @@ JSON: name, trust, generation, escrow, and lists of names: admins, members,
 in_escrow, no_kit, behind (without the newest secret), exposed (revoked,
 with it)")]
     Explain(DomainNamed),
+    Remove(DomainRemove),
     Rotate(DomainRotate),
     /// Send a domain's newest secrets to the members that lack them.
     ///
@@ -118,6 +119,25 @@ Example:
 JSON: acted, name, generation, members, tokens_ended: [id]; with --yes:
 left_out: [name]; without it: would")]
 pub struct DomainRotate {
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub named: DomainNamed,
+    /// Act, instead of only showing what would happen.
+    #[arg(long)]
+    pub yes: bool,
+}
+
+/// Remove a domain, and revoke its tokens.
+///
+/// This is refused while the domain has a snapshot that is not forgotten, a member that is not revoked, or
+/// a policy. Pruning frees its data as usual. Shows first what would happen, and acts with --yes.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Example:
+  nuthatch domain remove laptops --yes
+
+JSON: acted, name, domain; without --yes also: would")]
+pub struct DomainRemove {
     #[command(flatten)]
     #[allow(missing_docs)]
     pub named: DomainNamed,

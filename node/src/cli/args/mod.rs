@@ -16,6 +16,7 @@ mod reading;
 mod recover;
 mod release;
 mod retention;
+mod setup;
 mod share;
 mod sources;
 mod storage;
@@ -29,7 +30,7 @@ pub use self::{
     admin::{AdminAdd, AdminCommand, AdminCreate, AdminRecover, AdminRemove},
     alert::{AlertAdd, AlertCommand, AlertTarget},
     client::{Enroll, Reconnect, Separate, SnapshotCommand, SnapshotCreate, SnapshotLs, SnapshotShow, StaminaArgs},
-    domain::{DomainCommand, DomainCreate, DomainNamed, DomainRotate},
+    domain::{DomainCommand, DomainCreate, DomainNamed, DomainRemove, DomainRotate},
     escrow::{EscrowCommand, EscrowConsent, EscrowCreate, EscrowRecover, EscrowRequest, EscrowSet},
     generate::{Completions, Man},
     key::{KeyChangePassphrase, KeyCheck, KeyCommand, KeyExport, KeyRotate},
@@ -48,15 +49,22 @@ pub use self::{
     recover::Recover,
     release::{ReleaseCommand, ReleaseKey, ReleaseSign, ReleaseTrust},
     retention::{SnapshotForget, SnapshotList, SnapshotMark, SnapshotRetention, StoragePrune, StorageUsage},
+    setup::Setup,
     share::{ShareCommand, ShareCreate, ShareEnd},
     sources::{RuleArgs, SourceArgs, StreamArgs},
-    storage::{CredentialArgs, FromStorageArgs, StorageAdd, StorageCheck, StorageCommand, StoragePlaceArgs},
+    storage::{
+        BucketArgs, CredentialArgs, FromStorageArgs, ProvisionArgs, StorageAdd, StorageCheck, StorageCommand,
+        StoragePlaceArgs, StoragePolicy, StorageRemove,
+    },
     trash::{NodeEmptyTrash, NodeRestoreTrash, StorageUndelete},
 };
 
 const AFTER: &str = "\
 First try, with nothing to configure:
   nuthatch demo
+Set up a server, and then each machine:
+  nuthatch setup --dir /mnt/backup
+  nuthatch enroll
 
 Exit codes: 0 all well, 1 failed, 2 wrong usage, 3 finished with file errors.
 With --json a command prints one JSON object on one line: \"ok\": true and its
@@ -71,6 +79,8 @@ Environment:
                      where the passphrase is that `key change-passphrase` set
   NUTHATCH_ACTIONS_DIR
                      where actions are (default: /etc/nuthatch/actions)
+  HTTPS_PROXY, NO_PROXY
+                     the proxy for storages, webhooks and downloads
   NUTHATCH_LOG       what is logged to stderr: error, warn (default), info";
 
 /// Backs up a fleet of machines, encrypted, straight to object storage.
@@ -93,6 +103,7 @@ pub struct Cli {
 #[allow(missing_docs, reason = "what has arguments is explained there")]
 pub enum Command {
     Demo(Demo),
+    Setup(Box<Setup>),
     /// Run a node in the foreground.
     #[command(subcommand)]
     Node(NodeCommand),
@@ -206,15 +217,18 @@ pub struct Demo {
 /// prefix, and deleted at the end if the credential may.
 #[derive(Debug, Args)]
 pub struct DemoStorage {
-    /// Use this S3 instead of the built-in storage: `https://host[:port]`; plain http only on this machine.
-    #[arg(long, value_name = "URL", requires = "bucket")]
+    /// Use this S3 instead of the built-in storage, written as for `storage add --endpoint`.
+    #[arg(long, value_name = "URL")]
     pub s3: Option<String>,
-    /// Its bucket. It must exist.
+    /// Its bucket, if the address does not name it. It must exist.
     #[arg(long, requires = "s3")]
     pub bucket: Option<String>,
-    /// The region that requests are signed for.
-    #[arg(long, default_value = "us-east-1", requires = "s3")]
-    pub region: String,
+    /// The region that requests are signed for. Default: the one that the server names, or us-east-1.
+    #[arg(long, requires = "s3")]
+    pub region: Option<String>,
+    /// Allow plain HTTP to another machine.
+    #[arg(long, requires = "s3")]
+    pub allow_http: bool,
     /// The bucket stands in the host name instead of the path.
     #[arg(long, requires = "s3")]
     pub virtual_host: bool,

@@ -10,8 +10,10 @@ use super::{HomeArgs, operator::label};
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "what has arguments is explained there")]
 pub enum StorageCommand {
-    Add(StorageAdd),
+    Add(Box<StorageAdd>),
     Check(StorageCheck),
+    Policy(StoragePolicy),
+    Remove(StorageRemove),
     Undelete(super::StorageUndelete),
     /// List the storages.
     #[command(after_long_help = "\
@@ -19,7 +21,7 @@ Example:
   nuthatch storage list
 
 JSON: storages: [name, repository, endpoint, region, bucket, prefix,
-virtual_host, authorities]")]
+virtual_host, authorities, flags]")]
     List(HomeArgs),
     Usage(super::StorageUsage),
     Prune(super::StoragePrune),
@@ -37,8 +39,9 @@ Examples:
   nuthatch storage add main --endpoint https://s3.example.org \\
     --bucket backups --prefix fleet --region us-east-1 \\
     --access-key-file access-key --secret-key-file secret-key
-  nuthatch storage add main --endpoint https://s3.example.org \\
-    --bucket backups --credentials-file ~/.aws/credentials
+  nuthatch storage add main --endpoint s3://backups/fleet --profile backup
+  nuthatch storage add main --endpoint https://minio.example.org/backups \\
+    --admin-credentials-file admin
   nuthatch storage add main --endpoint https://10.0.0.9:9300 \\
     --ca-file ca.pem --bucket nuthatch --credentials-file credentials
 After its disk has died, with an empty one in its place:
@@ -55,6 +58,16 @@ pub struct StorageAdd {
     #[command(flatten)]
     #[allow(missing_docs)]
     pub place: StoragePlaceArgs,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub provision: ProvisionArgs,
+    /// Objects are moved to an archive class on purpose, so do not count them as damaged.
+    ///
+    /// They must be thawed before a restore, and cannot be pruned. --adopt keeps this setting, unless
+    /// you give --allow-archive=no.
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes",
+          value_parser = crate::settings::units::switch)]
+    pub allow_archive: Option<bool>,
     /// Use the repository that is there already; or renew what is known of a storage: its
     /// credential, its authority, or its address after it has moved.
     #[arg(long)]
@@ -73,21 +86,99 @@ pub struct StorageAdd {
     pub home: HomeArgs,
 }
 
+/// The option with which a bucket and a key are created.
+#[derive(Debug, Args)]
+pub struct ProvisionArgs {
+    /// An administrator's credential in the AWS format, which is used once and not kept.
+    ///
+    /// If the bucket is missing, it is created with versioning and a lifecycle rule. An existing bucket is
+    /// not changed. Unless another credential option names the cluster's key, a key that is limited to this
+    /// repository is created too, which works on MinIO and AWS.
+    #[arg(long, value_name = "FILE")]
+    pub admin_credentials_file: Option<PathBuf>,
+}
+
+/// Remove a storage from the cluster.
+///
+/// This is refused while a domain, a policy or a snapshot needs the storage. No object is deleted.
+/// Shows first what would happen, and acts with --yes.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Example:
+  nuthatch storage remove old --yes
+
+JSON: acted, name, repository; without --yes also: would")]
+pub struct StorageRemove {
+    /// The storage's name or id.
+    pub name: String,
+    /// Act, instead of only showing what would happen.
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub home: HomeArgs,
+}
+
+/// Print the least-privilege access policy for a storage, for AWS or MinIO.
+///
+/// The policy allows backups, restores and pruning in one repository. It denies deleting old versions,
+/// and uploads that copy another object. Attach it to the cluster's user or access key.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  nuthatch storage policy --bucket backups --prefix home > policy.json
+  nuthatch storage policy main
+  nuthatch storage policy main --principal arn:aws:iam::123456789012:user/nh
+
+JSON: policy")]
+pub struct StoragePolicy {
+    /// A storage of the cluster. Default: the only one.
+    #[arg(conflicts_with = "bucket")]
+    pub name: Option<String>,
+    /// The bucket of a storage that has not been added yet. No cluster is needed then.
+    #[arg(long)]
+    pub bucket: Option<String>,
+    /// The start of all object names in that bucket.
+    #[arg(long, default_value = "", hide_default_value = true, requires = "bucket")]
+    pub prefix: String,
+    /// Print a bucket policy for the user with this ARN, instead of a policy to attach to the user.
+    #[arg(long, value_name = "ARN")]
+    pub principal: Option<String>,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub home: HomeArgs,
+}
+
 /// Where a storage is, and what opens it.
 #[derive(Debug, Args)]
 pub struct StoragePlaceArgs {
-    /// `https://host[:port]`; plain http only on this machine.
+    /// The address: `https://HOST[:PORT][/BUCKET[/PREFIX]]`, `s3://BUCKET[/PREFIX]` for AWS, or restic's
+    /// `s3:https://HOST/BUCKET`.
     #[arg(long, value_name = "URL")]
     pub endpoint: String,
-    /// The bucket. It must exist.
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub options: BucketArgs,
+}
+
+/// The options that complete a storage's address.
+#[derive(Debug, Args)]
+pub struct BucketArgs {
+    /// The bucket, if the address does not name it.
     #[arg(long)]
-    pub bucket: String,
-    /// What every object's name starts with.
+    pub bucket: Option<String>,
+    /// The start of all object names, if the address does not name it.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub prefix: String,
-    /// The region that requests are signed for.
-    #[arg(long, default_value = "us-east-1")]
-    pub region: String,
+    /// The region that requests are signed for. Default: the one that the server names, or us-east-1.
+    #[arg(long)]
+    pub region: Option<String>,
+    /// Allow plain HTTP to another machine.
+    ///
+    /// Files stay encrypted, but anyone on the network path can copy the encrypted objects, repeat captured
+    /// requests, and make an upload seem stored when it is not. Use it only on a network that you trust.
+    #[arg(long)]
+    pub allow_http: bool,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub credential: CredentialArgs,
@@ -135,7 +226,7 @@ pub struct StorageCheck {
 }
 
 /// The credential of a storage, in files.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct CredentialArgs {
     /// A file with the access key id on its first line.
     #[arg(long, value_name = "FILE", requires = "secret_key_file")]
@@ -172,25 +263,29 @@ impl CredentialArgs {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "When no orchestrator can be asked")]
 pub struct FromStorageArgs {
-    /// Read straight from this storage: `https://host[:port]`, as `storage add` was told.
+    /// Read straight from this storage: an address as for `storage add`, or a directory.
     ///
     /// Takes the client's keys (its file `client` in the data directory, or a copy of it)
-    /// or its recovery kit, and a credential that may get and list. Nothing is written there.
-    #[arg(long = "from-storage", alias = "endpoint", value_name = "URL", requires = "bucket")]
+    /// or its recovery kit, and a credential that may get and list. A directory needs no credential: it
+    /// is the built-in storage's, or a copy of a bucket. Nothing is written there.
+    #[arg(long = "from-storage", alias = "endpoint", value_name = "URL|DIR")]
     pub endpoint: Option<String>,
     /// A file with the client's recovery kit: its fifteen words, with whatever else. With `-`
     /// they are typed. What `escrow recover` wrote does as well. No data directory is needed then.
     #[arg(long, value_name = "FILE", requires = "endpoint")]
     pub kit_file: Option<PathBuf>,
-    /// Its bucket.
+    /// Its bucket, if the address does not name it.
     #[arg(long, requires = "endpoint")]
     pub bucket: Option<String>,
     /// What every object's name starts with.
     #[arg(long, default_value = "", hide_default_value = true, requires = "endpoint")]
     pub prefix: String,
-    /// The region that requests are signed for.
-    #[arg(long, default_value = "us-east-1", requires = "endpoint")]
-    pub region: String,
+    /// The region that requests are signed for. Default: the one that the server names, or us-east-1.
+    #[arg(long, requires = "endpoint")]
+    pub region: Option<String>,
+    /// Allow plain HTTP to another machine.
+    #[arg(long, requires = "endpoint")]
+    pub allow_http: bool,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub credential: CredentialArgs,

@@ -17,7 +17,7 @@ pub use self::{
     rotate::{deliver, rotate},
 };
 use super::{
-    args::{DomainCreate, HomeArgs},
+    args::{DomainCreate, DomainRemove, HomeArgs},
     choose, human,
     output::Output,
     session::OperatorSession,
@@ -73,7 +73,7 @@ impl OperatorSession {
 pub async fn domains(session: &OperatorSession) -> Result<Vec<Domain>, Trouble> {
     let records = session.operator.records(Vec::new()).await?;
     let domain = |record: &Record| match record.payload() {
-        Payload::Domain(domain) => Some(domain.clone()),
+        Payload::Domain(domain) if !domain.is_removed() => Some(domain.clone()),
         _ => None,
     };
     Ok(records.iter().filter_map(domain).collect())
@@ -113,6 +113,23 @@ pub async fn create(args: DomainCreate, output: Output) -> Result<(), Trouble> {
         )
     });
     Ok(())
+}
+
+/// `domain remove`.
+pub async fn remove(args: DomainRemove, output: Output) -> Result<(), Trouble> {
+    OperatorSession::with(&args.named.home, async |session| {
+        let domain = session.domain(&args.named.name).await?;
+        session.operator.check_domain_unused(&domain).await?;
+        let name = domain.name.clone();
+        let object = json!({ "acted": true, "name": name, "domain": domain.id.to_string() });
+        let would = [format!("remove the domain {name:?}, and revoke its unused tokens")];
+        if choose::decided(output, args.yes, &would, object.clone()) {
+            session.operator.remove_domain(domain).await?;
+            output.result(object, || format!("Removed the domain {name:?}. `nuthatch storage prune` frees its data."));
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// `domain list`.

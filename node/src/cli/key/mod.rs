@@ -180,7 +180,7 @@ impl Exported {
             Err(_) => lines.push("--from-storage URL --bucket BUCKET --prefix PREFIX".into()),
         }
         lines.push("--credentials-file CREDENTIAL".into());
-        lines.join(" \\\n    ")
+        lines.join(" \\\n    ") + "\n\nFrom the storage's disk or a copy of it, `--from-storage DIRECTORY` is enough."
     }
 
     /// The storage's authorities, as `--ca-file` takes them.

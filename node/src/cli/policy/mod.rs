@@ -3,7 +3,7 @@
 mod change;
 mod explain;
 mod files;
-mod form;
+pub mod form;
 mod warnings;
 
 use control::policy::{FIELDS, Policies, Scope};

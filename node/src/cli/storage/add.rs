@@ -3,7 +3,7 @@
 use actors::operator::{self, Expect};
 use protocol::{
     ids::RepositoryId,
-    record::{Storage, StorageCredential},
+    record::{Storage, StorageCredential, StorageFlag},
     wire,
 };
 use serde_json::json;
@@ -12,13 +12,14 @@ use super::{
     super::{args::StorageAdd, choose, output::Output, session::OperatorSession, text::word, trouble::Trouble},
     among,
     check::{self, dangers},
-    read_place, storages,
+    location::{self, Keys},
+    storages,
 };
-use crate::s3::{Finding, Verdict};
+use crate::s3::{Finding, PLAIN_HTTP_RISK, Verdict};
 
 /// A storage that is to be added.
 pub struct NewStorage {
-    /// Where it is. Its repository id is set here.
+    /// Its location. A repository id of zeros is replaced by a random one.
     pub storage: Storage,
     /// What opens it.
     pub credential: StorageCredential,
@@ -26,6 +27,8 @@ pub struct NewStorage {
     pub adopt: bool,
     /// Whether a storage that is known begins again with nothing.
     pub start_over: bool,
+    /// Whether objects are archived on purpose. None keeps the setting of a known storage.
+    pub allow_archive: Option<bool>,
 }
 
 /// A storage that was added.
@@ -39,6 +42,11 @@ pub struct Added {
 }
 
 impl NewStorage {
+    /// A storage in which a new repository begins.
+    pub fn new(storage: Storage, credential: StorageCredential) -> Self {
+        Self { storage, credential, adopt: false, start_over: false, allow_archive: None }
+    }
+
     /// Returns the known storage that is meant, if there is one. A renewal may name it by its id.
     fn existing<'a>(&self, known: &'a [Storage]) -> Result<Option<&'a Storage>, Trouble> {
         if !self.adopt && !self.start_over {
@@ -67,17 +75,18 @@ impl NewStorage {
             return Err(Trouble::invalid(format!("this is the place of the storage {:?}", other.name))
                 .hint("Choose another prefix; or give that name, with --adopt, to renew what is known of it."));
         }
-        self.storage.repository = same.map_or_else(|| RepositoryId(env.rng.array()), |same| same.repository);
+        let chosen = Some(self.storage.repository).filter(|id| id.0 != [0; 16]);
+        self.storage.repository =
+            same.map(|same| same.repository).or(chosen).unwrap_or_else(|| RepositoryId(env.rng.array()));
+        let was_archive = same.is_some_and(|same| same.has(StorageFlag::Archive));
+        self.storage.set(StorageFlag::Archive, self.allow_archive.unwrap_or(was_archive));
         let expect = match (same, self.adopt, self.start_over) {
             (Some(same), _, true) => {
                 refuse_if_alive(session, same).await?;
                 Expect::ItselfOrNothing
             }
             (Some(_), true, _) => Expect::Itself,
-            (Some(same), ..) => {
-                return Err(Trouble::invalid(format!("there is a storage {:?} already", same.name))
-                    .hint("Choose another name; or say --adopt to renew its credential or its address."));
-            }
+            (Some(same), ..) => return Err(name_taken(same)),
             (None, _, true) => {
                 return Err(Trouble::not_found(format!(
                     "there is no storage {:?} that could start over",
@@ -98,10 +107,10 @@ impl NewStorage {
         if same.is_some() {
             operator::refuse_foreign(env, &self.storage, &self.credential).await?;
         }
-        let mut findings = check::probe(env, &self.storage, &self.credential).await;
+        let mut findings = check::adapt(env, &mut self.storage, &self.credential).await;
         if findings.is_err() && kept.is_some() {
             self.storage.authorities.clear();
-            findings = check::probe(env, &self.storage, &self.credential).await;
+            findings = check::adapt(env, &mut self.storage, &self.credential).await;
         }
         let findings = findings
             .map_err(|trouble| trouble.hint("Check endpoint, bucket, region and credential. Nothing was added."))?;
@@ -113,6 +122,11 @@ impl NewStorage {
         let storage = session.operator.add_storage(self.storage, &self.credential, expect).await?;
         Ok(Added { storage, is_known, findings })
     }
+}
+
+fn name_taken(storage: &Storage) -> Trouble {
+    Trouble::invalid(format!("there is a storage {:?} already", storage.name))
+        .hint("Choose another name; or say --adopt to renew its credential or its address.")
 }
 
 /// Nothing starts over that an orchestrator can still read.
@@ -129,7 +143,8 @@ async fn refuse_if_alive(session: &OperatorSession, storage: &Storage) -> Result
 
 /// `storage add`.
 pub async fn add(args: StorageAdd, output: Output) -> Result<(), Trouble> {
-    let (storage, credential) = read_place(&args.place, &args.name)?;
+    let mut storage = location::read_storage(&args.place.endpoint, &args.place.options, &args.name)?;
+    let keys = Keys::read(&args.place.options, &args.provision)?;
     let would = [
         format!("make the storage {:?} begin with nothing, at {}/{}", storage.name, storage.bucket, storage.prefix),
         "have each client store everything again with its next backup".into(),
@@ -138,10 +153,17 @@ pub async fn add(args: StorageAdd, output: Output) -> Result<(), Trouble> {
     if args.start_over && !choose::decided(output, args.yes, &would, json!({ "name": storage.name })) {
         return Ok(());
     }
-    let new = NewStorage { credential, adopt: args.adopt, start_over: args.start_over, storage };
-    let session = OperatorSession::open(&args.home.path()?).await?;
-    let added = new.add(&session).await;
-    let Added { storage, is_known, findings } = session.close(added).await?;
+    let added = OperatorSession::with(&args.home, async |session| {
+        // No bucket or key is created for a storage that cannot be added.
+        let may_exist = args.adopt || args.start_over;
+        if let Some(same) = storages(session).await?.iter().find(|known| known.name == args.name && !may_exist) {
+            return Err(name_taken(same));
+        }
+        let credential = keys.prepare(&mut storage, &args.place.options, output).await?;
+        let (adopt, start_over, allow_archive) = (args.adopt, args.start_over, args.allow_archive);
+        NewStorage { storage, credential, adopt, start_over, allow_archive }.add(session).await
+    });
+    let Added { storage, is_known, findings } = added.await?;
     let object = json!({
         "name": storage.name,
         "repository": storage.repository.to_string(),
@@ -172,6 +194,9 @@ pub async fn add(args: StorageAdd, output: Output) -> Result<(), Trouble> {
     });
     for danger in dangers(&findings) {
         output.note(&format!("Note: {danger}"));
+    }
+    if storage.has(StorageFlag::PlainHttp) {
+        output.note(&format!("Note: {PLAIN_HTTP_RISK} Clients need nuthatch 0.2.0 or later."));
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Checking what storages really enforce.
 
 use actors::operator;
-use env::Env;
+use env::{Env, store::StoreError};
 use protocol::record::{Storage, StorageCredential};
 use serde_json::{Value, json};
 
@@ -21,14 +21,26 @@ use crate::s3::{Finding, S3Storages, Verdict};
 const WIDTH: usize = 76;
 
 /// Tries a storage with a credential.
-pub async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<Vec<Finding>, Trouble> {
+async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<Vec<Finding>, Trouble> {
     let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
-    let found = s3.probe(storage, credential, env.rng.array()).await;
-    found.map_err(|error| {
-        let trouble = Trouble::from(error);
-        let place = format!("{} bucket {}", storage.endpoint, storage.bucket);
-        Trouble { message: format!("{place}: {}", trouble.message), ..trouble }
-    })
+    match s3.probe(storage, credential, env.rng.array()).await {
+        Err(error @ StoreError::Refused { .. }) if s3.needs_other_headers(storage, credential).await => Err(about(storage, error)
+            .hint("The storage now needs other upload headers, so backups fail. Run `nuthatch storage add` again with --adopt.")),
+        found => found.map_err(|error| about(storage, error)),
+    }
+}
+
+/// Tries a storage that is being added, and notes in its record what it needs.
+pub async fn adapt(env: &Env, storage: &mut Storage, credential: &StorageCredential) -> Result<Vec<Finding>, Trouble> {
+    let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
+    s3.adapt(storage, credential, env.rng.array()).await.map_err(|error| about(storage, error))
+}
+
+/// An error that names the storage's location.
+pub fn about(storage: &Storage, error: StoreError) -> Trouble {
+    let trouble = Trouble::from(error);
+    let place = format!("{} bucket {}", storage.endpoint, storage.bucket);
+    Trouble { message: format!("{place}: {}", trouble.message), ..trouble }
 }
 
 /// `storage check`.
@@ -69,7 +81,8 @@ pub fn chosen(known: &[Storage], name: Option<&str>) -> Result<Storage, Trouble>
 
 /// What follows from findings that are a danger.
 pub fn dangers(findings: &[Finding]) -> impl Iterator<Item = String> {
-    let danger = |finding: &&Finding| finding.verdict >= Verdict::Warning;
+    let is_lesser_form = |finding: &Finding| finding.check == "upload_headers" && finding.verdict > Verdict::Good;
+    let danger = move |finding: &&Finding| finding.verdict >= Verdict::Warning || is_lesser_form(finding);
     findings.iter().filter(danger).map(|finding| format!("{} {}", finding.found, finding.follows))
 }
 

@@ -2,31 +2,47 @@
 
 mod add;
 mod aws;
-mod check;
+pub mod check;
 mod credential;
+pub mod location;
+mod policy;
 pub mod prune;
+mod remove;
 mod undelete;
 pub mod usage;
 
 use protocol::{
     failure::Failure,
-    record::{Payload, Record, Storage},
+    record::{Payload, Record, Storage, StorageFlag},
 };
 use serde_json::{Value, json};
 
 pub use self::{
     add::{NewStorage, add},
     check::check,
-    credential::{read_authorities, read_credential, read_place},
+    credential::{read_authorities, read_credential},
+    location::read_place,
+    policy::policy,
+    remove::remove,
     undelete::undelete,
 };
 use super::{args::HomeArgs, choose, human, output::Output, session::OperatorSession, trouble::Trouble};
+
+/// The names of a storage's flags in JSON.
+const FLAGS: [(StorageFlag, &str); 6] = [
+    (StorageFlag::NoCondition, "no_if_none_match"),
+    (StorageFlag::NoAcl, "no_acl"),
+    (StorageFlag::Checksum, "checksum"),
+    (StorageFlag::PlainHttp, "plain_http"),
+    (StorageFlag::CopiesUnsigned, "copies_unsigned"),
+    (StorageFlag::Archive, "archive"),
+];
 
 /// The storages of the cluster.
 pub async fn storages(session: &OperatorSession) -> Result<Vec<Storage>, Trouble> {
     let records = session.operator.records(Vec::new()).await?;
     let storage = |record: &Record| match record.payload() {
-        Payload::Storage(storage) => Some(storage.clone()),
+        Payload::Storage(storage) if !storage.has(StorageFlag::Removed) => Some(storage.clone()),
         _ => None,
     };
     Ok(records.iter().filter_map(storage).collect())
@@ -58,6 +74,19 @@ pub fn shared_names(storages: &[Storage]) -> Vec<String> {
     )
 }
 
+/// Returns a warning for each storage on which tickets can copy other objects.
+pub fn weaknesses(storages: &[Storage]) -> Vec<String> {
+    let warning = |storage: &Storage| {
+        format!(
+            "On the storage {:?}, a client can copy any object that the cluster's key may read, because the server obeys \
+             an unsigned x-amz-copy-source. Apply the policy from `nuthatch storage policy`, then run `nuthatch storage \
+             add` again with --adopt.",
+            storage.name
+        )
+    };
+    storages.iter().filter(|storage| storage.has(StorageFlag::CopiesUnsigned)).map(warning).collect()
+}
+
 /// `storage list`.
 pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
     let session = OperatorSession::open(&home.path()?).await?;
@@ -86,6 +115,7 @@ pub fn object(storage: &Storage) -> Value {
         "prefix": storage.prefix,
         "virtual_host": storage.virtual_host,
         "authorities": storage.authorities.len(),
+        "flags": FLAGS.iter().filter(|(flag, _)| storage.has(*flag)).map(|(_, name)| name).collect::<Vec<_>>(),
     })
 }
 

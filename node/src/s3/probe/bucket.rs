@@ -8,7 +8,7 @@ use protocol::limits::{PUT_TICKET_SECS, STORE_ERROR_BYTES_MAX};
 
 use super::{Finding, Probe};
 use crate::s3::{
-    answer::element,
+    answer::{element, is_transient},
     body::{body_of, error_of},
     built_in,
     object_store::S3ObjectStore,
@@ -27,6 +27,8 @@ pub struct Settings {
     pub lock: Finding,
     /// The same as `versioning`.
     pub keeps_versions: bool,
+    /// Whether it is the built-in storage, without a reverse proxy before it.
+    pub is_built_in: bool,
 }
 
 /// Asks for them.
@@ -71,8 +73,8 @@ pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
         }
         (200, None) => Finding::note(
             "object_lock",
-            "It could lock objects, but does not by itself.",
-            "A default retention would keep a thief from destroying what is young.",
+            "Object Lock is available, but no default retention is set.",
+            "A default retention would keep even the bucket's owner from destroying recent objects.",
         ),
         (403, _) => unknown("object_lock", "The credential may not ask whether objects are locked."),
         _ => Finding::note(
@@ -81,7 +83,8 @@ pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
             "The rights of the credentials are what protects them.",
         ),
     };
-    Ok(Settings { clock, versioning, lock, keeps_versions: enabled })
+    let is_built_in = headers.contains_key(built_in::TRASH_HEADER) && !headers.contains_key("server");
+    Ok(Settings { clock, versioning, lock, keeps_versions: enabled, is_built_in })
 }
 
 fn unknown(check: &'static str, found: &str) -> Finding {
@@ -140,8 +143,12 @@ pub async fn private(probe: &Probe<'_>) -> Result<Finding, StoreError> {
 pub async fn anyone_reads(probe: &Probe<'_>, path: &str) -> Result<bool, StoreError> {
     let line = &probe.store.line;
     let path = line.place.request_path(&line.place.key(path)?);
-    let response = line.send("a try", line.http.get(path), STORE_ERROR_BYTES_MAX as u64).await?;
-    Ok(response.status().is_success())
+    let response =
+        probe.store.send("a test object", || line.http.get(path.clone()), STORE_ERROR_BYTES_MAX as u64).await?;
+    match response.status().as_u16() {
+        status if is_transient(status) => probe.store.well("a test object", response).await.map(|_| false),
+        status => Ok((200..300).contains(&status)),
+    }
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use std::sync::{
 };
 
 use ::env::{
-    Clock, ObjectStore as _, TicketedStore as _,
+    Clock, ObjectStore as _,
     store::{Deletion, StoreError},
 };
 use bytes::Bytes;
@@ -23,6 +23,21 @@ use protocol::{ids::Sha256, wire::PutTicket};
 
 pub use self::finding::{Finding, Verdict};
 use super::{deletion, object_store::S3ObjectStore};
+
+/// The check of whether the server obeys headers that were not signed.
+pub const UNSIGNED_HEADERS: &str = "unsigned_headers";
+
+/// A test that got no clear answer proves nothing, but does not make the storage unusable either.
+fn or_untested(check: &'static str, tested: Result<Finding, StoreError>) -> Result<Finding, StoreError> {
+    match tested {
+        Err(StoreError::Unclear { reason, .. }) => Ok(Finding::warning(
+            check,
+            format!("The test {check} got no clear answer: {reason}."),
+            "Run `nuthatch storage check` again later.",
+        )),
+        tested => tested,
+    }
+}
 
 /// One look at one storage.
 pub struct Probe<'a> {
@@ -46,7 +61,7 @@ impl<'a> Probe<'a> {
         let deletion = deletion::probe(self.store, &self.path()).await?;
         // The credential may not be allowed to read the bucket's settings.
         let keeps_versions = settings.keeps_versions || deletion == Deletion::Delayed;
-        let tried = self.try_all(bucket::Settings { keeps_versions, ..settings }).await;
+        let tried = Box::pin(self.try_all(bucket::Settings { keeps_versions, ..settings })).await;
         let deleting = self.delete_all(deletion).await;
         let mut findings = tried?;
         findings.push(deleting?);
@@ -54,18 +69,21 @@ impl<'a> Probe<'a> {
     }
 
     async fn try_all(&self, settings: bucket::Settings) -> Result<Vec<Finding>, StoreError> {
-        let mut findings = vec![settings.clock];
+        let mut findings = vec![settings.clock, self.store.line.place.form.finding()];
         findings.extend(writes::kept(self).await?);
+        if !settings.is_built_in {
+            findings.push(writes::large(self).await?);
+        }
         findings.extend([
             writes::written_once(self).await?,
-            writes::hash(self).await?,
-            writes::signed_headers(self).await?,
-            writes::unsigned_headers(self).await?,
-            writes::expired(self).await?,
-            bucket::private(self).await?,
+            or_untested("body_hash", writes::hash(self).await)?,
+            or_untested("signed_headers", writes::signed_headers(self).await)?,
+            or_untested(UNSIGNED_HEADERS, writes::unsigned_headers(self).await)?,
+            or_untested("expired_tickets", writes::expired(self).await)?,
+            or_untested("private", bucket::private(self).await)?,
             settings.versioning,
             settings.lock,
-            writes::overwriting(self, settings.keeps_versions).await?,
+            or_untested("overwrite", writes::overwriting(self, settings.keeps_versions).await)?,
         ]);
         Ok(findings)
     }
@@ -90,21 +108,8 @@ impl<'a> Probe<'a> {
     /// Writes an object, for others to try themselves on.
     async fn write(&self, word: &str) -> Result<(String, Bytes), StoreError> {
         let (path, body) = (self.path(), self.body(word));
-        self.store.ticketed.put(&self.ticket(&path, &body)?, body.clone()).await?;
+        self.store.put_new(&path, body.clone()).await?;
         Ok((path, body))
-    }
-
-    /// Sends a ticket as it is. Whether it was accepted: a connection that was cut is a refusal.
-    async fn accepted(&self, ticket: &PutTicket, body: Bytes) -> bool {
-        let mut request = self.store.line.http.put(ticket.path.clone());
-        for (name, value) in &ticket.headers {
-            match request.try_header(name, value) {
-                Ok(with) => request = with,
-                Err(_) => return false,
-            }
-        }
-        let answer = self.store.line.send("a try", request.body(body), 0).await;
-        answer.is_ok_and(|answer| answer.status().is_success())
     }
 
     /// What lies at a path now, if anything.

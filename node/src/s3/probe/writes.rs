@@ -4,6 +4,18 @@ use ::env::{ObjectStore as _, TicketedStore as _, store::StoreError};
 use protocol::{ids::Sha256, limits::PUT_TICKET_SECS, time::UnixMillis, wire::PutTicket};
 
 use super::{Finding, Probe};
+use crate::s3::{answer::BODY_LIMIT, place::invalid};
+
+/// The header with which an upload becomes a copy of another object.
+pub const COPY_SOURCE: &str = "x-amz-copy-source";
+const COPY_REMEDY: &str = "A client can copy, and then read, any object that the cluster's key may read, also from other \
+    buckets. Use a key for this bucket alone, whose policy has a Deny statement for s3:PutObject with the condition \
+    \"Null\": {\"s3:x-amz-copy-source\": \"false\"}. `nuthatch storage policy` prints it. Then run `nuthatch storage add` \
+    again with --adopt.";
+/// The number of objects whose listing is checked.
+const LISTED_OBJECTS: usize = 4;
+/// The size of the large upload: a pack, with a last chunk that overfills it.
+const LARGE_BYTES: usize = protocol::limits::PACK_BYTES_TARGET + (4 << 20);
 
 /// That what was written is there at once, whole, and listed.
 pub async fn kept(probe: &Probe<'_>) -> Result<[Finding; 2], StoreError> {
@@ -19,8 +31,12 @@ pub async fn kept(probe: &Probe<'_>) -> Result<[Finding; 2], StoreError> {
             "This storage keeps nothing reliably: do not use it.",
         ),
     };
-    let listed = store.list(&probe.below).await?.iter().any(|(listed, _)| *listed == path);
-    let listed = match listed {
+    let mut paths = vec![path];
+    for _ in 1..LISTED_OBJECTS {
+        paths.push(probe.write("listing").await?.0);
+    }
+    let listed = store.list(&probe.below).await?;
+    let listed = match paths.iter().all(|path| listed.iter().any(|(listed, _)| listed == path)) {
         true => Finding::good("listing", "What is written is listed at once."),
         false => Finding::warning(
             "listing",
@@ -31,12 +47,41 @@ pub async fn kept(probe: &Probe<'_>) -> Result<[Finding; 2], StoreError> {
     Ok([kept, listed])
 }
 
+/// Uploads an object as large as a pack. Reverse proxies often limit the size of requests.
+pub async fn large(probe: &Probe<'_>) -> Result<Finding, StoreError> {
+    const CHECK: &str = "large_upload";
+    let (path, mut body) = (probe.path(), vec![0; LARGE_BYTES]);
+    blake3::Hasher::new().update(path.as_bytes()).finalize_xof().fill(&mut body);
+    let size = format!("An object of {} MiB", LARGE_BYTES >> 20);
+    Ok(match probe.store.put_new(&path, body.into()).await {
+        Ok(()) if probe.store.head(&path).await? == LARGE_BYTES as u64 => {
+            Finding::good(CHECK, format!("{size}, the size of a pack, is stored."))
+        }
+        Err(error @ StoreError::Full { .. }) => {
+            Finding::warning(CHECK, format!("{size} does not fit: {error}."), "Backups wait until there is space.")
+        }
+        stored => {
+            let why = stored.err().map_or_else(|| "it was cut short".into(), |error| error.to_string());
+            // A proxy may close the connection instead of answering 413.
+            let advice =
+                if why.contains(BODY_LIMIT) { String::new() } else { format!(". If this persists: {BODY_LIMIT}") };
+            return invalid(format!("small uploads work, but one of {} MiB fails: {why}{advice}", LARGE_BYTES >> 20));
+        }
+    })
+}
+
 /// That a second ticket does not overwrite.
 pub async fn written_once(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     const CHECK: &str = "conditional_writes";
+    if !probe.store.line.place.form.conditional {
+        let follows =
+            "Names commit to their bytes, so clients can only repeat what they wrote, and no backup is at risk.";
+        return Ok(Finding::note(CHECK, "If-None-Match is not supported: an object can be written twice.", follows));
+    }
     let (path, first) = probe.write("first").await?;
     let second = probe.body("second");
-    let answer = probe.store.ticketed.put(&probe.ticket(&path, &second)?, second).await;
+    let ticket = probe.ticket(&path, &second)?;
+    let answer = probe.store.retry(|| probe.store.ticketed.put(&ticket, second.clone())).await;
     let kept = probe.found(&path, first.len()).await?.is_some_and(|found| found == first);
     Ok(match (answer, kept) {
         (Err(StoreError::Exists { .. }), true) => {
@@ -64,7 +109,7 @@ pub async fn written_once(probe: &Probe<'_>) -> Result<Finding, StoreError> {
 pub async fn hash(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     let (path, signed, other) = (probe.path(), probe.body("signed"), probe.body("other"));
     let ticket = probe.ticket(&path, &signed)?;
-    let accepted = probe.accepted(&ticket, other.clone()).await;
+    let accepted = probe.store.is_accepted(&ticket, other.clone()).await?;
     Ok(match (accepted, probe.found(&path, other.len()).await?) {
         (false, None) => Finding::good("body_hash", "A body with another SHA-256 than was signed is refused."),
         (true, None) => Finding::good("body_hash", "A body with another SHA-256 than was signed is not stored."),
@@ -80,12 +125,21 @@ pub async fn hash(probe: &Probe<'_>) -> Result<Finding, StoreError> {
 pub async fn signed_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     const CHECK: &str = "signed_headers";
     let mut obeyed = Vec::new();
-    for (name, value) in [("x-amz-acl", Some("public-read")), ("if-none-match", None)] {
-        let (path, body) = (probe.path(), probe.body("changed"));
+    let other_hash = Sha256::of(&probe.body("another")).to_string();
+    for (name, value) in
+        [("x-amz-acl", Some("public-read")), ("if-none-match", None), ("x-amz-content-sha256", Some(&*other_hash))]
+    {
+        let (path, mut body) = (probe.path(), probe.body("changed"));
         let mut ticket = probe.ticket(&path, &body)?;
+        if ticket.headers.iter().all(|(given, _)| given != name) {
+            continue;
+        }
+        if value == Some(&other_hash) {
+            body = probe.body("another");
+        }
         ticket.headers.retain(|(given, _)| given != name);
         ticket.headers.extend(value.map(|value| (name.to_owned(), value.to_owned())));
-        if probe.accepted(&ticket, body.clone()).await || probe.found(&path, body.len()).await?.is_some() {
+        if probe.store.is_accepted(&ticket, body.clone()).await? || probe.found(&path, body.len()).await?.is_some() {
             obeyed.push(name);
         }
     }
@@ -101,20 +155,20 @@ pub async fn signed_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> {
 
 /// That a header which was not signed changes nothing.
 pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> {
-    const CHECK: &str = "unsigned_headers";
+    const CHECK: &str = super::UNSIGNED_HEADERS;
     let (source, _) = probe.write("source").await?;
     let source = probe.ticket(&source, b"x")?.path;
     let mut refused = true;
     for (name, value) in [
-        ("x-amz-copy-source", source.as_str()),
+        (COPY_SOURCE, source.as_str()),
         ("x-amz-grant-read", "uri=\"http://acs.amazonaws.com/groups/global/AllUsers\""),
     ] {
         let (path, body) = (probe.path(), probe.body("unsigned"));
         let mut ticket = probe.ticket(&path, &body)?;
         ticket.headers.push((name.to_owned(), value.to_owned()));
-        refused &= !probe.accepted(&ticket, body.clone()).await;
+        refused &= !probe.store.is_accepted(&ticket, body.clone()).await?;
         let obeyed = match probe.found(&path, body.len()).await? {
-            Some(found) if name == "x-amz-copy-source" => found != body,
+            Some(found) if name == COPY_SOURCE => found != body,
             Some(_) => super::bucket::anyone_reads(probe, &path).await?,
             None => false,
         };
@@ -122,7 +176,12 @@ pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> 
             return Ok(Finding::bad(
                 CHECK,
                 format!("The header {name} is obeyed although nobody signed it."),
-                "A client could copy or publish (sealed) objects of others. Do not use this storage with clients that you do not trust.",
+                match name {
+                    COPY_SOURCE => COPY_REMEDY,
+                    _ => {
+                        "A client could publish its encrypted objects. Do not use this storage with clients that you do not trust."
+                    }
+                },
             ));
         }
     }
@@ -136,7 +195,7 @@ pub async fn expired(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     let now = probe.clock.now();
     let late = UnixMillis(now.0.saturating_sub(4 * PUT_TICKET_SECS * 1000));
     let ticket: PutTicket = probe.store.signer.put(&path, body.len() as u64, &Sha256::of(&body), late)?;
-    let accepted = probe.accepted(&ticket, body.clone()).await;
+    let accepted = probe.store.is_accepted(&ticket, body.clone()).await?;
     Ok(match accepted || probe.found(&path, body.len()).await?.is_some() {
         false => Finding::good("expired_tickets", "A ticket of an hour ago is refused."),
         true => Finding::note(
@@ -151,7 +210,7 @@ pub async fn expired(probe: &Probe<'_>) -> Result<Finding, StoreError> {
 pub async fn overwriting(probe: &Probe<'_>, keeps_versions: bool) -> Result<Finding, StoreError> {
     const CHECK: &str = "overwrite";
     let (path, first) = probe.write("mine").await?;
-    let overwritten = probe.store.overwrite(&path, probe.body("thine")).await;
+    let overwritten = probe.store.overwrite(&path, probe.body("thine")).await?;
     let kept = probe.found(&path, first.len()).await?.is_some_and(|found| found == first);
     Ok(match (kept, keeps_versions) {
         (true, _) if overwritten => Finding::good(CHECK, "Overwriting succeeds, but changes nothing."),

@@ -1,4 +1,4 @@
-//! One node of the demo, as a process of its own.
+//! A node that runs as a child process, for `demo` and `setup`.
 
 use std::{
     fs::OpenOptions,
@@ -23,7 +23,7 @@ const LOG_LINES: usize = 5;
 
 /// A node that runs.
 pub struct Process {
-    /// What the demo calls it.
+    /// Its name in messages.
     pub name: String,
     config: PathBuf,
     log: PathBuf,
@@ -93,6 +93,23 @@ impl Process {
         let _ = self.child.kill().await;
     }
 
+    /// Asks it to stop in order, and waits until it has.
+    pub async fn stop(&mut self) {
+        let pid = self.id().and_then(|id| rustix::process::Pid::from_raw(id.try_into().ok()?));
+        pid.into_iter().for_each(|pid| _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM));
+        self.ended().await;
+    }
+
+    /// Waits until it ends by itself.
+    pub async fn ended(&mut self) {
+        let _ = self.child.wait().await;
+    }
+
+    /// The file to which it logs.
+    pub fn log(&self) -> &Path {
+        &self.log
+    }
+
     /// Its process id, while it runs.
     pub fn id(&self) -> Option<u32> {
         self.child.id()
@@ -109,7 +126,7 @@ fn spawn(config: &Path, log: &Path, keep: bool) -> Result<Child, Trouble> {
     if !keep {
         command.arg("--with-parent");
     }
-    // In a group of its own, so that Ctrl-C reaches the demo, which then ends it.
+    // In a group of its own, so that Ctrl-C reaches the parent, which then ends it.
     let command = command.process_group(0).kill_on_drop(!keep).env_remove("NUTHATCH_LOG");
     let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn();
     spawned.map_err(|error| Trouble::file("run", &exe, &error))

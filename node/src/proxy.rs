@@ -1,0 +1,64 @@
+//! The HTTP proxy that `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY` choose for a server.
+
+use std::sync::Once;
+
+use hyper::{Uri, header::HeaderValue};
+use hyper_util::client::proxy::matcher::Matcher;
+use reqx::ClientBuilder;
+
+/// The proxy for one server, with its login; or none.
+#[derive(Debug)]
+pub struct Proxy(Option<(Uri, Option<HeaderValue>)>);
+
+impl Proxy {
+    /// Reads the environment for `scheme://host[:port]`.
+    pub fn for_origin(origin: &str) -> Self {
+        Self::choose(&Matcher::from_env(), origin)
+    }
+
+    fn choose(matcher: &Matcher, origin: &str) -> Self {
+        // A proxy on another machine would reach its own loopback address, not ours.
+        let is_local = |uri: &Uri| matches!(uri.host(), Some("localhost" | "127.0.0.1" | "[::1]"));
+        let target = origin.parse::<Uri>().ok().filter(|uri| !is_local(uri));
+        let Some(proxy) = target.and_then(|uri| matcher.intercept(&uri)) else { return Self(None) };
+        if proxy.uri().scheme_str() != Some("http") {
+            static WARNED: Once = Once::new();
+            WARNED.call_once(|| {
+                tracing::warn!("only http:// proxies are supported, so {origin} is reached without {}", proxy.uri());
+            });
+            return Self(None);
+        }
+        Self(Some((proxy.uri().clone(), proxy.basic_auth().cloned())))
+    }
+
+    /// Makes a client use it.
+    pub fn apply(&self, builder: ClientBuilder) -> ClientBuilder {
+        match self.0.clone() {
+            None => builder,
+            Some((uri, None)) => builder.http_proxy(uri),
+            Some((uri, Some(login))) => builder.http_proxy(uri).proxy_authorization(login),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_proxy_and_loopback_are_reached_directly() {
+        let matcher = Matcher::builder().https("http://ada:pw@proxy.example:3128").no(".lan,10.0.0.0/8").build();
+        let (uri, login) = Proxy::choose(&matcher, "https://s3.example.org").0.unwrap();
+        assert_eq!(uri.authority().unwrap(), "proxy.example:3128");
+        assert_eq!(login.unwrap(), "Basic YWRhOnB3");
+        for direct in ["https://nas.lan", "https://10.1.2.3:9300", "https://127.0.0.1:1", "http://s3.example.org"] {
+            assert!(Proxy::choose(&matcher, direct).0.is_none(), "{direct}");
+        }
+    }
+
+    #[test]
+    fn a_socks_proxy_is_not_used() {
+        let matcher = Matcher::builder().all("socks5://proxy.example:1080").build();
+        assert!(Proxy::choose(&matcher, "https://s3.example.org").0.is_none());
+    }
+}

@@ -1,0 +1,184 @@
+//! Parses the address of a storage as people write it: for the AWS tools, for restic, or as a URL or a directory.
+
+use std::path::PathBuf;
+
+use protocol::{ids::RepositoryId, record::Storage};
+
+use super::region;
+
+/// The endpoint of `s3://BUCKET`, unless the environment names another.
+pub const AWS: &str = "https://s3.amazonaws.com";
+
+/// The location of a repository.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Address {
+    /// A directory on this machine.
+    Directory(PathBuf),
+    /// A bucket, or a part of one.
+    Bucket(Bucket),
+}
+
+/// The location of a repository at an S3 server.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Bucket {
+    /// `scheme://host[:port]`, without the bucket.
+    pub endpoint: String,
+    /// The bucket's name. It is empty if the address has none.
+    pub name: String,
+    /// The start of all keys, without slashes at its ends.
+    pub prefix: String,
+    /// Whether the bucket is part of the host name.
+    pub virtual_host: bool,
+}
+
+impl Address {
+    /// Parses an address. `default_endpoint` is the server of `s3://BUCKET`, if it is not AWS.
+    pub fn parse(text: &str, default_endpoint: Option<&str>) -> Result<Self, String> {
+        let text = text.trim();
+        if let Some(path) = text.strip_prefix("file://").or_else(|| text.strip_prefix("local:")) {
+            return Ok(Self::Directory(path.into()));
+        }
+        if text.starts_with(['/', '.', '~']) {
+            return Ok(Self::Directory(text.into()));
+        }
+        if let Some(rest) = text.strip_prefix("s3://") {
+            return of_aws_tools(rest, default_endpoint).map(Self::Bucket);
+        }
+        // A server may be called `s3`, with a port.
+        let restic =
+            text.strip_prefix("s3:").filter(|rest| rest.split('/').next().is_none_or(|it| it.parse::<u16>().is_err()));
+        let url = restic.unwrap_or(text);
+        if let Some((kind @ ("sftp" | "rest" | "rclone" | "b2" | "azure" | "gs" | "swift" | "smb" | "nfs"), _)) =
+            url.split_once(':')
+        {
+            return Err(format!(
+                "{kind}: addresses are not supported. Give the provider's S3 address as https://HOST/BUCKET, or mount \
+                 the share and use `nuthatch setup --dir`"
+            ));
+        }
+        let (scheme, rest) = url.split_once("://").unwrap_or(("https", url));
+        let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
+        if host.is_empty() || host.contains('@') || path.contains(['?', '#']) {
+            // It may hold a password, so it is not repeated.
+            return Err(
+                "a storage's address is https://HOST[:PORT][/BUCKET[/PREFIX]], without a login or a query".into()
+            );
+        }
+        let (name, prefix) = split_bucket(path);
+        let endpoint = format!("{}://{}", scheme.to_ascii_lowercase(), host.to_ascii_lowercase());
+        Ok(Self::Bucket(Bucket { endpoint, name, prefix, virtual_host: false }))
+    }
+}
+
+/// `s3://BUCKET/PREFIX`. Other tools put a server there, and no request must go to AWS by mistake.
+fn of_aws_tools(rest: &str, default_endpoint: Option<&str>) -> Result<Bucket, String> {
+    let (name, prefix) = split_bucket(rest);
+    if name.contains(':') || name.contains('.') && default_endpoint.is_none() {
+        return Err(format!(
+            "it is unclear whether {name} in s3://{rest} is a server or a bucket. For a server, write https://{rest}, or \
+             https://{name} with --bucket. For a bucket at AWS, write {AWS}/{rest}"
+        ));
+    }
+    let endpoint = default_endpoint.unwrap_or(AWS).trim_end_matches('/').into();
+    Ok(Bucket { endpoint, name, prefix, virtual_host: false })
+}
+
+fn split_bucket(path: &str) -> (String, String) {
+    let path = path.trim_matches('/');
+    let (name, prefix) = path.split_once('/').unwrap_or((path, ""));
+    (name.into(), prefix.into())
+}
+
+impl Bucket {
+    /// Adds the options `--bucket` and `--prefix`, which must not contradict the address.
+    pub fn with_options(mut self, name: Option<&str>, prefix: &str) -> Result<Self, String> {
+        // The providers' consoles show `https://BUCKET.s3.REGION.DOMAIN`.
+        let in_host = self.endpoint.strip_prefix("https://").and_then(|host| host.split_once(".s3."));
+        let in_host = in_host.map(|(bucket, rest)| (bucket.to_owned(), format!("https://s3.{rest}")));
+        let is_known = |endpoint: &str| endpoint == AWS || region::of_endpoint(endpoint).is_some();
+        if let Some((bucket, endpoint)) = in_host.filter(|(_, endpoint)| is_known(endpoint)) {
+            let prefix = format!("{}/{}", self.name, self.prefix).trim_matches('/').into();
+            self = Self { endpoint, virtual_host: !bucket.contains('.'), name: bucket, prefix };
+        }
+        for (option, known, given) in [
+            ("--bucket", &mut self.name, name.unwrap_or_default()),
+            ("--prefix", &mut self.prefix, prefix.trim_matches('/')),
+        ] {
+            if known.is_empty() {
+                *known = given.into();
+            } else if !given.is_empty() && given != known {
+                return Err(format!("the address names {known:?}, but {option} is {given:?}: give only one of them"));
+            }
+        }
+        match self.name.is_empty() {
+            true => Err(format!("the bucket is missing: write {}/BUCKET, or add --bucket", self.endpoint)),
+            false => Ok(self),
+        }
+    }
+
+    /// A record for this location that belongs to no repository yet.
+    pub fn storage(self, name: &str) -> Storage {
+        Storage {
+            repository: RepositoryId([0; 16]),
+            name: name.into(),
+            region: region::of_endpoint(&self.endpoint).unwrap_or(region::DEFAULT).into(),
+            endpoint: self.endpoint,
+            bucket: self.name,
+            prefix: self.prefix,
+            virtual_host: self.virtual_host,
+            authorities: Vec::new(),
+            credential: Default::default(),
+            more: Default::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bucket(text: &str, name: Option<&str>, prefix: &str) -> Result<String, String> {
+        let Address::Bucket(bucket) = Address::parse(text, None)? else { return Ok("a directory".into()) };
+        let Bucket { endpoint, name, prefix, virtual_host } = bucket.with_options(name, prefix)?;
+        Ok(format!("{endpoint} {name} {prefix} {virtual_host}"))
+    }
+
+    #[test]
+    fn addresses_are_read_as_other_tools_write_them() {
+        for (text, expected) in [
+            ("https://S3.example.org/backups/a/b/", "https://s3.example.org backups a/b false"),
+            ("s3:https://host:9000/backups", "https://host:9000 backups  false"),
+            ("s3:http://[::1]:9000/backups/a", "http://[::1]:9000 backups a false"),
+            ("s3:s3.example.org/backups", "https://s3.example.org backups  false"),
+            ("s3:9000/backups", "https://s3:9000 backups  false"),
+            ("nas.lan:9000/backups", "https://nas.lan:9000 backups  false"),
+            ("s3://backups/home", "https://s3.amazonaws.com backups home false"),
+            ("https://mine.s3.eu-west-1.amazonaws.com/a/b", "https://s3.eu-west-1.amazonaws.com mine a/b true"),
+            ("https://eu.s3.example.org/backups", "https://eu.s3.example.org backups  false"),
+            ("/mnt/backup", "a directory"),
+            ("file:///mnt/backup", "a directory"),
+        ] {
+            assert_eq!(bucket(text, None, "").as_deref(), Ok(expected), "{text}");
+        }
+        let Ok(Address::Bucket(own)) = Address::parse("s3://my.backups", Some("https://own/")) else { panic!() };
+        assert_eq!((&*own.endpoint, &*own.name), ("https://own", "my.backups"));
+    }
+
+    #[test]
+    fn options_complete_an_address_and_may_not_contradict_it() {
+        assert_eq!(bucket("https://host/", Some("b"), "/p/").unwrap(), "https://host b p false");
+        assert_eq!(bucket("https://host/b", Some("b"), "p").unwrap(), "https://host b p false");
+        for (text, name, prefix, word) in [
+            ("https://host/a", Some("b"), "", "--bucket"),
+            ("https://host/a/x", None, "y", "--prefix"),
+            ("https://host", None, "", "bucket is missing"),
+            ("s3://host:9000/backups", None, "", "https://host:9000/backups"),
+            ("s3://minio.example.org/backups", None, "", "unclear"),
+            ("sftp:ada@host:/srv", None, "", "setup --dir"),
+            ("https://key:secret@host/b", None, "", "login"),
+        ] {
+            let error = bucket(text, name, prefix).unwrap_err();
+            assert!(error.contains(word) && !error.contains("secret"), "{text}: {error}");
+        }
+    }
+}

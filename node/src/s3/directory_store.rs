@@ -1,0 +1,201 @@
+//! Reads a repository straight from a directory: the built-in storage's own, or a copy of a bucket.
+//!
+//! Invariant: nothing is written, so the directory may be read-only, or in use by a running storage.
+
+use std::{
+    fs,
+    io::{self, Read as _, Seek as _},
+    ops::Range,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use ::env::{Blocking, ObjectStore, run_blocking, store::StoreError};
+use async_trait::async_trait;
+use bytes::Bytes;
+use protocol::{
+    format::marker,
+    ids::Sha256,
+    limits,
+    names::{MARKER, is_path},
+    record::Storage,
+    time::UnixMillis,
+    wire::{PutTicket, ReadTicket},
+};
+use rustix::fs::{Mode, OFlags};
+
+use super::{Bucket, place::invalid};
+
+/// The start of the endpoint of a directory.
+pub const SCHEME: &str = "file://";
+/// The ends of object files: the built-in storage adds one, and a copy of a bucket has none.
+const SUFFIXES: [&str; 2] = ["=", ""];
+/// Bounds of the search for a repository below the directory that a person names.
+const SEARCH_DEPTH_MAX: usize = 6;
+const SEARCH_DIRECTORIES_MAX: usize = 10_000;
+
+/// Describes the only repository in or below a directory. The error is for a person.
+pub fn directory_storage(path: &Path, name: &str) -> Result<Storage, String> {
+    let shown = path.display();
+    let path = path.canonicalize().map_err(|error| format!("cannot read {shown}: {error}"))?;
+    match &find_repositories(&path)[..] {
+        [one] => {
+            let one = one.to_str().ok_or_else(|| format!("the name of {} is not UTF-8", one.display()))?;
+            Ok(Bucket { endpoint: format!("{SCHEME}{one}"), name: one.into(), ..Bucket::default() }.storage(name))
+        }
+        [] => Err(format!(
+            "{shown} holds no repository that this user can read. Check that its disk is mounted, and try as root"
+        )),
+        several => {
+            let all: Vec<String> = several.iter().map(|path| path.display().to_string()).collect();
+            Err(format!("{shown} holds several repositories. Name one of them: {}", all.join(", ")))
+        }
+    }
+}
+
+/// Searches breadth first, and stops at the first depth that has a repository.
+fn find_repositories(top: &Path) -> Vec<PathBuf> {
+    let (mut level, mut budget) = (vec![top.to_path_buf()], SEARCH_DIRECTORIES_MAX);
+    for _ in 0..=SEARCH_DEPTH_MAX {
+        let found: Vec<PathBuf> = level.iter().filter(|path| suffix_in(path).is_some()).cloned().collect();
+        if !found.is_empty() {
+            return found;
+        }
+        let entries = level.iter().filter_map(|path| fs::read_dir(path).ok()).flatten().flatten();
+        let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        level = directories.map(|entry| entry.path()).take(budget).collect();
+        level.sort();
+        budget -= level.len();
+    }
+    Vec::new()
+}
+
+/// The suffix of object files in a directory, if it has a repository's marker, or else its three subdirectories.
+fn suffix_in(root: &Path) -> Option<&'static str> {
+    let is_marked = |suffix: &&str| {
+        let read = read(&root.join(format!("{MARKER}{suffix}")), 0..limits::MARKER_BYTES_MAX as u64);
+        read.is_ok_and(|bytes| marker::decode(&bytes).is_ok())
+    };
+    SUFFIXES.into_iter().find(is_marked).or_else(|| {
+        let mut files = Vec::new();
+        let is_repository = ["client", "cluster", "domain"].iter().all(|name| root.join(name).is_dir());
+        walk(is_repository.then_some(root)?, "cluster", &mut files).ok()?;
+        SUFFIXES.into_iter().find(|suffix| files.iter().any(|(name, _)| name.ends_with(suffix)))
+    })
+}
+
+/// A repository in a directory.
+pub struct DirectoryStore {
+    root: PathBuf,
+    suffix: &'static str,
+    blocking: Arc<dyn Blocking>,
+}
+
+impl DirectoryStore {
+    /// Opens the repository whose marker is in `root`.
+    pub fn open(root: &str, blocking: Arc<dyn Blocking>) -> Result<Self, StoreError> {
+        let Some(suffix) = suffix_in(Path::new(root)) else { return invalid(format!("{root} holds no repository")) };
+        Ok(Self { root: root.into(), suffix, blocking })
+    }
+
+    async fn with_file<T: Send + 'static>(
+        &self,
+        path: &str,
+        work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        if !is_path(path) {
+            return invalid(format!("{path:?} is not the path of an object"));
+        }
+        let file = self.root.join(format!("{path}{}", self.suffix));
+        run_blocking(&*self.blocking, move || work(&file)).await.map_err(|error| failure(path, &error))
+    }
+}
+
+fn failure(path: &str, error: &io::Error) -> StoreError {
+    match error.kind() {
+        io::ErrorKind::NotFound => StoreError::NotFound { what: path.into() },
+        io::ErrorKind::PermissionDenied => StoreError::Refused { what: path.into(), answer: error.to_string() },
+        _ => StoreError::Unclear { what: path.into(), reason: error.to_string() },
+    }
+}
+
+fn read(path: &Path, range: Range<u64>) -> io::Result<Bytes> {
+    // Opening a FIFO would block.
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let (mut file, mut bytes) = (fs::File::from(rustix::fs::open(path, flags, Mode::empty())?), Vec::new());
+    file.seek(io::SeekFrom::Start(range.start))?;
+    file.take(range.end.saturating_sub(range.start)).read_to_end(&mut bytes)?;
+    Ok(bytes.into())
+}
+
+/// Adds all files below `root/path`, by their paths from `root`.
+fn walk(root: &Path, path: &str, found: &mut Vec<(String, u64)>) -> io::Result<()> {
+    let entries = match fs::read_dir(root.join(path)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
+    };
+    for entry in entries {
+        let entry = entry?;
+        let Ok(name) = entry.file_name().into_string() else { continue };
+        let name = if path.is_empty() { name } else { format!("{path}/{name}") };
+        match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => walk(root, &name, found)?,
+            Ok(metadata) => found.push((name, metadata.len())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+fn read_only<T>() -> Result<T, StoreError> {
+    invalid("a directory can only be read from. To back up to it, use `nuthatch setup --dir`".into())
+}
+
+#[async_trait]
+impl ObjectStore for DirectoryStore {
+    fn mint_put(&self, _: &str, _: u64, _: &Sha256, _: UnixMillis) -> Result<PutTicket, StoreError> {
+        read_only()
+    }
+
+    fn mint_get(&self, _: &str, _: UnixMillis) -> Result<ReadTicket, StoreError> {
+        read_only()
+    }
+
+    async fn head(&self, path: &str) -> Result<u64, StoreError> {
+        self.with_file(path, |file| Ok(fs::metadata(file)?.len())).await
+    }
+
+    async fn get(&self, path: &str, len_max: usize) -> Result<Bytes, StoreError> {
+        match self.get_range(path, 0..len_max as u64 + 1).await? {
+            bytes if bytes.len() > len_max => Err(StoreError::TooLong { what: path.into(), len_max }),
+            bytes => Ok(bytes),
+        }
+    }
+
+    async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
+        self.with_file(path, move |file| read(file, range)).await
+    }
+
+    async fn put_new(&self, _: &str, _: Bytes) -> Result<(), StoreError> {
+        read_only()
+    }
+
+    async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
+        let (root, below, suffix) = (self.root.clone(), path.trim_end_matches('/').to_owned(), self.suffix);
+        let listed = run_blocking(&*self.blocking, move || {
+            let mut files = Vec::new();
+            walk(&root, &below, &mut files)?;
+            let objects =
+                files.into_iter().filter_map(|(name, len)| Some((name.strip_suffix(suffix)?.to_owned(), len)));
+            let mut objects: Vec<(String, u64)> = objects.filter(|(name, _)| is_path(name)).collect();
+            objects.sort_unstable();
+            Ok(objects)
+        });
+        listed.await.map_err(|error: io::Error| failure(path, &error))
+    }
+
+    async fn delete(&self, _: &str) -> Result<(), StoreError> {
+        read_only()
+    }
+}

@@ -1,0 +1,98 @@
+//! The optional headers of an upload, and the test that finds out which of them a storage accepts or demands.
+
+use ::env::{ObjectStore as _, store::StoreError};
+use bytes::Bytes;
+use protocol::record::{Storage, StorageCredential, StorageFlag};
+
+use super::{Finding, S3Storages, deletion, probe::bucket::setting};
+
+const BODY: &[u8] = b"Nuthatch tests which upload headers this storage accepts.\n";
+
+/// The optional headers that tickets for one storage have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UploadForm {
+    /// `If-None-Match: *`, which Backblaze B2 rejects.
+    pub conditional: bool,
+    /// `x-amz-acl: private`, which buckets without ACLs reject.
+    pub acl: bool,
+    /// `x-amz-checksum-sha256`, which AWS demands under Object Lock.
+    pub checksum: bool,
+}
+
+impl UploadForm {
+    /// The form that a storage's record names.
+    pub fn of(storage: &Storage) -> Self {
+        Self {
+            conditional: !storage.has(StorageFlag::NoCondition),
+            acl: !storage.has(StorageFlag::NoAcl),
+            checksum: storage.has(StorageFlag::Checksum),
+        }
+    }
+
+    /// Notes it in a storage's record.
+    pub fn write_to(self, storage: &mut Storage) {
+        storage.set(StorageFlag::NoCondition, !self.conditional);
+        storage.set(StorageFlag::NoAcl, !self.acl);
+        storage.set(StorageFlag::Checksum, self.checksum);
+    }
+
+    /// All forms, the preferred ones first. `If-None-Match` is given up last, because 0.1.0 insists on it.
+    fn candidates(prefers_checksum: bool) -> impl Iterator<Item = Self> {
+        (0..8).map(move |bits| Self {
+            conditional: bits & 4 == 0,
+            acl: bits & 2 == 0,
+            checksum: (bits & 1 != 0) != prefers_checksum,
+        })
+    }
+
+    /// Describes the form, and the protection that it gives up.
+    pub fn finding(self) -> Finding {
+        const CHECK: &str = "upload_headers";
+        let checksum = if self.checksum { " Uploads carry a SHA-256 checksum, as Object Lock requires." } else { "" };
+        let (found, follows) = match (self.conditional, self.acl) {
+            (true, true) => {
+                return Finding::good(CHECK, format!("If-None-Match and x-amz-acl are accepted.{checksum}"));
+            }
+            (true, false) => (
+                "The bucket rejects x-amz-acl, so uploads omit it.",
+                "Only the bucket's own settings keep objects private. The check `private` tests them.",
+            ),
+            (false, true) => (
+                "The server rejects If-None-Match, so uploads omit it.",
+                "A client can upload one of its own objects a second time, with the same bytes. Clients need nuthatch 0.2.0 or later.",
+            ),
+            (false, false) => (
+                "The server rejects If-None-Match and x-amz-acl, so uploads omit both.",
+                "A client can upload one of its own objects a second time, with the same bytes, and only the bucket's own settings keep objects private. Clients need nuthatch 0.2.0 or later.",
+            ),
+        };
+        Finding::note(CHECK, format!("{found}{checksum}"), follows)
+    }
+}
+
+/// Uploads a small object in each form until one is accepted. If none is, the first refusal is the error.
+pub async fn detect(
+    storages: &S3Storages,
+    storage: &Storage,
+    credential: &StorageCredential,
+) -> Result<UploadForm, StoreError> {
+    // A default retention can be set on such a bucket at any time, and would then stop all uploads without a checksum.
+    let (lock_status, _, lock) = setting(&storages.s3_store(storage, credential)?.retrying(), "object-lock").await?;
+    let can_lock = lock_status == 200 && lock.contains("Enabled");
+    let mut refusal = None;
+    for form in UploadForm::candidates(can_lock) {
+        let mut candidate = storage.clone();
+        form.write_to(&mut candidate);
+        let (store, path) = (storages.s3_store(&candidate, credential)?.retrying(), deletion::fresh_path());
+        match store.put_new(&path, Bytes::from_static(BODY)).await {
+            Ok(()) => {
+                // The probe reports a credential that may not delete.
+                let _ = store.delete(&path).await;
+                return Ok(form);
+            }
+            Err(error @ StoreError::Refused { .. }) => refusal = refusal.or(Some(error)),
+            Err(error) => return Err(error),
+        }
+    }
+    Err(refusal.unwrap_or_else(|| StoreError::Invalid { reason: "no upload was tried".into() }))
+}

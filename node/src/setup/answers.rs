@@ -1,0 +1,288 @@
+//! Collects the choices of a setup from flags, an earlier run and the terminal, and checks them before anything is made.
+
+use std::{
+    net::{Ipv4Addr, TcpListener, UdpSocket},
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use actors::orchestrator;
+use control::policy::{self, Change};
+use env::Rng;
+use nix::net::if_::InterfaceFlags;
+use protocol::{
+    ids::RepositoryId,
+    record::{Layer, Selector, Storage, StorageCredential},
+};
+
+use super::{
+    state::{Choices, Stage, State},
+    systemd,
+};
+use crate::{
+    cli::{
+        Output, Trouble,
+        args::Setup,
+        input,
+        policy::form,
+        session::absolute,
+        storage::location::{self, Keys},
+    },
+    env::{DataDir, OsRandom},
+    home::Home,
+    passphrase::Passphrase,
+    s3::Address,
+    settings::is_host,
+};
+
+/// The name of the storage, and of the directory or prefix that setup stores in.
+pub const STORAGE: &str = "main";
+const SUBDIRECTORY: &str = "nuthatch";
+const PORT: u16 = 7300;
+const STORAGE_PORT: u16 = 9300;
+
+/// The answers that are not kept in the state.
+pub struct Answers {
+    /// The bucket, until the cluster has its storage. None for the built-in storage.
+    pub bucket: Option<(Storage, Keys)>,
+    /// The passphrase of the root key, until the cluster exists.
+    pub passphrase: Option<Passphrase>,
+    /// The cluster's first policy.
+    pub policy: Layer,
+}
+
+/// Returns the state to go on with. It creates only the storage's directory.
+pub async fn gather(args: &Setup, home: &Path, output: Output) -> Result<(State, Answers), Trouble> {
+    let earlier = State::load(home)?;
+    let has_cluster = open(home)?.is_some_and(|disk| Home::on(std::sync::Arc::new(disk)).check_vacant().is_err());
+    let choices = choices(args, earlier.as_ref(), has_cluster)?;
+    // Bad sources are refused before any question is asked.
+    first_policy(&choices.sources, None)?;
+    let mut state = match earlier.clone() {
+        // Until the orchestrator is adopted, nothing depends on its address.
+        Some(earlier) if has_cluster || is_adopted(&earlier.data_dir)? => unchanged(args, earlier)?,
+        None if has_cluster => return Err(not_ours(format!("{} holds the keys of a cluster", home.display()))),
+        earlier => begin(args, home, earlier, output).await?,
+    };
+    state.choices = choices;
+    let bucket = match wanted_storage(args, &state, output)? {
+        None => None,
+        Some(Wanted::Directory(path)) => claim(args, &mut state, &path, output).map(|()| None)?,
+        Some(Wanted::Bucket(address)) => bucket(args, &mut state, &address, output)?,
+    };
+    let policy = first_policy(&state.choices.sources, state.directory.as_deref())?;
+    let passphrase = (!has_cluster).then(|| {
+        if args.root.passphrase_file.is_none() {
+            output.status(
+                "The root key is needed to rebuild the cluster and to change its admins. A passphrase protects it.",
+            );
+        }
+        input::new_passphrase(args.root.passphrase_file.as_deref(), "the root key")
+    });
+    Ok((state, Answers { bucket, passphrase: passphrase.transpose()?, policy }))
+}
+
+/// The flags of this run over those of earlier ones. A choice that has taken effect cannot be changed here.
+fn choices(args: &Setup, earlier: Option<&State>, has_cluster: bool) -> Result<Choices, Trouble> {
+    let before = earlier.map(|state| state.choices.clone()).unwrap_or_default();
+    let after = Choices {
+        name: args.name.as_ref().unwrap_or(&before.name).clone(),
+        sources: if args.sources.is_empty() { &before.sources } else { &args.sources }.clone(),
+        machines: args.machines.unwrap_or(before.machines),
+        irreversible: args.irreversible || before.irreversible,
+    };
+    let Some(earlier) = earlier else { return Ok(after) };
+    let is_done = earlier.stage == Stage::Done;
+    let (flag, hint) = if has_cluster && after.name != before.name {
+        ("--name", "Leave it out.")
+    } else if is_done && after.sources != before.sources {
+        ("--source", "Change the sources with `nuthatch policy set cluster sources=PATH`.")
+    } else if is_done && after.machines != before.machines {
+        ("--machines", "Create another token with `nuthatch token create`.")
+    } else {
+        return Ok(after);
+    };
+    Err(Trouble::invalid(format!("this server was set up with another {flag}. Nothing was changed")).hint(hint))
+}
+
+/// The policy excludes the built-in storage, because the server may be a client too and would back up its own backups.
+fn first_policy(sources: &[String], storage: Option<&Path>) -> Result<Layer, Trouble> {
+    let retention = form::PRESETS.iter().find(|(name, _)| *name == "retention").map_or("", |(_, text)| text);
+    let mut layer = form::read(retention).map_err(Trouble::invalid)?;
+    let texts =
+        sources.iter().enumerate().map(|(at, path)| format!("sources{}={path}", if at == 0 { "" } else { "+" }));
+    let escaped = |c: char| ["\\*?[]{}".contains(c).then_some('\\'), Some(c)].into_iter().flatten();
+    let own = storage.map(|path| path.to_string_lossy().chars().flat_map(escaped).collect::<String>());
+    let texts = texts.chain(own.map(|pattern| format!("exclude+={pattern}")));
+    let changes = texts.map(|text| Change::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(Trouble::usage)?;
+    Change::apply_all(&changes, &mut layer, None, None);
+    policy::check(&Selector::Cluster, &layer, None).map_err(Trouble::usage)?;
+    Ok(layer)
+}
+
+fn open(path: &Path) -> Result<Option<DataDir>, Trouble> {
+    path.is_dir().then(|| DataDir::open(path)).transpose().map_err(|error| Trouble::file("read", path, &error))
+}
+
+fn is_adopted(data_dir: &Path) -> Result<bool, Trouble> {
+    Ok(open(data_dir)?.is_some_and(|disk| orchestrator::is_adopted(&disk)))
+}
+
+pub fn not_ours(what: String) -> Trouble {
+    Trouble::invalid(format!("{what} that this setup did not begin. Nothing was changed"))
+        .hint("To add a machine to an existing cluster, run `nuthatch token create`. After losing a server, see docs/disaster-recovery.md.")
+}
+
+fn other_storage() -> Trouble {
+    Trouble::invalid("this server was set up with another storage")
+        .hint("Leave the storage out to continue with that one. `nuthatch storage add` adds a second one.")
+}
+
+/// Refuses flags that contradict a cluster that exists.
+fn unchanged(args: &Setup, state: State) -> Result<State, Trouble> {
+    let is_other = args.address.as_ref().is_some_and(|address| *address != state.address)
+        || args.port.is_some_and(|port| port != 0 && port != state.port);
+    if is_other {
+        return Err(Trouble::invalid(format!("this server was set up at {}", state.socket(state.port)))
+            .hint("Leave --address and --port out. To move the server, see \"Change addresses\" in docs/cluster.md."));
+    }
+    Ok(state)
+}
+
+/// The state of a server that belongs to no cluster yet.
+async fn begin(args: &Setup, home: &Path, earlier: Option<State>, output: Output) -> Result<State, Trouble> {
+    let is_service = !args.no_service && systemd::is_installed().await;
+    let (data_dir, configured_port) =
+        if is_service { systemd::orchestrator(args.port)? } else { (home.join("server"), None) };
+    if is_adopted(&data_dir)? {
+        return Err(not_ours(format!("the orchestrator in {} belongs to a cluster", data_dir.display())));
+    }
+    let known = earlier.as_ref().map(|it| it.address.clone()).or_else(local_address);
+    let address = match (&args.address, known) {
+        (Some(address), _) => address.trim_matches(['[', ']']).to_owned(),
+        (None, known) if input::can_ask(output) => input::ask(
+            "At which host name or IP address do the other machines reach this one? It should not change.",
+            known.as_deref(),
+        )?,
+        (None, known) => {
+            known.ok_or_else(|| Trouble::usage("this machine has no network address").hint("Add --address HOST."))?
+        }
+    };
+    if !is_host(&address) {
+        return Err(Trouble::usage(format!("{address:?} is not a host name or an IP address"))
+            .hint("Give it without a scheme or a port, such as nas.lan. The port has its own flag, --port."));
+    }
+    let port = match configured_port {
+        Some(port) => port,
+        None => free_port(args.port.unwrap_or(PORT), "--port", |at| UdpSocket::bind(at)?.local_addr())?,
+    };
+    let repository = RepositoryId((&OsRandom as &dyn Rng).array()).to_string();
+    let (directory, storage_port) = earlier.map_or((None, 0), |it| (it.directory, it.storage_port));
+    let (stage, bucket, choices) = (Stage::Begun, None, Choices::default());
+    Ok(State { stage, address, port, directory, bucket, storage_port, data_dir, is_service, repository, choices })
+}
+
+/// The IPv4 address of the interface with the default route, or else of the first one that is up.
+fn local_address() -> Option<String> {
+    // Connecting a UDP socket only chooses a route. Nothing is sent to this address, which is reserved for examples.
+    let routed = UdpSocket::bind("0.0.0.0:0").and_then(|socket| socket.connect("192.0.2.1:9").and(socket.local_addr()));
+    routed.ok().map(|address| address.ip().to_string()).or_else(|| {
+        let up = nix::ifaddrs::getifaddrs().ok()?.filter(|interface| interface.flags.contains(InterfaceFlags::IFF_UP));
+        let mut addresses = up.filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()));
+        addresses.find(|address| !address.is_loopback()).map(|address| address.to_string())
+    })
+}
+
+fn free_port(
+    port: u16,
+    flag: &str,
+    bind: impl FnOnce((Ipv4Addr, u16)) -> std::io::Result<std::net::SocketAddr>,
+) -> Result<u16, Trouble> {
+    bind((Ipv4Addr::UNSPECIFIED, port)).map(|address| address.port()).map_err(|error| {
+        Trouble::invalid(format!("port {port} cannot be used: {error}"))
+            .hint(format!("Stop the program that uses it, or choose another with {flag}."))
+    })
+}
+
+enum Wanted {
+    Directory(PathBuf),
+    Bucket(String),
+}
+
+/// The storage that the flags name, or that the person types. None if an earlier run has settled that.
+fn wanted_storage(args: &Setup, state: &State, output: Output) -> Result<Option<Wanted>, Trouble> {
+    let text = match (&args.dir, &args.storage) {
+        (Some(path), _) => return Ok(Some(Wanted::Directory(location::expand_home(path.clone())))),
+        (_, Some(text)) => text.clone(),
+        _ if state.directory.is_some() || state.stage > Stage::Begun => return Ok(None),
+        _ if input::can_ask(output) => input::ask(
+            "Where should backups be stored? Give a directory (/mnt/backup) or an S3 address (https://HOST/BUCKET).",
+            None,
+        )?,
+        _ => {
+            return Err(Trouble::usage("the storage is missing").hint("Give a directory with --dir, or an S3 address."));
+        }
+    };
+    Ok(Some(match location::parse(&text)? {
+        Address::Directory(path) => Wanted::Directory(path),
+        Address::Bucket(_) => Wanted::Bucket(text),
+    }))
+}
+
+/// Chooses the storage's own subdirectory, which must be new.
+fn claim(args: &Setup, state: &mut State, path: &Path, output: Output) -> Result<(), Trouble> {
+    let path = absolute(path)?;
+    let own = path.canonicalize().unwrap_or_else(|_| path.clone()).join(SUBDIRECTORY);
+    if state.directory.is_some() || state.stage > Stage::Begun {
+        return if state.directory.as_ref() == Some(&own) { Ok(()) } else { Err(other_storage()) };
+    }
+    if own.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+        return Err(not_ours(format!("{} holds files", own.display())));
+    }
+    if state.is_service {
+        systemd::check_storage(&own)?;
+    }
+    state.storage_port = free_port(args.storage_port.unwrap_or(STORAGE_PORT), "--storage-port", |at| {
+        TcpListener::bind(at)?.local_addr()
+    })?;
+    let made =
+        std::fs::create_dir_all(&path).and_then(|()| crate::env::private_dir(&own)).and_then(|()| own.canonicalize());
+    let own = made.map_err(|error| Trouble::file("create", &own, &error))?;
+    if own.to_str().is_none() {
+        return Err(Trouble::usage(format!("the name of {} is not UTF-8: choose another directory", own.display())));
+    }
+    let device = |path: &Path| path.metadata().map(|metadata| metadata.dev()).ok();
+    if device(&own) == device(Path::new("/")) {
+        output.note(&format!(
+            "Note: {} is on the system disk. If you meant another disk, it is not mounted.",
+            path.display()
+        ));
+    }
+    (state.directory, state.bucket) = (Some(own), None);
+    Ok(())
+}
+
+/// A bucket's location, as it is shown and compared.
+pub fn location(storage: &Storage) -> String {
+    format!("{}/{}/{}", storage.endpoint, storage.bucket, storage.prefix)
+}
+
+/// The bucket to add, or none if an earlier run has added it.
+fn bucket(args: &Setup, state: &mut State, address: &str, output: Output) -> Result<Option<(Storage, Keys)>, Trouble> {
+    let mut storage = location::read_storage(address, &args.options, STORAGE)?;
+    if storage.prefix.is_empty() {
+        storage.prefix = SUBDIRECTORY.into();
+    }
+    if state.directory.is_some() || state.stage > Stage::Begun {
+        return if state.bucket == Some(location(&storage)) { Ok(None) } else { Err(other_storage()) };
+    }
+    state.bucket = Some(location(&storage));
+    let keys = match Keys::read(&args.options, &args.provision) {
+        Err(missing) if missing.code == "usage" && input::can_ask(output) => {
+            let access = input::ask("What is the access key id? Use a key that is limited to this bucket.", None)?;
+            Keys::Cluster(StorageCredential::new(access, input::read_stdin("Secret key: ")?.trim()))
+        }
+        keys => keys?,
+    };
+    Ok(Some((storage, keys)))
+}

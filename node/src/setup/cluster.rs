@@ -1,0 +1,203 @@
+//! The cluster's side of a setup: keys, storage, domain, policy, pruning and the first token.
+
+use std::{path::Path, time::Duration};
+
+use actors::{
+    operator::{Candidate, Revision},
+    orchestrator,
+};
+use control::policy::Policies;
+use env::Clock as _;
+use protocol::{
+    crypto::aead::Cipher,
+    decided::{PruneAction, PruneOptions},
+    failure::Code,
+    record::{Layer, Selector, Storage, StorageCredential, StorageFlag, Trust},
+};
+
+use super::{
+    answers::{Answers, STORAGE, location},
+    state::{Stage, State},
+};
+use crate::{
+    cli::{
+        NewCluster, NewStorage, NewToken, OperatorSession, Output, Trouble,
+        args::{CredentialArgs, Setup},
+        domain::domains,
+        root,
+        storage::{check::dangers, location::Keys, read_authorities, read_credential, storages},
+    },
+    env::{DataDir, SystemClock, host_name},
+    s3::{Bucket, PLAIN_HTTP_RISK},
+    s3_server::Access,
+};
+
+/// The bucket and prefix in the built-in storage.
+const BUCKET: &str = "nuthatch";
+const PREFIX: &str = "repository";
+const TOKEN_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The time that a service may take to start, and the pause between two checks.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const START_PAUSE: Duration = Duration::from_millis(100);
+
+/// The result of a setup.
+pub struct Outcome {
+    /// The cluster's name.
+    pub name: String,
+    /// The storage's directory or address.
+    pub location: String,
+    /// Whether weekly pruning is on.
+    pub is_pruned: bool,
+    /// The first token, unless an earlier run has shown it.
+    pub token: Option<FirstToken>,
+}
+
+/// A token, and its terms.
+pub struct FirstToken {
+    pub text: String,
+    pub uses: u32,
+    pub expires_ms: u64,
+}
+
+/// Creates whatever the cluster lacks.
+pub async fn configure(
+    args: &Setup,
+    home: &Path,
+    state: &mut State,
+    answers: Answers,
+    output: Output,
+) -> Result<Outcome, Trouble> {
+    if let Some(passphrase) = &answers.passphrase {
+        output.status("Creating the cluster.");
+        let read_code = || DataDir::open(state.data_dir.is_dir().then_some(&state.data_dir)?).ok();
+        let code = started(state, "orchestrator", || orchestrator::adoption_code(&read_code()?)).await?;
+        let candidates = [Candidate { name: host_name(), address: state.socket(state.port), code }];
+        NewCluster { name: &state.choices.name, candidates: &candidates, admin: &root::user(), passphrase }
+            .make(home)
+            .await?;
+    }
+    OperatorSession::with(&args.home, async |session| {
+        if state.stage == Stage::Begun && storages(session).await?.is_empty() {
+            output.status("Testing the storage.");
+            add_storage(session, args, state, answers.bucket, output).await?;
+        } else if let Some((wanted, _)) = &answers.bucket {
+            output.note(&format!("Note: the cluster has a storage already, so {} is not added.", location(wanted)));
+        }
+        let storage = own_storage(state, storages(session).await?)?;
+        let (name, mut token) = (session.operator.keyset().await?.1.name, None);
+        let is_first = state.stage < Stage::Done;
+        if is_first {
+            state.stage = Stage::StorageAdded;
+            state.save(home)?;
+            if domains(session).await?.is_empty() {
+                session.create_domain(&name, &storage.name, Trust::Trusting, Cipher::Aes256Gcm).await?;
+            }
+            set_policy(session, &answers.policy).await?;
+        }
+        if is_first || args.irreversible {
+            enable_pruning(session, &storage, state.choices.irreversible, output).await?;
+        }
+        let pruning = session.operator.pruning().await?.storages;
+        let is_pruned = pruning.iter().any(|it| it.repository == storage.repository && it.schedule.is_some());
+        if is_first {
+            let uses = state.choices.machines;
+            let new = NewToken { domain: &name, uses, lasts: TOKEN_LIFETIME, tags: &[], name: "setup" };
+            let (made, expires_ms) = new.make(session).await?;
+            token = Some(FirstToken { text: made.to_text(), uses, expires_ms });
+            state.stage = Stage::Done;
+            state.save(home)?;
+        }
+        let location = state.directory.as_ref().map_or_else(|| location(&storage), |path| path.display().to_string());
+        Ok(Outcome { name, location, is_pruned, token })
+    })
+    .await
+}
+
+/// The storage that this setup has added, or the only one if someone has finished that step by hand.
+fn own_storage(state: &State, mut all: Vec<Storage>) -> Result<Storage, Trouble> {
+    match all.iter().position(|storage| storage.repository.to_string() == state.repository) {
+        Some(at) => Ok(all.swap_remove(at)),
+        None if state.stage == Stage::Done => Err(Trouble::invalid("the storage that setup added has been removed")
+            .hint("Manage storages with `nuthatch storage`.")),
+        None if all.len() == 1 => Ok(all.swap_remove(0)),
+        None => Err(Trouble::new("retry", "the orchestrator does not show the storage yet")),
+    }
+}
+
+/// Waits until a role has started, which `find` shows by returning something.
+async fn started<T>(state: &State, role: &str, find: impl Fn() -> Option<T>) -> Result<T, Trouble> {
+    let clock = SystemClock::new();
+    let give_up = clock.monotonic() + START_TIMEOUT;
+    while clock.monotonic() < give_up {
+        if let Some(found) = find() {
+            return Ok(found);
+        }
+        clock.sleep(START_PAUSE).await;
+    }
+    let log = if state.is_service { format!("`journalctl -u nuthatch-{role}`") } else { "server.log".into() };
+    Err(Trouble::new("internal", format!("the {role} has not started")).hint(format!("{log} says why.")))
+}
+
+async fn add_storage(
+    session: &OperatorSession,
+    args: &Setup,
+    state: &State,
+    bucket: Option<(Storage, Keys)>,
+    output: Output,
+) -> Result<(), Trouble> {
+    let (mut storage, credential) = match (bucket, &state.directory) {
+        (Some((mut storage, keys)), _) => {
+            let credential = keys.prepare(&mut storage, &args.options, output).await?;
+            (storage, credential)
+        }
+        (None, Some(directory)) => built_in(state, directory).await?,
+        (None, None) => {
+            return Err(Trouble::invalid("the cluster has no storage").hint("Add one: nuthatch storage add"));
+        }
+    };
+    storage.repository = state.repository.parse().map_err(|error| Trouble::invalid(format!("setup.json: {error}")))?;
+    let added = NewStorage::new(storage, credential).add(session).await?;
+    dangers(&added.findings).for_each(|danger| output.note(&format!("Note: {danger}")));
+    if added.storage.has(StorageFlag::PlainHttp) {
+        output.note(&format!("Note: {PLAIN_HTTP_RISK}"));
+    }
+    Ok(())
+}
+
+/// The built-in storage, with the credential and CA that it has made.
+async fn built_in(state: &State, directory: &Path) -> Result<(Storage, StorageCredential), Trouble> {
+    let access = Access::of(directory);
+    started(state, "storage", || directory.join("buckets").join(BUCKET).is_dir().then_some(())).await?;
+    let endpoint = format!("https://{}", state.socket(state.storage_port));
+    let mut storage =
+        Bucket { endpoint, name: BUCKET.into(), prefix: PREFIX.into(), virtual_host: false }.storage(STORAGE);
+    storage.authorities = read_authorities(&access.ca_file())?;
+    let file = CredentialArgs { credentials_file: Some(access.credentials_file()), ..Default::default() };
+    Ok((storage, read_credential(&file)?))
+}
+
+async fn set_policy(session: &OperatorSession, policy: &Layer) -> Result<(), Trouble> {
+    let mut change = |before: &Policies| {
+        let mut after = before.clone();
+        after.entry(Selector::Cluster).or_default().settings.extend(policy.settings.clone());
+        Ok(after)
+    };
+    Ok(session.operator.amend("setup", Revision::Of(&mut change)).await.map(drop)?)
+}
+
+/// The orchestrator refuses pruning on a storage that does not delay deletion. Backups work all the same.
+async fn enable_pruning(
+    session: &OperatorSession,
+    storage: &Storage,
+    irreversible: bool,
+    output: Output,
+) -> Result<(), Trouble> {
+    let action = PruneAction::Enable(PruneOptions { irreversible, ..PruneOptions::default() });
+    match session.operator.order_prune(storage.repository, action).await {
+        Err(refusal) if refusal.code == Code::Invalid => {
+            output.note(&format!("Note: pruning stays off, so the storage only grows: {refusal}."));
+            Ok(())
+        }
+        enabled => Ok(enabled?),
+    }
+}

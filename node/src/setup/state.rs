@@ -1,0 +1,110 @@
+//! `setup.json` in the operator's directory: the choices of a setup, and how far it has come.
+
+use std::{
+    io,
+    net::Ipv6Addr,
+    path::{Path, PathBuf},
+};
+
+use env::Disk as _;
+use serde::{Deserialize, Serialize};
+
+use crate::{cli::Trouble, env::DataDir};
+
+const FILE: &str = "setup.json";
+
+/// The steps that cannot be read off the cluster itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    /// The choices are made.
+    Begun,
+    /// The cluster has its storage.
+    StorageAdded,
+    /// Policy, pruning and the first token are made, and a later run leaves them alone.
+    Done,
+}
+
+/// The flags that a run after an interruption need not repeat.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Choices {
+    /// The name of the cluster and of its domain.
+    pub name: String,
+    /// The sources of the first policy. Without any, the default applies.
+    pub sources: Vec<String>,
+    /// The uses of the first token.
+    pub machines: u32,
+    /// Whether to prune a storage that deletes at once.
+    pub irreversible: bool,
+}
+
+impl Default for Choices {
+    fn default() -> Self {
+        Self { name: "home".into(), sources: Vec::new(), machines: 5, irreversible: false }
+    }
+}
+
+/// The state of a setup.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct State {
+    /// How far it has come.
+    pub stage: Stage,
+    /// The host name or IP address at which this machine is reached.
+    pub address: String,
+    /// The orchestrator's UDP port.
+    pub port: u16,
+    /// The directory of the built-in storage, if that is used.
+    pub directory: Option<PathBuf>,
+    /// The location of the bucket, if one is used.
+    pub bucket: Option<String>,
+    /// The TCP port of the built-in storage.
+    pub storage_port: u16,
+    /// The orchestrator's data directory.
+    pub data_dir: PathBuf,
+    /// Whether systemd runs the server.
+    pub is_service: bool,
+    /// The repository's id. It is chosen early, so that a second run recognises the marker that the first wrote.
+    pub repository: String,
+    /// The remaining choices.
+    pub choices: Choices,
+}
+
+impl State {
+    /// Reads the state of an earlier run.
+    pub fn load(home: &Path) -> Result<Option<Self>, Trouble> {
+        let read = || match home.is_dir().then(|| DataDir::open(home)?.read(FILE)).transpose() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            bytes => bytes?.map(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::other)).transpose(),
+        };
+        read().map_err(|error| Trouble::file("read", &home.join(FILE), &error))
+    }
+
+    /// Writes it durably.
+    pub fn save(&self, home: &Path) -> Result<(), Trouble> {
+        let write = || DataDir::open(home)?.replace(FILE, &serde_json::to_vec_pretty(self)?);
+        write().map_err(|error| Trouble::file("write", &home.join(FILE), &error))
+    }
+
+    /// The configuration of the node that runs the orchestrator.
+    pub fn config(&self, home: &Path) -> PathBuf {
+        if self.is_service { super::systemd::ORCHESTRATOR_CONFIG.into() } else { home.join("server.toml") }
+    }
+
+    /// `HOST:PORT` of this machine.
+    pub fn socket(&self, port: u16) -> String {
+        if self.is_ipv6() { format!("[{}]:{port}", self.address) } else { format!("{}:{port}", self.address) }
+    }
+
+    /// The address to listen on: all interfaces, unless this machine is reached on loopback only.
+    pub fn listen(&self, port: u16) -> String {
+        match self.address.parse::<std::net::IpAddr>() {
+            Ok(address) if address.is_loopback() => self.socket(port),
+            _ if self.is_ipv6() => format!("[::]:{port}"),
+            _ => format!("0.0.0.0:{port}"),
+        }
+    }
+
+    fn is_ipv6(&self) -> bool {
+        self.address.parse::<Ipv6Addr>().is_ok()
+    }
+}

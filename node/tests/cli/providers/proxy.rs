@@ -1,0 +1,220 @@
+//! An HTTP proxy before the built-in storage that answers as the documentation of other providers describes.
+
+use std::{
+    collections::BTreeSet,
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    net::{TcpListener, TcpStream},
+    sync::{Arc, Mutex},
+};
+
+/// A provider's deviation from what Nuthatch would like.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Quirk {
+    /// Backblaze B2 answers 501 to `If-None-Match`.
+    NoConditional,
+    /// Google with uniform access, and AWS across accounts, reject `x-amz-acl`.
+    NoAcl,
+    /// AWS with a default retention demands a checksum.
+    ObjectLock,
+    /// Storj lists in an order of its own, and only whole directories.
+    Unsorted,
+    /// Every fifth request is throttled, and every seventh connection is closed without an answer.
+    Busy,
+    /// The next request is told to wait for an hour.
+    RetryAfter,
+    /// nginx accepts 1 MB by default.
+    BodyLimit,
+    /// Garage reports its quota with 403.
+    Quota,
+    /// Garage names its region in the error.
+    Region,
+    /// MinIO and SeaweedFS obey an unsigned `x-amz-copy-source`.
+    CopySource,
+}
+
+#[derive(Default)]
+struct State {
+    quirks: BTreeSet<Quirk>,
+    requests: u64,
+    /// The paths of the large packs that were uploaded, and of those that a lifecycle rule has archived.
+    packs: Vec<String>,
+    archived: Vec<String>,
+    copies: Vec<String>,
+}
+
+/// The proxy. Its threads end with the test process.
+pub struct Proxy {
+    pub endpoint: String,
+    state: Arc<Mutex<State>>,
+}
+
+struct Request {
+    method: String,
+    target: String,
+    headers: Vec<(String, String)>,
+    body: Vec<u8>,
+}
+
+impl Proxy {
+    #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "it is the outside world")]
+    pub fn start(behind: &str, quirks: &[Quirk]) -> Self {
+        let (listener, behind) = (TcpListener::bind("127.0.0.1:0").unwrap(), behind.replace("http://", ""));
+        let proxy = Self { endpoint: format!("http://{}", listener.local_addr().unwrap()), state: Arc::default() };
+        proxy.set(quirks);
+        let state = proxy.state.clone();
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let (state, behind) = (state.clone(), behind.clone());
+                std::thread::spawn(move || {
+                    let request = Request::read(&stream)?;
+                    let answer = refusal(&state, &request).or_else(|| forward(&state, &behind, request))?;
+                    stream.write_all(&answer).ok()
+                });
+            }
+        });
+        proxy
+    }
+
+    pub fn set(&self, quirks: &[Quirk]) {
+        self.state.lock().unwrap().quirks = quirks.iter().copied().collect();
+    }
+
+    /// Moves all data packs that exist to an archive class.
+    pub fn archive(&self) {
+        let mut state = self.state.lock().unwrap();
+        state.archived = state.packs.clone();
+        assert!(!state.archived.is_empty());
+    }
+
+    pub fn thaw(&self) {
+        self.state.lock().unwrap().archived.clear();
+    }
+
+    pub fn requests(&self) -> u64 {
+        self.state.lock().unwrap().requests
+    }
+}
+
+impl Request {
+    fn read(stream: &TcpStream) -> Option<Self> {
+        let mut reader = BufReader::new(stream);
+        let head: Vec<String> =
+            (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+        let mut words = head.first()?.split(' ');
+        let (method, target) = (words.next()?.to_owned(), words.next()?);
+        // A client that uses this as its HTTP proxy names the server too.
+        let target = target.strip_prefix("http://").map_or(Some(target), |rest| Some(&rest[rest.find('/')?..]))?;
+        let headers = head[1..].iter().filter_map(|line| line.split_once(": "));
+        let headers = headers.map(|(name, value)| (name.to_lowercase(), value.to_owned())).collect();
+        let mut request = Self { method, target: target.into(), headers, body: Vec::new() };
+        request.body = vec![0; request.header("content-length").map_or(0, |len| len.parse().unwrap())];
+        reader.read_exact(&mut request.body).ok().map(|()| request)
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.headers.iter().find(|(given, _)| given == name).map(|(_, value)| &**value)
+    }
+
+    fn path(&self) -> String {
+        self.target.split('?').next().unwrap().to_owned()
+    }
+
+    /// The prefix that a listing asks for.
+    fn prefix(&self) -> Option<&str> {
+        self.target.split(['?', '&']).find_map(|pair| pair.strip_prefix("prefix="))
+    }
+
+    fn answer(&self, status: u16, headers: &str, body: &str) -> Option<Vec<u8>> {
+        let (len, body) = (body.len(), if self.method == "HEAD" { "" } else { body });
+        Some(format!("HTTP/1.1 {status} X\r\nconnection: close\r\n{headers}content-length: {len}\r\n\r\n{body}").into())
+    }
+
+    fn error(&self, status: u16, code: &str, message: &str) -> Option<Vec<u8>> {
+        self.answer(status, "", &format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>"))
+    }
+}
+
+/// The answer that the proxy gives by itself, if any.
+fn refusal(state: &Mutex<State>, request: &Request) -> Option<Vec<u8>> {
+    let mut state = state.lock().unwrap();
+    state.requests += 1;
+    let (is_put, is_get, path) = (request.method == "PUT", request.method == "GET", request.path());
+    let has = |name| request.header(name).is_some();
+    if is_get && state.archived.contains(&path) {
+        return request.error(403, "InvalidObjectState", "The operation is not valid for the object's storage class");
+    }
+    if is_get && state.copies.contains(&path) {
+        return request.answer(200, "", "the bytes of another object");
+    }
+    let signature = format!("{}{}", request.target, request.header("authorization").unwrap_or_default());
+    state.quirks.clone().into_iter().find_map(|quirk| match quirk {
+        Quirk::NoConditional if is_put && has("if-none-match") => request.error(501, "NotImplemented", "a header"),
+        Quirk::NoAcl if has("x-amz-acl") => request.error(400, "AccessControlListNotSupported", "no ACLs"),
+        Quirk::ObjectLock if is_put && !has("x-amz-checksum-sha256") => {
+            request.error(400, "InvalidRequest", "Content-MD5 OR x-amz-checksum- HTTP header is required")
+        }
+        Quirk::Unsorted
+            if request.prefix().is_some_and(|prefix| !prefix.ends_with("%2F") && !prefix.ends_with('/')) =>
+        {
+            request.error(501, "NotImplemented", "a prefix must end with a slash")
+        }
+        Quirk::Busy if state.requests.is_multiple_of(5) => request.error(503, "SlowDown", "too many requests"),
+        Quirk::Busy if state.requests.is_multiple_of(7) => Some(Vec::new()),
+        Quirk::RetryAfter if state.quirks.remove(&quirk) => request.answer(503, "retry-after: 3600\r\n", ""),
+        Quirk::BodyLimit if request.body.len() > 1 << 20 => request.answer(413, "", "<html></html>"),
+        Quirk::Quota if is_put && path.contains("/pack/") => {
+            request.error(403, "AccessDenied", "Forbidden: Bucket size quota is reached")
+        }
+        Quirk::Region if signature.contains("us-east-1") => {
+            request.answer(400, "", "<Error><Code>AuthorizationHeaderMalformed</Code><Region>garage</Region></Error>")
+        }
+        Quirk::CopySource if has("x-amz-copy-source") => {
+            state.copies.push(path.clone());
+            request.answer(200, "", "")
+        }
+        _ => None,
+    })
+}
+
+#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "it is the outside world")]
+fn forward(state: &Mutex<State>, behind: &str, mut request: Request) -> Option<Vec<u8>> {
+    let (path, has) = (request.path(), |quirk| state.lock().unwrap().quirks.contains(&quirk));
+    if request.method == "PUT" && has(Quirk::NoConditional) {
+        // The built-in storage insists on it, signed or not.
+        request.headers.push(("if-none-match".into(), "*".into()));
+    }
+    if path.contains("/pack/") && request.body.len() > 128 << 10 {
+        state.lock().unwrap().packs.push(path.clone());
+    }
+    let headers: String = request.headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+    let head = format!("{} {} HTTP/1.1\r\n{headers}connection: close\r\n\r\n", request.method, request.target);
+    let (mut stream, mut answer) = (TcpStream::connect(behind).ok()?, Vec::new());
+    stream.write_all(&[head.as_bytes(), &request.body].concat()).ok()?;
+    stream.read_to_end(&mut answer).ok()?;
+    let end = answer.windows(4).position(|four| four == b"\r\n\r\n")? + 2;
+    let archived = state.lock().unwrap().archived.clone();
+    if request.prefix().is_some() && answer.starts_with(b"HTTP/1.1 200") {
+        return request.answer(
+            200,
+            "",
+            &listing(str::from_utf8(&answer[end + 2..]).ok()?, has(Quirk::Unsorted), &archived),
+        );
+    }
+    let mut more = if archived.contains(&path) { "x-amz-storage-class: GLACIER\r\n" } else { "" }.to_owned();
+    more += if has(Quirk::BodyLimit) { "server: nginx\r\n" } else { "" };
+    Some([&answer[..end], more.as_bytes(), &answer[end..]].concat())
+}
+
+/// A page of a listing with storage classes, and perhaps in reverse order.
+fn listing(page: &str, is_reversed: bool, archived: &[String]) -> String {
+    let (Some(start), Some(end)) = (page.find("<Contents>"), page.rfind("</Contents>")) else { return page.into() };
+    let classify = |item: &str| {
+        let is_archived = archived.iter().any(|path| item.contains(path.rsplit('/').next().unwrap()));
+        format!("{item}<StorageClass>{}</StorageClass></Contents>", if is_archived { "GLACIER" } else { "STANDARD" })
+    };
+    let mut items: Vec<String> = page[start..end].split("</Contents>").map(classify).collect();
+    if is_reversed {
+        items.reverse();
+    }
+    format!("{}{}{}", &page[..start], items.concat(), &page[end + "</Contents>".len()..])
+}

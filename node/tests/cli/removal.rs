@@ -1,0 +1,61 @@
+//! `storage remove` and `domain remove`.
+
+use super::{cluster::Cluster, fleet::Fleet, shared::plant};
+
+#[test]
+fn a_storage_and_a_domain_are_removed_only_when_nothing_needs_them() {
+    let fleet = Fleet::ready();
+    let admin = |line: &str| fleet.operator(&line.split(' ').collect::<Vec<_>>());
+    let token = fleet.token(&["--uses", "2"]);
+    fleet.enroll("a", &token).well();
+    plant(&fleet.path("source"), 1, 1);
+    fleet.back_up("a").well();
+    admin("storage remove main --yes").fails(1, "invalid", &["1 snapshot", "snapshot forget"]);
+    admin("domain remove laptops --yes").fails(1, "invalid", &["1 snapshot", "snapshot forget"]);
+    admin("snapshot forget --client a --all --now --yes").well();
+    admin("domain remove laptops --yes").fails(1, "invalid", &["member", "client revoke"]);
+    admin("storage remove main --yes").fails(1, "invalid", &["domain remove"]);
+    admin("client revoke a --yes").well();
+
+    assert_eq!(admin("domain remove laptops").well()["acted"], false);
+    assert_eq!(admin("domain remove laptops --yes").well()["acted"], true);
+    assert_eq!(fleet.enroll("b", &token).code, 1, "its token is revoked");
+    admin("token create --domain laptops").fails(1, "not_found", &["laptops"]);
+    assert!(admin("storage prune --now").well()["bytes_freed"].as_u64() > Some(1 << 19));
+
+    admin("policy set tag:x storage=main").well();
+    admin("storage remove main --yes").fails(1, "invalid", &["policy"]);
+    admin("policy set tag:x --clear").well();
+    admin("storage remove main --yes").well();
+    assert_eq!(admin("storage list").well()["storages"], serde_json::json!([]));
+
+    // Both names are free again, and the cluster goes on.
+    fleet.add_storage("main", &["--prefix", "second"]).well();
+    admin("domain create laptops").well();
+    fleet.enroll("c", &fleet.token(&[])).well();
+    fleet.back_up("c").well();
+    let status = admin("cluster status").well();
+    assert_eq!(status["orchestrators"][0]["storages_unreachable"], serde_json::json!({}), "{status}");
+}
+
+#[test]
+fn a_removed_storage_holds_up_neither_retention_nor_a_new_orchestrator() {
+    let mut cluster = Cluster::of_three();
+    let fleet = &cluster.fleet;
+    let admin = |line: &str| fleet.operator(&line.split(' ').collect::<Vec<_>>());
+    fleet.add_storage("old", &["--prefix", "old"]).well();
+    fleet.enroll("a", &fleet.token(&[])).well();
+    plant(&fleet.path("source"), 1, 1);
+    admin("policy set client:a storage=old").well();
+    fleet.back_up("a").well();
+    admin("policy set client:a storage=main").well();
+    fleet.back_up("a").well();
+    admin("snapshot forget --client a --all --yes").well();
+    admin("storage remove old --yes").well();
+    fleet.back_up("a").well();
+    let judged = admin("snapshot retention a keep_last=1").well();
+    assert_eq!(judged["snapshots"].as_array().unwrap().len(), 1, "{judged}");
+
+    let four = cluster.start("four");
+    assert_eq!(cluster.rooted(&["orchestrator", "add", &four]).well()["voters"], 4);
+}

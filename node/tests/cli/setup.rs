@@ -1,0 +1,202 @@
+//! `nuthatch setup`, on a directory and on a real S3 server.
+
+use std::{
+    env::var,
+    io::{BufRead as _, BufReader},
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::{
+    fleet::{Done, Node, nuthatch, put, run},
+    shared::{number, plant},
+};
+
+/// A directory that stands for a server and one client.
+struct Site(TempDir);
+
+/// A process that is killed at the end of the test.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+impl Site {
+    fn new() -> Self {
+        let site = Self(tempfile::tempdir().unwrap());
+        put(&site.path("passphrase"), "correct horse battery staple\n");
+        plant(&site.path("source"), 1, 1);
+        site
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// A command, given as one line, that runs in the site's directory.
+    fn command(&self, line: &str) -> Command {
+        let mut command = nuthatch();
+        command.args(line.split(' ')).current_dir(self.0.path());
+        command.env("NUTHATCH_HOME", self.path("home")).env("NUTHATCH_DATA_DIR", self.path("client"));
+        command
+    }
+
+    fn run(&self, line: &str) -> Done {
+        run(self.command(line).arg("--json"))
+    }
+
+    fn setup(&self, storage: &str) -> Command {
+        let flags = "--no-service --address 127.0.0.1 --port 0 --storage-port 0 --passphrase-file passphrase";
+        let mut command = self.command(&format!("setup {storage} {flags} --source"));
+        command.arg(self.path("source"));
+        command
+    }
+
+    /// Starts the server that a setup has left, and enrolls the client.
+    fn join(&self, made: &Value) -> Node {
+        let mut server = nuthatch();
+        server.current_dir(self.0.path());
+        let first = if made["storage"].as_str().unwrap().starts_with('/') { "serving " } else { "listening on " };
+        let server = Node::start_as(server, &self.path("home/server.toml"), &[first]);
+        put(&self.path("token"), made["token"].as_str().unwrap());
+        self.run("enroll --token-file token --name a").well();
+        self.run("key export --output kit").well();
+        server
+    }
+
+    #[track_caller]
+    fn assert_restores(&self, target: &str, options: &str) {
+        self.run(format!("restore latest:{} {target} {options}", self.path("source").display()).trim()).well();
+        let same = Command::new("diff").arg("-r").arg(self.path("source")).arg(self.path(target)).output().unwrap();
+        assert!(same.status.success(), "{same:?}");
+    }
+
+    /// Backs up twice, prunes the first snapshot, and restores with the orchestrator and with the kit.
+    fn use_storage(&self, prune: &str, from_storage: &str) {
+        let old = self.run("snapshot create").well()["snapshot"].as_str().unwrap().to_owned();
+        plant(&self.path("source"), 1, 2);
+        self.run("snapshot create").well();
+        assert!((0..1000).any(|_| self.run("cluster status").json()["orchestrators"][0]["segments_waiting"] == 0));
+        self.run(&format!("snapshot forget --client a {old} --now --yes")).well();
+        assert!(number(&self.run(prune).well(), "bytes_freed") > 1 << 19);
+        self.assert_restores("back", "");
+        self.assert_restores("by-kit", &format!("--kit-file kit --from-storage {from_storage}"));
+    }
+}
+
+#[test]
+fn setup_and_enroll_are_enough_for_a_scheduled_backup() {
+    let site = Site::new();
+    let mut server = Running(site.setup("--dir disk").stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let mut lines = BufReader::new(server.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+    put(&site.path("token"), &lines.find(|line| line.starts_with("nuthatch") && !line.contains(' ')).unwrap());
+    let agent =
+        site.command("enroll --token-file token --name a --run").stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+    let _agent = Running(agent.unwrap());
+    assert!((0..2000).any(|_| site.run("client list").well()["clients"][0]["health"] == "good"));
+    site.assert_restores("back", "");
+    let again = run(site.setup("--dir disk").arg("--json")).well();
+    assert_eq!((&again["token"], &again["pruning"]), (&Value::Null, &Value::Bool(true)), "{again}");
+    site.run("setup --source /other").fails(1, "invalid", &["--source", "policy set"]);
+    site.run("setup https://127.0.0.1:1/bucket").fails(1, "invalid", &["another storage"]);
+    assert_eq!(site.run("snapshot retention a").well()["snapshots"].as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn setup_continues_after_a_failure_and_refuses_what_it_did_not_begin() {
+    let site = Site::new();
+    let setup = |storage: &str| run(site.setup(storage).arg("--json"));
+    put(&site.path("used/nuthatch/file"), "somebody's\n");
+    setup("--dir used").fails(1, "invalid", &["did not begin", "Nothing was changed"]);
+    site.run("setup --no-service --address 127.0.0.1 --port 0").fails(2, "usage", &["--dir"]);
+    site.run("setup --dir disk --no-service --address https://nas").fails(2, "usage", &["host name"]);
+    assert!(!site.path("home/setup.json").exists());
+
+    // The cluster is made, and then its storage does not answer.
+    put(&site.path("key"), "aws_access_key_id = a\naws_secret_access_key = b\n");
+    setup("http://127.0.0.1:1/bucket --credentials-file key").fails(1, "retry", &["again to continue"]);
+    put(&site.path("disk/photo.jpg"), "not ours\n");
+    // The sources of the first attempt still apply.
+    let made = site.run("setup --dir disk --storage-port 0").well();
+    assert_eq!(made["storage"], site.path("disk/nuthatch").to_str().unwrap());
+    setup("--dir other").fails(1, "invalid", &["another storage"]);
+    let server = site.join(&made);
+    let policy = site.run("policy get cluster").well().to_string();
+    for path in ["source", "disk/nuthatch"] {
+        assert!(policy.contains(site.path(path).to_str().unwrap()), "{policy}");
+    }
+    site.use_storage("storage prune --now", "disk");
+    drop(server);
+
+    std::fs::rename(site.path("disk"), site.path("unmounted")).unwrap();
+    let unmounted = run(&mut site.command("node run --config home/server.toml"));
+    assert!(unmounted.code == 1 && unmounted.stderr.contains("is its disk mounted?"), "{unmounted:?}");
+    assert!(!site.path("disk").exists());
+    std::fs::remove_file(site.path("home/setup.json")).unwrap();
+    setup("--dir third").fails(1, "invalid", &["did not begin"]);
+}
+
+#[test]
+fn an_off_site_copy_by_rclone_restores_with_only_the_kit() {
+    if Command::new("rclone").arg("version").output().is_err() {
+        return eprintln!("not run: rclone is not installed");
+    }
+    let site = Site::new();
+    let server = site.join(&run(site.setup("--dir disk").arg("--json")).well());
+    site.run("snapshot create").well();
+    for arguments in ["--include /*/*/client/**", "--exclude /*/*/client/**"] {
+        let mut rclone = Command::new("rclone");
+        rclone.args(["copy", "disk/nuthatch/buckets", "offsite"]).args(arguments.split(' ')).current_dir(site.0.path());
+        assert_eq!(run(&mut rclone).code, 0);
+    }
+    drop(server);
+    ["disk", "home", "client"].iter().for_each(|lost| std::fs::remove_dir_all(site.path(lost)).unwrap());
+    site.assert_restores("back", "--kit-file kit --from-storage offsite");
+}
+
+/// Writes the credential of the server that `.ci/storages` or `.ci/rgw` has started. Returns its endpoint.
+fn real_server(site: &Site) -> Option<String> {
+    var("NUTHATCH_TEST_S3").inspect_err(|_| eprintln!("not run: NUTHATCH_TEST_S3 is not set")).ok()?;
+    let [access, secret] = ["S3_ACCESS_KEY", "S3_SECRET_KEY"].map(|name| var(name).unwrap());
+    put(&site.path("key"), &format!("aws_access_key_id = {access}\naws_secret_access_key = {secret}\n"));
+    var("S3_ENDPOINT").ok()
+}
+
+fn unique_name(site: &Site) -> String {
+    format!("setup-{}", &blake3::hash(site.0.path().as_os_str().as_encoded_bytes()).to_hex()[..16])
+}
+
+#[test]
+fn real_server_backs_up_prunes_and_restores() {
+    let site = Site::new();
+    let Some(endpoint) = real_server(&site) else { return };
+    let storage = format!("{endpoint}/{}/{} --credentials-file key", var("S3_BUCKET").unwrap(), unique_name(&site));
+    let made = run(site.setup(&storage).arg("--json")).well();
+    assert!(made["pruning"] == false && made["notes"].to_string().contains("--irreversible"), "{made}");
+    let _server = site.join(&made);
+    assert_eq!(run(site.setup(&storage).args(["--json", "--irreversible"])).well()["pruning"], true);
+    site.use_storage("storage prune --now --irreversible", &storage);
+}
+
+#[test]
+fn real_server_gets_a_bucket_and_a_restricted_key() {
+    let site = Site::new();
+    let Some(endpoint) = real_server(&site) else { return };
+    let address = format!("{endpoint}/{}", unique_name(&site));
+    let made = run(site.setup(&format!("{address} --admin-credentials-file key")).arg("--json"));
+    if var("S3_CREATES_KEYS").is_err() {
+        return made.fails(1, "invalid", &["only on MinIO and AWS"]);
+    }
+    let made = made.well();
+    assert_eq!(made["pruning"], true, "the bucket is versioned, and the key cannot delete versions: {made}");
+    let _server = site.join(&made);
+    assert_eq!(site.run("storage list").well()["storages"][0]["flags"], serde_json::json!([]), "{made}");
+    site.use_storage("storage prune --now", &format!("{address}/nuthatch --credentials-file key"));
+}
