@@ -48,6 +48,10 @@ ledger *ARGS:
     cargo build --profile dist -p node
     cargo run --profile dist -p benches --bin ledger -- {{ARGS}}
 
+# Backup, prune and restore on MinIO, SeaweedFS, Garage, `rclone serve s3` and Ceph RGW: `just storages garage`.
+storages *SERVERS:
+    .ci/storages {{SERVERS}}
+
 # What is handed out, installed and run: in a container, under systemd, and on arm64. Root, and half an hour.
 platforms:
     PROFILE=dist .ci/platforms x86_64
