@@ -71,6 +71,22 @@ async fn both_ends_of_every_pack_are_checked() {
 }
 
 #[tokio::test]
+async fn a_restore_reports_a_lost_or_damaged_commit() {
+    for is_lost in [true, false] {
+        let world = sample().await;
+        let path = world.objects.paths("/snapshot/").remove(0);
+        if is_lost {
+            world.objects.remove(&path)
+        } else {
+            world.objects.damage(&path, |bytes| bytes[HEADER_LEN] ^= 4)
+        }
+        assert!(world.restore(None, "/out").await.is_err());
+        let found: Vec<String> = world.context.distrust.found().iter().map(ToString::to_string).collect();
+        assert_eq!(found, [path]);
+    }
+}
+
+#[tokio::test]
 async fn a_bad_sector_costs_what_lies_on_it() {
     // In the middle of file contents, in the table behind them, and in the table behind trees.
     for (pack, before_end, lost) in

@@ -12,7 +12,7 @@ use protocol::{format::tree::Entry, names::ObjectName};
 use self::{fetch::Fetcher, snapshot::Snapshot, trees::TreeReader};
 use crate::{
     context::Context,
-    error::RepoError,
+    error::{Kind, RepoError},
     index::{Index, Segments},
     paths,
 };
@@ -33,9 +33,13 @@ impl View {
         Self { trees: TreeReader::new(context.clone(), index.clone()), context, index }
     }
 
-    /// Opens the snapshot with this commit object.
+    /// Opens the snapshot with this commit object. A lost or damaged commit is noted, so that the job reports it.
     pub async fn snapshot(&self, commit: ObjectName) -> Result<Snapshot, RepoError> {
-        snapshot::show(&self.context, commit).await
+        snapshot::show(&self.context, commit).await.inspect_err(|error| {
+            if matches!(error.kind, Kind::NotFound | Kind::Corrupt) {
+                self.context.distrust.add(self.context.keys.commit(commit));
+            }
+        })
     }
 
     /// What is at an absolute path of a snapshot; none if that is its root, and only leads to what was backed up.
