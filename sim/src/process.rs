@@ -18,7 +18,7 @@ use crate::{
     rare,
     scenario::{
         Scenario,
-        stage::{accident, comeback, copied, twin, verdicts},
+        stage::{accident, comeback, copied, needs::Needs, twin, verdicts},
     },
     world::World,
 };
@@ -105,13 +105,17 @@ fn play(scenario: &Scenario, run: &Run) -> anyhow::Result<Report> {
     rare::loosen(seed);
     let mut world = World::new(seed, options)?;
     world.schedule_plan((scenario.plan)(seed), |number| run.only.as_ref().is_none_or(|only| only.contains(&number)));
+    let mut needs = Needs::default();
+    world.after_each_delete(move |world| needs.check(world));
     let played = (scenario.play)(&mut world)
         .and_then(|()| accident::invariant_accidents_pass(&mut world))
         .and_then(|()| copied::invariant_copies_part(&mut world))
         .and_then(|()| twin::invariant_twins_stop_nothing(&mut world))
         .and_then(|()| verdicts::invariant_verdicts_are_true(&mut world))
         .and_then(|()| comeback::invariant_everything_comes_back(&mut world));
-    let mut failure = played.err().map(|error| format!("{error:#}"));
+    world.check_deletions();
+    // A wrong delete is the cause of whatever else has failed.
+    let mut failure = world.violation().map(str::to_owned).or(played.err().map(|error| format!("{error:#}")));
     let expected = |panic: &&String| scenario.panics.iter().any(|part| panic.contains(part));
     if let Some(panic) = world.panics().iter().find(|panic| !expected(panic)) {
         failure.get_or_insert_with(|| format!("a node panicked: {panic}"));

@@ -16,7 +16,7 @@ fn text(bytes: &[u8]) -> String {
 /// back up, lose an orchestrator, and restore.
 #[test]
 fn a_simulated_backup_and_restore_is_the_same_twice() {
-    let replay = || sim(&["replay", "1", "--scenario", "cluster", "--trace", "-"]);
+    let replay = || sim(&["replay", "2", "--scenario", "cluster", "--trace", "-"]);
     let (output, again) = (replay(), replay());
     assert!(output.status.success(), "{}", text(&output.stderr));
     // Too long to be shown.

@@ -31,5 +31,7 @@ named! {
         RestoreBufferBytes,
         /// Items that a caller takes from one page of a list.
         PageItems,
+        /// Seconds between two rounds of an orchestrator's audit.
+        AuditPauseSecs,
     }
 }

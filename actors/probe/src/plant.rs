@@ -1,7 +1,7 @@
 //! Faults that are planted in the product.
 //!
 //! What each of them breaks, and where it has to be found, stands in the simulator's
-//! list (`sim/src/planted/list.rs`).
+//! list (`sim/src/planted/list/`).
 
 use crate::names::named;
 
@@ -191,5 +191,63 @@ named! {
         LeaderBelieved,
         /// A leader hands a voter that lags a ledger without the clients.
         ImageForged,
+
+        // Retention.
+        /// A flood of snapshots displaces those of earlier days.
+        FloodDisplacesDays,
+        /// Snapshots expire by the ledger's dates alone.
+        SignedDatesIgnored,
+        /// The number of a signed statement is not checked, so an old one can be replayed.
+        StatementReplayed,
+        /// Expired snapshots are purged without evaluating the policy again.
+        PurgeUnevaluated,
+
+        // Pruning.
+        /// A backup is given a forgotten snapshot as its parent.
+        ForgottenParent,
+        /// Snapshots are purged while a batch is open.
+        PurgeDuringBatch,
+        /// The mark skips the held nodes of a partial snapshot.
+        HeldNodesSkipped,
+        /// The packs of an interrupted backup are retired although it can be resumed.
+        LeftPacksRetired,
+        /// The rewritten index still names retired packs.
+        RetiredStillIndexed,
+        /// A restore is not shown the segments that an open batch has replaced.
+        ReplacedSegmentsHidden,
+        /// A batch is deleted while a backup from before its fence still runs.
+        OpenLeasesIgnored,
+        /// A backup continues across a fence under a new lease.
+        FenceIgnored,
+        /// Retired packs are deleted although the second mark finds them needed.
+        SecondMarkSkipped,
+        /// A batch stays open after pruning was disabled.
+        BatchNeverCancelled,
+        /// A condemned pack is published again while its delete is under way.
+        CondemnedRevived,
+        /// The mark skips a tree node that it cannot read.
+        UnreadableNodeSkipped,
+        /// A pack is deleted without reading the copies of its needed chunks.
+        CopyUnread,
+        /// A copy that only one member can find replaces one that all can find.
+        PrivateCopyAccepted,
+        /// The table of a repacked pack is encrypted with the newest index key.
+        RepackedUnderNewestKey,
+        /// Objects that a prune has deleted count as damage.
+        DeletedIsSuspect,
+        /// The index of a pruned domain is repaired from the clients' own segments.
+        RepairFromOwnSegments,
+        /// A rebuild does not read the prune records.
+        PruneRecordsIgnored,
+        /// A rebuild keeps index segments that a prune has deleted.
+        DeletedSegmentsOffered,
+        /// A ledger that does not know all commits in the storage is used to prune.
+        UnknownCommitsIgnored,
+        /// A statement about snapshots counts although no admin has signed it.
+        AnyKeyForgets,
+        /// Only the leader audits the storage.
+        OnlyLeaderAudits,
+        /// A storage that deletes at once is pruned without the admin's waiver.
+        DelayNotRequired,
     }
 }

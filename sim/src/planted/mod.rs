@@ -61,9 +61,9 @@ enum End {
 
 /// Prints what is planted.
 pub fn print_list() {
-    for fault in list::ALL {
+    for fault in list::all() {
         let scenarios: Vec<&str> = fault.scenarios.iter().map(|scenario| scenario.name).collect();
-        println!("{:20} {:9} {}; {}", fault.plant.name(), fault.breaks, fault.wrong, scenarios.join(", "));
+        println!("{:22} {:9} {}; {}", fault.plant.name(), fault.breaks, fault.wrong, scenarios.join(", "));
     }
 }
 
@@ -72,7 +72,7 @@ impl Search {
     /// else.
     pub fn run(&self) -> anyhow::Result<bool> {
         ensure!(probe::LIVE, "this build has no planted faults: build `sim` with debug assertions");
-        println!("{:20} {:9} {:>5} {:22} caught by", "fault", "breaks", "runs", "scenario, seed");
+        println!("{:22} {:9} {:>5} {:22} caught by", "fault", "breaks", "runs", "scenario, seed");
         let (mut all, mut found) = (0, 0);
         for fault in list::named(self.fault) {
             all += 1;
@@ -94,19 +94,19 @@ impl Search {
                     if let Some(failure) = without {
                         // That is a fault of our own.
                         println!(
-                            "{name:20} {breaks:9} {:>5} {place:22} FAILS WITHOUT IT: {}",
+                            "{name:22} {breaks:9} {:>5} {place:22} FAILS WITHOUT IT: {}",
                             number + 1,
                             told(&failure)
                         );
                         (first, is_clean) = (number + 1, false);
                         continue;
                     }
-                    println!("{name:20} {breaks:9} {:>5} {place:22} {}", number + 1, told(&failure));
+                    println!("{name:22} {breaks:9} {:>5} {place:22} {}", number + 1, told(&failure));
                     return Ok(is_clean);
                 }
                 End::NotFound { struck } => {
                     let runs = self.seeds_max * fault.scenarios.len() as u64;
-                    println!("{name:20} {breaks:9} {runs:>5} {:22} NOT CAUGHT; it struck {struck} times", "");
+                    println!("{name:22} {breaks:9} {runs:>5} {:22} NOT CAUGHT; it struck {struck} times", "");
                     return Ok(false);
                 }
             }

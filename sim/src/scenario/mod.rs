@@ -27,6 +27,7 @@ pub mod stage;
 pub mod swarm;
 pub mod upgrades;
 
+use self::pruning::directed;
 use crate::{
     kernel::fault::Planned,
     world::{Options, World},
@@ -73,6 +74,11 @@ pub const ALL: &[&Scenario] = &[
     &rotations::SCENARIO,
     &fleet::SCENARIO,
     &pruning::SCENARIO,
+    &directed::races::SCENARIO,
+    &directed::repack::SCENARIO,
+    &directed::retention::SCENARIO,
+    &directed::rebuilds::SCENARIO,
+    &directed::hostile::SCENARIO,
 ];
 
 /// Scenarios that must fail, or the checks are blind.

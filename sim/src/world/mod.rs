@@ -14,7 +14,7 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 use anyhow::Context;
 use tokio::runtime::Runtime;
 
-pub use setup::{BootInfo, Copies, Exit, KeyCopy, Machine, Options, Tracer};
+pub use setup::{BootInfo, Copies, Exit, Invitation, KeyCopy, Machine, Options, Tracer};
 
 use crate::{
     env::{
@@ -39,6 +39,8 @@ use crate::{
 
 type Process = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
 
+type Check = Box<dyn FnMut(&World) -> anyhow::Result<()>>;
+
 struct Slot {
     boot: Arc<dyn Fn(env::Env, BootInfo) -> Process + Send + Sync>,
     belongings: Belongings,
@@ -62,6 +64,10 @@ pub struct World {
     history: Shared,
     copies: Copies,
     events: u64,
+    /// The check that follows every delete, the number of deletes that it has seen, and its first failure.
+    deletion_check: Option<Check>,
+    deletions: usize,
+    violation: Option<String>,
     _journal: tracing::subscriber::DefaultGuard,
 }
 
@@ -87,6 +93,9 @@ impl World {
             history: Shared::default(),
             copies: Copies::default(),
             events: 0,
+            deletion_check: None,
+            deletions: 0,
+            violation: None,
             _journal: journal,
         };
         checked.map_err(anyhow::Error::msg)?;
@@ -183,7 +192,33 @@ impl World {
             self.events += 1;
             self.kernel.set_running(None);
             self.happen(event);
+            let deletions = self.store.disk(|disk| disk.deleted().len());
+            if std::mem::replace(&mut self.deletions, deletions) < deletions {
+                self.check_deletions();
+            }
         }
+    }
+
+    /// Runs `check` after every event in which a pack, segment or commit is deleted.
+    pub fn after_each_delete(&mut self, check: impl FnMut(&Self) -> anyhow::Result<()> + 'static) {
+        self.deletion_check = Some(Box::new(check));
+    }
+
+    /// Runs that check now, if anything was ever deleted. A backup may have committed a deleted chunk since.
+    pub fn check_deletions(&mut self) {
+        if self.deletions > 0
+            && self.violation.is_none()
+            && let Some(mut check) = self.deletion_check.take()
+        {
+            self.violation = check(self).err().map(|error| format!("{error:#}"));
+            self.violation.iter().for_each(|violation| self.note(format_args!("{violation}")));
+            self.deletion_check = Some(check);
+        }
+    }
+
+    /// The first failure of that check.
+    pub fn violation(&self) -> Option<&str> {
+        self.violation.as_deref()
     }
 
     /// Lets so much time pass.

@@ -8,6 +8,8 @@ use std::{
     time::Duration,
 };
 
+use actors::client::Trust;
+
 use crate::{
     env::files::User,
     history::recorder::Recorder,
@@ -95,6 +97,17 @@ pub struct KeyCopy {
     pub keys: Vec<u8>,
 }
 
+/// All that the machine needs that prunes in the background.
+#[derive(Debug, Clone)]
+pub struct Invitation {
+    /// The token with which it joins.
+    pub token: String,
+    /// The seed of an admin's key.
+    pub admin_seed: [u8; 32],
+    /// The orchestrators that the admin trusts.
+    pub trust: Trust,
+}
+
 /// Such copies, by client, a token, and the root key. What happens to machines does not happen to them.
 #[derive(Debug, Clone, Default)]
 pub struct Copies(Arc<Mutex<Kept>>);
@@ -105,6 +118,9 @@ struct Kept {
     token: Option<String>,
     /// The seeds of the root keys that the cluster has had, in order.
     roots: Vec<[u8; 32]>,
+    invitation: Option<Invitation>,
+    /// Whether a machine needs an invitation, and has not joined yet.
+    is_invitation_open: bool,
 }
 
 impl Copies {
@@ -149,6 +165,31 @@ impl Copies {
     /// Such a token, if there is one.
     pub fn token(&self) -> Option<String> {
         lock(&self.0).token.clone()
+    }
+
+    /// Asks the founder of the cluster for an invitation.
+    pub fn want_invitation(&self) {
+        lock(&self.0).is_invitation_open = true;
+    }
+
+    /// Whether a machine has asked for an invitation, and has not joined yet.
+    pub fn is_invitation_open(&self) -> bool {
+        lock(&self.0).is_invitation_open
+    }
+
+    /// Keeps the invitation.
+    pub fn invite(&self, invitation: Invitation) {
+        lock(&self.0).invitation = Some(invitation);
+    }
+
+    /// The invitation, once it was made.
+    pub fn invitation(&self) -> Option<Invitation> {
+        lock(&self.0).invitation.clone()
+    }
+
+    /// Notes that the invited machine has joined.
+    pub fn accept_invitation(&self) {
+        lock(&self.0).is_invitation_open = false;
     }
 }
 

@@ -179,7 +179,8 @@ impl Ledger {
         // A backup that slept through a prune may rely on chunks that it reused before, and that no snapshot holds.
         if after.is_some_and(|after| {
             Some(after) < reuse.pruning.state.fence && !chain.visible().rev().any(|it| it.commit.lease == after)
-        }) {
+        }) && !probe::planted(Plant::FenceIgnored)
+        {
             return Err(Failure::fenced(
                 "the storage was pruned while this backup was paused: start it again, and it keeps what it has uploaded",
             ));
@@ -199,6 +200,7 @@ impl Ledger {
         let newest_first = || chain.visible().rev().filter(is_whole);
         let of_lineage = || newest_first().filter(|snapshot| snapshot.commit.lineage == *lineage);
         let base = of_lineage().next().or_else(|| newest_first().next());
+        let base = if probe::planted(Plant::ForgottenParent) { newest } else { base };
         let lease = OpenLease {
             id,
             client: *client,

@@ -416,7 +416,11 @@ impl Ledger {
     /// merge. A pruned domain no longer has those segments, and is indexed from its packs instead.
     fn uncover(&mut self, repository: &RepositoryId, domain: &DomainId, scope: &Option<ClientId>) {
         let reuse = self.reuse.get_mut(&(*repository, *domain));
-        let Some(reuse) = reuse.filter(|reuse| !reuse.pruning.is_pruned()) else { return };
+        let Some(reuse) =
+            reuse.filter(|reuse| !reuse.pruning.is_pruned() || probe::planted(Plant::RepairFromOwnSegments))
+        else {
+            return;
+        };
         let members = self
             .clients
             .iter()

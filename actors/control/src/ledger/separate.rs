@@ -167,7 +167,7 @@ impl Ledger {
             SharedSegment { name: *name, first: segment.first, last: segment.last, private: segment.scope.is_some() }
         });
         // A reader asks the last segments first.
-        view.shared.splice(0..0, replaced);
+        view.shared.splice(0..0, replaced.filter(|_| !probe::planted(Plant::ReplacedSegmentsHidden)));
         Some(view)
     }
 

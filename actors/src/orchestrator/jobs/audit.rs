@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use control::{health::concerns, retention};
+use probe::{Limit, Plant};
 use protocol::{
     decided::{ForgottenBy, levels},
     failure::Failure,
@@ -20,8 +21,8 @@ use crate::orchestrator::{
     retention::{history, signed_dates},
 };
 
-/// The pause after the start, and between a finding and its confirmation.
-const PAUSE: Duration = Duration::from_secs(3600);
+/// The pause after the start, and between a finding and its confirmation, in seconds.
+const PAUSE_SECS: usize = 3600;
 /// The time between two checks of the expired snapshots.
 const EXPIRIES_INTERVAL: Duration = Duration::from_secs(86_400);
 
@@ -51,8 +52,9 @@ impl Check {
 pub async fn run(context: Context) {
     let (clock, mut expiries, mut data) = (context.env.clock.clone(), Check::default(), Check::default());
     loop {
-        clock.sleep(PAUSE).await;
-        if context.log.ledger().read().level() < levels::RETENTION {
+        clock.sleep(Duration::from_secs(probe::limit(Limit::AuditPauseSecs, PAUSE_SECS) as u64)).await;
+        let is_excused = !context.log.leads() && probe::planted(Plant::OnlyLeaderAudits);
+        if is_excused || context.log.ledger().read().level() < levels::RETENTION {
             continue;
         }
         if expiries.next <= clock.monotonic() {

@@ -1,6 +1,7 @@
 //! The first half of a run: purge, mark, repack and retire.
 
 use control::retention::is_expired;
+use probe::Plant;
 use protocol::{
     decided::{PruneOptions, PruneStep},
     failure::Failure,
@@ -47,7 +48,7 @@ impl Run<'_> {
     }
 
     /// Purges the forgotten snapshots that are due. Expired ones are evaluated again first.
-    async fn purge(&self) -> Result<(), Failure> {
+    pub(super) async fn purge(&self) -> Result<(), Failure> {
         let (context, repository) = (self.context, &self.store.repository);
         let now = context.now();
         let clients: Vec<ClientId> = {
@@ -57,7 +58,11 @@ impl Run<'_> {
         };
         self.activity.begin("purging forgotten snapshots", clients.len());
         for client in clients {
-            let evaluated = retention::apply(context, &client).await.inspect_err(|failure| {
+            let evaluated = match probe::planted(Plant::PurgeUnevaluated) {
+                true => retention::history(context, &client, &[]),
+                false => retention::apply(context, &client).await,
+            };
+            let evaluated = evaluated.inspect_err(|failure| {
                 tracing::warn!(client = client.short(), %failure, "expired snapshots stay until retention can be evaluated");
             });
             let confirmed = evaluated.ok().filter(|history| history.hold.is_none()).map(|history| history.policy);

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use protocol::{format::marker, ids::RepositoryId, names::MARKER};
 
-use crate::points::sometimes;
+use crate::{kernel::fault::Node, points::sometimes};
 
 /// The repository of another cluster.
 const FOREIGN: RepositoryId = RepositoryId([0xf0; 16]);
@@ -53,6 +53,31 @@ impl Unreadable {
     const ALL: [Self; 4] = [Self::Fails, Self::Hangs, Self::SecondHalf, Self::Archived];
 }
 
+/// An entry in the log that the check of deletions follows.
+#[derive(Debug)]
+pub enum Change {
+    /// An object was stored.
+    Stored {
+        /// Its address.
+        target: String,
+        /// The bytes that were sent.
+        bytes: Bytes,
+    },
+    /// A request has deleted an object.
+    Deleted {
+        /// The sender.
+        node: Node,
+        /// Its address.
+        target: String,
+        /// The bytes that it had then.
+        bytes: Bytes,
+    },
+    /// A node has listed the packs of a domain.
+    PacksListed(Node),
+    /// A fault has destroyed or hidden objects.
+    Damaged,
+}
+
 /// The disk, or the one that is in its place for a while.
 #[derive(Debug, Default)]
 pub struct Disk {
@@ -72,6 +97,15 @@ pub struct Disk {
     foreign_markers: Vec<String>,
     /// The objects that were stored in the other cluster's repository, and never in the right one.
     strays: BTreeSet<String>,
+    /// The changes that no check has taken yet.
+    changes: Vec<Change>,
+    /// The packs, segments and commits that requests have deleted, in order.
+    deleted: Vec<String>,
+}
+
+/// Whether an address lies below a repository's domains or clients.
+fn is_data(target: &str) -> bool {
+    target.contains("/domain/") || target.contains("/client/")
 }
 
 impl Disk {
@@ -82,6 +116,7 @@ impl Disk {
 
     /// Stores an object.
     pub fn put(&mut self, at_ms: u64, target: &str, mut bytes: Bytes) {
+        self.changes.push(Change::Stored { target: target.to_owned(), bytes: bytes.clone() });
         if let Some(len_max) = self.len_max.filter(|len_max| *len_max < bytes.len()) {
             sometimes("a PUT is acknowledged, and the object is truncated");
             bytes.truncate(len_max);
@@ -105,9 +140,36 @@ impl Disk {
         &self.strays
     }
 
-    /// Removes an object, as somebody asked for who may.
-    pub fn delete(&mut self, target: &str) {
-        self.objects.remove(target);
+    /// Removes an object at the request of a node.
+    pub fn delete(&mut self, node: Node, target: &str) {
+        // An object that is deleted from a disk that was mounted by mistake returns with the right one.
+        let returns = self.right.as_ref().is_some_and(|right| right.contains_key(target));
+        if let Some(Object { bytes, .. }) = self.objects.remove(target).filter(|_| is_data(target) && !returns) {
+            self.changes.push(Change::Deleted { node, target: target.to_owned(), bytes });
+            self.deleted.push(target.to_owned());
+        }
+    }
+
+    /// Removes an object and returns it, for a caller that puts it back or knows that nothing needs it.
+    pub fn take_away(&mut self, target: &str) -> Option<Bytes> {
+        self.changes.push(Change::Damaged);
+        self.objects.remove(target).map(|object| object.bytes)
+    }
+
+    /// Returns the packs, segments and commits that requests have deleted, in order.
+    pub fn deleted(&self) -> &[String] {
+        &self.deleted
+    }
+
+    /// Returns the changes since the last call.
+    pub fn take_changes(&mut self) -> Vec<Change> {
+        std::mem::take(&mut self.changes)
+    }
+
+    /// Answers a node's request for a listing.
+    pub fn list_for(&mut self, node: Node, prefix: &str) -> Vec<(String, u64)> {
+        self.changes.extend(prefix.ends_with("/pack/").then_some(Change::PacksListed(node)));
+        self.list(prefix)
     }
 
     /// Names that begin like this, with their lengths, in order.
@@ -119,6 +181,7 @@ impl Disk {
     /// Replaces or (with none) removes an object behind everyone's back.
     pub fn tamper(&mut self, at_ms: u64, target: &str, bytes: Option<Bytes>) {
         self.is_spoiled = true;
+        self.changes.push(Change::Damaged);
         let (Some(object), is_rot) = (self.objects.remove(target), bytes.is_some()) else { return };
         if let Some(bytes) = bytes {
             self.objects.insert(target.to_owned(), Object { at_ms: object.at_ms, bytes });
@@ -147,8 +210,7 @@ impl Disk {
 
     /// One of the objects below a repository's domains and clients cannot be read from now on.
     pub fn break_sector(&mut self, which: u64) {
-        let is_data = |target: &&String| target.contains("/domain/") || target.contains("/client/");
-        let targets: Vec<&String> = self.objects.keys().filter(is_data).collect();
+        let targets: Vec<&String> = self.objects.keys().filter(|target| is_data(target)).collect();
         let Some(number) = which.checked_rem(targets.len() as u64) else { return };
         let how = Unreadable::ALL[(which / targets.len() as u64) as usize % Unreadable::ALL.len()];
         if let Some(target) = targets.get(number as usize).map(|target| (*target).clone()) {
@@ -159,6 +221,7 @@ impl Disk {
     /// This object cannot be read from now on.
     fn break_object(&mut self, target: String, how: Unreadable) {
         self.is_spoiled = true;
+        self.changes.push(Change::Damaged);
         self.unreadable.insert(target, how);
     }
 
@@ -173,6 +236,7 @@ impl Disk {
     /// Another disk takes the place of the right one, for a while: it has what was stored up
     /// to then.
     pub fn exchange(&mut self, until_ms: u64) {
+        self.changes.push(Change::Damaged);
         if self.right.is_none() {
             let old = self.objects.iter().filter(|(_, object)| object.at_ms <= until_ms);
             let old: Objects = old.map(|(target, object)| (target.clone(), object.clone())).collect();
@@ -186,6 +250,7 @@ impl Disk {
             return;
         }
         sometimes("the storage holds another cluster's repository");
+        self.changes.push(Change::Damaged);
         let is_marker = |target: &&String| target.rsplit('/').next() == Some(MARKER);
         self.foreign_markers = self.objects.keys().filter(is_marker).cloned().collect();
         let foreign = Object { at_ms: 0, bytes: marker::encode(&FOREIGN).into() };
@@ -196,6 +261,7 @@ impl Disk {
     /// The right disk is back. What came meanwhile lies on the other.
     pub fn come_back(&mut self, at_ms: u64) {
         let Some(right) = self.right.take() else { return };
+        self.changes.push(Change::Damaged);
         let mut other = std::mem::replace(&mut self.objects, right);
         for target in self.foreign_markers.drain(..) {
             other.remove(&target);
@@ -206,6 +272,7 @@ impl Disk {
 
     /// The disk is lost, and replaced by a copy that has what was stored up to then.
     pub fn roll_back(&mut self, at_ms: u64, until_ms: u64) {
+        self.changes.push(Change::Damaged);
         let (old, gone): (Objects, Objects) =
             std::mem::take(&mut self.objects).into_iter().partition(|(_, object)| object.at_ms <= until_ms);
         self.objects = old;
@@ -237,89 +304,4 @@ impl Disk {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn where_the_second_half_is_broken_the_first_can_be_read() {
-        let mut disk = Disk::default();
-        disk.put(0, "o", Bytes::from_static(b"12345678"));
-        disk.break_object("o".into(), Unreadable::SecondHalf);
-        let reads = |range: Option<Range<u64>>| disk.unreadable("o", range.as_ref()).is_none();
-        assert!(reads(Some(0..4)) && !reads(Some(0..5)) && !reads(Some(4..8)) && !reads(None));
-    }
-
-    fn names(disk: &Disk) -> Vec<String> {
-        disk.list("").into_iter().map(|(name, _)| name).collect()
-    }
-
-    fn disk() -> Disk {
-        let mut disk = Disk::default();
-        (1..4).for_each(|number| disk.put(number * 10, &format!("o{number}"), Bytes::from(vec![number as u8])));
-        disk
-    }
-
-    #[test]
-    fn what_came_while_another_disk_was_there_is_gone_with_it() {
-        let mut disk = disk();
-        disk.exchange(20);
-        assert_eq!(names(&disk), ["o1", "o2"]);
-        // It is exchanged for one, however often that is tried.
-        disk.exchange(0);
-        disk.put(40, "meanwhile", Bytes::new());
-        disk.come_back(50);
-        assert_eq!(names(&disk), ["o1", "o2", "o3"]);
-        assert!(disk.put_back(50) && !disk.put_back(50));
-        assert_eq!(names(&disk), ["meanwhile", "o1", "o2", "o3"]);
-    }
-
-    #[test]
-    fn objects_in_a_foreign_repository_are_strays_until_they_are_stored_again() {
-        let mut disk = disk();
-        disk.put(0, "bucket/nuthatch", Bytes::from_static(b"ours"));
-        disk.mount_foreign();
-        assert_eq!(names(&disk), ["bucket/nuthatch"]);
-        assert_eq!(disk.get("bucket/nuthatch").map(|bytes| marker::decode(bytes)), Some(Ok(FOREIGN)));
-        ["again", "stray"].iter().for_each(|target| disk.put(40, target, Bytes::new()));
-        disk.come_back(50);
-        disk.put(60, "again", Bytes::new());
-        assert_eq!(Vec::from_iter(disk.strays()), ["stray"]);
-        assert_eq!(disk.get("bucket/nuthatch"), Some(&Bytes::from_static(b"ours")));
-    }
-
-    #[test]
-    fn a_truncated_object_is_never_put_back() {
-        let mut disk = Disk { len_max: Some(2), ..Disk::default() };
-        disk.put(10, "short", Bytes::from_static(b"12"));
-        assert!(disk.is_whole());
-        disk.put(10, "long", Bytes::from_static(b"123"));
-        assert!(!disk.is_whole() && !disk.put_back(0));
-        assert_eq!(disk.get("long"), Some(&Bytes::from_static(b"12")));
-    }
-
-    #[test]
-    fn only_what_was_destroyed_since_then_is_put_back_and_as_it_was_at_first() {
-        let mut disk = disk();
-        disk.tamper(40, "o1", None);
-        disk.tamper(45, "o2", Some(Bytes::from_static(b"x")));
-        disk.tamper(60, "o2", None);
-        disk.roll_back(70, 0);
-        assert!(names(&disk).is_empty());
-        assert!(disk.put_back(50));
-        assert_eq!((names(&disk), disk.get("o2")), (vec!["o2".into(), "o3".into()], Some(&Bytes::from_static(b"x"))));
-        assert!(disk.put_back(50), "it is rotten");
-        assert_eq!((disk.get("o2"), disk.get("o1")), (Some(&Bytes::from(vec![2])), None));
-    }
-
-    #[test]
-    fn what_was_rotten_when_it_was_lost_does_not_take_the_place_of_what_was_whole() {
-        let mut disk = disk();
-        disk.tamper(40, "o2", Some(Bytes::from_static(b"x")));
-        disk.exchange(50);
-        disk.roll_back(45, 10);
-        disk.come_back(48);
-        assert!(disk.put_back(50), "it is rotten");
-        disk.put_back(0);
-        assert_eq!(disk.get("o2"), Some(&Bytes::from(vec![2])));
-    }
-}
+mod tests;

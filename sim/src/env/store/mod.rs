@@ -4,6 +4,7 @@
 //! late perhaps, and takes effect even if its sender has died or given up.
 
 mod disk;
+mod gate;
 pub mod object;
 pub mod ticket;
 
@@ -11,7 +12,9 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+pub use disk::Change;
 use env::store::{ObjectStore, Storages, StoreError, TicketedStore};
+pub use gate::{Gate, Hold};
 pub use object::{Reply, Request, Rule, StorageServer, address};
 use protocol::{
     ids::Sha256,
@@ -99,6 +102,15 @@ impl Line {
 
     fn arrive(self, request: Request, give: oneshot::Sender<Reply>) {
         let (kernel, node) = (Arc::clone(self.life.kernel()), self.life.node());
+        if let Some(hold) = self.store.gate().hold_for(node, &request) {
+            let (store, target) = (Arc::clone(&self.store), request.target.clone());
+            let arrive = move || {
+                self.arrive(request, give);
+                None
+            };
+            let resume = Box::new(move || kernel.schedule_in(Duration::ZERO, Event::Act(Box::new(arrive))));
+            return store.gate().park(hold, gate::Parked { node, target, resume });
+        }
         if !self.store.is_reachable(node) {
             // Kept open without an answer until the client gives up.
             let keep = move || {

@@ -19,6 +19,7 @@ use protocol::{
 
 use super::{
     disk::{Disk, Unreadable},
+    gate::Gate,
     ticket,
 };
 use crate::{
@@ -121,23 +122,31 @@ struct Contents {
 
 /// The storage.
 #[derive(Debug)]
-pub struct StorageServer(Mutex<Contents>);
+pub struct StorageServer(Mutex<Contents>, Gate);
 
 impl StorageServer {
     /// An empty one, whose requests take so many milliseconds.
     pub fn new(latency_ms: Range<u64>, stream: Stream) -> Self {
-        Self(Mutex::new(Contents {
-            disk: Disk::default(),
-            credentials: BTreeMap::new(),
-            rules: Vec::new(),
-            down: false,
-            refuses: false,
-            misleads: false,
-            cut: BTreeSet::new(),
-            latency_ms,
-            stream,
-            counts: BTreeMap::new(),
-        }))
+        Self(
+            Mutex::new(Contents {
+                disk: Disk::default(),
+                credentials: BTreeMap::new(),
+                rules: Vec::new(),
+                down: false,
+                refuses: false,
+                misleads: false,
+                cut: BTreeSet::new(),
+                latency_ms,
+                stream,
+                counts: BTreeMap::new(),
+            }),
+            Gate::default(),
+        )
+    }
+
+    /// Returns the gate at which requests can be delayed.
+    pub fn gate(&self) -> &Gate {
+        &self.1
     }
 
     /// Makes a credential valid that may put, get and list.
@@ -259,17 +268,17 @@ impl StorageServer {
             Some(Lapse::Full) => Reply::status(507, "InsufficientStorage"),
             Some(Lapse::LostRequest) => return None,
             Some(Lapse::LostAnswer) => {
-                if contents.serve(&request, now).status == 200 && request.method == Method::Put {
+                if contents.serve(node, &request, now).status == 200 && request.method == Method::Put {
                     sometimes("a PUT takes effect, and its answer is lost");
                 }
                 return None;
             }
             Some(Lapse::InternalAfter) => {
-                contents.serve(&request, now);
+                contents.serve(node, &request, now);
                 Reply::status(500, "InternalError")
             }
             Some(Lapse::Forgotten) => {
-                let reply = contents.serve(&request, now);
+                let reply = contents.serve(node, &request, now);
                 if request.method == Method::Put && reply.status == 200 {
                     sometimes("a PUT is acknowledged, and nothing is stored");
                     contents.disk.forget(&request.target);
@@ -278,17 +287,17 @@ impl StorageServer {
             }
             Some(Lapse::Truncated) => {
                 request.body.truncate(request.body.len() / 2);
-                let mut reply = contents.serve(&request, now);
+                let mut reply = contents.serve(node, &request, now);
                 reply.body.truncate(reply.body.len() / 2);
                 reply
             }
             Some(Lapse::Corrupt) => {
-                let mut reply = contents.serve(&request, now);
+                let mut reply = contents.serve(node, &request, now);
                 reply.body = contents.flip_a_bit(&reply.body);
                 reply
             }
             None if contents.hangs(&request) => return None,
-            None => contents.serve(&request, now),
+            None => contents.serve(node, &request, now),
         };
         *contents.counts.entry((request.method, reply.status)).or_default() += 1;
         Some(reply)
@@ -319,7 +328,7 @@ impl Contents {
         bytes.into()
     }
 
-    fn serve(&mut self, request: &Request, now: UnixMillis) -> Reply {
+    fn serve(&mut self, node: Node, request: &Request, now: UnixMillis) -> Reply {
         let secret_of = |access: &str| self.credentials.get(access).map(|powers| powers.secret.as_str());
         let access = match ticket::check(request, now, secret_of) {
             Ok(_) if self.refuses => return Reply::status(403, "InvalidAccessKeyId"),
@@ -335,12 +344,12 @@ impl Contents {
                 Some(bytes) => Reply { length: bytes.len() as u64, ..Reply::done() },
                 None => Reply::status(404, "NoSuchKey"),
             },
-            Method::List => Reply { names: self.disk.list(&request.target), ..Reply::done() },
+            Method::List => Reply { names: self.disk.list_for(node, &request.target), ..Reply::done() },
             Method::Delete => {
                 if !may(|powers| powers.may_delete) {
                     return Reply::status(403, "AccessDenied: this key may not delete");
                 }
-                self.disk.delete(&request.target);
+                self.disk.delete(node, &request.target);
                 Reply::done()
             }
         }

@@ -94,6 +94,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let client = stage.person("client", roles::back_up);
     let files = stage.world.files(client).context("the client has files")?;
     tree::plant(&files, &mut stage.world.stream("tree"))?;
+    stage.prune_in_background()?;
     stage.world.boot_all();
     stage.wait("second enrollment that is refused", |script| script.refused)?;
     tree::compare_restored(&files)?;

@@ -80,6 +80,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         let files = stage.world.files(client).context("a machine has files")?;
         tree::plant(&files, &mut stage.world.stream("tree"))?;
     }
+    stage.prune_in_background()?;
     stage.world.boot_all();
     stage.wait("backups", |script| script.stored == CLIENTS)?;
     for _ in 0..stream.within(&BROKEN) {

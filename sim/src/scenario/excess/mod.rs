@@ -69,6 +69,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let client = stage.person("client", roles::work);
     tree::plant_little(&stage.world.files(client).context("a client has files")?, "kept beside much that is nothing")?;
     stage.script().stores = stage.world.stream("excess").chance(STORED_PPM);
+    stage.prune_in_background()?;
     stage.world.boot_all();
     stage.wait("publication", |script| script.doubted.is_some())?;
     let doubted = stage.script().doubted.unwrap_or_default();

@@ -134,6 +134,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         let client = stage.person(name, roles::reside);
         tree::plant_little(&stage.world.files(client).context("a client has files")?, name)?;
     }
+    stage.prune_in_background()?;
     stage.world.boot_all();
     while stage.world.now() < FAULTS.end {
         stage.script().wanted += 1;

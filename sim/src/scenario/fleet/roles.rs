@@ -8,10 +8,10 @@ use actors::{
     system::System,
 };
 use anyhow::{Context, anyhow, ensure};
-use control::policy::{Change, Policies};
+use control::policy::Change;
 use protocol::{
     decided::{ClientReport, Run},
-    failure::{Code, Failure},
+    failure::Code,
     ids::Hash,
     record::{Channel, Layer, Matcher, Payload, Policy, PolicyIndex, Selector, Target, Task},
     wire,
@@ -20,7 +20,7 @@ use protocol::{
 use super::{ORDERED, SCHEDULED, Script, Step, seams};
 use crate::{
     points::sometimes,
-    scenario::stage::{Player, founding, person, tree},
+    scenario::stage::{Player, admin::set_policy, founding, person, tree},
 };
 
 const REFRESH: Duration = Duration::from_secs(10);
@@ -32,30 +32,18 @@ pub async fn orchestrate(mut me: Player<Script>) -> anyhow::Result<()> {
     founding::orchestrate(me).await
 }
 
-/// Changes one policy as `policy set` does.
-pub async fn set(operator: &Operator, who: &Selector, changes: &[&str]) -> Result<(), Failure> {
-    let changes =
-        changes.iter().map(|text| Change::parse(text)).collect::<Result<Vec<_>, _>>().map_err(Failure::invalid)?;
-    let mut change = |before: &Policies| {
-        let mut after = before.clone();
-        Change::apply_all(&changes, after.entry(who.clone()).or_default(), None, None);
-        Ok(after)
-    };
-    operator.amend("", Revision::Of(&mut change)).await.map(drop)
-}
-
 /// The first admin: makes the cluster, changes the policies, and gives the orders.
 pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
     let founded = founding::found(&me.env).await?;
     let (operator, all) = (&founded.operator, Selector::Cluster);
     let first = ["sources=/data", "schedule=manual", "retry=2s", "before+=before", "after+=after", "overdue=never"];
-    me.decide(|| set(operator, &all, &first)).await.context("policy set")?;
+    me.decide(|| set_policy(operator, &all, &first)).await.context("policy set")?;
     let token = me.persist(|| founded.token(&me, "all", 2)).await?;
     *me.script().token = Some(token);
     let [scheduled, ordered] =
         [SCHEDULED, ORDERED].map(|node| me.told(move |script| script.clients.get(&node).copied()));
     let (scheduled, ordered) = (Selector::Client(scheduled.await), Selector::Client(ordered.await));
-    me.decide(|| set(operator, &scheduled, &["schedule=every 10s"])).await?;
+    me.decide(|| set_policy(operator, &scheduled, &["schedule=every 10s"])).await?;
     *me.script().home = Some(founded.home());
     while let Some(round) = next_round(&me, 0).await {
         add(&me, operator, format!("first-{round}")).await?;
@@ -83,7 +71,7 @@ pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
 
     me.until(|script| script.step == Step::Lying).await;
     me.decide(|| operator.amend("", Revision::All(policies.clone()))).await.context("policy apply")?;
-    me.decide(|| set(operator, &scheduled, &["overdue=20s"])).await?;
+    me.decide(|| set_policy(operator, &scheduled, &["overdue=20s"])).await?;
     let matcher = Matcher { kinds: vec!["late".into()], ..Matcher::default() };
     let target = Target {
         name: "ops".into(),
@@ -130,7 +118,7 @@ async fn next_round(me: &Player<Script>, admin: usize) -> Option<u32> {
 
 /// One attempt at adding something to what all leave out.
 async fn add(me: &Player<Script>, operator: &Operator, item: String) -> anyhow::Result<()> {
-    match set(operator, &Selector::Cluster, &[&format!("exclude+={item}")]).await {
+    match set_policy(operator, &Selector::Cluster, &[&format!("exclude+={item}")]).await {
         Ok(()) => _ = me.script().added.insert(item),
         Err(failure) if failure.code == Code::Unavailable => {
             sometimes("fleet: a change of the policies is refused for want of a majority");

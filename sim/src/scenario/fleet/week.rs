@@ -14,7 +14,7 @@ use crate::{
     kernel::fault::{Fault, Node},
     scenario::{
         Scenario,
-        stage::{ORCHESTRATORS, Player, Stage, founding, tree},
+        stage::{ORCHESTRATORS, Player, Stage, admin, founding, tree},
     },
     world::{Options, World},
 };
@@ -72,7 +72,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
 async fn rule(me: Player<Script>) -> anyhow::Result<()> {
     let founded = founding::found(&me.env).await?;
     let policy = ["sources=/data", "schedule=02:30", "before+=before", "after+=after"];
-    me.decide(|| roles::set(&founded.operator, &Selector::Cluster, &policy)).await?;
+    me.decide(|| admin::set_policy(&founded.operator, &Selector::Cluster, &policy)).await?;
     let matcher = Matcher { kinds: vec!["late".into(), "failing".into()], ..Matcher::default() };
     let target = Target {
         name: "ops".into(),

@@ -107,6 +107,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.person("strangers", roles::flood);
     let client = stage.person("client", roles::join);
     tree::plant_little(&stage.world.files(client).context("a client has files")?, "kept from a thief")?;
+    stage.prune_in_background()?;
     stage.world.boot_all();
 
     stage.wait("token", |script| script.token.is_some())?;

@@ -83,7 +83,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     founded.token(&me, "one", 1).await.context("after the attack")?;
     let operator = founded.operator;
     let clients = me.persist(|| operator.clients()).await.context("client list")?;
-    ensure!(clients.len() == 1, "the client is gone");
+    ensure!(clients.iter().any(|status| status.enrollment.name == "client"), "the client is gone");
     see_each_other(&me, &operator).await?;
     me.script().decided = true;
     me.until(|script| !script.taken_over).await;

@@ -151,6 +151,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     files.write(PathBuf::from(SOURCE).join("d1/large"), &large)?;
     stage.script().files = Untold(Some(files));
 
+    stage.prune_in_background()?;
     stage.world.boot_all();
     stage.pass_until(FAULTS_END)?;
     stage.script().calm = true;

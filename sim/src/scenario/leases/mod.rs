@@ -131,6 +131,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     for (number, domain) in CLIENTS.into_iter().enumerate() {
         stage.person(&format!("c{number}"), move |me| roles::work(me, domain));
     }
+    stage.prune_in_background()?;
     stage.world.boot_all();
 
     let all = CLIENTS.len() * STEPS;

@@ -125,6 +125,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         }
     }
     stage.person("commuter", roles::commute);
+    stage.prune_in_background()?;
     stage.world.boot_all();
 
     let has = |script: &Script, clients: usize| {

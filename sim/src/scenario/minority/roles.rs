@@ -189,8 +189,9 @@ async fn ask_alone(me: &Player<Script>, repository: RepositoryId, client: &Clien
     let cluster = ClusterId::of_root(&client.link().trust().root);
     let records: Vec<Record> =
         records.into_iter().map(|record| Record::open(record, &cluster)).collect::<Result<_, _>>()?;
-    // A roster, a domain, a storage; and where an orchestrator is that was looked for once.
-    let policy = records.iter().filter(|record| !matches!(record.subject(), Subject::Address(_))).count();
+    // A roster, a domain and a storage. Some runs also have an orchestrator's address, or an index of policies.
+    let is_optional = |record: &&Record| matches!(record.subject(), Subject::Address(_) | Subject::Policies);
+    let policy = records.iter().filter(|record| !is_optional(record)).count();
     ensure!(policy == 3, "a minority serves {policy} records");
     let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([1; 32]) };
     let objects = vec![Place::Snapshot(client.enrollment().client).object(name)];

@@ -6,19 +6,13 @@
 //! Invariant: after every deletion, the storage has all data of every snapshot that is not forgotten (I13).
 //! Restores succeed meanwhile. In the end nothing unneeded is left, and no deleted object counts as damage.
 
-mod needs;
+pub mod directed;
 mod roles;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::Context;
-use protocol::{
-    format::keys::{IndexKeys, KeeperKey},
-    ids::{ClientId, PublicKey, RepositoryId, SnapshotId},
-};
+use protocol::ids::{ClientId, SnapshotId};
 
 use super::{
     Scenario,
@@ -46,20 +40,15 @@ pub const SCENARIO: Scenario = Scenario {
 /// A backup that was interrupted keeps its lease for two hours, and a prune waits for it.
 const DEADLINE: Duration = Duration::from_secs(4 * 3600);
 const FAULTS: std::ops::Range<Duration> = millis(5_000, 70_000);
-/// The time between two looks at whether something was deleted.
-const LOOK: Duration = Duration::from_millis(50);
+
 const CLIENTS: [&str; 2] = ["first", "second"];
 
 /// The state that the people share with each other and with the checker.
 #[derive(Debug, Default)]
 struct Script {
     token: Option<String>,
-    /// The repository, and the keys of its packs' tables.
-    storage: Untold<Option<(RepositoryId, IndexKeys)>>,
-    /// For each client, the keys that open the references in its trees, and that sign its commits.
-    keys: Untold<BTreeMap<ClientId, (KeeperKey, Vec<PublicKey>)>>,
-    /// Snapshots that their clients were told of.
-    made: Untold<BTreeSet<SnapshotId>>,
+    /// Clients that have made a snapshot.
+    clients: BTreeSet<ClientId>,
     /// Snapshots that the admin has begun to forget.
     forgotten: Untold<BTreeSet<SnapshotId>>,
     /// Snapshots that are being restored. The admin leaves them alone.
@@ -116,14 +105,5 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         stage.world.files(client).context("a client has files")?.create_dir_all(tree::SOURCE)?;
     }
     stage.world.boot_all();
-    let (is_done, mut seen) = (|script: &Script| script.done == CLIENTS.len(), BTreeMap::new());
-    while stage.world.now() < DEADLINE && !stage.reach(stage.world.now() + LOOK, is_done)? {
-        let objects = stage.world.store().objects();
-        if seen.keys().any(|path| !objects.contains_key(path)) {
-            needs::invariant_needed_data_is_stored(stage.world, &stage.script())?;
-        }
-        seen = objects;
-    }
-    stage.wait("end of the last prune", is_done)?;
-    needs::invariant_needed_data_is_stored(stage.world, &stage.script())
+    stage.wait("end of the last prune", |script| script.done == CLIENTS.len())
 }

@@ -9,26 +9,22 @@ use actors::{
 use anyhow::{Context, ensure};
 use env::files::{FileTime, Name};
 use protocol::{
-    decided::{MarkAction, PruneAction, PruneOptions},
-    ids::{ClientId, RepositoryId, SnapshotId},
-    wire::{self, DomainPruning},
+    decided::{PruneAction, PruneOptions},
+    ids::{ClientId, SnapshotId},
+    wire,
 };
 use repo::ReadData;
 
 use super::{CLIENTS, Script};
 use crate::{
-    history::What,
     kernel::rng::Stream,
-    scenario::stage::{MayRetry, Player, founding::found, person, tree},
+    scenario::stage::{MayRetry, Player, admin, founding::found, person, tree},
 };
 
 const BACKUPS: i64 = 6;
 /// The files of a client, and the contents that they can have.
 const FILES: u8 = 6;
 const POOL: u8 = 20;
-/// Runs after which a quiet storage holds nothing unneeded. The first ones may find work of earlier runs to finish.
-const LAST_RUNS_MAX: usize = 6;
-const THOROUGH: PruneOptions = PruneOptions { now: true, irreversible: true, ignore_unknown: false, max_unused: 0 };
 
 /// A number below `bound`.
 fn draw(me: &Player<Script>, bound: u8) -> u8 {
@@ -41,23 +37,23 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let founded = found(&me.env).await?;
     let (operator, repository) = (&founded.operator, founded.domain.repository);
     let token = founded.token(&me, "all", CLIENTS.len() as u32).await?;
-    *me.script().storage = Some((repository, founded.secrets.index.clone()));
+
     me.script().token = Some(token);
-    me.until(|script| !script.made.is_empty()).await;
+    me.until(|script| !script.clients.is_empty()).await;
     while me.script().rested < CLIENTS.len() {
-        let clients: Vec<ClientId> = me.script().keys.keys().copied().collect();
+        let clients: Vec<ClientId> = me.script().clients.iter().copied().collect();
         for client in clients {
             forget_some(&me, operator, client).await?;
         }
-        let options = PruneOptions { max_unused: draw(&me, 3) * 20, ..THOROUGH };
+        let options = PruneOptions { max_unused: draw(&me, 3) * 20, ..admin::THOROUGH };
         me.decide(|| operator.order_prune(repository, PruneAction::Run(options))).await?;
         if draw(&me, 5) == 0 {
             me.env.clock.sleep(Duration::from_millis(500) * u32::from(draw(&me, 20))).await;
             me.decide(|| operator.order_prune(repository, PruneAction::Disable)).await?;
         }
-        end_of_run(&me, operator).await?;
+        admin::await_pruning(&me, operator, admin::is_idle).await?;
     }
-    prune_everything(&me, operator, repository).await?;
+    admin::prune_everything(&me, operator, repository).await?;
     me.script().is_pruned = true;
     founded.operator.close().await;
     Ok(())
@@ -65,44 +61,11 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 
 /// Forgets most snapshots of a client. That may include the parent of its running backup.
 async fn forget_some(me: &Player<Script>, operator: &Operator, client: ClientId) -> anyhow::Result<()> {
-    let review = me.persist(|| operator.review_snapshots(client, None)).await?;
-    let unmarked = review.snapshots.items.iter().filter(|it| it.mark.is_none()).map(|it| it.record.id);
-    let mut chosen: Vec<SnapshotId> = unmarked.filter(|_| draw(me, 3) > 0).collect();
-    {
-        let mut script = me.script();
-        chosen.retain(|id| !script.restoring.contains(id));
-        script.forgotten.extend(&chosen);
-    }
-    chosen.iter().for_each(|id| me.info.recorder.note(What::Forget { snapshot: id.to_string() }));
-    Ok(me.decide(|| operator.mark_snapshots((client, &review), MarkAction::ForgetNow, &chosen)).await?)
-}
-
-async fn end_of_run(me: &Player<Script>, operator: &Operator) -> anyhow::Result<DomainPruning> {
-    loop {
-        me.env.clock.sleep(Duration::from_secs(1)).await;
-        let status = me.persist(|| operator.pruning()).await?;
-        let domain = status.storages.into_iter().flat_map(|storage| storage.domains).next();
-        if let Some(domain) = domain.filter(|domain| !domain.is_pruning) {
-            me.note(format_args!("pruned: {:?}", domain.last));
-            return Ok(domain);
-        }
-    }
-}
-
-/// Prunes until nothing unneeded is left.
-async fn prune_everything(me: &Player<Script>, operator: &Operator, repository: RepositoryId) -> anyhow::Result<()> {
-    let mut last = None;
-    for _ in 0..LAST_RUNS_MAX {
-        me.decide(|| operator.order_prune(repository, PruneAction::Run(THOROUGH))).await?;
-        let domain = end_of_run(me, operator).await?;
-        let is_clean = domain.usage.as_ref().is_some_and(|it| it.freeable + it.unused + it.forgotten + it.pending == 0);
-        if is_clean && domain.last.as_ref().is_some_and(|last| last.problem.is_none()) {
-            return Ok(());
-        }
-        last = Some(domain);
-        me.env.clock.sleep(Duration::from_secs(20)).await;
-    }
-    anyhow::bail!("pruning leaves unneeded data: {last:?}")
+    let choose = |snapshot: &wire::ReviewedSnapshot| {
+        let (mut script, id) = (me.script(), snapshot.record.id);
+        snapshot.mark.is_none() && draw(me, 3) > 0 && !script.restoring.contains(&id) && script.forgotten.insert(id)
+    };
+    Ok(admin::forget_now(me, operator, client, choose).await?)
 }
 
 /// The person at a client changes files, backs up and restores, and verifies everything in the end.
@@ -115,7 +78,7 @@ pub async fn work(me: Player<Script>, name: &str) -> anyhow::Result<()> {
         let snapshot = back_up(&me, &mut client).await?;
         let is_kept = {
             let mut script = me.script();
-            script.made.insert(snapshot);
+
             round % 2 == 1 && !script.forgotten.contains(&snapshot) && script.restoring.insert(snapshot)
         };
         // A prune may begin or end between the backup and the restore.
@@ -159,15 +122,7 @@ async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<Sna
         }
     };
     ensure!(outcome.problems.count == 0, "backup: {:?}", outcome.problems);
-    let id = client.enrollment().client;
-    while !me.script().keys.contains_key(&id) {
-        let snapshots = me.persist(|| client.snapshots()).await?;
-        match client.reading(snapshots.first().context("the first snapshot is listed")?).await {
-            Ok(it) => _ = me.script().keys.insert(id, (it.keys.keeper(), it.keys.commit_keys().to_vec())),
-            Err(error) if error.may_retry() => me.pause().await,
-            Err(error) => return Err(error.into()),
-        }
-    }
+    me.script().clients.insert(client.enrollment().client);
     Ok(outcome.snapshot)
 }
 

@@ -17,6 +17,7 @@ use protocol::{
     record::Storage,
 };
 
+pub use self::roles::{backed_up, rebuild_until_done};
 use super::{
     Scenario,
     stage::{ORCHESTRATORS, Stage, founding::Home, tree},
@@ -112,6 +113,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         tree::plant(&files, &mut stream)?;
     }
     stage.person("thief", roles::steal);
+    stage.prune_in_background()?;
     stage.world.boot_all();
 
     stage.wait("backup of the ledger", |script| script.step == Step::Kept)?;

@@ -10,7 +10,7 @@ use actors::{
 use anyhow::{Context, bail, ensure};
 use protocol::{
     failure::{Code, Failure},
-    record::Payload,
+    record::{Payload, Storage},
     wire,
 };
 use repo::ReadData;
@@ -37,7 +37,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let home = me.script().home.clone().context("founded")?;
     me.until(|script| script.step >= Step::Lost).await;
     if me.script().step == Step::Lost {
-        let rebuilt = persist(&me, &home).await?;
+        let storage = me.script().storage.clone().context("there is no storage")?;
+        let rebuilt = rebuild_until_done(&me, &home, &storage).await?;
         me.info.copies.forget_token();
         let mut script = me.script();
         script.home = Some(Home { trust: rebuilt.trust, ..home });
@@ -66,6 +67,8 @@ async fn prepare(me: &Player<Script>) -> anyhow::Result<()> {
     let storage = storage.context("the storage was added")?;
     me.script().token = Some(token);
     me.until(|script| script.told.len() == CLIENTS as usize && script.snapshots() > 0).await;
+    // A client that joins after the last backup of the ledger is lost with it.
+    me.until(|_| !me.info.copies.is_invitation_open()).await;
     let stolen = me.told(|script| script.stolen).await;
     me.persist(|| operator.revoke_client(stolen, "it was stolen")).await.context("client revoke")?;
     me.info.recorder.note(What::Revoke { client: stolen.to_string(), outcome: Outcome::Done });
@@ -84,16 +87,16 @@ async fn prepare(me: &Player<Script>) -> anyhow::Result<()> {
 }
 
 /// The last backup of the ledger.
-async fn backed_up(me: &Player<Script>, operator: &Operator) -> anyhow::Result<Option<wire::BackupStatus>> {
+pub async fn backed_up<S>(me: &Player<S>, operator: &Operator) -> anyhow::Result<Option<wire::BackupStatus>> {
     let roster = me.persist(|| operator.roster()).await?;
     let seen = operator.ask_each(&roster, wire::Inspect {}).await.into_iter().flatten();
     Ok(seen.filter_map(|seen| seen.backup).max_by_key(|backup| backup.at))
 }
 
 /// Runs the same command until it is done.
-async fn persist(me: &Player<Script>, home: &Home) -> anyhow::Result<Rebuilt> {
+pub async fn rebuild_until_done<S>(me: &Player<S>, home: &Home, storage: &Storage) -> anyhow::Result<Rebuilt> {
     loop {
-        match rebuild(me, home).await {
+        match rebuild(me, home, storage).await {
             Ok(rebuilt) => return Ok(rebuilt),
             Err(failure) if failure.may_retry() => {
                 sometimes("rebuilds: the command fails, and is run again");
@@ -106,11 +109,11 @@ async fn persist(me: &Player<Script>, home: &Home) -> anyhow::Result<Rebuilt> {
 }
 
 /// `cluster rebuild`.
-async fn rebuild(me: &Player<Script>, home: &Home) -> Result<Rebuilt, Failure> {
+async fn rebuild<S>(me: &Player<S>, home: &Home, storage: &Storage) -> Result<Rebuilt, Failure> {
     let root = home.root();
     let candidates: Vec<_> = (0..ORCHESTRATORS).map(candidate).collect();
-    let Some(storage) = me.script().storage.clone() else { return Err(Failure::internal("there is no storage")) };
-    let remains = Remains::read(&me.env, &storage, &credential(), &root, &Without::default(), &home.trust).await?;
+
+    let remains = Remains::read(&me.env, storage, &credential(), &root, &Without::default(), &home.trust).await?;
     if remains.later > 0 {
         sometimes("rebuilds: snapshots are found beside the backup");
     }

@@ -118,6 +118,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     tree::plant_little(&stage.world.files(client).context("a client has files")?, "kept whoever leaves")?;
     let is_reached = is_between_them(&mut stage.world.stream("removals split"));
     stage.script().is_reached = is_reached;
+    stage.prune_in_background()?;
     stage.world.boot_all();
 
     stage.wait("cluster with a client", |script| script.worked && script.client.is_some())?;

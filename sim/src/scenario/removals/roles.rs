@@ -11,7 +11,7 @@ use actors::{
 use anyhow::{Context, ensure};
 use protocol::{
     crypto::sign::Signer,
-    failure::Failure,
+    failure::{Code, Failure},
     ids::{ClientId, ClusterId},
     record::{Admin, Domain, Payload, Record, Revocation, Subject, Version},
     wire,
@@ -103,7 +103,11 @@ pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
     me.until(|script| script.listened).await;
     let client = me.told(|script| script.client).await;
     let revoked = Payload::ClientRevocation(Revocation::new(client, STOLEN));
-    me.persist(|| admin.say(alone, u64::MAX, revoked.clone())).await.context("a revocation")?;
+    match me.persist(|| admin.say(alone, u64::MAX, revoked.clone())).await {
+        // That orchestrator was down until the partition healed, and has heard of the removal first.
+        Err(failure) if failure.code == Code::Denied && me.script().healed => {}
+        said => said.context("a revocation")?,
+    }
     me.until(|script| script.agreed).await;
     admin.is_refused(&revoked).await
 }

@@ -88,6 +88,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let files = stage.world.files(CLIENT).context("the client has files")?;
     tree::plant(&files, &mut stage.world.stream("tree"))?;
     *stage.script().files = Some(stage.world.files(CLIENT).context("the client has files")?);
+    stage.prune_in_background()?;
     stage.world.boot_all();
 
     stage.wait("second snapshot", |script| script.restored && script.made.len() == 2)?;

@@ -134,6 +134,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
             _ => tree::plant_little(&files, "a note")?,
         }
     }
+    stage.prune_in_background()?;
     stage.world.boot_all();
 
     stage.wait("first clients", |script| script.joined() >= COPIED_AT)?;

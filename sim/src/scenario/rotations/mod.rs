@@ -20,7 +20,7 @@ use protocol::{ids::ClientId, record::Domain, words::KitWords};
 
 use super::{
     Scenario,
-    stage::{ORCHESTRATORS, Player, Stage, Untold, founding::Home, tree},
+    stage::{ORCHESTRATORS, Player, Stage, Untold, background, founding::Home, tree},
     swarm::{LAPSES_PASSING, Swarm, Trouble, millis, nodes},
 };
 use crate::{
@@ -167,7 +167,7 @@ fn plan(seed: u64) -> Vec<Planned> {
 
 fn play(world: &mut World) -> anyhow::Result<()> {
     let mut stage = Stage::<Script>::set(world, &SCENARIO, morning(DAYS.len()));
-    stage.world.store().allow(&admins::next_credential(), false);
+
     stage.orchestrators();
     stage.person("operator", admins::operate);
     stage.person("second", admins::assist);
@@ -178,12 +178,15 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     for node in [LAPTOP, SPARE, AWAY, LEAVER] {
         tree::plant_little(&stage.world.files(node).context("a client has files")?, "kept for years")?;
     }
+    stage.prune_in_background()?;
+    stage.world.store().allow(&admins::next_credential(), background::machine(stage.world).is_some());
     let mut stream = stage.world.stream("rotations");
     stage.script().seeds.iter_mut().for_each(|seed| stream.fill(seed));
     for (day, people) in DAYS.iter().enumerate() {
         stage.pass_until(morning(day))?;
         stage.script().day = day;
         machines(day).into_iter().for_each(|node| stage.world.strike(Fault::Boot(node)));
+        background::resume(stage.world);
         stage.pass_until(morning(day) + FAULTS.end + LASTS.end)?;
         let is_done = |script: &Script, node: &Node| script.done.contains(&Step::Done(*node, day));
         // The operator looks at it all when it is calm.

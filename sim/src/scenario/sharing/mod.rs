@@ -137,6 +137,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let large = |entry: &Entry| entry.content.len() as u64 >= limits::PRIVATE_FILE_BYTES_MAX;
     let shared = files.entries(tree::SOURCE)?.into_values().filter(large).map(|entry| entry.content);
     stage.script().shared = Untold(shared.collect());
+    stage.prune_in_background()?;
     stage.world.boot_all();
     if stage.world.stream("sharing").chance(LEFT_ALONE_PPM) {
         stage.wait("publication", |script| script.published)?;

@@ -104,6 +104,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     }
     let client = stage.person("client", roles::back_up);
     tree::plant_little(&stage.world.files(client).context("a client has files")?, "kept on either side")?;
+    stage.prune_in_background()?;
     stage.world.boot_all();
 
     stage.wait("cluster", |script| script.seeds.is_some())?;

@@ -25,7 +25,7 @@ use protocol::{
     wire,
 };
 
-use super::{MayRetry, Player, Shared, founding, liar, person, tree};
+use super::{MayRetry, Player, Shared, background, founding, liar, person, tree};
 use crate::{
     env::cache::MemoryCache,
     history::{Outcome, What},
@@ -103,6 +103,7 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
         world.recast(*node, move |env, info| live_on(Player::new(env, info, script.clone())));
         world.strike(Fault::Boot(*node));
     }
+    background::resume(world);
     let mut plan = Plan::default();
     let (began, before, failed) = (world.now(), world.wall_ms(), world.exits().len());
     let swarm = Swarm {
@@ -164,7 +165,7 @@ fn orchestrators(world: &World) -> Vec<Node> {
     named.filter(|(_, name)| is_one(name)).map(|(node, _)| node).collect()
 }
 
-/// The machines of clients that have joined, and were not revoked.
+/// The machines of the scenario's clients that have joined, and were not revoked.
 pub fn clients(world: &World) -> Vec<Node> {
     let revoked = world.history().into_iter().filter_map(|event| match event.what {
         What::Revoke { client, .. } => Some(client),
@@ -172,6 +173,7 @@ pub fn clients(world: &World) -> Vec<Node> {
     });
     let (revoked, copies) = (revoked.collect::<BTreeSet<String>>(), world.copies().all());
     let machines = copies.into_iter().filter(|(client, _)| !revoked.contains(client)).map(|(_, copy)| copy.node);
+    let machines = machines.filter(|node| Some(*node) != background::machine(world));
     machines.collect::<BTreeSet<Node>>().into_iter().collect()
 }
 

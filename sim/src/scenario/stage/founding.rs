@@ -20,7 +20,10 @@ use protocol::{
 };
 
 use super::{MayRetry, ORCHESTRATORS, Player};
-use crate::history::{Outcome, What};
+use crate::{
+    history::{Outcome, What},
+    world::Invitation,
+};
 
 /// Where orchestrators listen.
 pub const PORT: u16 = 7400;
@@ -165,6 +168,10 @@ impl Founded {
             let spare = self.sign_token(me, domain, secrets, ("spare", 1, TOKEN_SECS)).await?;
             me.info.copies.keep_token(spare);
         }
+        if me.info.copies.is_invitation_open() && me.info.copies.invitation().is_none() {
+            let token = self.sign_token(me, domain, secrets, ("pruner", 1, TOKEN_SECS)).await?;
+            me.info.copies.invite(Invitation { token, admin_seed: self.admin_seed, trust: self.operator.trust() });
+        }
         self.sign_token(me, domain, secrets, what).await
     }
 
@@ -187,6 +194,11 @@ impl Founded {
 
 /// Makes a cluster of the orchestrators, a storage and a domain.
 pub async fn found(env: &Env) -> anyhow::Result<Founded> {
+    found_with(env, None).await
+}
+
+/// The same with a domain of this trust, if one is given.
+pub async fn found_with(env: &Env, wanted_trust: Option<Trust>) -> anyhow::Result<Founded> {
     let root_seed: [u8; 32] = env.rng.array();
     let root = Signer::from_seed(&root_seed);
     let admin_seed: [u8; 32] = env.rng.array();
@@ -211,7 +223,7 @@ pub async fn found(env: &Env) -> anyhow::Result<Founded> {
     };
     let [cipher, trust] = env.rng.array();
     let cipher = if cipher < HALF { Cipher::ChaCha20Poly1305 } else { Cipher::Aes256Gcm };
-    let trust = if trust < STRANGERS { Trust::Strangers } else { Trust::Trusting };
+    let trust = wanted_trust.unwrap_or(if trust < STRANGERS { Trust::Strangers } else { Trust::Trusting });
     let secrets = operator.make_secrets(cipher);
     let domain = operator.add_domain("home", &storage, trust, &secrets).await.context("domain create")?;
     Ok(Founded { operator, domain, secrets, root_seed, admin_seed })

@@ -5,11 +5,14 @@
 //! does not expect, fail the run wherever it is.
 
 pub mod accident;
+pub mod admin;
+pub mod background;
 pub mod comeback;
 pub mod copied;
 pub mod founding;
 pub mod hand;
 pub mod liar;
+pub mod needs;
 pub mod person;
 mod player;
 pub mod published;
@@ -111,6 +114,17 @@ impl<'w, S: Default + fmt::Debug + Send + 'static> Stage<'w, S> {
         self.world.add_node(machine, move |env, info| role(Player::new(env, info, Arc::clone(&script))))
     }
 
+    /// Ends what runs on a machine, and starts it in another role.
+    pub fn recast<F, P>(&mut self, node: Node, role: F)
+    where
+        F: Fn(Player<S>) -> P + Send + Sync + 'static,
+        P: Future<Output = anyhow::Result<()>> + Send + 'static,
+    {
+        let script = Arc::clone(&self.script);
+        self.world.recast(node, move |env, info| role(Player::new(env, info, Arc::clone(&script))));
+        self.world.strike(Fault::Boot(node));
+    }
+
     /// The script.
     pub fn script(&self) -> MutexGuard<'_, S> {
         lock(&self.script)
@@ -165,6 +179,9 @@ struct Rules {
 
 impl Rules {
     fn broken(&mut self, world: &World) -> Option<String> {
+        if let Some(violation) = world.violation() {
+            return Some(violation.to_owned());
+        }
         let (exits, panics) = (&world.exits()[self.seen.0..], &world.panics()[self.seen.1..]);
         self.seen = (world.exits().len(), world.panics().len());
         let failed = exits.iter().filter_map(|exit| Some((exit.node, exit.error.as_ref()?)));

@@ -16,7 +16,7 @@ use anyhow::{Context, bail, ensure};
 use control::network::addresses;
 use protocol::wire;
 
-use super::{Player, Shared, accident, founding, person, tree};
+use super::{Player, Shared, accident, background, founding, person, tree};
 use crate::{
     kernel::{
         fault::{Fault, Node},
@@ -82,6 +82,7 @@ pub fn invariant_twins_stop_nothing(world: &mut World) -> anyhow::Result<()> {
     // The copied voter may be lost to the cluster, so the others must be a majority.
     let original = stream.choose(&roster).copied().filter(|_| roster.len() >= 3);
     if let Some(original) = original {
+        background::resume(world);
         let restarted = if stream.chance(RESTART_PPM) { &roster[..] } else { &[] };
         restarted.iter().for_each(|node| world.strike(Fault::Kill(*node)));
         world.run_for(Duration::from_millis(1));

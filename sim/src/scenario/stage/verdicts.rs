@@ -1,7 +1,7 @@
 //! Compares the orchestrators' verdicts on snapshots with the truth, at the end of every run.
 //!
 //! Each client restores its snapshots with an empty cache, which also reports any damage that it meets. In some runs
-//! the storage loses one more pack first, and gets it back afterwards.
+//! the storage loses one more pack or commit first, and gets it back afterwards.
 //!
 //! Invariant: once attestation has caught up, a snapshot that is called present restores, and one that does not
 //! restore is called lacking (I15). While the storage is intact, no snapshot is called lacking.
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use env::Env;
 use protocol::decided::{ClientAttest, SnapshotRecord};
 
-use super::{MayRetry as _, Player, Shared, accident, person};
+use super::{MayRetry as _, Player, Shared, accident, background, person};
 use crate::{
     env::cache::MemoryCache,
     history::{Outcome, What},
@@ -81,7 +81,8 @@ pub fn invariant_verdicts_are_true(world: &mut World) -> anyhow::Result<()> {
         What::Backup { outcome: Outcome::Done, snapshot, .. } => snapshot,
         _ => None,
     });
-    let (acknowledged, clients): (BTreeSet<String>, _) = (acknowledged.collect(), accident::clients(world));
+    let (acknowledged, mut clients): (BTreeSet<String>, _) = (acknowledged.collect(), accident::clients(world));
+    clients.extend(background::machine(world).filter(|_| !world.copies().is_invitation_open()));
     if acknowledged.is_empty() {
         return Ok(());
     }
@@ -111,16 +112,15 @@ pub fn invariant_verdicts_are_true(world: &mut World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes a pack in some runs, and returns it. Commits are left alone, because the snapshot of a recent one that is
-/// lost may never get a verdict: see `docs/testing.md`.
+/// Removes a pack or a commit in some runs, and returns it.
 fn lose_object(world: &World) -> Option<(String, Bytes)> {
     let mut stream = world.stream("verdicts");
     let mut targets: Vec<String> = world.store().objects().into_keys().collect();
-    targets.retain(|target| target.contains("/pack/"));
+    targets.retain(|target| target.contains("/pack/") || target.contains("/snapshot/"));
     let target = stream.choose(&targets).filter(|_| stream.chance(LOSES_PPM))?.clone();
-    let bytes = world.store().object(&target)?;
+
     world.note(format_args!("the storage loses {target}"));
-    world.store().disk(|disk| disk.delete(&target));
+    let bytes = world.store().disk(|disk| disk.take_away(&target))?;
     Some((target, bytes))
 }
 
@@ -143,6 +143,9 @@ async fn check(me: Player<Script>) -> anyhow::Result<()> {
     }
     for round in 1.. {
         let attests = client.attests().await;
+        // Retention may have hidden a snapshot since, and a forgotten one gets no verdict.
+        let listed = me.persist(|| client.snapshots()).await?;
+        results.retain(|(_, snapshot): &(_, SnapshotRecord)| listed.iter().any(|it| it.id == snapshot.id));
         let mut all_fit = true;
         for (result, snapshot) in &mut results {
             let verdict = Verdict::of(snapshot, &attests);

@@ -1,0 +1,171 @@
+//! Planted faults in retention and pruning.
+
+use probe::Plant::*;
+
+use super::Fault;
+use crate::scenario::pruning::directed::{hostile, races, rebuilds, repack, retention};
+
+pub const FAULTS: &[Fault] = &[
+    Fault {
+        plant: FloodDisplacesDays,
+        wrong: "a flood of snapshots displaces those of earlier days",
+        breaks: "I13",
+        scenarios: &[&retention::SCENARIO],
+    },
+    Fault {
+        plant: SignedDatesIgnored,
+        wrong: "snapshots expire by the ledger's dates alone",
+        breaks: "I13",
+        scenarios: &[&retention::SCENARIO],
+    },
+    Fault {
+        plant: StatementReplayed,
+        wrong: "the number of a signed statement is not checked, so an old one can be replayed",
+        breaks: "I13",
+        scenarios: &[&retention::SCENARIO],
+    },
+    Fault {
+        plant: PurgeUnevaluated,
+        wrong: "expired snapshots are purged without evaluating the policy again",
+        breaks: "I13",
+        scenarios: &[&retention::SCENARIO],
+    },
+    Fault {
+        plant: ForgottenParent,
+        wrong: "a backup is given a forgotten snapshot as its parent",
+        breaks: "I13",
+        scenarios: &[&races::SCENARIO],
+    },
+    Fault {
+        plant: PurgeDuringBatch,
+        wrong: "snapshots are purged while a batch is open",
+        breaks: "I13",
+        scenarios: &[&races::SCENARIO],
+    },
+    Fault {
+        plant: HeldNodesSkipped,
+        wrong: "the mark skips the held nodes of a partial snapshot",
+        breaks: "I13",
+        scenarios: &[&races::SCENARIO],
+    },
+    Fault {
+        plant: LeftPacksRetired,
+        wrong: "the packs of an interrupted backup are retired although it can be resumed",
+        breaks: "I13",
+        scenarios: &[&races::SCENARIO],
+    },
+    Fault {
+        plant: RetiredStillIndexed,
+        wrong: "the rewritten index still names retired packs",
+        breaks: "I13",
+        scenarios: &[&races::SCENARIO],
+    },
+    Fault {
+        plant: ReplacedSegmentsHidden,
+        wrong: "a restore is not shown the segments that an open batch has replaced",
+        breaks: "I15",
+        scenarios: &[&races::SCENARIO],
+    },
+    Fault {
+        plant: OpenLeasesIgnored,
+        wrong: "a batch is deleted while a backup from before its fence still runs",
+        breaks: "I13",
+        scenarios: &[&races::SCENARIO],
+    },
+    Fault {
+        plant: FenceIgnored,
+        wrong: "a backup continues across a fence under a new lease",
+        breaks: "I13",
+        scenarios: &[&races::SCENARIO],
+    },
+    Fault {
+        plant: SecondMarkSkipped,
+        wrong: "retired packs are deleted although the second mark finds them needed",
+        breaks: "I13",
+        scenarios: &[&races::SCENARIO],
+    },
+    Fault {
+        plant: BatchNeverCancelled,
+        wrong: "a batch stays open after pruning was disabled",
+        breaks: "I14",
+        scenarios: &[&races::SCENARIO],
+    },
+    Fault {
+        plant: CondemnedRevived,
+        wrong: "a condemned pack is published again while its delete is under way",
+        breaks: "I13",
+        scenarios: &[&races::SCENARIO],
+    },
+    Fault {
+        plant: UnreadableNodeSkipped,
+        wrong: "the mark skips a tree node that it cannot read",
+        breaks: "I13",
+        scenarios: &[&repack::SCENARIO],
+    },
+    Fault {
+        plant: CopyUnread,
+        wrong: "a pack is deleted without reading the copies of its needed chunks",
+        breaks: "I13",
+        scenarios: &[&repack::SCENARIO],
+    },
+    Fault {
+        plant: PrivateCopyAccepted,
+        wrong: "a copy that only one member can find replaces one that all can find",
+        breaks: "I15",
+        scenarios: &[&repack::SCENARIO],
+    },
+    Fault {
+        plant: RepackedUnderNewestKey,
+        wrong: "the table of a repacked pack is encrypted with the newest index key",
+        breaks: "I8",
+        scenarios: &[&repack::SCENARIO],
+    },
+    Fault {
+        plant: DeletedIsSuspect,
+        wrong: "objects that a prune has deleted count as damage",
+        breaks: "I16",
+        scenarios: &[&repack::SCENARIO],
+    },
+    Fault {
+        plant: RepairFromOwnSegments,
+        wrong: "the index of a pruned domain is repaired from the clients' own segments",
+        breaks: "I15",
+        scenarios: &[&rebuilds::SCENARIO],
+    },
+    Fault {
+        plant: PruneRecordsIgnored,
+        wrong: "a rebuild does not read the prune records",
+        breaks: "I15",
+        scenarios: &[&rebuilds::SCENARIO],
+    },
+    Fault {
+        plant: DeletedSegmentsOffered,
+        wrong: "a rebuild keeps index segments that a prune has deleted",
+        breaks: "I13",
+        scenarios: &[&rebuilds::SCENARIO],
+    },
+    Fault {
+        plant: UnknownCommitsIgnored,
+        wrong: "a ledger that does not know all commits in the storage is used to prune",
+        breaks: "I13",
+        scenarios: &[&rebuilds::SCENARIO],
+    },
+    Fault {
+        plant: AnyKeyForgets,
+        wrong: "a statement about snapshots counts although no admin has signed it",
+        breaks: "I13",
+        scenarios: &[&hostile::SCENARIO],
+    },
+    Fault {
+        plant: OnlyLeaderAudits,
+        wrong: "only the leader audits the storage",
+        breaks: "I13",
+        scenarios: &[&hostile::SCENARIO],
+    },
+    Fault {
+        plant: DelayNotRequired,
+        wrong: "a storage that deletes at once is pruned without the admin's waiver",
+        breaks: "I13",
+        scenarios: &[&hostile::SCENARIO],
+    },
+];

@@ -1,0 +1,176 @@
+//! Backups that sleep, crash and resume while a prune passes its phases, and a leader whose deletes arrive late.
+//!
+//! Invariant: every backup that reports success has all its data (I13), and restores at once (I15).
+
+use anyhow::ensure;
+use protocol::{decided::PruneAction, format::commit::CommitBody, ids::SnapshotId, names::Place};
+
+use super::{
+    director::{Director, Episode},
+    members::{AT_COMMIT, AT_PACK, LARGE, Member},
+    options, plan,
+};
+use crate::{
+    env::store::Hold,
+    kernel::fault::{Fault, Method},
+    points::sometimes,
+    scenario::{
+        Scenario,
+        stage::admin::{THOROUGH, is_idle},
+    },
+    world::World,
+};
+
+/// The scenario.
+pub const SCENARIO: Scenario = Scenario {
+    name: "prune-races",
+    about: "backups are held at chosen steps while a prune passes its phases",
+    options,
+    plan,
+    panics: &[],
+    play,
+};
+
+const EPISODES: &[(&str, Episode)] = &[
+    ("deleted data returns", deleted_data_returns),
+    ("a backup outlasts the fence", backup_outlasts_the_fence),
+    ("a backup inherits a retired chunk", backup_inherits_a_retired_chunk),
+    ("a backup loses its lease", backup_loses_its_lease),
+    ("a killed backup is resumed", killed_backup_is_resumed),
+    ("only partial snapshots stay", only_partial_snapshots_stay),
+    ("a batch is cancelled", batch_is_cancelled),
+    ("a delete arrives late", delete_arrives_late),
+];
+const EPISODES_PER_RUN: usize = 4;
+
+fn play(world: &mut World) -> anyhow::Result<()> {
+    let mut director = Director::found(world, &SCENARIO, None)?;
+    let member = director.join()?;
+    director.play(member, EPISODES, EPISODES_PER_RUN)?;
+    director.conclude()
+}
+
+/// Everything is forgotten and deleted, and then the client backs up the same files.
+fn deleted_data_returns(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    let contents = director.make_garbage(member)?;
+    director.forget_except(member, &[])?;
+    let parent = director.take_lease(member)?.parent;
+    ensure!(parent.is_none(), "I13: a backup is given a forgotten snapshot as its parent: {parent:?}");
+    director.prune()?;
+    let made = director.back_up(member, &contents)?;
+    director.restore(member, made.id)
+}
+
+/// A backup reuses garbage, and commits only when a prune has had the time to delete it.
+fn backup_outlasts_the_fence(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    let contents = director.make_garbage(member)?;
+    let backup = director.hold_backup(member, &contents, AT_COMMIT)?;
+    director.prune_until_blocked()?;
+    director.pass(5)?;
+    let made = director.resume(backup)?;
+    director.await_pruning(is_idle)?;
+    director.restore(member, made.id)
+}
+
+/// One backup reuses a chunk that is then retired. The next begins after the fence and inherits the chunk from that
+/// parent, which is forgotten before the second mark.
+fn backup_inherits_a_retired_chunk(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    let ([garbage, kept], [new]) = (director.make_garbage(member)?, director.fresh());
+    // A file that is only seconds old would be read again instead of being inherited.
+    director.write(member, &[garbage, kept])?;
+    director.pass(3)?;
+    let first = director.hold_backup(member, &[garbage, kept], AT_COMMIT)?;
+    director.prune_to_fence()?;
+    let parent = director.resume(first)?;
+    director.restore(member, parent.id)?;
+    let second = director.hold_backup(member, &[garbage, kept, new], AT_COMMIT)?;
+    director.forget_except(member, &[])?;
+    director.prune_until_blocked()?;
+    let made = director.resume(second)?;
+    director.await_pruning(is_idle)?;
+    director.restore(member, made.id)
+}
+
+/// A backup reuses garbage and sleeps. Its lease ends, the garbage is deleted, and the backup wakes up.
+fn backup_loses_its_lease(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    let ([garbage, kept], [new]) = (director.make_garbage(member)?, director.fresh());
+    let step = if director.stream.chance(500_000) { AT_PACK } else { AT_COMMIT };
+    let backup = director.hold_backup(member, &[garbage, kept, new], step)?;
+    director.stage.script().close = Some(backup.lease);
+    director.until("end of a lease", |script| script.close.is_none())?;
+    director.prune()?;
+    let made = director.resume(backup)?;
+    director.restore(member, made.id)
+}
+
+/// A backup is killed after its uploads. The next one begins after the fence, and adopts them.
+fn killed_backup_is_resumed(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    let ([_, kept], [new]) = (director.make_garbage(member)?, director.fresh());
+    let killed = director.hold_backup(member, &[kept, new], AT_COMMIT)?;
+    director.stage.world.strike(Fault::Kill(member.node));
+    director.pass(1)?;
+    // Its commit object arrives, and never becomes a snapshot.
+    director.release(killed.hold);
+    director.take_lease(member)?;
+    director.prune_to_fence()?;
+    let backup = director.hold_backup(member, &[kept, new], AT_COMMIT)?;
+    director.prune_until_blocked()?;
+    let made = director.resume(backup)?;
+    director.await_pruning(is_idle)?;
+    director.restore(member, made.id)
+}
+
+/// A large file is backed up in parts, and the complete snapshot is forgotten. The parts hold what they have read of
+/// the file outside their trees.
+fn only_partial_snapshots_stay(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    let [large, small] = director.fresh();
+    director.back_up_in_parts(member, &[large | LARGE], 1 << 20)?;
+    let records = director.review(member)?.snapshots.items.into_iter().map(|it| it.record);
+    let parts: Vec<SnapshotId> = records.filter(|it| !it.commit.complete).map(|it| it.id).collect();
+    let commits = director.objects(|key, _| key.place == Place::Snapshot(member.id));
+    let commits = commits.iter().filter_map(|target| director.stage.world.store().object(target));
+    if commits.filter_map(|it| CommitBody::with_authority(&it, &member.id).ok()).any(|it| !it.0.held.is_empty()) {
+        sometimes("prune-races: a partial snapshot holds a part of a file");
+    }
+    director.forget_except(member, &parts)?;
+    director.prune()?;
+    let made = director.back_up(member, &[small])?;
+    director.forget_except(member, &[made.id])
+}
+
+/// The admin disables pruning while a batch waits. It closes without deleting, and its data can be reused.
+fn batch_is_cancelled(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    let contents = director.make_garbage(member)?;
+    let before = director.await_pruning(is_idle)?.totals.objects;
+    director.prune_to_fence()?;
+    director.order(PruneAction::Disable)?;
+    let after = director.await_pruning(is_idle)?.totals.objects;
+    ensure!(after == before, "I13: a cancelled run has deleted {} objects", after - before);
+    let made = director.back_up(member, &contents)?;
+    director.restore(member, made.id)
+}
+
+/// The leader dies while its deletes are under way. The index is rebuilt from the packs, the client backs up the
+/// condemned data again, and only then do the deletes arrive.
+fn delete_arrives_late(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    // Only a few deletes are under way at once, so no other garbage may be left.
+    let [first, trigger] = director.fresh();
+    let made = director.back_up(member, &[first])?;
+    director.forget_except(member, &[made.id])?;
+    director.prune()?;
+    let [garbage, kept] = director.make_garbage(member)?;
+    let deletes = Hold { node: None, method: Method::Delete, part: AT_PACK };
+    director.hold(deletes);
+    director.order(PruneAction::Run(THOROUGH))?;
+    let (leader, _) = director.await_held(deletes)?;
+    director.order(PruneAction::Disable)?;
+    director.stage.restart(leader);
+    director.await_pruning(is_idle)?;
+    director.lose_published_segments()?;
+    director.back_up(member, &[kept, trigger])?;
+    director.await_pruning(is_idle)?;
+    let made = director.back_up(member, &[garbage, kept])?;
+    director.release(deletes);
+    director.pass(1)?;
+    director.restore(member, made.id)
+}

@@ -1,0 +1,195 @@
+//! Three weeks of retention: a flood of snapshots, a client's clock that jumps, a replayed statement, an undelete, and a
+//! policy that is rolled back just before a purge.
+//!
+//! Invariant: exactly those snapshots expire that a model of `keep_last` rejects by both the ledger's dates and the
+//! client's. None is purged before its grace period has ended, or while the policy keeps it (I13).
+
+use std::{cmp::Reverse, collections::BTreeSet};
+
+use anyhow::{Context, bail, ensure};
+use protocol::{
+    decided::{Mark, MarkAction, PruneAction, PruneOptions},
+    format::commit::CommitBody,
+    ids::SnapshotId,
+    record::Selector,
+    wire::ReviewedSnapshot,
+};
+
+use super::{
+    director::Director,
+    members::{AT_COMMIT, Member},
+    options, plan,
+};
+use crate::{
+    env::store::Hold,
+    history::What,
+    kernel::fault::{Fault, Method},
+    scenario::{
+        Scenario,
+        stage::admin::{THOROUGH, is_idle},
+    },
+    world::World,
+};
+
+/// The scenario.
+pub const SCENARIO: Scenario = Scenario {
+    name: "retention",
+    about: "floods, clock jumps, policy rollbacks and replayed statements meet expiry, undelete and purging",
+    options,
+    plan,
+    panics: &[],
+    play,
+};
+
+const DAY_MS: u64 = 86_400_000;
+/// The number of times that the marks are compared with the model, two seconds apart.
+const COMPARISONS_MAX: usize = 45;
+
+/// The client, and the policy that the admin has set for it.
+struct History {
+    member: Member,
+    keep_last: usize,
+}
+
+fn play(world: &mut World) -> anyhow::Result<()> {
+    let mut director = Director::found(world, &SCENARIO, None)?;
+    let mut history = History { member: director.join()?, keep_last: 0 };
+    let keep_last = 2 + director.stream.below(2) as usize;
+    history.set_keep_last(&mut director, keep_last)?;
+    for _ in 0..2 {
+        history.back_up(&mut director)?;
+        director.skip_days(1)?;
+    }
+    let newest = history.flood(&mut director)?;
+    history.replay_a_statement(&mut director, newest)?;
+    history.undelete_in_the_grace_period(&mut director)?;
+    history.roll_back_before_the_purge(&mut director)?;
+    history.purge_by_schedule(&mut director)?;
+    // The checks that follow every play expect all snapshots to stay listed.
+    history.set_keep_last(&mut director, 0)?;
+    director.conclude()
+}
+
+impl History {
+    fn set_keep_last(&mut self, director: &mut Director<'_>, keep_last: usize) -> anyhow::Result<()> {
+        self.keep_last = keep_last;
+        director.set_policy(Selector::Cluster, format!("keep_last={keep_last}"))
+    }
+
+    fn back_up(&self, director: &mut Director<'_>) -> anyhow::Result<SnapshotId> {
+        let contents = director.fresh::<1>();
+        director.risk_trouble();
+        Ok(director.back_up(self.member, &contents)?.id)
+    }
+
+    /// Makes many snapshots in one day. For the first, the client's clock is days off. Returns the last.
+    fn flood(&self, director: &mut Director<'_>) -> anyhow::Result<SnapshotId> {
+        let days = director.stream.choose(&[10, 3, -1, -5, 0]).copied().unwrap_or_default();
+        let (node, by_ms) = (self.member.node, days * DAY_MS.cast_signed());
+        director.stage.world.strike(Fault::ClockStep { node, by_ms });
+        let mut newest = self.back_up(director)?;
+        director.stage.world.strike(Fault::ClockStep { node, by_ms: -by_ms });
+        for _ in 0..self.keep_last + 2 {
+            newest = self.back_up(director)?;
+        }
+        self.expired(director).map(|_| newest)
+    }
+
+    /// Somebody sends the admin's statement to forget a snapshot again, after the admin has taken it back.
+    fn replay_a_statement(&self, director: &mut Director<'_>, id: SnapshotId) -> anyhow::Result<()> {
+        let first = director.review(self.member)?;
+        for action in [MarkAction::Forget, MarkAction::Undelete, MarkAction::Unpin] {
+            let seen = director.review(self.member)?;
+            director.mark(self.member, &seen, action, id)?;
+        }
+        director.mark(self.member, &first, MarkAction::Forget, id)?;
+        let mark =
+            director.review(self.member)?.snapshots.items.iter().find_map(|it| it.mark.filter(|_| it.record.id == id));
+        ensure!(mark.is_none(), "I13: a replayed statement has marked a snapshot: {mark:?}");
+        Ok(())
+    }
+
+    /// A prune within the grace period purges nothing, so an expired snapshot can be brought back.
+    fn undelete_in_the_grace_period(&self, director: &mut Director<'_>) -> anyhow::Result<()> {
+        let days = 1 + director.stream.below(6);
+        director.skip_days(days)?;
+        director.prune()?;
+        let id = *self.expired(director)?.first().context("the flood has expired no snapshot")?;
+        let seen = director.review(self.member)?;
+        director.mark(self.member, &seen, MarkAction::Undelete, id)?;
+        director.restore(self.member, id)
+    }
+
+    /// The grace period is over, and the admin widens the policy just before a prune. The storage is slow to give the
+    /// signed dates, so the daily evaluation has not cleared the marks yet.
+    fn roll_back_before_the_purge(&mut self, director: &mut Director<'_>) -> anyhow::Result<()> {
+        let id = *self.expired(director)?.first().context("a second snapshot has expired")?;
+        let dates = Hold { node: None, method: Method::Get, part: AT_COMMIT };
+        director.hold(dates);
+        director.skip_days(8)?;
+        self.set_keep_last(director, 20)?;
+        director.order(PruneAction::Run(THOROUGH))?;
+        director.pass(10)?;
+        director.release(dates);
+        director.await_pruning(is_idle)?;
+        self.expired(director)?;
+        director.restore(self.member, id)
+    }
+
+    /// Weekly runs purge and delete what has expired, with all their waits and without a further command.
+    fn purge_by_schedule(&mut self, director: &mut Director<'_>) -> anyhow::Result<()> {
+        self.set_keep_last(director, 2)?;
+        let expired = self.expired(director)?;
+        director.order(PruneAction::Enable(PruneOptions { now: false, ..THOROUGH }))?;
+        expired.iter().for_each(|id| director.stage.world.record(What::Forget { snapshot: id.to_string() }));
+        director.skip_days(8)?;
+        let before = director.await_pruning(|it| it.wait.is_some())?.totals.bytes_deleted;
+        director.skip_days(1)?;
+        let after = director.await_pruning(is_idle)?.totals.bytes_deleted;
+        ensure!(after > before, "I14: a scheduled run has deleted nothing");
+        let snapshots = director.review(self.member)?.snapshots.items;
+        let purged = snapshots.iter().filter(|it| it.mark.is_some_and(|mark| mark.is_purged()));
+        let purged: BTreeSet<SnapshotId> = purged.map(|it| it.record.id).collect();
+        ensure!(purged == expired, "I13: {expired:?} had expired, and {purged:?} were purged");
+        director.order(PruneAction::Disable)
+    }
+
+    /// Waits until the marks agree with the model, and returns the expired snapshots. None may be purged yet.
+    fn expired(&self, director: &mut Director<'_>) -> anyhow::Result<BTreeSet<SnapshotId>> {
+        let mut difference = Vec::new();
+        for _ in 0..COMPARISONS_MAX {
+            let snapshots = director.review(self.member)?.snapshots.items;
+            let purged = snapshots.iter().find(|it| it.mark.is_some_and(|mark| mark.is_purged()));
+            ensure!(purged.is_none(), "I13: a snapshot was purged too early: {:?}", purged.map(|it| it.record.id));
+            let kept = self.kept(director, &snapshots)?;
+            let is_marked = |it: &ReviewedSnapshot| it.mark.is_some_and(|mark| mark.forgotten().is_some());
+            let wrong = snapshots.iter().filter(|it| is_marked(it) == kept.contains(&it.record.id));
+            difference = wrong.map(|it| (it.record.commit.sequence, it.mark)).collect();
+            if difference.is_empty() {
+                return Ok(snapshots.iter().filter(|it| is_marked(it)).map(|it| it.record.id).collect());
+            }
+            director.pass(2)?;
+        }
+        bail!("I13: keep_last={} does not explain these numbers and marks: {difference:?}", self.keep_last)
+    }
+
+    /// The model: the snapshots that are pinned, or that `keep_last` keeps by either kind of date.
+    fn kept(&self, director: &Director<'_>, snapshots: &[ReviewedSnapshot]) -> anyhow::Result<BTreeSet<SnapshotId>> {
+        let (mut decided, mut signed) = (Vec::new(), Vec::new());
+        for ReviewedSnapshot { record, .. } in snapshots {
+            let target = director.objects(|key, _| key.name == record.commit.object).pop();
+            let bytes = target.and_then(|it| director.stage.world.store().object(&it)).context("a commit is stored")?;
+            decided.push((record.at.0, record.id));
+            signed.push((CommitBody::with_authority(&bytes, &self.member.id)?.0.at.0, record.id));
+        }
+        let pinned = snapshots.iter().filter(|it| it.mark == Some(Mark::Pinned));
+        let mut kept: BTreeSet<SnapshotId> = pinned.chain(snapshots.last()).map(|it| it.record.id).collect();
+        for mut dated in [decided, signed] {
+            dated.sort_by_key(|(at, _)| Reverse(*at));
+            kept.extend(dated.iter().take(self.keep_last).map(|(_, id)| id));
+            dated.dedup_by_key(|(at, _)| *at / DAY_MS);
+            kept.extend(dated.iter().take(self.keep_last).map(|(_, id)| id));
+        }
+        Ok(kept)
+    }
+}

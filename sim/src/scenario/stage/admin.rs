@@ -1,0 +1,92 @@
+//! An admin's commands about policies, retention and pruning, with the same calls that the program makes.
+
+use std::time::Duration;
+
+use actors::operator::{Operator, Revision};
+use anyhow::bail;
+use control::policy::{Change, Policies};
+use protocol::{
+    decided::{MarkAction, PruneAction, PruneOptions},
+    failure::Failure,
+    ids::{ClientId, RepositoryId, SnapshotId},
+    record::Selector,
+    wire::{DomainPruning, ReviewedSnapshot},
+};
+
+use super::Player;
+use crate::history::What;
+
+/// The options of a run that waits for nothing but running backups, and leaves nothing unused.
+pub const THOROUGH: PruneOptions = PruneOptions { now: true, irreversible: true, ignore_unknown: false, max_unused: 0 };
+/// The time between two requests for the state of pruning.
+const POLL: Duration = Duration::from_millis(500);
+/// Runs after which a quiet storage holds nothing unneeded. The first ones may find work of earlier runs to finish.
+const LAST_RUNS_MAX: usize = 6;
+
+/// `policy set`.
+pub async fn set_policy(operator: &Operator, who: &Selector, changes: &[&str]) -> Result<(), Failure> {
+    let changes =
+        changes.iter().map(|text| Change::parse(text)).collect::<Result<Vec<_>, _>>().map_err(Failure::invalid)?;
+    let mut change = |before: &Policies| {
+        let mut after = before.clone();
+        Change::apply_all(&changes, after.entry(who.clone()).or_default(), None, None);
+        Ok(after)
+    };
+    operator.amend("", Revision::Of(&mut change)).await.map(drop)
+}
+
+/// `snapshot forget --now` for the unpurged snapshots of a client that `choose` selects.
+pub async fn forget_now<S>(
+    me: &Player<S>,
+    operator: &Operator,
+    client: ClientId,
+    mut choose: impl FnMut(&ReviewedSnapshot) -> bool,
+) -> Result<(), Failure> {
+    let review = me.persist(|| operator.review_snapshots(client, None)).await?;
+    let mut chosen: Vec<SnapshotId> = Vec::new();
+    for snapshot in &review.snapshots.items {
+        if !snapshot.mark.is_some_and(|mark| mark.is_purged()) && choose(snapshot) {
+            me.info.recorder.note(What::Forget { snapshot: snapshot.record.id.to_string() });
+            chosen.push(snapshot.record.id);
+        }
+    }
+    me.decide(|| operator.mark_snapshots((client, &review), MarkAction::ForgetNow, &chosen)).await
+}
+
+/// Waits until the state of pruning in the only domain is as `is_reached` wants it, and returns it.
+pub async fn await_pruning<S>(
+    me: &Player<S>,
+    operator: &Operator,
+    is_reached: fn(&DomainPruning) -> bool,
+) -> anyhow::Result<DomainPruning> {
+    loop {
+        me.env.clock.sleep(POLL).await;
+        let status = me.persist(|| operator.pruning()).await?;
+        let domain = status.storages.into_iter().flat_map(|storage| storage.domains).next();
+        if let Some(domain) = domain.filter(is_reached) {
+            me.note(format_args!("pruning: {:?} {:?}", domain.wait, domain.last));
+            return Ok(domain);
+        }
+    }
+}
+
+/// Whether no run is requested or unfinished, and the index is not being rebuilt.
+pub fn is_idle(domain: &DomainPruning) -> bool {
+    !domain.is_pruning && !domain.is_reindexing
+}
+
+/// Prunes until nothing unneeded is left, and fails if that takes too many runs.
+pub async fn prune_everything<S>(me: &Player<S>, operator: &Operator, repository: RepositoryId) -> anyhow::Result<()> {
+    let mut last = None;
+    for _ in 0..LAST_RUNS_MAX {
+        me.decide(|| operator.order_prune(repository, PruneAction::Run(THOROUGH))).await?;
+        let domain = await_pruning(me, operator, is_idle).await?;
+        let is_clean = domain.usage.as_ref().is_some_and(|it| it.freeable + it.unused + it.forgotten + it.pending == 0);
+        if is_clean && domain.last.as_ref().is_some_and(|last| last.problem.is_none()) {
+            return Ok(());
+        }
+        last = Some(domain);
+        me.env.clock.sleep(Duration::from_secs(20)).await;
+    }
+    bail!("pruning leaves unneeded data: {last:?}")
+}

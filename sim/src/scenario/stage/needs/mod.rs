@@ -1,0 +1,197 @@
+//! Checks after every delete that the storage still has all that snapshots need (I13).
+//!
+//! The check follows the storage's own log of changes. It shares no code with the mark, and uses neither the index nor
+//! the ledger. A snapshot counts if its backup reported success, or if a later commit names it as its predecessor. It
+//! stops counting when an admin allows it to be purged (`What::Forget`).
+//!
+//! Invariant: no delete removes the last intact copy of a needed chunk, and no backup commits a chunk whose last copy
+//! was deleted. A delete is excused only if a fault destroyed the other copy after the deleting node had listed the packs.
+
+mod keys;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
+use protocol::{
+    format::{
+        chunk,
+        commit::CommitBody,
+        node,
+        pack::{self, End},
+    },
+    ids::{ChunkId, ClientId, DomainId, SnapshotId},
+    names::{ObjectKey, Place},
+};
+
+use self::keys::Keys;
+use crate::{
+    env::store::Change,
+    history::{Outcome, What},
+    kernel::fault::Node,
+    points::sometimes,
+    world::World,
+};
+
+/// A chunk of one domain.
+type Chunk = (DomainId, ChunkId);
+
+/// The state of the check.
+#[derive(Default)]
+pub struct Needs {
+    keys: Keys,
+    /// The bytes of every chunk that was ever stored.
+    contents: BTreeMap<Chunk, Bytes>,
+    /// The chunks of each pack, by its address.
+    packs: BTreeMap<String, Vec<Chunk>>,
+    /// The copies of each chunk that nobody has deleted. A fault may have destroyed them.
+    copies: BTreeMap<Chunk, BTreeMap<String, Range<usize>>>,
+    /// Chunks whose last copy was deleted, with the address of that pack.
+    deleted: BTreeMap<Chunk, String>,
+    commits: BTreeMap<SnapshotId, Commit>,
+    /// Snapshots that a later commit names as its predecessor.
+    followed: BTreeSet<SnapshotId>,
+    /// The number of changes so far, and those of the last fault and of each node's last listing of packs.
+    position: u64,
+    damaged_at: u64,
+    listed_at: BTreeMap<Node, u64>,
+}
+
+/// A commit object that was stored. It may never become a snapshot.
+struct Commit {
+    stored_at: u64,
+    /// All that it needs, or the reason why that is unknown.
+    needs: Result<BTreeSet<Chunk>, String>,
+    /// The first loss that a delete has caused.
+    loss: Option<String>,
+}
+
+/// Returns the object that has this address in the storage.
+pub fn object_key(target: &str) -> Option<ObjectKey> {
+    target[target.find("/domain/").or_else(|| target.find("/client/"))? + 1..].parse().ok()
+}
+
+impl Needs {
+    /// Takes in the storage's changes since the last call, and fails if a snapshot has lost data by a delete.
+    pub fn check(&mut self, world: &World) -> anyhow::Result<()> {
+        self.keys.refresh(world);
+        let (mut acknowledged, mut released) = (BTreeSet::new(), BTreeSet::new());
+        for event in world.history() {
+            match event.what {
+                What::Backup { outcome: Outcome::Done, snapshot: Some(id), .. } => _ = acknowledged.insert(id),
+                What::Forget { snapshot } => _ = released.insert(snapshot),
+                _ => {}
+            }
+        }
+        for change in world.store().disk(|disk| disk.take_changes()) {
+            self.position += 1;
+            match change {
+                Change::Damaged => self.damaged_at = self.position,
+                Change::PacksListed(node) => _ = self.listed_at.insert(node, self.position),
+                Change::Stored { target, bytes } => match object_key(&target).map(|key| (key.place, key.name)) {
+                    Some((Place::Pack(domain), _)) => self.add_pack(domain, target, &bytes),
+                    Some((Place::Snapshot(client), name)) => self.add_commit(client, SnapshotId(name.hash.0), &bytes),
+                    _ => {}
+                },
+                Change::Deleted { node, target, bytes } => {
+                    let is_commit = object_key(&target).is_some_and(|key| matches!(key.place, Place::Snapshot(_)));
+                    ensure!(!is_commit, "I13: {node} has deleted the commit {target}");
+                    self.delete_pack(world, node, (&target, &bytes), &released);
+                }
+            }
+        }
+        for (id, commit) in &self.commits {
+            let is_acknowledged = acknowledged.contains(&id.to_string());
+            match (&commit.needs, &commit.loss) {
+                (Err(why), _) if is_acknowledged => bail!("I13: the needs of snapshot {id} are unknown: {why}"),
+                (_, Some(loss)) if is_acknowledged || self.followed.contains(id) => {
+                    bail!("I13: snapshot {} needs {loss}", id.short())
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes the chunks of a pack. A dishonest member's pack may have no table, or other bytes than its table names.
+    fn add_pack(&mut self, domain: DomainId, target: String, bytes: &Bytes) {
+        let Some(index) = self.keys.index.get(&domain) else { return };
+        let Ok((rows, _)) = pack::open_end(index, bytes, bytes.len() as u64).and_then(End::table) else { return };
+        let mut chunks = Vec::new();
+        for row in rows {
+            let (id, range) = ((domain, row.id), row.offset as usize..row.offset as usize + row.len as usize);
+            if bytes.get(range.clone()).is_some_and(|sealed| chunk::id_of(sealed) == row.id) {
+                self.contents.entry(id).or_insert_with(|| bytes.slice(range.clone()));
+                self.copies.entry(id).or_default().insert(target.clone(), range);
+                self.deleted.remove(&id);
+                chunks.push(id);
+            }
+        }
+        self.packs.insert(target, chunks);
+    }
+
+    fn add_commit(&mut self, client: ClientId, id: SnapshotId, bytes: &[u8]) {
+        if self.commits.contains_key(&id) {
+            return;
+        }
+        let needs = self.walk(client, bytes).map_err(|error| format!("{error:#}"));
+        let loss = needs.iter().flatten().find_map(|chunk| {
+            let pack = self.deleted.get(chunk)?;
+            Some(format!("chunk {}, which was deleted before the commit with {pack}", chunk.1))
+        });
+        self.commits.insert(id, Commit { stored_at: self.position, needs, loss });
+    }
+
+    /// Returns all nodes and chunks that a commit needs.
+    fn walk(&mut self, client: ClientId, bytes: &[u8]) -> anyhow::Result<BTreeSet<Chunk>> {
+        let (commit, _) = CommitBody::with_authority(bytes, &client)?;
+        self.followed.extend(commit.previous);
+        let keepers = self.keys.keepers.get(&client).context("no machine has its keys")?;
+        let (domain, mut unread, mut needs) = (commit.domain, [commit.nodes, commit.held].concat(), BTreeSet::new());
+        while let Some(id) = unread.pop() {
+            if needs.insert((domain, id)) {
+                let sealed = self.contents.get(&(domain, id)).with_context(|| format!("node {id} was never stored"))?;
+                let below = keepers.iter().find_map(|keeper| node::needs(keeper, sealed).ok());
+                let below = below.with_context(|| format!("no keeper key opens node {id}"))?;
+                needs.extend(below.chunks.into_iter().map(|chunk| (domain, chunk)));
+                unread.extend(below.nodes);
+            }
+        }
+        Ok(needs)
+    }
+
+    fn delete_pack(&mut self, world: &World, node: Node, (target, bytes): (&str, &Bytes), released: &BTreeSet<String>) {
+        let Some(chunks) = self.packs.remove(target) else { return };
+        sometimes("a prune deletes a pack");
+        let listed_at = self.listed_at.get(&node).copied().unwrap_or_default();
+        for chunk in chunks {
+            let Some((copies, content)) = self.copies.get_mut(&chunk).zip(self.contents.get(&chunk)) else { continue };
+            let was_intact = copies.remove(target).is_some_and(|range| bytes.get(range) == Some(&content[..]));
+            let is_intact = |(other, range): (&String, &Range<usize>)| {
+                world.store().disk(|disk| {
+                    let is_readable = disk.unreadable(other, Some(&(range.start as u64..range.end as u64))).is_none();
+                    is_readable && disk.get(other).and_then(|bytes| bytes.get(range.clone())) == Some(&content[..])
+                })
+            };
+            if !was_intact || copies.iter().any(is_intact) {
+                continue;
+            }
+            let is_last = copies.is_empty();
+            if is_last {
+                self.deleted.insert(chunk, target.to_owned());
+            }
+            for (id, commit) in &mut self.commits {
+                // The other copies are damaged. The run could see that only if both damage and commit preceded its mark.
+                let could_know = self.damaged_at.max(commit.stored_at) < listed_at;
+                let is_needed = commit.needs.as_ref().is_ok_and(|needs| needs.contains(&chunk));
+                if is_needed && (is_last || could_know) && !released.contains(&id.to_string()) {
+                    let loss = format!("chunk {}, whose last intact copy {node} has deleted with {target}", chunk.1);
+                    commit.loss.get_or_insert(loss);
+                }
+            }
+        }
+    }
+}
