@@ -125,6 +125,13 @@ impl Pruning {
         self.retired.union(&self.condemned).copied().collect()
     }
 
+    /// Whether the last run deleted this pack, and ended without a problem. If the storage lists it again, the run may
+    /// have worked on a disk that was mounted by mistake.
+    pub fn has_deleted(&self, pack: &ObjectName) -> bool {
+        let is_complete = self.state.recorded > self.state.fence && self.last().is_some_and(|it| it.problem.is_none());
+        is_complete && self.condemned.contains(pack)
+    }
+
     /// Replaced segments that still name retired packs.
     pub fn replaced(&self) -> &BTreeMap<ObjectName, Published> {
         &self.replaced

@@ -2,6 +2,7 @@
 //!
 //! Invariant: among strangers, a row is published for all members only after its chunk was hashed (I11).
 
+use env::store::StoreError;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
     decided::{Command, Doubt},
@@ -15,7 +16,7 @@ use protocol::{
 use super::{
     mend, promote,
     run::RunWriter,
-    store::{Location, Publisher, with_retries},
+    store::{Location, Publisher, Read, unanswered, with_retries},
 };
 use crate::orchestrator::context::Context;
 
@@ -35,6 +36,11 @@ pub async fn reindex(context: &Context, publisher: &Publisher) -> Result<(), Fai
         let ledger = context.log.ledger().read();
         packs.retain(|(name, _)| ledger.open_lease(&name.lease).is_none());
     }
+    for (name, _) in &mut packs {
+        if publisher.reuse(|reuse| reuse.pruning().has_deleted(name)).unwrap_or(false) {
+            *name = copy_returned(publisher, *name).await?.unwrap_or(*name);
+        }
+    }
     tracing::info!(domain = domain.short(), packs = packs.len(), "the index is rebuilt from the packs");
     index_packs(publisher, packs).await?;
     context
@@ -42,6 +48,26 @@ pub async fn reindex(context: &Context, publisher: &Publisher) -> Result<(), Fai
         .propose(Command::Reindexed { repository, domain, claim: publisher.claim, request, segments })
         .await
         .map(drop)
+}
+
+/// Stores a pack that has returned after its deletion under a new name. Its repacked copy may be lost with the disk on
+/// which the run worked, and its own name is never published again, because a late delete could still remove it.
+/// Returns None if the pack is damaged or the storage is full; then the next prune repacks what is needed of it.
+async fn copy_returned(publisher: &Publisher, name: ObjectName) -> Result<Option<ObjectName>, Failure> {
+    let Read::Sound(bytes) = with_retries(&publisher.env, || publisher.read(publisher.pack(name))).await? else {
+        return Ok(None);
+    };
+    tracing::warn!(pack = %name, "a pack that a prune has deleted is in the storage again, and is indexed under a new name");
+    let copy = ObjectName { lease: publisher.claim, ..name };
+    let path = publisher.pack(copy).to_string();
+    let put = || async {
+        match publisher.objects.put_new(&path, bytes.clone()).await {
+            Ok(()) | Err(StoreError::Exists { .. }) => Ok(Some(copy)),
+            Err(StoreError::Full { .. }) => Ok(None),
+            Err(error) => Err(unanswered(&error)),
+        }
+    };
+    with_retries(&publisher.env, put).await
 }
 
 /// Publishes the chunks of these packs for the whole domain. Packs that cannot be read are left out.

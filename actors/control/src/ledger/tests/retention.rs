@@ -242,6 +242,24 @@ fn a_scheduled_run_waits_a_day_before_deleting_and_a_week_before_the_next() {
 }
 
 #[test]
+fn a_pack_counts_as_deleted_only_after_a_complete_deletion() {
+    let interrupted = PruneStep::Finish { objects: 0, bytes: 0, is_recorded: false, more: true, problem: None };
+    let failed = PruneStep::Finish { objects: 0, bytes: 0, is_recorded: true, more: false, problem: Some("no".into()) };
+    for (ending, is_deleted) in [(finish(), true), (interrupted, false), (failed, false)] {
+        let (mut ledger, _) = with_snapshots();
+        let run = run(&mut ledger, NOW);
+        let has_deleted =
+            |ledger: &Ledger| ledger.reuse(&repository(1), &DOMAIN).unwrap().pruning().has_deleted(&object(run, 9));
+        for next in [retire(run), PruneStep::Fence, PruneStep::Condemn] {
+            step(&mut ledger, 1, run, next).unwrap();
+            assert!(!has_deleted(&ledger));
+        }
+        step(&mut ledger, 1, run, ending).unwrap();
+        assert_eq!(has_deleted(&ledger), is_deleted);
+    }
+}
+
+#[test]
 fn a_deposed_leader_takes_no_more_steps() {
     let (mut ledger, _) = with_snapshots();
     let run = run(&mut ledger, NOW);
