@@ -127,7 +127,17 @@ impl Run<'_> {
         if probe::planted(Plant::CopyUnread) {
             homes.retain(|_, homes| homes.is_empty());
         }
-        mark::read_chunks(store, homes, &mut |_, _| Ok(())).await
+        let unread = mark::read_chunks(store, homes.clone(), &mut |_, _| Ok(())).await?;
+        // Unless a bad copy becomes suspect, backups reuse it, and every later run retires and spares the same source.
+        let bad: BTreeSet<ObjectName> =
+            unread.iter().filter_map(|id| homes.get(id)).flatten().map(|home| home.pack.name).collect();
+        for name in bad {
+            if let Some((doubt, reason)) = store.judge(store.pack(name)).await? {
+                tracing::warn!(key = %doubt.key, reason, "a copy of needed data is damaged, and is suspect from now on");
+                store.doubt(&[doubt]).await?;
+            }
+        }
+        Ok(unread)
     }
 
     async fn delete_all(&self, objects: Vec<(ObjectKey, u64)>, ending: &mut Ending) -> Result<(), Failure> {
