@@ -145,10 +145,14 @@ impl Ledger {
         for (_, chain) in self.members(repository, domain) {
             known.extend(chain.lease.as_ref().map(|lease| lease.id));
             left.extend(chain.left.iter().copied());
+            // The commit object of a backup that a run has given up may arrive afterwards.
+            let mut uncommitted: BTreeSet<LeaseId> = chain.attempts.iter().map(|(_, lease)| *lease).collect();
             for snapshot in chain.snapshots.values() {
+                uncommitted.remove(&snapshot.commit.lease);
                 known.extend(&snapshot.adopted);
                 snapshots.insert(snapshot.commit.object);
             }
+            left.extend(uncommitted);
         }
         let mut strays = StrayCommits::default();
         for key in listed.iter().filter(|key| !snapshots.contains(&key.name) && !known.contains(&key.name.lease)) {

@@ -260,6 +260,18 @@ fn a_pack_counts_as_deleted_only_after_a_complete_deletion() {
 }
 
 #[test]
+fn a_commit_that_arrives_after_its_backup_was_given_up_is_not_unknown() {
+    let (mut ledger, _) = with_snapshots();
+    let slept = grant(&mut ledger, 1, 1);
+    decide(&mut ledger, 1, Command::Close { client: client(1), lease: slept.id }).unwrap();
+    let run = run(&mut ledger, NOW);
+    step(&mut ledger, 1, run, PruneStep::Abandon { clients: vec![client(1)], commits: Vec::new() }).unwrap();
+    let commit = |lease| protocol::names::Place::Snapshot(client(1)).object(object(lease, 9));
+    let strays = ledger.stray_commits(&repository(1), &DOMAIN, &[commit(slept.id), commit(run)]);
+    assert_eq!((strays.interrupted, strays.unknown), (vec![commit(slept.id)], vec![commit(run)]));
+}
+
+#[test]
 fn a_deposed_leader_takes_no_more_steps() {
     let (mut ledger, _) = with_snapshots();
     let run = run(&mut ledger, NOW);
