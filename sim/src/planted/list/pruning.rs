@@ -117,7 +117,8 @@ pub const FAULTS: &[Fault] = &[
     Fault {
         plant: RepackedUnderNewestKey,
         wrong: "the table of a repacked pack is encrypted with the newest index key",
-        breaks: "I8",
+        // The second mark refuses such a copy, which keeps I8. The source then stays for good.
+        breaks: "I14",
         scenarios: &[&repack::SCENARIO],
     },
     Fault {
@@ -141,7 +142,7 @@ pub const FAULTS: &[Fault] = &[
     Fault {
         plant: DeletedSegmentsOffered,
         wrong: "a rebuild keeps index segments that a prune has deleted",
-        breaks: "I13",
+        breaks: "I16",
         scenarios: &[&rebuilds::SCENARIO],
     },
     Fault {

@@ -29,9 +29,9 @@ use crate::{
 
 /// The length of an ordinary file. It is one chunk, and strangers share it. All packs of tree nodes are shorter.
 pub const FILE_BYTES: u64 = 70_000;
-/// A content number with this bit stands for a file of several chunks, which has this length.
+/// A content number with this bit stands for a file of this length, which a backup cannot read in one batch.
 pub const LARGE: u64 = 1 << 32;
-const LARGE_BYTES: u64 = 6 << 20;
+const LARGE_BYTES: u64 = 12 << 20;
 /// Parts of the addresses at which a backup can be held.
 pub const AT_COMMIT: &str = "/snapshot/";
 pub const AT_PACK: &str = "/pack/";

@@ -42,6 +42,7 @@ const EPISODES: &[(&str, Episode)] = &[
     ("a delete arrives late", delete_arrives_late),
 ];
 const EPISODES_PER_RUN: usize = 4;
+const DELETES: Hold = Hold { node: None, method: Method::Delete, part: AT_PACK };
 
 fn play(world: &mut World) -> anyhow::Result<()> {
     let mut director = Director::found(world, &SCENARIO, None)?;
@@ -98,7 +99,19 @@ fn backup_loses_its_lease(director: &mut Director<'_>, member: Member) -> anyhow
     let backup = director.hold_backup(member, &[garbage, kept, new], step)?;
     director.stage.script().close = Some(backup.lease);
     director.until("end of a lease", |script| script.close.is_none())?;
-    director.prune()?;
+    if director.stream.chance(300_000) {
+        // `--now` gives up its uploads as well.
+        director.prune()?;
+    } else {
+        // Only the wait is waived, and no further run follows, so its uploads stay.
+        director.prune_to_fence()?;
+        director.hold(DELETES);
+        director.order(PruneAction::Run(THOROUGH))?;
+        director.await_held(DELETES)?;
+        director.order(PruneAction::Disable)?;
+        director.release(DELETES);
+        director.await_pruning(is_idle)?;
+    }
     let made = director.resume(backup)?;
     director.restore(member, made.id)
 }
@@ -159,10 +172,10 @@ fn delete_arrives_late(director: &mut Director<'_>, member: Member) -> anyhow::R
     director.forget_except(member, &[made.id])?;
     director.prune()?;
     let [garbage, kept] = director.make_garbage(member)?;
-    let deletes = Hold { node: None, method: Method::Delete, part: AT_PACK };
-    director.hold(deletes);
+
+    director.hold(DELETES);
     director.order(PruneAction::Run(THOROUGH))?;
-    let (leader, _) = director.await_held(deletes)?;
+    let (leader, _) = director.await_held(DELETES)?;
     director.order(PruneAction::Disable)?;
     director.stage.restart(leader);
     director.await_pruning(is_idle)?;
@@ -170,7 +183,7 @@ fn delete_arrives_late(director: &mut Director<'_>, member: Member) -> anyhow::R
     director.back_up(member, &[kept, trigger])?;
     director.await_pruning(is_idle)?;
     let made = director.back_up(member, &[garbage, kept])?;
-    director.release(deletes);
+    director.release(DELETES);
     director.pass(1)?;
     director.restore(member, made.id)
 }
