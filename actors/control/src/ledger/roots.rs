@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use probe::Plant;
 use protocol::{
     decided::{ForgottenBy, Mark, SnapshotRecord},
     format::keys::KeeperKey,
@@ -93,7 +94,8 @@ impl Ledger {
         for (holder, chain) in self.members(repository, domain) {
             let client = holder.enrollment.client;
             pending.extend(chain.lease.as_ref().map(|lease| lease.id));
-            pending.extend(chain.left.iter().filter(|_| abandoned.binary_search(&client).is_err()));
+            let may_resume = abandoned.binary_search(&client).is_err() && !probe::planted(Plant::LeftPacksRetired);
+            pending.extend(chain.left.iter().filter(|_| may_resume));
             pending.extend(reuse.own_of(&client).flat_map(|segment| chain.sources(segment.lease)));
             let root = |snapshot: &SnapshotRecord| {
                 let (sequence, object) = (snapshot.commit.sequence, snapshot.commit.object);
@@ -143,10 +145,14 @@ impl Ledger {
         for (_, chain) in self.members(repository, domain) {
             known.extend(chain.lease.as_ref().map(|lease| lease.id));
             left.extend(chain.left.iter().copied());
+            // The commit object of a backup that a run has given up may arrive afterwards.
+            let mut uncommitted: BTreeSet<LeaseId> = chain.attempts.iter().map(|(_, lease)| *lease).collect();
             for snapshot in chain.snapshots.values() {
+                uncommitted.remove(&snapshot.commit.lease);
                 known.extend(&snapshot.adopted);
                 snapshots.insert(snapshot.commit.object);
             }
+            left.extend(uncommitted);
         }
         let mut strays = StrayCommits::default();
         for key in listed.iter().filter(|key| !snapshots.contains(&key.name) && !known.contains(&key.name.lease)) {

@@ -242,6 +242,36 @@ fn a_scheduled_run_waits_a_day_before_deleting_and_a_week_before_the_next() {
 }
 
 #[test]
+fn a_pack_counts_as_deleted_only_after_a_complete_deletion() {
+    let interrupted = PruneStep::Finish { objects: 0, bytes: 0, is_recorded: false, more: true, problem: None };
+    let failed = PruneStep::Finish { objects: 0, bytes: 0, is_recorded: true, more: false, problem: Some("no".into()) };
+    for (ending, is_deleted) in [(finish(), true), (interrupted, false), (failed, false)] {
+        let (mut ledger, _) = with_snapshots();
+        let run = run(&mut ledger, NOW);
+        let has_deleted =
+            |ledger: &Ledger| ledger.reuse(&repository(1), &DOMAIN).unwrap().pruning().has_deleted(&object(run, 9));
+        for next in [retire(run), PruneStep::Fence, PruneStep::Condemn] {
+            step(&mut ledger, 1, run, next).unwrap();
+            assert!(!has_deleted(&ledger));
+        }
+        step(&mut ledger, 1, run, ending).unwrap();
+        assert_eq!(has_deleted(&ledger), is_deleted);
+    }
+}
+
+#[test]
+fn a_commit_that_arrives_after_its_backup_was_given_up_is_not_unknown() {
+    let (mut ledger, _) = with_snapshots();
+    let slept = grant(&mut ledger, 1, 1);
+    decide(&mut ledger, 1, Command::Close { client: client(1), lease: slept.id }).unwrap();
+    let run = run(&mut ledger, NOW);
+    step(&mut ledger, 1, run, PruneStep::Abandon { clients: vec![client(1)], commits: Vec::new() }).unwrap();
+    let commit = |lease| protocol::names::Place::Snapshot(client(1)).object(object(lease, 9));
+    let strays = ledger.stray_commits(&repository(1), &DOMAIN, &[commit(slept.id), commit(run)]);
+    assert_eq!((strays.interrupted, strays.unknown), (vec![commit(slept.id)], vec![commit(run)]));
+}
+
+#[test]
 fn a_deposed_leader_takes_no_more_steps() {
     let (mut ledger, _) = with_snapshots();
     let run = run(&mut ledger, NOW);
