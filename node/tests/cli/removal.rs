@@ -48,13 +48,14 @@ fn a_removed_storage_holds_up_neither_retention_nor_a_new_orchestrator() {
     plant(&fleet.path("source"), 1, 1);
     admin("policy set client:a storage=old").well();
     fleet.back_up("a").well();
-    admin("policy set client:a storage=main").well();
-    fleet.back_up("a").well();
-    admin("snapshot forget --client a --all --yes").well();
+    let newest = fleet.back_up("a").well()["snapshot"].as_str().unwrap().to_owned();
+    admin("policy set client:a storage=main keep_last=1").well();
+    let first_state = || admin("snapshot retention a").well()["snapshots"][0]["state"].clone();
+    assert!((0..600).any(|_| first_state() == "expired"));
+    admin(&format!("snapshot forget --client a {newest} --yes")).well();
     admin("storage remove old --yes").well();
-    fleet.back_up("a").well();
-    let judged = admin("snapshot retention a keep_last=1").well();
-    assert_eq!(judged["snapshots"].as_array().unwrap().len(), 1, "{judged}");
+    // Retention no longer judges it, which would mean reading its commit.
+    assert!((0..200).any(|_| first_state() == "forgotten"));
 
     let four = cluster.start("four");
     assert_eq!(cluster.rooted(&["orchestrator", "add", &four]).well()["voters"], 4);
