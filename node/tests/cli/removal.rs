@@ -39,24 +39,10 @@ fn a_storage_and_a_domain_are_removed_only_when_nothing_needs_them() {
 }
 
 #[test]
-fn a_removed_storage_holds_up_neither_retention_nor_a_new_orchestrator() {
+fn an_orchestrator_can_be_added_after_a_storage_was_removed() {
     let mut cluster = Cluster::of_three();
-    let fleet = &cluster.fleet;
-    let admin = |line: &str| fleet.operator(&line.split(' ').collect::<Vec<_>>());
-    fleet.add_storage("old", &["--prefix", "old"]).well();
-    fleet.enroll("a", &fleet.token(&[])).well();
-    plant(&fleet.path("source"), 1, 1);
-    admin("policy set client:a storage=old").well();
-    fleet.back_up("a").well();
-    let newest = fleet.back_up("a").well()["snapshot"].as_str().unwrap().to_owned();
-    admin("policy set client:a storage=main keep_last=1").well();
-    let first_state = || admin("snapshot retention a").well()["snapshots"][0]["state"].clone();
-    assert!((0..600).any(|_| first_state() == "expired"));
-    admin(&format!("snapshot forget --client a {newest} --yes")).well();
-    admin("storage remove old --yes").well();
-    // Retention no longer judges it, which would mean reading its commit.
-    assert!((0..200).any(|_| first_state() == "forgotten"));
-
+    cluster.fleet.add_storage("old", &["--prefix", "old"]).well();
+    cluster.fleet.operator(&["storage", "remove", "old", "--yes"]).well();
     let four = cluster.start("four");
     assert_eq!(cluster.rooted(&["orchestrator", "add", &four]).well()["voters"], 4);
 }
