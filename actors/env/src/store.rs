@@ -22,20 +22,20 @@ pub enum StoreError {
     /// Nothing of that name.
     #[error("{what} is not in the storage")]
     NotFound {
-        /// Which object.
+        /// The object concerned.
         what: String,
     },
     /// Something of that name exists (412). As names commit to their bytes, it is
     /// most likely what the caller wants: it should check the length.
     #[error("{what} exists already")]
     Exists {
-        /// Which object.
+        /// The object concerned.
         what: String,
     },
     /// The storage refused the credential, ticket or signature (400, 401, 403).
     #[error("the storage refused {what}: {answer}")]
     Refused {
-        /// Which object.
+        /// The object concerned.
         what: String,
         /// What the storage said, and what to do about it.
         answer: String,
@@ -43,7 +43,7 @@ pub enum StoreError {
     /// The storage is full or a quota is reached (507, QuotaExceeded).
     #[error("the storage has no room for {what}: {answer}")]
     Full {
-        /// Which object.
+        /// The object concerned.
         what: String,
         /// What the storage said, and what to do about it.
         answer: String,
@@ -52,7 +52,7 @@ pub enum StoreError {
     /// 5xx, a reply cut short. Look, then try again.
     #[error("no clear answer from the storage about {what}: {reason}")]
     Unclear {
-        /// Which object.
+        /// The object concerned.
         what: String,
         /// What happened.
         reason: String,
@@ -63,7 +63,7 @@ pub enum StoreError {
          backend restore REMOTE:BUCKET/PREFIX -o lifetime=7 -o priority=Standard`, and wait until the provider is done"
     )]
     Archived {
-        /// Which object.
+        /// The object concerned.
         what: String,
         /// Whether an admin has said that this storage archives objects on purpose.
         is_intended: bool,
@@ -71,7 +71,7 @@ pub enum StoreError {
     /// The object is longer than whatever may have this name.
     #[error("{what} is longer than {len_max} bytes")]
     TooLong {
-        /// Which object.
+        /// The object concerned.
         what: String,
         /// What was the most.
         len_max: usize,

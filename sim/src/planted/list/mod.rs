@@ -15,13 +15,13 @@ use crate::scenario::Scenario;
 /// One planted fault.
 #[derive(Debug)]
 pub struct Fault {
-    /// Where it is planted.
+    /// The place of the fault.
     pub plant: Plant,
-    /// What is wrong, in a sentence.
+    /// A description of the fault, in one sentence.
     pub wrong: &'static str,
     /// The invariant that it breaks, as numbered in `ARCHITECTURE.md`.
     pub breaks: &'static str,
-    /// Where it has to be found; the first that finds it is enough.
+    /// The scenarios that should catch it. One catch is enough.
     pub scenarios: &'static [&'static Scenario],
 }
 
