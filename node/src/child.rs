@@ -14,7 +14,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::cli::{Trouble, read_file};
+use crate::cli::{CliError, read_file};
 
 /// How long a node may take from its start to its first words.
 const START_PATIENCE: Duration = Duration::from_secs(30);
@@ -39,7 +39,7 @@ impl Process {
         config: &Path,
         keep: bool,
         words: [&str; N],
-    ) -> Result<(Self, [String; N]), Trouble> {
+    ) -> Result<(Self, [String; N]), CliError> {
         let log = config.with_extension("log");
         let child = spawn(config, &log, keep)?;
         let mut process = Self { name: name.into(), config: config.into(), log, keep, child };
@@ -48,17 +48,17 @@ impl Process {
     }
 
     /// Starts it again, after it was killed.
-    pub async fn restart(&mut self) -> Result<(), Trouble> {
+    pub async fn restart(&mut self) -> Result<(), CliError> {
         self.child = spawn(&self.config, &self.log, self.keep)?;
         self.listen(["listening on "]).await.map(drop)
     }
 
-    async fn listen<const N: usize>(&mut self, words: [&str; N]) -> Result<[String; N], Trouble> {
+    async fn listen<const N: usize>(&mut self, words: [&str; N]) -> Result<[String; N], CliError> {
         let failed = |reason: &str| {
             let log = read_file(&self.log).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n  ");
-            Trouble::new("internal", format!("the process of {} {reason}", self.name))
+            CliError::new("internal", format!("the process of {} {reason}", self.name))
                 .hint(format!("Its last words:\n  {last}"))
         };
         let Some(stdout) = self.child.stdout.take() else { return Err(failed("has no output")) };
@@ -83,8 +83,10 @@ impl Process {
     }
 
     /// Kills it, as a power cut would.
-    pub fn kill(&mut self) -> Result<(), Trouble> {
-        self.child.start_kill().map_err(|error| Trouble::new("internal", format!("cannot kill {}: {error}", self.name)))
+    pub fn kill(&mut self) -> Result<(), CliError> {
+        self.child
+            .start_kill()
+            .map_err(|error| CliError::new("internal", format!("cannot kill {}: {error}", self.name)))
     }
 
     /// Kills it, and waits until nothing of it is left.
@@ -116,11 +118,11 @@ impl Process {
     }
 }
 
-fn spawn(config: &Path, log: &Path, keep: bool) -> Result<Child, Trouble> {
+fn spawn(config: &Path, log: &Path, keep: bool) -> Result<Child, CliError> {
     let exe = std::env::current_exe()
-        .map_err(|error| Trouble::new("internal", format!("cannot find this program: {error}")))?;
+        .map_err(|error| CliError::new("internal", format!("cannot find this program: {error}")))?;
     let log =
-        OpenOptions::new().create(true).append(true).open(log).map_err(|error| Trouble::file("write", log, &error))?;
+        OpenOptions::new().create(true).append(true).open(log).map_err(|error| CliError::file("write", log, &error))?;
     let mut command = Command::new(&exe);
     command.args(["node", "run", "--config"]).arg(config);
     if !keep {
@@ -129,10 +131,10 @@ fn spawn(config: &Path, log: &Path, keep: bool) -> Result<Child, Trouble> {
     // In a group of its own, so that Ctrl-C reaches the parent, which then ends it.
     let command = command.process_group(0).kill_on_drop(!keep).env_remove("NUTHATCH_LOG");
     let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn();
-    spawned.map_err(|error| Trouble::file("run", &exe, &error))
+    spawned.map_err(|error| CliError::file("run", &exe, &error))
 }
 
 /// What a node said is an address.
-pub fn address(text: &str) -> Result<SocketAddr, Trouble> {
-    text.parse().map_err(|_| Trouble::new("internal", format!("a node says that it listens on {text:?}")))
+pub fn address(text: &str) -> Result<SocketAddr, CliError> {
+    text.parse().map_err(|_| CliError::new("internal", format!("a node says that it listens on {text:?}")))
 }

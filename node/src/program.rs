@@ -8,7 +8,7 @@ use tracing_subscriber::EnvFilter;
 
 use crate::{
     cli::{
-        Cli, Exit, Output, Trouble, admins, alert,
+        Cli, CliError, Exit, Output, admins, alert,
         args::{
             AdminCommand, AlertCommand, ClientCommand, ClusterCommand, Command, DomainCommand, EscrowCommand,
             KeyCommand, NodeCommand, OrchestratorCommand, PersonCommand, ShareCommand, SnapshotCommand, StorageCommand,
@@ -35,14 +35,14 @@ pub fn run(cli: Cli) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let done = match runtime {
         Ok(runtime) => runtime.block_on(Box::pin(execute(cli.command, output))),
-        Err(error) => Err(Trouble::new("internal", format!("cannot start threads: {error}"))),
+        Err(error) => Err(CliError::new("internal", format!("cannot start threads: {error}"))),
     };
     match done {
         // A node's work is not its output, so a full log disk does not turn a clean stop into a failure.
         Ok(exit) if is_node => exit.into(),
         Ok(exit) => output.finish(exit).into(),
         Err(trouble) => {
-            output.trouble(&trouble);
+            output.error(&trouble);
             output.finish(trouble.exit()).into()
         }
     }
@@ -56,7 +56,7 @@ fn leave_no_dump() {
     let _ = setrlimit(Resource::Core, limit);
 }
 
-async fn execute(command: Command, output: Output) -> Result<Exit, Trouble> {
+async fn execute(command: Command, output: Output) -> Result<Exit, CliError> {
     match command {
         Command::Demo(args) => return Box::pin(demo::run(args, output)).await,
         Command::Setup(args) => Box::pin(setup::run(*args, output)).await?,
@@ -149,7 +149,7 @@ async fn execute(command: Command, output: Output) -> Result<Exit, Trouble> {
         Command::Man(args) => generate::man(&args, output)?,
         Command::Verify(args) => return verify::verify(args, output).await,
     }
-    Ok(Exit::Well)
+    Ok(Exit::Success)
 }
 
 fn log_warnings() {

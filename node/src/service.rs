@@ -32,7 +32,7 @@ use tokio::net::TcpListener;
 use tracing_subscriber::EnvFilter;
 
 use crate::{
-    cli::{self, NodeRun, NodeVouch, Output, StopSignals, Trouble, line},
+    cli::{self, CliError, NodeRun, NodeVouch, Output, StopSignals, line},
     env::{CacheSettings, DataDir, EnvSettings, REPORTED, RealEnv, SystemClock, ThisProgram, Unwritten},
     s3_server::{Access, StorageActor, StorageArguments, StorageMessage, StorageSettings, recognise},
     settings::{LogFormat, LogLevel, RoleName, Settings, StorageRole},
@@ -44,7 +44,7 @@ const QUIET: &str = "openraft=off,foyer=off,foyer_storage=off,foyer_memory=off,c
 const CACHE_BYTES: usize = 1 << 20;
 
 /// Runs a node until a signal, or until it cannot go on.
-pub async fn run(args: NodeRun) -> Result<(), Trouble> {
+pub async fn run(args: NodeRun) -> Result<(), CliError> {
     if args.with_parent {
         end_with_parent()?;
     }
@@ -55,9 +55,9 @@ pub async fn run(args: NodeRun) -> Result<(), Trouble> {
         (settings.roles, settings.metrics_listen, settings.client_schedule) = (vec![RoleName::Client], None, false);
     }
     let mut signals = StopSignals::listen()
-        .map_err(|error| Trouble::new("internal", format!("cannot listen for signals: {error}")))?;
+        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
     let follows_schedule = settings.roles.contains(&RoleName::Client) && settings.client_schedule;
-    let unusable = |error| Trouble::file("use the data directory", &settings.data_dir, &error);
+    let unusable = |error| CliError::file("use the data directory", &settings.data_dir, &error);
     let disk = Arc::new(DataDir::open(&settings.data_dir).map_err(unusable)?);
     let _guard = (!args.trial).then(|| hold(&*disk, &settings)).transpose()?;
     if follows_schedule && let Err(error) = disk.keep_reserve() {
@@ -123,16 +123,16 @@ fn die_of_panics(disk: Arc<DataDir>) {
 }
 
 /// Runs another program as this process, so that whoever has started the node goes on to look after it. Or why not.
-fn go_on_as(program: &Path) -> Trouble {
-    Trouble::file("run", program, &Command::new(program).args(std::env::args_os().skip(1)).exec())
+fn go_on_as(program: &Path) -> CliError {
+    CliError::file("run", program, &Command::new(program).args(std::env::args_os().skip(1)).exec())
 }
 
 /// Notes that a data directory is the one that its node ran with last.
-pub async fn vouch(args: NodeVouch, output: Output) -> Result<(), Trouble> {
+pub async fn vouch(args: NodeVouch, output: Output) -> Result<(), CliError> {
     let settings = Settings::load(&args.config)?;
     let cache = CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 };
     let real = RealEnv::open(&EnvSettings { data: settings.data_dir.clone(), cache }).await;
-    let real = real.map_err(|error| Trouble::file("use the data directory", &settings.data_dir, &error))?;
+    let real = real.map_err(|error| CliError::file("use the data directory", &settings.data_dir, &error))?;
     let vouched = hold(&*real.env().disk, &settings).and_then(|_guard| Ok(orchestrator::vouch(real.env())?));
     real.close().await;
     vouched?;
@@ -143,13 +143,13 @@ pub async fn vouch(args: NodeVouch, output: Output) -> Result<(), Trouble> {
 }
 
 /// Two nodes with one data directory would be one voter with two minds.
-fn hold(disk: &dyn Disk, settings: &Settings) -> Result<Box<dyn Guard>, Trouble> {
+fn hold(disk: &dyn Disk, settings: &Settings) -> Result<Box<dyn Guard>, CliError> {
     disk.lock("node").map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => {
-            Trouble::new("retry", format!("another node runs with the data directory {}", disk.place()))
+            CliError::new("retry", format!("another node runs with the data directory {}", disk.place()))
                 .hint("Stop it first, or give this one a directory of its own.")
         }
-        _ => Trouble::file("lock", &settings.data_dir, &error),
+        _ => CliError::file("lock", &settings.data_dir, &error),
     })
 }
 
@@ -173,7 +173,7 @@ async fn serve(
     settings: &Settings,
     (program, is_trial): (Option<&ThisProgram>, bool),
     signals: &mut StopSignals,
-) -> Result<Ended, Trouble> {
+) -> Result<Ended, CliError> {
     let reported = CancellationToken::new();
     let mut roles = Vec::new();
     let mut lines = Vec::new();
@@ -214,7 +214,7 @@ async fn serve(
     if let Some(address) = settings.metrics_listen {
         let bound = TcpListener::bind(address).await.and_then(|bound| Ok((bound.local_addr()?, bound)));
         let (address, bound) =
-            bound.map_err(|error| Trouble::invalid(format!("cannot serve metrics on {address}: {error}")))?;
+            bound.map_err(|error| CliError::invalid(format!("cannot serve metrics on {address}: {error}")))?;
         lines.push(format!("metrics http://{address}/metrics"));
         listener = Some(bound);
     }
@@ -234,7 +234,7 @@ async fn serve(
         program.replaced.cancelled().await;
     };
     let failed =
-        || Trouble::new("internal", "the node ended by itself").hint("The log says why: the last errors on stderr.");
+        || CliError::new("internal", "the node ended by itself").hint("The log says why: the last errors on stderr.");
     let ended = tokio::select! {
         () = system.ended() => return Err(failed()),
         () = measured => return Err(failed()),
@@ -251,11 +251,11 @@ async fn serve(
 }
 
 /// The built-in storage. A port that was free at the first start is kept at the next.
-fn storage_role(env: &Env, role: &StorageRole) -> Result<Role, Trouble> {
+fn storage_role(env: &Env, role: &StorageRole) -> Result<Role, CliError> {
     let given = role
         .key_files
         .as_ref()
-        .map(|(access, secret_key)| Ok::<_, Trouble>(StorageCredential::new(secret(access)?, secret(secret_key)?)));
+        .map(|(access, secret_key)| Ok::<_, CliError>(StorageCredential::new(secret(access)?, secret(secret_key)?)));
     let given = given.transpose()?;
     let scheme = if role.tls.is_some() || !role.names.is_empty() { "https" } else { "http" };
     let (env, role, bound) = (env.clone(), role.clone(), Arc::new(Mutex::new(None::<SocketAddr>)));
@@ -297,31 +297,31 @@ fn storage_role(env: &Env, role: &StorageRole) -> Result<Role, Trouble> {
     Ok(Role { name: "storage", start })
 }
 
-fn secret(path: &Path) -> Result<String, Trouble> {
+fn secret(path: &Path) -> Result<String, CliError> {
     cli::read_secret(path).map(|secret| secret.to_string())
 }
 
-fn follow_parent() -> Result<(), Trouble> {
+fn follow_parent() -> Result<(), CliError> {
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
-        .map_err(|error| Trouble::new("internal", format!("cannot follow the parent process: {error}")))
+        .map_err(|error| CliError::new("internal", format!("cannot follow the parent process: {error}")))
 }
 
-fn end_with_parent() -> Result<(), Trouble> {
+fn end_with_parent() -> Result<(), CliError> {
     follow_parent()?;
     // It may have ended before the request.
     if rustix::process::getppid().is_none_or(rustix::process::Pid::is_init) {
-        return Err(Trouble::cancelled("the process that started this one has ended"));
+        return Err(CliError::cancelled("the process that started this one has ended"));
     }
     Ok(())
 }
 
-fn start_log(settings: &Settings) -> Result<(), Trouble> {
+fn start_log(settings: &Settings) -> Result<(), CliError> {
     let level = std::env::var("NUTHATCH_LOG").unwrap_or_else(|_| settings.log_level.clone());
     let LogLevel { directives, warning } = LogLevel::read(&level, "info");
     // What others write below warnings is about their insides. A person's own
     // directives come later, and so win.
     let filter = EnvFilter::try_new(format!("{QUIET},{directives}")).map_err(|error| {
-        Trouble::usage(format!("log.level = {level:?} cannot be used: {error}"))
+        CliError::usage(format!("log.level = {level:?} cannot be used: {error}"))
             .hint("Write error, warn, info, debug or trace.")
     })?;
     // Whoever read the log may have gone, or its disk be full: to say so there would end the node.

@@ -17,15 +17,15 @@ use super::{
     output::Output,
     session::{OperatorSession, operator_env},
     text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 use crate::home::Home;
 
 /// `admin create`.
-pub async fn create(args: AdminCreate, output: Output) -> Result<(), Trouble> {
+pub async fn create(args: AdminCreate, output: Output) -> Result<(), CliError> {
     let path = args.home.path()?;
     let real = operator_env(&path).await?;
-    let made = || -> Result<PublicKey, Trouble> {
+    let made = || -> Result<PublicKey, CliError> {
         let home = Home::of(real.env());
         let _guard = home.lock()?;
         home.check_vacant()?;
@@ -50,7 +50,7 @@ pub async fn create(args: AdminCreate, output: Output) -> Result<(), Trouble> {
 }
 
 /// `admin add`.
-pub async fn add(args: AdminAdd, output: Output) -> Result<(), Trouble> {
+pub async fn add(args: AdminAdd, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let done = async {
         let _guard = session.home.lock()?;
@@ -66,13 +66,13 @@ pub async fn add(args: AdminAdd, output: Output) -> Result<(), Trouble> {
 }
 
 /// `admin remove`.
-pub async fn remove(args: AdminRemove, output: Output) -> Result<(), Trouble> {
+pub async fn remove(args: AdminRemove, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let done = remove_in(&session, &args, output).await;
     session.close(done).await
 }
 
-async fn remove_in(session: &OperatorSession, args: &AdminRemove, output: Output) -> Result<(), Trouble> {
+async fn remove_in(session: &OperatorSession, args: &AdminRemove, output: Output) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
     let (_, keyset) = session.operator.keyset().await?;
     let admin = choose::choose(
@@ -126,7 +126,7 @@ const SHOWN_MAX: usize = 40;
 const SHORT: usize = 8;
 
 /// The records that are not to be signed again.
-fn chosen(signed: &[&Record], except: &[String]) -> Result<BTreeSet<Subject>, Trouble> {
+fn chosen(signed: &[&Record], except: &[String]) -> Result<BTreeSet<Subject>, CliError> {
     let mut chosen = BTreeSet::new();
     for wanted in except {
         let wanted = wanted.to_lowercase();
@@ -190,9 +190,9 @@ fn what(record: &Record) -> String {
 }
 
 /// `admin list`.
-pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
+pub async fn list(home: &HomeArgs, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&home.path()?).await?;
-    let keyset = session.operator.keyset().await.map_err(Trouble::from);
+    let keyset = session.operator.keyset().await.map_err(CliError::from);
     let (me, Trust { root, later_root, .. }) = (session.operator.key(), session.operator.trust());
     let (number, keyset) = session.close(keyset).await?;
     let admins = keyset

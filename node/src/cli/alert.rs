@@ -13,7 +13,7 @@ use super::{
     output::Output,
     session::OperatorSession,
     text,
-    trouble::{Exit, Trouble},
+    trouble::{CliError, Exit},
 };
 use crate::notify::{self, message};
 
@@ -21,9 +21,9 @@ use crate::notify::{self, message};
 const TEMPLATE_BYTES_MAX: usize = 16 << 10;
 
 /// `alert add`.
-pub async fn add(args: AlertAdd, output: Output) -> Result<(), Trouble> {
+pub async fn add(args: AlertAdd, output: Output) -> Result<(), CliError> {
     let channel = channel(&args)?;
-    let to = notify::describe(&channel).map_err(Trouble::usage)?;
+    let to = notify::describe(&channel).map_err(CliError::usage)?;
     let severity = Severity::ALL.into_iter().find(|severity| severity.name() == args.severity).unwrap_or_default();
     let matcher = Matcher { kinds: args.kinds, severity, tags: args.tags, only_named: args.only_named };
     let target = Target { name: args.name, channel: Some(channel), matcher, more: Default::default() };
@@ -35,7 +35,7 @@ pub async fn add(args: AlertAdd, output: Output) -> Result<(), Trouble> {
     Ok(())
 }
 
-fn channel(args: &AlertAdd) -> Result<Channel, Trouble> {
+fn channel(args: &AlertAdd) -> Result<Channel, CliError> {
     let secret = |path| input::read_secret(path).map(|secret| secret.to_string());
     if let Some((server, from)) = args.smtp.clone().zip(args.from.clone()) {
         let login = args.user.clone().zip(args.password_file.as_deref().map(secret).transpose()?);
@@ -53,7 +53,7 @@ fn channel(args: &AlertAdd) -> Result<Channel, Trouble> {
             .map_err(|trouble| trouble.hint("Ready-made are: json, ntfy, gotify, slack, matrix."))?,
     };
     if template.len() > TEMPLATE_BYTES_MAX {
-        return Err(Trouble::invalid(format!("a template has at most {TEMPLATE_BYTES_MAX} bytes")));
+        return Err(CliError::invalid(format!("a template has at most {TEMPLATE_BYTES_MAX} bytes")));
     }
     let lines = args.header_file.as_deref().map(input::read_file).transpose()?.unwrap_or_default();
     let header =
@@ -61,7 +61,7 @@ fn channel(args: &AlertAdd) -> Result<Channel, Trouble> {
     let headers: Option<Vec<_>> = lines.lines().filter(|line| !line.trim().is_empty()).map(header).collect();
     Ok(Channel::Webhook {
         url,
-        headers: headers.ok_or_else(|| Trouble::invalid("a header is `Name: value`"))?,
+        headers: headers.ok_or_else(|| CliError::invalid("a header is `Name: value`"))?,
         template,
     })
 }
@@ -80,15 +80,15 @@ fn object(target: &Target) -> Value {
 }
 
 /// The targets, of which only admins hear.
-async fn all(session: &OperatorSession) -> Result<Vec<Target>, Trouble> {
+async fn all(session: &OperatorSession) -> Result<Vec<Target>, CliError> {
     match session.operator.keyset().await?.1.admins.iter().any(|admin| admin.key == session.operator.key()) {
         true => Ok(session.operator.targets().await?),
-        false => Err(Trouble::new("denied", "only admins see where alerts go")),
+        false => Err(CliError::new("denied", "only admins see where alerts go")),
     }
 }
 
 /// `alert remove`.
-pub async fn remove(args: AlertTarget, output: Output) -> Result<(), Trouble> {
+pub async fn remove(args: AlertTarget, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| {
         let all = all(session).await?;
         let target =
@@ -101,7 +101,7 @@ pub async fn remove(args: AlertTarget, output: Output) -> Result<(), Trouble> {
 }
 
 /// `alert targets`.
-pub async fn targets(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
+pub async fn targets(home: &HomeArgs, output: Output) -> Result<(), CliError> {
     let mut all = OperatorSession::with(home, all).await?;
     all.sort_by(|one, other| one.name.cmp(&other.name));
     output.result(json!({ "targets": all.iter().map(object).collect::<Vec<_>>() }), || {
@@ -126,7 +126,7 @@ pub async fn targets(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
 }
 
 /// `alert list`.
-pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
+pub async fn list(home: &HomeArgs, output: Output) -> Result<(), CliError> {
     let mut alerts = OperatorSession::with(home, async |session| Ok(session.operator.alerts().await?)).await?;
     alerts.sort_by_key(|alert| (std::cmp::Reverse(alert.condition.concern.severity), alert.since));
     let objects = alerts.iter().map(|alert| {
@@ -158,12 +158,12 @@ pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
 }
 
 /// `alert test`.
-pub async fn test(args: AlertTarget, output: Output) -> Result<Exit, Trouble> {
+pub async fn test(args: AlertTarget, output: Output) -> Result<Exit, CliError> {
     let tried =
         OperatorSession::with(&args.home, async |session| Ok(session.operator.test_alert(&args.name).await?)).await?;
     let failed = tried.iter().find_map(|(_, sent)| sent.as_ref().err());
     let objects = tried.iter().map(|(node, sent)| json!({ "name": node.name, "sent": sent.is_ok(), "error": sent.as_ref().err().map(|it| &it.message) }));
-    let mut object = failed.map_or_else(|| json!({}), |failure| Trouble::from(failure.clone()).json());
+    let mut object = failed.map_or_else(|| json!({}), |failure| CliError::from(failure.clone()).json());
     object["orchestrators"] = objects.collect();
     output.result(object, || {
         let row = |(node, sent): &(Orchestrator, Result<(), Failure>)| {
@@ -174,5 +174,5 @@ pub async fn test(args: AlertTarget, output: Output) -> Result<Exit, Trouble> {
         };
         human::columns(&tried.iter().map(row).collect::<Vec<_>>(), &[])
     });
-    Ok(if failed.is_none() { Exit::Well } else { Exit::Failed })
+    Ok(if failed.is_none() { Exit::Success } else { Exit::Failed })
 }

@@ -12,15 +12,15 @@ use protocol::{
 };
 use serde_json::{Value, json};
 
-use super::{args::HomeArgs, human, output::Output, session::OperatorSession, text, trouble::Trouble};
+use super::{args::HomeArgs, human, output::Output, session::OperatorSession, text, trouble::CliError};
 
 /// `audit`.
-pub async fn audit(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
+pub async fn audit(home: &HomeArgs, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&home.path()?).await?;
     let cluster = ClusterId::of_root(&session.operator.trust().root);
     let read = async {
         let (_, keyset) = session.operator.keyset().await?;
-        Ok::<_, Trouble>((keyset, session.operator.audit().await?))
+        Ok::<_, CliError>((keyset, session.operator.audit().await?))
     };
     let read = read.await;
     let (keyset, entries) = session.close(read).await?;

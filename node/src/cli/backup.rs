@@ -21,12 +21,12 @@ use super::{
     snapshot::{contents_text, finish, problems_json, stats_json, stopped},
     sources::sources,
     text,
-    trouble::{Exit, Trouble},
+    trouble::{CliError, Exit},
 };
 use crate::env::host_name;
 
 /// `snapshot create`.
-pub async fn create(args: SnapshotCreate, output: Output) -> Result<Exit, Trouble> {
+pub async fn create(args: SnapshotCreate, output: Output) -> Result<Exit, CliError> {
     let (overrides, mut session) = (overrides(&args)?, args.data.open().await?);
     let source = match sources(args.source, &*session.env().clock, output) {
         Ok(source) => source,
@@ -109,14 +109,14 @@ pub async fn create(args: SnapshotCreate, output: Output) -> Result<Exit, Troubl
 }
 
 /// What a person says for one run in the place of the policy.
-fn overrides(args: &SnapshotCreate) -> Result<Layer, Trouble> {
+fn overrides(args: &SnapshotCreate) -> Result<Layer, CliError> {
     let mut layer = Layer::default();
     Change::apply_all(&args.overrides, &mut layer, None, None);
-    control::policy::check(&Selector::Cluster, &layer, None).map_err(Trouble::usage)?;
-    super::patterns::check_policy(&layer, None).map_err(Trouble::usage)?;
+    control::policy::check(&Selector::Cluster, &layer, None).map_err(CliError::usage)?;
+    super::patterns::check_policy(&layer, None).map_err(CliError::usage)?;
     match ["storage", "least_version"].into_iter().find(|field| layer.settings.contains_key(*field)) {
         Some(field) => {
-            Err(Trouble::usage(format!("{field} is not this machine's to say: orchestrators go by the policy")))
+            Err(CliError::usage(format!("{field} is not this machine's to say: orchestrators go by the policy")))
         }
         None => Ok(layer),
     }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{
     input,
     output::{Output, say},
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// Digits that are enough to mean an id.
@@ -27,7 +27,7 @@ pub fn choose<'a, T>(
     list: &str,
     name: impl Fn(&T) -> &str,
     id: impl Fn(&T) -> String,
-) -> Result<&'a T, Trouble> {
+) -> Result<&'a T, CliError> {
     // A client says itself what it is called: that may be another's id.
     if let Some(one) = items.iter().find(|item| id(item) == wanted) {
         return Ok(one);
@@ -36,13 +36,13 @@ pub fn choose<'a, T>(
     let found: Vec<&T> = items.iter().filter(is_meant).collect();
     match found.as_slice() {
         [one] => Ok(one),
-        [] => Err(Trouble::not_found(format!("there is no {kind} {wanted:?}")).hint(format!(
+        [] => Err(CliError::not_found(format!("there is no {kind} {wanted:?}")).hint(format!(
             "`{list}` shows those that there are. Give a name, or {DIGITS_MIN} or more digits of an id."
         ))),
         several => {
             let ids: Vec<String> =
                 several.iter().take(LISTED_MAX).map(|item| id(item)[..DIGITS_SHOWN].to_owned()).collect();
-            Err(Trouble::invalid(format!("{wanted:?} means {} {kind}s", several.len()))
+            Err(CliError::invalid(format!("{wanted:?} means {} {kind}s", several.len()))
                 .hint(format!("Say which by its id: {}.", ids.join(", "))))
         }
     }
@@ -91,17 +91,17 @@ fn listed(would: &[String]) -> String {
 /// What was named by the option `--what`, or else the only one of `all`. The command `make` makes one.
 pub async fn named_or_only(
     named: Option<&str>,
-    all: impl Future<Output = Result<Vec<String>, Trouble>>,
+    all: impl Future<Output = Result<Vec<String>, CliError>>,
     what: &str,
     make: &str,
-) -> Result<String, Trouble> {
+) -> Result<String, CliError> {
     if let Some(name) = named {
         return Ok(name.into());
     }
     match &all.await?[..] {
         [only] => Ok(only.clone()),
-        [] => Err(Trouble::not_found(format!("there is no {what} yet")).hint(format!("First: nuthatch {make}"))),
-        several => Err(Trouble::usage(format!("say with --{what} which is meant: {several:?}"))),
+        [] => Err(CliError::not_found(format!("there is no {what} yet")).hint(format!("First: nuthatch {make}"))),
+        several => Err(CliError::usage(format!("say with --{what} which is meant: {several:?}"))),
     }
 }
 
@@ -109,7 +109,7 @@ pub async fn named_or_only(
 mod tests {
     use super::*;
 
-    fn find(wanted: &str) -> Result<&'static str, Trouble> {
+    fn find(wanted: &str) -> Result<&'static str, CliError> {
         const ALL: [(&str, &str); 5] = [
             ("aaaa00000000", "eeee00000000"),
             ("ada", "aaaa00000000"),

@@ -19,13 +19,13 @@ use super::{
     separate::machines_json,
     session::OperatorSession,
     text, tokens,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 const LIST: &str = "nuthatch client list";
 
 /// `client list`.
-pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
+pub async fn list(home: &HomeArgs, output: Output) -> Result<(), CliError> {
     let (mut clients, now) =
         OperatorSession::with(home, async |it| Ok((it.operator.clients_anywhere().await?, it.env().clock.now())))
             .await?;
@@ -52,7 +52,7 @@ pub fn list_text(clients: &[ClientStatus], now: UnixMillis) -> String {
 }
 
 /// `client show`.
-pub async fn show(args: ClientShow, output: Output) -> Result<(), Trouble> {
+pub async fn show(args: ClientShow, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let found = async {
         let client = among(&session.operator.clients_anywhere().await?, &args.client)?.clone();
@@ -120,14 +120,14 @@ pub async fn show(args: ClientShow, output: Output) -> Result<(), Trouble> {
 }
 
 /// `client rename`.
-pub async fn rename(args: ClientRename, output: Output) -> Result<(), Trouble> {
+pub async fn rename(args: ClientRename, output: Output) -> Result<(), CliError> {
     let name = &args.name;
     let (before, is_shown) = OperatorSession::with(&args.home, async |session| {
         let all = session.operator.clients().await?;
         let before = among(&all, &args.client)?.enrollment.clone();
         let others = all.iter().filter(|other| other.enrollment.client != before.client && !other.is_ended());
         if let Some(other) = others.map(|other| &other.enrollment).find(|other| other.name == *name) {
-            return Err(Trouble::invalid(format!("the client {} is called {name:?} already", other.client.short()))
+            return Err(CliError::invalid(format!("the client {} is called {name:?} already", other.client.short()))
                 .hint("Choose another name, or rename that client first."));
         }
         session.operator.rename_client(before.client, name).await?;
@@ -146,18 +146,18 @@ pub async fn rename(args: ClientRename, output: Output) -> Result<(), Trouble> {
 }
 
 /// `client revoke`.
-pub async fn revoke(args: ClientRevoke, output: Output) -> Result<(), Trouble> {
+pub async fn revoke(args: ClientRevoke, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let done = revoke_in(&session, &args, output).await;
     session.close(done).await
 }
 
-async fn revoke_in(session: &OperatorSession, args: &ClientRevoke, output: Output) -> Result<(), Trouble> {
+async fn revoke_in(session: &OperatorSession, args: &ClientRevoke, output: Output) -> Result<(), CliError> {
     let client = find(session, &args.client).await?;
     let (id, name) = (client.enrollment.client, text::safe(&client.enrollment.name).into_owned());
     let mut object = json!({ "name": client.enrollment.name, "client": id.to_string(), "snapshots": client.snapshots });
     if client.is_ended() || client.revoked && args.keys_only {
-        return Err(Trouble::invalid(format!("{name} ({}) is revoked already", id.short())));
+        return Err(CliError::invalid(format!("{name} ({}) is revoked already", id.short())));
     }
     let now = session.env().clock.now();
     let token = session.operator.tokens().await?.into_iter().find(|token| token.token == client.enrollment.token);
@@ -242,12 +242,12 @@ async fn revoke_in(session: &OperatorSession, args: &ClientRevoke, output: Outpu
 }
 
 /// The client that a person means.
-pub async fn find(session: &OperatorSession, wanted: &str) -> Result<ClientStatus, Trouble> {
+pub async fn find(session: &OperatorSession, wanted: &str) -> Result<ClientStatus, CliError> {
     among(&session.operator.clients().await?, wanted).cloned()
 }
 
 /// The same of these.
-pub fn among<'a>(clients: &'a [ClientStatus], wanted: &str) -> Result<&'a ClientStatus, Trouble> {
+pub fn among<'a>(clients: &'a [ClientStatus], wanted: &str) -> Result<&'a ClientStatus, CliError> {
     // A name that was given again after a revocation means the machine that is there.
     let is_named = |client: &ClientStatus| client.enrollment.name == wanted;
     let is_there = clients.iter().any(|client| is_named(client) && !client.is_ended());

@@ -23,7 +23,7 @@ use super::{
     protection, root,
     session::{OperatorSession, operator_env},
     storage, text, time,
-    trouble::{Exit, Trouble},
+    trouble::{CliError, Exit},
 };
 use crate::{home::Home, passphrase::Passphrase};
 
@@ -47,14 +47,14 @@ pub struct NewCluster<'a> {
 impl NewCluster<'_> {
     /// Makes its keys in `home`, and has the nodes adopted. After an interruption it
     /// goes on with the same keys.
-    pub async fn make(&self, home: &Path) -> Result<(PublicKey, Keyset), Trouble> {
+    pub async fn make(&self, home: &Path) -> Result<(PublicKey, Keyset), CliError> {
         let real = operator_env(home).await?;
         let made = self.make_in(&real, home).await;
         real.close().await;
         made
     }
 
-    async fn make_in(&self, real: &crate::env::RealEnv, path: &Path) -> Result<(PublicKey, Keyset), Trouble> {
+    async fn make_in(&self, real: &crate::env::RealEnv, path: &Path) -> Result<(PublicKey, Keyset), CliError> {
         let env = real.env();
         let home = Home::of(env);
         let _guard = home.lock()?;
@@ -74,14 +74,14 @@ impl NewCluster<'_> {
 }
 
 /// `cluster init`.
-pub async fn init(args: ClusterInit, output: Output) -> Result<(), Trouble> {
+pub async fn init(args: ClusterInit, output: Output) -> Result<(), CliError> {
     let path = args.home.path()?;
     for (place, candidate) in args.orchestrators.iter().enumerate() {
         if args.orchestrators[..place]
             .iter()
             .any(|other| other.address == candidate.address || other.name == candidate.name)
         {
-            return Err(Trouble::usage(format!("the orchestrator {} is named twice", candidate.name)));
+            return Err(CliError::usage(format!("the orchestrator {} is named twice", candidate.name)));
         }
     }
     // Before anyone is asked for a passphrase.
@@ -121,7 +121,7 @@ pub async fn init(args: ClusterInit, output: Output) -> Result<(), Trouble> {
 }
 
 /// `cluster status`. Failed if some or all backups cannot be made now.
-pub async fn status(home: &HomeArgs, output: Output) -> Result<Exit, Trouble> {
+pub async fn status(home: &HomeArgs, output: Output) -> Result<Exit, CliError> {
     let session = OperatorSession::open(&home.path()?).await?;
     let asked = async {
         let mut look = look_twice(&session).await?;
@@ -210,7 +210,7 @@ pub async fn status(home: &HomeArgs, output: Output) -> Result<Exit, Trouble> {
         output.note(&format!("Note: {warning}"));
     }
     concerns.iter().for_each(|concern| output.note(concern));
-    Ok(if works { Exit::Well } else { Exit::Failed })
+    Ok(if works { Exit::Success } else { Exit::Failed })
 }
 
 /// What was seen of a cluster, and what is wrong with it.
@@ -221,7 +221,7 @@ struct Look {
 }
 
 /// Looks, and again if what was found may be over in a moment.
-async fn look_twice(session: &OperatorSession) -> Result<Look, Trouble> {
+async fn look_twice(session: &OperatorSession) -> Result<Look, CliError> {
     let mut looks = 1;
     loop {
         let roster = session.operator.roster().await?;

@@ -9,11 +9,11 @@ use super::{
     output::{Output, line},
     snapshot::{kind, size},
     text::safe_path,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// `snapshot diff`.
-pub async fn diff(args: SnapshotDiff, output: Output) -> Result<(), Trouble> {
+pub async fn diff(args: SnapshotDiff, output: Output) -> Result<(), CliError> {
     let mut session = args.read.open(output).await?;
     let compared = async {
         let before = session.choose(&args.before).await?;

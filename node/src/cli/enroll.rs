@@ -18,7 +18,7 @@ use super::{
     output::Output,
     session::{ClientSession, client_env},
     text::word,
-    trouble::{Exit, Trouble},
+    trouble::{CliError, Exit},
 };
 use crate::{env::host_name, text_file};
 
@@ -31,12 +31,12 @@ const CONFIG: &str = "client.toml";
 const SERVICE_SECS: u32 = 10;
 
 /// `enroll`.
-pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
+pub async fn enroll(args: Enroll, output: Output) -> Result<(), CliError> {
     let text = match &args.token_file {
         Some(path) => input::read_word(token::TEXT, path)?,
         None => text_file::word(token::TEXT, &input::read_stdin("Token: ")?),
     };
-    let token: Token = text.parse().map_err(|error| Trouble::invalid(format!("{error}")))?;
+    let token: Token = text.parse().map_err(|error| CliError::invalid(format!("{error}")))?;
     let path = args.data.path()?;
     let name = args.name.unwrap_or_else(host_name);
     let real = client_env(&path).await?;
@@ -68,10 +68,10 @@ pub async fn enroll(args: Enroll, output: Output) -> Result<(), Trouble> {
     .await;
     let started = session.close(done).await?;
     if args.run && !started {
-        let _ = output.finish(Exit::Well);
-        let program = std::env::current_exe().map_err(|error| Trouble::file("find", Path::new("nuthatch"), &error))?;
+        let _ = output.finish(Exit::Success);
+        let program = std::env::current_exe().map_err(|error| CliError::file("find", Path::new("nuthatch"), &error))?;
         let mut agent = std::process::Command::new(&program);
-        return Err(Trouble::file(
+        return Err(CliError::file(
             "run",
             &program,
             &agent.args(["node", "run", "--config"]).arg(path.join(CONFIG)).exec(),
@@ -89,7 +89,7 @@ async fn settle(
     (path, may_start, runs): (&Path, bool, bool),
     warning: Option<String>,
     output: Output,
-) -> Result<bool, Trouble> {
+) -> Result<bool, CliError> {
     let ownership = ownership.unwrap_or(client.profile().consent.ownership);
     let asked = client.escrow_asked().await.map_err(again)?;
     let consent = Consent { ownership, escrow: if is_new { asked } else { client.profile().consent.escrow } };
@@ -110,7 +110,7 @@ async fn settle(
     let config = path.join(CONFIG);
     if !started && !config.exists() {
         let text = format!("data_dir = {}\nroles = [\"client\"]\n", toml::Value::from(&*path.to_string_lossy()));
-        env.disk.replace(CONFIG, text.as_bytes()).map_err(|error| Trouble::file("write", &config, &error))?;
+        env.disk.replace(CONFIG, text.as_bytes()).map_err(|error| CliError::file("write", &config, &error))?;
     }
     let agent = format!("nuthatch node run --config {}", word(&config.to_string_lossy()));
     let next = match (started, runs) {

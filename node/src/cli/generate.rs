@@ -13,26 +13,26 @@ use super::{
     args::{Cli, Completions, Man},
     human,
     output::Output,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// `completions`.
-pub fn completions(args: &Completions) -> Result<(), Trouble> {
+pub fn completions(args: &Completions) -> Result<(), CliError> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "nuthatch", &mut script);
     match io::Write::write_all(&mut io::stdout().lock(), &script) {
         // Whoever reads may have read enough.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Trouble::new("internal", format!("cannot print the script: {error}")))
+            Err(CliError::new("internal", format!("cannot print the script: {error}")))
         }
         _ => Ok(()),
     }
 }
 
 /// `man`.
-pub fn man(args: &Man, output: Output) -> Result<(), Trouble> {
+pub fn man(args: &Man, output: Output) -> Result<(), CliError> {
     let directory = super::session::absolute(&args.directory)?;
-    fs::create_dir_all(&directory).map_err(|error| Trouble::file("make", &directory, &error))?;
+    fs::create_dir_all(&directory).map_err(|error| CliError::file("make", &directory, &error))?;
     let mut command = Cli::command();
     // Names each command after those above it.
     command.build();
@@ -45,7 +45,7 @@ pub fn man(args: &Man, output: Output) -> Result<(), Trouble> {
 }
 
 /// One page for a command, and for each below it.
-fn write_pages(command: &clap::Command, name: &str, directory: &Path, pages: &mut u64) -> Result<(), Trouble> {
+fn write_pages(command: &clap::Command, name: &str, directory: &Path, pages: &mut u64) -> Result<(), CliError> {
     let path = directory.join(format!("{name}.1"));
     OpenOptions::new()
         .create(true)
@@ -57,7 +57,7 @@ fn write_pages(command: &clap::Command, name: &str, directory: &Path, pages: &mu
             clap_mangen::Man::new(command.clone()).render(&mut file)?;
             io::Write::flush(&mut file)
         })
-        .map_err(|error| Trouble::file("write", &path, &error))?;
+        .map_err(|error| CliError::file("write", &path, &error))?;
     *pages += 1;
     for below in command.get_subcommands().filter(|below| !below.is_hide_set()) {
         write_pages(below, &format!("{name}-{}", below.get_name()), directory, pages)?;

@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 use super::{
     output::{Output, say},
     text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 use crate::{passphrase::Passphrase, text_file};
 
@@ -24,28 +24,28 @@ const INPUT_BYTES_MAX: u64 = 64 << 10;
 const LONG_BYTES_MAX: u64 = 256 << 20;
 
 /// A whole small file.
-pub fn read_file(path: &Path) -> Result<Zeroizing<String>, Trouble> {
+pub fn read_file(path: &Path) -> Result<Zeroizing<String>, CliError> {
     read_text(path, INPUT_BYTES_MAX)
 }
 
 /// A whole file of certificates, in PEM or DER.
-pub fn read_bytes(path: &Path) -> Result<Vec<u8>, Trouble> {
-    text_file::read_pem_or_der(path, INPUT_BYTES_MAX).map_err(|error| Trouble::file("read", path, &error))
+pub fn read_bytes(path: &Path) -> Result<Vec<u8>, CliError> {
+    text_file::read_pem_or_der(path, INPUT_BYTES_MAX).map_err(|error| CliError::file("read", path, &error))
 }
 
 /// A whole list of patterns.
-pub fn read_list(path: &Path) -> Result<String, Trouble> {
+pub fn read_list(path: &Path) -> Result<String, CliError> {
     read_text(path, EXCLUDES_BYTES_MAX as u64).map(|text| text.to_string())
 }
 
 /// A whole file that may have a line for each client of a fleet.
-pub fn read_long(path: &Path) -> Result<Zeroizing<String>, Trouble> {
+pub fn read_long(path: &Path) -> Result<Zeroizing<String>, CliError> {
     read_text(path, LONG_BYTES_MAX)
 }
 
-fn read_text(path: &Path, len_max: u64) -> Result<Zeroizing<String>, Trouble> {
+fn read_text(path: &Path, len_max: u64) -> Result<Zeroizing<String>, CliError> {
     let text = text_file::read_bytes(path, len_max).and_then(|bytes| text_file::decode(&bytes));
-    text.map_err(|error| Trouble::file("read", path, &error))
+    text.map_err(|error| CliError::file("read", path, &error))
 }
 
 /// Whether a person is there to be asked.
@@ -61,12 +61,12 @@ pub fn agrees(question: &str) -> bool {
 }
 
 /// Asks that person for a line of text. An empty answer means the default, if there is one.
-pub fn ask(question: &str, default: Option<&str>) -> Result<String, Trouble> {
+pub fn ask(question: &str, default: Option<&str>) -> Result<String, CliError> {
     loop {
         say(&default.map_or_else(|| question.to_owned(), |default| format!("{question} [{default}]")));
         let mut answer = String::new();
         if !io::stdin().read_line(&mut answer).is_ok_and(|len| len > 0) {
-            return Err(Trouble::cancelled("there was no answer"));
+            return Err(CliError::cancelled("there was no answer"));
         }
         if let Some(answer) = Some(answer.trim()).filter(|answer| !answer.is_empty()).or(default) {
             return Ok(answer.into());
@@ -75,28 +75,28 @@ pub fn ask(question: &str, default: Option<&str>) -> Result<String, Trouble> {
 }
 
 /// Reads a secret from the first line of a file that is not blank.
-pub fn read_secret(path: &Path) -> Result<Zeroizing<String>, Trouble> {
+pub fn read_secret(path: &Path) -> Result<Zeroizing<String>, CliError> {
     let text = read_file(path)?;
     warn_if_open(path);
     text_file::first_line(&text).map(|secret| Zeroizing::new(secret.to_owned())).ok_or_else(|| empty(path))
 }
 
 /// Reads a token or a similar word from a file, which may be a saved mail.
-pub fn read_word(kind: Text, path: &Path) -> Result<Zeroizing<String>, Trouble> {
+pub fn read_word(kind: Text, path: &Path) -> Result<Zeroizing<String>, CliError> {
     let text = read_file(path)?;
     warn_if_open(path);
     text_file::first_line(&text).map(|_| text_file::word(kind, &text)).ok_or_else(|| empty(path))
 }
 
-fn read_passphrase(path: &Path) -> Result<Passphrase, Trouble> {
+fn read_passphrase(path: &Path) -> Result<Passphrase, CliError> {
     let read = text_file::read_bytes(path, INPUT_BYTES_MAX).and_then(|bytes| Passphrase::from_file(&bytes));
-    let passphrase = read.map_err(|error| Trouble::file("read", path, &error))?;
+    let passphrase = read.map_err(|error| CliError::file("read", path, &error))?;
     warn_if_open(path);
     passphrase.ok_or_else(|| empty(path))
 }
 
-fn empty(path: &Path) -> Trouble {
-    Trouble::invalid(format!("{} is empty: it should hold a secret on its first line", path.display()))
+fn empty(path: &Path) -> CliError {
+    CliError::invalid(format!("{} is empty: it should hold a secret on its first line", path.display()))
 }
 
 /// A secret that others can read is none: it is used, and that is said.
@@ -109,17 +109,17 @@ pub fn warn_if_open(path: &Path) {
 }
 
 /// Everything from standard input, or one hidden line from a terminal.
-pub fn read_stdin(prompt: &str) -> Result<Zeroizing<String>, Trouble> {
+pub fn read_stdin(prompt: &str) -> Result<Zeroizing<String>, CliError> {
     let text = if io::stdin().is_terminal() {
         rpassword::prompt_password(prompt).map(Zeroizing::new)
     } else {
         text_file::read_bounded(io::stdin().lock(), INPUT_BYTES_MAX).and_then(|bytes| text_file::decode(&bytes))
     };
-    text.map_err(|error| Trouble::invalid(format!("cannot read standard input: {error}")))
+    text.map_err(|error| CliError::invalid(format!("cannot read standard input: {error}")))
 }
 
 /// The passphrase of a key: from a file, or typed.
-pub fn passphrase(file: Option<&Path>, what: &str) -> Result<Passphrase, Trouble> {
+pub fn passphrase(file: Option<&Path>, what: &str) -> Result<Passphrase, CliError> {
     match file {
         Some(path) => read_passphrase(path),
         None => ask_passphrase(&format!("Passphrase for {what}: "), what),
@@ -127,26 +127,26 @@ pub fn passphrase(file: Option<&Path>, what: &str) -> Result<Passphrase, Trouble
 }
 
 /// A new passphrase for something: from a file, or typed twice.
-pub fn new_passphrase(file: Option<&Path>, what: &str) -> Result<Passphrase, Trouble> {
+pub fn new_passphrase(file: Option<&Path>, what: &str) -> Result<Passphrase, CliError> {
     if let Some(path) = file {
         return read_passphrase(path);
     }
     let first = ask_passphrase(&format!("New passphrase for {what}: "), what)?;
     if first.as_str().is_empty() {
-        return Err(Trouble::invalid("the passphrase is empty"));
+        return Err(CliError::invalid("the passphrase is empty"));
     }
     if ask_passphrase("The same again: ", what)?.as_str() != first.as_str() {
-        return Err(Trouble::invalid("the two passphrases differ: nothing was made"));
+        return Err(CliError::invalid("the two passphrases differ: nothing was made"));
     }
     Ok(first)
 }
 
-fn ask_passphrase(prompt: &str, what: &str) -> Result<Passphrase, Trouble> {
+fn ask_passphrase(prompt: &str, what: &str) -> Result<Passphrase, CliError> {
     if !io::stdin().is_terminal() {
-        return Err(Trouble::usage(format!("a passphrase for {what} is needed, and there is no terminal to ask at"))
+        return Err(CliError::usage(format!("a passphrase for {what} is needed, and there is no terminal to ask at"))
             .hint("Write it into a file that only you can read, and add --passphrase-file FILE."));
     }
     rpassword::prompt_password(prompt)
         .map(|typed| Passphrase::new(&Zeroizing::new(typed)))
-        .map_err(|error| Trouble::invalid(format!("cannot read the passphrase: {error}")))
+        .map_err(|error| CliError::invalid(format!("cannot read the passphrase: {error}")))
 }

@@ -66,7 +66,7 @@ pub use self::{
     signals::StopSignals,
     storage::NewStorage,
     token::NewToken,
-    trouble::{Exit, Trouble},
+    trouble::{CliError, Exit},
 };
 
 /// Reads the command line. None if that was all: it was wrong, or asked for help.
@@ -81,12 +81,12 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> 
             let lines: Vec<&str> = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
             let message = lines.join(" ");
             let message = message.trim_start_matches("error: ");
-            output.trouble(&Trouble::usage(message));
+            output.error(&CliError::usage(message));
         } else if wrong {
             say(&error.to_string());
         } else {
             output::record_write(error.print());
         }
-        output.finish(if wrong { Exit::Usage } else { Exit::Well }).into()
+        output.finish(if wrong { Exit::Usage } else { Exit::Success }).into()
     })
 }

@@ -15,17 +15,17 @@ use super::{
     output::Output,
     session::OperatorSession,
     text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// `orchestrator add`.
-pub async fn add(args: OrchestratorAdd, output: Output) -> Result<(), Trouble> {
+pub async fn add(args: OrchestratorAdd, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let done = add_in(&session, &args, output).await;
     session.close(done).await
 }
 
-async fn add_in(session: &OperatorSession, args: &OrchestratorAdd, output: Output) -> Result<(), Trouble> {
+async fn add_in(session: &OperatorSession, args: &OrchestratorAdd, output: Output) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
     let candidate = &args.candidate;
     if let Some(name) = &args.replace {
@@ -86,13 +86,13 @@ async fn add_in(session: &OperatorSession, args: &OrchestratorAdd, output: Outpu
 }
 
 /// `orchestrator remove`.
-pub async fn remove(args: OrchestratorRemove, output: Output) -> Result<(), Trouble> {
+pub async fn remove(args: OrchestratorRemove, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let done = remove_in(&session, &args, output).await;
     session.close(done).await
 }
 
-async fn remove_in(session: &OperatorSession, args: &OrchestratorRemove, output: Output) -> Result<(), Trouble> {
+async fn remove_in(session: &OperatorSession, args: &OrchestratorRemove, output: Output) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
     let roster = session.operator.roster().await?;
     let leaving = find(&roster, &args.name)?.clone();
@@ -137,9 +137,9 @@ fn credential_advice(left: &Orchestrator) -> String {
 }
 
 /// `orchestrator list`.
-pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
+pub async fn list(home: &HomeArgs, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&home.path()?).await?;
-    let roster = session.operator.roster().await.map_err(Trouble::from);
+    let roster = session.operator.roster().await.map_err(CliError::from);
     let roster = session.close(roster).await?;
     let voters = roster.voters();
     let nodes: Vec<Value> = roster
@@ -199,22 +199,22 @@ fn changed_json(changed: &Changed, roster: &Roster) -> Value {
     })
 }
 
-fn find<'a>(roster: &'a Roster, name: &str) -> Result<&'a Orchestrator, Trouble> {
+fn find<'a>(roster: &'a Roster, name: &str) -> Result<&'a Orchestrator, CliError> {
     roster.find(name).ok_or_else(|| {
-        Trouble::not_found(format!("there is no orchestrator {name:?}"))
+        CliError::not_found(format!("there is no orchestrator {name:?}"))
             .hint("`nuthatch orchestrator list` shows those that there are.")
     })
 }
 
 /// The root key, opened with a passphrase.
-pub fn root_key(session: &OperatorSession, file: Option<&std::path::Path>) -> Result<Signer, Trouble> {
+pub fn root_key(session: &OperatorSession, file: Option<&std::path::Path>) -> Result<Signer, CliError> {
     let passphrase = input::passphrase(file, "the root key")?;
     Ok(session.home.open_root_key(&passphrase)?)
 }
 
 /// What to do after an attempt that came to no end.
-pub fn again(failure: Failure) -> Trouble {
-    let (code, trouble) = (failure.code, Trouble::from(failure));
+pub fn again(failure: Failure) -> CliError {
+    let (code, trouble) = (failure.code, CliError::from(failure));
     match code {
         Code::Retry => trouble.hint("Run the same command again: it goes on where this one stopped."),
         Code::Superseded => trouble.hint("Somebody else has done the same just now."),

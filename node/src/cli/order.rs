@@ -17,7 +17,7 @@ use super::{
     selectors::Names,
     session::OperatorSession,
     text,
-    trouble::{Exit, Trouble},
+    trouble::{CliError, Exit},
 };
 
 /// Between two looks at who has answered: at first, and at most.
@@ -25,7 +25,7 @@ const PAUSE_FIRST: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// Any command about orders.
-pub async fn run(command: OrderCommand, output: Output) -> Result<Exit, Trouble> {
+pub async fn run(command: OrderCommand, output: Output) -> Result<Exit, CliError> {
     let (args, task, lasts) = match &command {
         OrderCommand::List(home) => return OperatorSession::with(home, async |it| list(it, output).await).await,
         OrderCommand::Show(args) => {
@@ -45,7 +45,7 @@ pub async fn run(command: OrderCommand, output: Output) -> Result<Exit, Trouble>
     .await
 }
 
-async fn give(session: &OperatorSession, args: &OrderArgs, task: Task, output: Output) -> Result<Exit, Trouble> {
+async fn give(session: &OperatorSession, args: &OrderArgs, task: Task, output: Output) -> Result<Exit, CliError> {
     // Advice names a machine alone where nothing else makes sense.
     let who = if task == Task::Diagnose && !args.who.contains(':') {
         format!("client:{}", args.who)
@@ -54,16 +54,16 @@ async fn give(session: &OperatorSession, args: &OrderArgs, task: Task, output: O
     };
     let (to, clock) = (Names::new(session).parse(&who).await?, &session.env().clock);
     if task == Task::Diagnose && !matches!(to, Selector::Client(_)) {
-        return Err(Trouble::usage("one machine is asked at a time").hint("Write client:NAME."));
+        return Err(CliError::usage("one machine is asked at a time").hint("Write client:NAME."));
     }
     let order = session.operator.order(to, task, args.expires).await?;
     let (give_up, mut pause) = (clock.monotonic().saturating_add(args.wait), PAUSE_FIRST);
     loop {
         let found = session.operator.orders(Some(order.id)).await?.pop();
         let (_, status) =
-            found.ok_or_else(|| Trouble::not_found("the order was given, and is for nobody whom you may see"))?;
+            found.ok_or_else(|| CliError::not_found("the order was given, and is for nobody whom you may see"))?;
         if status.done + status.failed + status.waiting == 0 {
-            return Err(Trouble::not_found(format!("there is no machine that {who:?} means"))
+            return Err(CliError::not_found(format!("there is no machine that {who:?} means"))
                 .hint("`nuthatch client list` shows their tags."));
         }
         if status.waiting == 0 || clock.monotonic() >= give_up {
@@ -74,14 +74,14 @@ async fn give(session: &OperatorSession, args: &OrderArgs, task: Task, output: O
     }
 }
 
-async fn show(session: &OperatorSession, args: &OrderShow, output: Output) -> Result<Exit, Trouble> {
+async fn show(session: &OperatorSession, args: &OrderShow, output: Output) -> Result<Exit, CliError> {
     let all = session.operator.orders(None).await?;
     let (order, status) =
         choose::choose(&all, &args.order, "order", "nuthatch order list", |_| "\n", |(order, _)| order.id.to_string())?;
     Ok(tell(session, order, status, output))
 }
 
-async fn list(session: &OperatorSession, output: Output) -> Result<Exit, Trouble> {
+async fn list(session: &OperatorSession, output: Output) -> Result<Exit, CliError> {
     let (all, names) = (session.operator.orders(None).await?, Names::new(session));
     let mut rows = vec![["ORDER", "GIVEN", "TASK", "TO", "DONE", "FAILED", "NO ANSWER"].map(String::from).to_vec()];
     for (order, status) in &all {
@@ -98,7 +98,7 @@ async fn list(session: &OperatorSession, output: Output) -> Result<Exit, Trouble
     output.result(json!({ "orders": objects }), || {
         if all.is_empty() { "No order lately.".into() } else { human::columns(&rows, &[4, 5, 6]) }
     });
-    Ok(Exit::Well)
+    Ok(Exit::Success)
 }
 
 fn task(task: Task) -> &'static str {
@@ -177,5 +177,5 @@ fn tell(session: &OperatorSession, order: &Order, status: &OrderStatus, output: 
             human::time(order.expires)
         ));
     }
-    if status.failed == 0 { Exit::Well } else { Exit::Failed }
+    if status.failed == 0 { Exit::Success } else { Exit::Failed }
 }

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::{
     text::printable,
-    trouble::{Exit, Trouble},
+    trouble::{CliError, Exit},
 };
 use crate::env::give_to_owner;
 
@@ -126,7 +126,7 @@ impl Output {
     }
 
     /// Why there is no result.
-    pub fn trouble(&self, trouble: &Trouble) {
+    pub fn error(&self, trouble: &CliError) {
         if self.json {
             Stdout::lock().hold(trouble.json());
         } else {
@@ -156,20 +156,22 @@ impl Output {
 }
 
 /// A new file for a secret, which only its owner can read.
-pub fn new_file(path: &Path) -> Result<File, Trouble> {
+pub fn new_file(path: &Path) -> Result<File, CliError> {
     let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let made = made.and_then(|file| give_to_owner(path, &file).map(|()| file));
     made.map_err(|error| match error.kind() {
-        io::ErrorKind::AlreadyExists => Trouble::invalid(format!("{} exists already: give a new name", path.display())),
-        _ => Trouble::file("make", path, &error),
+        io::ErrorKind::AlreadyExists => {
+            CliError::invalid(format!("{} exists already: give a new name", path.display()))
+        }
+        _ => CliError::file("make", path, &error),
     })
 }
 
 /// Writes a secret to such a file.
-pub fn write_new(path: &Path, text: &str) -> Result<(), Trouble> {
+pub fn write_new(path: &Path, text: &str) -> Result<(), CliError> {
     let mut file = new_file(path)?;
     let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-    written.map_err(|error| Trouble::file("write", path, &error))
+    written.map_err(|error| CliError::file("write", path, &error))
 }
 
 /// A line on stdout. False if it could not be written, so that a listing can stop.

@@ -11,13 +11,13 @@ use std::{
 use protocol::record::{Layer, Value};
 use repo::escape_pattern;
 
-use super::trouble::Trouble;
+use super::trouble::CliError;
 
 /// Expands patterns. `roots` are the absolute paths that the command works on: its sources, or its target.
-pub fn expand(patterns: &[String], roots: &[&Path]) -> Result<Vec<String>, Trouble> {
+pub fn expand(patterns: &[String], roots: &[&Path]) -> Result<Vec<String>, CliError> {
     let home = std::env::var_os("HOME").map(PathBuf::from);
     let shell = Shell { home, directory: std::env::current_dir().ok() };
-    let refuse = |pattern: &str, reason| Trouble::usage(format!("the pattern {pattern:?} cannot be used: {reason}"));
+    let refuse = |pattern: &str, reason| CliError::usage(format!("the pattern {pattern:?} cannot be used: {reason}"));
     patterns.iter().map(|pattern| shell.expand(pattern, roots).map_err(|reason| refuse(pattern, reason))).collect()
 }
 

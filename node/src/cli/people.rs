@@ -9,17 +9,17 @@ use super::{
     output::Output,
     session::OperatorSession,
     text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// `person add`.
-pub async fn add(args: PersonAdd, output: Output) -> Result<(), Trouble> {
+pub async fn add(args: PersonAdd, output: Output) -> Result<(), CliError> {
     let person = OperatorSession::with(&args.home, async |session| {
         let role = match (args.role.as_str(), &args.client) {
             ("viewer", None) => Role::Viewer,
             ("operator", None) => Role::Operator,
             ("owner", Some(client)) => Role::Owner(clients::find(session, client).await?.enrollment.client),
-            _ => return Err(Trouble::usage("--client is for an owner: the other roles are about all machines")),
+            _ => return Err(CliError::usage("--client is for an owner: the other roles are about all machines")),
         };
         let (_, keyset) = session.operator.keyset().await?;
         if keyset
@@ -29,12 +29,12 @@ pub async fn add(args: PersonAdd, output: Output) -> Result<(), Trouble> {
             .chain(keyset.orchestrators.iter().map(|node| node.key))
             .any(|key| key == args.key)
         {
-            return Err(Trouble::invalid(
+            return Err(CliError::invalid(
                 "this key is an admin's or an orchestrator's, and a role would take nothing from it",
             ));
         }
         if session.operator.people().await?.iter().any(|other| other.name == args.name && other.key != args.key) {
-            return Err(Trouble::invalid(format!("somebody with another key is called {:?}", args.name))
+            return Err(CliError::invalid(format!("somebody with another key is called {:?}", args.name))
                 .hint("Remove that one first."));
         }
         let expires = session.env().clock.now().plus_secs(args.expires.as_secs());
@@ -51,7 +51,7 @@ pub async fn add(args: PersonAdd, output: Output) -> Result<(), Trouble> {
 }
 
 /// `person remove`.
-pub async fn remove(args: PersonRemove, output: Output) -> Result<(), Trouble> {
+pub async fn remove(args: PersonRemove, output: Output) -> Result<(), CliError> {
     let person = OperatorSession::with(&args.home, async |session| {
         let all = session.operator.people().await?;
         let person = choose::choose(
@@ -76,7 +76,7 @@ pub async fn remove(args: PersonRemove, output: Output) -> Result<(), Trouble> {
 }
 
 /// `person list`.
-pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
+pub async fn list(home: &HomeArgs, output: Output) -> Result<(), CliError> {
     let mut all = OperatorSession::with(home, async |session| Ok(session.operator.people().await?)).await?;
     all.sort_by(|one, other| one.name.cmp(&other.name));
     output.result(json!({ "people": all.iter().map(object).collect::<Vec<_>>() }), || {

@@ -12,7 +12,7 @@ use super::{
     output::{Output, say},
     signals::StopSignals,
     text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// Between two looks at a terminal.
@@ -42,16 +42,16 @@ pub async fn follow<F: Future>(
     progress: &Progress,
     cancel: &CancellationToken,
     job: F,
-) -> Result<F::Output, Trouble> {
+) -> Result<F::Output, CliError> {
     let mut signals = StopSignals::listen()
-        .map_err(|error| Trouble::new("internal", format!("cannot listen for signals: {error}")))?;
+        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
     let mut watched = pin!(watch(output, clock, shown, progress, job));
     loop {
         tokio::select! {
             done = &mut watched => return Ok(done),
             () = signals.next() => {
                 if cancel.is_cancelled() {
-                    return Err(Trouble::cancelled("stopped at once"));
+                    return Err(CliError::cancelled("stopped at once"));
                 }
                 output.status("stopping (Ctrl-C again stops at once)");
                 cancel.cancel();

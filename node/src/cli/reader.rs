@@ -22,7 +22,7 @@ use super::{
     share,
     storage::location::read_source,
     text::safe_path,
-    trouble::Trouble,
+    trouble::CliError,
 };
 use crate::{env::RealEnv, s3::S3Storages};
 
@@ -42,12 +42,12 @@ pub struct ReaderSession {
 struct Beside {
     undecided: Vec<SnapshotRecord>,
     missing: Vec<RangeInclusive<u64>>,
-    damaged: Vec<(String, Trouble)>,
+    damaged: Vec<(String, CliError)>,
 }
 
 impl ReadArgs {
     /// Opens the client whose keys are there.
-    pub async fn open(&self, output: Output) -> Result<ReaderSession, Trouble> {
+    pub async fn open(&self, output: Output) -> Result<ReaderSession, CliError> {
         let (place, share) = (self.storage.place()?, self.share_file.as_deref().map(share::read).transpose()?);
         if place.is_none() && share.is_none() {
             let (real, client) = ClientSession::open(&self.data.path()?).await?.into_parts();
@@ -59,7 +59,7 @@ impl ReadArgs {
         };
         let openers = self.storage.kit_file.as_deref().map(key::read_openers).transpose()?;
         let nowhere = (openers.is_some() || share.is_some()).then(tempfile::tempdir).transpose();
-        let nowhere = nowhere.map_err(|error| Trouble::file("make a directory in", &std::env::temp_dir(), &error))?;
+        let nowhere = nowhere.map_err(|error| CliError::file("make a directory in", &std::env::temp_dir(), &error))?;
         let real = match &nowhere {
             Some(directory) => reader_env(directory.path()).await?,
             None => reader_env(&self.data.path()?).await?,
@@ -121,11 +121,11 @@ async fn by_kit(
 
 impl FromStorageArgs {
     /// The storage to read from; none, if orchestrators are asked.
-    fn place(&self) -> Result<Option<(&str, BucketArgs)>, Trouble> {
+    fn place(&self) -> Result<Option<(&str, BucketArgs)>, CliError> {
         let Some(endpoint) = &self.endpoint else {
             return match self.credential.is_given() {
                 false => Ok(None),
-                true => Err(Trouble::usage("a credential is only used with --from-storage")),
+                true => Err(CliError::usage("a credential is only used with --from-storage")),
             };
         };
         let options = BucketArgs {
@@ -148,17 +148,17 @@ impl ReaderSession {
     }
 
     /// The one snapshot that a person means.
-    pub async fn choose(&self, wanted: &str) -> Result<SnapshotRecord, Trouble> {
+    pub async fn choose(&self, wanted: &str) -> Result<SnapshotRecord, CliError> {
         choose(&*self.reader, &self.beside.undecided, wanted).await
     }
 
     /// The snapshot that `SNAPSHOT[:PATH]` means.
-    pub async fn resolve(&mut self, address: &SnapshotAddress, output: Output) -> Result<SnapshotRecord, Trouble> {
+    pub async fn resolve(&mut self, address: &SnapshotAddress, output: Output) -> Result<SnapshotRecord, CliError> {
         resolve(&mut *self.reader, &self.beside.undecided, address, output).await
     }
 
     /// The newest complete snapshots of other paths than this one has.
-    pub async fn newest_of_others(&self, chosen: &SnapshotRecord) -> Result<Vec<SnapshotRecord>, Trouble> {
+    pub async fn newest_of_others(&self, chosen: &SnapshotRecord) -> Result<Vec<SnapshotRecord>, CliError> {
         let snapshots = self.reader.snapshots().await?.into_iter();
         let others = snapshots.filter(|other| other.commit.complete && other.commit.lineage != chosen.commit.lineage);
         let newest: BTreeMap<LineageId, SnapshotRecord> = others.map(|other| (other.commit.lineage, other)).collect();
@@ -186,12 +186,12 @@ impl ReaderSession {
     }
 
     /// Snapshots of which a storage shows that they cannot be read, and why.
-    pub fn damaged(&self) -> impl Iterator<Item = (&str, &Trouble)> {
+    pub fn damaged(&self) -> impl Iterator<Item = (&str, &CliError)> {
         self.beside.damaged.iter().map(|(object, why)| (&**object, why))
     }
 
     /// Says goodbye, and passes on how it went.
-    pub async fn close<T>(self, done: Result<T, Trouble>) -> Result<T, Trouble> {
+    pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
         let closed = self.reader.close().await;
         self.real.close().await;
         let done = done?;
@@ -206,7 +206,7 @@ const MISSING_NAMED_MAX: usize = 1000;
 impl Beside {
     fn of(reader: &StorageReader) -> Self {
         let chain = reader.chain();
-        let damaged = reader.damaged().iter().map(|(key, error)| (key.to_string(), Trouble::from(error.clone())));
+        let damaged = reader.damaged().iter().map(|(key, error)| (key.to_string(), CliError::from(error.clone())));
         Self { undecided: chain.undecided.clone(), missing: chain.missing.clone(), damaged: damaged.collect() }
     }
 
@@ -239,7 +239,7 @@ pub async fn choose(
     reader: &dyn Reader,
     undecided: &[SnapshotRecord],
     wanted: &str,
-) -> Result<SnapshotRecord, Trouble> {
+) -> Result<SnapshotRecord, CliError> {
     pick_any(reader, &candidates(reader, wanted).await?, undecided, wanted).await
 }
 
@@ -249,7 +249,7 @@ pub async fn resolve(
     undecided: &[SnapshotRecord],
     address: &SnapshotAddress,
     output: Output,
-) -> Result<SnapshotRecord, Trouble> {
+) -> Result<SnapshotRecord, CliError> {
     let mut snapshots = candidates(reader, &address.snapshot).await?;
     let chosen = pick_any(reader, &snapshots, undecided, &address.snapshot).await?;
     let Some(path) = address.path.as_deref().filter(|_| is_latest(&address.snapshot)) else { return Ok(chosen) };
@@ -272,14 +272,14 @@ pub async fn resolve(
         }
         return Ok(found.clone());
     }
-    Err(Trouble::not_found(format!("{} is not in any complete snapshot", safe_path(path)))
+    Err(CliError::not_found(format!("{} is not in any complete snapshot", safe_path(path)))
         .hint("`nuthatch snapshot list` shows the paths that were backed up."))
 }
 
 /// Adds the advice to try another snapshot if this one is damaged or missing.
-pub fn unreadable(error: RepoError) -> Trouble {
+pub fn unreadable(error: RepoError) -> CliError {
     let is_lost = matches!(error.kind, Kind::NotFound | Kind::Corrupt);
-    let trouble = Trouble::from(error);
+    let trouble = CliError::from(error);
     if !is_lost {
         return trouble;
     }
@@ -289,7 +289,7 @@ pub fn unreadable(error: RepoError) -> Trouble {
 }
 
 /// The snapshots among which `wanted` is looked for, oldest first.
-async fn candidates(reader: &dyn Reader, wanted: &str) -> Result<Vec<SnapshotRecord>, Trouble> {
+async fn candidates(reader: &dyn Reader, wanted: &str) -> Result<Vec<SnapshotRecord>, CliError> {
     let mut snapshots = reader.snapshots().await?;
     if is_latest(wanted) {
         separate::warn(reader).await;
@@ -319,7 +319,7 @@ async fn pick_any(
     snapshots: &[SnapshotRecord],
     undecided: &[SnapshotRecord],
     wanted: &str,
-) -> Result<SnapshotRecord, Trouble> {
+) -> Result<SnapshotRecord, CliError> {
     match pick(snapshots, undecided, wanted) {
         Err(unknown) if unknown.code == "not_found" && !is_latest(wanted) => {
             among_forgotten(reader, wanted, unknown).await
@@ -330,16 +330,16 @@ async fn pick_any(
 
 /// A snapshot that a storage's prune record names can still be read, because the record may be false. One that the
 /// orchestrators have forgotten has to be undeleted first.
-async fn among_forgotten(reader: &dyn Reader, wanted: &str, unknown: Trouble) -> Result<SnapshotRecord, Trouble> {
+async fn among_forgotten(reader: &dyn Reader, wanted: &str, unknown: CliError) -> Result<SnapshotRecord, CliError> {
     let (forgotten, details): (Vec<_>, Vec<_>) = reader.forgotten().await.unwrap_or_default().into_iter().unzip();
     let snapshot = pick(&forgotten, &[], wanted).map_err(|_| unknown)?;
     let id = snapshot.id.short();
     match forgotten.iter().zip(details).find(|(it, _)| it.id == snapshot.id).and_then(|(_, details)| details) {
         None => Ok(snapshot.clone()),
         Some(details) if details.purged.is_some() => {
-            Err(Trouble::not_found(format!("snapshot {id} was forgotten, and purged at {}", human::time(details.at))))
+            Err(CliError::not_found(format!("snapshot {id} was forgotten, and purged at {}", human::time(details.at))))
         }
-        Some(_) => Err(Trouble::not_found(format!("snapshot {id} is forgotten")).hint(format!(
+        Some(_) => Err(CliError::not_found(format!("snapshot {id} is forgotten")).hint(format!(
             "An admin can bring it back: nuthatch snapshot undelete --client {} {id}",
             snapshot.client.short()
         ))),
@@ -355,15 +355,15 @@ fn pick<'a>(
     snapshots: &'a [SnapshotRecord],
     undecided: &'a [SnapshotRecord],
     wanted: &str,
-) -> Result<&'a SnapshotRecord, Trouble> {
+) -> Result<&'a SnapshotRecord, CliError> {
     if is_latest(wanted) {
         // A partial one is where a long backup goes on from, not what a person wants back.
         let latest = snapshots.iter().rev().find(|snapshot| snapshot.commit.complete);
         return latest.ok_or_else(|| match snapshots.last() {
             None => {
-                Trouble::not_found("this machine has no snapshot yet").hint("Make one: nuthatch snapshot create PATH. If it was enrolled before, say where its old keys are: --data-dir")
+                CliError::not_found("this machine has no snapshot yet").hint("Make one: nuthatch snapshot create PATH. If it was enrolled before, say where its old keys are: --data-dir")
             }
-            Some(partial) => Trouble::not_found("this machine has no complete snapshot yet").hint(format!(
+            Some(partial) => CliError::not_found("this machine has no complete snapshot yet").hint(format!(
                 "Run its backup again, and it goes on from where it was; or name a partial one to see what it has: {}.",
                 partial.id.short()
             )),
@@ -376,9 +376,9 @@ fn pick<'a>(
     match (matching.next(), matching.next()) {
         (Some(one), None) => Ok(one),
         (Some(_), Some(_)) => {
-            Err(Trouble::invalid(format!("more than one snapshot starts with {wanted}: give more digits")))
+            Err(CliError::invalid(format!("more than one snapshot starts with {wanted}: give more digits")))
         }
-        (None, _) => Err(Trouble::not_found(format!("this machine has no snapshot {wanted:?}")).hint(
+        (None, _) => Err(CliError::not_found(format!("this machine has no snapshot {wanted:?}")).hint(
             match wanted.contains(':') {
                 true => "A path stands behind the snapshot, as a word of its own.",
                 false => "`nuthatch snapshot list` shows those that there are; `latest` is the newest.",

@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 
 use super::{
     args::ClusterRebuild, choose, human, input, output::Output, root, session::operator_env, storage::read_place, text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 use crate::{env::RealEnv, home::Home};
 
 /// `cluster rebuild`.
-pub async fn rebuild(args: ClusterRebuild, output: Output) -> Result<(), Trouble> {
+pub async fn rebuild(args: ClusterRebuild, output: Output) -> Result<(), CliError> {
     let path = args.home.path()?;
     let real = operator_env(&path).await?;
     let done = rebuild_in(&real, &args, output).await;
@@ -23,7 +23,7 @@ pub async fn rebuild(args: ClusterRebuild, output: Output) -> Result<(), Trouble
     done
 }
 
-async fn rebuild_in(real: &RealEnv, args: &ClusterRebuild, output: Output) -> Result<(), Trouble> {
+async fn rebuild_in(real: &RealEnv, args: &ClusterRebuild, output: Output) -> Result<(), CliError> {
     let (env, home) = (real.env(), Home::of(real.env()));
     let _guard = home.lock()?;
     let (storage, credential) = read_place(&args.place.endpoint, &args.place.options, "the storage").await?;
@@ -53,7 +53,7 @@ async fn rebuild_in(real: &RealEnv, args: &ClusterRebuild, output: Output) -> Re
     let keys = (*admin_seed, home.admin_name()?);
     let rebuilt =
         remains.rebuild(env, &args.orchestrators, &root, (keys.0, &keys.1), &trust).await.map_err(|failure| {
-            Trouble::from(failure).hint("Run the same command again: it goes on where this one stopped.")
+            CliError::from(failure).hint("Run the same command again: it goes on where this one stopped.")
         })?;
     copy.iter().try_for_each(|copy| home.put_root_key(copy))?;
     home.save_cluster(&remains.keyset.1.name, &rebuilt.trust)?;
@@ -76,10 +76,10 @@ async fn rebuild_in(real: &RealEnv, args: &ClusterRebuild, output: Output) -> Re
     Ok(())
 }
 
-async fn check_lost(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<(), Trouble> {
+async fn check_lost(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<(), CliError> {
     match operator::survivor(env, admin_seed, trust).await? {
         None => Ok(()),
-        Some(address) => Err(Trouble::invalid(format!("the orchestrator at {address} is at work: this cluster is not lost"))
+        Some(address) => Err(CliError::invalid(format!("the orchestrator at {address} is at work: this cluster is not lost"))
             .hint("Replace those that are lost: nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME (if you are no admin: nuthatch admin recover). If what is left can decide nothing and never will, stop it first. If it was this command that set it up, and was interrupted: that is done, see nuthatch cluster status.")),
     }
 }

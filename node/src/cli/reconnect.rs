@@ -9,22 +9,22 @@ use super::{
     output::Output,
     session::OperatorSession,
     text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// `reconnect`.
-pub async fn client(args: Reconnect, output: Output) -> Result<(), Trouble> {
+pub async fn client(args: Reconnect, output: Output) -> Result<(), CliError> {
     let session = args.data.open().await?;
-    let found = Client::reconnect(session.env(), &args.address).await.map_err(Trouble::from);
+    let found = Client::reconnect(session.env(), &args.address).await.map_err(CliError::from);
     let found = session.close(found).await?;
     output.result(found_json(&found), || format!("{} From now on this machine finds the others by it.", said(&found)));
     Ok(())
 }
 
 /// `cluster reconnect`.
-pub async fn operator(args: ClusterReconnect, output: Output) -> Result<(), Trouble> {
+pub async fn operator(args: ClusterReconnect, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
-    let found = session.operator.reconnect(&args.addresses).await.map_err(Trouble::from);
+    let found = session.operator.reconnect(&args.addresses).await.map_err(CliError::from);
     let found = session.close(found).await?;
     let nodes: Vec<Value> = found.iter().map(found_json).collect();
     output.result(json!({ "orchestrators": nodes }), || {

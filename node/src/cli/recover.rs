@@ -26,16 +26,16 @@ use super::{
     session::{ClientSession, absolute, client_env},
     snapshot::{finish, stopped},
     text::{safe, safe_path},
-    trouble::{Exit, Trouble},
+    trouble::{CliError, Exit},
 };
 
 const NEW_KIT: &str = "It has a new recovery kit, which lies only on this disk. Keep the old one, too, until a backup is made and `nuthatch verify` finds all well. Now: nuthatch key export";
 
 /// `recover`.
-pub async fn recover(args: Recover, output: Output) -> Result<Exit, Trouble> {
+pub async fn recover(args: Recover, output: Output) -> Result<Exit, CliError> {
     let target = args.to.as_deref().map(absolute).transpose()?;
     if let Some(path) = args.first.iter().find(|path| !path.is_absolute()) {
-        return Err(Trouble::usage(format!(
+        return Err(CliError::usage(format!(
             "{} is not absolute: write it as it was on the old machine",
             safe_path(path)
         )));
@@ -47,7 +47,7 @@ pub async fn recover(args: Recover, output: Output) -> Result<Exit, Trouble> {
         Ok(true) => {}
         stopped => {
             real.close().await;
-            return stopped.map(|_| Exit::Well);
+            return stopped.map(|_| Exit::Success);
         }
     }
     let mut session = ClientSession::of(real)?;
@@ -61,7 +61,7 @@ pub async fn recover(args: Recover, output: Output) -> Result<Exit, Trouble> {
             format!("This machine is {:?} now, and the keys of the one before have ended.", client.enrollment().name);
         let Some(target) = &target else {
             output.result(object, || format!("{said}\nNext: nuthatch snapshot list, and nuthatch restore"));
-            return Ok(Exit::Well);
+            return Ok(Exit::Success);
         };
         output.note(&said);
         let seconds = || (env.clock.monotonic() - began).as_secs_f64();
@@ -84,7 +84,7 @@ pub async fn recover(args: Recover, output: Output) -> Result<Exit, Trouble> {
         let (restored, exit) = files.all(back).await?;
         (object["restored"], object["seconds"]) = (restored.into(), seconds().into());
         output.result(object, || match exit {
-            Exit::Well => format!("Its files are below {}.", safe_path(target)),
+            Exit::Success => format!("Its files are below {}.", safe_path(target)),
             _ => format!("Not all of its files could be restored below {}.", safe_path(target)),
         });
         Ok(exit)
@@ -100,7 +100,7 @@ async fn take_place(
     words: &KitWords,
     target: Option<&Path>,
     output: Output,
-) -> Result<bool, Trouble> {
+) -> Result<bool, CliError> {
     if let Some(target) = target {
         restore::target::refuse_data_dir(env, &args.data, target).await?;
     }
@@ -180,7 +180,7 @@ fn advise(recovery: &Recovery, args: &Recover, output: Output) {
 }
 
 /// `key rotate`.
-pub async fn rotate(args: KeyRotate, output: Output) -> Result<(), Trouble> {
+pub async fn rotate(args: KeyRotate, output: Output) -> Result<(), CliError> {
     let (real, client) = args.data.open().await?.into_parts();
     let env = real.env();
     client.close().await?;
@@ -202,7 +202,7 @@ pub async fn rotate(args: KeyRotate, output: Output) -> Result<(), Trouble> {
         }
         recovery.succeed(env, args.new_kit, &me()).await.map_err(again).map(|_| true)
     };
-    let rotated: Result<bool, Trouble> = Box::pin(rotated).await;
+    let rotated: Result<bool, CliError> = Box::pin(rotated).await;
     if !matches!(rotated, Ok(true)) {
         real.close().await;
         return rotated.map(drop);
@@ -237,7 +237,7 @@ fn me() -> String {
 }
 
 /// The newest complete snapshot of each set of sources, the oldest first.
-async fn newest(client: &Client) -> Result<Vec<SnapshotRecord>, Trouble> {
+async fn newest(client: &Client) -> Result<Vec<SnapshotRecord>, CliError> {
     // Those of a client that it was a copy of are under other keys.
     let is_own = |snapshot: &SnapshotRecord| snapshot.commit.complete && snapshot.client == client.enrollment().client;
     let all = client.snapshots().await?.into_iter().filter(is_own);
@@ -246,7 +246,7 @@ async fn newest(client: &Client) -> Result<Vec<SnapshotRecord>, Trouble> {
     newest.sort_by_key(|snapshot| snapshot.commit.lease);
     match newest.is_empty() {
         false => Ok(newest),
-        true => Err(Trouble::not_found("this client has no complete snapshot, so nothing was restored")
+        true => Err(CliError::not_found("this client has no complete snapshot, so nothing was restored")
             .hint("`nuthatch snapshot list` shows partial ones, if there are any.")),
     }
 }
@@ -269,7 +269,7 @@ impl Files<'_> {
     }
 
     /// Fails if any of the snapshots has a file that exists in the target.
-    async fn refuse_collisions(&mut self) -> Result<(), Trouble> {
+    async fn refuse_collisions(&mut self) -> Result<(), CliError> {
         for snapshot in self.snapshots.clone() {
             let request = self.request(snapshot, Selection::default());
             restore::target::refuse_collisions(self.env, self.client, request, self.output).await.map_err(|trouble| {
@@ -282,7 +282,7 @@ impl Files<'_> {
     }
 
     /// Restores what is wanted most. What of it is back whole, relative to the target.
-    async fn first(&mut self, paths: &[PathBuf]) -> Result<Vec<PathBuf>, Trouble> {
+    async fn first(&mut self, paths: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
         let mut back = Vec::new();
         for path in paths {
             let below: PathBuf = path.components().skip(1).collect();
@@ -309,8 +309,8 @@ impl Files<'_> {
     }
 
     /// Restores everything but what is `back`: somebody may work on that. What came of each snapshot, for scripts, and of all.
-    async fn all(&mut self, back: Vec<PathBuf>) -> Result<(Vec<Value>, Exit), Trouble> {
-        let (mut restored, mut exit) = (Vec::new(), Exit::Well);
+    async fn all(&mut self, back: Vec<PathBuf>) -> Result<(Vec<Value>, Exit), CliError> {
+        let (mut restored, mut exit) = (Vec::new(), Exit::Success);
         let selection = Selection { except: back, ..Selection::default() };
         for snapshot in self.snapshots.clone() {
             let (id, at) = (snapshot.id, snapshot.at);
@@ -322,7 +322,7 @@ impl Files<'_> {
                 restore::text(&outcome, seconds)
             ));
             restore::left(&outcome, self.output);
-            if finish(&outcome.problems, "could not be restored, or not completely", self.output) != Exit::Well {
+            if finish(&outcome.problems, "could not be restored, or not completely", self.output) != Exit::Success {
                 exit = Exit::FileErrors;
             }
             let mut object = restore::json(&outcome, seconds);
@@ -336,7 +336,7 @@ impl Files<'_> {
         &mut self,
         snapshot: SnapshotRecord,
         selection: Selection,
-    ) -> Result<(RestoreOutcome, f64), Trouble> {
+    ) -> Result<(RestoreOutcome, f64), CliError> {
         let request = self.request(snapshot, selection);
         let (clock, progress, cancel) = (&self.env.clock, Arc::new(Progress::default()), CancellationToken::new());
         let (started, shown) = (clock.monotonic(), Shown { verb: "restoring", moved: "fetched", bytes_total: None });

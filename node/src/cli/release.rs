@@ -28,7 +28,7 @@ use super::{
     output::{Output, write_new},
     session::OperatorSession,
     text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 use crate::{
     env::OsRandom,
@@ -38,7 +38,7 @@ use crate::{
 const KEY: &str = "the release key";
 
 /// Any command about them.
-pub async fn run(command: ReleaseCommand, output: Output) -> Result<(), Trouble> {
+pub async fn run(command: ReleaseCommand, output: Output) -> Result<(), CliError> {
     match command {
         ReleaseCommand::Key(args) => key(&args, &OsRandom, output),
         ReleaseCommand::Trust(args) => trust(&args, output).await,
@@ -47,7 +47,7 @@ pub async fn run(command: ReleaseCommand, output: Output) -> Result<(), Trouble>
     }
 }
 
-fn key(args: &ReleaseKey, rng: &dyn Rng, output: Output) -> Result<(), Trouble> {
+fn key(args: &ReleaseKey, rng: &dyn Rng, output: Output) -> Result<(), CliError> {
     let passphrase = input::new_passphrase(args.passphrase_file.as_deref(), KEY)?;
     let sealed = SealedKey::seal(KeyKind::Release, &Zeroizing::new(rng.array()), None, &passphrase, rng)?;
     write_new(&args.file, &format!("{:#}\n", json!(sealed)))?;
@@ -59,7 +59,7 @@ fn key(args: &ReleaseKey, rng: &dyn Rng, output: Output) -> Result<(), Trouble> 
     Ok(())
 }
 
-async fn trust(args: &ReleaseTrust, output: Output) -> Result<(), Trouble> {
+async fn trust(args: &ReleaseTrust, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| {
         let before = session.operator.keyset().await?.1.release_key().filter(|before| Some(*before) != args.key);
         let mut would =
@@ -89,11 +89,11 @@ async fn trust(args: &ReleaseTrust, output: Output) -> Result<(), Trouble> {
     .await
 }
 
-fn sign(args: &ReleaseSign, output: Output) -> Result<(), Trouble> {
+fn sign(args: &ReleaseSign, output: Output) -> Result<(), CliError> {
     let version = args.version.to_string();
     let files = files(&args.dir, &version)?;
     let sealed: SealedKey = serde_json::from_str(&input::read_file(&args.key)?).map_err(|_| {
-        Trouble::invalid(format!("{} is no release key", text::safe_path(&args.key)))
+        CliError::invalid(format!("{} is no release key", text::safe_path(&args.key)))
             .hint("`nuthatch release key` makes one.")
     })?;
     let key = sealed.open(KeyKind::Release, &input::passphrase(args.passphrase_file.as_deref(), KEY)?)?;
@@ -109,7 +109,7 @@ fn sign(args: &ReleaseSign, output: Output) -> Result<(), Trouble> {
         draft.as_file().sync_all()?;
         io::Result::Ok(draft.persist(&path)?)
     };
-    write().map_err(|error| Trouble::file("write", &path, &error))?;
+    write().map_err(|error| CliError::file("write", &path, &error))?;
     let object = json!({ "version": version, "key": key.public().to_string(), "release": path.to_string_lossy(), "files": names });
     output.result(object, || {
         format!(
@@ -120,19 +120,19 @@ fn sign(args: &ReleaseSign, output: Output) -> Result<(), Trouble> {
 }
 
 /// What a directory has of a version.
-fn files(dir: &Path, version: &str) -> Result<Vec<ReleaseFile>, Trouble> {
-    let (mut files, unreadable) = (Vec::new(), |error| Trouble::file("read", dir, &error));
+fn files(dir: &Path, version: &str) -> Result<Vec<ReleaseFile>, CliError> {
+    let (mut files, unreadable) = (Vec::new(), |error| CliError::file("read", dir, &error));
     for entry in fs::read_dir(dir).map_err(unreadable)? {
         let name = entry.map_err(unreadable)?.file_name().into_string().ok();
         let Some(name) = name.filter(|name| Form::of(name, version).is_some()) else { continue };
         let (path, mut hasher) = (dir.join(&name), blake3::Hasher::new());
         let read = fs::File::options().read(true).open(&path).and_then(|file| hasher.update_reader(file).map(drop));
-        read.map_err(|error| Trouble::file("read", &path, &error))?;
+        read.map_err(|error| CliError::file("read", &path, &error))?;
         files.push(ReleaseFile { name, len: hasher.count(), hash: Hash(*hasher.finalize().as_bytes()) });
     }
     if files.is_empty() {
         let [program, package] = [Form::Program.name(version, "x86_64"), Form::Package.name(version, "amd64")];
-        return Err(Trouble::not_found(format!("{} has nothing of {version}", text::safe_path(dir)))
+        return Err(CliError::not_found(format!("{} has nothing of {version}", text::safe_path(dir)))
             .hint(format!("A program is named like {program}, a package like {package}.")));
     }
     files.sort_by(|one, other| one.name.cmp(&other.name));
@@ -151,7 +151,7 @@ fn progress(report: Option<&ClientReport>, wanted: Option<&Version>) -> (&'stati
     }
 }
 
-async fn status(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
+async fn status(home: &HomeArgs, output: Output) -> Result<(), CliError> {
     let (key, policies, mut clients) = OperatorSession::with(home, async |session| {
         let operator = &session.operator;
         Ok((operator.keyset().await?.1.release_key(), operator.policies().await?.1, operator.clients().await?))

@@ -20,17 +20,17 @@ use super::{
     session::absolute,
     snapshot::{finish, problems_json, stopped},
     text::safe_path,
-    trouble::{Exit, Trouble},
+    trouble::{CliError, Exit},
 };
 
 /// Snapshots of other paths that are named beside the newest one.
 const OTHERS_TOLD_MAX: usize = 5;
 
 /// `restore`.
-pub async fn restore(mut args: Restore, output: Output) -> Result<Exit, Trouble> {
+pub async fn restore(mut args: Restore, output: Output) -> Result<Exit, CliError> {
     let target = absolute(&args.destination)?;
     if args.source.path.as_ref().is_some_and(|path| !path.is_absolute()) {
-        return Err(Trouble::usage("the path in the snapshot is not absolute")
+        return Err(CliError::usage("the path in the snapshot is not absolute")
             .hint("Write it as `nuthatch snapshot ls SNAPSHOT --recursive` shows it."));
     }
     let start = args.source.path.clone().unwrap_or_else(|| "/".into());
@@ -72,7 +72,7 @@ fn tell(deed: Deed, path: &Path, output: Output) {
     };
 }
 
-async fn run(session: &mut ReaderSession, args: Restore, target: PathBuf, output: Output) -> Result<Exit, Trouble> {
+async fn run(session: &mut ReaderSession, args: Restore, target: PathBuf, output: Output) -> Result<Exit, CliError> {
     let snapshot = session.resolve(&args.source, output).await?;
     let (id, complete) = (snapshot.id, snapshot.commit.complete);
     if !complete {

@@ -13,7 +13,7 @@ use super::{
     output::Output,
     session::{OperatorSession, operator_env},
     text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 use crate::{
     home::{Home, KeyKind, SealedKey},
@@ -33,9 +33,9 @@ pub fn furnish(
     (file, passphrase): (&Path, &Passphrase),
     name: &str,
     addresses: &[String],
-) -> Result<(Signer, SealedKey), Trouble> {
+) -> Result<(Signer, SealedKey), CliError> {
     let sealed: SealedKey = serde_json::from_str(&input::read_file(file)?).map_err(|_| {
-        Trouble::invalid(format!("{} is no root key", text::safe_path(file)))
+        CliError::invalid(format!("{} is no root key", text::safe_path(file)))
             .hint("It is the file root.json of an operator's directory.")
     })?;
     let (root, home, mut trust) =
@@ -57,11 +57,11 @@ pub fn furnish(
 }
 
 /// `admin recover`.
-pub async fn recover(args: AdminRecover, output: Output) -> Result<(), Trouble> {
+pub async fn recover(args: AdminRecover, output: Output) -> Result<(), CliError> {
     let (path, passphrase) =
         (args.home.path()?, input::passphrase(args.root.passphrase_file.as_deref(), "the root key")?);
     let real = operator_env(&path).await?;
-    let guard = Home::of(real.env()).lock().map_err(Trouble::from);
+    let guard = Home::of(real.env()).lock().map_err(CliError::from);
     let root = guard
         .and_then(|_guard| furnish(real.env(), &path, (&args.root_key, &passphrase), &args.name, &args.orchestrators));
     real.close().await;
@@ -95,13 +95,13 @@ pub async fn recover(args: AdminRecover, output: Output) -> Result<(), Trouble> 
 }
 
 /// `cluster rotate-root`.
-pub async fn rotate(args: ClusterRotateRoot, output: Output) -> Result<(), Trouble> {
+pub async fn rotate(args: ClusterRotateRoot, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let done = Box::pin(rotate_in(&session, &args, output)).await;
     session.close(done).await
 }
 
-async fn rotate_in(session: &OperatorSession, args: &ClusterRotateRoot, output: Output) -> Result<(), Trouble> {
+async fn rotate_in(session: &OperatorSession, args: &ClusterRotateRoot, output: Output) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
     let release_key = session.operator.keyset().await?.1.release_key();
     let trust = session.operator.trust();

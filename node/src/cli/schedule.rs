@@ -10,10 +10,10 @@ use env::Env;
 use protocol::time::UnixMillis;
 use serde_json::{Value, json};
 
-use super::{args::ScheduleCommand, human, output::Output, text, trouble::Trouble};
+use super::{args::ScheduleCommand, human, output::Output, text, trouble::CliError};
 
 /// Any command about it.
-pub async fn run(command: ScheduleCommand, output: Output) -> Result<(), Trouble> {
+pub async fn run(command: ScheduleCommand, output: Output) -> Result<(), CliError> {
     let session = match &command {
         ScheduleCommand::Status(data) | ScheduleCommand::Resume(data) => data.open().await?,
         ScheduleCommand::Pause(args) => args.data.open().await?,
@@ -35,7 +35,7 @@ fn local(env: &Env, at: UnixMillis) -> String {
     civil(&env.host.time_zone(), at).strftime("%a %Y-%m-%d %H:%M:%S").to_string()
 }
 
-async fn pause(env: &Env, until: Option<UnixMillis>, output: Output) -> Result<(), Trouble> {
+async fn pause(env: &Env, until: Option<UnixMillis>, output: Output) -> Result<(), CliError> {
     RunLog::change(env, |log| log.paused = until).await?;
     output.result(json!({ "paused_ms": until.map(|until| until.0) }), || match until {
         Some(until) => format!("No scheduled run until {}. Sooner: nuthatch schedule resume", local(env, until)),

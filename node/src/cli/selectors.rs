@@ -11,7 +11,7 @@ use super::{
     clients,
     domain::{self, domains},
     session::OperatorSession,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// The names of domains and clients, asked for when one is needed: those of clients take a majority.
@@ -28,16 +28,16 @@ impl<'a> Names<'a> {
     }
 
     /// Everyone who is enrolled.
-    pub async fn clients(&self) -> Result<&[ClientStatus], Trouble> {
+    pub async fn clients(&self) -> Result<&[ClientStatus], CliError> {
         Ok(self.clients.get_or_init(|| self.session.operator.clients()).await.as_ref().map_err(Failure::clone)?)
     }
 
-    async fn domains(&self) -> Result<&[Domain], Trouble> {
+    async fn domains(&self) -> Result<&[Domain], CliError> {
         Ok(self.domains.get_or_try_init(|| domains(self.session)).await?)
     }
 
     /// What `cluster`, `domain:NAME`, `tag:NAME` or `client:NAME` means.
-    pub async fn parse(&self, text: &str) -> Result<Selector, Trouble> {
+    pub async fn parse(&self, text: &str) -> Result<Selector, CliError> {
         match text.split_once(':') {
             None if text == "cluster" => Ok(Selector::Cluster),
             Some(("tag", tag)) if !tag.is_empty() => Ok(Selector::Tag(tag.into())),
@@ -45,7 +45,7 @@ impl<'a> Names<'a> {
                 Ok(Selector::Client(clients::among(self.clients().await?, name)?.enrollment.client))
             }
             Some(("domain", name)) => Ok(Selector::Domain(domain::among(self.domains().await?, name)?.id)),
-            _ => Err(Trouble::usage(format!("{text:?} does not say whom this is for"))
+            _ => Err(CliError::usage(format!("{text:?} does not say whom this is for"))
                 .hint("Write cluster, domain:NAME, tag:NAME or client:NAME.")),
         }
     }

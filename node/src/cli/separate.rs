@@ -4,7 +4,7 @@ use actors::client::Reader;
 use protocol::decided::{Company, Machine};
 use serde_json::{Value, json};
 
-use super::{args::Separate, choose, human, output::Output, session::ClientSession, text, trouble::Trouble};
+use super::{args::Separate, choose, human, output::Output, session::ClientSession, text, trouble::CliError};
 use crate::env::host_name;
 
 /// Finds out who else works as this client, and warns of it.
@@ -46,13 +46,13 @@ pub fn machines_json(machines: &[Machine]) -> Value {
 }
 
 /// `separate`.
-pub async fn separate(args: Separate, output: Output) -> Result<(), Trouble> {
+pub async fn separate(args: Separate, output: Output) -> Result<(), CliError> {
     let mut session = args.data.open().await?;
     let done = separate_in(&mut session, &args, output).await;
     session.close(done).await
 }
 
-async fn separate_in(session: &mut ClientSession, args: &Separate, output: Output) -> Result<(), Trouble> {
+async fn separate_in(session: &mut ClientSession, args: &Separate, output: Output) -> Result<(), CliError> {
     let client = &mut session.client;
     let old = client.enrollment().clone();
     let (old_name, snapshots) = (text::safe(&old.name).into_owned(), client.snapshots().await?);

@@ -7,7 +7,7 @@ use env::Env;
 
 use super::{
     args::{DataArgs, HomeArgs},
-    trouble::Trouble,
+    trouble::CliError,
 };
 use crate::{
     env::{CacheSettings, EnvSettings, RealEnv},
@@ -32,14 +32,14 @@ pub struct OperatorSession {
 }
 
 /// The environment of an operator's command.
-pub async fn operator_env(path: &Path) -> Result<RealEnv, Trouble> {
+pub async fn operator_env(path: &Path) -> Result<RealEnv, CliError> {
     // Operators read no index pages.
     let cache = CacheSettings { directory: None, memory_bytes: NO_CACHE_BYTES, disk_bytes: 0 };
     open(EnvSettings { data: path.to_path_buf(), cache }).await
 }
 
 /// The environment of a client's command.
-pub async fn client_env(path: &Path) -> Result<RealEnv, Trouble> {
+pub async fn client_env(path: &Path) -> Result<RealEnv, CliError> {
     open(EnvSettings { data: path.to_path_buf(), cache: client_cache(&path.join("cache")) }).await
 }
 
@@ -50,9 +50,9 @@ pub fn client_cache(directory: &Path) -> CacheSettings {
 
 /// The environment of who only reads, with keys that may be a copy: nothing is written
 /// beside them.
-pub async fn reader_env(path: &Path) -> Result<RealEnv, Trouble> {
+pub async fn reader_env(path: &Path) -> Result<RealEnv, CliError> {
     if !path.is_dir() {
-        return Err(Trouble::not_found(format!(
+        return Err(CliError::not_found(format!(
             "there are no keys of a client: there is no directory {}",
             path.display()
         ))
@@ -62,17 +62,17 @@ pub async fn reader_env(path: &Path) -> Result<RealEnv, Trouble> {
     open(EnvSettings { data: path.to_path_buf(), cache }).await
 }
 
-async fn open(settings: EnvSettings) -> Result<RealEnv, Trouble> {
+async fn open(settings: EnvSettings) -> Result<RealEnv, CliError> {
     let opened = RealEnv::open(&settings).await;
-    opened.map_err(|error| Trouble::file("use the directory", &settings.data, &error))
+    opened.map_err(|error| CliError::file("use the directory", &settings.data, &error))
 }
 
 impl HomeArgs {
     /// The operator's directory.
-    pub fn path(&self) -> Result<PathBuf, Trouble> {
+    pub fn path(&self) -> Result<PathBuf, CliError> {
         let path = self.home.clone().or_else(home::default_path);
         let path = path.ok_or_else(|| {
-            Trouble::usage("where the operator's directory is cannot be told: HOME is not set")
+            CliError::usage("where the operator's directory is cannot be told: HOME is not set")
                 .hint("Give it with --home DIR.")
         })?;
         absolute(&path)
@@ -81,7 +81,7 @@ impl HomeArgs {
 
 impl DataArgs {
     /// The client's data directory.
-    pub fn path(&self) -> Result<PathBuf, Trouble> {
+    pub fn path(&self) -> Result<PathBuf, CliError> {
         match &self.data_dir {
             Some(path) => absolute(path),
             None if rustix::process::geteuid().is_root() => Ok("/var/lib/nuthatch".into()),
@@ -89,7 +89,7 @@ impl DataArgs {
                 let data = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
                 let data = data.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/share")));
                 data.map(|data| data.join("nuthatch")).ok_or_else(|| {
-                    Trouble::usage("where the data directory is cannot be told: HOME is not set")
+                    CliError::usage("where the data directory is cannot be told: HOME is not set")
                         .hint("Give it with --data-dir DIR.")
                 })
             }
@@ -97,7 +97,7 @@ impl DataArgs {
     }
 
     /// Opens the client that is enrolled there.
-    pub async fn open(&self) -> Result<ClientSession, Trouble> {
+    pub async fn open(&self) -> Result<ClientSession, CliError> {
         ClientSession::open(&self.path()?).await
     }
 }
@@ -105,8 +105,8 @@ impl DataArgs {
 /// A path as it is written down: from the root, without asking what it leads to.
 ///
 /// With `..` in it, the directory is looked up: what `a/..` is depends on where `a` leads.
-pub fn absolute(path: &Path) -> Result<PathBuf, Trouble> {
-    let refuse = |error| Trouble::file("find", path, &error);
+pub fn absolute(path: &Path) -> Result<PathBuf, CliError> {
+    let refuse = |error| CliError::file("find", path, &error);
     let whole = std::path::absolute(path).map_err(refuse)?;
     if !whole.components().any(|part| part == Component::ParentDir) {
         return Ok(whole);
@@ -119,16 +119,16 @@ pub fn absolute(path: &Path) -> Result<PathBuf, Trouble> {
 
 impl OperatorSession {
     /// Does something in the operator's directory.
-    pub async fn with<T>(home: &HomeArgs, work: impl AsyncFnOnce(&Self) -> Result<T, Trouble>) -> Result<T, Trouble> {
+    pub async fn with<T>(home: &HomeArgs, work: impl AsyncFnOnce(&Self) -> Result<T, CliError>) -> Result<T, CliError> {
         let session = Self::open(&home.path()?).await?;
         let done = Box::pin(work(&session)).await;
         session.close(done).await
     }
 
     /// Opens the operator's directory; connects when there is something to ask.
-    pub async fn open(path: &Path) -> Result<Self, Trouble> {
+    pub async fn open(path: &Path) -> Result<Self, CliError> {
         if !path.is_dir() {
-            return Err(Trouble::not_found(format!("there is no operator's directory at {}", path.display()))
+            return Err(CliError::not_found(format!("there is no operator's directory at {}", path.display()))
                 .hint("Say with --home where the cluster's keys are: whoever made it has them. For a new cluster: nuthatch cluster init"));
         }
         let real = operator_env(path).await?;
@@ -144,7 +144,7 @@ impl OperatorSession {
     }
 
     /// Says goodbye, keeps what was learnt of the orchestrators, and passes on how it went.
-    pub async fn close<T>(self, done: Result<T, Trouble>) -> Result<T, Trouble> {
+    pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
         let learnt = self.operator.trust();
         let kept = self.home.admin().and_then(|(_, cluster)| {
             let known = cluster.trust()?;
@@ -168,10 +168,10 @@ pub struct ClientSession {
 
 impl ClientSession {
     /// Opens the client that is enrolled in this directory.
-    pub async fn open(path: &Path) -> Result<Self, Trouble> {
+    pub async fn open(path: &Path) -> Result<Self, CliError> {
         let here = path.display();
         if !path.is_dir() {
-            return Err(Trouble::invalid(format!("this machine is not enrolled: there is no {here}")).hint(
+            return Err(CliError::invalid(format!("this machine is not enrolled: there is no {here}")).hint(
                 "Get a token from the operator and run `nuthatch enroll`. If it has joined already: its keys may be root's (run this with sudo), or elsewhere (--data-dir).",
             ));
         }
@@ -179,7 +179,7 @@ impl ClientSession {
     }
 
     /// The client in an environment.
-    pub fn of(real: RealEnv) -> Result<Self, Trouble> {
+    pub fn of(real: RealEnv) -> Result<Self, CliError> {
         Ok(Self { client: Client::open(real.env(), Pace::Busy)?, real })
     }
 
@@ -194,7 +194,7 @@ impl ClientSession {
     }
 
     /// Says goodbye, and passes on how it went.
-    pub async fn close<T>(self, done: Result<T, Trouble>) -> Result<T, Trouble> {
+    pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
         let closed = self.client.close().await;
         self.real.close().await;
         let done = done?;

@@ -19,14 +19,14 @@ use super::{
     choose, human, input,
     output::{Output, line, write_new},
     reader, text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 use crate::text_file;
 
 /// `share create`.
-pub async fn create(args: ShareCreate, output: Output) -> Result<(), Trouble> {
+pub async fn create(args: ShareCreate, output: Output) -> Result<(), CliError> {
     if let Some(there) = args.output.as_deref().filter(|path| path.exists()) {
-        return Err(Trouble::invalid(format!("{} exists already: give a new name", text::safe_path(there))));
+        return Err(CliError::invalid(format!("{} exists already: give a new name", text::safe_path(there))));
     }
     let mut session = args.data.open().await?;
     let expires = UnixMillis(session.env().clock.now().0.saturating_add(millis(args.expires)));
@@ -62,9 +62,9 @@ fn millis(lasts: Duration) -> u64 {
 }
 
 /// `share list`.
-pub async fn list(data: &DataArgs, output: Output) -> Result<(), Trouble> {
+pub async fn list(data: &DataArgs, output: Output) -> Result<(), CliError> {
     let session = data.open().await?;
-    let shares = session.client.shares().await.map_err(Trouble::from);
+    let shares = session.client.shares().await.map_err(CliError::from);
     let shares = session.close(shares).await?;
     output.result(json!({ "shares": shares.iter().map(object).collect::<Vec<_>>() }), || {
         if shares.is_empty() {
@@ -82,7 +82,7 @@ pub async fn list(data: &DataArgs, output: Output) -> Result<(), Trouble> {
 }
 
 /// `share end`.
-pub async fn end(args: ShareEnd, output: Output) -> Result<(), Trouble> {
+pub async fn end(args: ShareEnd, output: Output) -> Result<(), CliError> {
     let session = args.data.open().await?;
     let ended = end_in(&session.client, &args.share).await;
     let ended = session.close(ended).await?;
@@ -98,7 +98,7 @@ pub async fn end(args: ShareEnd, output: Output) -> Result<(), Trouble> {
     Ok(())
 }
 
-async fn end_in(client: &Client, wanted: &str) -> Result<OwnShare, Trouble> {
+async fn end_in(client: &Client, wanted: &str) -> Result<OwnShare, CliError> {
     let (shares, id) = (client.shares().await?, |own: &OwnShare| own.token.guest().to_string());
     let own = choose::choose(&shares, wanted, "share", "nuthatch share list", path, id)?;
     client.end_share(&own.token).await?;
@@ -110,9 +110,9 @@ fn path(own: &OwnShare) -> &str {
 }
 
 /// The share in a file, with whatever else; with `-`, from standard input.
-pub fn read(path: &Path) -> Result<ShareToken, Trouble> {
+pub fn read(path: &Path) -> Result<ShareToken, CliError> {
     let text = if path.as_os_str() == "-" { input::read_stdin("Share: ")? } else { input::read_file(path)? };
-    text_file::word(share::TEXT, &text).parse().map_err(|error| Trouble::invalid(format!("{error}")))
+    text_file::word(share::TEXT, &text).parse().map_err(|error| CliError::invalid(format!("{error}")))
 }
 
 fn snapshot(own: &OwnShare) -> SnapshotId {

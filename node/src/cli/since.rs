@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use protocol::time::UnixMillis;
 
-use super::trouble::Trouble;
+use super::trouble::CliError;
 use crate::settings::units::duration;
 
 /// The value of `--since`.
@@ -36,11 +36,11 @@ impl Since {
     }
 
     /// The time that is meant. A time in the future is an error, because it would silently match nothing.
-    pub fn resolve(self, now: UnixMillis) -> Result<UnixMillis, Trouble> {
+    pub fn resolve(self, now: UnixMillis) -> Result<UnixMillis, CliError> {
         match self {
             Self::Ago(ago) => Ok(UnixMillis(now.0.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)))),
             Self::At(time) if time <= now => Ok(time),
-            Self::At(time) => Err(Trouble::usage(format!("--since {time} is in the future; the time is now {now}"))
+            Self::At(time) => Err(CliError::usage(format!("--since {time} is in the future; the time is now {now}"))
                 .hint("Give a time before the first delete that you want to undo.")),
         }
     }

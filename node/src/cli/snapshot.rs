@@ -20,16 +20,16 @@ use super::{
     output::{Output, line},
     separate,
     text::{safe, safe_path},
-    trouble::{Exit, Trouble},
+    trouble::{CliError, Exit},
 };
 
 /// Problems that are printed; the rest are counted, and all that were named stand in the JSON.
 const PROBLEMS_PRINTED_MAX: usize = 20;
 
 /// A stopped job says what remains of it.
-pub fn stopped(job: &'static str, remains: impl Into<String>) -> impl FnOnce(RepoError) -> Trouble {
+pub fn stopped(job: &'static str, remains: impl Into<String>) -> impl FnOnce(RepoError) -> CliError {
     move |error| match error.kind {
-        repo::Kind::Cancelled => Trouble::cancelled(format!("the {job} was stopped")).hint(remains),
+        repo::Kind::Cancelled => CliError::cancelled(format!("the {job} was stopped")).hint(remains),
         _ => error.into(),
     }
 }
@@ -37,7 +37,7 @@ pub fn stopped(job: &'static str, remains: impl Into<String>) -> impl FnOnce(Rep
 /// Names the files that could not be done, and says how the program ends.
 pub fn finish(problems: &Problems, what: &str, output: Output) -> Exit {
     if problems.count == 0 {
-        return Exit::Well;
+        return Exit::Success;
     }
     output.note(&format!("\n{} {what}:", human::counted(problems.count, "file")));
     for problem in problems.named.iter().take(PROBLEMS_PRINTED_MAX) {
@@ -96,7 +96,7 @@ pub fn contents_text(stats: &protocol::format::manifest::Stats) -> String {
 type Listed = (SnapshotRecord, Result<Snapshot, RepoError>);
 
 /// `snapshot list`.
-pub async fn list(args: ReadArgs, output: Output) -> Result<Exit, Trouble> {
+pub async fn list(args: ReadArgs, output: Output) -> Result<Exit, CliError> {
     let is_told = args.storage.endpoint.is_none();
     let mut session = args.open(output).await?;
     let missing = session.missing_json();
@@ -169,10 +169,10 @@ pub async fn list(args: ReadArgs, output: Output) -> Result<Exit, Trouble> {
         };
         format!("{}{told}", human::columns(&rows, &[2, 3, 4]))
     });
-    let mut exit = Exit::Well;
+    let mut exit = Exit::Success;
     for (record, shown) in &listed {
         if let Err(error) = shown {
-            output.note(&format!("{}: {}", record.id.short(), Trouble::from(error.clone())));
+            output.note(&format!("{}: {}", record.id.short(), CliError::from(error.clone())));
             exit = Exit::FileErrors;
         }
     }
@@ -253,7 +253,7 @@ fn record_json(record: &SnapshotRecord, shown: Result<&Snapshot, &RepoError>) ->
 }
 
 /// `snapshot show`.
-pub async fn show(args: SnapshotShow, output: Output) -> Result<(), Trouble> {
+pub async fn show(args: SnapshotShow, output: Output) -> Result<(), CliError> {
     let mut session = args.read.open(output).await?;
     let shown = async {
         let record = session.choose(&args.snapshot).await?;
@@ -318,7 +318,7 @@ pub async fn show(args: SnapshotShow, output: Output) -> Result<(), Trouble> {
 }
 
 /// `snapshot ls`.
-pub async fn ls(args: SnapshotLs, output: Output) -> Result<(), Trouble> {
+pub async fn ls(args: SnapshotLs, output: Output) -> Result<(), CliError> {
     let mut session = args.read.open(output).await?;
     let listed = async {
         let record = session.choose(&args.snapshot).await?;

@@ -20,7 +20,7 @@ use super::{
     session::absolute,
     stream,
     text::safe_path,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// A source whose lookup takes longer than this is named on stderr.
@@ -38,11 +38,11 @@ pub struct Sources {
 
 /// Understands the arguments. Starts a command whose output is to be backed up last, when
 /// nothing else is wrong.
-pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<Sources, Trouble> {
+pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<Sources, CliError> {
     let StreamArgs { stdin, stdin_from_command, stdin_filename } = args.stream;
     if !stdin && !stdin_from_command {
         if stdin_filename.is_some() {
-            return Err(Trouble::usage("--stdin-filename names a stream, but no stream was given")
+            return Err(CliError::usage("--stdin-filename names a stream, but no stream was given")
                 .hint("Add --stdin to back up standard input, or --stdin-from-command to run a command."));
         }
         let look = |path: &PathBuf| naming_stall(path, || Source::find(path));
@@ -59,7 +59,7 @@ pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<So
     // The name is checked before anything is run.
     let path = Path::new("/").join(&stdin_filename);
     if Path::new(&stdin_filename).components().count() != 1 || path.file_name() != Some(&stdin_filename) {
-        return Err(Trouble::usage(format!("{} is not a file name", path.display()))
+        return Err(CliError::usage(format!("{} is not a file name", path.display()))
             .hint("--stdin-filename takes one name, without a slash."));
     }
     let source = match &args.paths[..] {
@@ -68,7 +68,7 @@ pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<So
             stream::output_of(command.as_os_str(), &more, clock, args.allow_empty)?
         }
         _ if io::stdin().is_terminal() => {
-            return Err(Trouble::usage("standard input is a terminal")
+            return Err(CliError::usage("standard input is a terminal")
                 .hint("Pipe something into it; or let it run the command, and hear if that fails: nuthatch snapshot create --stdin-from-command -- pg_dump db"));
         }
         _ => stream::stdin(clock, args.allow_empty),
@@ -88,14 +88,16 @@ struct Source {
 
 impl Source {
     /// A symbolic link is backed up as a link, unless it is written with a trailing slash.
-    fn find(given: &Path) -> Result<Self, Trouble> {
+    fn find(given: &Path) -> Result<Self, CliError> {
         if given.as_os_str().is_empty() {
-            return Err(Trouble::usage("a path to back up is empty").hint("Check whether a shell variable is not set."));
+            return Err(
+                CliError::usage("a path to back up is empty").hint("Check whether a shell variable is not set.")
+            );
         }
         let mut path: PathBuf = absolute(given)?.components().collect();
         let mut link = None;
         if given.as_os_str().as_bytes().ends_with(b"/") && path.is_symlink() {
-            let target = path.canonicalize().map_err(|error| Trouble::file("find", given, &error))?;
+            let target = path.canonicalize().map_err(|error| CliError::file("find", given, &error))?;
             link = Some(std::mem::replace(&mut path, target));
         }
         let shown = safe_path(&path);
@@ -115,10 +117,10 @@ impl Source {
 }
 
 /// Warns of sources without content, and fails if there are no others.
-fn check_content(sources: &[Source], allow_empty: bool, output: Output) -> Result<(), Trouble> {
+fn check_content(sources: &[Source], allow_empty: bool, output: Output) -> Result<(), CliError> {
     let messages: Vec<&str> = sources.iter().filter_map(|source| source.no_content.as_deref()).collect();
     if let Some(first) = messages.first().filter(|_| messages.len() == sources.len() && !allow_empty) {
-        return Err(Trouble::invalid(format!("the snapshot would have no content: {first}"))
+        return Err(CliError::invalid(format!("the snapshot would have no content: {first}"))
             .hint("To store only the name and its attributes, use --allow-empty."));
     }
     messages.into_iter().for_each(|message| output.note(message));
@@ -140,7 +142,7 @@ fn naming_stall<T>(path: &Path, lookup: impl FnOnce() -> T) -> T {
     })
 }
 
-fn rules(args: RuleArgs, roots: &[&Path]) -> Result<Rules, Trouble> {
+fn rules(args: RuleArgs, roots: &[&Path]) -> Result<Rules, CliError> {
     let mut patterns = Vec::new();
     for file in &args.exclude_file {
         let text = read_list(file)?;
@@ -156,6 +158,6 @@ fn rules(args: RuleArgs, roots: &[&Path]) -> Result<Rules, Trouble> {
         no_ignore_files: args.no_ignore_files,
         ..Rules::default()
     };
-    rules.check().map_err(|error| Trouble::usage(error.message))?;
+    rules.check().map_err(|error| CliError::usage(error.message))?;
     Ok(rules)
 }

@@ -15,7 +15,7 @@ use env::{
     files::{FileTime, Kind, Metadata, SourceFile, Xattr},
 };
 
-use super::{text, trouble::Trouble};
+use super::{text, trouble::CliError};
 
 /// Permissions of the file that a stream becomes: who may read it was not said.
 const MODE: u32 = 0o600;
@@ -81,11 +81,11 @@ pub fn output_of(
     args: &[&OsStr],
     clock: &dyn Clock,
     allow_empty: bool,
-) -> Result<Box<dyn SourceFile>, Trouble> {
+) -> Result<Box<dyn SourceFile>, CliError> {
     let name = text::safe_path(command);
     let started = Command::new(command).args(args).stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
-    let mut child = started.map_err(|error| Trouble::invalid(format!("cannot run {name}: {error}")))?;
-    let output = child.stdout.take().ok_or_else(|| Trouble::new("internal", format!("{name} has no output")))?;
+    let mut child = started.map_err(|error| CliError::invalid(format!("cannot run {name}: {error}")))?;
+    let output = child.stdout.take().ok_or_else(|| CliError::new("internal", format!("{name} has no output")))?;
     Ok(stream(Box::new(Running { name: command.to_owned(), child, output }), clock, allow_empty))
 }
 

@@ -10,22 +10,22 @@ use serde_json::json;
 
 use super::{
     args::ClusterSetTime, choose, health, human, orchestrators, output::Output, session::OperatorSession,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// `cluster set-time`.
-pub async fn set(args: ClusterSetTime, output: Output) -> Result<(), Trouble> {
+pub async fn set(args: ClusterSetTime, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let done = set_in(&session, &args, output).await;
     session.close(done).await
 }
 
-async fn set_in(session: &OperatorSession, args: &ClusterSetTime, output: Output) -> Result<(), Trouble> {
+async fn set_in(session: &OperatorSession, args: &ClusterSetTime, output: Output) -> Result<(), CliError> {
     let roster = session.operator.roster().await?;
     let now = session.env().clock.now();
     let clock = health::reference(&roster, now);
     if clock.0.abs_diff(now.0) > limits::CLOCKS_APART_MS_MAX {
-        return Err(Trouble::invalid(format!(
+        return Err(CliError::invalid(format!(
             "this machine's clock shows {now}, and the orchestrators' {clock}: nobody can say which is right"
         ))
         .hint("Set them all by NTP, and run this again."));

@@ -12,7 +12,7 @@ use super::{
     human,
     output::{Output, line, new_file},
     session::OperatorSession,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// A token that is to be made.
@@ -31,14 +31,14 @@ pub struct NewToken<'a> {
 
 impl NewToken<'_> {
     /// Makes it; and says when it ends.
-    pub async fn make(&self, session: &OperatorSession) -> Result<(Token, u64), Trouble> {
+    pub async fn make(&self, session: &OperatorSession) -> Result<(Token, u64), CliError> {
         let domain = session.domain(self.domain).await?;
         let secrets = session.secrets(&domain).await?;
         let now = session.env().clock.now();
         let expires = UnixMillis(now.0.saturating_add(u64::try_from(self.lasts.as_millis()).unwrap_or(u64::MAX)));
         let time = session.operator.call(wire::Status {}).await?.decided;
         if expires <= time {
-            return Err(Trouble::invalid(format!(
+            return Err(CliError::invalid(format!(
                 "the token would have expired before anyone could use it: this machine's clock shows {now}, and for the cluster it is {time}"
             ))
             .hint("`nuthatch cluster status` says what is wrong, and what to do."));
@@ -55,7 +55,7 @@ impl NewToken<'_> {
 }
 
 /// `token create`.
-pub async fn create(args: TokenCreate, output: Output) -> Result<(), Trouble> {
+pub async fn create(args: TokenCreate, output: Output) -> Result<(), CliError> {
     // A token that nobody can be given would only lie around.
     let file = args.output.as_deref().map(new_file).transpose()?;
     let made = OperatorSession::with(&args.home, async |session| {
@@ -76,7 +76,7 @@ pub async fn create(args: TokenCreate, output: Output) -> Result<(), Trouble> {
     let text = token.to_text();
     if let (Some(mut file), Some(path)) = (file, &args.output) {
         let written = writeln!(file, "{text}").and_then(|()| file.sync_all());
-        written.map_err(|error| Trouble::file("write", path, &error))?;
+        written.map_err(|error| CliError::file("write", path, &error))?;
     }
     let mut object = json!({
         "id": token.id().to_string(),

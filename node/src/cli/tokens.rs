@@ -11,13 +11,13 @@ use super::{
     output::Output,
     session::OperatorSession,
     text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 const LIST: &str = "nuthatch token list";
 
 /// `token list`.
-pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
+pub async fn list(home: &HomeArgs, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&home.path()?).await?;
     let found = async { Ok((session.operator.tokens().await?, domains(&session).await?)) }.await;
     let now = session.env().clock.now();
@@ -77,13 +77,13 @@ pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
 }
 
 /// `token revoke`.
-pub async fn revoke(args: TokenRevoke, output: Output) -> Result<(), Trouble> {
+pub async fn revoke(args: TokenRevoke, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let done = revoke_in(&session, &args, output).await;
     session.close(done).await
 }
 
-async fn revoke_in(session: &OperatorSession, args: &TokenRevoke, output: Output) -> Result<(), Trouble> {
+async fn revoke_in(session: &OperatorSession, args: &TokenRevoke, output: Output) -> Result<(), CliError> {
     let now = session.env().clock.now();
     let tokens = session.operator.tokens().await?;
     // Several may have one name: those that can still be ended are meant.
@@ -94,7 +94,7 @@ async fn revoke_in(session: &OperatorSession, args: &TokenRevoke, output: Output
     let token = choose::choose(among, &args.token, "token", LIST, |token| &token.name, id)?;
     let name = text::safe(&token.name);
     if token.revoked {
-        return Err(Trouble::invalid(format!("{name} ({}) is revoked already", token.token.short())));
+        return Err(CliError::invalid(format!("{name} ({}) is revoked already", token.token.short())));
     }
     let mut object = json!({
         "name": token.name,

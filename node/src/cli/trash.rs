@@ -14,7 +14,7 @@ use super::{
     args::{NodeEmptyTrash, NodeRestoreTrash},
     choose, human,
     output::Output,
-    trouble::Trouble,
+    trouble::CliError,
 };
 use crate::{
     env::SystemClock,
@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// `node empty-trash`.
-pub fn empty(args: &NodeEmptyTrash, output: Output) -> Result<(), Trouble> {
+pub fn empty(args: &NodeEmptyTrash, output: Output) -> Result<(), CliError> {
     let directory = enter_storage(&args.config)?;
     let TrashStats { objects, bytes } =
         trash::empty(Path::new("."), !args.yes).map_err(|error| failed("empty the trash in", &directory, &error))?;
@@ -43,7 +43,7 @@ pub fn empty(args: &NodeEmptyTrash, output: Output) -> Result<(), Trouble> {
 }
 
 /// `node restore-trash`.
-pub fn restore(args: &NodeRestoreTrash, output: Output) -> Result<(), Trouble> {
+pub fn restore(args: &NodeRestoreTrash, output: Output) -> Result<(), CliError> {
     let since = args.since.time.resolve(SystemClock::new().now())?;
     let directory = enter_storage(&args.config)?;
     let RestoreStats { restored: TrashStats { objects, bytes }, present } =
@@ -76,9 +76,9 @@ pub fn amount(objects: u64, bytes: u64) -> String {
 /// Root continues as the directory's owner. New directories then belong to the storage, and no link that the
 /// storage's user planted is followed with root's rights. That user may be unable to reach the directory by its path,
 /// as with systemd's `DynamicUser`, so all further paths are relative.
-fn enter_storage(config: &Path) -> Result<PathBuf, Trouble> {
+fn enter_storage(config: &Path) -> Result<PathBuf, CliError> {
     let Some(storage) = Settings::load(config)?.storage else {
-        return Err(Trouble::usage(format!("{} does not configure the storage role", config.display()))
+        return Err(CliError::usage(format!("{} does not configure the storage role", config.display()))
             .hint("Give the configuration of the node that runs the built-in storage."));
     };
     let enter = || {
@@ -94,13 +94,13 @@ fn enter_storage(config: &Path) -> Result<PathBuf, Trouble> {
     match enter() {
         Ok(true) => Ok(storage.dir),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("open", &storage.dir, &error)),
-        _ => Err(Trouble::not_found(format!("{} holds no storage", storage.dir.display()))
+        _ => Err(CliError::not_found(format!("{} holds no storage", storage.dir.display()))
             .hint("Run this on the storage's machine, and check that its disk is mounted.")),
     }
 }
 
-fn failed(verb: &str, directory: &Path, error: &io::Error) -> Trouble {
-    Trouble::file(verb, directory, error).hint(match error.kind() {
+fn failed(verb: &str, directory: &Path, error: &io::Error) -> CliError {
+    CliError::file(verb, directory, error).hint(match error.kind() {
         io::ErrorKind::PermissionDenied => "Run this as root or as the storage's user.",
         _ => "Check the disk, and then repeat the command to continue.",
     })

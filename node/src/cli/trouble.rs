@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
     /// All well: 0.
-    Well,
+    Success,
     /// Failed: 1.
     Failed,
     /// Wrong usage: 2.
@@ -26,7 +26,7 @@ pub enum Exit {
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
         Self::from(match exit {
-            Exit::Well => 0,
+            Exit::Success => 0,
             Exit::Failed => 1,
             Exit::Usage => 2,
             Exit::FileErrors => 3,
@@ -36,7 +36,7 @@ impl From<Exit> for ExitCode {
 
 /// Why a command ended without its result.
 #[derive(Debug, Clone)]
-pub struct Trouble {
+pub struct CliError {
     /// For scripts: `retry`, `fenced`, `superseded`, `denied`, `invalid`, `corrupt`, `internal`,
     /// `not_found`, `cancelled`, `busy`, `usage`; `no_room`, where a restore could put nothing.
     pub code: &'static str,
@@ -48,7 +48,7 @@ pub struct Trouble {
     pub hint: Option<String>,
 }
 
-impl Trouble {
+impl CliError {
     /// A trouble with this code.
     pub fn new(code: &'static str, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), causes: Vec::new(), hint: None }
@@ -114,7 +114,7 @@ impl Trouble {
     }
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for CliError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.message)?;
         self.causes.iter().try_for_each(|cause| write!(f, ": {cause}"))?;
@@ -154,7 +154,7 @@ fn hint_of(code: &str) -> Option<String> {
     }
 }
 
-impl From<Failure> for Trouble {
+impl From<Failure> for CliError {
     fn from(failure: Failure) -> Self {
         let code = code_of(failure.code);
         // Damaged bytes of a call are not damaged bytes of the repository.
@@ -163,7 +163,7 @@ impl From<Failure> for Trouble {
     }
 }
 
-impl From<RepoError> for Trouble {
+impl From<RepoError> for CliError {
     fn from(error: RepoError) -> Self {
         let code = match error.kind {
             Kind::Cancelled => "cancelled",
@@ -174,7 +174,7 @@ impl From<RepoError> for Trouble {
     }
 }
 
-impl From<StoreError> for Trouble {
+impl From<StoreError> for CliError {
     fn from(error: StoreError) -> Self {
         Self::from(RepoError::from(error))
     }
@@ -187,8 +187,8 @@ mod tests {
     #[test]
     fn causes_follow_the_message_and_repeat_nothing() {
         let error = RepoError::corrupt("pack 1 is damaged").because(RepoError::corrupt("it ends early"));
-        assert_eq!(Trouble::from(error).json()["message"], "pack 1 is damaged: it ends early");
+        assert_eq!(CliError::from(error).json()["message"], "pack 1 is damaged: it ends early");
         let error = RepoError::corrupt("pack 1: it ends early").because(RepoError::corrupt("it ends early"));
-        assert_eq!(Trouble::from(error).json()["message"], "pack 1: it ends early");
+        assert_eq!(CliError::from(error).json()["message"], "pack 1: it ends early");
     }
 }

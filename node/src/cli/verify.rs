@@ -14,7 +14,7 @@ use super::{
     reader::ReaderSession,
     snapshot::stopped,
     text::safe_path,
-    trouble::{Exit, Trouble},
+    trouble::{CliError, Exit},
 };
 
 /// Damages that are printed; the JSON has all that were named.
@@ -23,13 +23,13 @@ const DAMAGES_PRINTED_MAX: usize = 20;
 const PACKS_PRINTED_MAX: usize = 20;
 
 /// `verify`.
-pub async fn verify(args: Verify, output: Output) -> Result<Exit, Trouble> {
+pub async fn verify(args: Verify, output: Output) -> Result<Exit, CliError> {
     let mut session = args.read.open(output).await?;
     let done = run(&mut session, &args, output).await;
     session.close(done).await
 }
 
-async fn run(session: &mut ReaderSession, args: &Verify, output: Output) -> Result<Exit, Trouble> {
+async fn run(session: &mut ReaderSession, args: &Verify, output: Output) -> Result<Exit, CliError> {
     let (snapshots, others) = match &args.snapshot {
         Some(wanted) => (vec![session.choose(wanted).await?], Vec::new()),
         // What this machine made as another client, until it became one of its own, has other keys; and what it made
@@ -76,7 +76,7 @@ async fn run(session: &mut ReaderSession, args: &Verify, output: Output) -> Resu
     if let Some(consequence) = consequence(&report) {
         output.note(&format!("\n{consequence}"));
     }
-    Ok(if report.is_sound() { Exit::Well } else { Exit::Failed })
+    Ok(if report.is_sound() { Exit::Success } else { Exit::Failed })
 }
 
 /// What follows from the damages, and what to do.

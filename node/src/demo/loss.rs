@@ -26,7 +26,7 @@ use protocol::{
 use tokio::sync::{Mutex, oneshot};
 
 use super::stage::Stage;
-use crate::cli::Trouble;
+use crate::cli::CliError;
 
 /// How long the client may be between two orchestrators when it is to lose one.
 const ATTEMPTS_MAX: u32 = 100;
@@ -136,7 +136,7 @@ pub async fn lose(
     link: &Link,
     stage: &mut Stage,
     clock: &dyn Clock,
-) -> Result<Option<Loss>, Trouble> {
+) -> Result<Option<Loss>, CliError> {
     let Ok(_done) = asked.await else { return Ok(None) };
     for _ in 0..ATTEMPTS_MAX {
         if let Some(orchestrator) = link.report().connected {

@@ -13,16 +13,16 @@ mod storage;
 
 use serde_json::Value;
 
-use crate::cli::{Demo, Exit, Output, StopSignals, Trouble};
+use crate::cli::{CliError, Demo, Exit, Output, StopSignals};
 
 /// Runs the demo.
-pub async fn run(args: Demo, output: Output) -> Result<Exit, Trouble> {
+pub async fn run(args: Demo, output: Output) -> Result<Exit, CliError> {
     let mut signals = StopSignals::listen()
-        .map_err(|error| Trouble::new("internal", format!("cannot listen for signals: {error}")))?;
+        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
     let mut stage = stage::Stage::open(&args).await?;
     let played = signals.guard(Box::pin(play::play(&args, output, &mut stage))).await;
     let played =
-        played.unwrap_or_else(|| Err(Trouble::cancelled("the demo was stopped: it has cleaned up behind itself")));
+        played.unwrap_or_else(|| Err(CliError::cancelled("the demo was stopped: it has cleaned up behind itself")));
     let keep = args.keep && played.is_ok();
     let ended = stage.end(keep).await;
     // What went wrong first is what matters.
@@ -38,5 +38,5 @@ pub async fn run(args: Demo, output: Output) -> Result<Exit, Trouble> {
         let kept = kept.map(|kept| format!("\n{}", kept.text())).unwrap_or_default();
         format!("{}{kept}", report.table())
     });
-    Ok(if report.ok() { Exit::Well } else { Exit::Failed })
+    Ok(if report.ok() { Exit::Success } else { Exit::Failed })
 }

@@ -27,7 +27,7 @@ use super::{
     stage::Stage,
 };
 use crate::{
-    cli::{Demo, NewCluster, NewStorage, NewToken, OperatorSession, Output, Shown, Trouble, client_env, line, watch},
+    cli::{CliError, Demo, NewCluster, NewStorage, NewToken, OperatorSession, Output, Shown, client_env, line, watch},
     passphrase::Passphrase,
 };
 
@@ -39,7 +39,7 @@ const SETTLES: Duration = Duration::from_millis(2200);
 const TOKEN_LASTS: Duration = Duration::from_secs(3600);
 
 /// Plays it.
-pub async fn play(args: &Demo, output: Output, stage: &mut Stage) -> Result<Report, Trouble> {
+pub async fn play(args: &Demo, output: Output, stage: &mut Stage) -> Result<Report, CliError> {
     let mut number = 0;
     let mut step = |text: &str| {
         number += 1;
@@ -81,7 +81,7 @@ pub async fn play(args: &Demo, output: Output, stage: &mut Stage) -> Result<Repo
     let (files, changed) = (player.env.files.clone(), extra.clone());
     run_blocking(&*player.env.blocking, move || sample::change(&*files, &changed))
         .await
-        .map_err(|error| Trouble::file("change", &extra, &error))?;
+        .map_err(|error| CliError::file("change", &extra, &error))?;
     let began = player.env.clock.now();
     let second = player.backup(&mut client, &sources, "after a change").await?;
 
@@ -123,11 +123,11 @@ pub async fn play(args: &Demo, output: Output, stage: &mut Stage) -> Result<Repo
 }
 
 /// The directory that the person named, without links in its path.
-fn source_directory(dir: &Path, stage: &Stage) -> Result<PathBuf, Trouble> {
-    let source = std::fs::canonicalize(dir).map_err(|error| Trouble::file("back up", dir, &error))?;
+fn source_directory(dir: &Path, stage: &Stage) -> Result<PathBuf, CliError> {
+    let source = std::fs::canonicalize(dir).map_err(|error| CliError::file("back up", dir, &error))?;
     let work = stage.path("");
     if work.starts_with(&source) || source.starts_with(&work) {
-        return Err(Trouble::usage(format!(
+        return Err(CliError::usage(format!(
             "{} and the demo's own directory {} lie in each other",
             source.display(),
             work.display()
@@ -143,7 +143,7 @@ fn below(target: &Path, source: &Path) -> PathBuf {
 }
 
 /// Cluster, storage, domain, token: what an operator does once.
-async fn set_up(stage: &mut Stage) -> Result<Token, Trouble> {
+async fn set_up(stage: &mut Stage) -> Result<Token, CliError> {
     let candidates = stage.start_orchestrators().await?;
     let access = stage.start_storage().await?;
     let home = stage.path("home");
@@ -164,7 +164,7 @@ async fn set_up(stage: &mut Stage) -> Result<Token, Trouble> {
 }
 
 /// Tries the token with other keys. Returns what it was told, if it was refused.
-async fn second_key(stage: &Stage, token: &Token) -> Result<Option<String>, Trouble> {
+async fn second_key(stage: &Stage, token: &Token) -> Result<Option<String>, CliError> {
     let real = client_env(&stage.path("second-client")).await?;
     let joined = client::enroll(real.env(), token, "second-client").await;
     real.close().await;
@@ -181,11 +181,11 @@ struct Player {
 }
 
 impl Player {
-    async fn make(&self, root: &Path, alone: bool) -> Result<(), Trouble> {
+    async fn make(&self, root: &Path, alone: bool) -> Result<(), CliError> {
         let (files, place) = (self.env.files.clone(), root.to_path_buf());
         let size = if alone { sample::WHOLE } else { sample::SMALL };
         let made = run_blocking(&*self.env.blocking, move || sample::make(&*files, &place, size)).await;
-        made.map_err(|error| Trouble::file("make", root, &error))
+        made.map_err(|error| CliError::file("make", root, &error))
     }
 
     /// The first backup, with the loss in the middle.
@@ -193,7 +193,7 @@ impl Player {
         &self,
         sources: &[PathBuf],
         stage: &mut Stage,
-    ) -> Result<(Client, Backup, Option<Loss>), Trouble> {
+    ) -> Result<(Client, Backup, Option<Loss>), CliError> {
         let (files, counted) = (self.env.files.clone(), sources.to_vec());
         let bytes =
             run_blocking(&*self.env.blocking, move || counted.iter().map(|source| bytes_below(&*files, source)).sum())
@@ -223,7 +223,7 @@ impl Player {
         Ok((client, Backup { stats, problems, took }, loss.flatten()))
     }
 
-    async fn backup(&self, client: &mut Client, sources: &[PathBuf], description: &str) -> Result<Backup, Trouble> {
+    async fn backup(&self, client: &mut Client, sources: &[PathBuf], description: &str) -> Result<Backup, CliError> {
         let (clock, progress) = (self.env.clock.clone(), Arc::new(Progress::default()));
         let started = clock.monotonic();
         let shown = Shown { verb: "backing up", moved: "stored", bytes_total: None };
@@ -233,12 +233,12 @@ impl Player {
         Ok(Backup { stats, problems, took: clock.monotonic() - started })
     }
 
-    async fn restore(&self, client: &mut Client, target: &Path) -> Result<(repo::RestoreOutcome, Duration), Trouble> {
+    async fn restore(&self, client: &mut Client, target: &Path) -> Result<(repo::RestoreOutcome, Duration), CliError> {
         let snapshots = client.snapshots().await?;
         let snapshot = snapshots
             .last()
             .cloned()
-            .ok_or_else(|| Trouble::new("internal", "the snapshots that were just made are not there"))?;
+            .ok_or_else(|| CliError::new("internal", "the snapshots that were just made are not there"))?;
         let (clock, progress) = (self.env.clock.clone(), Arc::new(Progress::default()));
         let request = RestoreRequest {
             snapshot,
@@ -254,7 +254,7 @@ impl Player {
         Ok((restored, clock.monotonic() - started))
     }
 
-    async fn verify(&self, client: &mut Client) -> Result<repo::VerifyReport, Trouble> {
+    async fn verify(&self, client: &mut Client) -> Result<repo::VerifyReport, CliError> {
         let snapshots = client.snapshots().await?;
         let (clock, progress) = (self.env.clock.clone(), Arc::new(Progress::default()));
         let shown = Shown { verb: "verifying", moved: "fetched", bytes_total: None };

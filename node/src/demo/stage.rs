@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::storage::{StorageAccess, random, storage};
 use crate::{
     child::{Process, address},
-    cli::{Demo, Trouble, say},
+    cli::{CliError, Demo, say},
     env::DataDir,
 };
 
@@ -88,24 +88,24 @@ impl Kept {
 
 impl Stage {
     /// Makes the directory.
-    pub async fn open(args: &Demo) -> Result<Self, Trouble> {
+    pub async fn open(args: &Demo) -> Result<Self, CliError> {
         let elsewhere = StorageAccess::named(&args.storage).await?;
         let (work, made) = match &args.work_dir {
             Some(path) => given(path)?,
             None => {
                 let made = tempfile::Builder::new().prefix("nuthatch-demo-").tempdir();
-                let made = made.map_err(|error| Trouble::file("work in", &std::env::temp_dir(), &error))?;
+                let made = made.map_err(|error| CliError::file("work in", &std::env::temp_dir(), &error))?;
                 (made.keep(), true)
             }
         };
-        let work = fs::canonicalize(&work).map_err(|error| Trouble::file("find", &work, &error))?;
+        let work = fs::canonicalize(&work).map_err(|error| CliError::file("find", &work, &error))?;
         if work.to_str().is_none() {
-            return Err(Trouble::usage(format!(
+            return Err(CliError::usage(format!(
                 "the name of {} is not UTF-8: choose another with --work-dir",
                 work.display()
             )));
         }
-        let disk = DataDir::open(&work).map_err(|error| Trouble::file("work in", &work, &error))?;
+        let disk = DataDir::open(&work).map_err(|error| CliError::file("work in", &work, &error))?;
         Ok(Self {
             work,
             made,
@@ -124,7 +124,7 @@ impl Stage {
     }
 
     /// Starts the orchestrators.
-    pub async fn start_orchestrators(&mut self) -> Result<Vec<Candidate>, Trouble> {
+    pub async fn start_orchestrators(&mut self) -> Result<Vec<Candidate>, CliError> {
         let mut candidates = Vec::new();
         for name in ORCHESTRATORS {
             let file = format!("orchestrator-{name}");
@@ -134,7 +134,7 @@ impl Stage {
             let path = self.write(&format!("{file}.toml"), &config("127.0.0.1:0"))?;
             let (process, [listens, code]) = Process::start(name, &path, self.keep, ["listening on ", "code "]).await?;
             let code =
-                code.parse().map_err(|error| Trouble::new("internal", format!("orchestrator {name}: {error}")))?;
+                code.parse().map_err(|error| CliError::new("internal", format!("orchestrator {name}: {error}")))?;
             // Should it start again, it must be where the others look for it.
             self.write(&format!("{file}.toml"), &config(&listens))?;
             candidates.push(Candidate { name: name.into(), address: listens.clone(), code });
@@ -154,7 +154,7 @@ impl Stage {
     }
 
     /// Starts the storage, if it is not elsewhere.
-    pub async fn start_storage(&mut self) -> Result<StorageAccess, Trouble> {
+    pub async fn start_storage(&mut self) -> Result<StorageAccess, CliError> {
         if let Some(elsewhere) = &self.elsewhere {
             return Ok(elsewhere.clone());
         }
@@ -179,7 +179,7 @@ impl Stage {
 
     /// Kills the orchestrator of this name, as a power cut would. Returns its name
     /// and address; None if there is none, or it is gone already.
-    pub fn kill_orchestrator(&mut self, name: &str) -> Result<Option<(String, SocketAddr)>, Trouble> {
+    pub fn kill_orchestrator(&mut self, name: &str) -> Result<Option<(String, SocketAddr)>, CliError> {
         let Some(orchestrator) =
             self.orchestrators.iter_mut().find(|orchestrator| orchestrator.process.name == name && !orchestrator.lost)
         else {
@@ -192,7 +192,7 @@ impl Stage {
 
     /// Ends everything and removes it. Or, with `keep`, starts again what was killed,
     /// and says how to talk to it and how to end it.
-    pub async fn end(mut self, keep: bool) -> Result<Option<Kept>, Trouble> {
+    pub async fn end(mut self, keep: bool) -> Result<Option<Kept>, CliError> {
         if keep {
             return self.leave().await.map(Some);
         }
@@ -208,12 +208,12 @@ impl Stage {
         }
         let removed = remove(&self.work, self.made);
         removed.map_err(|error| {
-            Trouble::file("remove", &self.work, &error).hint("Remove it by hand: nothing else uses it.")
+            CliError::file("remove", &self.work, &error).hint("Remove it by hand: nothing else uses it.")
         })?;
         Ok(None)
     }
 
-    async fn leave(&mut self) -> Result<Kept, Trouble> {
+    async fn leave(&mut self) -> Result<Kept, CliError> {
         for orchestrator in self.orchestrators.iter_mut().filter(|orchestrator| orchestrator.lost) {
             orchestrator.process.end().await;
             orchestrator.process.restart().await?;
@@ -228,28 +228,29 @@ impl Stage {
         Ok(Kept { work: self.work.clone(), stored, pids: processes.filter_map(Process::id).collect() })
     }
 
-    fn write(&self, name: &str, text: &str) -> Result<PathBuf, Trouble> {
+    fn write(&self, name: &str, text: &str) -> Result<PathBuf, CliError> {
         let path = self.path(name);
-        self.disk.replace(name, text.as_bytes()).map_err(|error| Trouble::file("write", &path, &error))?;
+        self.disk.replace(name, text.as_bytes()).map_err(|error| CliError::file("write", &path, &error))?;
         Ok(path)
     }
 }
 
 /// A directory that the person chose: made, or empty.
-fn given(path: &Path) -> Result<(PathBuf, bool), Trouble> {
+fn given(path: &Path) -> Result<(PathBuf, bool), CliError> {
     match fs::read_dir(path) {
         Ok(mut entries) => match entries.next() {
             None => Ok((path.to_path_buf(), false)),
-            Some(_) => {
-                Err(Trouble::usage(format!("{} is not empty: the demo would mix its files with yours", path.display()))
-                    .hint("Give --work-dir an empty directory, or a name that does not exist."))
-            }
+            Some(_) => Err(CliError::usage(format!(
+                "{} is not empty: the demo would mix its files with yours",
+                path.display()
+            ))
+            .hint("Give --work-dir an empty directory, or a name that does not exist.")),
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok((path.to_path_buf(), true)),
-        Err(error) => Err(Trouble::file("work in", path, &error)),
+        Err(error) => Err(CliError::file("work in", path, &error)),
     }
     .and_then(|(path, made)| {
-        fs::create_dir_all(&path).map_err(|error| Trouble::file("make", &path, &error))?;
+        fs::create_dir_all(&path).map_err(|error| CliError::file("make", &path, &error))?;
         Ok((path, made))
     })
 }

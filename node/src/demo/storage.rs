@@ -5,7 +5,7 @@ use env::{Rng, Storages as _, store::StoreError};
 use protocol::record::{Storage, StorageCredential};
 
 use crate::{
-    cli::{DemoStorage, Trouble, args::BucketArgs, storage::read_place},
+    cli::{CliError, DemoStorage, args::BucketArgs, storage::read_place},
     env::OsRandom,
     s3::{Bucket, S3Storages},
 };
@@ -21,7 +21,7 @@ pub struct StorageAccess {
 
 impl StorageAccess {
     /// The S3 that a person named, if they did: a part of it that nobody has used.
-    pub async fn named(args: &DemoStorage) -> Result<Option<Self>, Trouble> {
+    pub async fn named(args: &DemoStorage) -> Result<Option<Self>, CliError> {
         let Some(address) = &args.s3 else { return Ok(None) };
         let options = BucketArgs {
             bucket: args.bucket.clone(),
@@ -38,7 +38,7 @@ impl StorageAccess {
     }
 
     /// Deletes what the demo stored, as far as the credential may. The error says what stays.
-    pub async fn clear(&self) -> Result<(), Trouble> {
+    pub async fn clear(&self) -> Result<(), CliError> {
         let storages = S3Storages::standalone()?;
         let clear = async {
             let store = storages.store(&self.storage, &self.credential)?;
@@ -50,7 +50,7 @@ impl StorageAccess {
         clear.await.map_err(|error: StoreError| {
             let Storage { bucket, prefix, .. } = &self.storage;
             let stays = format!("what the demo stored stays, below {prefix}/ in the bucket {bucket}");
-            Trouble::new("denied", format!("{stays}: {error}")).hint("Delete it with a key that may.")
+            CliError::new("denied", format!("{stays}: {error}")).hint("Delete it with a key that may.")
         })
     }
 }

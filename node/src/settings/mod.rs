@@ -20,7 +20,7 @@ use serde::{
 
 pub use self::log::LogLevel;
 use crate::{
-    cli::{Trouble, read_file},
+    cli::{CliError, read_file},
     s3_server::TlsFiles,
     text_file::parse_toml,
 };
@@ -181,10 +181,10 @@ impl<'de> Deserialize<'de> for Switch {
 
 impl Settings {
     /// Reads and checks a file.
-    pub fn load(path: &Path) -> Result<Self, Trouble> {
+    pub fn load(path: &Path) -> Result<Self, CliError> {
         let text = read_file(path)?;
         Self::parse(&text).map_err(|reason| {
-            Trouble::usage(format!("the configuration {} cannot be used: {reason}", path.display()))
+            CliError::usage(format!("the configuration {} cannot be used: {reason}", path.display()))
                 .hint("The files in deploy/examples show every setting.")
         })
     }

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     cli::{
-        Output, Trouble,
+        CliError, Output,
         args::Setup,
         input,
         policy::form,
@@ -52,7 +52,7 @@ pub struct Answers {
 }
 
 /// Returns the state to go on with. It creates only the storage's directory.
-pub async fn gather(args: &Setup, home: &Path, output: Output) -> Result<(State, Answers), Trouble> {
+pub async fn gather(args: &Setup, home: &Path, output: Output) -> Result<(State, Answers), CliError> {
     let earlier = State::load(home)?;
     let has_cluster = open(home)?.is_some_and(|disk| Home::on(std::sync::Arc::new(disk)).check_vacant().is_err());
     let choices = choices(args, earlier.as_ref(), has_cluster)?;
@@ -83,7 +83,7 @@ pub async fn gather(args: &Setup, home: &Path, output: Output) -> Result<(State,
 }
 
 /// The flags of this run over those of earlier ones. A choice that has taken effect cannot be changed here.
-fn choices(args: &Setup, earlier: Option<&State>, has_cluster: bool) -> Result<Choices, Trouble> {
+fn choices(args: &Setup, earlier: Option<&State>, has_cluster: bool) -> Result<Choices, CliError> {
     let before = earlier.map(|state| state.choices.clone()).unwrap_or_default();
     let after = Choices {
         name: args.name.as_ref().unwrap_or(&before.name).clone(),
@@ -102,55 +102,55 @@ fn choices(args: &Setup, earlier: Option<&State>, has_cluster: bool) -> Result<C
     } else {
         return Ok(after);
     };
-    Err(Trouble::invalid(format!("this server was set up with another {flag}. Nothing was changed")).hint(hint))
+    Err(CliError::invalid(format!("this server was set up with another {flag}. Nothing was changed")).hint(hint))
 }
 
 /// The policy excludes the built-in storage, because the server may be a client too and would back up its own backups.
-fn first_policy(sources: &[String], storage: Option<&Path>) -> Result<Layer, Trouble> {
+fn first_policy(sources: &[String], storage: Option<&Path>) -> Result<Layer, CliError> {
     let retention = form::PRESETS.iter().find(|(name, _)| *name == "retention").map_or("", |(_, text)| text);
-    let mut layer = form::read(retention).map_err(Trouble::invalid)?;
+    let mut layer = form::read(retention).map_err(CliError::invalid)?;
     let texts =
         sources.iter().enumerate().map(|(at, path)| format!("sources{}={path}", if at == 0 { "" } else { "+" }));
     let escaped = |c: char| ["\\*?[]{}".contains(c).then_some('\\'), Some(c)].into_iter().flatten();
     let own = storage.map(|path| path.to_string_lossy().chars().flat_map(escaped).collect::<String>());
     let texts = texts.chain(own.map(|pattern| format!("exclude+={pattern}")));
-    let changes = texts.map(|text| Change::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(Trouble::usage)?;
+    let changes = texts.map(|text| Change::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(CliError::usage)?;
     Change::apply_all(&changes, &mut layer, None, None);
-    policy::check(&Selector::Cluster, &layer, None).map_err(Trouble::usage)?;
+    policy::check(&Selector::Cluster, &layer, None).map_err(CliError::usage)?;
     Ok(layer)
 }
 
-fn open(path: &Path) -> Result<Option<DataDir>, Trouble> {
-    path.is_dir().then(|| DataDir::open(path)).transpose().map_err(|error| Trouble::file("read", path, &error))
+fn open(path: &Path) -> Result<Option<DataDir>, CliError> {
+    path.is_dir().then(|| DataDir::open(path)).transpose().map_err(|error| CliError::file("read", path, &error))
 }
 
-fn is_adopted(data_dir: &Path) -> Result<bool, Trouble> {
+fn is_adopted(data_dir: &Path) -> Result<bool, CliError> {
     Ok(open(data_dir)?.is_some_and(|disk| orchestrator::is_adopted(&disk)))
 }
 
-pub fn not_ours(what: String) -> Trouble {
-    Trouble::invalid(format!("{what} that this setup did not begin. Nothing was changed"))
+pub fn not_ours(what: String) -> CliError {
+    CliError::invalid(format!("{what} that this setup did not begin. Nothing was changed"))
         .hint("To add a machine to an existing cluster, run `nuthatch token create`. After losing a server, see docs/disaster-recovery.md.")
 }
 
-fn other_storage() -> Trouble {
-    Trouble::invalid("this server was set up with another storage")
+fn other_storage() -> CliError {
+    CliError::invalid("this server was set up with another storage")
         .hint("Leave the storage out to continue with that one. `nuthatch storage add` adds a second one.")
 }
 
 /// Refuses flags that contradict a cluster that exists.
-fn unchanged(args: &Setup, state: State) -> Result<State, Trouble> {
+fn unchanged(args: &Setup, state: State) -> Result<State, CliError> {
     let is_other = args.address.as_ref().is_some_and(|address| *address != state.address)
         || args.port.is_some_and(|port| port != 0 && port != state.port);
     if is_other {
-        return Err(Trouble::invalid(format!("this server was set up at {}", state.socket(state.port)))
+        return Err(CliError::invalid(format!("this server was set up at {}", state.socket(state.port)))
             .hint("Leave --address and --port out. To move the server, see \"Change addresses\" in docs/cluster.md."));
     }
     Ok(state)
 }
 
 /// The state of a server that belongs to no cluster yet.
-async fn begin(args: &Setup, home: &Path, earlier: Option<State>, output: Output) -> Result<State, Trouble> {
+async fn begin(args: &Setup, home: &Path, earlier: Option<State>, output: Output) -> Result<State, CliError> {
     let is_service = !args.no_service && systemd::is_installed().await;
     let (data_dir, configured_port) =
         if is_service { systemd::orchestrator(args.port)? } else { (home.join("server"), None) };
@@ -165,11 +165,11 @@ async fn begin(args: &Setup, home: &Path, earlier: Option<State>, output: Output
             known.as_deref(),
         )?,
         (None, known) => {
-            known.ok_or_else(|| Trouble::usage("this machine has no network address").hint("Add --address HOST."))?
+            known.ok_or_else(|| CliError::usage("this machine has no network address").hint("Add --address HOST."))?
         }
     };
     if !is_host(&address) {
-        return Err(Trouble::usage(format!("{address:?} is not a host name or an IP address"))
+        return Err(CliError::usage(format!("{address:?} is not a host name or an IP address"))
             .hint("Give it without a scheme or a port, such as nas.lan. The port has its own flag, --port."));
     }
     let port = match configured_port {
@@ -197,9 +197,9 @@ fn free_port(
     port: u16,
     flag: &str,
     bind: impl FnOnce((Ipv4Addr, u16)) -> std::io::Result<std::net::SocketAddr>,
-) -> Result<u16, Trouble> {
+) -> Result<u16, CliError> {
     bind((Ipv4Addr::UNSPECIFIED, port)).map(|address| address.port()).map_err(|error| {
-        Trouble::invalid(format!("port {port} cannot be used: {error}"))
+        CliError::invalid(format!("port {port} cannot be used: {error}"))
             .hint(format!("Stop the program that uses it, or choose another with {flag}."))
     })
 }
@@ -210,7 +210,7 @@ enum Wanted {
 }
 
 /// The storage that the flags name, or that the person types. None if an earlier run has settled that.
-fn wanted_storage(args: &Setup, state: &State, output: Output) -> Result<Option<Wanted>, Trouble> {
+fn wanted_storage(args: &Setup, state: &State, output: Output) -> Result<Option<Wanted>, CliError> {
     let text = match (&args.dir, &args.storage) {
         (Some(path), _) => return Ok(Some(Wanted::Directory(location::expand_home(path.clone())))),
         (_, Some(text)) => text.clone(),
@@ -220,7 +220,9 @@ fn wanted_storage(args: &Setup, state: &State, output: Output) -> Result<Option<
             None,
         )?,
         _ => {
-            return Err(Trouble::usage("the storage is missing").hint("Give a directory with --dir, or an S3 address."));
+            return Err(
+                CliError::usage("the storage is missing").hint("Give a directory with --dir, or an S3 address.")
+            );
         }
     };
     Ok(Some(match location::parse(&text)? {
@@ -230,7 +232,7 @@ fn wanted_storage(args: &Setup, state: &State, output: Output) -> Result<Option<
 }
 
 /// Chooses the storage's own subdirectory, which must be new.
-fn claim(args: &Setup, state: &mut State, path: &Path, output: Output) -> Result<(), Trouble> {
+fn claim(args: &Setup, state: &mut State, path: &Path, output: Output) -> Result<(), CliError> {
     let path = absolute(path)?;
     let own = path.canonicalize().unwrap_or_else(|_| path.clone()).join(SUBDIRECTORY);
     if state.directory.is_some() || state.stage > Stage::Begun {
@@ -247,9 +249,9 @@ fn claim(args: &Setup, state: &mut State, path: &Path, output: Output) -> Result
     })?;
     let made =
         std::fs::create_dir_all(&path).and_then(|()| crate::env::private_dir(&own)).and_then(|()| own.canonicalize());
-    let own = made.map_err(|error| Trouble::file("create", &own, &error))?;
+    let own = made.map_err(|error| CliError::file("create", &own, &error))?;
     if own.to_str().is_none() {
-        return Err(Trouble::usage(format!("the name of {} is not UTF-8: choose another directory", own.display())));
+        return Err(CliError::usage(format!("the name of {} is not UTF-8: choose another directory", own.display())));
     }
     let device = |path: &Path| path.metadata().map(|metadata| metadata.dev()).ok();
     if device(&own) == device(Path::new("/")) {
@@ -268,7 +270,7 @@ pub fn location(storage: &Storage) -> String {
 }
 
 /// The bucket to add, or none if an earlier run has added it.
-fn bucket(args: &Setup, state: &mut State, address: &str, output: Output) -> Result<Option<(Storage, Keys)>, Trouble> {
+fn bucket(args: &Setup, state: &mut State, address: &str, output: Output) -> Result<Option<(Storage, Keys)>, CliError> {
     let mut storage = location::read_storage(address, &args.options, STORAGE)?;
     if storage.prefix.is_empty() {
         storage.prefix = SUBDIRECTORY.into();

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     cli::{
-        NewCluster, NewStorage, NewToken, OperatorSession, Output, Trouble,
+        CliError, NewCluster, NewStorage, NewToken, OperatorSession, Output,
         args::{CredentialArgs, Setup},
         domain::domains,
         root,
@@ -66,7 +66,7 @@ pub async fn configure(
     state: &mut State,
     answers: Answers,
     output: Output,
-) -> Result<Outcome, Trouble> {
+) -> Result<Outcome, CliError> {
     if let Some(passphrase) = &answers.passphrase {
         output.status("Creating the cluster.");
         let read_code = || DataDir::open(state.data_dir.is_dir().then_some(&state.data_dir)?).ok();
@@ -114,18 +114,18 @@ pub async fn configure(
 }
 
 /// The storage that this setup has added, or the only one if someone has finished that step by hand.
-fn own_storage(state: &State, mut all: Vec<Storage>) -> Result<Storage, Trouble> {
+fn own_storage(state: &State, mut all: Vec<Storage>) -> Result<Storage, CliError> {
     match all.iter().position(|storage| storage.repository.to_string() == state.repository) {
         Some(at) => Ok(all.swap_remove(at)),
-        None if state.stage == Stage::Done => Err(Trouble::invalid("the storage that setup added has been removed")
+        None if state.stage == Stage::Done => Err(CliError::invalid("the storage that setup added has been removed")
             .hint("Manage storages with `nuthatch storage`.")),
         None if all.len() == 1 => Ok(all.swap_remove(0)),
-        None => Err(Trouble::new("retry", "the orchestrator does not show the storage yet")),
+        None => Err(CliError::new("retry", "the orchestrator does not show the storage yet")),
     }
 }
 
 /// Waits until a role has started, which `find` shows by returning something.
-async fn started<T>(state: &State, role: &str, find: impl Fn() -> Option<T>) -> Result<T, Trouble> {
+async fn started<T>(state: &State, role: &str, find: impl Fn() -> Option<T>) -> Result<T, CliError> {
     let clock = SystemClock::new();
     let give_up = clock.monotonic() + START_TIMEOUT;
     while clock.monotonic() < give_up {
@@ -135,7 +135,7 @@ async fn started<T>(state: &State, role: &str, find: impl Fn() -> Option<T>) -> 
         clock.sleep(START_PAUSE).await;
     }
     let log = if state.is_service { format!("`journalctl -u nuthatch-{role}`") } else { "server.log".into() };
-    Err(Trouble::new("internal", format!("the {role} has not started")).hint(format!("{log} says why.")))
+    Err(CliError::new("internal", format!("the {role} has not started")).hint(format!("{log} says why.")))
 }
 
 async fn add_storage(
@@ -144,7 +144,7 @@ async fn add_storage(
     state: &State,
     bucket: Option<(Storage, Keys)>,
     output: Output,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     let (mut storage, credential) = match (bucket, &state.directory) {
         (Some((mut storage, keys)), _) => {
             let credential = keys.prepare(&mut storage, &args.options, output).await?;
@@ -152,10 +152,10 @@ async fn add_storage(
         }
         (None, Some(directory)) => built_in(state, directory).await?,
         (None, None) => {
-            return Err(Trouble::invalid("the cluster has no storage").hint("Add one: nuthatch storage add"));
+            return Err(CliError::invalid("the cluster has no storage").hint("Add one: nuthatch storage add"));
         }
     };
-    storage.repository = state.repository.parse().map_err(|error| Trouble::invalid(format!("setup.json: {error}")))?;
+    storage.repository = state.repository.parse().map_err(|error| CliError::invalid(format!("setup.json: {error}")))?;
     let added = NewStorage::new(storage, credential).add(session).await?;
     dangers(&added.findings).for_each(|danger| output.note(&format!("Note: {danger}")));
     if added.storage.has(StorageFlag::PlainHttp) {
@@ -165,7 +165,7 @@ async fn add_storage(
 }
 
 /// The built-in storage, with the credential and CA that it has made.
-async fn built_in(state: &State, directory: &Path) -> Result<(Storage, StorageCredential), Trouble> {
+async fn built_in(state: &State, directory: &Path) -> Result<(Storage, StorageCredential), CliError> {
     let access = Access::of(directory);
     started(state, "storage", || directory.join("buckets").join(BUCKET).is_dir().then_some(())).await?;
     let endpoint = format!("https://{}", state.socket(state.storage_port));
@@ -176,7 +176,7 @@ async fn built_in(state: &State, directory: &Path) -> Result<(Storage, StorageCr
     Ok((storage, read_credential(&file)?))
 }
 
-async fn set_policy(session: &OperatorSession, policy: &Layer) -> Result<(), Trouble> {
+async fn set_policy(session: &OperatorSession, policy: &Layer) -> Result<(), CliError> {
     let mut change = |before: &Policies| {
         let mut after = before.clone();
         after.entry(Selector::Cluster).or_default().settings.extend(policy.settings.clone());
@@ -191,7 +191,7 @@ async fn enable_pruning(
     storage: &Storage,
     irreversible: bool,
     output: Output,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     let action = PruneAction::Enable(PruneOptions { irreversible, ..PruneOptions::default() });
     match session.operator.order_prune(storage.repository, action).await {
         Err(refusal) if refusal.code == Code::Invalid => {

@@ -19,19 +19,19 @@ use self::{
     server::Server,
     state::{Stage, State},
 };
-use crate::cli::{Output, StopSignals, Trouble, args::Setup, human, text::word};
+use crate::cli::{CliError, Output, StopSignals, args::Setup, human, text::word};
 
 /// `setup`.
-pub async fn run(args: Setup, output: Output) -> Result<(), Trouble> {
+pub async fn run(args: Setup, output: Output) -> Result<(), CliError> {
     let home = args.home.path()?;
     let (mut state, answers) = answers::gather(&args, &home, output).await?;
     let mut signals = StopSignals::listen()
-        .map_err(|error| Trouble::new("internal", format!("cannot listen for signals: {error}")))?;
+        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
     state.save(&home)?;
     output.status("Starting the server.");
     let mut server = Server::start(&state, &home).await?;
     let configured = signals.guard(Box::pin(cluster::configure(&args, &home, &mut state, answers, output))).await;
-    let outcome = match configured.unwrap_or_else(|| Err(Trouble::cancelled("the setup was interrupted"))) {
+    let outcome = match configured.unwrap_or_else(|| Err(CliError::cancelled("the setup was interrupted"))) {
         Ok(outcome) => outcome,
         Err(trouble) => {
             server.stop().await;

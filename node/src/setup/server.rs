@@ -5,14 +5,14 @@ use std::{io, path::Path};
 use env::Disk as _;
 
 use super::{state::State, systemd};
-use crate::{child::Process, cli::Trouble, env::DataDir};
+use crate::{child::Process, cli::CliError, env::DataDir};
 
 /// A running server. It has a child process only if this command has started one.
 pub struct Server(Option<Process>);
 
 impl Server {
     /// Starts whatever is not running yet.
-    pub async fn start(state: &State, home: &Path) -> Result<Self, Trouble> {
+    pub async fn start(state: &State, home: &Path) -> Result<Self, CliError> {
         if state.is_service {
             return systemd::start(state).await.map(|()| Self(None));
         }
@@ -25,7 +25,7 @@ impl Server {
             storage_section(state),
         );
         write_config(state, &config, &text)?;
-        let disk = DataDir::open(&state.data_dir).map_err(|error| Trouble::file("create", &state.data_dir, &error))?;
+        let disk = DataDir::open(&state.data_dir).map_err(|error| CliError::file("create", &state.data_dir, &error))?;
         if disk.lock("node").is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
             return Ok(Self(None));
         }
@@ -45,10 +45,10 @@ impl Server {
     }
 
     /// Waits until the child process ends by itself.
-    pub async fn failure(&mut self) -> Trouble {
+    pub async fn failure(&mut self) -> CliError {
         let Some(process) = &mut self.0 else { return std::future::pending().await };
         process.ended().await;
-        Trouble::new("internal", "the server has stopped").hint(format!("{} says why.", process.log().display()))
+        CliError::new("internal", "the server has stopped").hint(format!("{} says why.", process.log().display()))
     }
 }
 
@@ -68,7 +68,7 @@ pub fn quoted(path: &Path) -> toml::Value {
 }
 
 /// Writes a file that holds no secret. Once the cluster has its storage, a file that exists is the admin's to edit.
-pub fn write_config(state: &State, path: &Path, text: &str) -> Result<(), Trouble> {
+pub fn write_config(state: &State, path: &Path, text: &str) -> Result<(), CliError> {
     if state.stage > super::state::Stage::Begun && path.exists() {
         return Ok(());
     }
@@ -82,5 +82,5 @@ pub fn write_config(state: &State, path: &Path, text: &str) -> Result<(), Troubl
         file.persist(path)?;
         crate::env::sync_dir(directory)
     };
-    write().map_err(|error| Trouble::file("write", path, &error))
+    write().map_err(|error| CliError::file("write", path, &error))
 }

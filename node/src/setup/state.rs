@@ -9,7 +9,7 @@ use std::{
 use env::Disk as _;
 use serde::{Deserialize, Serialize};
 
-use crate::{cli::Trouble, env::DataDir};
+use crate::{cli::CliError, env::DataDir};
 
 const FILE: &str = "setup.json";
 
@@ -71,18 +71,18 @@ pub struct State {
 
 impl State {
     /// Reads the state of an earlier run.
-    pub fn load(home: &Path) -> Result<Option<Self>, Trouble> {
+    pub fn load(home: &Path) -> Result<Option<Self>, CliError> {
         let read = || match home.is_dir().then(|| DataDir::open(home)?.read(FILE)).transpose() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             bytes => bytes?.map(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::other)).transpose(),
         };
-        read().map_err(|error| Trouble::file("read", &home.join(FILE), &error))
+        read().map_err(|error| CliError::file("read", &home.join(FILE), &error))
     }
 
     /// Writes it durably.
-    pub fn save(&self, home: &Path) -> Result<(), Trouble> {
+    pub fn save(&self, home: &Path) -> Result<(), CliError> {
         let write = || DataDir::open(home)?.replace(FILE, &serde_json::to_vec_pretty(self)?);
-        write().map_err(|error| Trouble::file("write", &home.join(FILE), &error))
+        write().map_err(|error| CliError::file("write", &home.join(FILE), &error))
     }
 
     /// The configuration of the node that runs the orchestrator.

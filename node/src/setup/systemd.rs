@@ -14,7 +14,7 @@ use super::{
     server::{HEADING, quoted, storage_section, write_config},
     state::{Stage, State},
 };
-use crate::{cli::Trouble, settings::Settings};
+use crate::{cli::CliError, settings::Settings};
 
 pub const ORCHESTRATOR_CONFIG: &str = "/etc/nuthatch/orchestrator.toml";
 const ORCHESTRATOR_DATA: &str = "/var/lib/nuthatch-orchestrator";
@@ -33,32 +33,32 @@ pub async fn is_installed() -> bool {
 }
 
 /// The orchestrator's data directory, and its port if a configuration exists. That file is never changed.
-pub fn orchestrator(wanted_port: Option<u16>) -> Result<(PathBuf, Option<u16>), Trouble> {
+pub fn orchestrator(wanted_port: Option<u16>) -> Result<(PathBuf, Option<u16>), CliError> {
     if !Path::new(ORCHESTRATOR_CONFIG).exists() {
         return Ok((ORCHESTRATOR_DATA.into(), None));
     }
     let settings = Settings::load(Path::new(ORCHESTRATOR_CONFIG))?;
     if wanted_port.is_some_and(|port| port != settings.listen.port()) {
-        return Err(Trouble::usage(format!("{ORCHESTRATOR_CONFIG} has the port {}", settings.listen.port()))
+        return Err(CliError::usage(format!("{ORCHESTRATOR_CONFIG} has the port {}", settings.listen.port()))
             .hint("Change `listen` in that file, and leave --port out."));
     }
     Ok((settings.data_dir, Some(settings.listen.port())))
 }
 
 /// Refuses to replace a storage that somebody has configured, and a path that a unit file cannot name.
-pub fn check_storage(directory: &Path) -> Result<(), Trouble> {
+pub fn check_storage(directory: &Path) -> Result<(), CliError> {
     if Path::new(STORAGE_CONFIG).exists() {
         return Err(not_ours(format!("{STORAGE_CONFIG} configures a storage")));
     }
     if directory.to_string_lossy().contains(|c: char| c.is_control() || "\"\\:".contains(c)) {
-        return Err(Trouble::usage(format!("systemd cannot mount {directory:?} for the service"))
+        return Err(CliError::usage(format!("systemd cannot mount {directory:?} for the service"))
             .hint("Choose a path without quotes, backslashes and colons."));
     }
     Ok(())
 }
 
 /// Writes what is missing, and has the services run now and at every boot.
-pub async fn start(state: &State) -> Result<(), Trouble> {
+pub async fn start(state: &State) -> Result<(), CliError> {
     if !Path::new(ORCHESTRATOR_CONFIG).exists() {
         let (data_dir, listen) = (quoted(&state.data_dir), state.listen(state.port));
         let text = format!("{HEADING}data_dir = {data_dir}\nroles = [\"orchestrator\"]\nlisten = \"{listen}\"\n");
@@ -127,11 +127,11 @@ fn drop_in(directory: &Path, (uid, gid): (u32, u32)) -> String {
     )
 }
 
-async fn run(program: &str, args: &[&str]) -> Result<(), Trouble> {
+async fn run(program: &str, args: &[&str]) -> Result<(), CliError> {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output().await;
-    match output.map_err(|error| Trouble::file("run", Path::new(program), &error))? {
+    match output.map_err(|error| CliError::file("run", Path::new(program), &error))? {
         output if output.status.success() => Ok(()),
-        output => Err(Trouble::new(
+        output => Err(CliError::new(
             "internal",
             format!("`{program} {}` has failed: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim()),
         )),

@@ -8,7 +8,7 @@ use protocol::{
 use serde_json::json;
 
 use super::trust_name;
-use crate::cli::{args::DomainNamed, human, output::Output, session::OperatorSession, text, trouble::Trouble};
+use crate::cli::{args::DomainNamed, human, output::Output, session::OperatorSession, text, trouble::CliError};
 
 /// Names that are listed; the rest are counted.
 const NAMED_MAX: usize = 8;
@@ -23,7 +23,7 @@ struct Facts {
 }
 
 /// `domain explain`.
-pub async fn explain(args: DomainNamed, output: Output) -> Result<(), Trouble> {
+pub async fn explain(args: DomainNamed, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let found = async {
         let (domain, (_, keyset)) = (session.domain(&args.name).await?, session.operator.keyset().await?);

@@ -23,7 +23,7 @@ use super::{
     session::OperatorSession,
     storage::{self, storages},
     text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 impl OperatorSession {
@@ -34,34 +34,34 @@ impl OperatorSession {
         storage: &str,
         trust: Trust,
         cipher: Cipher,
-    ) -> Result<Domain, Trouble> {
+    ) -> Result<Domain, CliError> {
         let _guard = self.home.lock()?;
         let known = storages(self).await?;
         let storage = storage::among(&known, storage)?;
         if domains(self).await?.iter().any(|domain| domain.name == name) {
-            return Err(Trouble::invalid(format!("there is a domain {name:?} already: choose another name")));
+            return Err(CliError::invalid(format!("there is a domain {name:?} already: choose another name")));
         }
         Ok(self.operator.add_domain(name, storage, trust, &self.operator.make_secrets(cipher)).await?)
     }
 
     /// The domain of this name or id.
-    pub async fn domain(&self, name: &str) -> Result<Domain, Trouble> {
+    pub async fn domain(&self, name: &str) -> Result<Domain, CliError> {
         among(&domains(self).await?, name).cloned()
     }
 
     /// Its members, but for those that were revoked for good.
-    pub async fn members(&self, domain: &Domain) -> Result<Vec<ClientStatus>, Trouble> {
+    pub async fn members(&self, domain: &Domain) -> Result<Vec<ClientStatus>, CliError> {
         let all = self.operator.clients().await?.into_iter();
         Ok(all.filter(|client| client.enrollment.domain == domain.id && !client.is_ended()).collect())
     }
 
     /// Its secrets. Those that an earlier program has left in this directory go to the other admins first.
-    pub async fn secrets(&self, domain: &Domain) -> Result<Welcome, Trouble> {
+    pub async fn secrets(&self, domain: &Domain) -> Result<Welcome, CliError> {
         if let Some(secrets) = self.operator.secrets(domain).await? {
             return Ok(secrets);
         }
         let secrets = self.home.domain(&domain.name)?.ok_or_else(|| {
-            Trouble::not_found(format!("the secrets of the domain {:?} are with no admin but the one who made it", domain.name))
+            CliError::not_found(format!("the secrets of the domain {:?} are with no admin but the one who made it", domain.name))
                 .hint("Run this there once, or with a copy of that directory. If there is none any more, make another domain for new machines: the members of this one go on.")
         })?;
         self.operator.share_secrets(domain.id, &secrets).await?;
@@ -70,7 +70,7 @@ impl OperatorSession {
 }
 
 /// The domains of the cluster.
-pub async fn domains(session: &OperatorSession) -> Result<Vec<Domain>, Trouble> {
+pub async fn domains(session: &OperatorSession) -> Result<Vec<Domain>, CliError> {
     let records = session.operator.records(Vec::new()).await?;
     let domain = |record: &Record| match record.payload() {
         Payload::Domain(domain) if !domain.is_removed() => Some(domain.clone()),
@@ -80,7 +80,7 @@ pub async fn domains(session: &OperatorSession) -> Result<Vec<Domain>, Trouble> 
 }
 
 /// Returns the one domain that a person means by a name or an id.
-pub fn among<'a>(domains: &'a [Domain], wanted: &str) -> Result<&'a Domain, Trouble> {
+pub fn among<'a>(domains: &'a [Domain], wanted: &str) -> Result<&'a Domain, CliError> {
     choose::choose(domains, wanted, "domain", "nuthatch domain list", |it| &it.name, |it| it.id.to_string())
 }
 
@@ -91,7 +91,7 @@ pub fn shared_names(domains: &[Domain]) -> Vec<String> {
 }
 
 /// `domain create`.
-pub async fn create(args: DomainCreate, output: Output) -> Result<(), Trouble> {
+pub async fn create(args: DomainCreate, output: Output) -> Result<(), CliError> {
     let trust = if args.strangers { Trust::Strangers } else { Trust::Trusting };
     let (domain, storage) = OperatorSession::with(&args.home, async |session| {
         let names = async { Ok(storages(session).await?.into_iter().map(|storage| storage.name).collect()) };
@@ -116,7 +116,7 @@ pub async fn create(args: DomainCreate, output: Output) -> Result<(), Trouble> {
 }
 
 /// `domain remove`.
-pub async fn remove(args: DomainRemove, output: Output) -> Result<(), Trouble> {
+pub async fn remove(args: DomainRemove, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.named.home, async |session| {
         let domain = session.domain(&args.named.name).await?;
         session.operator.check_domain_unused(&domain).await?;
@@ -133,7 +133,7 @@ pub async fn remove(args: DomainRemove, output: Output) -> Result<(), Trouble> {
 }
 
 /// `domain list`.
-pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
+pub async fn list(home: &HomeArgs, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&home.path()?).await?;
     let found = async { Ok((domains(&session).await?, storages(&session).await?)) }.await;
     let (domains, storages) = session.close(found).await?;

@@ -9,17 +9,17 @@ use crate::cli::{
     output::Output,
     session::OperatorSession,
     text, tokens,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// `domain rotate`.
-pub async fn rotate(args: DomainRotate, output: Output) -> Result<(), Trouble> {
+pub async fn rotate(args: DomainRotate, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.named.home.path()?).await?;
     let done = Box::pin(rotate_in(&session, &args, output)).await;
     session.close(done).await
 }
 
-async fn rotate_in(session: &OperatorSession, args: &DomainRotate, output: Output) -> Result<(), Trouble> {
+async fn rotate_in(session: &OperatorSession, args: &DomainRotate, output: Output) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
     let (domain, now) = (session.domain(&args.named.name).await?, session.env().clock.now());
     let (name, members) = (text::safe(&domain.name), session.members(&domain).await?);
@@ -66,7 +66,7 @@ async fn rotate_in(session: &OperatorSession, args: &DomainRotate, output: Outpu
 }
 
 /// `domain deliver`.
-pub async fn deliver(args: DomainNamed, output: Output) -> Result<(), Trouble> {
+pub async fn deliver(args: DomainNamed, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let done = async {
         let _guard = session.home.lock()?;

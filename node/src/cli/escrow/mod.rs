@@ -18,17 +18,17 @@ use super::{
     output::{Output, write_new},
     session::OperatorSession,
     text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// `escrow set`.
-pub async fn set(args: EscrowSet, output: Output) -> Result<(), Trouble> {
+pub async fn set(args: EscrowSet, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let done = set_in(&session, &args, output).await;
     session.close(done).await
 }
 
-async fn set_in(session: &OperatorSession, args: &EscrowSet, output: Output) -> Result<(), Trouble> {
+async fn set_in(session: &OperatorSession, args: &EscrowSet, output: Output) -> Result<(), CliError> {
     let domain = session.domain(&args.domain).await?;
     let members = session.members(&domain).await?;
     let company =
@@ -65,16 +65,16 @@ async fn set_in(session: &OperatorSession, args: &EscrowSet, output: Output) -> 
 }
 
 /// `escrow consent`.
-pub async fn consent(args: EscrowConsent, output: Output) -> Result<(), Trouble> {
+pub async fn consent(args: EscrowConsent, output: Output) -> Result<(), CliError> {
     let mut session = args.data.open().await?;
     let done = consent_in(&mut session.client, &args, output).await;
     session.close(done).await
 }
 
-async fn consent_in(client: &mut Client, args: &EscrowConsent, output: Output) -> Result<(), Trouble> {
+async fn consent_in(client: &mut Client, args: &EscrowConsent, output: Output) -> Result<(), CliError> {
     let ownership = client.profile().consent.ownership;
     if ownership == Ownership::Company {
-        return Err(Trouble::invalid(
+        return Err(CliError::invalid(
             "this machine has joined as the company's, and follows its domain without being asked",
         ));
     }
@@ -85,7 +85,7 @@ async fn consent_in(client: &mut Client, args: &EscrowConsent, output: Output) -
             format!("let whoever has the private half of {key} read all backups of this machine, earlier ones too"),
         ),
         (false, None) => {
-            return Err(Trouble::invalid("this machine's domain has no escrow key: there is nothing to agree to"));
+            return Err(CliError::invalid("this machine's domain has no escrow key: there is nothing to agree to"));
         }
     };
     let mut object = json!({ "key": escrow.map(|key| key.to_string()) });
@@ -103,7 +103,7 @@ async fn consent_in(client: &mut Client, args: &EscrowConsent, output: Output) -
 }
 
 /// `escrow request`.
-pub async fn request(args: EscrowRequest, output: Output) -> Result<(), Trouble> {
+pub async fn request(args: EscrowRequest, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
     let found = async {
         let clients = match &args.client {
@@ -127,7 +127,7 @@ pub async fn request(args: EscrowRequest, output: Output) -> Result<(), Trouble>
     let (text, names) = session.close(found).await?;
     if names.is_empty() {
         let who = args.client.map_or("no client has".into(), |name| format!("{} has never", text::safe(&name)));
-        return Err(Trouble::not_found(format!("{who} sealed anything to an escrow key"))
+        return Err(CliError::not_found(format!("{who} sealed anything to an escrow key"))
             .hint("`nuthatch client list` shows who has."));
     }
     write_new(&args.output, &text)?;

@@ -23,23 +23,23 @@ use crate::{
         choose, human, input,
         output::{Output, write_new},
         text,
-        trouble::Trouble,
+        trouble::CliError,
     },
     env::OsRandom,
     text_file,
 };
 
 /// `escrow create`.
-pub fn create(args: &EscrowCreate, output: Output) -> Result<(), Trouble> {
+pub fn create(args: &EscrowCreate, output: Output) -> Result<(), CliError> {
     let (count, needed) = (args.parts, args.needed.unwrap_or(args.parts / 2 + 1));
     if needed > count {
-        return Err(Trouble::usage(format!("{needed} of {count} parts can never come together")));
+        return Err(CliError::usage(format!("{needed} of {count} parts can never come together")));
     }
     let paths: Vec<_> = (1..=count).map(|number| args.output.join(format!("part-{number}"))).collect();
     if let Some(there) = paths.iter().find(|path| path.exists()) {
-        return Err(Trouble::invalid(format!("{} exists already: name a new directory", text::safe_path(there))));
+        return Err(CliError::invalid(format!("{} exists already: name a new directory", text::safe_path(there))));
     }
-    std::fs::create_dir_all(&args.output).map_err(|error| Trouble::file("make", &args.output, &error))?;
+    std::fs::create_dir_all(&args.output).map_err(|error| CliError::file("make", &args.output, &error))?;
     let seed = Zeroizing::new((&OsRandom as &dyn Rng).array::<32>());
     let key = EscrowKey(SealingSecret::from_seed(&seed).public());
     for ((path, share), number) in paths.iter().zip(Sharks(needed).dealer(&*seed)).zip(1..) {
@@ -59,12 +59,12 @@ pub fn create(args: &EscrowCreate, output: Output) -> Result<(), Trouble> {
 }
 
 /// `escrow recover`.
-pub fn recover(args: &EscrowRecover, output: Output) -> Result<(), Trouble> {
+pub fn recover(args: &EscrowRecover, output: Output) -> Result<(), CliError> {
     let requested = requested(&args.request)?;
     let client = match (&args.client, &requested[..]) {
         (None, [only]) => only,
         (None, _) => {
-            return Err(Trouble::usage(format!("the request is for {} clients: say --client", requested.len())));
+            return Err(CliError::usage(format!("the request is for {} clients: say --client", requested.len())));
         }
         (Some(wanted), _) => choose::choose(
             &requested,
@@ -79,12 +79,15 @@ pub fn recover(args: &EscrowRecover, output: Output) -> Result<(), Trouble> {
     let opened: Vec<_> = client.rings.iter().filter_map(|ring| OpenRing::of(ring.clone(), &secret)).collect();
     if opened.is_empty() {
         let keys = client.rings.iter().flat_map(|ring| &ring.escrow).map(|sealed| EscrowKey(sealed.to).to_string());
-        return Err(Trouble::invalid(format!("this is another escrow key than {name} has sealed to"))
+        return Err(CliError::invalid(format!("this is another escrow key than {name} has sealed to"))
             .hint(format!("It takes the parts of: {}", keys.collect::<Vec<_>>().join(" or "))));
     }
     let rings: Vec<OpenRing> = opened.into_iter().flatten().collect();
     if rings.is_empty() {
-        return Err(Trouble::new("corrupt", format!("what {name} has sealed to this key does not open its key rings")));
+        return Err(CliError::new(
+            "corrupt",
+            format!("what {name} has sealed to this key does not open its key rings"),
+        ));
     }
     let words: Vec<String> = rings.iter().map(|ring| ANSWER.write(1, ring)).collect();
     let about = format!("This opens the backups of {name}, client {}: nuthatch restore --kit-file", client.client);
@@ -115,11 +118,11 @@ struct Requested {
 }
 
 /// Reads a request: in each line a ring, and its client's name.
-fn requested(path: &Path) -> Result<Vec<Requested>, Trouble> {
+fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
     let (text, mut all) = (input::read_long(path)?, Vec::<Requested>::new());
     for line in text.lines().filter(|line| line.starts_with(REQUEST.prefix)) {
         let (word, name) = line.split_once(' ').unwrap_or((line, ""));
-        let ring: SealedRing = REQUEST.read(word).map_err(|error| Trouble::invalid(error.to_string()))?;
+        let ring: SealedRing = REQUEST.read(word).map_err(|error| CliError::invalid(error.to_string()))?;
         // What a client has left may be anything.
         let Ok(Authority { client, .. }) = Authority::open(&ring.authority) else { continue };
         match all.last_mut().filter(|last| last.client == client) {
@@ -129,20 +132,20 @@ fn requested(path: &Path) -> Result<Vec<Requested>, Trouble> {
     }
     match all.is_empty() {
         false => Ok(all),
-        true => Err(Trouble::invalid(format!("{} is no escrow request", text::safe_path(path)))
+        true => Err(CliError::invalid(format!("{} is no escrow request", text::safe_path(path)))
             .hint("An admin makes one: nuthatch escrow request")),
     }
 }
 
 /// The private half of the key of which these files have parts.
-fn join(paths: &[PathBuf]) -> Result<SealingSecret, Trouble> {
+fn join(paths: &[PathBuf]) -> Result<SealingSecret, CliError> {
     let mut parts: Vec<KeyPart> = Vec::new();
     for path in paths {
         let text = input::read_file(path)?;
         let part: Result<KeyPart, _> = PART.read(&text_file::word(PART, &text));
-        let part = part.map_err(|error| Trouble::invalid(format!("{}: {error}", text::safe_path(path))))?;
+        let part = part.map_err(|error| CliError::invalid(format!("{}: {error}", text::safe_path(path))))?;
         if parts.first().is_some_and(|first| first.key != part.key) {
-            return Err(Trouble::invalid(format!(
+            return Err(CliError::invalid(format!(
                 "{} is a part of another escrow key than the first",
                 text::safe_path(path)
             )));
@@ -152,9 +155,9 @@ fn join(paths: &[PathBuf]) -> Result<SealingSecret, Trouble> {
         }
     }
     let (key, needed) =
-        parts.first().map(|first| (first.key, first.needed)).ok_or_else(|| Trouble::usage("name a part"))?;
+        parts.first().map(|first| (first.key, first.needed)).ok_or_else(|| CliError::usage("name a part"))?;
     if parts.len() < needed.into() {
-        return Err(Trouble::invalid(format!(
+        return Err(CliError::invalid(format!(
             "it takes {needed} different parts of this key, and there is only {}",
             parts.len()
         )));
@@ -164,5 +167,5 @@ fn join(paths: &[PathBuf]) -> Result<SealingSecret, Trouble> {
     let secret = seed.and_then(|seed| Some(SealingSecret::from_seed(seed.as_slice().try_into().ok()?)));
     secret
         .filter(|secret| secret.public() == key.0)
-        .ok_or_else(|| Trouble::new("corrupt", "these parts do not make the key that they name"))
+        .ok_or_else(|| CliError::new("corrupt", "these parts do not make the key that they name"))
 }

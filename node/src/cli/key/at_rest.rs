@@ -6,21 +6,21 @@ use ::env::Disk as _;
 use actors::client::Profile;
 use serde_json::json;
 
-use super::super::{args::KeyChangePassphrase, input, output::Output, session::absolute, text, trouble::Trouble};
+use super::super::{args::KeyChangePassphrase, input, output::Output, session::absolute, text, trouble::CliError};
 use crate::env::DataDir;
 
 /// Who works with the keys of a client, of a node, or of an operator has one of these locks.
 const LOCKS: [&str; 5] = ["node", "backup", "profile", "enroll", "lock"];
 
 /// `key change-passphrase`.
-pub fn change_passphrase(args: &KeyChangePassphrase, output: Output) -> Result<(), Trouble> {
+pub fn change_passphrase(args: &KeyChangePassphrase, output: Output) -> Result<(), CliError> {
     let path = match &args.home {
         Some(home) => absolute(home)?,
         None => args.data.path()?,
     };
-    let refused = |error: io::Error| Trouble::file("use the directory", &path, &error);
+    let refused = |error: io::Error| CliError::file("use the directory", &path, &error);
     let vacant = || {
-        Trouble::not_found(format!("there are no keys in {}", path.display()))
+        CliError::not_found(format!("there are no keys in {}", path.display()))
             .hint("Say where they are: --data-dir DIR, or --home DIR.")
     };
     if !path.is_dir() {
@@ -37,7 +37,7 @@ pub fn change_passphrase(args: &KeyChangePassphrase, output: Output) -> Result<(
     let guards: io::Result<Vec<_>> = LOCKS.iter().map(|lock| disk.lock(lock)).collect();
     let _guards = guards.map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => {
-            Trouble::new("busy", format!("something works with the keys in {}", path.display()))
+            CliError::new("busy", format!("something works with the keys in {}", path.display()))
                 .hint("Stop the node that runs with them, or wait until its backup has ended.")
         }
         _ => refused(error),
@@ -57,7 +57,7 @@ pub fn change_passphrase(args: &KeyChangePassphrase, output: Output) -> Result<(
 }
 
 /// A passphrase can be forgotten.
-fn warn(disk: &DataDir) -> Result<(), Trouble> {
+fn warn(disk: &DataDir) -> Result<(), CliError> {
     match Profile::load(disk)? {
         Some(client) if !client.present().is_kit_kept() => tracing::warn!(
             "if this passphrase is ever forgotten, nobody can read the backups of this machine: first keep its recovery kit \

@@ -25,7 +25,7 @@ use super::{
     escrow, human, input,
     output::{Output, write_new},
     storage, text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// Words in a row, as they are shown.
@@ -56,7 +56,7 @@ struct Exported {
 }
 
 /// `key export`.
-pub async fn export(args: KeyExport, output: Output) -> Result<(), Trouble> {
+pub async fn export(args: KeyExport, output: Output) -> Result<(), CliError> {
     let mut session = args.data.open().await?;
     let exported = Exported::of(&mut session.client, args.kit_file.as_deref(), output).await;
     let exported = session.close(exported).await?;
@@ -92,7 +92,7 @@ pub async fn export(args: KeyExport, output: Output) -> Result<(), Trouble> {
 }
 
 /// Shows a person who has just joined the machine's kit, if that is wanted.
-pub async fn offer(client: &mut Client, output: Output) -> Result<(), Trouble> {
+pub async fn offer(client: &mut Client, output: Output) -> Result<(), CliError> {
     if input::can_ask(output)
         && !client.profile().present().is_kit_kept()
         && input::agrees("Show its recovery kit now, to write it down?")
@@ -104,13 +104,13 @@ pub async fn offer(client: &mut Client, output: Output) -> Result<(), Trouble> {
 }
 
 /// A machine's own kit: from its disk while it lies there, else from a person.
-pub fn own_kit(profile: &Profile, file: Option<&Path>, output: Output) -> Result<KitWords, Trouble> {
+pub fn own_kit(profile: &Profile, file: Option<&Path>, output: Output) -> Result<KitWords, CliError> {
     let file = match (file, profile.present().kit()) {
         (Some(file), _) => file,
         (None, Some(kit)) => return Ok(kit),
         (None, None) if input::can_ask(output) && profile.present().is_kit_kept() => Path::new("-"),
         (None, None) => {
-            return Err(Trouble::invalid("this machine's recovery kit is not on its disk, where a thief would find it").hint(
+            return Err(CliError::invalid("this machine's recovery kit is not on its disk, where a thief would find it").hint(
                 "Give it with --kit-file. If it is lost, `nuthatch separate` makes this machine a client of its own, with a new kit.",
             ));
         }
@@ -121,7 +121,7 @@ pub fn own_kit(profile: &Profile, file: Option<&Path>, output: Output) -> Result
 }
 
 impl Exported {
-    async fn of(client: &mut Client, file: Option<&Path>, output: Output) -> Result<Self, Trouble> {
+    async fn of(client: &mut Client, file: Option<&Path>, output: Output) -> Result<Self, CliError> {
         let kit = own_kit(client.profile(), file, output)?;
         client.link().try_for(PATIENCE);
         let storage = client.storage().await;
@@ -205,13 +205,13 @@ fn rows(words: &[&str]) -> String {
 }
 
 /// `key check`.
-pub async fn check(args: KeyCheck, output: Output) -> Result<(), Trouble> {
+pub async fn check(args: KeyCheck, output: Output) -> Result<(), CliError> {
     let data = args.data.path()?;
     let mut session = args.data.open().await?;
     let now = session.env().clock.now();
     let checked = async {
         if typed::lies_beside(&data) {
-            return Err(Trouble::invalid("this file lies on the disk of this machine, and is gone when that is")
+            return Err(CliError::invalid("this file lies on the disk of this machine, and is gone when that is")
                 .hint("Type the words from the paper, or read them from where they are kept: ssh OTHER cat KIT | nuthatch key check"));
         }
         let kits = read(Path::new("-"))?;

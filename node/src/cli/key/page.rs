@@ -6,7 +6,7 @@ use quick_xml::escape::escape;
 use zeroize::Zeroizing;
 
 use super::{ABOUT_AUTHORITY, ABOUT_CREDENTIAL, ABOUT_PLACE, ABOUT_RECOVER, ABOUT_RESTORE, Exported, about_earlier};
-use crate::cli::trouble::Trouble;
+use crate::cli::trouble::CliError;
 
 const STYLE: &str = "\
 body { font: 12pt/1.5 sans-serif; max-width: 42em; margin: 2em auto; padding: 0 1em; color: #000; background: #fff }
@@ -18,7 +18,7 @@ pre { font-size: 9.5pt; white-space: pre-wrap; overflow-wrap: anywhere }
 @page { margin: 1.5cm }";
 
 /// The page, in HTML.
-pub fn page(exported: &Exported) -> Result<String, Trouble> {
+pub fn page(exported: &Exported) -> Result<String, CliError> {
     let (name, client) = (escape(&exported.client.name), exported.client.client);
     let place = match exported.storage {
         Ok(_) => String::new(),
@@ -30,7 +30,7 @@ pub fn page(exported: &Exported) -> Result<String, Trouble> {
         false => format!("<p>{ABOUT_AUTHORITY}</p>\n<pre>{}</pre>\n", certificates.join("\n")),
     };
     let earlier = exported.earlier.iter().map(|kit| Ok(format!("<p>{}:</p>\n{}", about_earlier(kit), words(kit)?)));
-    let earlier = earlier.collect::<Result<String, Trouble>>()?;
+    let earlier = earlier.collect::<Result<String, CliError>>()?;
     Ok(format!(
         "<!DOCTYPE html>
 <html lang=\"en\">
@@ -60,12 +60,12 @@ it, and take the machine's place.</b> Keep this page where you keep what is dear
 }
 
 /// The words of a kit, and its code.
-fn words(kit: &KitWords) -> Result<String, Trouble> {
+fn words(kit: &KitWords) -> Result<String, CliError> {
     let words: String = kit.words().iter().map(|word| format!("<li>{word}</li>\n")).collect();
     let text = Zeroizing::new(kit.words().join(" "));
     let code = QrCode::with_error_correction_level(text.as_bytes(), EcLevel::Q);
     let code =
-        code.map_err(|error| Trouble::new("internal", format!("cannot make a QR code of the words: {error}")))?;
+        code.map_err(|error| CliError::new("internal", format!("cannot make a QR code of the words: {error}")))?;
     let drawn = code.render::<svg::Color<'_>>().build();
     // It stands in a page, and not in a file of its own.
     let code = drawn.split_once("?>").map_or(drawn.as_str(), |(_, image)| image);

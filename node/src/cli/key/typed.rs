@@ -15,14 +15,14 @@ use rustix::fs::{FileType, fstat};
 use zeroize::Zeroizing;
 
 use super::{
-    super::{input, output::say, trouble::Trouble},
+    super::{input, output::say, trouble::CliError},
     rows,
 };
 use crate::text_file;
 
 /// The kits in a file, of which one that was made for a machine has several if that was another client before; with `-`, what
 /// is typed, or comes from a pipe.
-pub fn read(path: &Path) -> Result<Vec<KitWords>, Trouble> {
+pub fn read(path: &Path) -> Result<Vec<KitWords>, CliError> {
     match text(path)? {
         Some(text) => kits(&text),
         None => Ok(vec![typed()?]),
@@ -30,17 +30,17 @@ pub fn read(path: &Path) -> Result<Vec<KitWords>, Trouble> {
 }
 
 /// The same where what comes from escrow does as well.
-pub fn read_openers(path: &Path) -> Result<Vec<RingOpener>, Trouble> {
+pub fn read_openers(path: &Path) -> Result<Vec<RingOpener>, CliError> {
     let Some(text) = text(path)? else { return Ok(vec![RingOpener::Kit(typed()?)]) };
     let rings: Result<Vec<_>, _> = text_file::words(ANSWER, &text).iter().map(|word| ANSWER.read(word)).collect();
-    match rings.map_err(|error| Trouble::invalid(error.to_string()))? {
+    match rings.map_err(|error| CliError::invalid(error.to_string()))? {
         rings if rings.is_empty() => Ok(kits(&text)?.into_iter().map(RingOpener::Kit).collect()),
         rings => Ok(vec![RingOpener::Escrow(rings)]),
     }
 }
 
 /// What a file or a pipe has. None if somebody is to type.
-fn text(path: &Path) -> Result<Option<Zeroizing<String>>, Trouble> {
+fn text(path: &Path) -> Result<Option<Zeroizing<String>>, CliError> {
     match path == Path::new("-") {
         true if io::stdin().is_terminal() => Ok(None),
         true => input::read_stdin("").map(Some),
@@ -51,14 +51,14 @@ fn text(path: &Path) -> Result<Option<Zeroizing<String>>, Trouble> {
     }
 }
 
-fn kits(text: &str) -> Result<Vec<KitWords>, Trouble> {
+fn kits(text: &str) -> Result<Vec<KitWords>, CliError> {
     if ANSWER.find(text).next().is_some() {
-        return Err(Trouble::invalid("this comes from escrow, and is no recovery kit: it only reads")
+        return Err(CliError::invalid("this comes from escrow, and is no recovery kit: it only reads")
             .hint("nuthatch restore --kit-file FILE --from-storage"));
     }
     found(text).map_err(|error| match error {
-        Some(error) => Trouble::invalid(error.to_string()),
-        None => Trouble::invalid(format!("there is no recovery kit in it: that has {WORDS} words"))
+        Some(error) => CliError::invalid(error.to_string()),
+        None => CliError::invalid(format!("there is no recovery kit in it: that has {WORDS} words"))
             .hint("`nuthatch key export` shows how one looks."),
     })
 }
@@ -92,7 +92,7 @@ fn split(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Asks until there is a whole kit. Who mistypes a word has to repeat only that.
-fn typed() -> Result<KitWords, Trouble> {
+fn typed() -> Result<KitWords, CliError> {
     say(&format!("The {WORDS} words of the recovery kit, one or more in a line; four letters of each are enough."));
     let mut typed = Typed::default();
     loop {
@@ -112,8 +112,8 @@ fn typed() -> Result<KitWords, Trouble> {
         };
         let mut line = Zeroizing::new(String::new());
         let read = io::stdin().lock().read_line(&mut line);
-        if read.map_err(|error| Trouble::invalid(format!("cannot read what is typed: {error}")))? == 0 {
-            return Err(Trouble::invalid(missing.to_string()));
+        if read.map_err(|error| CliError::invalid(format!("cannot read what is typed: {error}")))? == 0 {
+            return Err(CliError::invalid(missing.to_string()));
         }
         if let Err(error) = typed.take(&line) {
             say(&error.to_string());

@@ -23,7 +23,7 @@ use crate::cli::{
     session::OperatorSession,
     storage::storages,
     text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// One change of the policies, by a person.
@@ -43,7 +43,7 @@ struct Known {
 
 impl<'a> Amendment<'a> {
     /// Fails at once if it could not be decided.
-    pub async fn begin(session: &'a OperatorSession, args: &'a AmendArgs) -> Result<Self, Trouble> {
+    pub async fn begin(session: &'a OperatorSession, args: &'a AmendArgs) -> Result<Self, CliError> {
         if !args.dry_run {
             session.operator.policy_base().await.map_err(repeat)?;
         }
@@ -58,7 +58,7 @@ impl<'a> Amendment<'a> {
         who: &Selector,
         change: impl Fn(&mut Layer) -> Result<(), Failure> + Sync,
         output: Output,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), CliError> {
         self.of_all(
             |before| {
                 let mut after = before.clone();
@@ -74,7 +74,7 @@ impl<'a> Amendment<'a> {
         &self,
         change: impl Fn(&Policies) -> Result<Policies, Failure> + Sync,
         output: Output,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), CliError> {
         let known = &self.known;
         let mut checked =
             |before: &Policies| change(before).and_then(|after| check(before, &after, known).map(|()| after));
@@ -82,12 +82,12 @@ impl<'a> Amendment<'a> {
     }
 
     /// Puts these in the place of all that there are, or were.
-    pub async fn replace(&self, policies: Policies, output: Output) -> Result<(), Trouble> {
+    pub async fn replace(&self, policies: Policies, output: Output) -> Result<(), CliError> {
         check(&self.session.operator.policies().await.unwrap_or_default().1, &policies, &self.known)?;
         self.make(Revision::All(policies), output).await
     }
 
-    async fn make(&self, revision: Revision<'_>, output: Output) -> Result<(), Trouble> {
+    async fn make(&self, revision: Revision<'_>, output: Output) -> Result<(), CliError> {
         let (operator, is_dry) = (&self.session.operator, self.args.dry_run);
         let Amended { number, before, after } = if is_dry {
             let (number, before) = operator.policies().await?;
@@ -154,14 +154,14 @@ fn notified(layer: Option<&Layer>) -> &[String] {
 }
 
 /// Where no majority answers, a person is given the command again.
-fn repeat(failure: Failure) -> Trouble {
+fn repeat(failure: Failure) -> CliError {
     let words: Vec<String> =
         std::env::args_os().skip(1).map(|word| text::word(&word.to_string_lossy()).into_owned()).collect();
     let again = format!("nuthatch {}", words.join(" "));
     match failure.code {
-        Code::Unavailable => Trouble::new("retry", failure.message).hint(format!("Once one does: {again}")),
+        Code::Unavailable => CliError::new("retry", failure.message).hint(format!("Once one does: {again}")),
         Code::Retry => {
-            Trouble::from(failure).hint(format!("It may have been decided. It does no harm to repeat it: {again}"))
+            CliError::from(failure).hint(format!("It may have been decided. It does no harm to repeat it: {again}"))
         }
         _ => failure.into(),
     }
@@ -194,10 +194,10 @@ pub async fn differences(names: &Names<'_>, before: &Policies, after: &Policies)
 }
 
 /// `policy set`.
-pub async fn set(session: &OperatorSession, args: &PolicySet, output: Output) -> Result<(), Trouble> {
+pub async fn set(session: &OperatorSession, args: &PolicySet, output: Output) -> Result<(), CliError> {
     let amendment = Amendment::begin(session, &args.amend).await?;
     let preset = form::PRESETS.iter().find(|(name, _)| args.preset.as_deref() == Some(name));
-    let preset = preset.map(|(_, text)| form::read(text)).transpose().map_err(Trouble::invalid)?.unwrap_or_default();
+    let preset = preset.map(|(_, text)| form::read(text)).transpose().map_err(CliError::invalid)?.unwrap_or_default();
     let changes: Vec<Change> =
         args.unset.iter().map(|field| Change::unset(field)).chain(args.changes.iter().cloned()).collect();
     let path = args.path.as_deref().map(policy::normalize_path);
@@ -220,10 +220,10 @@ pub async fn set(session: &OperatorSession, args: &PolicySet, output: Output) ->
 }
 
 /// `client tag`.
-pub async fn tag(args: ClientTag, output: Output) -> Result<(), Trouble> {
+pub async fn tag(args: ClientTag, output: Output) -> Result<(), CliError> {
     let texts =
         args.remove.iter().map(|tag| format!("tags-={tag}")).chain(args.add.iter().map(|tag| format!("tags+={tag}")));
-    let changes = texts.map(|text| Change::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(Trouble::usage)?;
+    let changes = texts.map(|text| Change::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(CliError::usage)?;
     let change = |layer: &mut Layer| {
         Change::apply_all(&changes, layer, None, None);
         Ok(())
@@ -236,7 +236,7 @@ pub async fn tag(args: ClientTag, output: Output) -> Result<(), Trouble> {
 }
 
 /// `policy edit`. What a person has written is kept until it is in force.
-pub async fn edit(session: &OperatorSession, args: &PolicyEdit, output: Output) -> Result<(), Trouble> {
+pub async fn edit(session: &OperatorSession, args: &PolicyEdit, output: Output) -> Result<(), CliError> {
     const HEAD: &str =
         "# `nuthatch policy fields` lists the fields. Of lists: FIELD.add, FIELD.remove or FIELD.only = [..].\n";
     let amendment = Amendment::begin(session, &args.amend).await?;
@@ -246,14 +246,14 @@ pub async fn edit(session: &OperatorSession, args: &PolicyEdit, output: Output) 
         let (mut file, path) = tempfile::Builder::new().prefix("policy-").suffix(".toml").tempfile()?.keep()?;
         write!(file, "{HEAD}{}", form::write(&shown)).map(|()| path)
     };
-    let path = draft().map_err(|error| Trouble::file("make a file in", &std::env::temp_dir(), &error))?;
+    let path = draft().map_err(|error| CliError::file("make a file in", &std::env::temp_dir(), &error))?;
     let done = async {
         let mut editor = tokio::process::Command::new("sh");
         let ended = editor.args(["-c", r#"exec ${VISUAL:-${EDITOR:-vi}} "$0""#]).arg(&path).status().await;
         if !ended.is_ok_and(|ended| ended.success()) {
-            return Err(Trouble::cancelled("the editor has failed: nothing was changed"));
+            return Err(CliError::cancelled("the editor has failed: nothing was changed"));
         }
-        let written = form::read(&input::read_list(&path)?).map_err(Trouble::invalid)?;
+        let written = form::read(&input::read_list(&path)?).map_err(CliError::invalid)?;
         let change = |layer: &mut Layer| match std::mem::replace(layer, written.clone()) {
             now if now == shown || now == written => Ok(()),
             _ => Err(Failure::invalid("somebody else has changed this policy meanwhile: nothing was changed")),

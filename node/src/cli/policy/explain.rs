@@ -14,7 +14,7 @@ use crate::cli::{
     selectors::Names,
     session::OperatorSession,
     text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// The policies of one machine.
@@ -27,7 +27,7 @@ struct Machine {
 }
 
 impl Machine {
-    async fn find(session: &OperatorSession, wanted: &str) -> Result<Self, Trouble> {
+    async fn find(session: &OperatorSession, wanted: &str) -> Result<Self, CliError> {
         let (names, (number, policies)) = (Names::new(session), session.operator.policies().await?);
         let enrollment = &clients::among(names.clients().await?, wanted)?.enrollment;
         let (layers, mut who) = (Layers::of(&policies, enrollment), Vec::new());
@@ -47,15 +47,15 @@ impl Machine {
     }
 }
 
-fn absolute(path: &str) -> Result<PathBuf, Trouble> {
+fn absolute(path: &str) -> Result<PathBuf, CliError> {
     match path.starts_with('/') && path.split('/').all(|name| name != "..") {
         true => Ok(Path::new(path).components().collect()),
-        false => Err(Trouble::usage(format!("{path:?} is no absolute path without .. in it"))),
+        false => Err(CliError::usage(format!("{path:?} is no absolute path without .. in it"))),
     }
 }
 
 /// `policy explain`.
-pub async fn explain(session: &OperatorSession, args: &PolicyExplain, output: Output) -> Result<(), Trouble> {
+pub async fn explain(session: &OperatorSession, args: &PolicyExplain, output: Output) -> Result<(), CliError> {
     let (wanted, path) =
         args.client.find(":/").map_or((&*args.client, None), |at| (&args.client[..at], Some(&args.client[at + 1..])));
     let machine = Machine::find(session, wanted.strip_prefix("client:").unwrap_or(wanted)).await?;
@@ -115,7 +115,7 @@ pub async fn explain(session: &OperatorSession, args: &PolicyExplain, output: Ou
 }
 
 /// `policy test`.
-pub async fn test(session: &OperatorSession, args: &PolicyTest, output: Output) -> Result<(), Trouble> {
+pub async fn test(session: &OperatorSession, args: &PolicyTest, output: Output) -> Result<(), CliError> {
     let (machine, path) = (Machine::find(session, &args.client).await?, absolute(&args.path)?);
     let (included, rule, origin) = decide(&machine.layers, &path, args.path.ends_with('/'), args.size)?;
     let from = origin.map(|origin| machine.origin(&origin));
@@ -139,7 +139,7 @@ fn decide(
     path: &Path,
     is_dir: bool,
     size: Option<u64>,
-) -> Result<(bool, String, Option<Origin>), Trouble> {
+) -> Result<(bool, String, Option<Origin>), CliError> {
     let resolved = layers.resolve_at(path);
     let sources = resolved.items("sources").iter().filter(|source| path.starts_with(&source.text));
     let Some(source) = sources.max_by_key(|source| source.text.len()) else {

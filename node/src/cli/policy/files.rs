@@ -16,7 +16,7 @@ use crate::cli::{
     output::Output,
     selectors::Names,
     session::OperatorSession,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 const KINDS: [&str; 3] = ["domain", "tag", "client"];
@@ -31,11 +31,11 @@ fn file_of(who: &str) -> PathBuf {
 /// The files of policies in a directory, each with whom it is for. One that lies where none is looked for is an error.
 ///
 /// A file that looks like a policy but is skipped because of its name is added to `skipped`.
-fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, String)>, Trouble> {
+fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, String)>, CliError> {
     let list = |dir: &Path| {
         let paths: io::Result<Vec<PathBuf>> =
             fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
-        paths.map_err(|error| Trouble::file("read", dir, &error))
+        paths.map_err(|error| CliError::file("read", dir, &error))
     };
     let (mut found, mut all) = (Vec::new(), list(dir)?);
     let is_hidden = |path: &Path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
@@ -61,7 +61,7 @@ fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, Strin
                 format!("{kind}:{}", name.replace("%2F", "/").replace("%25", "%"))
             }
             _ => {
-                return Err(Trouble::invalid(format!("{} does not say whom it is for", path.display()))
+                return Err(CliError::invalid(format!("{} does not say whom it is for", path.display()))
                     .hint("Policies lie in cluster.toml, domain/NAME.toml, tag/NAME.toml and client/NAME.toml."));
             }
         };
@@ -71,14 +71,14 @@ fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, Strin
 }
 
 /// `policy apply`.
-pub async fn apply(session: &OperatorSession, args: &PolicyApply, output: Output) -> Result<(), Trouble> {
+pub async fn apply(session: &OperatorSession, args: &PolicyApply, output: Output) -> Result<(), CliError> {
     let mut skipped = Vec::new();
     let (files, amendment) = (files_in(&args.dir, &mut skipped)?, Amendment::begin(session, &args.amend).await?);
     warnings::report(&skipped, output);
     // If they cannot be read, they are lost, and this mends that.
     let (mut policies, before) = (Policies::new(), session.operator.policies().await.unwrap_or_default().1);
     for (path, who) in files {
-        let wrong = |why: String| Trouble::invalid(format!("{}: {why}", path.display()));
+        let wrong = |why: String| CliError::invalid(format!("{}: {why}", path.display()));
         let selector = amendment.names.parse(&who).await.map_err(|trouble| wrong(trouble.message))?;
         let layer = form::read(&input::read_list(&path)?).map_err(wrong)?;
         policy::check(&selector, &layer, before.get(&selector)).map_err(wrong)?;
@@ -100,7 +100,7 @@ pub async fn apply(session: &OperatorSession, args: &PolicyApply, output: Output
 }
 
 /// `policy export`.
-pub async fn export(session: &OperatorSession, args: &PolicyExport, output: Output) -> Result<(), Trouble> {
+pub async fn export(session: &OperatorSession, args: &PolicyExport, output: Output) -> Result<(), CliError> {
     let ((number, policies), names) = (session.operator.policies().await?, Names::new(session));
     let mut wanted = Vec::new();
     for (selector, layer) in &policies {
@@ -125,10 +125,10 @@ pub async fn export(session: &OperatorSession, args: &PolicyExport, output: Outp
         return Ok(());
     }
     for (path, layer) in wanted.iter().filter(|(path, _)| !same.contains(path)) {
-        replace(path, &form::write(layer)).map_err(|error| Trouble::file("write", path, &error))?;
+        replace(path, &form::write(layer)).map_err(|error| CliError::file("write", path, &error))?;
     }
     for path in stale.iter().filter(|path| verb(path) == "remove") {
-        fs::remove_file(path).map_err(|error| Trouble::file("remove", path, &error))?;
+        fs::remove_file(path).map_err(|error| CliError::file("remove", path, &error))?;
     }
     object["acted"] = true.into();
     output.result(object, || {

@@ -19,11 +19,11 @@ use super::{
     selectors::Names,
     session::OperatorSession as Session,
     text,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// Any command about policies.
-pub async fn run(command: PolicyCommand, output: Output) -> Result<(), Trouble> {
+pub async fn run(command: PolicyCommand, output: Output) -> Result<(), CliError> {
     match &command {
         PolicyCommand::Set(args) => {
             Session::with(&args.amend.home, async |it| change::set(it, args, output).await).await
@@ -75,7 +75,7 @@ fn fields(output: Output) {
     });
 }
 
-async fn get(session: &Session, args: &PolicyGet, output: Output) -> Result<(), Trouble> {
+async fn get(session: &Session, args: &PolicyGet, output: Output) -> Result<(), CliError> {
     let (who, (number, mut policies)) =
         (Names::new(session).parse(&args.who).await?, session.operator.policies().await?);
     let layer = policies.remove(&who).unwrap_or_default();
@@ -90,7 +90,7 @@ async fn get(session: &Session, args: &PolicyGet, output: Output) -> Result<(), 
     Ok(())
 }
 
-async fn list(session: &Session, output: Output) -> Result<(), Trouble> {
+async fn list(session: &Session, output: Output) -> Result<(), CliError> {
     let ((number, policies), names, mut all) = (session.operator.policies().await?, Names::new(session), Vec::new());
     for (selector, layer) in &policies {
         all.push((names.show(selector).await, lines(layer)));
@@ -110,7 +110,7 @@ async fn list(session: &Session, output: Output) -> Result<(), Trouble> {
     Ok(())
 }
 
-async fn history(session: &Session, output: Output) -> Result<(), Trouble> {
+async fn history(session: &Session, output: Output) -> Result<(), CliError> {
     let (all, (_, keyset)) = (session.operator.amendments().await?, session.operator.keyset().await?);
     let name = |key| {
         keyset
@@ -141,16 +141,16 @@ async fn history(session: &Session, output: Output) -> Result<(), Trouble> {
 }
 
 /// The policies of a number, and who has signed them.
-async fn numbered(session: &Session, number: u64) -> Result<(Policies, Option<PublicKey>), Trouble> {
+async fn numbered(session: &Session, number: u64) -> Result<(Policies, Option<PublicKey>), CliError> {
     match session.operator.amendments().await?.iter().rfind(|(_, index)| index.number == number) {
         Some((amendment, index)) => Ok((session.operator.policies_of(index).await?, Some(amendment.index.head.author))),
         None if number == 0 => Ok((Policies::new(), None)),
-        None => Err(Trouble::not_found(format!("the policies of number {number} are not remembered"))
+        None => Err(CliError::not_found(format!("the policies of number {number} are not remembered"))
             .hint("`nuthatch policy history` lists those that are.")),
     }
 }
 
-async fn diff(session: &Session, args: &PolicyDiff, output: Output) -> Result<(), Trouble> {
+async fn diff(session: &Session, args: &PolicyDiff, output: Output) -> Result<(), CliError> {
     let (to, after) = match args.to {
         Some(to) => (to, numbered(session, to).await?.0),
         None => session.operator.policies().await?,
@@ -164,13 +164,13 @@ async fn diff(session: &Session, args: &PolicyDiff, output: Output) -> Result<()
     Ok(())
 }
 
-async fn rollback(session: &Session, args: &PolicyRollback, output: Output) -> Result<(), Trouble> {
+async fn rollback(session: &Session, args: &PolicyRollback, output: Output) -> Result<(), CliError> {
     let amendment = Amendment::begin(session, &args.amend).await?;
     let ((policies, author), (_, keyset)) = (numbered(session, args.number).await?, session.operator.keyset().await?);
     // Or an orchestrator could make up what an admin is about to sign.
     if author.is_some_and(|author| keyset.admins.iter().all(|admin| admin.key != author)) {
         let why = format!("who has signed the policies of number {} is no admin, or none any more", args.number);
-        return Err(Trouble::invalid(why).hint("`nuthatch policy diff` shows them: say it again with `policy set`."));
+        return Err(CliError::invalid(why).hint("`nuthatch policy diff` shows them: say it again with `policy set`."));
     }
     amendment.replace(policies, output).await
 }

@@ -14,7 +14,7 @@ use crate::cli::{
     output::Output,
     progress::{Shown, watch},
     text::safe_path,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// The number of colliding paths that a refusal names.
@@ -29,7 +29,7 @@ pub fn data_dirs(args: &DataArgs) -> Vec<PathBuf> {
 }
 
 /// Fails if the target lies in the data directory, which need not hold keys yet.
-pub async fn refuse_data_dir(env: &Env, args: &DataArgs, target: &Path) -> Result<(), Trouble> {
+pub async fn refuse_data_dir(env: &Env, args: &DataArgs, target: &Path) -> Result<(), CliError> {
     let (files, target, paths) =
         (env.files.clone(), target.to_path_buf(), [data_dirs(args), vec![args.path()?]].concat());
     Ok(run_blocking(&*env.blocking, move || DataDirGuard::new(&*files, &paths).check_target(&*files, &target)).await?)
@@ -49,7 +49,7 @@ pub async fn refuse_collisions(
     reader: &mut dyn Reader,
     mut request: RestoreRequest,
     output: Output,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     let (collisions, cancel) = (Arc::new(Mutex::new(Vec::new())), CancellationToken::new());
     let (found, enough, target) = (collisions.clone(), cancel.clone(), request.target.clone());
     request.options.overwrite = Overwrite::Never;
@@ -73,7 +73,7 @@ pub async fn refuse_collisions(
         return Ok(done.map(drop)?);
     }
     let more = if cancel.is_cancelled() { " and more" } else { "" };
-    Err(Trouble::invalid(format!("{target} is not empty, and the restore would replace {collisions}{more}")).hint(
+    Err(CliError::invalid(format!("{target} is not empty, and the restore would replace {collisions}{more}")).hint(
         "Restore to another directory, or add --overwrite if-changed to replace files that differ or --overwrite never to keep them. To resume an interrupted restore, use if-changed and name the snapshot by its id.",
     ))
 }

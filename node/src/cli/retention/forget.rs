@@ -10,7 +10,7 @@ use protocol::{
 use serde_json::{Value, json};
 
 use super::{client, find};
-use crate::cli::{args::SnapshotForget, human, output::Output, session::OperatorSession, trouble::Trouble};
+use crate::cli::{args::SnapshotForget, human, output::Output, session::OperatorSession, trouble::CliError};
 
 /// Snapshots that the preview lists. The rest are counted.
 const LISTED_MAX: usize = 50;
@@ -23,7 +23,7 @@ struct Choice {
 }
 
 /// `snapshot forget`.
-pub async fn forget(args: SnapshotForget, output: Output) -> Result<(), Trouble> {
+pub async fn forget(args: SnapshotForget, output: Output) -> Result<(), CliError> {
     let choices = OperatorSession::with(&args.whose.home, async |session| {
         let clients = match args.all_clients {
             true => session.operator.clients().await?.into_iter().map(|client| client.enrollment).collect(),
@@ -36,7 +36,7 @@ pub async fn forget(args: SnapshotForget, output: Output) -> Result<(), Trouble>
             choices.push(Choice { client, review, chosen });
         }
         if args.expired && choices.iter().all(|choice| choice.review.rules.is_empty()) {
-            return Err(Trouble::invalid("no retention is set, so no snapshot has expired").hint(
+            return Err(CliError::invalid("no retention is set, so no snapshot has expired").hint(
                 "Set one with `nuthatch policy set cluster --preset retention`, or name the snapshots to forget.",
             ));
         }
@@ -53,14 +53,18 @@ pub async fn forget(args: SnapshotForget, output: Output) -> Result<(), Trouble>
 }
 
 /// The snapshots that the arguments select and whose mark would change, oldest first.
-fn choose(args: &SnapshotForget, client: &Enrollment, review: &SnapshotReview) -> Result<Vec<SnapshotRecord>, Trouble> {
+fn choose(
+    args: &SnapshotForget,
+    client: &Enrollment,
+    review: &SnapshotReview,
+) -> Result<Vec<SnapshotRecord>, CliError> {
     let all = &review.snapshots.items;
     let mut named = BTreeSet::new();
     for wanted in &args.snapshots {
         let ReviewedSnapshot { record, mark, .. } = find(review, client, wanted)?;
         if *mark == Some(Mark::Pinned) {
             let (id, client) = (record.id.short(), client.client.short());
-            return Err(Trouble::invalid(format!("snapshot {id} is pinned"))
+            return Err(CliError::invalid(format!("snapshot {id} is pinned"))
                 .hint(format!("Remove the pin first: nuthatch snapshot unpin --client {client} {id}")));
         }
         named.insert(record.id);

@@ -17,14 +17,14 @@ use super::{
     clients, human,
     output::Output,
     session::{OperatorSession, reader_env},
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// Digits of an id that are needed to change a snapshot: fewer could be a slip.
 const DIGITS_MIN: usize = 4;
 
 /// The client that was named, or else the one on this machine, or else the only one.
-async fn client(session: &OperatorSession, named: Option<&str>, data: &DataArgs) -> Result<Enrollment, Trouble> {
+async fn client(session: &OperatorSession, named: Option<&str>, data: &DataArgs) -> Result<Enrollment, CliError> {
     let all = session.operator.clients().await?;
     if let Some(name) = named {
         return Ok(clients::among(&all, name)?.enrollment.clone());
@@ -33,7 +33,7 @@ async fn client(session: &OperatorSession, named: Option<&str>, data: &DataArgs)
     let only = all.first().filter(|_| all.len() == 1 && local.is_none());
     let found = all.iter().find(|client| Some(client.enrollment.client) == local).or(only);
     found.map(|client| client.enrollment.clone()).ok_or_else(|| {
-        Trouble::usage("this machine is not a client of the cluster, so it is not clear whose snapshots are meant")
+        CliError::usage("this machine is not a client of the cluster, so it is not clear whose snapshots are meant")
             .hint("Add --client NAME. `nuthatch client list` shows the names.")
     })
 }
@@ -46,11 +46,11 @@ async fn local_client(data: &DataArgs) -> Option<ClientId> {
 }
 
 /// The snapshot whose id starts with these digits.
-fn find<'a>(review: &'a SnapshotReview, client: &Enrollment, wanted: &str) -> Result<&'a ReviewedSnapshot, Trouble> {
+fn find<'a>(review: &'a SnapshotReview, client: &Enrollment, wanted: &str) -> Result<&'a ReviewedSnapshot, CliError> {
     let (digits, name) = (wanted.to_ascii_lowercase(), &client.name);
     let hint = format!("`nuthatch snapshot retention {}` lists its snapshots.", client.client.short());
     if digits.len() < DIGITS_MIN || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Err(Trouble::usage(format!(
+        return Err(CliError::usage(format!(
             "{wanted:?} is not a snapshot id: give its first {DIGITS_MIN} digits or more"
         ))
         .hint(hint));
@@ -59,9 +59,9 @@ fn find<'a>(review: &'a SnapshotReview, client: &Enrollment, wanted: &str) -> Re
     match (matching.next(), matching.next()) {
         (Some(one), None) => Ok(one),
         (Some(_), Some(_)) => {
-            Err(Trouble::invalid(format!("more than one snapshot starts with {digits}: give more digits")))
+            Err(CliError::invalid(format!("more than one snapshot starts with {digits}: give more digits")))
         }
-        (None, _) => Err(Trouble::not_found(format!("the client {name:?} has no snapshot {wanted:?}")).hint(hint)),
+        (None, _) => Err(CliError::not_found(format!("the client {name:?} has no snapshot {wanted:?}")).hint(hint)),
     }
 }
 
@@ -81,7 +81,7 @@ fn forgotten_text(forgotten: &Forgotten) -> String {
 }
 
 /// `snapshot undelete`, `pin` and `unpin`.
-pub async fn mark(args: SnapshotMark, action: MarkAction, output: Output) -> Result<(), Trouble> {
+pub async fn mark(args: SnapshotMark, action: MarkAction, output: Output) -> Result<(), CliError> {
     let (client, ids) = OperatorSession::with(&args.whose.home, async |session| {
         let client = client(session, args.whose.client.as_deref(), &args.whose.data).await?;
         let review = session.operator.review_snapshots(client.client, None).await?;
@@ -89,11 +89,11 @@ pub async fn mark(args: SnapshotMark, action: MarkAction, output: Output) -> Res
         for wanted in &args.snapshots {
             let ReviewedSnapshot { record, mark, .. } = find(&review, &client, wanted)?;
             if action == MarkAction::Undelete && mark.is_none() {
-                return Err(Trouble::invalid(format!("snapshot {} is not forgotten", record.id.short()))
+                return Err(CliError::invalid(format!("snapshot {} is not forgotten", record.id.short()))
                     .hint("`nuthatch snapshot pin` keeps it from expiring."));
             }
             if action == MarkAction::Unpin && *mark != Some(Mark::Pinned) {
-                return Err(Trouble::invalid(format!("snapshot {} is not pinned", record.id.short())));
+                return Err(CliError::invalid(format!("snapshot {} is not pinned", record.id.short())));
             }
             ids.extend((!ids.contains(&record.id)).then_some(record.id));
         }
@@ -116,9 +116,9 @@ pub async fn mark(args: SnapshotMark, action: MarkAction, output: Output) -> Res
 }
 
 /// `snapshot list --forgotten`.
-pub async fn list_forgotten(args: ReadArgs, output: Output) -> Result<(), Trouble> {
+pub async fn list_forgotten(args: ReadArgs, output: Output) -> Result<(), CliError> {
     let session = args.open(output).await?;
-    let forgotten = session.reader.forgotten().await.map_err(Trouble::from);
+    let forgotten = session.reader.forgotten().await.map_err(CliError::from);
     let mut forgotten = session.close(forgotten).await?;
     // The ledger remembers every purged snapshot for ever, and nothing can be done about those.
     forgotten.retain(|(_, details)| details.is_none_or(|it| it.purged.is_none()));

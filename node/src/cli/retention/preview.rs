@@ -9,13 +9,13 @@ use protocol::{
 use serde_json::{Value, json};
 
 use super::{client, forgotten_text};
-use crate::cli::{args::SnapshotRetention, human, output::Output, session::OperatorSession, trouble::Trouble};
+use crate::cli::{args::SnapshotRetention, human, output::Output, session::OperatorSession, trouble::CliError};
 
 /// `snapshot retention`.
-pub async fn preview(args: SnapshotRetention, output: Output) -> Result<(), Trouble> {
+pub async fn preview(args: SnapshotRetention, output: Output) -> Result<(), CliError> {
     let mut names = args.words.iter().filter(|word| !word.contains('=')).chain(&args.whose.client);
     let (name, None) = (names.next(), names.next()) else {
-        return Err(Trouble::usage("name one client, and write each field as FIELD=VALUE"));
+        return Err(CliError::usage("name one client, and write each field as FIELD=VALUE"));
     };
     let fields = args.words.iter().filter_map(|word| word.split_once('='));
     let overrides: Vec<_> = fields.map(|(field, value)| (field.replace('-', "_"), value.to_owned())).collect();

@@ -9,7 +9,7 @@ use protocol::{
 use serde_json::json;
 
 use super::{
-    super::{args::StorageAdd, choose, output::Output, session::OperatorSession, text::word, trouble::Trouble},
+    super::{args::StorageAdd, choose, output::Output, session::OperatorSession, text::word, trouble::CliError},
     among,
     check::{self, dangers},
     location::{self, Keys},
@@ -48,7 +48,7 @@ impl NewStorage {
     }
 
     /// Returns the known storage that is meant, if there is one. A renewal may name it by its id.
-    fn existing<'a>(&self, known: &'a [Storage]) -> Result<Option<&'a Storage>, Trouble> {
+    fn existing<'a>(&self, known: &'a [Storage]) -> Result<Option<&'a Storage>, CliError> {
         if !self.adopt && !self.start_over {
             return Ok(known.iter().find(|known| known.name == self.storage.name));
         }
@@ -59,7 +59,7 @@ impl NewStorage {
     }
 
     /// Tries the storage, and adds it.
-    pub async fn add(mut self, session: &OperatorSession) -> Result<Added, Trouble> {
+    pub async fn add(mut self, session: &OperatorSession) -> Result<Added, CliError> {
         let _guard = session.home.lock()?;
         let known = storages(session).await?;
         let env = session.env();
@@ -72,7 +72,7 @@ impl NewStorage {
             place(known) == place(&self.storage) && same.is_none_or(|same| same.repository != known.repository)
         });
         if let Some(other) = here {
-            return Err(Trouble::invalid(format!("this is the place of the storage {:?}", other.name))
+            return Err(CliError::invalid(format!("this is the place of the storage {:?}", other.name))
                 .hint("Choose another prefix; or give that name, with --adopt, to renew what is known of it."));
         }
         let chosen = Some(self.storage.repository).filter(|id| id.0 != [0; 16]);
@@ -88,7 +88,7 @@ impl NewStorage {
             (Some(_), true, _) => Expect::Itself,
             (Some(same), ..) => return Err(name_taken(same)),
             (None, _, true) => {
-                return Err(Trouble::not_found(format!(
+                return Err(CliError::not_found(format!(
                     "there is no storage {:?} that could start over",
                     self.storage.name
                 ))
@@ -116,7 +116,7 @@ impl NewStorage {
             .map_err(|trouble| trouble.hint("Check endpoint, bucket, region and credential. Nothing was added."))?;
         if let Some(broken) = findings.iter().find(|one| one.check == "read_after_write" && one.verdict == Verdict::Bad)
         {
-            return Err(Trouble::new("denied", format!("{} {} Nothing was added.", broken.found, broken.follows)));
+            return Err(CliError::new("denied", format!("{} {} Nothing was added.", broken.found, broken.follows)));
         }
         let is_known = same.is_some();
         let storage = session.operator.add_storage(self.storage, &self.credential, expect).await?;
@@ -124,25 +124,25 @@ impl NewStorage {
     }
 }
 
-fn name_taken(storage: &Storage) -> Trouble {
-    Trouble::invalid(format!("there is a storage {:?} already", storage.name))
+fn name_taken(storage: &Storage) -> CliError {
+    CliError::invalid(format!("there is a storage {:?} already", storage.name))
         .hint("Choose another name; or say --adopt to renew its credential or its address.")
 }
 
 /// Nothing starts over that an orchestrator can still read.
-async fn refuse_if_alive(session: &OperatorSession, storage: &Storage) -> Result<(), Trouble> {
+async fn refuse_if_alive(session: &OperatorSession, storage: &Storage) -> Result<(), CliError> {
     let roster = session.operator.roster().await?;
     let seen = session.operator.ask_each(&roster, wire::Examine {}).await;
     let reaches = |seen: &wire::Examination| seen.unreachable.iter().all(|one| one.storage != storage.name);
     if !seen.iter().flatten().any(reaches) {
         return Ok(());
     }
-    Err(Trouble::invalid(format!("the storage {:?} is there, and need not start over", storage.name))
+    Err(CliError::invalid(format!("the storage {:?} is there, and need not start over", storage.name))
         .hint("If something of it is lost, back up again: `nuthatch verify` on a client says what is missing. To have it somewhere else, copy all of its objects there, and give the new place with --adopt."))
 }
 
 /// `storage add`.
-pub async fn add(args: StorageAdd, output: Output) -> Result<(), Trouble> {
+pub async fn add(args: StorageAdd, output: Output) -> Result<(), CliError> {
     let mut storage = location::read_storage(&args.place.endpoint, &args.place.options, &args.name)?;
     let keys = Keys::read(&args.place.options, &args.provision)?;
     let would = [

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use protocol::record::StorageCredential;
 
-use super::super::{input, trouble::Trouble};
+use super::super::{input, trouble::CliError};
 
 /// Looks up an environment variable. An empty one counts as not set.
 pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -19,7 +19,7 @@ pub fn find(
     file: Option<&Path>,
     profile: Option<&str>,
     variable: Variables<'_>,
-) -> Result<Option<StorageCredential>, Trouble> {
+) -> Result<Option<StorageCredential>, CliError> {
     if file.is_none()
         && profile.is_none()
         && let Some(credential) = from_variables(variable)?
@@ -32,7 +32,7 @@ pub fn find(
         None if profile.is_none() && inherited.is_none() => return Ok(None),
         None => {
             let home = variable("HOME").ok_or_else(|| {
-                Trouble::usage("cannot find ~/.aws/credentials: HOME is not set").hint("Add --credentials-file FILE.")
+                CliError::usage("cannot find ~/.aws/credentials: HOME is not set").hint("Add --credentials-file FILE.")
             })?;
             Path::new(&home).join(".aws/credentials")
         }
@@ -45,17 +45,17 @@ pub fn find(
     let inherited =
         inherited.filter(|name| !is_only_one || profiles.iter().any(|profile| profile.name == name.as_str()));
     let chosen = choose(&profiles, profile.or(inherited.as_deref()));
-    chosen.map(Some).map_err(|why| Trouble::invalid(format!("{} {why}", path.display())))
+    chosen.map(Some).map_err(|why| CliError::invalid(format!("{} {why}", path.display())))
 }
 
-fn from_variables(variable: Variables<'_>) -> Result<Option<StorageCredential>, Trouble> {
+fn from_variables(variable: Variables<'_>) -> Result<Option<StorageCredential>, CliError> {
     let value = |name| variable(name).map(|value| unquoted(&value).to_owned());
     match (value("AWS_ACCESS_KEY_ID"), value("AWS_SECRET_ACCESS_KEY")) {
         (Some(access_key), Some(secret_key)) => {
             Ok(Some(StorageCredential { access_key, secret_key, session_token: value("AWS_SESSION_TOKEN") }))
         }
         (None, None) => Ok(None),
-        _ => Err(Trouble::usage("only one of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY is set: set both")),
+        _ => Err(CliError::usage("only one of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY is set: set both")),
     }
 }
 

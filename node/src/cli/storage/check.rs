@@ -11,7 +11,7 @@ use super::{
         human,
         output::Output,
         session::OperatorSession,
-        trouble::{Exit, Trouble},
+        trouble::{CliError, Exit},
     },
     among, read_credential, storages,
 };
@@ -21,7 +21,7 @@ use crate::s3::{Finding, S3Storages, Verdict};
 const WIDTH: usize = 76;
 
 /// Tries a storage with a credential.
-async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<Vec<Finding>, Trouble> {
+async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<Vec<Finding>, CliError> {
     let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
     match s3.probe(storage, credential, env.rng.array()).await {
         Err(error @ StoreError::Refused { .. }) if s3.needs_other_headers(storage, credential).await => Err(about(storage, error)
@@ -31,20 +31,20 @@ async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential) -> 
 }
 
 /// Tries a storage that is being added, and notes in its record what it needs.
-pub async fn adapt(env: &Env, storage: &mut Storage, credential: &StorageCredential) -> Result<Vec<Finding>, Trouble> {
+pub async fn adapt(env: &Env, storage: &mut Storage, credential: &StorageCredential) -> Result<Vec<Finding>, CliError> {
     let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
     s3.adapt(storage, credential, env.rng.array()).await.map_err(|error| about(storage, error))
 }
 
 /// An error that names the storage's location.
-pub fn about(storage: &Storage, error: StoreError) -> Trouble {
-    let trouble = Trouble::from(error);
+pub fn about(storage: &Storage, error: StoreError) -> CliError {
+    let trouble = CliError::from(error);
     let place = format!("{} bucket {}", storage.endpoint, storage.bucket);
-    Trouble { message: format!("{place}: {}", trouble.message), ..trouble }
+    CliError { message: format!("{place}: {}", trouble.message), ..trouble }
 }
 
 /// `storage check`.
-pub async fn check(args: StorageCheck, output: Output) -> Result<Exit, Trouble> {
+pub async fn check(args: StorageCheck, output: Output) -> Result<Exit, CliError> {
     let credential = read_credential(&args.credential)?;
     let session = OperatorSession::open(&args.home.path()?).await?;
     let checked = async {
@@ -63,18 +63,18 @@ pub async fn check(args: StorageCheck, output: Output) -> Result<Exit, Trouble> 
         "checks": json(&findings),
     });
     output.result(object, || table(&findings));
-    Ok(if usable { Exit::Well } else { Exit::Failed })
+    Ok(if usable { Exit::Success } else { Exit::Failed })
 }
 
 /// The storage that is meant.
-pub fn chosen(known: &[Storage], name: Option<&str>) -> Result<Storage, Trouble> {
+pub fn chosen(known: &[Storage], name: Option<&str>) -> Result<Storage, CliError> {
     match (name, known) {
         (Some(name), _) => among(known, name).cloned(),
         (None, [one]) => Ok(one.clone()),
-        (None, []) => Err(Trouble::not_found("there is no storage yet").hint("Add one: nuthatch storage add")),
+        (None, []) => Err(CliError::not_found("there is no storage yet").hint("Add one: nuthatch storage add")),
         (None, several) => {
             let names: Vec<&str> = several.iter().map(|storage| storage.name.as_str()).collect();
-            Err(Trouble::usage("there are several storages").hint(format!("Say which: {}.", names.join(", "))))
+            Err(CliError::usage("there are several storages").hint(format!("Say which: {}.", names.join(", "))))
         }
     }
 }

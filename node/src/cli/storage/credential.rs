@@ -5,17 +5,17 @@ use std::path::Path;
 use protocol::record::StorageCredential;
 
 use super::{
-    super::{args::CredentialArgs, input, trouble::Trouble},
+    super::{args::CredentialArgs, input, trouble::CliError},
     aws,
 };
 use crate::s3::certificates;
 
 /// The credential that the arguments name, or else the environment.
-pub fn read_credential(args: &CredentialArgs) -> Result<StorageCredential, Trouble> {
+pub fn read_credential(args: &CredentialArgs) -> Result<StorageCredential, CliError> {
     let (Some(access), Some(secret)) = (&args.access_key_file, &args.secret_key_file) else {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
         return aws::find(args.credentials_file.as_deref(), args.profile.as_deref(), &variable)?.ok_or_else(|| {
-            Trouble::usage(
+            CliError::usage(
                 "the credential is missing: give --access-key-file and --secret-key-file, --credentials-file, or --profile",
             )
             .hint("AWS_ACCESS_KEY_ID with AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, also work.")
@@ -30,7 +30,7 @@ pub fn read_credential(args: &CredentialArgs) -> Result<StorageCredential, Troub
 }
 
 /// The certificates of the authorities in a file.
-pub fn read_authorities(path: &Path) -> Result<Vec<Vec<u8>>, Trouble> {
+pub fn read_authorities(path: &Path) -> Result<Vec<Vec<u8>>, CliError> {
     certificates(&input::read_bytes(path)?)
-        .map_err(|reason| Trouble::invalid(format!("{} cannot be used: {reason}", path.display())))
+        .map_err(|reason| CliError::invalid(format!("{} cannot be used: {reason}", path.display())))
 }

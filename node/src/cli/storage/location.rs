@@ -10,20 +10,20 @@ use crate::{
         args::{BucketArgs, CredentialArgs, ProvisionArgs},
         output::Output,
         text::word,
-        trouble::Trouble,
+        trouble::CliError,
     },
     s3::{self, Address, S3Storages},
 };
 
 /// Parses an address. `s3://BUCKET` is at the endpoint that the variables of the AWS tools name, or else at AWS.
-pub fn parse(address: &str) -> Result<Address, Trouble> {
+pub fn parse(address: &str) -> Result<Address, CliError> {
     // Only a look at the disk tells `backups/home` from a host name with a bucket.
     if !address.contains(':') && std::path::Path::new(address).is_dir() {
         return Ok(Address::Directory(address.into()));
     }
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let endpoint = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
-    Ok(match Address::parse(address, endpoint.as_deref()).map_err(Trouble::usage)? {
+    Ok(match Address::parse(address, endpoint.as_deref()).map_err(CliError::usage)? {
         Address::Directory(path) => Address::Directory(expand_home(path)),
         bucket => bucket,
     })
@@ -38,14 +38,14 @@ pub fn expand_home(path: PathBuf) -> PathBuf {
 }
 
 /// The record of a bucket, under a name and in no repository yet. No request is made.
-pub fn read_storage(address: &str, options: &BucketArgs, name: &str) -> Result<Storage, Trouble> {
+pub fn read_storage(address: &str, options: &BucketArgs, name: &str) -> Result<Storage, CliError> {
     let bucket = match parse(address)? {
         Address::Bucket(bucket) => {
-            bucket.with_options(options.bucket.as_deref(), &options.prefix).map_err(Trouble::usage)?
+            bucket.with_options(options.bucket.as_deref(), &options.prefix).map_err(CliError::usage)?
         }
         Address::Directory(path) => {
             let path = path.to_string_lossy();
-            return Err(Trouble::invalid(format!(
+            return Err(CliError::invalid(format!(
                 "{path} is a directory, which other machines cannot reach by themselves"
             ))
             .hint(format!(
@@ -68,18 +68,18 @@ pub async fn read_place(
     address: &str,
     options: &BucketArgs,
     name: &str,
-) -> Result<(Storage, StorageCredential), Trouble> {
+) -> Result<(Storage, StorageCredential), CliError> {
     let (mut storage, credential) = (read_storage(address, options, name)?, read_credential(&options.credential)?);
     discover_region(&mut storage, options, &credential).await?;
     Ok((storage, credential))
 }
 
 /// The storage of `--from-storage`, which may also be a directory.
-pub async fn read_source(address: &str, options: &BucketArgs) -> Result<(Storage, StorageCredential), Trouble> {
+pub async fn read_source(address: &str, options: &BucketArgs) -> Result<(Storage, StorageCredential), CliError> {
     const NAME: &str = "the storage";
     match parse(address)? {
         Address::Directory(path) => {
-            Ok((s3::directory_storage(&path, NAME).map_err(Trouble::not_found)?, StorageCredential::new("", "")))
+            Ok((s3::directory_storage(&path, NAME).map_err(CliError::not_found)?, StorageCredential::new("", "")))
         }
         Address::Bucket(_) => read_place(address, options, NAME).await,
     }
@@ -89,7 +89,7 @@ async fn discover_region(
     storage: &mut Storage,
     options: &BucketArgs,
     credential: &StorageCredential,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     if options.region.is_none() {
         S3Storages::standalone()?.discover_region(storage, credential).await;
     }
@@ -106,7 +106,7 @@ pub enum Keys {
 
 impl Keys {
     /// Reads those that the options name.
-    pub fn read(options: &BucketArgs, provision: &ProvisionArgs) -> Result<Self, Trouble> {
+    pub fn read(options: &BucketArgs, provision: &ProvisionArgs) -> Result<Self, CliError> {
         let Some(file) = &provision.admin_credentials_file else {
             return read_credential(&options.credential).map(Self::Cluster);
         };
@@ -123,7 +123,7 @@ impl Keys {
         storage: &mut Storage,
         options: &BucketArgs,
         output: Output,
-    ) -> Result<StorageCredential, Trouble> {
+    ) -> Result<StorageCredential, CliError> {
         let (Self::Cluster(first) | Self::Administrator(first, _)) = &self;
         discover_region(storage, options, first).await?;
         match self {
@@ -132,7 +132,7 @@ impl Keys {
                 let made = S3Storages::standalone()?.provision(storage, &administrator, own.is_none()).await;
                 let made = made.map_err(|error| about(storage, error))?;
                 made.notes.iter().for_each(|note| output.note(note));
-                own.or(made.credential).ok_or_else(|| Trouble::new("internal", "no key was created"))
+                own.or(made.credential).ok_or_else(|| CliError::new("internal", "no key was created"))
             }
         }
     }

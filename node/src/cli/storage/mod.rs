@@ -26,7 +26,7 @@ pub use self::{
     remove::remove,
     undelete::undelete,
 };
-use super::{args::HomeArgs, choose, human, output::Output, session::OperatorSession, trouble::Trouble};
+use super::{args::HomeArgs, choose, human, output::Output, session::OperatorSession, trouble::CliError};
 
 /// The names of a storage's flags in JSON.
 const FLAGS: [(StorageFlag, &str); 6] = [
@@ -39,7 +39,7 @@ const FLAGS: [(StorageFlag, &str); 6] = [
 ];
 
 /// The storages of the cluster.
-pub async fn storages(session: &OperatorSession) -> Result<Vec<Storage>, Trouble> {
+pub async fn storages(session: &OperatorSession) -> Result<Vec<Storage>, CliError> {
     let records = session.operator.records(Vec::new()).await?;
     let storage = |record: &Record| match record.payload() {
         Payload::Storage(storage) if !storage.has(StorageFlag::Removed) => Some(storage.clone()),
@@ -49,7 +49,7 @@ pub async fn storages(session: &OperatorSession) -> Result<Vec<Storage>, Trouble
 }
 
 /// Returns the one storage that a person means by a name or a repository id.
-pub fn among<'a>(storages: &'a [Storage], wanted: &str) -> Result<&'a Storage, Trouble> {
+pub fn among<'a>(storages: &'a [Storage], wanted: &str) -> Result<&'a Storage, CliError> {
     choose::choose(storages, wanted, "storage", "nuthatch storage list", |it| &it.name, |it| it.repository.to_string())
 }
 
@@ -88,7 +88,7 @@ pub fn weaknesses(storages: &[Storage]) -> Vec<String> {
 }
 
 /// `storage list`.
-pub async fn list(home: &HomeArgs, output: Output) -> Result<(), Trouble> {
+pub async fn list(home: &HomeArgs, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&home.path()?).await?;
     let found = storages(&session).await;
     let found = session.close(found).await?;

@@ -5,12 +5,12 @@ use serde_json::json;
 
 use super::{check::chosen, storages};
 use crate::{
-    cli::{args::StoragePolicy, output::Output, session::OperatorSession, trouble::Trouble},
+    cli::{args::StoragePolicy, output::Output, session::OperatorSession, trouble::CliError},
     s3,
 };
 
 /// `storage policy`.
-pub async fn policy(args: StoragePolicy, output: Output) -> Result<(), Trouble> {
+pub async fn policy(args: StoragePolicy, output: Output) -> Result<(), CliError> {
     let (bucket, prefix) = match args.bucket {
         Some(bucket) => (bucket, args.prefix.trim_matches('/').to_owned()),
         None => {
@@ -21,7 +21,7 @@ pub async fn policy(args: StoragePolicy, output: Output) -> Result<(), Trouble> 
     };
     // A wildcard in either would widen the policy.
     if !s3::is_bucket(&bucket) || !prefix.is_empty() && !is_path(&prefix) {
-        return Err(Trouble::usage(format!("{bucket:?} with the prefix {prefix:?} is not a storage's location"))
+        return Err(CliError::usage(format!("{bucket:?} with the prefix {prefix:?} is not a storage's location"))
             .hint("Give the bucket's name alone to --bucket, and a path such as home/laptops to --prefix."));
     }
     let policy = match &args.principal {

@@ -16,7 +16,7 @@ use crate::cli::{
     human,
     output::{Output, say},
     session::OperatorSession,
-    trouble::Trouble,
+    trouble::CliError,
 };
 
 /// The time between two questions about the progress, and between two lines about the same activity.
@@ -24,7 +24,7 @@ const POLL: Duration = Duration::from_millis(500);
 const REPEAT: Duration = Duration::from_secs(10);
 
 /// The state of the storage that was named, or of the only one.
-pub(super) async fn named(session: &OperatorSession, name: Option<&str>) -> Result<StoragePruning, Trouble> {
+pub(super) async fn named(session: &OperatorSession, name: Option<&str>) -> Result<StoragePruning, CliError> {
     let all = session.operator.pruning().await?.storages;
     match (name, &all[..]) {
         (Some(name), _) => {
@@ -32,9 +32,9 @@ pub(super) async fn named(session: &OperatorSession, name: Option<&str>) -> Resu
                 .cloned()
         }
         (None, [only]) => Ok(only.clone()),
-        (None, []) => Err(Trouble::not_found("there is no storage yet").hint("First: nuthatch storage add")),
+        (None, []) => Err(CliError::not_found("there is no storage yet").hint("First: nuthatch storage add")),
         (None, _) => {
-            Err(Trouble::usage("there are several storages, so name one").hint("`nuthatch storage list` shows them."))
+            Err(CliError::usage("there are several storages, so name one").hint("`nuthatch storage list` shows them."))
         }
     }
 }
@@ -45,7 +45,7 @@ pub(super) async fn follow(
     repository: RepositoryId,
     output: Output,
     is_busy: impl Fn(&DomainPruning) -> bool,
-) -> Result<StoragePruning, Trouble> {
+) -> Result<StoragePruning, CliError> {
     let (clock, mut said) = (&session.env().clock, BTreeMap::<DomainId, (String, Duration)>::new());
     loop {
         let storage = named(session, Some(&repository.to_string())).await?;
@@ -91,7 +91,7 @@ pub(super) fn activity(domain: &DomainPruning) -> Option<(String, String)> {
 }
 
 /// `storage prune`.
-pub async fn prune(args: StoragePrune, output: Output) -> Result<(), Trouble> {
+pub async fn prune(args: StoragePrune, output: Output) -> Result<(), CliError> {
     let StoragePrune { now, irreversible, ignore_unknown, max_unused, .. } = args;
     let options = PruneOptions { now, irreversible, ignore_unknown, max_unused };
     OperatorSession::with(&args.home, async |session| {
@@ -118,7 +118,7 @@ async fn schedule(
     storage: &StoragePruning,
     options: PruneOptions,
     output: Output,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     let (operator, name) = (&session.operator, &storage.name);
     operator
         .order_prune(storage.repository, if args.enable { PruneAction::Enable(options) } else { PruneAction::Disable })
@@ -147,7 +147,7 @@ fn report(
     after: &StoragePruning,
     options: PruneOptions,
     output: Output,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     let mut sum = PruneTotals::default();
     let (mut lines, mut problems) = (Vec::new(), Vec::new());
     for domain in &after.domains {
@@ -169,7 +169,7 @@ fn report(
     }
     if !problems.is_empty() {
         let freed = format!("Until then it freed {}.", human::bytes(sum.bytes_freed()));
-        let trouble = Trouble::invalid(format!("the prune did not finish: {}", problems.join("; ")));
+        let trouble = CliError::invalid(format!("the prune did not finish: {}", problems.join("; ")));
         return Err(if sum.objects > 0 { trouble.hint(freed) } else { trouble });
     }
     let waiting = after.domains.iter().filter_map(|domain| domain.wait?.until).max();

@@ -3,10 +3,10 @@
 use serde_json::json;
 
 use super::{among, storages};
-use crate::cli::{args::StorageRemove, choose, output::Output, session::OperatorSession, trouble::Trouble};
+use crate::cli::{args::StorageRemove, choose, output::Output, session::OperatorSession, trouble::CliError};
 
 /// `storage remove`.
-pub async fn remove(args: StorageRemove, output: Output) -> Result<(), Trouble> {
+pub async fn remove(args: StorageRemove, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| {
         let known = storages(session).await?;
         let storage = among(&known, &args.name)?;

@@ -12,7 +12,7 @@ use super::{
         session::OperatorSession,
         text::word,
         trash::{amount, reindex_advice},
-        trouble::{Exit, Trouble},
+        trouble::{CliError, Exit},
     },
     check::chosen,
     read_credential, storages,
@@ -20,7 +20,7 @@ use super::{
 use crate::s3::{S3Storages, UndeleteError, UndeleteStats};
 
 /// `storage undelete`.
-pub async fn undelete(args: StorageUndelete, output: Output) -> Result<Exit, Trouble> {
+pub async fn undelete(args: StorageUndelete, output: Output) -> Result<Exit, CliError> {
     let credential = read_credential(&args.credential)?;
     let session = OperatorSession::open(&args.home.path()?).await?;
     let done = undelete_in(&session, &args, &credential, output).await;
@@ -32,7 +32,7 @@ async fn undelete_in(
     args: &StorageUndelete,
     credential: &StorageCredential,
     output: Output,
-) -> Result<Exit, Trouble> {
+) -> Result<Exit, CliError> {
     let env = session.env();
     let since = args.since.time.resolve(env.clock.now())?;
     let storage = chosen(&storages(session).await?, args.name.as_deref())?;
@@ -62,25 +62,25 @@ async fn undelete_in(
         format!("restore {}", restored(preview)),
     ];
     if !choose::decided(output, args.yes, &would, object(preview)) {
-        return Ok(Exit::Well);
+        return Ok(Exit::Success);
     }
 
     let stats = s3.undelete(&storage, credential, since, false).await.map_err(failed)?;
     output.result(object(stats), || format!("Restored {}.\n{}", restored(stats), reindex_advice(&word(&storage.name))));
-    Ok(if stats.expired == 0 { Exit::Well } else { Exit::FileErrors })
+    Ok(if stats.expired == 0 { Exit::Success } else { Exit::FileErrors })
 }
 
-fn explain(error: UndeleteError, name: &str) -> Trouble {
+fn explain(error: UndeleteError, name: &str) -> CliError {
     match error {
-        UndeleteError::BuiltIn => Trouble::invalid(format!(
+        UndeleteError::BuiltIn => CliError::invalid(format!(
             "{name:?} is the built-in storage, whose trash cannot be reached over the network"
         ))
         .hint("On the storage's machine, run: nuthatch node restore-trash --config FILE --since TIME"),
         UndeleteError::NotVersioned => {
-            Trouble::invalid(format!("the bucket of {name:?} is not versioned, so deleted objects cannot be restored"))
+            CliError::invalid(format!("the bucket of {name:?} is not versioned, so deleted objects cannot be restored"))
                 .hint("Turn on bucket versioning to be able to undo future deletes.")
         }
-        UndeleteError::Store(error @ StoreError::Refused { .. }) => Trouble::from(error).hint(
+        UndeleteError::Store(error @ StoreError::Refused { .. }) => CliError::from(error).hint(
             "Give the credential of the bucket's owner. It needs s3:ListBucketVersions and s3:DeleteObjectVersion.",
         ),
         UndeleteError::Store(error) => error.into(),

@@ -8,10 +8,10 @@ use protocol::{
 use serde_json::{Value, json};
 
 use super::prune::{activity, follow, named};
-use crate::cli::{args::StorageUsage, human, output::Output, session::OperatorSession, trouble::Trouble};
+use crate::cli::{args::StorageUsage, human, output::Output, session::OperatorSession, trouble::CliError};
 
 /// `storage usage`.
-pub async fn usage(args: StorageUsage, output: Output) -> Result<(), Trouble> {
+pub async fn usage(args: StorageUsage, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| {
         let storage = named(session, args.name.as_deref()).await?;
         let options = (!args.cached).then(|| storage.schedule.unwrap_or_default());
@@ -26,7 +26,7 @@ pub(super) async fn show(
     mut storage: StoragePruning,
     options: Option<PruneOptions>,
     output: Output,
-) -> Result<(), Trouble> {
+) -> Result<(), CliError> {
     if let Some(options) = options {
         match session.operator.order_prune(storage.repository, PruneAction::Measure(options)).await {
             Err(failure) if failure.code == Code::Denied => {
@@ -38,7 +38,7 @@ pub(super) async fn show(
                 if let Some((name, error)) =
                     storage.domains.iter().find_map(|it| Some((&it.name, it.measure_error.as_ref()?)))
                 {
-                    return Err(Trouble::invalid(format!("the domain {name:?} could not be measured: {error}")));
+                    return Err(CliError::invalid(format!("the domain {name:?} could not be measured: {error}")));
                 }
             }
         }
