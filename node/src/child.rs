@@ -14,7 +14,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::cli::{CliError, read_file};
+use crate::{error::CliError, terminal::input::read_file};
 
 /// How long a node may take from its start to its first words.
 const START_PATIENCE: Duration = Duration::from_secs(30);

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use node::{cli, program};
+use node::cli;
 
 /// A backup allocates and frees buffers of megabytes on many threads, which leaves
 /// glibc's arenas with twice what is in use; and musl's allocator has one lock for all threads.
@@ -17,7 +17,7 @@ fn main() -> ExitCode {
     // Damage of a database is told as an error, with what to do.
     actors::db::hush_panics();
     match cli::parse(std::env::args_os()) {
-        Ok(asked) => program::run(asked),
+        Ok(asked) => cli::run(asked),
         Err(exit) => exit,
     }
 }

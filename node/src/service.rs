@@ -32,10 +32,15 @@ use tokio::net::TcpListener;
 use tracing_subscriber::EnvFilter;
 
 use crate::{
-    cli::{self, CliError, NodeRun, NodeVouch, Output, StopSignals, line},
+    cli::{self, NodeRun, NodeVouch},
     env::{CacheSettings, DataDir, EnvSettings, REPORTED, RealEnv, SystemClock, ThisProgram, Unwritten},
+    error::CliError,
     s3_server::{Access, StorageActor, StorageArguments, StorageMessage, StorageSettings, recognise},
     settings::{LogFormat, LogLevel, RoleName, Settings, StorageRole},
+    terminal::{
+        output::{Output, line},
+        signals::StopSignals,
+    },
 };
 
 /// How much libraries may say.
@@ -298,7 +303,7 @@ fn storage_role(env: &Env, role: &StorageRole) -> Result<Role, CliError> {
 }
 
 fn secret(path: &Path) -> Result<String, CliError> {
-    cli::read_secret(path).map(|secret| secret.to_string())
+    crate::terminal::input::read_secret(path).map(|secret| secret.to_string())
 }
 
 fn follow_parent() -> Result<(), CliError> {
@@ -328,7 +333,7 @@ fn start_log(settings: &Settings) -> Result<(), CliError> {
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).log_internal_errors(false);
     let ansi = std::io::IsTerminal::is_terminal(&std::io::stderr());
     match settings.log_format {
-        LogFormat::Text => log.with_ansi(ansi).fmt_fields(cli::text::SafeFields).init(),
+        LogFormat::Text => log.with_ansi(ansi).fmt_fields(crate::terminal::text::SafeFields).init(),
         LogFormat::Json => log.json().init(),
     }
     warning.inspect(|warning| tracing::warn!("{warning}"));

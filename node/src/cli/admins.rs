@@ -12,14 +12,15 @@ use serde_json::json;
 
 use super::{
     args::{AdminAdd, AdminCreate, AdminRemove, HomeArgs},
-    choose, human,
+    choose,
     orchestrators::{again, root_key},
-    output::Output,
     session::{OperatorSession, operator_env},
-    text,
-    trouble::CliError,
 };
-use crate::home::Home;
+use crate::{
+    error::CliError,
+    home::Home,
+    terminal::{human, output::Output, text},
+};
 
 /// `admin create`.
 pub async fn create(args: AdminCreate, output: Output) -> Result<(), CliError> {

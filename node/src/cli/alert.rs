@@ -9,13 +9,14 @@ use serde_json::{Value, json};
 
 use super::{
     args::{AlertAdd, AlertTarget, HomeArgs},
-    choose, human, input,
-    output::Output,
+    choose,
     session::OperatorSession,
-    text,
-    trouble::{CliError, Exit},
 };
-use crate::notify::{self, message};
+use crate::{
+    error::{CliError, Exit},
+    notify::{self, message},
+    terminal::{human, input, output::Output, text},
+};
 
 /// Bytes of a template: a target is one record.
 const TEMPLATE_BYTES_MAX: usize = 16 << 10;

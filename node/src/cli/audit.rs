@@ -12,7 +12,11 @@ use protocol::{
 };
 use serde_json::{Value, json};
 
-use super::{args::HomeArgs, human, output::Output, session::OperatorSession, text, trouble::CliError};
+use super::{args::HomeArgs, session::OperatorSession};
+use crate::{
+    error::CliError,
+    terminal::{human, output::Output, text},
+};
 
 /// `audit`.
 pub async fn audit(home: &HomeArgs, output: Output) -> Result<(), CliError> {

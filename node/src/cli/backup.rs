@@ -13,17 +13,20 @@ use serde_json::Value;
 
 use super::{
     args::{SnapshotCreate, StaminaArgs},
-    human,
-    output::Output,
-    policy,
-    progress::{Shown, follow},
-    separate,
+    policy, separate,
     snapshot::{contents_text, finish, problems_json, stats_json, stopped},
     sources::sources,
-    text,
-    trouble::{CliError, Exit},
 };
-use crate::env::host_name;
+use crate::{
+    env::host_name,
+    error::{CliError, Exit},
+    terminal::{
+        human,
+        output::Output,
+        progress::{Shown, follow},
+        text,
+    },
+};
 
 /// `snapshot create`.
 pub async fn create(args: SnapshotCreate, output: Output) -> Result<Exit, CliError> {

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::{
-    input,
-    output::{Output, say},
-    trouble::CliError,
+use crate::{
+    error::CliError,
+    terminal::{
+        input,
+        output::{Output, say},
+    },
 };
 
 /// Digits that are enough to mean an id.

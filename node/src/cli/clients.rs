@@ -13,13 +13,14 @@ use super::{
     args::{ClientRename, ClientRevoke, ClientShow, HomeArgs},
     choose,
     domain::domains,
-    escrow, human,
-    output::Output,
-    protection,
+    escrow, protection,
     separate::machines_json,
     session::OperatorSession,
-    text, tokens,
-    trouble::CliError,
+    tokens,
+};
+use crate::{
+    error::CliError,
+    terminal::{human, output::Output, text},
 };
 
 const LIST: &str = "nuthatch client list";

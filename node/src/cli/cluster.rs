@@ -18,14 +18,16 @@ use super::{
     args::{ClusterInit, HomeArgs},
     domain,
     health::{self, Answers, Findings},
-    human, input, orchestrators,
-    output::Output,
-    protection, root,
+    orchestrators, protection, root,
     session::{OperatorSession, operator_env},
-    storage, text, time,
-    trouble::{CliError, Exit},
+    storage, time,
 };
-use crate::{home::Home, passphrase::Passphrase};
+use crate::{
+    error::{CliError, Exit},
+    home::Home,
+    passphrase::Passphrase,
+    terminal::{human, input, output::Output, text},
+};
 
 /// How often `cluster status` looks until something that may pass has passed, and
 /// how long it waits in between: an election fits.

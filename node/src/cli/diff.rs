@@ -5,11 +5,15 @@ use serde_json::json;
 
 use super::{
     args::SnapshotDiff,
-    human,
-    output::{Output, line},
     snapshot::{kind, size},
-    text::safe_path,
-    trouble::CliError,
+};
+use crate::{
+    error::CliError,
+    terminal::{
+        human,
+        output::{Output, line},
+        text::safe_path,
+    },
 };
 
 /// `snapshot diff`.

@@ -13,14 +13,16 @@ use serde_json::json;
 
 use super::{
     args::Enroll,
-    escrow, human, input, key,
+    escrow, key,
     orchestrators::again,
-    output::Output,
     session::{ClientSession, client_env},
-    text::word,
-    trouble::{CliError, Exit},
 };
-use crate::{env::host_name, text_file};
+use crate::{
+    env::host_name,
+    error::{CliError, Exit},
+    terminal::{human, input, output::Output, text::word},
+    text_file,
+};
 
 /// The unit of the resident client, and the data directory with which that runs.
 const SERVICE: &str = "nuthatch-client";

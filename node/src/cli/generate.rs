@@ -9,11 +9,10 @@ use std::{
 use clap::CommandFactory as _;
 use serde_json::json;
 
-use super::{
-    args::{Cli, Completions, Man},
-    human,
-    output::Output,
-    trouble::CliError,
+use super::args::{Cli, Completions, Man};
+use crate::{
+    error::CliError,
+    terminal::{human, output::Output},
 };
 
 /// `completions`.

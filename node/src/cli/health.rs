@@ -16,7 +16,8 @@ use protocol::{
     wire::{BackupStatus, DiskRoom, Examination, Inspection, NodeStatus, Readiness, Speech},
 };
 
-use super::{human, text, time};
+use super::time;
+use crate::terminal::{human, text};
 
 /// Clocks that are further apart than this are wrong, in milliseconds: tickets are
 /// refused at 15 minutes.

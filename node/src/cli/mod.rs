@@ -9,21 +9,18 @@ mod choose;
 pub mod clients;
 pub mod cluster;
 pub(crate) mod diff;
+mod dispatch;
 pub(crate) mod domain;
 pub(crate) mod enroll;
 pub(crate) mod escrow;
 pub(crate) mod generate;
 mod health;
-pub mod human;
-pub(crate) mod input;
 pub(crate) mod key;
 pub(crate) mod orchestrators;
 pub(crate) mod order;
-pub(crate) mod output;
 mod patterns;
 pub(crate) mod people;
 pub(crate) mod policy;
-mod progress;
 mod protection;
 mod reader;
 pub(crate) mod rebuild;
@@ -38,18 +35,15 @@ mod selectors;
 pub(crate) mod separate;
 pub(crate) mod session;
 pub(crate) mod share;
-mod signals;
 mod since;
 pub(crate) mod snapshot;
 mod sources;
 pub(crate) mod storage;
 mod stream;
-pub mod text;
 pub(crate) mod time;
 pub(crate) mod token;
 pub(crate) mod tokens;
 pub(crate) mod trash;
-mod trouble;
 pub(crate) mod verify;
 
 use std::{ffi::OsString, process::ExitCode};
@@ -59,14 +53,14 @@ use clap::Parser as _;
 pub use self::{
     args::{Cli, Demo, DemoStorage, NodeRun, NodeVouch},
     cluster::NewCluster,
-    input::{read_file, read_secret},
-    output::{Output, line, say},
-    progress::{Shown, follow, watch},
+    dispatch::run,
     session::{ClientSession, OperatorSession, client_cache, client_env},
-    signals::StopSignals,
     storage::NewStorage,
     token::NewToken,
-    trouble::{CliError, Exit},
+};
+use crate::{
+    error::{CliError, Exit},
+    terminal::output::{self, Output, say},
 };
 
 /// Reads the command line. None if that was all: it was wrong, or asked for help.

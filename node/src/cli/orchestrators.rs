@@ -11,11 +11,12 @@ use serde_json::{Value, json};
 
 use super::{
     args::{HomeArgs, OrchestratorAdd, OrchestratorRemove},
-    choose, human, input,
-    output::Output,
+    choose,
     session::OperatorSession,
-    text,
-    trouble::CliError,
+};
+use crate::{
+    error::CliError,
+    terminal::{human, input, output::Output, text},
 };
 
 /// `orchestrator add`.

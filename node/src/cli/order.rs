@@ -12,12 +12,13 @@ use serde_json::{Value, json};
 
 use super::{
     args::{OrderArgs, OrderCommand, OrderShow},
-    choose, human,
-    output::Output,
+    choose,
     selectors::Names,
     session::OperatorSession,
-    text,
-    trouble::{CliError, Exit},
+};
+use crate::{
+    error::{CliError, Exit},
+    terminal::{human, output::Output, text},
 };
 
 /// Between two looks at who has answered: at first, and at most.

@@ -11,7 +11,7 @@ use std::{
 use protocol::record::{Layer, Value};
 use repo::escape_pattern;
 
-use super::trouble::CliError;
+use crate::error::CliError;
 
 /// Expands patterns. `roots` are the absolute paths that the command works on: its sources, or its target.
 pub fn expand(patterns: &[String], roots: &[&Path]) -> Result<Vec<String>, CliError> {

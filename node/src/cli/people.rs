@@ -5,11 +5,12 @@ use serde_json::{Value, json};
 
 use super::{
     args::{HomeArgs, PersonAdd, PersonRemove},
-    choose, clients, human,
-    output::Output,
+    choose, clients,
     session::OperatorSession,
-    text,
-    trouble::CliError,
+};
+use crate::{
+    error::CliError,
+    terminal::{human, output::Output, text},
 };
 
 /// `person add`.

@@ -10,7 +10,7 @@ use protocol::{
 };
 use serde_json::{Value, json};
 
-use super::{human, text};
+use crate::terminal::{human, text};
 
 /// Concerns that are told of all clients together.
 const TOLD_MAX: usize = 20;

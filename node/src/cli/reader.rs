@@ -15,16 +15,17 @@ use tempfile::TempDir;
 
 use super::{
     args::{BucketArgs, FromStorageArgs, ReadArgs, SnapshotAddress},
-    human, key,
-    output::Output,
-    separate,
+    key, separate,
     session::{ClientSession, reader_env},
     share,
     storage::location::read_source,
-    text::safe_path,
-    trouble::CliError,
 };
-use crate::{env::RealEnv, s3::S3Storages};
+use crate::{
+    env::RealEnv,
+    error::CliError,
+    s3::S3Storages,
+    terminal::{human, output::Output, text::safe_path},
+};
 
 /// A client's snapshots, and who reads them.
 pub struct ReaderSession {

@@ -8,11 +8,13 @@ use env::Env;
 use protocol::record::Storage;
 use serde_json::{Value, json};
 
-use super::{
-    args::ClusterRebuild, choose, human, input, output::Output, root, session::operator_env, storage::read_place, text,
-    trouble::CliError,
+use super::{args::ClusterRebuild, choose, root, session::operator_env, storage::read_place};
+use crate::{
+    env::RealEnv,
+    error::CliError,
+    home::Home,
+    terminal::{human, input, output::Output, text},
 };
-use crate::{env::RealEnv, home::Home};
 
 /// `cluster rebuild`.
 pub async fn rebuild(args: ClusterRebuild, output: Output) -> Result<(), CliError> {

@@ -6,10 +6,11 @@ use serde_json::{Value, json};
 
 use super::{
     args::{ClusterReconnect, Reconnect},
-    output::Output,
     session::OperatorSession,
-    text,
-    trouble::CliError,
+};
+use crate::{
+    error::CliError,
+    terminal::{output::Output, text},
 };
 
 /// `reconnect`.

@@ -18,15 +18,20 @@ use serde_json::{Value, json};
 
 use super::{
     args::{KeyRotate, Recover},
-    choose, escrow, human, key,
+    choose, escrow, key,
     orchestrators::again,
-    output::Output,
-    progress::{Shown, follow},
     restore,
     session::{ClientSession, absolute, client_env},
     snapshot::{finish, stopped},
-    text::{safe, safe_path},
-    trouble::{CliError, Exit},
+};
+use crate::{
+    error::{CliError, Exit},
+    terminal::{
+        human,
+        output::Output,
+        progress::{Shown, follow},
+        text::{safe, safe_path},
+    },
 };
 
 const NEW_KIT: &str = "It has a new recovery kit, which lies only on this disk. Keep the old one, too, until a backup is made and `nuthatch verify` finds all well. Now: nuthatch key export";

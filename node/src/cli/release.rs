@@ -23,16 +23,19 @@ use zeroize::Zeroizing;
 
 use super::{
     args::{HomeArgs, ReleaseCommand, ReleaseKey, ReleaseSign, ReleaseTrust},
-    choose, human, input,
+    choose,
     orchestrators::root_key,
-    output::{Output, write_new},
     session::OperatorSession,
-    text,
-    trouble::CliError,
 };
 use crate::{
     env::OsRandom,
+    error::CliError,
     home::{KeyKind, SealedKey},
+    terminal::{
+        human, input,
+        output::{Output, write_new},
+        text,
+    },
 };
 
 const KEY: &str = "the release key";

@@ -13,14 +13,18 @@ use serde_json::{Value, json};
 
 use super::{
     args::Restore,
-    human,
-    output::{Output, line},
-    progress::{Shown, follow},
     reader::{ReaderSession, is_latest, unreadable},
     session::absolute,
     snapshot::{finish, problems_json, stopped},
-    text::safe_path,
-    trouble::{CliError, Exit},
+};
+use crate::{
+    error::{CliError, Exit},
+    terminal::{
+        human,
+        output::{Output, line},
+        progress::{Shown, follow},
+        text::safe_path,
+    },
 };
 
 /// Snapshots of other paths that are named beside the newest one.

@@ -8,16 +8,15 @@ use serde_json::json;
 
 use super::{
     args::{AdminRecover, ClusterRotateRoot},
-    choose, input,
+    choose,
     orchestrators::{again, root_key},
-    output::Output,
     session::{OperatorSession, operator_env},
-    text,
-    trouble::CliError,
 };
 use crate::{
+    error::CliError,
     home::{Home, KeyKind, SealedKey},
     passphrase::Passphrase,
+    terminal::{input, output::Output, text},
 };
 
 /// What an admin is called who does not say.

@@ -10,7 +10,11 @@ use env::Env;
 use protocol::time::UnixMillis;
 use serde_json::{Value, json};
 
-use super::{args::ScheduleCommand, human, output::Output, text, trouble::CliError};
+use super::args::ScheduleCommand;
+use crate::{
+    error::CliError,
+    terminal::{human, output::Output, text},
+};
 
 /// Any command about it.
 pub async fn run(command: ScheduleCommand, output: Output) -> Result<(), CliError> {

@@ -11,8 +11,8 @@ use super::{
     clients,
     domain::{self, domains},
     session::OperatorSession,
-    trouble::CliError,
 };
+use crate::error::CliError;
 
 /// The names of domains and clients, asked for when one is needed: those of clients take a majority.
 pub struct Names<'a> {

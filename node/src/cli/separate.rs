@@ -4,8 +4,12 @@ use actors::client::Reader;
 use protocol::decided::{Company, Machine};
 use serde_json::{Value, json};
 
-use super::{args::Separate, choose, human, output::Output, session::ClientSession, text, trouble::CliError};
-use crate::env::host_name;
+use super::{args::Separate, choose, session::ClientSession};
+use crate::{
+    env::host_name,
+    error::CliError,
+    terminal::{human, output::Output, text},
+};
 
 /// Finds out who else works as this client, and warns of it.
 pub async fn warn(reader: &dyn Reader) -> Company {

@@ -5,12 +5,10 @@ use std::path::{Component, Path, PathBuf};
 use actors::{client::Client, net::Pace, operator::Operator};
 use env::Env;
 
-use super::{
-    args::{DataArgs, HomeArgs},
-    trouble::CliError,
-};
+use super::args::{DataArgs, HomeArgs};
 use crate::{
     env::{CacheSettings, EnvSettings, RealEnv},
+    error::CliError,
     home::{self, Home},
 };
 

@@ -16,12 +16,17 @@ use serde_json::{Value, json};
 
 use super::{
     args::{DataArgs, ShareCreate, ShareEnd},
-    choose, human, input,
-    output::{Output, line, write_new},
-    reader, text,
-    trouble::CliError,
+    choose, reader,
 };
-use crate::text_file;
+use crate::{
+    error::CliError,
+    terminal::{
+        human, input,
+        output::{Output, line, write_new},
+        text,
+    },
+    text_file,
+};
 
 /// `share create`.
 pub async fn create(args: ShareCreate, output: Output) -> Result<(), CliError> {

@@ -5,8 +5,7 @@ use std::time::Duration;
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use protocol::time::UnixMillis;
 
-use super::trouble::CliError;
-use crate::settings::units::duration;
+use crate::{error::CliError, settings::units::duration};
 
 /// The value of `--since`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

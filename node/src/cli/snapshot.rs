@@ -16,11 +16,15 @@ use serde_json::{Value, json};
 
 use super::{
     args::{ReadArgs, SnapshotLs, SnapshotShow},
-    human,
-    output::{Output, line},
     separate,
-    text::{safe, safe_path},
-    trouble::{CliError, Exit},
+};
+use crate::{
+    error::{CliError, Exit},
+    terminal::{
+        human,
+        output::{Output, line},
+        text::{safe, safe_path},
+    },
 };
 
 /// Problems that are printed; the rest are counted, and all that were named stand in the JSON.

@@ -14,13 +14,17 @@ use repo::{Rules, Stream};
 
 use super::{
     args::{RuleArgs, SourceArgs, StreamArgs},
-    input::read_list,
-    output::{Output, say},
     patterns,
     session::absolute,
     stream,
-    text::safe_path,
-    trouble::CliError,
+};
+use crate::{
+    error::CliError,
+    terminal::{
+        input::read_list,
+        output::{Output, say},
+        text::safe_path,
+    },
 };
 
 /// A source whose lookup takes longer than this is named on stderr.

@@ -15,7 +15,7 @@ use env::{
     files::{FileTime, Kind, Metadata, SourceFile, Xattr},
 };
 
-use super::{text, trouble::CliError};
+use crate::{error::CliError, terminal::text};
 
 /// Permissions of the file that a stream becomes: who may read it was not said.
 const MODE: u32 = 0o600;

@@ -8,9 +8,10 @@ use protocol::{
 };
 use serde_json::json;
 
-use super::{
-    args::ClusterSetTime, choose, health, human, orchestrators, output::Output, session::OperatorSession,
-    trouble::CliError,
+use super::{args::ClusterSetTime, choose, health, orchestrators, session::OperatorSession};
+use crate::{
+    error::CliError,
+    terminal::{human, output::Output},
 };
 
 /// `cluster set-time`.

@@ -5,14 +5,13 @@ use std::{io::Write as _, time::Duration};
 use protocol::{time::UnixMillis, token::Token, wire};
 use serde_json::json;
 
-use super::{
-    args::TokenCreate,
-    choose,
-    domain::domains,
-    human,
-    output::{Output, line, new_file},
-    session::OperatorSession,
-    trouble::CliError,
+use super::{args::TokenCreate, choose, domain::domains, session::OperatorSession};
+use crate::{
+    error::CliError,
+    terminal::{
+        human,
+        output::{Output, line, new_file},
+    },
 };
 
 /// A token that is to be made.

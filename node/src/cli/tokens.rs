@@ -7,11 +7,11 @@ use super::{
     args::{HomeArgs, TokenRevoke},
     choose,
     domain::domains,
-    human,
-    output::Output,
     session::OperatorSession,
-    text,
-    trouble::CliError,
+};
+use crate::{
+    error::CliError,
+    terminal::{human, output::Output, text},
 };
 
 const LIST: &str = "nuthatch token list";

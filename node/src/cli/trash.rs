@@ -12,14 +12,14 @@ use serde_json::json;
 
 use super::{
     args::{NodeEmptyTrash, NodeRestoreTrash},
-    choose, human,
-    output::Output,
-    trouble::CliError,
+    choose,
 };
 use crate::{
     env::SystemClock,
+    error::CliError,
     s3_server::trash::{self, RestoreStats, TrashStats},
     settings::Settings,
+    terminal::{human, output::Output},
 };
 
 /// `node empty-trash`.

@@ -6,15 +6,15 @@ use actors::client::Means;
 use repo::{CancellationToken, Cost, Progress, VerifyReport};
 use serde_json::{Value, json};
 
-use super::{
-    args::Verify,
-    human,
-    output::Output,
-    progress::{Shown, follow},
-    reader::ReaderSession,
-    snapshot::stopped,
-    text::safe_path,
-    trouble::{CliError, Exit},
+use super::{args::Verify, reader::ReaderSession, snapshot::stopped};
+use crate::{
+    error::{CliError, Exit},
+    terminal::{
+        human,
+        output::Output,
+        progress::{Shown, follow},
+        text::safe_path,
+    },
 };
 
 /// Damages that are printed; the JSON has all that were named.

@@ -26,7 +26,7 @@ use protocol::{
 use tokio::sync::{Mutex, oneshot};
 
 use super::stage::Stage;
-use crate::cli::CliError;
+use crate::error::CliError;
 
 /// How long the client may be between two orchestrators when it is to lose one.
 const ATTEMPTS_MAX: u32 = 100;

@@ -13,7 +13,11 @@ mod storage;
 
 use serde_json::Value;
 
-use crate::cli::{CliError, Demo, Exit, Output, StopSignals};
+use crate::{
+    cli::Demo,
+    error::{CliError, Exit},
+    terminal::{output::Output, signals::StopSignals},
+};
 
 /// Runs the demo.
 pub async fn run(args: Demo, output: Output) -> Result<Exit, CliError> {

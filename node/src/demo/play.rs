@@ -27,8 +27,13 @@ use super::{
     stage::Stage,
 };
 use crate::{
-    cli::{CliError, Demo, NewCluster, NewStorage, NewToken, OperatorSession, Output, Shown, client_env, line, watch},
+    cli::{Demo, NewCluster, NewStorage, NewToken, OperatorSession, client_env},
+    error::CliError,
     passphrase::Passphrase,
+    terminal::{
+        output::{Output, line},
+        progress::{Shown, watch},
+    },
 };
 
 const DOMAIN: &str = "demo";

@@ -10,7 +10,7 @@ use super::{
     compare::{Comparison, Names},
     loss::Loss,
 };
-use crate::cli::human;
+use crate::terminal::human;
 
 const WRONG: &str = "Not all went as it should: what differs is named.";
 /// Names that the table shows.

@@ -15,8 +15,10 @@ use serde_json::{Value, json};
 use super::storage::{StorageAccess, random, storage};
 use crate::{
     child::{Process, address},
-    cli::{CliError, Demo, say},
+    cli::Demo,
     env::DataDir,
+    error::CliError,
+    terminal::output::say,
 };
 
 /// Orchestrators: the fewest that survive the loss of one.

@@ -5,8 +5,9 @@ use env::{Rng, Storages as _, store::StoreError};
 use protocol::record::{Storage, StorageCredential};
 
 use crate::{
-    cli::{CliError, DemoStorage, args::BucketArgs, storage::read_place},
+    cli::{DemoStorage, args::BucketArgs, storage::read_place},
     env::OsRandom,
+    error::CliError,
     s3::{Bucket, S3Storages},
 };
 

@@ -5,7 +5,7 @@ use minijinja::{Environment, UndefinedBehavior, value::Serde};
 use protocol::decided::{Alert, Severity};
 use serde_json::{Value, json};
 
-use crate::cli::text::safe;
+use crate::terminal::text::safe;
 
 /// The templates that there are, by their names.
 pub const TEMPLATES: [(&str, &str); 5] = [

@@ -19,11 +19,7 @@ use serde::{
 };
 
 pub use self::log::LogLevel;
-use crate::{
-    cli::{CliError, read_file},
-    s3_server::TlsFiles,
-    text_file::parse_toml,
-};
+use crate::{error::CliError, s3_server::TlsFiles, terminal::input::read_file, text_file::parse_toml};
 
 /// What a node does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]

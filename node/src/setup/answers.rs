@@ -21,18 +21,18 @@ use super::{
 };
 use crate::{
     cli::{
-        CliError, Output,
         args::Setup,
-        input,
         policy::form,
         session::absolute,
         storage::location::{self, Keys},
     },
     env::{DataDir, OsRandom},
+    error::CliError,
     home::Home,
     passphrase::Passphrase,
     s3::Address,
     settings::is_host,
+    terminal::{input, output::Output},
 };
 
 /// The name of the storage, and of the directory or prefix that setup stores in.

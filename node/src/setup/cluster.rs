@@ -21,15 +21,17 @@ use super::{
 };
 use crate::{
     cli::{
-        CliError, NewCluster, NewStorage, NewToken, OperatorSession, Output,
+        NewCluster, NewStorage, NewToken, OperatorSession,
         args::{CredentialArgs, Setup},
         domain::domains,
         root,
         storage::{check::dangers, location::Keys, read_authorities, read_credential, storages},
     },
     env::{DataDir, SystemClock, host_name},
+    error::CliError,
     s3::{Bucket, PLAIN_HTTP_RISK},
     s3_server::Access,
+    terminal::output::Output,
 };
 
 /// The bucket and prefix in the built-in storage.

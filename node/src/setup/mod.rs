@@ -19,7 +19,11 @@ use self::{
     server::Server,
     state::{Stage, State},
 };
-use crate::cli::{CliError, Output, StopSignals, args::Setup, human, text::word};
+use crate::{
+    cli::args::Setup,
+    error::CliError,
+    terminal::{human, output::Output, signals::StopSignals, text::word},
+};
 
 /// `setup`.
 pub async fn run(args: Setup, output: Output) -> Result<(), CliError> {

@@ -5,7 +5,7 @@ use std::{io, path::Path};
 use env::Disk as _;
 
 use super::{state::State, systemd};
-use crate::{child::Process, cli::CliError, env::DataDir};
+use crate::{child::Process, env::DataDir, error::CliError};
 
 /// A running server. It has a child process only if this command has started one.
 pub struct Server(Option<Process>);

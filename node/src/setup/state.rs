@@ -9,7 +9,7 @@ use std::{
 use env::Disk as _;
 use serde::{Deserialize, Serialize};
 
-use crate::{cli::CliError, env::DataDir};
+use crate::{env::DataDir, error::CliError};
 
 const FILE: &str = "setup.json";
 

@@ -14,7 +14,7 @@ use super::{
     server::{HEADING, quoted, storage_section, write_config},
     state::{Stage, State},
 };
-use crate::{cli::CliError, settings::Settings};
+use crate::{error::CliError, settings::Settings};
 
 pub const ORCHESTRATOR_CONFIG: &str = "/etc/nuthatch/orchestrator.toml";
 const ORCHESTRATOR_DATA: &str = "/var/lib/nuthatch-orchestrator";

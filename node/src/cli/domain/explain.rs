@@ -8,7 +8,11 @@ use protocol::{
 use serde_json::json;
 
 use super::trust_name;
-use crate::cli::{args::DomainNamed, human, output::Output, session::OperatorSession, text, trouble::CliError};
+use crate::{
+    cli::{args::DomainNamed, session::OperatorSession},
+    error::CliError,
+    terminal::{human, output::Output, text},
+};
 
 /// Names that are listed; the rest are counted.
 const NAMED_MAX: usize = 8;

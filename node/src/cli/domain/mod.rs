@@ -18,12 +18,13 @@ pub use self::{
 };
 use super::{
     args::{DomainCreate, DomainRemove, HomeArgs},
-    choose, human,
-    output::Output,
+    choose,
     session::OperatorSession,
     storage::{self, storages},
-    text,
-    trouble::CliError,
+};
+use crate::{
+    error::CliError,
+    terminal::{human, output::Output, text},
 };
 
 impl OperatorSession {

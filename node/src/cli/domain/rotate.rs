@@ -2,14 +2,16 @@
 
 use serde_json::json;
 
-use crate::cli::{
-    args::{DomainNamed, DomainRotate},
-    choose, human,
-    orchestrators::again,
-    output::Output,
-    session::OperatorSession,
-    text, tokens,
-    trouble::CliError,
+use crate::{
+    cli::{
+        args::{DomainNamed, DomainRotate},
+        choose,
+        orchestrators::again,
+        session::OperatorSession,
+        tokens,
+    },
+    error::CliError,
+    terminal::{human, output::Output, text},
 };
 
 /// `domain rotate`.

@@ -13,12 +13,17 @@ use serde_json::json;
 pub use self::offline::{create, recover};
 use super::{
     args::{EscrowConsent, EscrowRequest, EscrowSet},
-    choose, clients, human,
+    choose, clients,
     orchestrators::root_key,
-    output::{Output, write_new},
     session::OperatorSession,
-    text,
-    trouble::CliError,
+};
+use crate::{
+    error::CliError,
+    terminal::{
+        human,
+        output::{Output, write_new},
+        text,
+    },
 };
 
 /// `escrow set`.

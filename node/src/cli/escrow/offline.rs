@@ -20,12 +20,15 @@ use zeroize::Zeroizing;
 use crate::{
     cli::{
         args::{EscrowCreate, EscrowRecover},
-        choose, human, input,
-        output::{Output, write_new},
-        text,
-        trouble::CliError,
+        choose,
     },
     env::OsRandom,
+    error::CliError,
+    terminal::{
+        human, input,
+        output::{Output, write_new},
+        text,
+    },
     text_file,
 };
 

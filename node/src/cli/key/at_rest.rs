@@ -6,8 +6,12 @@ use ::env::Disk as _;
 use actors::client::Profile;
 use serde_json::json;
 
-use super::super::{args::KeyChangePassphrase, input, output::Output, session::absolute, text, trouble::CliError};
-use crate::env::DataDir;
+use super::super::{args::KeyChangePassphrase, session::absolute};
+use crate::{
+    env::DataDir,
+    error::CliError,
+    terminal::{input, output::Output, text},
+};
 
 /// Who works with the keys of a client, of a node, or of an operator has one of these locks.
 const LOCKS: [&str; 5] = ["node", "backup", "profile", "enroll", "lock"];

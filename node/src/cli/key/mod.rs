@@ -22,10 +22,15 @@ pub use self::{
 };
 use super::{
     args::{KeyCheck, KeyExport},
-    escrow, human, input,
-    output::{Output, write_new},
-    storage, text,
-    trouble::CliError,
+    escrow, storage,
+};
+use crate::{
+    error::CliError,
+    terminal::{
+        human, input,
+        output::{Output, write_new},
+        text,
+    },
 };
 
 /// Words in a row, as they are shown.

@@ -6,7 +6,7 @@ use quick_xml::escape::escape;
 use zeroize::Zeroizing;
 
 use super::{ABOUT_AUTHORITY, ABOUT_CREDENTIAL, ABOUT_PLACE, ABOUT_RECOVER, ABOUT_RESTORE, Exported, about_earlier};
-use crate::cli::trouble::CliError;
+use crate::error::CliError;
 
 const STYLE: &str = "\
 body { font: 12pt/1.5 sans-serif; max-width: 42em; margin: 2em auto; padding: 0 1em; color: #000; background: #fff }

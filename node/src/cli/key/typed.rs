@@ -14,11 +14,12 @@ use protocol::{
 use rustix::fs::{FileType, fstat};
 use zeroize::Zeroizing;
 
-use super::{
-    super::{input, output::say, trouble::CliError},
-    rows,
+use super::rows;
+use crate::{
+    error::CliError,
+    terminal::{input, output::say},
+    text_file,
 };
-use crate::text_file;
 
 /// The kits in a file, of which one that was made for a machine has several if that was another client before; with `-`, what
 /// is typed, or comes from a pipe.

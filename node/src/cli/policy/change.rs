@@ -15,15 +15,15 @@ use repo::Rules;
 use serde_json::{Value, json};
 
 use super::{form, warnings};
-use crate::cli::{
-    args::{AmendArgs, ClientTag, PolicyEdit, PolicySet},
-    human, input,
-    output::Output,
-    selectors::Names,
-    session::OperatorSession,
-    storage::storages,
-    text,
-    trouble::CliError,
+use crate::{
+    cli::{
+        args::{AmendArgs, ClientTag, PolicyEdit, PolicySet},
+        selectors::Names,
+        session::OperatorSession,
+        storage::storages,
+    },
+    error::CliError,
+    terminal::{human, input, output::Output, text},
 };
 
 /// One change of the policies, by a person.

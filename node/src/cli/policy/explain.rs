@@ -7,14 +7,15 @@ use control::policy::{FIELDS, Item, Layers, Origin};
 use repo::Rules;
 use serde_json::{Map, Value, json};
 
-use crate::cli::{
-    args::{PolicyExplain, PolicyTest},
-    clients, human,
-    output::Output,
-    selectors::Names,
-    session::OperatorSession,
-    text,
-    trouble::CliError,
+use crate::{
+    cli::{
+        args::{PolicyExplain, PolicyTest},
+        clients,
+        selectors::Names,
+        session::OperatorSession,
+    },
+    error::CliError,
+    terminal::{human, output::Output, text},
 };
 
 /// The policies of one machine.

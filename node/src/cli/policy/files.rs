@@ -10,13 +10,15 @@ use protocol::failure::Failure;
 use serde_json::json;
 
 use super::{change::Amendment, form, warnings};
-use crate::cli::{
-    args::{PolicyApply, PolicyExport},
-    choose, human, input,
-    output::Output,
-    selectors::Names,
-    session::OperatorSession,
-    trouble::CliError,
+use crate::{
+    cli::{
+        args::{PolicyApply, PolicyExport},
+        choose,
+        selectors::Names,
+        session::OperatorSession,
+    },
+    error::CliError,
+    terminal::{human, input, output::Output},
 };
 
 const KINDS: [&str; 3] = ["domain", "tag", "client"];

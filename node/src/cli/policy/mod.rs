@@ -14,12 +14,12 @@ use self::change::{Amendment, differences};
 pub use self::{change::tag, form::lines};
 use super::{
     args::{PolicyCommand, PolicyDiff, PolicyGet, PolicyRollback},
-    human,
-    output::Output,
     selectors::Names,
     session::OperatorSession as Session,
-    text,
-    trouble::CliError,
+};
+use crate::{
+    error::CliError,
+    terminal::{human, output::Output, text},
 };
 
 /// Any command about policies.

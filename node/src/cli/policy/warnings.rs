@@ -3,7 +3,7 @@
 use control::policy::{self, Layers, Policies, Requirement};
 use protocol::{record::Selector, wire::ClientStatus};
 
-use crate::cli::{human, output::Output, text};
+use crate::terminal::{human, output::Output, text};
 
 /// Client names in one warning, and warnings of one kind about one policy. The rest is counted.
 const LISTED_MAX: usize = 20;

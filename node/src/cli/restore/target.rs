@@ -9,12 +9,14 @@ use actors::client::{Reader, RestoreRequest};
 use env::{Env, run_blocking};
 use repo::{CancellationToken, DataDirGuard, Deed, Listing, Overwrite, Progress};
 
-use crate::cli::{
-    args::DataArgs,
-    output::Output,
-    progress::{Shown, watch},
-    text::safe_path,
-    trouble::CliError,
+use crate::{
+    cli::args::DataArgs,
+    error::CliError,
+    terminal::{
+        output::Output,
+        progress::{Shown, watch},
+        text::safe_path,
+    },
 };
 
 /// The number of colliding paths that a refusal names.

@@ -10,7 +10,11 @@ use protocol::{
 use serde_json::{Value, json};
 
 use super::{client, find};
-use crate::cli::{args::SnapshotForget, human, output::Output, session::OperatorSession, trouble::CliError};
+use crate::{
+    cli::{args::SnapshotForget, session::OperatorSession},
+    error::CliError,
+    terminal::{human, output::Output},
+};
 
 /// Snapshots that the preview lists. The rest are counted.
 const LISTED_MAX: usize = 50;

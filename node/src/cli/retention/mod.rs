@@ -14,10 +14,12 @@ use serde_json::{Value, json};
 pub use self::{forget::forget, preview::preview};
 use super::{
     args::{DataArgs, ReadArgs, SnapshotMark},
-    clients, human,
-    output::Output,
+    clients,
     session::{OperatorSession, reader_env},
-    trouble::CliError,
+};
+use crate::{
+    error::CliError,
+    terminal::{human, output::Output},
 };
 
 /// Digits of an id that are needed to change a snapshot: fewer could be a slip.

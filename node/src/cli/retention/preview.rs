@@ -9,7 +9,11 @@ use protocol::{
 use serde_json::{Value, json};
 
 use super::{client, forgotten_text};
-use crate::cli::{args::SnapshotRetention, human, output::Output, session::OperatorSession, trouble::CliError};
+use crate::{
+    cli::{args::SnapshotRetention, session::OperatorSession},
+    error::CliError,
+    terminal::{human, output::Output},
+};
 
 /// `snapshot retention`.
 pub async fn preview(args: SnapshotRetention, output: Output) -> Result<(), CliError> {

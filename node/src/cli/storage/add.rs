@@ -9,13 +9,17 @@ use protocol::{
 use serde_json::json;
 
 use super::{
-    super::{args::StorageAdd, choose, output::Output, session::OperatorSession, text::word, trouble::CliError},
+    super::{args::StorageAdd, choose, session::OperatorSession},
     among,
     check::{self, dangers},
     location::{self, Keys},
     storages,
 };
-use crate::s3::{Finding, PLAIN_HTTP_RISK, Verdict};
+use crate::{
+    error::CliError,
+    s3::{Finding, PLAIN_HTTP_RISK, Verdict},
+    terminal::{output::Output, text::word},
+};
 
 /// A storage that is to be added.
 pub struct NewStorage {

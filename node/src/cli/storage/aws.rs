@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use protocol::record::StorageCredential;
 
-use super::super::{input, trouble::CliError};
+use crate::{error::CliError, terminal::input};
 
 /// Looks up an environment variable. An empty one counts as not set.
 pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;

@@ -6,16 +6,14 @@ use protocol::record::{Storage, StorageCredential};
 use serde_json::{Value, json};
 
 use super::{
-    super::{
-        args::StorageCheck,
-        human,
-        output::Output,
-        session::OperatorSession,
-        trouble::{CliError, Exit},
-    },
+    super::{args::StorageCheck, session::OperatorSession},
     among, read_credential, storages,
 };
-use crate::s3::{Finding, S3Storages, Verdict};
+use crate::{
+    error::{CliError, Exit},
+    s3::{Finding, S3Storages, Verdict},
+    terminal::{human, output::Output},
+};
 
 /// Characters of a line of what follows: beside the columns before it, it fits a common terminal.
 const WIDTH: usize = 76;

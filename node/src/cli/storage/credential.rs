@@ -4,11 +4,8 @@ use std::path::Path;
 
 use protocol::record::StorageCredential;
 
-use super::{
-    super::{args::CredentialArgs, input, trouble::CliError},
-    aws,
-};
-use crate::s3::certificates;
+use super::{super::args::CredentialArgs, aws};
+use crate::{error::CliError, s3::certificates, terminal::input};
 
 /// The credential that the arguments name, or else the environment.
 pub fn read_credential(args: &CredentialArgs) -> Result<StorageCredential, CliError> {

@@ -6,13 +6,10 @@ use protocol::record::{Storage, StorageCredential, StorageFlag};
 
 use super::{check::about, read_authorities, read_credential};
 use crate::{
-    cli::{
-        args::{BucketArgs, CredentialArgs, ProvisionArgs},
-        output::Output,
-        text::word,
-        trouble::CliError,
-    },
+    cli::args::{BucketArgs, CredentialArgs, ProvisionArgs},
+    error::CliError,
     s3::{self, Address, S3Storages},
+    terminal::{output::Output, text::word},
 };
 
 /// Parses an address. `s3://BUCKET` is at the endpoint that the variables of the AWS tools name, or else at AWS.

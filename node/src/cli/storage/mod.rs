@@ -26,7 +26,11 @@ pub use self::{
     remove::remove,
     undelete::undelete,
 };
-use super::{args::HomeArgs, choose, human, output::Output, session::OperatorSession, trouble::CliError};
+use super::{args::HomeArgs, choose, session::OperatorSession};
+use crate::{
+    error::CliError,
+    terminal::{human, output::Output},
+};
 
 /// The names of a storage's flags in JSON.
 const FLAGS: [(StorageFlag, &str); 6] = [

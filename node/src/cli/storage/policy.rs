@@ -5,8 +5,10 @@ use serde_json::json;
 
 use super::{check::chosen, storages};
 use crate::{
-    cli::{args::StoragePolicy, output::Output, session::OperatorSession, trouble::CliError},
+    cli::{args::StoragePolicy, session::OperatorSession},
+    error::CliError,
     s3,
+    terminal::output::Output,
 };
 
 /// `storage policy`.

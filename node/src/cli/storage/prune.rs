@@ -10,13 +10,13 @@ use protocol::{
 use serde_json::{Value, json};
 
 use super::usage;
-use crate::cli::{
-    args::StoragePrune,
-    choose::choose,
-    human,
-    output::{Output, say},
-    session::OperatorSession,
-    trouble::CliError,
+use crate::{
+    cli::{args::StoragePrune, choose::choose, session::OperatorSession},
+    error::CliError,
+    terminal::{
+        human,
+        output::{Output, say},
+    },
 };
 
 /// The time between two questions about the progress, and between two lines about the same activity.

@@ -3,7 +3,11 @@
 use serde_json::json;
 
 use super::{among, storages};
-use crate::cli::{args::StorageRemove, choose, output::Output, session::OperatorSession, trouble::CliError};
+use crate::{
+    cli::{args::StorageRemove, choose, session::OperatorSession},
+    error::CliError,
+    terminal::output::Output,
+};
 
 /// `storage remove`.
 pub async fn remove(args: StorageRemove, output: Output) -> Result<(), CliError> {

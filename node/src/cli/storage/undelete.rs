@@ -7,17 +7,18 @@ use serde_json::json;
 use super::{
     super::{
         args::StorageUndelete,
-        choose, human,
-        output::Output,
+        choose,
         session::OperatorSession,
-        text::word,
         trash::{amount, reindex_advice},
-        trouble::{CliError, Exit},
     },
     check::chosen,
     read_credential, storages,
 };
-use crate::s3::{S3Storages, UndeleteError, UndeleteStats};
+use crate::{
+    error::{CliError, Exit},
+    s3::{S3Storages, UndeleteError, UndeleteStats},
+    terminal::{human, output::Output, text::word},
+};
 
 /// `storage undelete`.
 pub async fn undelete(args: StorageUndelete, output: Output) -> Result<Exit, CliError> {

@@ -8,7 +8,11 @@ use protocol::{
 use serde_json::{Value, json};
 
 use super::prune::{activity, follow, named};
-use crate::cli::{args::StorageUsage, human, output::Output, session::OperatorSession, trouble::CliError};
+use crate::{
+    cli::{args::StorageUsage, session::OperatorSession},
+    error::CliError,
+    terminal::{human, output::Output},
+};
 
 /// `storage usage`.
 pub async fn usage(args: StorageUsage, output: Output) -> Result<(), CliError> {

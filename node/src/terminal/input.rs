@@ -14,9 +14,8 @@ use zeroize::Zeroizing;
 use super::{
     output::{Output, say},
     text,
-    trouble::CliError,
 };
-use crate::{passphrase::Passphrase, text_file};
+use crate::{error::CliError, passphrase::Passphrase, text_file};
 
 /// Nothing that is read whole is longer: tokens, passphrases, credentials, configurations.
 const INPUT_BYTES_MAX: u64 = 64 << 10;

@@ -8,7 +8,7 @@ use tracing_subscriber::EnvFilter;
 
 use crate::{
     cli::{
-        Cli, CliError, Exit, Output, admins, alert,
+        Cli, admins, alert,
         args::{
             AdminCommand, AlertCommand, ClientCommand, ClusterCommand, Command, DomainCommand, EscrowCommand,
             KeyCommand, NodeCommand, OrchestratorCommand, PersonCommand, ShareCommand, SnapshotCommand, StorageCommand,
@@ -18,9 +18,12 @@ use crate::{
         policy, rebuild, reconnect, recover, release, restore, retention, root, schedule, separate, share, snapshot,
         storage, time, token, tokens, verify,
     },
-    demo, service,
+    demo,
+    error::{CliError, Exit},
+    service,
     settings::LogLevel,
     setup,
+    terminal::output::Output,
 };
 
 /// Does what was asked.
@@ -165,7 +168,7 @@ fn log_warnings() {
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
-        .fmt_fields(crate::cli::text::SafeFields)
+        .fmt_fields(crate::terminal::text::SafeFields)
         .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
         // Where in the program a warning was written is of use to those who ask for more.
         .with_target(asked.is_some())

@@ -16,11 +16,11 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::{
-    text::printable,
-    trouble::{CliError, Exit},
+use super::text::printable;
+use crate::{
+    env::give_to_owner,
+    error::{CliError, Exit},
 };
-use crate::env::give_to_owner;
 
 /// The most notes that one JSON object lists. Further notes go to stderr.
 const NOTES_MAX: usize = 1000;

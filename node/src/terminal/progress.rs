@@ -12,8 +12,8 @@ use super::{
     output::{Output, say},
     signals::StopSignals,
     text,
-    trouble::CliError,
 };
+use crate::error::CliError;
 
 /// Between two looks at a terminal.
 const GLANCE: Duration = Duration::from_millis(120);

@@ -1,0 +1,8 @@
+//! The terminal: output, prompts, progress and signals, for commands and for the running node.
+
+pub mod human;
+pub mod input;
+pub mod output;
+pub mod progress;
+pub mod signals;
+pub mod text;
