@@ -1,9 +1,15 @@
 //! Numbers and times, as people read them.
 
+use std::sync::LazyLock;
+
 use comfy_table::{CellAlignment, Row, Table, presets};
+use jiff::{Timestamp, tz::TimeZone};
 use protocol::time::{FileTime, UnixMillis};
 
 use super::text;
+
+/// The time zone of this machine, or of `TZ`.
+static ZONE: LazyLock<TimeZone> = LazyLock::new(|| TimeZone::try_system().unwrap_or(TimeZone::UTC));
 
 /// `1.2 GB`: three digits at most, in powers of a thousand, as disks are sold.
 pub fn bytes(count: u64) -> String {
@@ -85,14 +91,20 @@ pub fn percent(part: u64, whole: u64) -> String {
     }
 }
 
-/// `2026-01-31 12:00:00Z`.
+/// `2026-01-31 13:00:00 CET`: local time with its zone. JSON output has UTC instead.
 pub fn time(at: UnixMillis) -> String {
-    at.to_string()
+    i64::try_from(at.0 / 1000).ok().and_then(|seconds| in_zone(seconds, &ZONE)).unwrap_or_else(|| at.to_string())
 }
 
 /// The same for a file.
 pub fn file_time(at: FileTime) -> String {
-    at.to_string()
+    in_zone(at.secs, &ZONE).unwrap_or_else(|| at.to_string())
+}
+
+/// Formats seconds since 1970, unless they lie beyond the year 9999.
+fn in_zone(seconds: i64, zone: &TimeZone) -> Option<String> {
+    let local = Timestamp::from_second(seconds).ok()?.to_zoned(zone.clone());
+    Some(local.strftime("%Y-%m-%d %H:%M:%S %Z").to_string())
 }
 
 /// A table with one line for each row, aligned by display width. The columns in `right` are right-aligned.
@@ -154,6 +166,14 @@ mod tests {
         assert_eq!(table(&[&["b", &long], &["c", "d"]], &[]), format!("b  {long}\nc  d\n"));
         let text = table(&[&[&long, "b"], &["c", "d"]], &[0]);
         assert!(text.lines().count() == 2 && text.contains("  b\n") && text.ends_with("c  d\n"));
+    }
+
+    #[test]
+    fn times_are_local_and_name_their_zone() {
+        let berlin = TimeZone::get("Europe/Berlin").unwrap();
+        assert_eq!(in_zone(1_769_860_800, &berlin).unwrap(), "2026-01-31 13:00:00 CET");
+        assert_eq!(in_zone(1_769_860_800, &TimeZone::UTC).unwrap(), "2026-01-31 12:00:00 UTC");
+        assert_eq!(in_zone(i64::MAX, &berlin), None);
     }
 
     #[test]
