@@ -2,6 +2,7 @@
 
 pub mod human;
 pub mod input;
+pub mod json_help;
 pub mod output;
 pub mod progress;
 pub mod signals;

@@ -14,6 +14,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::text::printable;
@@ -89,7 +90,7 @@ impl Output {
     }
 
     /// The result of a command: `ok` is added to the object.
-    pub fn result(&self, object: Value, text: impl FnOnce() -> String) {
+    pub fn result(&self, object: impl Serialize, text: impl FnOnce() -> String) {
         if self.json {
             self.object(object);
         } else {
@@ -98,13 +99,19 @@ impl Output {
     }
 
     /// One object, if scripts read. It is printed before the next output, or when the command ends.
-    pub fn object(&self, object: Value) {
-        if self.json {
-            let mut all = json!({ "ok": true });
-            if let (Value::Object(all), Value::Object(object)) = (&mut all, object) {
-                all.extend(object);
+    pub fn object(&self, object: impl Serialize) {
+        if !self.json {
+            return;
+        }
+        match serde_json::to_value(object) {
+            Ok(object) => {
+                let mut all = json!({ "ok": true });
+                if let (Value::Object(all), Value::Object(object)) = (&mut all, object) {
+                    all.extend(object);
+                }
+                Stdout::lock().hold(all);
             }
-            Stdout::lock().hold(all);
+            Err(error) => Stdout::lock().failed(io::Error::other(error)),
         }
     }
 
@@ -126,11 +133,11 @@ impl Output {
     }
 
     /// Why there is no result.
-    pub fn error(&self, trouble: &CliError) {
+    pub fn error(&self, error: &CliError) {
         if self.json {
-            Stdout::lock().hold(trouble.json());
+            Stdout::lock().hold(error.json());
         } else {
-            say(&format!("nuthatch: {trouble}"));
+            say(&format!("nuthatch: {error}"));
         }
     }
 

@@ -1,0 +1,81 @@
+//! The list of JSON keys in a command's help, derived from the type that the command prints.
+
+use schemars::{JsonSchema, generate::SchemaSettings};
+use serde_json::{Map, Value};
+
+/// The width at which the list is wrapped.
+const COLUMNS: usize = 78;
+/// The deepest level of nested objects whose keys are listed.
+const DEPTH_MAX: usize = 2;
+
+/// Appends the JSON keys of `T` to a command's help text. `key: {a, b}` is an object and `key: [a, b]` a list of objects.
+pub fn with_keys<T: JsonSchema>(help: &str) -> String {
+    let settings = SchemaSettings::default().for_serialize().with(|settings| settings.inline_subschemas = true);
+    let schema = settings.into_generator().into_root_schema_for::<T>();
+    let (mut text, mut column) = (format!("{help}\n\nJSON:"), "JSON:".len());
+    for word in keys(schema.as_value(), 0).split(' ') {
+        if column + 1 + word.len() > COLUMNS {
+            text.push_str("\n ");
+            column = 1;
+        }
+        text.push(' ');
+        text.push_str(word);
+        column += 1 + word.len();
+    }
+    text
+}
+
+fn keys(schema: &Value, depth: usize) -> String {
+    let mut all = Map::new();
+    collect_properties(schema, &mut all);
+    let describe = |(name, schema): (&String, &Value)| {
+        if depth == DEPTH_MAX {
+            return name.clone();
+        }
+        match (keys(schema, depth + 1), keys(&schema["items"], depth + 1)) {
+            (object, _) if !object.is_empty() => format!("{name}: {{{object}}}"),
+            (_, items) if !items.is_empty() => format!("{name}: [{items}]"),
+            _ => name.clone(),
+        }
+    };
+    all.iter().map(describe).collect::<Vec<_>>().join(", ")
+}
+
+/// Collects the properties of an object, including those of all variants of an enum.
+fn collect_properties(schema: &Value, all: &mut Map<String, Value>) {
+    all.extend(schema["properties"].as_object().cloned().unwrap_or_default());
+    for variants in ["anyOf", "oneOf", "allOf"].iter().filter_map(|kind| schema[kind].as_array()) {
+        variants.iter().for_each(|variant| collect_properties(variant, all));
+    }
+}
+
+#[cfg(test)]
+#[allow(dead_code, reason = "only the schemas of these types are used")]
+mod tests {
+    use super::*;
+
+    #[derive(JsonSchema)]
+    struct Item {
+        name: String,
+    }
+
+    #[derive(JsonSchema)]
+    #[serde(untagged)]
+    enum Either {
+        Preview { would: Vec<String> },
+        Done { done: bool },
+    }
+
+    #[derive(JsonSchema)]
+    struct Report {
+        items: Vec<Item>,
+        newest: Option<Item>,
+        #[serde(flatten)]
+        either: Either,
+    }
+
+    #[test]
+    fn lists_nested_and_flattened_keys() {
+        assert_eq!(with_keys::<Report>("Example"), "Example\n\nJSON: done, items: [name], newest: {name}, would");
+    }
+}
