@@ -1,6 +1,6 @@
 //! The leader's job of pruning and measuring. The ledger says what is due, so the next leader goes on with it.
 
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, mem::discriminant, time::Duration};
 
 use control::{ledger::PruneTask, quota, retention};
 use protocol::{
@@ -46,8 +46,12 @@ struct Memory {
 pub async fn run(context: Context) {
     let (clock, mut memories) = (context.env.clock.clone(), BTreeMap::<DomainKey, Memory>::new());
     let (mut has_quota, mut quota_checked) = (false, Duration::ZERO);
+    let mut has_advanced = false;
     loop {
-        clock.sleep(INTERVAL).await;
+        // The next phase of a run starts at once.
+        if !std::mem::take(&mut has_advanced) {
+            clock.sleep(INTERVAL).await;
+        }
         if !context.log.leads() {
             memories.clear();
             continue;
@@ -63,7 +67,11 @@ pub async fn run(context: Context) {
                 continue;
             };
             match Box::pin(perform(&context, key, task, memory)).await {
-                Ok(()) => memory.failures = Default::default(),
+                Ok(()) => {
+                    memory.failures = Default::default();
+                    has_advanced |=
+                        due(&context, key, false).is_some_and(|next| discriminant(&next) != discriminant(&task));
+                }
                 Err(failure) => Box::pin(handle_failure(&context, key, task, memory, failure)).await,
             }
         }
