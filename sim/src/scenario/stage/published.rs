@@ -21,6 +21,11 @@ pub fn invariant_published_rows_are_true(
     name: ObjectName,
 ) -> anyhow::Result<()> {
     let object = |key: ObjectKey| world.store().object(&address(storage, &key.to_string()));
+    // A prune replaces segments. The check of I13 has already judged that deletion.
+    let target = address(storage, &Place::Index(domain).object(name).to_string());
+    if world.store().disk(|disk| disk.deleted().contains(&target)) {
+        return Ok(());
+    }
     let bytes = object(Place::Index(domain).object(name)).with_context(|| format!("{name} is published and gone"))?;
     for (pack, row) in rows(&bytes, index)? {
         // What is not there at all is in doubt, and its rows stay.
