@@ -109,6 +109,8 @@ pub struct MemoryObjects {
     pub unreadable: Mutex<Option<String>>,
     /// Never answers a PUT.
     pub hang_puts: AtomicBool,
+    /// Accepts a second PUT of an object, as a real store does. Its name guarantees that the bytes are the same.
+    pub accept_repeats: AtomicBool,
 }
 
 #[async_trait]
@@ -126,7 +128,7 @@ impl Objects for MemoryObjects {
         assert_eq!(Sha256::of(&body), key.name.hash, "{key} does not name its bytes");
         assert!(!body.is_empty());
         let before = self.objects.lock().unwrap().insert(key.to_string(), body);
-        assert!(before.is_none(), "{key} was written twice");
+        assert!(before.is_none() || self.accept_repeats.load(Ordering::SeqCst), "{key} was written twice");
         Ok(())
     }
 

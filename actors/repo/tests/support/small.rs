@@ -2,6 +2,8 @@
 //!
 //! Tests include this file by its path, because `node` shares the rest of `support` and does not depend on `probe`.
 
+use std::sync::atomic::Ordering;
+
 use probe::Limit;
 use protocol::record::Chunker;
 
@@ -18,5 +20,9 @@ pub fn world() -> World {
         Limit::OpenIndexBlocks => Some(4),
         _ => None,
     });
-    World::with_chunker(Chunker { min: 256, average: 1 << 10, max: 4 << 10 })
+    let world = World::with_chunker(Chunker { min: 256, average: 1 << 10, max: 4 << 10 });
+    // A backup remembers only 16 chunks here. It may therefore store a chunk again while the segment that lists it is
+    // still being uploaded, and two files with the same content can then give two identical packs.
+    world.objects.accept_repeats.store(true, Ordering::SeqCst);
+    world
 }
