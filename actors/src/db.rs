@@ -133,7 +133,7 @@ impl What {
         let unmade = format!("{}.unmade", self.name);
         let file = disk.file(self.name).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => Failure::retry(format!(
-                "{} in {} is in use: another nuthatch process works on this data directory",
+                "{} in {} is in use: another nuthatch process is using this data directory",
                 self.name,
                 disk.place()
             )),
@@ -164,7 +164,7 @@ impl What {
                 Failure::corrupt(format!("the database {name} in {place} is damaged ({reason}): {remedy}"))
             }
             redb::Error::Io(error) if error.kind() == io::ErrorKind::StorageFull => {
-                Failure::internal(format!("the database {name} in {place} cannot grow: make room on that disk"))
+                Failure::internal(format!("the database {name} in {place} cannot grow: free some space on that disk"))
             }
             _ => Failure::internal(format!("the database {name} in {place} failed: {error}")),
         }
@@ -266,7 +266,7 @@ fn guard<T>(work: impl FnOnce() -> Io<T>) -> Io<T> {
     let was = GUARDED.replace(true);
     let done = panic::catch_unwind(AssertUnwindSafe(work));
     GUARDED.set(was);
-    done.unwrap_or_else(|_| Err(redb::Error::Corrupted("it cannot be read any further".into())))
+    done.unwrap_or_else(|_| Err(redb::Error::Corrupted("the database library failed while reading it".into())))
 }
 
 /// redb takes a concrete backend; `Disk` gives a boxed one.

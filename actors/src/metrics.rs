@@ -26,7 +26,12 @@ impl Metrics {
     pub fn text(&self) -> String {
         let sources: Vec<Source> = self.0.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
         let mut page = Page::default();
-        page.gauge("build_info", "The program.", &[("version", env!("CARGO_PKG_VERSION"))], Some(1));
+        page.gauge(
+            "build_info",
+            "Version of the running program; the value is always 1.",
+            &[("version", env!("CARGO_PKG_VERSION"))],
+            Some(1),
+        );
         sources.iter().for_each(|source| source(&mut page));
         page.0.into_values().collect()
     }

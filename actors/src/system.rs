@@ -159,7 +159,7 @@ impl Actor for Root {
         match (running.role.start)(myself.get_cell()).await {
             Ok(actor) => running.actor = Some(actor.get_id()),
             Err(failure) => {
-                tracing::error!(role = running.role.name, %failure, "cannot start a role again");
+                tracing::error!(role = running.role.name, %failure, "cannot restart a role");
                 state.restart_later(&myself, place)?;
             }
         }
@@ -179,7 +179,7 @@ impl Actor for Root {
         };
         let place = state.roles.iter().position(|running| running.actor == Some(ended.get_id()));
         if let Some(place) = place {
-            tracing::error!(role = state.roles[place].role.name, reason, "a role ended; starting it again");
+            tracing::error!(role = state.roles[place].role.name, reason, "a role stopped; restarting it");
             state.restart_later(&myself, place)?;
         }
         Ok(())

@@ -27,7 +27,7 @@ pub enum StoreError {
     },
     /// Something of that name exists (412). As names commit to their bytes, it is
     /// most likely what the caller wants: it should check the length.
-    #[error("{what} exists already")]
+    #[error("{what} already exists")]
     Exists {
         /// The object concerned.
         what: String,
@@ -41,7 +41,7 @@ pub enum StoreError {
         answer: String,
     },
     /// The storage is full or a quota is reached (507, QuotaExceeded).
-    #[error("the storage has no room for {what}: {answer}")]
+    #[error("the storage has no space for {what}: {answer}")]
     Full {
         /// The object concerned.
         what: String,
@@ -50,7 +50,7 @@ pub enum StoreError {
     },
     /// The request may or may not have taken effect: connection broken, time-out,
     /// 5xx, a reply cut short. Look, then try again.
-    #[error("no clear answer from the storage about {what}: {reason}")]
+    #[error("the storage request for {what} failed: {reason}")]
     Unclear {
         /// The object concerned.
         what: String,

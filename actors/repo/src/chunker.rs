@@ -27,7 +27,7 @@ impl Cutter {
         let even = min.is_multiple_of(2) && average.is_multiple_of(2) && max.is_multiple_of(2);
         let known = (256..=4 << 20).contains(&average) && min >= 64 && max <= limits::CHUNK_BYTES_MAX;
         if !even || !known || min > average || average > max {
-            return Err(RepoError::invalid(format!("the domain's chunk sizes make no sense: {min}, {average}, {max}")));
+            return Err(RepoError::invalid(format!("the domain's chunk sizes are invalid: {min}, {average}, {max}")));
         }
         let (mask_strict, mask_loose) = select_masks(average, Normalization::Level1);
         let gear_shifted = Box::new(gear.map(|word| word << 1));

@@ -151,7 +151,7 @@ impl Differ<'_> {
             return Ok(());
         }
         if self.stack.len() >= limits::TREE_DEPTH_MAX {
-            return Err(RepoError::corrupt("directories are nested more deeply than any backup makes them"));
+            return Err(RepoError::corrupt("directories are nested deeper than the format allows"));
         }
         self.stack.push((path, Sides::new(before, after)));
         Ok(())

@@ -53,11 +53,13 @@ pub async fn excerpt(context: &Context, job: ExcerptJob) -> Result<Excerpt, Repo
     }
     data_dirs::check(&view, &snapshot, &job.path, &job.data_dir).await?;
     let (mut sealer, mut nodes) = (Sealer::new(keys.domain.codec)?, Vec::new());
-    let mut root = way.pop().ok_or_else(|| RepoError::internal("a way without a root"))?;
+    let mut root = way.pop().ok_or_else(|| RepoError::internal("the shared path has no root"))?;
     for directory in way.into_iter().rev() {
         let mut builder = NodeBuilder::default();
-        let (first, node) =
-            builder.push(root).or_else(|| builder.finish()).ok_or_else(|| RepoError::internal("no node"))?;
+        let (first, node) = builder
+            .push(root)
+            .or_else(|| builder.finish())
+            .ok_or_else(|| RepoError::internal("the shared tree has no node"))?;
         let (node, sealed) = sealer.seal_node(keys, keys.secrets.own.nodes.key(&node), &node);
         nodes.push(Blob(sealed));
         root =

@@ -82,7 +82,7 @@ impl Secrets {
     fn new(own: &[OwnSecret], generations: &[Generation], index: IndexKeys) -> Result<Self, RepoError> {
         let mut earlier: Vec<Own> = own.iter().map(Own::of).collect();
         earlier.sort_by_key(|own| own.number);
-        let own = earlier.pop().ok_or_else(|| RepoError::corrupt("a key ring has no secret of its client"))?;
+        let own = earlier.pop().ok_or_else(|| RepoError::corrupt("a key ring contains no client secret"))?;
         let first = generations.iter().min_by_key(|generation| generation.number);
         Ok(Self {
             generations: generations.iter().map(|one| (one.number, keys::chunk_key(one))).collect(),
@@ -117,7 +117,7 @@ impl Keys {
         let Author { signer, own, authority: signed, ring_key } = author;
         let authority = Authority::open(&signed).map_err(|error| RepoError::decoding("the client's keys", error))?;
         if authority.commit != signer.public() {
-            return Err(RepoError::internal("the client's recovery kit answers for other keys"));
+            return Err(RepoError::internal("the client's key certificate is for different keys"));
         }
         let ring = Ring { domain, generations: generations.to_vec(), index, own, more: Default::default() };
         let keys = Self::of_ring(&ring, authority.client, authority.commit_keys())?;
@@ -176,7 +176,7 @@ impl Keys {
     }
 
     fn writing(&self) -> Result<&(Signer, SealedRing), RepoError> {
-        self.writing.as_ref().ok_or_else(|| RepoError::invalid("these keys only read what their client has made"))
+        self.writing.as_ref().ok_or_else(|| RepoError::invalid("these keys are read-only and cannot create backups"))
     }
 
     /// The lineage of backups of these sources: those that build on each other, on whichever machine.
@@ -188,7 +188,9 @@ impl Keys {
     /// What comes of the own secret of this number.
     pub(crate) fn own(&self, number: u32) -> Result<&Own, RepoError> {
         self.secrets.all_own().find(|own| own.number == number).ok_or_else(|| {
-            RepoError::invalid(format!("it was sealed under secret {number} of this client, which is not there"))
+            RepoError::invalid(format!(
+                "it was encrypted with secret {number} of this client, which this machine does not have"
+            ))
         })
     }
 
@@ -198,7 +200,8 @@ impl Keys {
             Under::Own(number) => self.own(number).map(|own| &own.chunks),
             Under::Generation(number) => self.secrets.generations.get(&number).ok_or_else(|| {
                 RepoError::invalid(format!(
-                    "the secret of generation {number} of domain {} is not there: have an admin run `nuthatch domain deliver`",
+                    "this machine does not have generation {number} of the secret of domain {}: ask an admin to run \
+                     `nuthatch domain deliver`",
                     self.domain.name
                 ))
             }),
@@ -212,7 +215,7 @@ impl Keys {
             Under::Own(_) => Some(self.secrets.own.chunks.cipher),
             Under::Generation(number) => excerpt.ciphers.iter().find(|one| one.0 == number).map(|one| one.1),
         };
-        Ok((cipher.ok_or_else(|| RepoError::corrupt("a share does not say how its chunks are sealed"))?, None))
+        Ok((cipher.ok_or_else(|| RepoError::corrupt("the share does not name the cipher of its chunks"))?, None))
     }
 
     /// How the chunks of each generation are sealed.

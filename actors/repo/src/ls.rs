@@ -59,7 +59,7 @@ pub async fn ls(
             Event::Other(path, entry) => visit(&path, &entry),
             Event::Leave(..) => true,
             Event::Damaged(path, error) => {
-                let reason = format!("a part of {} cannot be read, and is not listed", path.display());
+                let reason = format!("part of {} cannot be read and is not listed", path.display());
                 unread.get_or_insert(RepoError::corrupt(reason).because(error));
                 true
             }

@@ -25,7 +25,7 @@ impl Opener {
     /// A new opener.
     pub fn new() -> Result<Self, RepoError> {
         let decompressor =
-            Decompressor::new().map_err(|error| RepoError::internal("no zstd context").because(error))?;
+            Decompressor::new().map_err(|error| RepoError::internal("cannot create a zstd context").because(error))?;
         Ok(Self { decompressor, payload: Vec::new() })
     }
 
@@ -42,7 +42,7 @@ impl Opener {
         let decoding = |error| RepoError::decoding(format_args!("tree {}", reference.id), error);
         let len = reference.len as usize;
         if len > limits::CHUNK_BYTES_MAX {
-            return Err(damaged("its length is beyond the limit"));
+            return Err(damaged("its length exceeds the limit"));
         }
         let keys = match reference.under {
             _ if keys.excerpt.is_some() => None,
@@ -55,11 +55,11 @@ impl Opener {
             PayloadCodec::Raw => data,
             PayloadCodec::Zstd => {
                 let body = self.decompressor.decompress(&data, len);
-                body.map_err(|error| damaged("it does not decompress").because(error))?
+                body.map_err(|error| damaged("decompression failed").because(error))?
             }
         };
         if body.len() != len {
-            return Err(damaged("its length is not that of its reference"));
+            return Err(damaged("its length does not match its reference"));
         }
         let node = Node { needs, body };
         keys.map_or(Ok(()), |keys| keys.check(&node, reference)).map_err(decoding).map(|()| node)
@@ -74,7 +74,7 @@ impl Opener {
             PayloadCodec::Raw => data,
             PayloadCodec::Zstd => {
                 let bytes = self.decompressor.decompress(&data, limits::MANIFEST_BYTES_MAX);
-                bytes.map_err(|error| RepoError::corrupt("a manifest does not decompress").because(error))?
+                bytes.map_err(|error| RepoError::corrupt("cannot decompress a manifest").because(error))?
             }
         };
         Manifest::decode(&bytes, &commit.nodes).map_err(decoding)
@@ -92,7 +92,7 @@ impl Opener {
         let decoding = |error| RepoError::decoding(format_args!("chunk {}", reference.id), error);
         let len = reference.len as usize;
         if len > limits::CHUNK_BYTES_MAX {
-            return Err(damaged("its length is beyond the limit"));
+            return Err(damaged("its length exceeds the limit"));
         }
         let (cipher, chunk_key) = keys.opening(reference.under)?;
         let start = out.len();
@@ -111,8 +111,8 @@ impl Opener {
             Ok(opened) if opened == len => {
                 chunk_key.map_or(Ok(()), |key| chunk::check(key, &out[start..], reference)).map_err(decoding)
             }
-            Ok(_) => Err(damaged("its length is not that of its reference")),
-            Err(error) => Err(damaged("it does not decompress").because(error)),
+            Ok(_) => Err(damaged("its length does not match its reference")),
+            Err(error) => Err(damaged("decompression failed").because(error)),
         };
         if checked.is_err() {
             out.truncate(start);

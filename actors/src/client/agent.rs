@@ -138,7 +138,7 @@ impl Actor for Agent {
 
     /// Its supervisor starts it again, with the keys that there are now.
     async fn handle(&self, _: ActorRef<()>, (): (), _: &mut State) -> Result<(), ActorProcessingErr> {
-        Err("this machine has got other keys, or its scheduler has ended".into())
+        Err("this machine's keys have changed, or its scheduler has stopped".into())
     }
 
     async fn post_stop(&self, _: ActorRef<()>, state: &mut State) -> Result<(), ActorProcessingErr> {
@@ -158,8 +158,8 @@ async fn attend(env: Env, mut client: Client, refresh: Duration, told: &Told) {
         let refreshed = client.refresh().await;
         match &refreshed {
             Ok(()) if reached => {}
-            Ok(()) => tracing::info!("an orchestrator answers again"),
-            Err(failure) => tracing::warn!(%failure, "no news from the orchestrators"),
+            Ok(()) => tracing::info!("reconnected to an orchestrator"),
+            Err(failure) => tracing::warn!(%failure, "cannot fetch the configuration from the orchestrators"),
         }
         reached = client.link().report().connected.is_some();
         let pause = match refreshed {
@@ -178,7 +178,7 @@ async fn attend(env: Env, mut client: Client, refresh: Duration, told: &Told) {
 async fn deposit(client: &mut Client, told: &Told) -> Option<(u64, Option<Version>)> {
     let done = client.deposit().await;
     told.send_replace(client.followed());
-    done.inspect_err(|failure| tracing::debug!(%failure, "the orchestrators have not got the key ring")).ok()?;
+    done.inspect_err(|failure| tracing::debug!(%failure, "cannot deposit the key ring with the orchestrators")).ok()?;
     Some(about_keys(client))
 }
 
@@ -203,7 +203,7 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Told) 
         let now = env.clock.monotonic();
         match watched {
             Ok(true) => {
-                tracing::info!("the orchestrators have news for this client, and it works by them");
+                tracing::info!("applied a new configuration from the orchestrators");
                 told.send_replace(client.followed());
                 // Not at once: the orchestrator is still telling the others.
                 env.clock.sleep(SPREAD / 2 + env.rng.part_of(SPREAD / 2)).await;
@@ -216,7 +216,7 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Told) 
             Ok(false) => {}
             Err(_) if client.is_replaced() => return Duration::ZERO,
             Err(failure) => {
-                tracing::debug!(%failure, "nobody tells of changes");
+                tracing::debug!(%failure, "cannot watch for configuration changes");
                 let again = failure.code == Code::Retry && now - began > SPREAD;
                 return if again { env.rng.part_of(SPREAD.min(refresh)) } else { refresh };
             }
@@ -225,12 +225,27 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Told) 
 }
 
 fn measure(log: &RunLog, page: &mut Page) {
-    page.time("next_run_timestamp_seconds", "When the next backup of this machine is due.", &[], log.outlook.next_run);
+    page.time(
+        "next_run_timestamp_seconds",
+        "Time at which this machine's next backup is due.",
+        &[],
+        log.outlook.next_run,
+    );
     for (kind, last) in [("backup", &log.backup), ("check", &log.check)] {
         let (run, labels) = (last.as_ref().map(|last| last.run), [("kind", kind)]);
-        page.time("run_timestamp_seconds", "When the last run of this machine began.", &labels, run.map(|run| run.at));
-        page.gauge("run_failed", "Whether it failed.", &labels, run.map(|run| run.failed.is_some().into()));
-        page.gauge("run_files", "Files that it has done.", &labels, run.map(|run| run.files));
-        page.gauge("run_problems", "Files that it could not do.", &labels, run.map(|run| run.problems));
+        page.time("run_timestamp_seconds", "Start time of the last run.", &labels, run.map(|run| run.at));
+        page.gauge(
+            "run_failed",
+            "1 if the last run failed, otherwise 0.",
+            &labels,
+            run.map(|run| run.failed.is_some().into()),
+        );
+        page.gauge("run_files", "Number of files that the last run processed.", &labels, run.map(|run| run.files));
+        page.gauge(
+            "run_problems",
+            "Number of files that the last run could not process.",
+            &labels,
+            run.map(|run| run.problems),
+        );
     }
 }

@@ -80,7 +80,7 @@ impl Run<'_> {
                 Err(error)
                     if error.kind == Kind::Fenced && (last.is_none() || can_begin_anew) && pruned < PRUNED_MAX =>
                 {
-                    tracing::warn!(%error, "the backup starts again, and keeps what it has uploaded");
+                    tracing::warn!(%error, "restarting the backup; data already uploaded is kept");
                     (checkpoint, last, pruned) = (None, None, pruned + 1);
                     self.progress.walk_again();
                     parts.begin_anew();
@@ -112,12 +112,12 @@ impl Run<'_> {
                 }
                 // Its time was over, or it was closed: what it stored is there for the next.
                 Err(error) if error.kind == Kind::Fenced && (checkpoint.is_some() || can_begin_anew) => {
-                    tracing::warn!(%error, "going on under a new lease");
+                    tracing::warn!(%error, "continuing under a new lease");
                     parts.lost(self.progress.bytes_moved.get() > moved);
                 }
                 // What it relied upon is not there: what it stored itself is, for the next.
                 Err(error) if error.kind == Kind::Poisoned && can_begin_anew => {
-                    tracing::warn!(%error, "going on without it, under a new lease");
+                    tracing::warn!(%error, "continuing under a new lease, without the lost data");
                     self.give_back(&lease).await;
                     // What the orchestrators find as well, the next lease names to everybody.
                     self.report(damage::REPORT_PATIENCE).await;
@@ -198,7 +198,10 @@ impl Run<'_> {
         };
         match lease.view.more.understood("lease", &[]) {
             Ok(()) => Ok(lease),
-            Err(error) => Err(RepoError::invalid("this program cannot tell what it may reuse").because(error)),
+            Err(error) => {
+                Err(RepoError::invalid("this version of nuthatch cannot determine which data it may reuse")
+                    .because(error))
+            }
         }
     }
 
@@ -291,13 +294,13 @@ impl Run<'_> {
         };
         let doubts = self.check_storage(lease.repository).await?;
         if doubts.epoch > lease.view.epoch {
-            tracing::warn!("the storage has lost something since this backup began");
+            tracing::warn!("the storage has lost data since this backup started");
             // The next lease names what that is, and whether this relies upon it is looked at then.
             // Under this one nothing is decided any more, unless it has been.
             self.persist(wire::Close { lease: lease.id }).await?;
         }
         if let Err(failure) = client.deposit_under(&self.configuration).await {
-            tracing::debug!(%failure, "the orchestrators have not got the key ring");
+            tracing::debug!(%failure, "cannot deposit the key ring with the orchestrators");
         }
         let commit = wire::Commit { repository: lease.repository, commit: outcome.facts.clone() };
         for tried in 1.. {
@@ -319,7 +322,7 @@ impl Run<'_> {
                 Err(error) => return Err(error),
             }
         }
-        Err(RepoError::internal("the orchestrators decided another snapshot than was committed"))
+        Err(RepoError::internal("the orchestrators committed a different snapshot than this client submitted"))
     }
 
     /// Registers the keeper key, without which orchestrators can neither attest a snapshot nor prune its domain.

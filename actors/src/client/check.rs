@@ -86,11 +86,13 @@ impl Client {
         };
         let sample = self.sample(&snapshot, cancel).await?;
         if sample.is_empty() {
-            finished.fail(Cause::OTHER, "the snapshot has no file that could be tried: all are empty, or very long");
+            finished
+                .fail(Cause::OTHER, "the snapshot has no file suitable for a test restore: all are empty or too large");
         }
         for (path, entry) in sample {
-            let target =
-                scratch().await.map_err(|error| RepoError::internal("there is no scratch place").because(error))?;
+            let target = scratch()
+                .await
+                .map_err(|error| RepoError::internal("cannot create a temporary directory").because(error))?;
             let copy = target.join(path.file_name().unwrap_or_default());
             let (snapshot, options, means) = (snapshot.clone(), Default::default(), Means::default());
             let request = RestoreRequest { snapshot, path: Some(path.clone()), target, options, means };

@@ -78,9 +78,9 @@ impl Configuration {
         records.insert_all(opened);
         let is_old = |number| number < trust.keyset_floor && !probe::planted(Plant::KeysetRollsBack);
         if records.keyset().is_none_or(|(number, _)| is_old(number)) {
-            return Err(Failure::denied("the orchestrator answered with an old keyset: it lags, or lies"));
+            return Err(Failure::denied("the orchestrator sent an outdated keyset: it is lagging or compromised"));
         }
-        let domain = records.domain(domain).cloned().ok_or_else(|| forged("the domain of this client"))?;
+        let domain = records.domain(domain).cloned().ok_or_else(|| forged("this client's domain"))?;
         let storage = records.storage(&domain.repository).cloned().ok_or_else(|| forged("the domain's storage"))?;
         let member = Member { client: ClientId([0; 16]), domain: domain.id, tags: Vec::new() };
         let followed = Arc::new(Followed {
@@ -132,7 +132,7 @@ impl Configuration {
 
     /// Where a repository lies in which the client has stored, or is to.
     pub fn storage_of(&self, repository: &RepositoryId) -> Result<&Storage, Failure> {
-        self.records.storage(repository).ok_or_else(|| forged("the storage in which this snapshot lies"))
+        self.records.storage(repository).ok_or_else(|| forged("the storage that holds this snapshot"))
     }
 
     /// The versions of domain, storages, and the policy index if it goes by that: the least there is, of an index that is not there.
@@ -174,7 +174,7 @@ impl Configuration {
                 let believed = all.iter().filter(|key| key.number <= IndexKeys::number_of(self.generation()));
                 IndexKeys::of(believed.cloned().collect()).ok_or_else(|| forged("the domain's index keys"))
             }
-            None => Err(Failure::retry("the orchestrator has other index keys than the domain's record names")),
+            None => Err(Failure::retry("the orchestrator's index keys do not match the domain's record")),
         }
     }
 
@@ -192,6 +192,6 @@ impl Configuration {
 
 fn forged(what: &str) -> Failure {
     Failure::denied(format!(
-        "the orchestrator sent no valid record of {what}: no admin of the newest keyset signed one"
+        "the orchestrator sent no valid record of {what}: none is signed by an admin in the newest keyset"
     ))
 }

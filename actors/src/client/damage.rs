@@ -115,7 +115,7 @@ impl Unconfirmed {
         if after != before
             && let Err(failure) = small_file::write(&*env.disk, UNCONFIRMED_FILE, &after)
         {
-            tracing::warn!(%failure, "the next backup does not know what this job found damaged");
+            tracing::warn!(%failure, "cannot save the list of damaged objects for the next backup");
         }
         after
     }
@@ -209,16 +209,19 @@ impl Client {
                 Ok(bad) => bad,
                 // It is looking, and hears of the others later.
                 Err(failure) if matches!(failure.code, Code::Retry | Code::Unavailable) => {
-                    tracing::warn!(%failure, "the orchestrators did not say yet whether they find damaged what this job did");
+                    tracing::warn!(%failure, "the orchestrators have not yet confirmed the damage that this job found");
                     return;
                 }
                 Err(failure) => {
-                    tracing::warn!(%failure, "the orchestrators do not look at what this job found damaged");
+                    tracing::warn!(%failure, "the orchestrators rejected this job's damage report");
                     Vec::new()
                 }
             };
             for key in &bad {
-                tracing::warn!(%key, "the orchestrators found it lost or damaged too: it is not used any more");
+                tracing::warn!(
+                    %key,
+                    "the orchestrators confirmed that the object is missing or damaged; it will not be reused"
+                );
             }
             // That the others are sound may only mean that nobody could look.
             let change = |unconfirmed: &mut Unconfirmed| unconfirmed.objects.retain(|key, _| !bad.contains(key));
@@ -291,7 +294,7 @@ impl repo::Attic for Attic {
             if look == 0 {
                 probe::sometimes("a chunk is waited for that is in no index segment yet");
                 tracing::warn!(
-                    "a chunk is in no index segment: waiting, as the orchestrators may be indexing it again"
+                    "a chunk is in no index segment; waiting, because the orchestrators may be reindexing it"
                 );
             }
             self.clock.sleep(PUBLISHED_INTERVAL).await;

@@ -19,7 +19,8 @@ use super::{
 use crate::net::{Endpoint, Pace};
 
 /// What a person can do when all orchestrators have moved since the token was made.
-const REMEDY: Remedy = Remedy { text: "ask the operator for a new token, which says where they are", told: |_| None };
+const REMEDY: Remedy =
+    Remedy { text: "ask the operator for a new token, which contains their current addresses", told: |_| None };
 
 /// The result of joining a cluster.
 #[derive(Debug)]
@@ -74,8 +75,8 @@ fn resume(profile: Profile, token: &Token) -> Result<Option<Profile>, Failure> {
             "this machine is enrolled in another cluster: use another data directory for this one",
         )),
         (Some(enrollment), Some(_)) => Err(Failure::invalid(format!(
-            "this machine is enrolled already, as {:?}: to join once more, name another data directory, and keep this \
-                 one, whose keys open what was backed up with them",
+            "this machine is already enrolled as {:?}. To enroll it again, use another data directory, and keep this \
+             one: its keys decrypt the existing backups",
             enrollment.name
         ))),
         _ => Ok(None),
@@ -99,7 +100,7 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
         .await
         .map_err(explain)?;
     if (enrollment.keys, enrollment.token) != (keys, token.id()) {
-        return Err(Failure::new(Code::Corrupt, "the orchestrator answered with the enrollment of another client"));
+        return Err(Failure::new(Code::Corrupt, "the orchestrator returned another client's enrollment"));
     }
     let is_name_in_use = enrollment.more.get(Enrollment::NAME_IN_USE).is_some();
     enrollment.more.remove(Enrollment::NAME_IN_USE);
@@ -114,7 +115,7 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
             // One orchestrator that gives out a wrong value must not keep us out.
             // Nor one that names another domain than the token is for.
             let opened = token.open_welcome(&released.value, &enrollment.domain, &released.terms.welcome);
-            opened.map_err(|error| Failure::retry(format!("what the token has for this client does not open: {error}")))
+            opened.map_err(|error| Failure::retry(format!("cannot decrypt the secrets in the token: {error}")))
         });
         let mut welcome = welcome.await?;
         if let Some(PolicyTerms { tags, floor }) = welcome.take_terms() {
@@ -140,7 +141,9 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
 /// An orchestrator that does not know the token is right more often than not.
 fn explain(failure: Failure) -> Failure {
     match failure.code {
-        Code::NotFound => Failure::denied(format!("{}; ask the operator for a token of this cluster", failure.message)),
+        Code::NotFound => {
+            Failure::denied(format!("{}; ask the operator for a token for this cluster", failure.message))
+        }
         _ => failure,
     }
 }
@@ -149,7 +152,7 @@ fn explain(failure: Failure) -> Failure {
 fn lock(env: &Env, name: &str) -> Result<Box<dyn Guard>, Failure> {
     env.disk.lock(name).map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => Failure::retry(format!(
-            "another nuthatch process is at work (lock {name} in {}): wait for it to finish",
+            "another nuthatch process is running (lock {name} in {}): wait for it to finish",
             env.disk.place()
         )),
         _ => crate::small_file::failure("lock", &*env.disk, &error),

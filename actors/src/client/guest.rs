@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// What a guest can do when all orchestrators have moved.
-const REMEDY: Remedy = Remedy { text: "ask for the share anew, which then says where they are", told: |_| None };
+const REMEDY: Remedy = Remedy { text: "ask for a new share, which contains their current addresses", told: |_| None };
 
 /// Somebody with whom a client shares.
 pub struct Guest {
@@ -53,10 +53,10 @@ impl Guest {
 
     async fn fetch(env: &Env, link: Link, token: &ShareToken) -> Result<Self, RepoError> {
         let told = link.call(wire::ListShares {}).await.map_err(|failure| match failure.code {
-            Code::Denied => Failure::denied("this share has expired, or was ended: ask whoever made it for a new one"),
+            Code::Denied => Failure::denied("this share has expired or was revoked: ask its owner for a new one"),
             _ => failure,
         })?;
-        let share = told.shares.first().ok_or_else(|| Failure::corrupt("the orchestrator shows no share"))?;
+        let share = told.shares.first().ok_or_else(|| Failure::corrupt("the orchestrator returned no share"))?;
         let excerpt = token.open(&share.sealed).map_err(Failure::from)?;
         let (domain, trusting) = (excerpt.commit.domain, &link);
         let fetched = link.exchange(|peer| async move {

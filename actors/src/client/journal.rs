@@ -24,7 +24,7 @@ use crate::{
 };
 
 const DATABASE: What =
-    What { name: "journal", remedy: "remove the file; what an interrupted backup has stored is then uploaded again" };
+    What { name: "journal", remedy: "remove the file; data from an interrupted backup will then be uploaded again" };
 
 /// `repository ‖ lease (incarnation, index; big-endian) ‖ SHA-256` → length, length of
 /// the tail, its hash, whether it holds trees.
@@ -54,12 +54,13 @@ impl Journal {
     pub async fn open(env: &Env, repository: RepositoryId) -> Self {
         let db = match Db::open(env, DATABASE).await {
             Err(failure) if failure.code == Code::Corrupt => {
-                tracing::warn!(%failure, "the journal of stored packs is begun anew");
+                tracing::warn!(%failure, "resetting the journal of uploaded packs");
                 begin_anew(env).await
             }
             opened => opened,
         };
-        let db = db.inspect_err(|failure| tracing::warn!(%failure, "there is no journal of stored packs")).ok();
+        let db =
+            db.inspect_err(|failure| tracing::warn!(%failure, "continuing without a journal of uploaded packs")).ok();
         let inner = Inner {
             db,
             repository,
@@ -171,7 +172,10 @@ impl Inner {
     {
         let db = self.db.as_ref()?;
         let done = db.write(Durability::Immediate, work).await;
-        done.inspect_err(|error| tracing::warn!(failure = %db.failure(error), "the journal is not kept")).ok()
+        done.inspect_err(
+            |error| tracing::warn!(failure = %db.failure(error), "cannot write the journal of uploaded packs"),
+        )
+        .ok()
     }
 }
 

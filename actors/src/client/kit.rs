@@ -23,14 +23,14 @@ pub fn recognize(profile: &Profile, words: &KitWords) -> Result<(), Failure> {
     Err(Failure::invalid(match profile.all().rev().position(|keys| keys.client().0.starts_with(&words.beginning())) {
         _ if profile.present().has_kit(words) => return Ok(()),
         Some(0) => {
-            "this is nearly the recovery kit of this machine: one of its words is another than was written down, or it was \
+            "this recovery kit almost matches this machine's: either a word was mistyped, or the kit has been \
              replaced by a new one"
         }
         Some(_) => {
-            "this is the recovery kit of the client that this machine was before: it opens the snapshots of then, and none \
-             that were made since. Make the new one: nuthatch key export"
+            "this recovery kit belongs to this machine's previous client identity: it decrypts that client's \
+             snapshots, but none made since. Run `nuthatch key export` to get the current kit"
         }
-        None => "this is the recovery kit of another client",
+        None => "this recovery kit belongs to another client",
     }))
 }
 

@@ -158,13 +158,15 @@ impl Link {
         let second = self.call(call).await?;
         match first.tags == second.tags {
             true => Ok(second),
-            false => Err(Failure::retry("two orchestrators differ in the tags of this client: one of them lies")),
+            false => Err(Failure::retry(
+                "two orchestrators report different tags for this client: one of them may be compromised",
+            )),
         }
     }
 
     /// Like `call`, where the storage must be looked into for an answer.
     pub async fn call_to_look<C: Call + Sync>(&self, call: C) -> Result<C::Reply, Failure> {
-        self.exchange_for(LOOKS_PATIENCE, "they are looking into the storage, which takes long", |peer| {
+        self.exchange_for(LOOKS_PATIENCE, "the orchestrators are still checking the storage", |peer| {
             let call = call.clone();
             async move { peer.call(call, LOOK_PATIENCE).await }
         })
@@ -194,7 +196,12 @@ impl Link {
         F: Fn(Peer) -> A,
         A: Future<Output = Result<T, Failure>>,
     {
-        self.exchange_for(PATIENCE, "no orchestrator answers: check the network, and that they run", attempt).await
+        self.exchange_for(
+            PATIENCE,
+            "no orchestrator responds: check the network, and that the orchestrators are running",
+            attempt,
+        )
+        .await
     }
 
     /// `silence` is what it means that there is no answer yet.
@@ -262,7 +269,7 @@ impl Link {
             let reach = self.reach().await;
             let patience = if lock(&self.0.report).ever { patience } else { PATIENCE_FIRST };
             let left = (began + patience).saturating_sub(self.0.env.clock.monotonic());
-            tracing::warn!("{}; trying for another {} s", reach.waits_for(&lock(last)), left.as_secs());
+            tracing::warn!("{}; retrying for another {} s", reach.waits_for(&lock(last)), left.as_secs());
         }
     }
 
@@ -384,7 +391,7 @@ impl Link {
             let wait = match lock(&self.0.candidates).next(now) {
                 Next::Try(address) => return Ok(address.to_owned()),
                 Next::WaitUntil(when) => when.saturating_sub(now),
-                Next::Nobody => return Err(Failure::invalid("no orchestrator's address is known")),
+                Next::Nobody => return Err(Failure::invalid("no orchestrator address is known")),
             };
             self.0.env.clock.sleep(wait).await;
         }
@@ -405,7 +412,7 @@ impl Link {
         let keyset = self.believe(keyset)?;
         let orchestrator = keyset.orchestrators.iter().find(|orchestrator| orchestrator.key == *peer.key());
         let orchestrator = orchestrator.cloned().ok_or_else(|| {
-            Failure::retry(format!("the node at {address} is not an orchestrator of this cluster: it is not used"))
+            Failure::retry(format!("the node at {address} is not an orchestrator of this cluster and is ignored"))
         })?;
         *lock(&self.0.reached) = Some((*peer.key(), address.to_owned()));
         self.note_keyset(&keyset);
@@ -449,7 +456,10 @@ async fn why_idle(peer: &Peer, address: &str) -> Failure {
     let is_unfit = seen.is_ok_and(|seen| seen.readiness == Readiness::Unfit);
     Failure::retry(match is_unfit {
         true => {
-            format!("the node at {address} runs, and may not take part with the disk that it has: its log says why")
+            format!(
+                "the node at {address} is running, but cannot join the cluster with its current data directory: see \
+                 its log"
+            )
         }
         false => format!("the node at {address} does not belong to a cluster yet"),
     })

@@ -54,7 +54,7 @@ pub async fn take(
             progress.wait_for(None);
             return Ok(guard);
         }
-        progress.wait_for(Some(format!("another backup of this machine is under way ({})", holder(env))));
+        progress.wait_for(Some(format!("another backup of this machine is running ({})", holder(env))));
         tokio::select! {
             () = env.clock.sleep(PAUSE) => {}
             () = cancel.cancelled() => return Err(RepoError::cancelled()),
@@ -64,7 +64,7 @@ pub async fn take(
 
 /// The refusal of who does not wait.
 pub fn taken(env: &Env) -> RepoError {
-    RepoError::new(Kind::Busy, format!("another backup of this machine is under way ({})", holder(env)))
+    RepoError::new(Kind::Busy, format!("another backup of this machine is running ({})", holder(env)))
 }
 
 fn holder(env: &Env) -> String {

@@ -89,8 +89,8 @@ const WATCH_PATIENCE: Duration = Duration::from_secs(50);
 
 /// What a person can do at a client when all orchestrators have moved.
 const REMEDY: Remedy = Remedy {
-    text: "nuthatch reconnect HOST:PORT, with the new address of any one. If they are lost, what is stored can be read \
-           without them: with --from-storage",
+    text: "run `nuthatch reconnect HOST:PORT` with the new address of any one. If they are lost, use --from-storage \
+           to read backups without them",
     told: |disk| Profile::load(disk).ok()?.map(|profile| profile.trust()),
 };
 
@@ -202,7 +202,7 @@ impl Client {
     /// and a backup that was made was made.
     fn keep_profile(&mut self) {
         if let Err(error) = self.profile.keep(&*self.env.disk) {
-            tracing::warn!(%error, "what was learnt about the orchestrators could not be kept: is the disk full?");
+            tracing::warn!(%error, "cannot save the orchestrators' addresses and keys; check whether the disk is full");
         }
         self.link.note_told(&self.profile.trust().addresses);
     }
@@ -234,7 +234,7 @@ impl Client {
     ) -> Result<Keys, RepoError> {
         let mut index = self.welcome.index.clone();
         index.add(more);
-        let unknown = || RepoError::invalid(format!("this machine has no keys of client {}", whose.short()));
+        let unknown = || RepoError::invalid(format!("this machine has no keys for client {}", whose.short()));
         let author = self.profile.author(whose).ok_or_else(unknown)?;
         let domain = Domain { repository: *repository, ..configuration.domain.clone() };
         Keys::new(domain, author, &self.welcome.generations, index)

@@ -132,11 +132,12 @@ impl TicketedObjects {
         match self.get_once(key, Some(range)).await {
             Ok(found) if found == expected => Ok(()),
             Ok(_) => Err(Attempt::Final(RepoError::corrupt(format!(
-                "the storage has other bytes under the name {key}, and does not take the right ones: ask whoever runs it"
+                "the storage holds different content under the name {key} and refuses to replace it: contact its \
+                 administrator"
             )))),
             Err(Attempt::Final(error)) if error.kind == Kind::NotFound => Err(Attempt::Again(RepoError::new(
                 Kind::Retry,
-                format!("the storage says that {key} exists, and does not have it"),
+                format!("the storage reports that {key} exists, but cannot return it"),
             ))),
             Err(error) => Err(error),
         }
@@ -275,7 +276,7 @@ impl TicketedObjects {
                     error
                 }
             };
-            tracing::debug!(%error, "trying again");
+            tracing::debug!(%error, "retrying");
             self.wait_for(Some(error.told()));
             pause(&self.env, failures + refusals - 1).await;
         }
@@ -338,7 +339,7 @@ impl Attempt {
         match error {
             StoreError::NotFound { what } => Self::Again(RepoError::new(
                 Kind::Retry,
-                format!("the storage has no place for {what} now: is its disk mounted?"),
+                format!("the storage cannot find the location for {what}: check that its disk is mounted"),
             )),
             error => Self::of(error),
         }
@@ -362,7 +363,7 @@ fn tail(body: &[u8]) -> (Range<u64>, &[u8]) {
 }
 
 fn elsewhere(key: &ObjectKey) -> Failure {
-    Failure::retry(format!("an orchestrator gave no ticket, or one for something else, for {key}"))
+    Failure::retry(format!("an orchestrator sent a missing or mismatched ticket for {key}"))
 }
 
 fn no_ticket() -> Failure {
@@ -372,7 +373,7 @@ fn no_ticket() -> Failure {
 #[async_trait]
 impl Objects for TicketedObjects {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
-        let unwritable = || Failure::internal("nothing can be written without a lease");
+        let unwritable = || Failure::internal("cannot upload without a lease");
         let lease = self.writing.as_ref().ok_or_else(unwritable)?.lease;
         self.persist(|| self.put_once(lease, key, &body)).await
     }

@@ -86,8 +86,8 @@ impl Parts {
             return Ok(());
         }
         Err(RepoError::invalid(format!(
-            "the backup does not get any further: the last {IDLE_MAX} leases brought nothing new; \
-             back up fewer paths at once, or look at what slows this machine or its network down"
+            "the backup is making no progress: nothing new was stored under the last {IDLE_MAX} leases. Back up \
+             fewer paths at once, or find out what slows down this machine or its network"
         )))
     }
 

@@ -99,7 +99,7 @@ impl Sources {
                     sources.found.push(path);
                 }
                 Ok(None) if item.origin == Origin::Default => {}
-                Ok(None) => sources.missing.push(format!("{} is not there", item.text)),
+                Ok(None) => sources.missing.push(format!("{} does not exist", item.text)),
                 Err(why) => sources.missing.push(format!("{} {why}", item.text)),
             }
         }
@@ -112,13 +112,13 @@ impl Sources {
 
 /// Where a path leads. None if it is not there; what else is wrong with it, the backup says.
 fn follow(files: &dyn Files, path: &Path) -> Result<Option<PathBuf>, &'static str> {
-    const NOWHERE: &str = "is a link that leads to nothing";
+    const NOWHERE: &str = "is a broken symbolic link";
     // Or any user could have root back up, in the place of his files, what he may not read.
     let is_foreign = |found: &Metadata| found.kind == Kind::Symlink && found.uid != 0 && files.may_set_owner();
     let mut path = path.to_owned();
     for links in 0..LINKS_MAX {
         if path.ancestors().skip(1).any(|above| files.look(above).is_ok_and(|found| is_foreign(&found))) {
-            return Err("lies behind a link that is not root's: name what that leads to");
+            return Err("is below a symbolic link that root does not own: name the link's target instead");
         }
         let link = match files.look(&path) {
             Ok(found) if found.kind == Kind::Symlink => found,
@@ -130,7 +130,7 @@ fn follow(files: &dyn Files, path: &Path) -> Result<Option<PathBuf>, &'static st
         let target = files.place(&path).and_then(|(directory, name)| directory.read_link(name)).map_err(|_| NOWHERE)?;
         let is_same = |now: Metadata| (now.inode, now.ctime) == (link.inode, link.ctime);
         if is_foreign(&link) || !files.look(&path).is_ok_and(is_same) {
-            return Err("is a link that is not root's: name what it leads to");
+            return Err("is a symbolic link that root does not own: name its target instead");
         }
         path.pop();
         for part in Path::new(&target).components() {

@@ -98,7 +98,7 @@ impl Client {
         let company = match self.link.call(wire::Appear { presence }).await {
             Ok(company) => company,
             Err(failure) => {
-                tracing::debug!(%failure, "who else works as this client is not known");
+                tracing::debug!(%failure, "cannot check for clones of this client");
                 return Company::default();
             }
         };
@@ -128,7 +128,7 @@ impl Client {
             memory.leases.drain(..memory.leases.len().saturating_sub(LEASES_MAX));
         };
         if Memory::change(&self.env, note).await.is_none() {
-            tracing::debug!("a lease could not be remembered");
+            tracing::debug!("cannot record a lease for clone detection");
         }
     }
 }

@@ -75,9 +75,9 @@ impl Profile {
         };
         match (profile.enrollment.clone(), profile.welcome.clone()) {
             (Some(enrollment), Some(welcome)) => Ok((profile, enrollment, welcome)),
-            _ if profile.keys.succession().is_some() => {
-                Err(Failure::invalid("this machine has begun to take a client's place: run `nuthatch recover` again"))
-            }
+            _ if profile.keys.succession().is_some() => Err(Failure::invalid(
+                "the recovery of a client on this machine was not finished: run `nuthatch recover` again",
+            )),
             _ => Err(Failure::invalid(
                 "the enrollment of this machine was not finished: run `nuthatch enroll` again with the same token, or \
                  with a new one if that is refused",
@@ -92,8 +92,9 @@ impl Profile {
         }
         let place = disk.place();
         Err(Failure::invalid(format!(
-            "the file {FILE} in {place} is gone, with the keys of the client that worked there: put back your copy of it. \
-             Without a copy only its recovery kit opens its backups: nuthatch recover. To begin anew, name another data directory"
+            "the file {FILE} in {place}, which holds the client's keys, is missing: restore it from a copy. If you \
+             have no copy, run `nuthatch recover` with the client's recovery kit; nothing else can decrypt its \
+             backups. To enroll as a new client, use another data directory"
         )))
     }
 
@@ -161,8 +162,7 @@ impl Profile {
     pub fn replace(&mut self, enrollment: Enrollment, disk: &dyn Disk) -> Result<(), Failure> {
         let next =
             self.next.take().filter(|next| (next.client(), next.public()) == (enrollment.client, enrollment.keys));
-        let next =
-            next.ok_or_else(|| Failure::corrupt("the orchestrator answered with the enrollment of another client"))?;
+        let next = next.ok_or_else(|| Failure::corrupt("the orchestrator returned another client's enrollment"))?;
         let before = std::mem::replace(&mut self.keys, next);
         self.former.extend(Some(before).filter(|before| before.client() != enrollment.client));
         // What a machine knows of its tags, no orchestrator changes.
@@ -173,7 +173,7 @@ impl Profile {
 
     /// Locks the keys against another process of this machine that learns something.
     pub fn lock(disk: &dyn Disk) -> Result<Box<dyn Guard>, Failure> {
-        disk.lock(LOCK).map_err(|_| Failure::retry("another nuthatch command is at work here: try again"))
+        disk.lock(LOCK).map_err(|_| Failure::retry("another nuthatch command is using this data directory: try again"))
     }
 
     /// The same, once whoever is at it has learnt it.
@@ -213,7 +213,8 @@ impl Profile {
             _ if probe::planted(Plant::PolicyRollsBack) => Ok(()),
             None => Ok(()),
             Some((subject, version)) => Err(Failure::denied(format!(
-                "the orchestrator sent version {version} of {subject:?}, but {} was seen: it lags, or lies",
+                "the orchestrator sent version {version} of {subject:?}, but version {} is already known: it is \
+                 lagging or compromised",
                 floor(subject)
             ))),
         }

@@ -20,9 +20,9 @@ impl Reach {
         match reached {
             0 => format!("none of {all} orchestrators can be reached yet"),
             _ if !self.has_majority() => {
-                format!("no majority of the orchestrators answers yet: {reached} of {all} can be reached")
+                format!("waiting for a quorum of orchestrators: {reached} of {all} can be reached")
             }
-            _ => format!("the orchestrators cannot answer yet: {last}"),
+            _ => format!("the orchestrators are not ready yet: {last}"),
         }
     }
 
@@ -34,7 +34,7 @@ impl Reach {
             return last;
         }
         let each = self.0.iter().map(|(address, reached)| match reached {
-            Ok(()) => format!("{address} answers"),
+            Ok(()) => format!("{address} is reachable"),
             // Most of them name the address already.
             Err(failure) if failure.message.contains(address) => failure.message.clone(),
             Err(failure) => format!("{address}: {failure}"),
@@ -43,9 +43,7 @@ impl Reach {
         let found = match self.reached() {
             0 if all == 1 => "the orchestrator cannot be reached".to_owned(),
             0 => format!("none of {all} orchestrators can be reached"),
-            reached => format!(
-                "only {reached} of {all} orchestrators can be reached, and nothing is decided without a majority"
-            ),
+            reached => format!("only {reached} of {all} orchestrators can be reached, so the cluster has no quorum"),
         };
         let moved = match self.reached() {
             0 => format!(". {UDP} If they have moved: {remedy}"),
@@ -60,7 +58,7 @@ const UDP: &str =
     "Nuthatch uses UDP, not TCP: check that every firewall and router on the way passes UDP to that port.";
 
 /// What goes on without orchestrators.
-const READING: &str = "What is stored can be read without them: with --from-storage";
+const READING: &str = "Use --from-storage to read backups without the orchestrators";
 
 #[cfg(test)]
 mod tests {

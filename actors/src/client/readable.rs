@@ -42,7 +42,7 @@ impl Readable {
     pub fn given_up(&self, key: &ObjectKey, now: Duration) -> Option<RepoError> {
         let tried = self.unread.tried(key)?;
         let is_given_up = tried.left().is_none() && now.saturating_sub(tried.last) < LEFT_ALONE;
-        is_given_up.then(|| alone().because(RepoError::new(Kind::Retry, "it was tried in vain for minutes")))
+        is_given_up.then(|| alone().because(RepoError::new(Kind::Retry, "retries failed for several minutes")))
     }
 
     /// How often reading an object is worth being tried.
@@ -121,12 +121,14 @@ impl Readable {
 }
 
 fn alone() -> RepoError {
-    RepoError::corrupt("the storage gives others, and not this one")
+    RepoError::corrupt("the storage cannot read this object, although it can read others")
 }
 
 /// What to say of a storage that shows nothing any more.
 pub fn out_of_order(key: &ObjectKey) -> RepoError {
-    let reason = format!("the storage does not have {key}, nor what it had a moment ago: is its disk mounted?");
+    let reason = format!(
+        "{key} is missing from the storage, as are objects that it had a moment ago: check that its disk is mounted"
+    );
     RepoError::new(Kind::Retry, reason)
 }
 

@@ -166,12 +166,14 @@ pub trait Reader: Send + Sync {
     ) -> Result<DiffSummary, RepoError> {
         if before.client != after.client {
             return Err(RepoError::invalid(
-                "one of these snapshots is from before this machine became a client of its own, and under other keys: \
-                 compare two of one time",
+                "one of these snapshots was made under different keys, before this machine became a separate client: \
+                 compare two from before or two from after the separation",
             ));
         }
         if before.repository != after.repository {
-            return Err(RepoError::invalid("these snapshots lie in two storages: compare two of one"));
+            return Err(RepoError::invalid(
+                "these snapshots are in different storages: compare two from the same storage",
+            ));
         }
         let context = self.reading(if before.commit.lease > after.commit.lease { before } else { after }).await?;
         let segments = self.segments(after).await?;

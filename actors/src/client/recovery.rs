@@ -77,7 +77,8 @@ impl Recovery {
         match (&profile.enrollment, &profile.welcome) {
             _ if profile.client().0.starts_with(&words.beginning()) => Ok(Some(profile)),
             (Some(enrollment), Some(_)) => Err(Failure::invalid(format!(
-                "{} has the keys of {:?}, and this is the recovery kit of another client: name another data directory",
+                "{} holds the keys of {:?}, but this recovery kit belongs to another client: use another data \
+                 directory",
                 env.disk.place(),
                 enrollment.name
             ))),
@@ -99,7 +100,7 @@ impl Recovery {
         let kit = words.kit();
         let key = kit.ring_key(&Authority::open(&found.ring.authority)?);
         let (authority, mut ring) =
-            found.ring.open(&key.ok_or_else(|| Failure::corrupt("it shows another kit's key ring"))?)?;
+            found.ring.open(&key.ok_or_else(|| Failure::corrupt("it sent the key ring of another recovery kit"))?)?;
         let mut trust = known.cloned().unwrap_or_else(|| Trust::new(authority.root, 0, Vec::new()));
         let configuration = Configuration::read(found.records.clone(), &trust, &ring.domain.id)?;
         if let Some((number, keyset)) = configuration.records.keyset() {
@@ -152,7 +153,7 @@ impl Recovery {
         profile.welcome = Some(secrets);
         profile.learn(self.trust.clone());
         profile.prepare(Some(next), &*env.disk)?;
-        finish(env, profile).await?.ok_or_else(|| Failure::internal("the new keys are gone"))
+        finish(env, profile).await?.ok_or_else(|| Failure::internal("the new keys are missing"))
     }
 
     /// Goes on with a succession that was interrupted on this machine. None if there is none, or it came to nothing.
@@ -189,19 +190,19 @@ async fn finish(env: &Env, mut profile: Profile) -> Result<Option<Enrollment>, F
 }
 
 fn turn(env: &Env, me: &str) -> Result<impl Sized + use<>, Failure> {
-    lock::try_take(env, me)?
-        .ok_or_else(|| Failure::retry("a backup of this machine is under way: wait until it has ended"))
+    lock::try_take(env, me)?.ok_or_else(|| Failure::retry("a backup of this machine is running: wait for it to finish"))
 }
 
 fn nobody(failures: &[Failure]) -> Failure {
     let each: Vec<&str> = failures.iter().map(|failure| failure.message.as_str()).collect();
     match each.is_empty() {
         true => Failure::invalid(
-            "this machine does not know where the cluster is: say --orchestrator HOST:PORT, as the kit's page has it",
+            "this machine does not know the cluster's address: add --orchestrator HOST:PORT, as shown on the \
+             recovery kit's page",
         ),
         false => Failure::retry(format!(
-            "no orchestrator answers: {}. Any one that runs will do, while most of them do. If they are lost, the kit reads \
-             the backups without them: nuthatch restore --kit-file - --from-storage",
+            "no orchestrator responds: {}. Any orchestrator will do, as long as the cluster has a quorum. If they \
+             are lost, restore without them: nuthatch restore --kit-file - --from-storage",
             each.join("; ")
         )),
     }

@@ -132,8 +132,8 @@ impl Client {
             let configuration = self.configure_patiently(&stamina, &progress, &cancel).await?;
             if self.welcome.generation() < configuration.domain.generation {
                 tracing::warn!(
-                    "this machine has not got the newest secret of its domain, and backs up with an older one: an admin \
-                     mends that with `nuthatch domain deliver`"
+                    "this machine does not have its domain's newest secret and is backing up with an older one: ask \
+                     an admin to run `nuthatch domain deliver`"
                 );
             }
             let journal = Journal::open(&env, configuration.storage.repository).await;
@@ -149,14 +149,17 @@ impl Client {
                 done = Box::pin(run.whole()) => done,
                 never = Box::pin(run.count()) => match never {},
                 never = stall::warn(&*env.clock, &run.progress) => match never {},
-                () = run.until_moved() => Err(RepoError::new(Kind::Retry, "the storage has moved: run this again")),
+                () = run.until_moved() => {
+                    Err(RepoError::new(Kind::Retry, "the storage has moved: run the command again"))
+                }
             };
             run.journal.flush().await;
             let is_hindered =
                 done.as_ref().is_err_and(|error| !matches!(error.kind, Kind::Cancelled | Kind::Superseded));
             if is_hindered && can_begin_anew && run.has_moved().await {
                 tracing::warn!(
-                    "the storage has moved, or the domain has new keys: this backup goes on as things are now"
+                    "the storage has moved or the domain has new keys; the backup continues with the new \
+                     configuration"
                 );
                 run.progress.wait_for(None);
                 run.progress.walk_again();

@@ -80,7 +80,10 @@ impl Client {
                 finished.run.files = outcome.stats.files;
                 finished.add_problems(&outcome.problems);
                 if outcome.problems.count > 0 && values.file_errors == FileErrors::Fail {
-                    finished.fail(Cause::FILE_ERRORS, "the policy allows no file to be left unread");
+                    finished.fail(
+                        Cause::FILE_ERRORS,
+                        "some files could not be read, and the policy treats that as a failure",
+                    );
                 }
             }
             Err((cause, error)) => {
@@ -99,7 +102,7 @@ impl Client {
             };
             is_noted = RunLog::change(&env, note)
                 .await
-                .inspect_err(|failure| tracing::warn!(%failure, "this run is not remembered"))
+                .inspect_err(|failure| tracing::warn!(%failure, "cannot save the result of this run"))
                 .is_ok();
         }
         Ok(Ran { finished, made: made.map_err(|(_, error)| error), is_noted })
@@ -189,7 +192,7 @@ impl Client {
             never = stall::warn(&*env.clock, &progress) => match never {},
         };
         if found.is_empty() {
-            let why = format!("nothing that the policy names is on this machine: {}", missing.join("; "));
+            let why = format!("none of the policy's sources exists on this machine: {}", missing.join("; "));
             return Err((Cause::SOURCE_MISSING, RepoError::invalid(why.trim_end_matches(": "))));
         }
         missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
@@ -205,7 +208,7 @@ pub(super) async fn settle(env: &Env) -> bool {
     if RunLog::load(env).owed.actions.is_empty() {
         return true;
     }
-    let Ok(Some(_turn)) = lock::try_take(env, "the resident client") else { return true };
+    let Ok(Some(_turn)) = lock::try_take(env, "the agent") else { return true };
     act_after(env, &RunLog::load(env).owed, None, &mut Finished::default()).await;
     RunLog::load(env).owed.actions.is_empty()
 }

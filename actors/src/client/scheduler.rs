@@ -108,7 +108,7 @@ impl Scheduler {
                 match self.link.call(wire::Tell { report: Box::new(RunLog::report(&self.env, Some(&followed))) }).await
                 {
                     Ok(()) => return,
-                    Err(failure) => tracing::warn!(%failure, "the orchestrators have no report"),
+                    Err(failure) => tracing::warn!(%failure, "cannot send the status report to the orchestrators"),
                 }
             }
             self.env.clock.sleep(Duration::from_secs(1)).await;
@@ -159,7 +159,7 @@ impl Scheduler {
         };
         tokio::select! {
             () = made => {}
-            Ok(()) = async { news.wait_for(is_called_off).await.map(drop) } => tracing::info!("the upgrade is called off"),
+            Ok(()) = async { news.wait_for(is_called_off).await.map(drop) } => tracing::info!("upgrade cancelled"),
             () = self.stop.cancelled() => {}
         }
         self.attempts.fetch_add(1, Relaxed);
@@ -196,7 +196,9 @@ impl Scheduler {
         };
         let outlook = Outlook { next_run, waits };
         if log.outlook != outlook {
-            waits.iter().for_each(|cause| tracing::info!("a backup is due, and waits as {}", health::words(*cause).0));
+            waits.iter().for_each(|cause| {
+                tracing::info!("a backup is due but is waiting, because {}", health::words(*cause).0)
+            });
             self.note(|log| log.outlook = outlook).await;
         }
         if is_due && waits.is_none() {
@@ -229,7 +231,7 @@ impl Scheduler {
     }
 
     async fn carry_out(&self, order: &Order, work: Work) -> Duration {
-        tracing::info!(order = order.id.short(), "an order is carried out");
+        tracing::info!(order = order.id.short(), "executing an order");
         let performed = self.perform(work, false).await;
         let pause = if performed.is_some() { Duration::ZERO } else { HINDERED };
         self.note(|log| match performed {
@@ -265,7 +267,10 @@ impl Scheduler {
         let performed = tokio::select! {
             performed = &mut performed => performed,
             cause = hindered => {
-                tracing::info!("the run is stopped, as {}: what it has stored is used later", health::words(cause).0);
+                tracing::info!(
+                    "stopping the run, because {}; data already uploaded will be reused",
+                    health::words(cause).0
+                );
                 cancel.cancel();
                 performed.await
             }
@@ -274,7 +279,7 @@ impl Scheduler {
         match performed {
             Ok(performed) => Some(performed),
             Err(error) => {
-                tracing::warn!(error = error.told(), "a run could not begin, and is tried again");
+                tracing::warn!(error = error.told(), "cannot start a run; will retry");
                 self.note(|log| log.outlook.waits = Some(cause(&error))).await;
                 None
             }
@@ -286,7 +291,7 @@ impl Scheduler {
         let performed = match work {
             Work::Backup => {
                 let mut request = BackupRequest::by_policy(self.env.host.name());
-                request.stamina.me = "the resident client".into();
+                request.stamina.me = "the agent".into();
                 client.appear(&request.host).await;
                 Box::pin(client.run(request, Arc::default(), cancel)).await.map(|ran| {
                     let is_stopped = ran.finished.run.failed == Some(Cause::INTERRUPTED);
@@ -318,8 +323,8 @@ impl Scheduler {
         client.close().await?;
         if let Ok((Finished { run: Run { failed, files, problems, missed, .. }, details }, _)) = &performed {
             match failed {
-                None => tracing::info!(?work, files, problems, missed, "a run has ended"),
-                Some(cause) => tracing::warn!(?work, details, "a run has failed: {}", health::words(*cause).0),
+                None => tracing::info!(?work, files, problems, missed, "run finished"),
+                Some(cause) => tracing::warn!(?work, details, "run failed: {}", health::words(*cause).0),
             }
         }
         performed
@@ -349,7 +354,7 @@ impl Scheduler {
         let noted = RunLog::change(&self.env, change).await;
         // Or whoever is woken tries the same again, without a pause.
         noted.iter().for_each(|_| self.changed.notify_one());
-        noted.inspect_err(|failure| tracing::warn!(%failure, "the runs of this machine are not remembered")).ok()
+        noted.inspect_err(|failure| tracing::warn!(%failure, "cannot save this machine's run history")).ok()
     }
 
     /// Beside whatever takes long: carries out the orders that do not, and tells how things are when that has changed.
@@ -373,8 +378,9 @@ impl Scheduler {
                 let is_known = told.as_ref().is_some_and(|(known, until)| *known == state && now < *until);
                 if is_time && !is_known && self.is_connected() {
                     let done = self.link.call(wire::Tell { report: Box::new(state.0.clone()) }).await;
-                    let done =
-                        done.inspect_err(|failure| tracing::debug!(%failure, "the orchestrators have no report"));
+                    let done = done.inspect_err(
+                        |failure| tracing::debug!(%failure, "cannot send the status report to the orchestrators"),
+                    );
                     told = Some((state, now + if done.is_ok() { health::TELL_AGAIN } else { HINDERED }));
                 }
             }
@@ -409,7 +415,7 @@ impl Scheduler {
     /// What went wrong lately, sealed to who asks.
     fn diagnose(&self, log: &RunLog, author: &PublicKey) -> Option<sealed::SealedBox> {
         let (host, now) = (&self.env.host, self.env.clock.now());
-        let zone = host.time_zone().iana_name().unwrap_or("without a name").to_owned();
+        let zone = host.time_zone().iana_name().unwrap_or("unnamed").to_owned();
         let mut text = format!("{AGENT} on {}. Its clock shows {now}; time zone {zone}.\n", host.name());
         text.extend(
             self.env
@@ -420,8 +426,11 @@ impl Scheduler {
         );
         for (what, last) in [("backup", &log.backup), ("check", &log.check)] {
             let Some(Finished { run, details }) = last else { continue };
-            let how = run.failed.map_or("it went well", |cause| health::words(cause).0);
-            text += &format!("Last {what} at {}: {how}; {} done, {} not.\n{details}", run.at, run.files, run.problems);
+            let how = run.failed.map_or("it succeeded", |cause| health::words(cause).0);
+            text += &format!(
+                "Last {what} at {}: {how}; files: {}, errors: {}.\n{details}",
+                run.at, run.files, run.problems
+            );
         }
         if let Some((failed, details)) = upgrade::remembered(&*self.env.disk).failure() {
             text += &format!("Upgrade to {}: {}.\n{details}\n", failed.version, health::words(failed.cause).0);

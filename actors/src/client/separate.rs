@@ -19,17 +19,19 @@ impl Client {
     /// who want to back up meanwhile.
     pub async fn separate(&mut self, name: &str, me: &str) -> Result<Enrollment, Failure> {
         let disk = self.env.disk.clone();
-        let busy = || Failure::retry("a backup of this machine is under way: wait until it has ended");
+        let busy = || Failure::retry("a backup of this machine is running: wait for it to finish");
         let _turn = lock::try_take(&self.env, me)?.ok_or_else(busy)?;
         let _guard = Profile::lock(&*disk)?;
         if self.profile.is_replaced(&*disk) {
-            return Err(Failure::retry("this machine has just become a client of its own: look again"));
+            return Err(Failure::retry(
+                "this machine has just become a separate client: check its status before you try again",
+            ));
         }
         let (mut profile, ..) = Profile::enrolled(&*disk)?;
         let next = match profile.next() {
             Some(next) if next.succession().is_some() => {
                 return Err(Failure::invalid(
-                    "this machine has begun to get new keys: run `nuthatch key rotate` again",
+                    "a key rotation on this machine was not finished: run `nuthatch key rotate` again",
                 ));
             }
             next => next.cloned().unwrap_or_else(|| MachineKeys::new(&*self.env.rng, profile.trust().root)),

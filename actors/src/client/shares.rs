@@ -92,7 +92,7 @@ impl Client {
     /// Has the shares that follow later backups show this one. It is a backup, whatever comes of that.
     pub(super) async fn renew_shares(&mut self, made: &SnapshotId) {
         if let Err(error) = self.renew_all(made).await {
-            tracing::warn!(error = error.told(), "shares stay as they were until the next backup");
+            tracing::warn!(error = error.told(), "cannot update the shares; they stay unchanged until the next backup");
         }
     }
 
@@ -119,7 +119,7 @@ impl Client {
             match self.put_share(offers, salt, new).await {
                 Ok(_) => offers += 1,
                 Err(error) if matches!(error.kind, repo::Kind::NotFound | repo::Kind::Invalid) => {
-                    tracing::warn!("{error}: its share stays as it was");
+                    tracing::warn!("{error}: its share was not updated");
                 }
                 Err(error) => return Err(error),
             }
@@ -174,7 +174,7 @@ impl Client {
 
     fn share_token(&self, salt: &[u8; 16]) -> Result<ShareToken, Failure> {
         let own = self.profile.present().author().own;
-        let newest = own.last().ok_or_else(|| Failure::internal("this client has no secret of its own"))?;
+        let newest = own.last().ok_or_else(|| Failure::internal("this client has no client secret"))?;
         Ok(ShareToken(self.link.trust().token(ShareToken::secret(newest, salt))))
     }
 }

@@ -40,7 +40,7 @@ pub async fn give_up(clock: &dyn Clock, progress: &Progress) -> RepoError {
     }
     let path = progress.last_access().path;
     let cause = match path.as_os_str().is_empty() {
-        true => "does a mount hang?".into(),
+        true => "check for a mount that hangs".into(),
         false => {
             format!("{} does not respond. If it is on a mount that hangs, repair or exclude the mount", path.display())
         }

@@ -89,18 +89,20 @@ impl StorageReader {
                 Err(error) => failed = Some(error),
             }
         }
-        const TYPO: &str = "if it was typed, compare each word with what was written down";
+        const TYPO: &str = "if you typed the kit, compare each word with your written copy";
         Err(match failed {
             Some(error) if error.kind == Kind::Corrupt => {
                 let message = format!(
-                    "this recovery kit opens none of the snapshots of its client that are there: {TYPO}. If it is a new one, the one before it opens what was backed up until then"
+                    "this recovery kit decrypts none of its client's snapshots in the storage: {TYPO}. If the kit is \
+                     new, use the previous kit for older snapshots"
                 );
                 RepoError::new(Kind::Corrupt, message).because(error)
             }
             Some(error) => error,
             None => {
                 let lacks = format!(
-                    "no snapshot of client {}..., whose recovery kit this is: {TYPO}. A copy of a storage must include its directory `client`",
+                    "no snapshot of client {}..., to which this recovery kit belongs: {TYPO}. A copy of a storage \
+                     must include its directory `client`",
                     opener.client()
                 );
                 nothing(&this.objects, storage, &lacks).await
@@ -113,7 +115,8 @@ impl StorageReader {
     pub async fn open(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<Self, RepoError> {
         if Profile::load(&*env.disk)?.is_none() {
             return Err(RepoError::invalid(format!(
-                "there are no keys of a client in {}: put a copy of its file `client` there, or give its recovery kit with --kit-file",
+                "there are no client keys in {}: put a copy of the client's file `client` there, or give its \
+                 recovery kit with --kit-file",
                 env.disk.place()
             )));
         }
@@ -196,7 +199,7 @@ impl StorageReader {
     }
 
     fn context(&self, snapshot: &SnapshotRecord) -> Result<&Context, RepoError> {
-        let unknown = || RepoError::invalid(format!("this machine has no keys of snapshot {}", snapshot.id.short()));
+        let unknown = || RepoError::invalid(format!("this machine has no keys for snapshot {}", snapshot.id.short()));
         self.contexts.get(&snapshot.commit.object).ok_or_else(unknown)
     }
 
@@ -248,8 +251,10 @@ async fn commits(objects: &StoredObjects, storage: &Storage, client: ClientId) -
     if !names.is_empty() {
         return Ok(names);
     }
-    let client =
-        format!("no snapshot of the client {client}: these are the keys of another, or it was never backed up here");
+    let client = format!(
+        "no snapshot of client {client}: either these are the wrong keys, or the client never backed up to this \
+             storage"
+    );
     Err(nothing(objects, storage, &client).await)
 }
 
@@ -262,8 +267,8 @@ async fn nothing(objects: &StoredObjects, storage: &Storage, lacks: &str) -> Rep
         Err(error) if error.kind == Kind::NotFound => RepoError::new(
             Kind::NotFound,
             format!(
-                "{place} holds no repository: say with --prefix where in the bucket `client` and `domain` lie; if they do, \
-                 the storage shows nothing now"
+                "{place} holds no repository: use --prefix to name the part of the bucket that contains `client` and \
+                 `domain`. If the prefix is right, the storage currently appears empty"
             ),
         ),
         Err(error) => error,

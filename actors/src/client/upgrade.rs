@@ -102,11 +102,11 @@ impl Attempt<'_> {
             return false;
         }
         let Err((cause, mut details)) = self.upgrade(&version).await else {
-            tracing::info!(version, "the new program is installed");
+            tracing::info!(version, "installed the new version");
             return true;
         };
         details.truncate(details.floor_char_boundary(DETAILS_BYTES_MAX));
-        tracing::warn!(version, details, "no upgrade: {}", health::words(cause).0);
+        tracing::warn!(version, details, "upgrade failed: {}", health::words(cause).0);
         note(env, |upgrades| upgrades.note_failed((cause, details), self.values.retry, env.clock.now())).await;
         false
     }
@@ -114,10 +114,10 @@ impl Attempt<'_> {
     async fn upgrade(&self, version: &str) -> Result<(), Failed> {
         let because = |cause| move |details: String| (cause, details);
         if !self.is_allowed {
-            return Err((Cause::NOT_ALLOWED, "see `upgrade` in its configuration".into()));
+            return Err((Cause::NOT_ALLOWED, "see `upgrade` in the client's configuration file".into()));
         }
         let key = self.key.ok_or((Cause::NOT_SIGNED, "the cluster has no release key".into()))?;
-        let from = self.values.upgrade_from.as_ref().ok_or((Cause::NOT_FETCHED, "`upgrade_from` is none".into()))?;
+        let from = self.values.upgrade_from.as_ref().ok_or((Cause::NOT_FETCHED, "`upgrade_from` is not set".into()))?;
         let mut candidate = self.installer.prepare(version).await.map_err(because(Cause::NOT_INSTALLED))?;
 
         let address = format!("{from}/{}", Release::name(version));
@@ -126,17 +126,17 @@ impl Attempt<'_> {
         let release =
             Release::open(&bytes, &key, version).map_err(|why| (Cause::NOT_SIGNED, format!("{address}: {why}")))?;
         let file = release.files.iter().find(|file| file.name == candidate.name());
-        let file = file.ok_or_else(|| (Cause::NOT_FETCHED, format!("{address} does not name {}", candidate.name())))?;
+        let file = file.ok_or_else(|| (Cause::NOT_FETCHED, format!("{address} does not list {}", candidate.name())))?;
         let address = format!("{from}/{}", file.name);
         if candidate.fetch(&address, file.len).await.map_err(because(Cause::NOT_FETCHED))? != file.hash {
-            return Err((Cause::NOT_SIGNED, format!("{address} has other bytes than were signed")));
+            return Err((Cause::NOT_SIGNED, format!("{address} does not match its signed hash")));
         }
 
-        tracing::info!(version, "the new program is tried");
+        tracing::info!(version, "testing the new version");
         let agent = candidate.try_out(self.values.upgrade_timeout).await.map_err(because(Cause::TAKEN_BACK))?;
         // Or it would install itself for ever.
         if version_of(&agent).as_ref() != Some(self.wanted) {
-            return Err((Cause::TAKEN_BACK, format!("it has reported as {agent}")));
+            return Err((Cause::TAKEN_BACK, format!("the new program identifies itself as {agent}")));
         }
         let noted = note(self.env, |upgrades| upgrades.note_installing(&self.own, self.env.clock.now())).await;
         noted.ok_or((Cause::NOT_INSTALLED, "the data directory cannot be written".into()))?;
@@ -162,5 +162,7 @@ async fn note<T>(env: &Env, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
 
 fn write(disk: &dyn Disk, upgrades: &Upgrades) -> bool {
     let written = small_file::write(disk, FILE, upgrades);
-    written.inspect_err(|failure| tracing::warn!(%failure, "upgrades wait")).is_ok()
+    written
+        .inspect_err(|failure| tracing::warn!(%failure, "cannot save the upgrade state; upgrades are postponed"))
+        .is_ok()
 }

@@ -19,7 +19,8 @@ where
     A: Future<Output = Option<Result<T, Failure>>>,
 {
     let mut last = Failure::retry(
-        "no majority of the orchestrators answers, so nothing can be decided now: check `nuthatch cluster status`",
+        "the cluster has no quorum, because a majority of the orchestrators does not respond: run `nuthatch cluster \
+         status`",
     );
     let answered = async {
         loop {

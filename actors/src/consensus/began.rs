@@ -34,8 +34,8 @@ impl Began {
         let is_gone = log.is_lost() || noted && !log.has_begun().await;
         if is_gone && !probe::planted(Plant::LostLogVotes) {
             return Err(Failure::corrupt(format!(
-                "the log in {} is lost, so this node may not vote any more: replace it by a node with an empty data \
-                 directory (`nuthatch orchestrator add` with --replace)",
+                "the Raft log in {} is lost, so this node can no longer vote: replace it with a node that has an \
+                 empty data directory (`nuthatch orchestrator add` with --replace)",
                 disk.place()
             )));
         }

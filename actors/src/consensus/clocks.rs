@@ -67,7 +67,8 @@ impl Clocks {
             Some(time) => {
                 probe::sometimes("an orchestrator sends clients elsewhere, since its clock is wrong");
                 Err(Failure::retry(format!(
-                    "this orchestrator's clock shows {own}, and the others' {time}: another one may do, until it is set right"
+                    "this orchestrator's clock shows {own}, but the others' show {time}: use another orchestrator \
+                     until the clock is corrected"
                 )))
             }
         }

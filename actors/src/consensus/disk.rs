@@ -43,7 +43,7 @@ impl Kept {
         let is_copy = self.inode != now.inode || self.born_ns.zip(now.born_ns).is_some_and(|(then, now)| then != now);
         match (&self.machine, &now.machine) {
             _ if is_copy => Some("its files are copies"),
-            (Some(then), Some(now)) if then != now => Some("the machine was cloned, or put back to a snapshot"),
+            (Some(then), Some(now)) if then != now => Some("the machine was cloned or rolled back to a snapshot"),
             _ => None,
         }
     }
@@ -64,16 +64,17 @@ pub enum Verdict {
 pub fn check(env: &Env) -> Result<Verdict, Failure> {
     let place = env.disk.place();
     if let Some(why) = small_file::read::<String>(&*env.disk, OLD_FILE)? {
-        return Ok(Verdict::Old(format!("{why}. Its data directory {place} is of no more use: {REMEDY}")));
+        return Ok(Verdict::Old(format!("{why}. The data directory {place} can no longer be used: {REMEDY}")));
     }
     let now = mark(env)?;
     let kept = if began::is_noted(env)? { small_file::read::<Kept>(&*env.disk, MARK_FILE)? } else { None };
     let touched = kept.as_ref().is_some_and(|kept| kept.changed_ns != now.changed_ns);
     match kept.and_then(|kept| kept.differs_from(&now)) {
         Some(what) => Ok(Verdict::Old(format!(
-            "the data directory {place} is not where it was ({what}): its voter may have forgotten what it promised, \
-             so it does not take part. If it was restored from an older copy: {REMEDY}. If nothing was put back, and \
-             it was only moved or given other owners while the node was stopped, say so with `nuthatch node vouch`"
+            "the data directory {place} was moved or restored ({what}). The node may have lost votes or log entries \
+             that it acknowledged, so it does not join the cluster. If the directory was restored from an older \
+             copy: {REMEDY}. If it was only moved or changed owner while the node was stopped, confirm that with \
+             `nuthatch node vouch`"
         ))),
         None if touched => Ok(Verdict::Doubtful),
         None => note(env, now).map(|()| Verdict::Newest),
@@ -81,9 +82,9 @@ pub fn check(env: &Env) -> Result<Verdict, Failure> {
 }
 
 /// What to do with an old disk.
-const REMEDY: &str = "start the node with an empty data directory, and give it the old one's place \
-                      (on the operator's machine: `nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME`; if most of them are like \
-                      this, `nuthatch cluster rebuild`)";
+const REMEDY: &str = "start the node with an empty data directory, and replace the old node with it (on the \
+                      operator's machine: `nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME`; if most \
+                      orchestrators are affected, `nuthatch cluster rebuild`)";
 
 /// All others were asked, and none remembers more than this disk holds.
 pub fn settle(env: &Env) -> Result<(), Failure> {
@@ -107,7 +108,7 @@ pub fn vouch(env: &Env) -> Result<(), Failure> {
 fn mark(env: &Env) -> Result<Kept, Failure> {
     let mark = env.disk.mark(identity::FILE).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => {
-            Failure::not_found(format!("{} holds no node's keys: nothing ran there yet", env.disk.place()))
+            Failure::not_found(format!("{} holds no node keys: no node has run there yet", env.disk.place()))
         }
         _ => small_file::failure("read", &*env.disk, &error),
     })?;

@@ -44,11 +44,14 @@ impl Forgeries {
     pub fn note(&self, by: Option<u64>, contradictions: &[String]) {
         let (Some(first), count) = (contradictions.first(), contradictions.len() as u64) else { return };
         probe::sometimes(probe::FORGERY);
-        tracing::error!(by, first, count, "the leader's ledger contradicts what was decided");
+        tracing::error!(by, first, count, "the leader's ledger contradicts committed entries");
         let forgery = Forgery { by, at: self.env.clock.now(), first: first.clone(), count };
         let kept = self.first.write(|known| known.get_or_insert(forgery).clone());
         if let Err(failure) = small_file::write(&*self.env.disk, FILE, &kept) {
-            tracing::warn!(%failure, "that is forgotten at the next start");
+            tracing::warn!(
+                %failure,
+                "cannot save the record of the forged ledger; it will be lost at the next restart"
+            );
         }
     }
 }

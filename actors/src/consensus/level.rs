@@ -30,12 +30,13 @@ impl Mark {
             return Ok(Self { levels, mark: Arc::new(AtomicU8::new(mark)) });
         }
         let remedy = if mark > levels.last {
-            "start the newer program again, which wrote it"
+            "run the newer version of nuthatch that wrote it"
         } else {
-            "bring the program up to date in smaller steps, as the changelog says"
+            "upgrade nuthatch in smaller steps, as the changelog describes"
         };
         Err(Failure::invalid(format!(
-            "the log in {place} is at level {mark}, and this program speaks {levels}: {remedy}; nothing was changed"
+            "the Raft log in {place} is at cluster version {mark}, but this program supports {levels}: {remedy}; \
+             nothing was changed"
         )))
     }
 
@@ -60,7 +61,7 @@ impl Mark {
             return Ok(());
         }
         Err(Failure::invalid(format!(
-            "the cluster's log is at level {level}, and this node's program speaks {}: bring it up to date",
+            "the cluster version is {level}, but this node's program supports {}: upgrade nuthatch on this node",
             self.levels
         )))
     }

@@ -51,8 +51,8 @@ impl Log {
         let changed = tokio::time::timeout(ATTEMPT_PATIENCE, self.core.raft.change_membership(changes, false)).await;
         match changed {
             Ok(Ok(_)) => Ok(Some(step)),
-            Ok(Err(error)) => Err(Failure::retry(format!("the voters were not changed: {error}"))),
-            Err(_) => Err(Failure::retry("the voters were not changed in time: no majority answers")),
+            Ok(Err(error)) => Err(Failure::retry(format!("cannot change the Raft voters: {error}"))),
+            Err(_) => Err(Failure::retry("changing the Raft voters timed out: the cluster has no quorum")),
         }
     }
 

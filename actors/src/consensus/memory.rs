@@ -119,8 +119,8 @@ impl Memory {
         if is_forgotten(kept, remembered) && !probe::planted(Plant::OldDiskVotes) {
             let Promise { term, index, .. } = remembered.unwrap_or_default();
             let why = format!(
-                "orchestrator {node} has this one's word for entry {index} of the log in term {term}, and its disk \
-                 holds only entry {} in term {}: it was put back to an earlier state",
+                "orchestrator {node} recorded that this node acknowledged log entry {index} in term {term}, but this \
+                 node's disk holds only entry {} in term {}: the disk was rolled back to an earlier state",
                 kept.index, kept.term
             );
             self.0.verdict.send_replace(Some(why.clone()));

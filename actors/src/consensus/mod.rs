@@ -130,7 +130,7 @@ impl Log {
     /// Opens the log from disk and starts its actor under `supervisor`.
     pub async fn start(env: &Env, opening: Opening, peers: Peers, supervisor: &ActorCell) -> Result<Self, Failure> {
         let Opening { voter, empty, doubtful, levels } = opening;
-        let refuse = |error: &dyn std::fmt::Display| Failure::internal(format!("cannot start the log: {error}"));
+        let refuse = |error: &dyn std::fmt::Display| Failure::internal(format!("cannot start Raft: {error}"));
         let store = Store::open(env, voter, levels, empty).await?;
         store.memory().doubt_disk(doubtful);
         let (progress, watched) = watch::channel(0);
@@ -190,7 +190,7 @@ impl Log {
         }
         match self.core.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(error) => Err(Failure::internal(format!("cannot begin the log: {error}"))),
+            Err(error) => Err(Failure::internal(format!("cannot initialize the Raft log: {error}"))),
         }
     }
 
@@ -214,9 +214,12 @@ impl Log {
     async fn decide(&self, client: Option<ClientId>, command: Command) -> Result<Decided, Failure> {
         check_size(std::slice::from_ref(&command))?;
         let permit = self.credit.clone().try_acquire_owned().map_err(|_| {
-            Failure::retry("too many decisions are waiting on this orchestrator: try again, or try another")
+            Failure::retry(
+                "too many requests are waiting to be committed on this orchestrator: try again, or try another \
+                 orchestrator",
+            )
         })?;
-        let busy = || Failure::retry("the log is restarting on this orchestrator: try again");
+        let busy = || Failure::retry("Raft is restarting on this orchestrator: try again");
         let decided =
             ractor::call!(self.actor, |reply| Message::Propose(Box::new(Pending::new(command, reply, permit))));
         let (index, outcome) = decided.map_err(|_| busy())??;
@@ -240,7 +243,7 @@ impl Log {
     /// Has another orchestrator's commands decided, if this node leads.
     pub async fn take_proposals(&self, mut commands: Vec<Command>) -> Result<wire::Decision, Failure> {
         if commands.len() > limits::COMMANDS_PER_ENTRY_MAX {
-            return Err(Failure::invalid(format!("{} commands in one proposal are too many", commands.len())));
+            return Err(Failure::invalid(format!("a proposal with {} commands exceeds the limit", commands.len())));
         }
         check_size(&commands)?;
         // These are the leader's alone: or a follower that was taken over could say of each alert that it was told.
@@ -328,7 +331,7 @@ impl Core {
         let caught_up = tokio::time::timeout(PATIENCE, progress.wait_for(|applied| *applied >= index)).await;
         match caught_up {
             Ok(Ok(_)) => Ok(()),
-            _ => Err(Failure::retry("this orchestrator lags behind the others: try another")),
+            _ => Err(Failure::retry("this orchestrator lags behind the others: try another orchestrator")),
         }
     }
 
@@ -343,10 +346,12 @@ impl Core {
                 Ok(wire::Decision { index: written.log_id.index, outcomes })
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(Failure::retry("this orchestrator does not lead the log"))
+                Err(Failure::retry("this orchestrator is not the leader"))
             }
             Err(RaftError::APIError(error)) => Err(Failure::internal(error.to_string())),
-            Err(RaftError::Fatal(error)) => Err(Failure::retry(format!("the log has stopped here: {error}"))),
+            Err(RaftError::Fatal(error)) => {
+                Err(Failure::retry(format!("Raft has stopped on this orchestrator: {error}")))
+            }
         }
     }
 
@@ -360,7 +365,8 @@ impl Core {
         match commands.iter().find(early) {
             None => Ok(()),
             Some(command) => Err(Failure::retry(format!(
-                "this needs level {} of the log, which is at {level} here: try again once all orchestrators are up to date",
+                "this needs cluster version {}, but this orchestrator is at {level}: try again after all \
+                 orchestrators are upgraded",
                 command.level()
             ))),
         }
@@ -382,7 +388,8 @@ impl Core {
             return Ok(*self.progress.borrow());
         }
         let read = self.raft.get_read_log_id().await;
-        let (read, _) = read.map_err(|error| Failure::retry(format!("this orchestrator does not lead: {error}")))?;
+        let (read, _) =
+            read.map_err(|error| Failure::retry(format!("this orchestrator is not the leader: {error}")))?;
         Ok(read.map_or(0, |read| read.index))
     }
 
@@ -427,7 +434,7 @@ fn check_size(commands: &[Command]) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::invalid(format!(
-        "a decision of {bytes} bytes is too large: {} are allowed; commit in smaller parts",
+        "a log entry of {bytes} bytes is too large: the limit is {}; commit in smaller parts",
         limits::ENTRY_BYTES_MAX
     )))
 }
@@ -447,5 +454,5 @@ fn without_view(outcome: Outcome) -> Outcome {
 
 /// The log decided something, and not what it was asked.
 pub fn unexpected(decided: &Decided) -> Failure {
-    Failure::internal(format!("the log decided something else: {decided:?}"))
+    Failure::internal(format!("the ledger returned an unexpected result: {decided:?}"))
 }

@@ -107,7 +107,7 @@ impl Transfer {
     async fn answer(&mut self) -> Appended {
         match self.task.join_next().await {
             Some(Ok(answer)) => answer,
-            _ => Err(unreachable(&Failure::retry("the sending of entries was ended"))),
+            _ => Err(unreachable(&Failure::retry("sending the log entries was cancelled"))),
         }
     }
 }
@@ -180,7 +180,7 @@ impl RaftNetwork<TypeConfig> for Voter {
             AppendEntriesRequest { vote, prev_log_id, leader_commit: request.leader_commit, entries: Vec::new() }
         });
         let transfer = self.transfer.insert(under_way.unwrap_or_else(|| self.route.transfer(request)));
-        let slow = || unreachable(&Failure::retry(format!("no reply to entries within {patience:?}")));
+        let slow = || unreachable(&Failure::retry(format!("no reply to log entries within {patience:?}")));
         let lives = async {
             let late = tokio::time::timeout(patience, std::future::pending::<()>());
             let Some(heartbeat) = heartbeat else {
@@ -260,7 +260,7 @@ impl Network {
     fn check_term(&self, vote: &Vote) -> Result<(), Failure> {
         match vote.leader_id().term <= self.clocks.own().0.max(limits::CLOCK_MS_MIN) {
             true => Ok(()),
-            false => Err(Failure::invalid("a message of replication is of a term that there cannot be yet")),
+            false => Err(Failure::invalid("a replication message has an implausibly high term")),
         }
     }
 }
@@ -300,7 +300,7 @@ pub async fn take(
     if let Message::Append(request) = &message {
         network.mark.check_entries(&request.entries)?;
         if !is_in_order(request) {
-            return Err(Failure::invalid("these entries, and what is said to be decided, are of no one log"));
+            return Err(Failure::invalid("the log entries and the commit index in this message are inconsistent"));
         }
     }
     network.memory.meet(&network.peers, from).await?;
@@ -320,7 +320,7 @@ pub async fn take(
     if is_own {
         network.memory.note(sent.candidate, sent);
     } else if matches!(message, Message::Image(_)) {
-        return Err(Failure::denied("only who leads the log hands the ledger over"));
+        return Err(Failure::denied("only the leader may send a Raft snapshot"));
     }
     if time != UnixMillis::default() {
         network.clocks.tell(time);
@@ -347,7 +347,7 @@ fn split_time(bytes: &[u8]) -> Result<(UnixMillis, &[u8]), Failure> {
 }
 
 fn too_short() -> Failure {
-    Failure::invalid("a message of replication is cut short")
+    Failure::invalid("a replication message is truncated")
 }
 
 #[cfg(test)]

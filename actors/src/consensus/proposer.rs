@@ -94,7 +94,7 @@ impl Actor for Proposer {
                 state.busy = false;
                 answer(batch, decision);
             }
-            Message::Died(reason) => return Err(format!("the log's replication ended: {reason}").into()),
+            Message::Died(reason) => return Err(format!("Raft replication stopped: {reason}").into()),
         }
         state.waiting.retain(|pending| !pending.reply.is_closed());
         if !state.busy && !state.waiting.is_empty() {
@@ -156,7 +156,7 @@ fn answer(batch: Vec<Pending>, decision: Result<wire::Decision, Failure>) {
                 let _ = pending.reply.send(Ok((index, outcome)));
             }
         }
-        Ok(_) => fail(batch, &Failure::internal("the leader answered for another number of commands")),
+        Ok(_) => fail(batch, &Failure::internal("the leader returned the wrong number of results")),
         Err(failure) => fail(batch, &failure),
     }
 }

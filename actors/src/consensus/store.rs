@@ -41,8 +41,9 @@ use super::{
 use crate::db::{self, Db, Io};
 
 /// What to do about a log, or an image of the ledger, that is damaged.
-pub const REMEDY: &str = "this node may not vote any more, since it may have forgotten what it promised: remove it from the cluster and \
-     replace it by a node with an empty data directory, which fetches the log from the others";
+pub const REMEDY: &str = "this node can no longer vote, because it may have lost votes or log entries that it \
+                          acknowledged: remove it from the cluster and replace it with a node that has an empty data \
+                          directory, which fetches the log from the others";
 const DATABASE: db::What = db::What { name: "log", remedy: REMEDY };
 const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
 const VOTE: &str = "vote";
@@ -114,8 +115,8 @@ impl Store {
         }
         if purged > last {
             return Err(Failure::corrupt(format!(
-                "the image of the ledger in {} is gone, is older than the log that follows it, or was written by a build \
-                 from before the first release: {REMEDY}",
+                "the Raft snapshot in {} is missing, is older than the start of the log, or was written by a \
+                 pre-release build: {REMEDY}",
                 env.disk.place()
             )));
         }
@@ -332,7 +333,7 @@ impl RaftLogStorage<TypeConfig> for Store {
         // `self` holds the sender.
         let is_broken = covered.wait_for(is_settled).await.is_ok_and(|covered| covered.is_broken);
         if is_broken {
-            let failure = Failure::internal("an image of the ledger that arrived could not be taken over");
+            let failure = Failure::internal("cannot install a received Raft snapshot");
             return Err(openraft::StorageIOError::write(&failure).into());
         }
         let mark = codec::encode(&through);

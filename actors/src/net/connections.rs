@@ -19,10 +19,11 @@ use quinn::{Connection, VarInt};
 use super::peer::{CLOSE_DENIED, CLOSE_FULL};
 
 /// What a caller is told when it is cut off.
-const REVOKED: &[u8] = b"this client was revoked: ask the operator why; to come back it needs a new token and another data directory; keep this one";
+const REVOKED: &[u8] = b"this client was revoked: ask the operator why. To enroll again, use a new token and another \
+                         data directory, and keep this one";
 
 /// What an admin or orchestrator is told that is one no more.
-const REMOVED: &[u8] = b"this key is no admin's or orchestrator's any more: a newer keyset does not name it";
+const REMOVED: &[u8] = b"this key no longer belongs to an admin or orchestrator: a newer keyset does not list it";
 
 /// What a caller may occupy, by who it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,7 +135,7 @@ impl Connections {
             full
         });
         if full {
-            connection.close(CLOSE_FULL, b"this orchestrator has as many connections as it can bear");
+            connection.close(CLOSE_FULL, b"this orchestrator has reached its connection limit");
             return None;
         }
         let place = Place { connections: self.clone(), key, id };
@@ -184,7 +185,7 @@ impl Listing {
     fn add(&mut self, key: PublicKey, connection: Connection) {
         let entries = self.by_key.entry(key).or_default();
         if let Some(oldest) = entries.first().filter(|_| entries.len() >= limits::CONNECTIONS_PER_KEY_MAX) {
-            oldest.connection.close(CLOSE_FULL, b"the same key has opened many newer connections");
+            oldest.connection.close(CLOSE_FULL, b"too many newer connections use the same key");
         }
         entries.push(Entry { connection, rank: Rank::Stranger });
         self.count += 1;
@@ -211,7 +212,7 @@ impl Listing {
         let Some((key, id)) = leaves.filter(|_| !probe::planted(Plant::StrangersUnbounded)) else { return };
         let entries = self.by_key.get(&key).into_iter().flatten();
         for entry in entries.filter(|entry| entry.connection.stable_id() == id) {
-            entry.connection.close(CLOSE_FULL, b"too many strangers knock: try again");
+            entry.connection.close(CLOSE_FULL, b"too many unauthenticated connections: try again");
         }
     }
 
@@ -236,7 +237,7 @@ impl Entry {
             self.connection.close(CLOSE_DENIED, REMOVED);
         } else if self.rank == Rank::Client && rank == Rank::Stranger {
             // Strangers are counted when they come.
-            self.connection.close(CLOSE_FULL, b"this key is no longer that of a client or a share");
+            self.connection.close(CLOSE_FULL, b"this key no longer belongs to a client or a share");
         } else if rank != self.rank {
             rank.grant(&self.connection);
         }

@@ -137,7 +137,9 @@ impl Endpoint {
     /// The same node, where it takes people's commands.
     async fn follow(&self, peer: Peer, pace: Pace, patience: Duration) -> Result<Peer, Failure> {
         let mut to: SocketAddr = match peer.call(wire::Refer {}, patience).await {
-            Ok(Some(to)) => to.parse().map_err(|_| Failure::retry("an orchestrator refers people to no address"))?,
+            Ok(Some(to)) => to
+                .parse()
+                .map_err(|_| Failure::retry("an orchestrator sent an invalid address for administrative commands"))?,
             // An older program has one address.
             Ok(None) | Err(Failure { code: Code::Invalid, .. }) => return Ok(peer),
             Err(failure) => return Err(failure),
@@ -148,7 +150,10 @@ impl Endpoint {
         peer.close();
         let dialed = tokio::time::timeout(patience, self.dial_one(to, Some(*peer.key()), pace)).await;
         let connection = dialed.unwrap_or_else(|_| Err("no answer on this UDP port".into())).map_err(|reason| {
-            Failure::retry(format!("cannot reach {to}, where {} takes people's commands: {reason}", peer.address()))
+            Failure::retry(format!(
+                "cannot reach {to}, where {} accepts administrative commands: {reason}",
+                peer.address()
+            ))
         })?;
         Peer::of(connection, peer.address())
     }
@@ -164,7 +169,7 @@ impl Endpoint {
         let unreachable = |reason: &str| Failure::retry(format!("cannot reach {address}: {reason}"));
         let dial = async {
             let candidates = self.env.net.resolve(address).await.map_err(|error| unreachable(&error.to_string()))?;
-            let mut last = unreachable("the name has no address");
+            let mut last = unreachable("the host name resolves to no address");
             for candidate in candidates {
                 match self.dial_one(candidate, expected, pace).await {
                     Ok(connection) => return Peer::of(connection, address),

@@ -34,7 +34,7 @@ impl Peer {
     /// The peer of an established connection, that was dialed at `address`.
     pub(super) fn of(connection: Connection, address: &str) -> Result<Self, Failure> {
         let key = tls::peer_key(&connection)
-            .ok_or_else(|| Failure::denied("the peer showed no certificate with an Ed25519 key"))?;
+            .ok_or_else(|| Failure::denied("the peer presented no certificate with an Ed25519 key"))?;
         Ok(Self { connection, key, address: address.into() })
     }
 
@@ -86,7 +86,7 @@ impl Peer {
             .map_err(|reason| self.broken(name, &reason))?;
         let answer = codec::decode::<Answer>("reply", &bytes).unwrap_or_else(|error| Err(error.into()));
         Ok(answer.and_then(|reply| {
-            let other = || Failure::new(Code::Corrupt, format!("the peer answered {name} with something else"));
+            let other = || Failure::new(Code::Corrupt, format!("the peer sent an unexpected reply to {name}"));
             C::reply(reply).ok_or_else(other)
         }))
     }
@@ -94,10 +94,10 @@ impl Peer {
     /// Why a call failed with its connection: a peer that turned us away said so.
     fn broken(&self, name: &str, reason: &str) -> Failure {
         match self.connection.close_reason() {
-            Some(ConnectionError::ApplicationClosed(close)) if close.error_code == CLOSE_DENIED => {
-                Failure::denied(format!("the orchestrator refuses us: {}", String::from_utf8_lossy(&close.reason)))
-            }
-            _ => Failure::retry(format!("the connection broke during {name}: {reason}")),
+            Some(ConnectionError::ApplicationClosed(close)) if close.error_code == CLOSE_DENIED => Failure::denied(
+                format!("the orchestrator refused the connection: {}", String::from_utf8_lossy(&close.reason)),
+            ),
+            _ => Failure::retry(format!("the connection was lost during {name}: {reason}")),
         }
     }
 

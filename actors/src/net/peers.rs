@@ -225,7 +225,7 @@ impl Peers {
             let found = this.others().into_iter().find(|other| other.id() == node);
             let dialed = match found {
                 Some(other) => this.reach(&other).await,
-                None => Err(Failure::denied(format!("{node} is not in the roster"))),
+                None => Err(Failure::denied(format!("{node} is not an orchestrator of this cluster"))),
             };
             if let Ok(peer) = &dialed {
                 let at = peer.connection().remote_address();

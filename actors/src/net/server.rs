@@ -142,18 +142,20 @@ async fn serve_call(
                 let incoming = Incoming { caller, request, patience, connection };
                 tokio::time::timeout(patience, service.answer(incoming))
                     .await
-                    .unwrap_or_else(|_| Err(Failure::retry(format!("{name} took too long here"))))
+                    .unwrap_or_else(|_| Err(Failure::retry(format!("{name} timed out on the orchestrator"))))
             }
             Err(failure) => Err(failure),
         },
         // It may be longer than a stranger's because a member sent it.
-        Ok(Err(error)) if rank.is_none() => Err(Failure::retry(format!("the request was not read here: {error}"))),
-        Ok(Err(error)) => Err(Failure::invalid(format!("the request did not arrive whole: {error}"))),
-        Err(_) => Err(Failure::retry("the request did not arrive in time")),
+        Ok(Err(error)) if rank.is_none() => {
+            Err(Failure::retry(format!("the orchestrator did not read the request: {error}")))
+        }
+        Ok(Err(error)) => Err(Failure::invalid(format!("the request was incomplete: {error}"))),
+        Err(_) => Err(Failure::retry("timed out waiting for the request")),
     };
     let mut frame = codec::encode(&answer);
     if frame.len() > limits::FRAME_BYTES_MAX {
-        let answer: Answer = Err(Failure::internal("the reply is larger than a frame may be"));
+        let answer: Answer = Err(Failure::internal("the reply exceeds the maximum frame size"));
         frame = codec::encode(&answer);
     }
     // A caller that does not read its reply must not keep it here.

@@ -90,8 +90,8 @@ impl Operator {
         match name {
             None => Ok(()),
             Some(name) => Err(Failure::invalid(format!(
-                "this is the storage {name:?}, or a copy of it: if it has taken the place of that one for good, give it \
-                 that name; a copy need not be known here"
+                "this is the storage {name:?}, or a copy of it. If it permanently replaces that storage, add it \
+                 under that name; a mere copy does not need to be added"
             ))),
         }
     }
@@ -206,13 +206,14 @@ async fn mark_once(
     match store.head(MARKER).await {
         Err(StoreError::NotFound { .. }) if expect == Expect::Another => {
             return Err(Failure::invalid(format!(
-                "{bucket}/{prefix} holds no repository: give its place, or leave --adopt out and begin one there"
+                "{bucket}/{prefix} holds no repository: give the repository's location, or omit --adopt to create \
+                 one there"
             )));
         }
         Err(StoreError::NotFound { .. }) if expect == Expect::Itself && !holds_backup(store, cluster).await? => {
             return Err(Failure::invalid(format!(
-                "{bucket}/{prefix} shows nothing of the storage {name:?}, not even its marker: is its disk mounted, and is \
-                 it the right place? If all that it had is lost for good, say --start-over"
+                "{bucket}/{prefix} contains nothing of the storage {name:?}, not even its marker: check that its \
+                 disk is mounted and that the location is right. If its data is permanently lost, add --start-over"
             )));
         }
         Err(StoreError::NotFound { .. }) => {
@@ -227,14 +228,16 @@ async fn mark_once(
     }
     let found = match marked(store).await? {
         Err(failure) if is_refused => {
-            return Err(Failure::retry(format!("{failure}, and yet it says that it has that already: try again")));
+            return Err(Failure::retry(format!(
+                "{failure}, although the storage reports that the marker already exists: try again"
+            )));
         }
         Err(failure) if expect == Expect::Itself && holds_backup(store, cluster).await? => {
             return Err(Failure::new(
                 failure.code,
                 format!(
-                    "{failure}. If it stays so, delete {prefix}/{MARKER} in the bucket {bucket}, and nothing else: then \
-                     this command writes it again"
+                    "{failure}. If this persists, delete only {prefix}/{MARKER} in the bucket {bucket}, and run this \
+                     command again to rewrite it"
                 ),
             ));
         }
@@ -244,7 +247,7 @@ async fn mark_once(
         _ if found == *repository => Ok(found),
         Expect::Another => Ok(found),
         Expect::Nothing => Err(Failure::invalid(format!(
-            "{bucket}/{prefix} holds repository {found} already: choose another prefix, or say --adopt to use it"
+            "{bucket}/{prefix} already holds repository {found}: choose another prefix, or add --adopt to use it"
         ))),
         Expect::Itself | Expect::ItselfOrNothing => Err(foreign(storage, found)),
     }

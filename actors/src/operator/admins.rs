@@ -147,11 +147,11 @@ impl Operator {
         let roster = self.roster().await?;
         if admin.key == self.key() {
             return Err(Failure::invalid(
-                "this is the admin whose directory is used: have another one remove it, who then signs its records again",
+                "an admin cannot remove their own key: ask another admin to remove it and re-sign its records",
             ));
         }
         if roster.keyset.admins.iter().all(|admin| admin.key != self.key()) {
-            return Err(Failure::denied("the admin whose directory is used is none of this cluster any more"));
+            return Err(Failure::denied("the key in this home directory is no longer an admin of this cluster"));
         }
         let mut known = self.trust().records();
         known.insert_all(self.known_to_most(&roster, Vec::new()).await?.into_iter().chain([roster.record.clone()]));
@@ -204,15 +204,16 @@ impl Operator {
 pub(super) fn check_newcomer(keyset: &Keyset, admin: &Admin) -> Result<(), Failure> {
     if keyset.admins.iter().any(|known| known.name == admin.name) {
         return Err(Failure::invalid(format!(
-            "an admin with another key is called {:?} already: give another name, or remove that one first with `nuthatch admin remove`",
+            "an admin named {:?} already exists with a different key: choose another name, or first remove that \
+             admin with `nuthatch admin remove`",
             admin.name
         )));
     }
     if keyset.orchestrators.iter().any(|node| node.key == admin.key) {
-        return Err(Failure::invalid("this key is an orchestrator's: an admin needs one of its own"));
+        return Err(Failure::invalid("this key belongs to an orchestrator: an admin needs a separate key"));
     }
     if keyset.admins.len() >= ADMINS_MAX {
-        return Err(Failure::invalid(format!("a cluster has at most {ADMINS_MAX} admins")));
+        return Err(Failure::invalid(format!("a cluster can have at most {ADMINS_MAX} admins")));
     }
     Ok(())
 }

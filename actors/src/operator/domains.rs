@@ -164,12 +164,12 @@ impl Operator {
             theirs.insert_all([known.roster.record.clone(), Record::open(decided, &self.cluster)?]);
             let Some(Payload::AdminSecrets(sealed)) = theirs.winner(&Subject::AdminSecrets(*id)).map(Record::payload)
             else {
-                return Err(Failure::retry("the admins have changed meanwhile: run this again"));
+                return Err(Failure::retry("the list of admins has changed in the meantime: run the command again"));
             };
             sealed.open(&self.signer.sealing()).iter().for_each(|theirs| secrets.add(theirs));
             last = last.max(sealed.generation);
         }
-        Err(Failure::retry("others keep rotating this domain: run this again when they are done"))
+        Err(Failure::retry("other admins are rotating this domain's secret: run the command again when they are done"))
     }
 
     /// Sends a domain's newest secrets to the members that lack them.
@@ -237,9 +237,9 @@ impl Operator {
         // Another admin may sign the domain's record at the same time, or a new keyset come with it.
         let mut tries = 0..ROTATIONS_MAX;
         while !self.announce(id, secrets).await? {
-            tries
-                .next()
-                .ok_or_else(|| Failure::retry("others keep changing this domain: run `nuthatch domain deliver`"))?;
+            tries.next().ok_or_else(|| {
+                Failure::retry("other admins are changing this domain at the same time: run `nuthatch domain deliver`")
+            })?;
         }
         let left_out = left_out.into_iter().map(|client| client.enrollment.name).collect();
         Ok(Delivered { generation, members: members.len(), left_out })
@@ -269,20 +269,23 @@ impl Operator {
         let mut records = self.trust().records();
         records.insert_all(self.known_to_most(&roster, subjects).await?.into_iter().chain([roster.record.clone()]));
         let domain = records.domain(id).cloned();
-        let domain = domain.ok_or_else(|| Failure::retry("most orchestrators do not know this domain yet"))?;
+        let domain =
+            domain.ok_or_else(|| Failure::retry("this domain has not reached a majority of the orchestrators yet"))?;
         Ok(Known { roster, records, domain })
     }
 
     fn own_copy(&self, known: &Known) -> Result<Welcome, Failure> {
         let secrets = opened(&known.records, &known.domain, &[self.signer.sealing()])?;
-        secrets.ok_or_else(|| Failure::not_found(format!("no admin was given the secrets of {:?}", known.domain.name)))
+        secrets.ok_or_else(|| Failure::not_found(format!("no admin holds the secrets of {:?}", known.domain.name)))
     }
 
     /// These secrets, and those of the generation after the `last`.
     fn next_generation(&self, secrets: &Welcome, last: u32, keyset: u64) -> Result<Welcome, Failure> {
         let newest = secrets.generations.last().filter(|_| secrets.generations.len() < limits::GENERATIONS_MAX);
         let (Some(newest), true) = (newest, last < keys::last_generation(keyset)) else {
-            return Err(Failure::invalid("this domain has had as many generations as one can: make a new domain"));
+            return Err(Failure::invalid(
+                "this domain has reached the maximum number of key rotations: create a new domain",
+            ));
         };
         let mut next = secrets.clone();
         next.add_generations(&[Generation { number: last + 1, cipher: newest.cipher, secret: self.env.rng.array() }]);
@@ -342,7 +345,7 @@ fn opened(records: &RecordSet, domain: &Domain, keys: &[SealingSecret]) -> Resul
             domain.name
         ))),
         _ => Err(Failure::denied(format!(
-            "the secrets of {:?} are not sealed to this admin: have `nuthatch admin add` run again for it",
+            "the secrets of {:?} are not encrypted for this admin: have `nuthatch admin add` run again for this admin",
             domain.name
         ))),
     }

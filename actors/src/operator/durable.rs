@@ -15,7 +15,7 @@ impl Operator {
     /// How far the log has come.
     pub(super) async fn applied(&self) -> Result<u64, Failure> {
         let applied = self.status().await?.into_iter().filter_map(|(_, status)| Some(status.ok()?.applied)).max();
-        applied.ok_or_else(|| Failure::retry("no orchestrator answers"))
+        applied.ok_or_else(|| Failure::retry("no orchestrator responds"))
     }
 
     /// Returns once a backup has all records that were submitted to a majority before this call.
@@ -37,7 +37,7 @@ impl Operator {
             }
             if self.env.clock.monotonic() >= give_up {
                 return Err(Failure::retry(
-                    "the ledger is not backed up with this change: `nuthatch cluster status` says why",
+                    "the ledger backup does not include this change yet: run `nuthatch cluster status` to see why",
                 ));
             }
             self.env.clock.sleep(PAUSE).await;

@@ -114,8 +114,8 @@ pub async fn init(
             Some(record) if names_the_same(&record, &keyset) => record,
             Some(_) => {
                 return Err(Failure::invalid(
-                    "this cluster was begun with other orchestrators: name the same ones; if one of them is lost, start \
-                     all of them with empty data directories",
+                    "this cluster was initialized with different orchestrators: name the same ones, or, if one of \
+                     them is lost, restart all of them with empty data directories",
                 ));
             }
             None => Record::sign(root, cluster, Version::first(1), Payload::Keyset(keyset)),
@@ -151,8 +151,8 @@ fn batches(records: impl Iterator<Item = SignedRecord>) -> Vec<Vec<SignedRecord>
 fn next_version(present: Version, keyset: u64) -> Result<Version, Failure> {
     present.next(keyset).ok_or_else(|| {
         Failure::invalid(
-            "it was signed with the last version that there can be, which no program of ours does: look with \
-             `nuthatch audit` who signed it, and remove that admin",
+            "the record has the highest possible version number, which nuthatch never assigns: run `nuthatch audit` \
+             to see who signed it, and remove that admin",
         )
     })
 }
@@ -181,8 +181,8 @@ async fn meet(
     if welcome.proof != candidate.code.prove(Side::Node, &session, peer.key()) {
         peer.close();
         return Err(Failure::denied(format!(
-            "the node at {} does not have the code {}: give the one that it printed at its start. If that is this one, \
-             somebody else answers there",
+            "the node at {} does not have the code {}: give the code that it printed at startup. If this is that \
+             code, a different machine is answering at that address",
             candidate.address, candidate.code
         )));
     }
@@ -194,8 +194,9 @@ async fn meet(
         Some(Some(record)) => Some(record),
         Some(None) => {
             return Err(Failure::invalid(format!(
-                "the node at {} serves another cluster. If that is yours, do not empty it: say with --home where the \
-                 cluster's keys are. If it is not needed any more, start the node with an empty data directory",
+                "the node at {} belongs to another cluster. If that cluster is yours, do not erase the node: use \
+                 --home to name the directory with that cluster's keys. If it is no longer needed, start the node \
+                 with an empty data directory",
                 candidate.address
             )));
         }
@@ -300,7 +301,10 @@ impl Operator {
             for signed in page.items {
                 let record = Record::open(signed, &self.cluster)?;
                 if after.is_some_and(|after| record.place() <= after) || records.len() >= limits::LIST_ITEMS_MAX {
-                    return Err(Failure::new(Code::Corrupt, "the orchestrator's list of records does not end"));
+                    return Err(Failure::new(
+                        Code::Corrupt,
+                        "the orchestrator's list of records is out of order or too long",
+                    ));
                 }
                 records.push(record);
             }
@@ -315,7 +319,7 @@ impl Operator {
         let record = self.keyset_record().await?;
         match record.payload() {
             Payload::Keyset(keyset) => Ok((record.version().keyset, keyset.clone())),
-            _ => Err(Failure::retry("the orchestrator showed no keyset")),
+            _ => Err(Failure::retry("the orchestrator sent no keyset")),
         }
     }
 
@@ -323,7 +327,7 @@ impl Operator {
         let give_up = self.env.clock.monotonic() + LAG_PATIENCE;
         loop {
             let newest = self.records(vec![Subject::Keyset]).await?.into_iter().next();
-            let newest = newest.ok_or_else(|| Failure::retry("the orchestrator showed no keyset"));
+            let newest = newest.ok_or_else(|| Failure::retry("the orchestrator sent no keyset"));
             match newest.and_then(|newest| self.check_keyset(newest)) {
                 // One that was away hears of it within seconds.
                 Err(failure) if failure.code == Code::Retry && self.env.clock.monotonic() < give_up => {
@@ -339,12 +343,12 @@ impl Operator {
     fn check_keyset(&self, record: Record) -> Result<Record, Failure> {
         let trust = self.trust();
         if record.keyset_under(&trust.newest_root()).is_none() {
-            return Err(Failure::retry("the orchestrator showed a keyset that the root key did not sign"));
+            return Err(Failure::retry("the orchestrator sent a keyset that the root key did not sign"));
         }
         let number = record.version().keyset;
         if number < trust.keyset_floor {
             return Err(Failure::retry(format!(
-                "the orchestrator showed keyset {number} although {} is known: it lags, or lies",
+                "the orchestrator sent keyset {number}, but keyset {} is already known: it is lagging or compromised",
                 trust.keyset_floor
             )));
         }

@@ -13,8 +13,8 @@ use crate::client::link::Remedy;
 
 /// What a person can do at the operator's machine when all orchestrators have moved.
 pub(super) const REMEDY: Remedy = Remedy {
-    text: "nuthatch cluster reconnect HOST:PORT, with the new address of any one. If they are lost with their disks: \
-           nuthatch cluster rebuild",
+    text: "run `nuthatch cluster reconnect HOST:PORT` with the new address of any one. If they and their disks are \
+           lost, run `nuthatch cluster rebuild`",
     told: |_| None,
 };
 /// How long orchestrators that do not find each other may take to say where they are.

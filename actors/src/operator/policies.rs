@@ -74,14 +74,14 @@ impl Operator {
                 None => probe::sometimes("another admin's change of the policies has come first"),
             }
         }
-        Err(Failure::retry("others keep changing the policies: run this again when they are done"))
+        Err(Failure::retry("other admins are changing the policies: run the command again when they are done"))
     }
 
     /// What a change would begin with. `Unavailable`, soon, if no majority answers.
     pub async fn policy_base(&self) -> Result<wire::PolicyBase, Failure> {
         match tokio::time::timeout(MAJORITY_PATIENCE, self.call(wire::GetPolicies {})).await {
             Ok(Err(Failure { code: Code::Retry, .. })) | Err(_) => {
-                Err(Failure::new(Code::Unavailable, "no majority of the orchestrators answers: nothing was changed"))
+                Err(Failure::new(Code::Unavailable, "the cluster has no quorum: nothing was changed"))
             }
             Ok(base) => base,
         }
@@ -125,11 +125,11 @@ impl Operator {
         for (selector, layer) in after.iter().filter(|(selector, layer)| before.get(selector) != Some(layer)) {
             control::policy::check(selector, layer, before.get(selector)).map_err(Failure::invalid)?;
             let policy = Policy { salt: self.env.rng.array(), layer: layer.clone(), more: Default::default() };
-            check_len(&policy, "a policy is too long: divide it among tags")?;
+            check_len(&policy, "a policy is too large: split it across several tags")?;
             index.policies.insert(selector.clone(), policy.hash());
             fresh.push(self.sign(Version::first(keyset), Payload::Policy(policy)));
         }
-        check_len(&index, "there are too many policies: give machines tags instead of policies of their own")?;
+        check_len(&index, "there are too many policies: use tags instead of a policy for each machine")?;
         for batch in batches(fresh.into_iter()) {
             self.submit_to_most(&roster, batch).await?;
         }

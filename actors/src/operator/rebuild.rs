@@ -115,10 +115,10 @@ impl Remains {
         let Some(mut remains) = found else {
             let more = match skipped.first() {
                 Some(why) => format!(" The newest cannot be used: {why}."),
-                None => " Say with --prefix where in the bucket `cluster` and `domain` lie.".into(),
+                None => " Use --prefix to name the part of the bucket that contains `cluster` and `domain`.".into(),
             };
             return Err(Failure::not_found(format!(
-                "{}/{} holds no backup of a ledger of this cluster that can be read.{more}",
+                "{}/{} holds no readable ledger backup of this cluster.{more}",
                 storage.bucket, storage.prefix
             )));
         };
@@ -141,7 +141,7 @@ impl Remains {
                 let same = all.iter().find(|known| place::is_same(known, storage));
                 let alike = same.or_else(|| all.iter().find(|known| place::is_alike(known, storage)));
                 let unknown =
-                    || Failure::invalid("its marker names a storage that the lost orchestrators did not know");
+                    || Failure::invalid("the storage's marker names a repository that is not in the ledger backup");
                 alike.ok_or_else(|| unread.err().unwrap_or_else(unknown))?.repository
             }
         };
@@ -196,7 +196,7 @@ impl Remains {
         remains.incarnation = remains
             .incarnation
             .checked_add(1)
-            .ok_or_else(|| Failure::internal("there have been too many incarnations of this ledger"))?;
+            .ok_or_else(|| Failure::internal("this ledger has been rebuilt too many times"))?;
         Ok(remains)
     }
 
@@ -209,7 +209,9 @@ impl Remains {
     fn store(&self, env: &Env, other: &Storage) -> Result<Arc<dyn ObjectStore>, Failure> {
         let name = &other.name;
         let sealed = self.secrets.get(&SecretId::StorageMinting(other.repository)).ok_or_else(|| {
-            Failure::corrupt(format!("the backup lacks the credential of {name:?}: leave it out by --without {name}"))
+            Failure::corrupt(format!(
+                "the ledger backup has no credential for {name:?}: skip that storage with --without {name}"
+            ))
         })?;
         let credential: StorageCredential = codec::decode("storage credential", sealed.secret())?;
         env.storages.store(other, &credential).map_err(unusable)
@@ -282,8 +284,8 @@ fn lost_too(other: &Storage, failure: &Failure) -> Failure {
     Failure::new(
         failure.code,
         format!(
-            "{name}: {failure}; if the storage {name:?} is lost too, say --without {name}: what was stored there after the \
-             backup was written is then not known"
+            "{name}: {failure}; if the storage {name:?} is also lost, add --without {name}. Snapshots stored there \
+             after the ledger backup was written will then be missing from the ledger"
         ),
     )
 }

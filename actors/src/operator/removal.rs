@@ -46,10 +46,7 @@ impl Operator {
                 && domain.repository == storage.repository
                 && !domain.is_removed()
             {
-                return in_use(format!(
-                    "the domain {:?} stores in it. Run `nuthatch domain remove` first",
-                    domain.name
-                ));
+                return in_use(format!("the domain {:?} uses it. Run `nuthatch domain remove` first", domain.name));
             }
         }
         let names = [storage.name.clone(), storage.repository.to_string()];

@@ -21,7 +21,8 @@ impl Operator {
         match root.public() == self.trust().newest_root() {
             true => Ok(()),
             false => Err(Failure::denied(format!(
-                "this is the root key {}, and the cluster's is {}: take the file root.json from whoever has made that, or have an interrupted `cluster rotate-root` run again",
+                "this is root key {}, but the cluster's root key is {}: get root.json from the person who rotated \
+                 the key, or rerun an interrupted `nuthatch cluster rotate-root`",
                 root.public().short(),
                 self.trust().newest_root().short()
             ))),
@@ -38,7 +39,7 @@ impl Operator {
             self.check_root(root)?;
             if self.call(wire::Speak {}).await?.active < Some(levels::KEYS_CHANGE) {
                 return Err(Failure::invalid(
-                    "not all orchestrators know of later root keys: bring their programs up to date",
+                    "not all orchestrators support root key rotation: upgrade nuthatch on them",
                 ));
             }
             let mut records = self.trust().records();
@@ -134,7 +135,7 @@ impl Operator {
         match records.keyset_record().filter(|_| 2 * answered > roster.len()) {
             Some(newest) => self.link.learn_keyset(newest.signed().clone()).map(|()| newest.clone()),
             None => Err(Failure::retry(format!(
-                "only {answered} of {} orchestrators answer, and that is no majority",
+                "only {answered} of {} orchestrators respond, which is not a quorum",
                 roster.len()
             ))),
         }

@@ -103,16 +103,17 @@ impl Roster {
             .map(|(node, _)| node.name.as_str())
             .collect();
         let advice = if silent.is_empty() {
-            "add another one first (`nuthatch orchestrator add`)".to_owned()
+            "add another orchestrator first (`nuthatch orchestrator add`)".to_owned()
         } else {
             format!(
-                "start {} first, or remove what is dead before what lives; if most of them are lost for good, stop those \
-                 that are left, and run `nuthatch cluster rebuild`",
+                "start {} first, or remove failed orchestrators before working ones. If most of them are permanently \
+                 lost, stop the rest and run `nuthatch cluster rebuild`",
                 silent.join(", ")
             )
         };
         Err(Failure::invalid(format!(
-            "without {} only {there} of {} voters would be left to decide, and that is no majority: nothing was changed; {advice}",
+            "without {} only {there} of {} voters would be available, which is not a quorum: nothing was changed; \
+             {advice}",
             leaving.name,
             voters.len()
         )))
@@ -148,11 +149,15 @@ impl Operator {
     /// The keyset of one orchestrator that has claimed a newer one than this.
     async fn shown_keyset(&self, node: &Orchestrator, known: &Record) -> Result<Record, Failure> {
         let page = self.ask(node, wire::GetRecords::about(vec![Subject::Keyset])).await?;
-        let shown = page.items.into_iter().next().ok_or_else(|| Failure::retry("a keyset went away"))?;
+        let shown = page
+            .items
+            .into_iter()
+            .next()
+            .ok_or_else(|| Failure::retry("the orchestrator did not send the keyset that it reported"))?;
         let shown = self.check_keyset(Record::open(shown, &self.cluster)?)?;
         match shown.version() > known.version() {
             true => Ok(shown),
-            false => Err(Failure::denied(format!("{} claims a newer keyset than it shows", node.name))),
+            false => Err(Failure::denied(format!("{} reports a newer keyset than it sends", node.name))),
         }
     }
 
@@ -228,7 +233,7 @@ impl Operator {
             };
             if self.env.clock.monotonic() >= give_up {
                 return Err(Failure::retry(format!(
-                    "the new roster is signed, but it is not wholly in force yet: {missing}"
+                    "the new list of orchestrators is signed, but has not fully taken effect yet: {missing}"
                 )));
             }
             self.env.clock.sleep(PAUSE).await;
@@ -240,14 +245,14 @@ impl Operator {
         let wanted: BTreeSet<NodeId> = roster.keyset.orchestrators.iter().map(Orchestrator::id).collect();
         let voters = roster.voters();
         if let Some(late) = roster.keyset.orchestrators.iter().find(|node| !voters.contains(&node.id())) {
-            return Ok(Some(format!("{} does not vote yet", late.name)));
+            return Ok(Some(format!("{} is not a voter yet", late.name)));
         }
         if voters != wanted {
-            return Ok(Some("an orchestrator that was removed still has a vote".into()));
+            return Ok(Some("a removed orchestrator is still a voter".into()));
         }
         let known = roster.statuses().filter(|(_, status)| status.keyset == roster.record.version().keyset).count();
         if known <= wanted.len() / 2 {
-            return Ok(Some("fewer than a majority know the new keyset".into()));
+            return Ok(Some("the new keyset has not reached a majority of the orchestrators".into()));
         }
         let applied = roster.statuses().map(|(_, status)| status.applied).max().unwrap_or(0);
         if let Some((late, _)) = roster.statuses().find(|(_, status)| status.applied.saturating_add(LAG_MAX) < applied)
@@ -257,7 +262,7 @@ impl Operator {
         let mut digests = roster.statuses().map(|(_, status)| status.records);
         let first = digests.next();
         if digests.any(|digest| Some(digest) != first) {
-            return Ok(Some("the orchestrators do not hold the same records yet".into()));
+            return Ok(Some("the orchestrators have not finished synchronizing their records".into()));
         }
         self.unsealed(&roster.keyset).await
     }
@@ -290,7 +295,7 @@ impl Operator {
                 .is_some()
         };
         let late = keyset.orchestrators.iter().find(|node| !subjects.iter().all(|subject| has_box(node, subject)));
-        Ok(late.map(|node| format!("{} has not been given all shared secrets", node.name)))
+        Ok(late.map(|node| format!("{} has not received all shared secrets", node.name)))
     }
 
     /// Signs the next keyset, and has the orchestrators keep it, together with records that count from then on.
@@ -319,7 +324,7 @@ impl Operator {
     async fn tell_removed(&self, leaving: &Orchestrator, record: &Record) {
         let told = self.ask(leaving, wire::Submit { records: vec![record.signed().clone()] }).await;
         if let Err(failure) = told {
-            tracing::debug!(%failure, "the removed orchestrator was not told");
+            tracing::debug!(%failure, "cannot notify the removed orchestrator");
         }
     }
 
@@ -347,7 +352,8 @@ impl Operator {
             self.ask_each(roster, wire::Speak {}).await.into_iter().flatten().filter_map(|speech| speech.active).max();
         match level {
             Some(level) if !theirs.speaks(level) => Err(Failure::invalid(format!(
-                "the cluster's log is at level {level}, and the program at {} speaks {theirs}: nothing was changed; bring it up to date first",
+                "the cluster version is {level}, but the program at {} supports {theirs}: nothing was changed; \
+                 upgrade nuthatch on that node first",
                 newcomer.address
             ))),
             _ => Ok(()),
@@ -388,12 +394,12 @@ const LAG_MAX: u64 = 64;
 pub(super) fn keyset_of(record: &Record) -> Result<Keyset, Failure> {
     match record.payload() {
         Payload::Keyset(keyset) => Ok(keyset.clone()),
-        _ => Err(Failure::retry("the orchestrator showed something that is not a keyset")),
+        _ => Err(Failure::retry("the orchestrator sent a record that is not a keyset")),
     }
 }
 
 fn named<'a>(roster: &'a Roster, name: &str) -> Result<&'a Orchestrator, Failure> {
-    roster.find(name).ok_or_else(|| Failure::not_found(format!("there is no orchestrator {name:?} in the roster")))
+    roster.find(name).ok_or_else(|| Failure::not_found(format!("there is no orchestrator {name:?} in this cluster")))
 }
 
 /// Whoever joins must be told from those that are there.
@@ -401,13 +407,14 @@ fn check_newcomer(roster: &Roster, newcomer: &Orchestrator, replaced: Option<&Or
     let stays = |node: &&Orchestrator| replaced.is_none_or(|leaving| leaving.key != node.key);
     let others: Vec<&Orchestrator> = roster.keyset.orchestrators.iter().filter(stays).collect();
     if others.len() >= limits::ROSTER_MAX {
-        return Err(Failure::invalid(format!("a cluster has at most {} orchestrators", limits::ROSTER_MAX)));
+        return Err(Failure::invalid(format!("a cluster can have at most {} orchestrators", limits::ROSTER_MAX)));
     }
     if let Some(same) = others.iter().find(|node| node.name == newcomer.name || node.address == newcomer.address) {
-        let what = if same.name == newcomer.name { "is called" } else { "has the address" };
+        let what = if same.name == newcomer.name { "name" } else { "address" };
         let value = if same.name == newcomer.name { &newcomer.name } else { &newcomer.address };
         return Err(Failure::invalid(format!(
-            "an orchestrator {what} {value:?} already: give another, or say with --replace that the new node takes its place"
+            "an orchestrator with the {what} {value:?} already exists: choose another {what}, or use --replace to \
+             replace that orchestrator with the new node"
         )));
     }
     Ok(())
@@ -420,7 +427,8 @@ fn check_majority(roster: &Roster) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::retry(format!(
-        "only {there} of {} orchestrators answer: a newcomer is admitted by a majority of those that there are, so start the others first",
+        "only {there} of {} orchestrators respond: adding one needs a quorum of the existing orchestrators, so start \
+         the others first",
         voters.len()
     )))
 }

@@ -52,7 +52,7 @@ pub async fn tell_address(context: &Context, seen: Option<&str>) -> Result<(), F
         else {
             return Ok(());
         };
-        tracing::info!(named = news.named, seen = news.seen, "this orchestrator says where it is reached now");
+        tracing::info!(named = news.named, seen = news.seen, "announcing this orchestrator's new address");
         let version = records.winner(&Subject::Address(context.me)).map(Record::version).unwrap_or_default();
         // Under no keyset: one that was away while there was a new one believes it as well.
         let Some(version) = version.next(version.keyset) else { return Ok(()) };

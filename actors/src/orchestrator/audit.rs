@@ -48,7 +48,10 @@ impl Acts {
             waiting.extend(records);
             let over = waiting.len().saturating_sub(limits::ACTS_WAITING_MAX);
             if over > 0 {
-                tracing::warn!(over, "too many acts wait for a majority: the audit trail will lack some");
+                tracing::warn!(
+                    dropped = over,
+                    "too many admin actions are waiting for a quorum; some will be missing from the audit trail"
+                );
                 waiting.drain(..over);
             }
         });
@@ -70,7 +73,7 @@ impl Acts {
                         return Err(failure);
                     }
                     // Its author may have been removed since: then nobody believes it anyway.
-                    Err(failure) => tracing::warn!(%failure, "an act was not entered into the audit trail"),
+                    Err(failure) => tracing::warn!(%failure, "cannot add an admin action to the audit trail"),
                     Ok(()) => {}
                 }
                 self.with(|waiting| {
@@ -85,7 +88,7 @@ impl Acts {
     /// Has what waits entered now, if a majority answers soon.
     pub async fn enter_soon(&self, log: &Log, records: &Shared<RecordSet>) {
         if !matches!(tokio::time::timeout(ENTRY_PATIENCE, self.enter(log, records)).await, Ok(Ok(()))) {
-            tracing::info!("an act waits for a majority to be entered into the audit trail");
+            tracing::info!("an admin action will be added to the audit trail when there is a quorum");
         }
     }
 }

@@ -136,7 +136,8 @@ impl Gate {
             (Some(why), _) => (wire::Readiness::Unfit, why.clone()),
             (None, Some(_)) => (wire::Readiness::Removed, "it was removed from its cluster".into()),
             (None, None) => {
-                let why = "it is starting, or waits to be adopted by `nuthatch cluster init` or `orchestrator add`";
+                let why = "it is starting, or is waiting to be adopted by `nuthatch cluster init` or `nuthatch \
+                           orchestrator add`";
                 (wire::Readiness::Waiting, why.into())
             }
         }
@@ -153,7 +154,7 @@ impl Gate {
         tokio::select! {
             answer = requests.answer(incoming) => answer,
             _ = ended.wait_for(|ended| *ended) => {
-                Err(Failure::retry("this orchestrator starts again from its disk: try again, or try another"))
+                Err(Failure::retry("this orchestrator is restarting: try again, or try another orchestrator"))
             }
         }
     }
@@ -213,7 +214,7 @@ impl Ranks for Gate {
 fn check_adoption(adopt: &wire::Adopt, identity: &Identity) -> Result<(), Failure> {
     let record = Record::open(adopt.keyset.clone(), &ClusterId::of_root(&adopt.root))?;
     let Payload::Keyset(keyset) = record.payload() else {
-        return Err(Failure::invalid("the adoption carries a record that is not a keyset"));
+        return Err(Failure::invalid("the adoption request contains a record that is not a keyset"));
     };
     if record.keyset_under(&adopt.root).is_none() {
         return Err(Failure::denied("the keyset is not signed by the cluster's root key"));
@@ -222,5 +223,5 @@ fn check_adoption(adopt: &wire::Adopt, identity: &Identity) -> Result<(), Failur
     let named = keyset.orchestrators.iter().any(|orchestrator| {
         orchestrator.key == identity.key() && orchestrator.voter == card.voter && orchestrator.sealing == card.sealing
     });
-    if named { Ok(()) } else { Err(Failure::invalid("the keyset does not name this node with its present keys")) }
+    if named { Ok(()) } else { Err(Failure::invalid("the keyset does not list this node with its current keys")) }
 }

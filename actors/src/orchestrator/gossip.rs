@@ -183,7 +183,7 @@ struct QuicSocket {
 impl Transport for Quic {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let receive = self.receive.lock().await.take();
-        let receive = receive.ok_or_else(|| anyhow::anyhow!("gossip opens its transport once"))?;
+        let receive = receive.ok_or_else(|| anyhow::anyhow!("the gossip transport is already open"))?;
         Ok(Box::new(QuicSocket { peers: self.peers.clone(), receive, turn: 0 }))
     }
 }
@@ -262,7 +262,7 @@ impl Actor for Gossiper {
         match message {
             Message::Tick => state.tick().await,
             Message::Died(reason) => {
-                tracing::warn!(reason, "the gossip task died; starting another");
+                tracing::warn!(reason, "the gossip task stopped; restarting it");
                 state.gossip.inbox.write(|place| *place = None);
                 state.gossip.alive.write(BTreeSet::clear);
                 let clock = state.env.clock.clone();
@@ -302,10 +302,10 @@ impl State {
     fn note_alive(&self, now: BTreeSet<NodeId>) {
         self.gossip.alive.write(|alive| {
             for node in alive.difference(&now).filter(|node| **node != self.start.me) {
-                tracing::warn!(%node, "an orchestrator does not answer any more");
+                tracing::warn!(%node, "an orchestrator went offline");
             }
             for node in now.difference(alive).filter(|node| **node != self.start.me) {
-                tracing::info!(%node, "an orchestrator answers");
+                tracing::info!(%node, "an orchestrator is online");
             }
             *alive = now;
         });

@@ -38,8 +38,9 @@ const TICKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const TICKET_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The explanation for a storage that lacks the marker.
-const OUT_OF_ORDER: &str = "it shows nothing of this repository, not even its marker: is its disk mounted, and is it \
-                            the right bucket? Nothing is lost by waiting: all is as before when it is back";
+const OUT_OF_ORDER: &str = "it contains nothing of this repository, not even its marker. Check that its disk is \
+                            mounted and that the bucket is right. It is safe to wait: backups resume when the \
+                            repository is back";
 
 /// The result of reading a storage's marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +101,7 @@ impl Believable {
     /// Fails with `Unavailable`, which makes clients wait, unless the marker is ours.
     pub fn require(&self, marker: Marker) -> Result<(), Failure> {
         let Some(why) = marker.objection() else { return Ok(()) };
-        Err(Failure::new(Code::Unavailable, format!("the storage {:?} is out of order: {why}", self.name)))
+        Err(Failure::new(Code::Unavailable, format!("the storage {:?} is unavailable: {why}", self.name)))
     }
 
     /// Fails if the storage holds another repository, so that a running backup stops uploading to it.
@@ -206,7 +207,7 @@ impl ObjectStore for Believable {
         match self.store.head(path).await {
             Ok(found) if found != len => {
                 let reason =
-                    format!("it has kept {found} of {len} bytes: check its disk, and any limit on the size of objects");
+                    format!("it stored only {found} of {len} bytes: check its disk and any limit on object size");
                 return Err(StoreError::Unclear { what: path.into(), reason });
             }
             // Some storages take a moment to show a new object.

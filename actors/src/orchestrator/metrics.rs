@@ -10,35 +10,70 @@ const AT_ONCE: usize = 500;
 
 /// Adds all of it. Without a context the node takes no part in a cluster.
 pub fn measure(context: Option<Context>, page: &mut Page) {
-    page.gauge("orchestrator_ready", "Whether this node takes part in a cluster.", &[], Some(context.is_some().into()));
+    page.gauge(
+        "orchestrator_ready",
+        "1 if this node is an active member of a cluster, otherwise 0.",
+        &[],
+        Some(context.is_some().into()),
+    );
     let Some(context) = context else { return };
     let log = context.log.status();
-    page.gauge("orchestrator_leads", "Whether it leads the log.", &[], Some(context.log.leads().into()));
-    page.gauge("orchestrator_applied_index", "How far it has applied the log.", &[], Some(log.applied));
-    page.gauge("orchestrator_voters", "Orchestrators that vote.", &[], Some(log.voters.len() as u64));
-    let help = "Whether a leader has handed it a ledger that contradicts what was decided.";
+    page.gauge(
+        "orchestrator_leads",
+        "1 if this orchestrator is the Raft leader, otherwise 0.",
+        &[],
+        Some(context.log.leads().into()),
+    );
+    page.gauge(
+        "orchestrator_applied_index",
+        "Index of the last Raft log entry that this orchestrator has applied.",
+        &[],
+        Some(log.applied),
+    );
+    page.gauge(
+        "orchestrator_voters",
+        "Number of orchestrators that are Raft voters.",
+        &[],
+        Some(log.voters.len() as u64),
+    );
+    let help = "1 if a leader has sent this orchestrator a ledger that contradicts committed entries, otherwise 0.";
     page.gauge("orchestrator_ledger_forged", help, &[], Some(context.log.forgery().is_some().into()));
     let alive = context.gossip.alive();
     let alive = log.voters.iter().filter(|voter| **voter == context.me || alive.contains(voter)).count();
-    page.gauge("orchestrator_voters_alive", "Those that it hears of, and itself.", &[], Some(alive as u64));
-    page.gauge("orchestrator_connections", "Connections to it.", &[], Some(context.connections.open().len() as u64));
+    page.gauge(
+        "orchestrator_voters_alive",
+        "Number of voters that this orchestrator sees as online, including itself.",
+        &[],
+        Some(alive as u64),
+    );
+    page.gauge(
+        "orchestrator_connections",
+        "Number of open connections to this orchestrator.",
+        &[],
+        Some(context.connections.open().len() as u64),
+    );
     {
         let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
         page.time(
             "ledger_backup_timestamp_seconds",
-            "When the ledger was last backed up.",
+            "Time of the last ledger backup.",
             &[],
             ledger.backup().map(|last| last.at),
         );
         let index = records.policy_index().ok().flatten();
-        page.gauge("policy_number", "The number of the policies in force.", &[], index.map(|index| index.number));
+        page.gauge("policy_number", "Current policy revision.", &[], index.map(|index| index.number));
         let doubted = ledger.reuses().map(|(_, reuse)| reuse.doubted().count() as u64).sum();
-        page.gauge("objects_doubted", "Objects that were found lost or damaged.", &[], Some(doubted));
+        page.gauge(
+            "objects_doubted",
+            "Number of objects that were found to be missing or damaged.",
+            &[],
+            Some(doubted),
+        );
         for (target, _) in records.targets() {
             let owed = ledger.alerts(None).filter(|(_, alert)| alerts::is_owed(target, alert)).count() as u64;
             page.gauge(
                 "alerts_untold",
-                "Alerts that a target has not heard of.",
+                "Number of alerts that have not been delivered to the target yet.",
                 &[("target", &target.name)],
                 Some(owed),
             );
@@ -54,27 +89,35 @@ fn usage(context: &Context, page: &mut Page) {
     for ((repository, domain), reuse) in ledger.reuses() {
         let Some((storage, domain)) = records.storage(repository).zip(records.domain(domain)) else { continue };
         let (labels, usage) = ([("storage", &*storage.name), ("domain", &*domain.name)], reuse.usage());
-        page.time("usage_timestamp_seconds", "The time of the last measurement.", &labels, usage.map(|it| it.at));
+        page.time("usage_timestamp_seconds", "Time of the last usage measurement.", &labels, usage.map(|it| it.at));
         for (name, help, value) in [
-            ("usage_stored_bytes", "All packs and index segments.", usage.map(|it| it.stored)),
-            ("usage_live_bytes", "Data that snapshots need, each chunk counted once.", usage.map(|it| it.live)),
-            ("usage_referenced_bytes", "The same without deduplication.", usage.map(|it| it.referenced)),
-            ("usage_forgotten_bytes", "Data that only forgotten snapshots need.", usage.map(|it| it.forgotten)),
-            ("usage_freeable_bytes", "Space that the next prune frees.", usage.map(|it| it.freeable)),
+            ("usage_stored_bytes", "Total size of all packs and index segments.", usage.map(|it| it.stored)),
+            ("usage_live_bytes", "Size of the data that snapshots need, after deduplication.", usage.map(|it| it.live)),
+            (
+                "usage_referenced_bytes",
+                "Size of the data that snapshots need, before deduplication.",
+                usage.map(|it| it.referenced),
+            ),
+            (
+                "usage_forgotten_bytes",
+                "Size of the data that only forgotten snapshots need.",
+                usage.map(|it| it.forgotten),
+            ),
+            ("usage_freeable_bytes", "Space that the next prune run will free.", usage.map(|it| it.freeable)),
         ] {
             page.gauge(name, help, &labels, value);
         }
         let last = reuse.pruning().last();
-        page.time("prune_last_timestamp_seconds", "The end of the last prune run.", &labels, last.map(|it| it.at));
+        page.time("prune_last_timestamp_seconds", "End time of the last prune run.", &labels, last.map(|it| it.at));
         page.gauge(
             "prune_last_freed_bytes",
-            "The space that it freed.",
+            "Space that the last prune run freed.",
             &labels,
             last.map(|it| it.totals.bytes_freed()),
         );
         page.gauge(
             "prune_last_failed",
-            "Whether it stopped early.",
+            "1 if the last prune run stopped early, otherwise 0.",
             &labels,
             last.map(|it| it.problem.is_some().into()),
         );
@@ -93,26 +136,46 @@ fn clients(context: &Context, page: &mut Page) {
             let (domain, agent) = (records.domain(&enrollment.domain), report.map_or("", |(_, report)| &report.agent));
             let info =
                 [who[0], who[1], ("domain", domain.map_or("", |it| &it.name)), ("tags", &tags), ("agent", agent)];
-            page.gauge("client_info", "A client of which backups are expected.", &info, Some(1));
-            let help = "When its newest snapshot was decided that is complete and not known to lack anything.";
+            page.gauge("client_info", "A client that is expected to back up; the value is always 1.", &info, Some(1));
+            let help = "Commit time of the client's newest complete snapshot that has no known missing data.";
             page.time("client_last_success_timestamp_seconds", help, &who, health.newest);
-            page.gauge("client_overdue_after_seconds", "How old that may be.", &who, health.overdue_secs);
+            page.gauge(
+                "client_overdue_after_seconds",
+                "Age of the last successful backup at which the client counts as late.",
+                &who,
+                health.overdue_secs,
+            );
             let next_run = report.and_then(|(_, report)| report.next_run);
-            page.time("client_next_run_timestamp_seconds", "When it says that its next backup is due.", &who, next_run);
+            page.time(
+                "client_next_run_timestamp_seconds",
+                "Time at which the client's next backup is due, as reported by the client.",
+                &who,
+                next_run,
+            );
             for storage in records.storages() {
                 let usage = ledger.client_usage(&enrollment.client, &storage.repository);
                 let labels = [who[0], who[1], ("storage", &storage.name)];
-                page.gauge("client_own_bytes", "Data that only this client needs.", &labels, usage.map(|it| it.own));
+                page.gauge(
+                    "client_own_bytes",
+                    "Size of the data that only this client needs.",
+                    &labels,
+                    usage.map(|it| it.own),
+                );
                 page.gauge(
                     "client_shared_bytes",
-                    "Its data that other clients need too.",
+                    "Size of this client's data that other clients also need.",
                     &labels,
                     usage.map(|it| it.shared),
                 );
             }
             for concern in &health.concerns {
                 let labels = [who[0], who[1], ("kind", &concern.kind), ("severity", concern.severity.name())];
-                page.gauge("client_concern", "Something that is wrong with it.", &labels, Some(1));
+                page.gauge(
+                    "client_concern",
+                    "A current health issue of the client; the value is always 1.",
+                    &labels,
+                    Some(1),
+                );
             }
         }
         if after == before {

@@ -112,7 +112,7 @@ pub(crate) fn load_or_create_code(env: &Env) -> AdoptionCode {
     }
     let code = AdoptionCode::new(env.rng.array());
     if let Err(failure) = small_file::write(&*env.disk, CODE_FILE, &code) {
-        tracing::warn!(%failure, "the code by which this node is adopted will be another one after its next start");
+        tracing::warn!(%failure, "cannot save this node's adoption code; it will change at the next restart");
     }
     code
 }
@@ -236,17 +236,17 @@ impl Actor for Orchestrator {
                     && !state.unfit
                     && let Err(failure) = state.open_parts(&myself).await
                 {
-                    tracing::error!(%failure, "cannot open the orchestrator's state; trying again");
-                    state.gate.unfit(format!("{}; it tries again by itself", failure.message));
+                    tracing::error!(%failure, "cannot open the orchestrator's state; retrying");
+                    state.gate.unfit(format!("{}; the node retries automatically", failure.message));
                     state.reopen_later(&myself);
                 }
             }
             Message::Removed => state.leave(&myself).await,
             Message::Duplicate(by) => {
                 let why = format!(
-                    "a copy of its data directory is in use: orchestrator {} works with another process that has \
-                     the same keys. Stop the one that you do not want, and delete its data directory; if that is \
-                     the other one, restart this one then",
+                    "a copy of its data directory is in use: orchestrator {} is connected to another process with \
+                     the same keys. Stop the unwanted process and delete its data directory. If you stop the other \
+                     one, restart this one afterwards",
                     by.short()
                 );
                 state.stand_aside(&myself, why).await;
@@ -271,7 +271,7 @@ impl Actor for Orchestrator {
         state: &mut State,
     ) -> Result<(), ActorProcessingErr> {
         if let SupervisionEvent::ActorFailed(_, reason) = event {
-            tracing::error!(%reason, "a part of the orchestrator failed; starting it again from disk");
+            tracing::error!(%reason, "a component of the orchestrator failed; restarting the orchestrator from disk");
             state.close_parts(&myself).await;
             state.reopen_later(&myself);
         }
@@ -292,23 +292,24 @@ impl State {
         match &self.membership {
             Some(known) if known.root != adopt.root => {
                 return Err(Failure::denied(
-                    "this node belongs to another cluster: give it an empty data directory to move it",
+                    "this node belongs to another cluster: to move it, start it with an empty data directory",
                 ));
             }
             Some(_) if self.log.is_some() => return Ok(()),
             Some(_) if self.unfit => {
                 return Err(Failure::denied(
-                    "this node's disk is not one to vote with, as its log says: start it with an empty data directory",
+                    "this node cannot vote with its current data directory (see its log): start it with an empty \
+                     data directory",
                 ));
             }
             Some(_) if !self.removed => {
                 return Err(Failure::retry(
-                    "this node is adopted, but its state does not open yet: try again, and if it stays so, see its log",
+                    "this node is adopted, but cannot open its state yet: try again, and see its log if this persists",
                 ));
             }
             None if !is_proved => {
                 return Err(Failure::denied(
-                    "this is not the code of this node: give the one that it printed at its start",
+                    "this is not the code of this node: give the code that it printed at startup",
                 ));
             }
             // A cluster that removed this node may take it back as it is.
@@ -323,10 +324,10 @@ impl State {
         }
         opened?;
         if self.removed {
-            return Err(Failure::denied("a newer keyset than this one does not name this node"));
+            return Err(Failure::denied("a newer keyset exists, and it does not list this node"));
         }
         if self.unfit {
-            return Err(Failure::denied("this node's disk is not one to vote with, as its log says"));
+            return Err(Failure::denied("this node cannot vote with its current data directory (see its log)"));
         }
         Ok(())
     }
@@ -335,7 +336,7 @@ impl State {
     async fn leave(&mut self, myself: &ActorRef<Message>) {
         tracing::error!(
             data_dir = self.env.disk.place(),
-            "the cluster has removed this orchestrator: stop it; with an empty data directory it can join again"
+            "this orchestrator was removed from the cluster: stop it. It can join again with an empty data directory"
         );
         self.removed = true;
         self.close_parts(myself).await;
@@ -356,14 +357,17 @@ impl State {
         let (env, mut doubt) = (self.env.clone(), log.doubt());
         if *doubt.borrow() {
             tracing::warn!(
-                "the files of the data directory were changed from outside: this node takes part in the log once \
-                 all other orchestrators were asked what they remember of it"
+                "the files in the data directory were changed by another program; this node will rejoin Raft after \
+                 all other orchestrators have confirmed that its disk was not rolled back"
             );
             self.tasks.spawn(async move {
                 if doubt.wait_for(|doubt| !*doubt).await.is_ok() {
                     match disk::settle(&env) {
-                        Ok(()) => tracing::info!("no other orchestrator remembers more: this disk is the newest"),
-                        Err(failure) => tracing::warn!(%failure, "it will be asked again at the next start"),
+                        Ok(()) => tracing::info!("the other orchestrators confirmed that this disk is up to date"),
+                        Err(failure) => tracing::warn!(
+                            %failure,
+                            "cannot record the rollback check; it will run again at the next start"
+                        ),
                     }
                 }
             });

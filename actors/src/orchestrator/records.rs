@@ -37,8 +37,8 @@ use crate::{
 
 const DATABASE: db::What = db::What {
     name: "records",
-    remedy: "stop this node, move the file away and start it again: it then fetches the records from the other \
-             orchestrators. If there is no other, restore the data directory from a copy",
+    remedy: "stop this node, move the file away and start the node again; it then fetches the records from the other \
+             orchestrators. If this is the only orchestrator, restore the data directory from a copy",
 };
 /// Hash of a record to the record: `SignedRecord` in postcard.
 const RECORDS: TableDefinition<'_, &[u8; 32], &[u8]> = TableDefinition::new("records");
@@ -70,7 +70,7 @@ impl Records {
         let keeper = Keeper { cluster, blocking: blocking.clone(), changed: changed.clone() };
         let (actor, _) = Actor::spawn_linked(None, keeper, state, supervisor.clone())
             .await
-            .map_err(|error| Failure::internal(format!("cannot start the records: {error}")))?;
+            .map_err(|error| Failure::internal(format!("cannot start the record store: {error}")))?;
         Ok(Self { set, cluster, blocking, actor, changed })
     }
 
@@ -92,7 +92,7 @@ impl Records {
     /// Adds records. They are on disk when this returns.
     pub async fn insert(&self, records: Vec<Record>) -> Result<(), Failure> {
         ractor::call!(self.actor, |reply| Message::Insert(records, reply))
-            .map_err(|_| Failure::retry("the records are restarting on this orchestrator: try again"))?
+            .map_err(|_| Failure::retry("the record store is restarting on this orchestrator: try again"))?
     }
 
     /// Checks and adds the records of a peer: all, or none. Its signatures are checked
@@ -115,7 +115,7 @@ impl Records {
     /// Gives a peer the records that it asks for.
     pub fn give(&self, call: &wire::Fetch) -> Result<Vec<SignedRecord>, Failure> {
         if call.hashes.len() > limits::RECORDS_PER_FRAME_MAX {
-            return Err(Failure::invalid(format!("{} records at once are too many", call.hashes.len())));
+            return Err(Failure::invalid(format!("a request for {} records exceeds the limit", call.hashes.len())));
         }
         Ok(self.set.read().fetch(&call.hashes).map(|record| record.signed().clone()).collect())
     }
@@ -129,7 +129,7 @@ impl Records {
 
 fn open(records: Vec<SignedRecord>, cluster: &ClusterId) -> Result<Vec<Record>, Failure> {
     if records.len() > limits::RECORDS_PER_FRAME_MAX {
-        return Err(Failure::invalid(format!("{} records at once are too many", records.len())));
+        return Err(Failure::invalid(format!("a batch of {} records exceeds the limit", records.len())));
     }
     records.into_iter().map(|signed| Ok(Record::open(signed, cluster)?)).collect()
 }
@@ -155,7 +155,7 @@ impl Loaded {
                     .and_then(|signed| Record::reopen(signed, &cluster))
                     .map_err(|error| redb::Error::Corrupted(error.to_string()))?;
                 if record.hash().0 != *hash.value() {
-                    return Err(redb::Error::Corrupted("a record is not the one that was kept".into()));
+                    return Err(redb::Error::Corrupted("a record does not match its hash".into()));
                 }
                 records.push(record);
             }

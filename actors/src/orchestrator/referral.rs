@@ -34,9 +34,12 @@ impl Service for Referral {
     async fn answer(&self, incoming: Incoming) -> Answer {
         match incoming.request {
             Request::Refer(_) => Ok(Reply::Referred(Some(self.to.to_string()))),
-            _ if matches!(incoming.request, Request::Adopt(_)) || self.is_person(&incoming.caller) => Err(
-                Failure::denied(format!("this orchestrator takes people's commands at {}: update nuthatch", self.to)),
-            ),
+            _ if matches!(incoming.request, Request::Adopt(_)) || self.is_person(&incoming.caller) => {
+                Err(Failure::denied(format!(
+                    "this orchestrator accepts administrative commands only at {}: update nuthatch",
+                    self.to
+                )))
+            }
             _ => self.gate.answer(incoming).await,
         }
     }

@@ -19,8 +19,8 @@ use crate::db::{self, Db, Io};
 
 const DATABASE: db::What = db::What {
     name: "vault",
-    remedy: "stop this node, move the file away and start it again: the other orchestrators keep the same release \
-             values. If there is no other, make new tokens for those that nobody has redeemed yet",
+    remedy: "stop this node, move the file away and start the node again; the other orchestrators hold the same \
+             enrollment secrets. If this is the only orchestrator, replace all unused tokens with new ones",
 };
 const RELEASES: TableDefinition<'_, &[u8; 32], &[u8]> = TableDefinition::new("releases");
 
@@ -66,7 +66,7 @@ impl ReleaseValues {
     fn read<T>(&self, work: impl FnOnce(&Releases) -> Io<T>) -> Result<T, Failure> {
         let read = |transaction: &ReadTransaction| work(&transaction.open_table(RELEASES)?);
         // The others' disks may be well.
-        let elsewhere = |error| Failure::retry(format!("{}; another orchestrator may do", self.db.failure(&error)));
+        let elsewhere = |error| Failure::retry(format!("{}; try another orchestrator", self.db.failure(&error)));
         self.db.read(read).map_err(elsewhere)
     }
 
@@ -149,5 +149,5 @@ impl ReleaseValues {
 }
 
 fn parse(bytes: &[u8]) -> Io<Kept> {
-    codec::decode("release value", bytes).map_err(|error| redb::Error::Corrupted(error.to_string()))
+    codec::decode("enrollment secret", bytes).map_err(|error| redb::Error::Corrupted(error.to_string()))
 }

@@ -70,7 +70,7 @@ impl Requests {
         let caller = Caller { standing, incoming: &incoming };
         match incoming.request.clone() {
             Request::Hello(_) | Request::Adopt(_) | Request::Speak(_) | Request::Refer(_) => {
-                Err(Failure::internal("first words are answered at the gate"))
+                Err(Failure::internal("a handshake request reached the wrong handler"))
             }
             Request::Redeem(call) => joining::redeem(context, &caller, call).await.map(Reply::Redeemed),
             Request::Release(call) => joining::release(context, &caller, call.token).map(Reply::Released),
@@ -157,8 +157,8 @@ impl Requests {
         let now = self.context.env.clock.monotonic();
         let taken = self.budgets.lock().unwrap_or_else(PoisonError::into_inner).take(&client, now);
         taken.map_err(|wait| {
-            tracing::warn!(client = client.short(), call = request.name(), "a client asks too often, and has to wait");
-            Failure::retry(format!("this client has asked too often: try again in {} s", wait.as_secs() + 1))
+            tracing::warn!(client = client.short(), call = request.name(), "rate-limiting a client");
+            Failure::retry(format!("this client has sent too many requests: try again in {} s", wait.as_secs() + 1))
         })
     }
 }
@@ -218,7 +218,7 @@ async fn permit(context: &Context, incoming: &Incoming) -> Result<Standing, Fail
         context.log.check_clock()?;
         let expires = context.records.set().read().person(&incoming.caller).map(|person| person.expires);
         if expires.is_none_or(|expires| expires <= context.env.clock.now()) {
-            return Err(Failure::denied("your role has expired: an admin renews it with `nuthatch person add`"));
+            return Err(Failure::denied("your role has expired: ask an admin to renew it with `nuthatch person add`"));
         }
     }
     Ok(permitted)
@@ -251,11 +251,11 @@ pub fn check_storage_of(context: &Context, client: &ClientId, repository: &Repos
     match selection.number {
         _ if storage.repository == *repository => Ok(()),
         0 if records.storage(repository).is_none() => {
-            Err(Failure::denied(format!("repository {repository} is not the one of this client's domain")))
+            Err(Failure::denied(format!("repository {repository} does not belong to this client's domain")))
         }
         // Either of the two may not have heard of a change yet.
         _ => Err(Failure::retry(format!(
-            "the policy of this client names another storage, {:?}: if it stays so, update nuthatch on it",
+            "this client's policy names another storage, {:?}: if this persists, update nuthatch on the client",
             storage.name
         ))),
     }
@@ -279,7 +279,8 @@ pub async fn await_level(context: &Context, level: u8) -> Result<(), Failure> {
     match context.log.ledger().read().level() >= level {
         true => Ok(()),
         false => Err(Failure::invalid(
-            "not all orchestrators can do this yet: bring their programs up to date, and have all of them run once",
+            "not all orchestrators support this yet: upgrade nuthatch on them, and make sure that all of them are \
+             running",
         )),
     }
 }
@@ -328,7 +329,7 @@ pub struct Caller<'a> {
 impl Caller<'_> {
     /// The client that calls, if it is one.
     pub fn client(&self) -> Result<ClientId, Failure> {
-        self.standing.client().ok_or_else(|| Failure::denied("only an enrolled client may ask this"))
+        self.standing.client().ok_or_else(|| Failure::denied("only an enrolled client may make this request"))
     }
 
     /// Has the log decide what the client asks, unless it has got other keys than the caller's by then.
@@ -346,13 +347,13 @@ impl Caller<'_> {
 
     /// The client that calls, or that shares with who calls.
     pub fn reads_as(&self) -> Result<ClientId, Failure> {
-        self.standing.reads_as().ok_or_else(|| Failure::denied("only an enrolled client may ask this"))
+        self.standing.reads_as().ok_or_else(|| Failure::denied("only an enrolled client may make this request"))
     }
 }
 
 /// This node lags behind what the caller knows.
 pub fn not_here_yet() -> Failure {
-    Failure::retry("this orchestrator has not caught up with the cluster yet: try again, or try another")
+    Failure::retry("this orchestrator has not caught up with the cluster yet: try again, or try another orchestrator")
 }
 
 /// For which clients something is done that each has done once at a time.
@@ -371,7 +372,7 @@ impl Busy {
     pub fn begin(&self, client: ClientId) -> Result<Turn, Failure> {
         match self.clients().insert(client) {
             true => Ok(Turn(self.clone(), client)),
-            false => Err(Failure::retry("this client asked for the same before, and has no answer yet")),
+            false => Err(Failure::retry("an earlier request of the same kind from this client is still in progress")),
         }
     }
 }

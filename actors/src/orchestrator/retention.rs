@@ -37,7 +37,7 @@ pub async fn apply(context: &Context, client: &ClientId) -> Result<History, Fail
             client = client.short(),
             expired = expiry.expire.len(),
             restored = expiry.restore.len(),
-            "retention is applied"
+            "applied retention"
         );
         context.log.propose(Command::Expire { expiry }).await?;
     }

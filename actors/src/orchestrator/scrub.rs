@@ -84,7 +84,9 @@ impl Scrubber {
             }
             Err(Failed::Unclear(reason)) => Verdict::Unknown { reason, again: None },
             Err(Failed::Alone(reason)) => match self.unread.note(key, env.clock.monotonic()).left() {
-                None => bad(false, format!("the storage gives others, and not this one: {reason}")),
+                None => {
+                    bad(false, format!("the storage cannot read this object, although it can read others: {reason}"))
+                }
                 again => Verdict::Unknown { reason, again },
             },
         }
@@ -122,7 +124,7 @@ async fn read(env: &Env, store: &dyn ObjectStore, key: &ObjectKey, others: &[Obj
     let path = key.to_string();
     for attempt in 1.. {
         let read = tokio::time::timeout(PATIENCE, store.get(&path, limits::OBJECT_BYTES_MAX));
-        let (reason, is_refused) = match read.await.map_err(|_| Failed::Unclear("the storage takes too long".into()))? {
+        let (reason, is_refused) = match read.await.map_err(|_| Failed::Unclear("the storage timed out".into()))? {
             Ok(bytes) => return Ok(bytes),
             Err(StoreError::NotFound { .. }) => return Err(Failed::NotFound),
             Err(StoreError::Archived { is_intended, .. }) => return Err(Failed::Archived { is_intended }),
@@ -144,7 +146,7 @@ async fn read(env: &Env, store: &dyn ObjectStore, key: &ObjectKey, others: &[Obj
         }
         env.clock.sleep(PAUSE).await;
     }
-    Err(Failed::Unclear("it was not tried".into()))
+    Err(Failed::Unclear("no read was attempted".into()))
 }
 
 /// Whether the storage gives one of these, or its marker if there are none. Who may read the marker
@@ -163,12 +165,12 @@ async fn gives_any(store: &dyn ObjectStore, others: &[ObjectKey]) -> Result<(), 
 fn judge_bytes(key: &ObjectKey, bytes: &[u8], index: &IndexKeys) -> Verdict {
     let bad = |reason| Verdict::Bad { doubt: Doubt { key: *key, is_missing: false }, reason };
     if Sha256::of(bytes) != key.name.hash {
-        return bad("its bytes are not those of its name".into());
+        return bad("its content does not match the hash in its name".into());
     }
     match key.place {
         Place::Pack(_) => match false_chunks(bytes, index) {
             Ok(0) => Verdict::Sound,
-            Ok(count) => bad(format!("{count} chunks of its table of contents are not in it")),
+            Ok(count) => bad(format!("{count} chunks listed in its table of contents are not in it")),
             // Its bytes are those of its name, and another program may read them.
             Err(error) if error.is_ours() => Verdict::Sound,
             Err(error) => bad(error.to_string()),

@@ -72,7 +72,7 @@ impl Secrets {
             return Ok(made.store.clone());
         }
         let Payload::Storage(storage) = storage_record.payload() else {
-            return Err(Failure::internal("a record stands under the wrong subject"));
+            return Err(Failure::internal("a record is stored under the wrong subject"));
         };
         let opened = self.find(&records, &SecretId::StorageMinting(*repository))?;
         let credential: StorageCredential = codec::decode("storage credential", opened.secret())?;

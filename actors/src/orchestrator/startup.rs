@@ -63,7 +63,7 @@ impl State {
     }
 
     async fn try_open_parts(&mut self, myself: &ActorRef<Message>) -> Result<(), Failure> {
-        let adoption = self.membership.clone().ok_or_else(|| Failure::internal("not adopted"))?;
+        let adoption = self.membership.clone().ok_or_else(|| Failure::internal("this node has not been adopted"))?;
         let (env, me, supervisor) = (&self.env, self.identity.node(), myself.get_cell());
         let cluster = ClusterId::of_root(&adoption.root);
 
@@ -137,22 +137,22 @@ impl State {
         };
         upkeep::start(context.clone(), self.gate.clone(), &supervisor)
             .await
-            .map_err(|error| Failure::internal(format!("cannot start the upkeep: {error}")))?;
+            .map_err(|error| Failure::internal(format!("cannot start the maintenance job: {error}")))?;
         index::start(context.clone(), &supervisor)
             .await
-            .map_err(|error| Failure::internal(format!("cannot start the publishing of index segments: {error}")))?;
+            .map_err(|error| Failure::internal(format!("cannot start the index publisher: {error}")))?;
         ledger_backup::start(context.clone(), report, &supervisor)
             .await
-            .map_err(|error| Failure::internal(format!("cannot start the backups of the ledger: {error}")))?;
+            .map_err(|error| Failure::internal(format!("cannot start the ledger backup job: {error}")))?;
         jobs::attest::start(context.clone(), &supervisor)
             .await
-            .map_err(|error| Failure::internal(format!("cannot start the looks at snapshots: {error}")))?;
+            .map_err(|error| Failure::internal(format!("cannot start the attestation job: {error}")))?;
         jobs::address::start(context.clone(), &supervisor)
             .await
-            .map_err(|error| Failure::internal(format!("cannot start the telling of the address: {error}")))?;
+            .map_err(|error| Failure::internal(format!("cannot start the address job: {error}")))?;
         jobs::alerts::start(context.clone(), self.seen.clone(), &supervisor)
             .await
-            .map_err(|error| Failure::internal(format!("cannot start the alerts: {error}")))?;
+            .map_err(|error| Failure::internal(format!("cannot start the alert job: {error}")))?;
         background::start("retention", &supervisor, Box::pin(jobs::retention::run(context.clone()))).await?;
         background::start("pruning", &supervisor, Box::pin(jobs::prune::run(context.clone()))).await?;
         background::start("the audit of pruning", &supervisor, Box::pin(jobs::audit::run(context.clone()))).await?;

@@ -21,7 +21,7 @@ impl<'a> Name<'a> {
         let name = name.as_ref();
         let bytes = name.as_bytes();
         if matches!(bytes, b"" | b"." | b"..") || bytes.iter().any(|byte| matches!(byte, b'/' | 0)) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is not a name in a directory")));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is not a valid file name")));
         }
         Ok(Self(name))
     }

@@ -168,7 +168,7 @@ impl Assembly {
         for item in items {
             match item {
                 Item::Chunk => {
-                    let chunk = chunks.next().ok_or_else(|| RepoError::internal("a batch lacks a chunk"))?;
+                    let chunk = chunks.next().ok_or_else(|| RepoError::internal("a batch is missing a chunk"))?;
                     self.chunk(chunk, &sealed)?;
                 }
                 item => self.item(item)?,
@@ -197,7 +197,8 @@ impl Assembly {
             }
             Item::Enter(entry) => self.directories.push(Directory { entry, ..Directory::default() }),
             Item::Leave => {
-                let directory = self.directories.pop().ok_or_else(|| RepoError::internal("no directory to leave"))?;
+                let directory =
+                    self.directories.pop().ok_or_else(|| RepoError::internal("the directory stack is empty"))?;
                 let entry = self.close(directory)?;
                 self.stats.directories += 1;
                 self.entry(entry)?;
@@ -293,7 +294,7 @@ impl Assembly {
 
     fn entry(&mut self, entry: Entry) -> Result<(), RepoError> {
         let mut directory =
-            self.directories.pop().ok_or_else(|| RepoError::internal("an entry without a directory"))?;
+            self.directories.pop().ok_or_else(|| RepoError::internal("an entry has no parent directory"))?;
         self.owners.add(&entry);
         let whole = directory.nodes.push(entry);
         self.branch(&mut directory, whole)?;

@@ -187,7 +187,7 @@ impl Reliance<'_> {
 
 /// What to say when a walk cannot go on.
 pub fn lost() -> RepoError {
-    RepoError::new(Kind::Poisoned, "something that this backup relied upon was lost in the storage; back up again")
+    RepoError::new(Kind::Poisoned, "the storage has lost data that this backup reused; run the backup again")
 }
 
 /// The directories along a path, from the root down, each as it is in these snapshots.
@@ -202,7 +202,7 @@ pub async fn along(trees: &TreeReader, roots: Vec<Directory>, path: &[Blob]) -> 
                     _ => None,
                 })),
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                    tracing::warn!(%error, "a part of the parent snapshot cannot be read; its files are read again");
+                    tracing::warn!(%error, "cannot read part of the parent snapshot; reading its files again");
                 }
                 Err(error) => return Err(error),
             }

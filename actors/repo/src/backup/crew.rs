@@ -59,7 +59,7 @@ pub fn propagate(event: ractor::SupervisionEvent) -> Result<(), ractor::ActorPro
     match event {
         ractor::SupervisionEvent::ActorFailed(_, error) => Err(error),
         ractor::SupervisionEvent::ActorTerminated(..) => {
-            Err(Box::new(RepoError::internal("a part of the backup ended before its time")))
+            Err(Box::new(RepoError::internal("a backup worker stopped unexpectedly")))
         }
         _ => Ok(()),
     }

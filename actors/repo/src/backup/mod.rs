@@ -218,7 +218,7 @@ async fn run(
             .await?,
         );
     }
-    let start = checkpoint.take().ok_or_else(|| RepoError::internal("the walk was lost"))?;
+    let start = checkpoint.take().ok_or_else(|| RepoError::internal("the state of the directory walk is missing"))?;
     let Checkpoint { scanner, assembly, memory, unstored, .. } = start;
 
     let part = Part { bytes: job.part_bytes, wind_up: job.wind_up.clone() };
@@ -359,7 +359,7 @@ impl Parent {
             None => None,
         };
         let Some(suspects) = suspects else {
-            tracing::warn!("what was lost in the storage cannot be told; every file is read again");
+            tracing::warn!("cannot determine which chunks the storage has lost; reading every file again");
             return Ok(Self::default());
         };
         let mut all = Self { suspects: Arc::new(suspects), ..Self::default() };
@@ -381,7 +381,7 @@ impl Parent {
                     all.roots.push(snapshot.manifest.directory());
                 }
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                    tracing::warn!(%error, "a parent snapshot cannot be read; its files are read again");
+                    tracing::warn!(%error, "cannot read a parent snapshot; reading its files again");
                 }
                 Err(error) => return Err(error),
             }

@@ -65,7 +65,7 @@ impl Protection {
             Self::DataDirectory => {
                 "it belongs to this client's data directory, which is never backed up; save the keys with `nuthatch key export`"
             }
-            Self::Storage => "it belongs to the storage that this backup is written to",
+            Self::Storage => "it belongs to the storage that this backup writes to",
         }
     }
 }

@@ -125,7 +125,7 @@ impl Actor for Reader {
 
     async fn handle(&self, myself: ActorRef<Go>, _: Go, state: &mut ReaderState) -> Result<(), ActorProcessingErr> {
         if state.step().await? {
-            myself.send_message(Go).map_err(|_| RepoError::internal("the reader cannot go on"))?;
+            myself.send_message(Go).map_err(|_| RepoError::internal("the reader cannot continue"))?;
         }
         Ok(())
     }
@@ -143,7 +143,8 @@ impl Actor for Reader {
 impl ReaderState {
     /// Makes one step; false after the last, when the walk was handed back.
     async fn step(&mut self) -> Result<bool, RepoError> {
-        let mut scanner = self.scanner.take().ok_or_else(|| RepoError::internal("the walk was lost"))?;
+        let mut scanner =
+            self.scanner.take().ok_or_else(|| RepoError::internal("the state of the directory walk is missing"))?;
         if self.held.is_none() {
             // For the bytes read and, at worst, as many sealed.
             let most = u32::try_from(2 * scanner.batch_len_max()).unwrap_or(u32::MAX);
@@ -153,7 +154,7 @@ impl ReaderState {
                 // To pause takes none, and there may be none before the next lease.
                 () = self.part.wind_up.cancelled() => self.credit.clone().acquire_many_owned(0).await,
             };
-            self.held = Some(credit.map_err(|_| RepoError::internal("the credit was closed"))?);
+            self.held = Some(credit.map_err(|_| RepoError::internal("the memory budget was closed"))?);
         }
         let (mut scanner, step) = self
             .context
@@ -178,16 +179,16 @@ impl ReaderState {
             self.scanner = Some(scanner);
         } else {
             let paused = RootMessage::Paused(Box::new(scanner));
-            self.root.send_message(paused).map_err(|_| RepoError::internal("nobody waits for the walk"))?;
+            self.root.send_message(paused).map_err(|_| RepoError::internal("the backup's supervisor has stopped"))?;
         }
         Ok(more)
     }
 
     fn hand_on(&mut self, batch: Batch) -> Result<(), RepoError> {
-        let mut credit = self.held.take().ok_or_else(|| RepoError::internal("a batch without credit"))?;
+        let mut credit = self.held.take().ok_or_else(|| RepoError::internal("a batch has no memory budget"))?;
         let len = batch.chunks.last().map_or(0, |range| range.end);
         let needed = (2 * len + batch.items_len).min(credit.num_permits());
-        let needed = credit.split(needed).ok_or_else(|| RepoError::internal("credit does not split"))?;
+        let needed = credit.split(needed).ok_or_else(|| RepoError::internal("cannot split the memory budget"))?;
         self.part.bytes = self.part.bytes.saturating_sub(len as u64);
         if self.part.bytes == 0 {
             self.part.wind_up.cancel();
@@ -214,7 +215,7 @@ impl ReaderState {
                 Ok(supply)
             }
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
-                tracing::warn!(%error, "a part of the parent snapshot cannot be read; its files are read again");
+                tracing::warn!(%error, "cannot read part of the parent snapshot; reading its files again");
                 Ok(if matches!(need, Need::Names(_)) { Supply::Names(None) } else { Supply::Pieces(None) })
             }
             Err(error) => Err(error),

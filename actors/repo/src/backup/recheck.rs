@@ -19,8 +19,8 @@ pub async fn recheck(context: &Context, objects: &[ExpectedObject]) -> Result<()
     Err(RepoError::new(
         Kind::Poisoned,
         format!(
-            "the storage has lost or truncated {key}, which this backup has just stored there: check its disk, \
-             and any limit on the size of objects"
+            "the storage has lost or truncated {key}, which this backup just uploaded: check its disk and any limit \
+             on object size"
         ),
     ))
 }

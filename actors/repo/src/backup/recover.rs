@@ -82,7 +82,7 @@ pub async fn recover(
                 return Err(lost(context, &left).because(error));
             }
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                tracing::warn!(error = error.told(), "a pack that was left by an interrupted backup cannot be used");
+                tracing::warn!(error = error.told(), "cannot reuse a pack from an interrupted backup");
                 continue;
             }
             Err(error) => return Err(error),
@@ -127,7 +127,7 @@ fn lost(context: &Context, pack: &StoredPack) -> RepoError {
     let pack = context.keys.pack(pack.pack.name);
     RepoError::new(
         Kind::Poisoned,
-        format!("{pack}, which this backup has stored, is not there any more; back up again"),
+        format!("{pack}, which this backup uploaded, is missing from the storage; run the backup again"),
     )
 }
 

@@ -115,13 +115,13 @@ impl Actor for Root {
             SupervisionEvent::ActorFailed(_, error) => {
                 let error = match error.downcast::<RepoError>() {
                     Ok(error) => *error,
-                    Err(error) => RepoError::internal(format!("a part of the backup failed: {error}")),
+                    Err(error) => RepoError::internal(format!("a backup worker failed: {error}")),
                 };
                 state.report(Err(error));
                 myself.stop(None);
             }
             SupervisionEvent::ActorTerminated(..) => {
-                state.report(Err(RepoError::internal("a part of the backup ended before its time")));
+                state.report(Err(RepoError::internal("a backup worker stopped unexpectedly")));
                 myself.stop(None);
             }
             _ => {}

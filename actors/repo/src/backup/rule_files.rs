@@ -43,7 +43,7 @@ impl IgnoreFile {
         }
         let bytes = head(&mut *file, limits::EXCLUDES_BYTES_MAX + 1)?;
         if bytes.len() > limits::EXCLUDES_BYTES_MAX {
-            return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is too long for a list of patterns"));
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is too large for an ignore file"));
         }
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
         let (mut list, mut errors) = (Vec::new(), Vec::new());
@@ -54,11 +54,11 @@ impl IgnoreFile {
             }
             let parsed = match std::str::from_utf8(line) {
                 Ok(line) if !line.contains('\0') => Pattern::parse(line.trim_end_matches('\r'), Dialect::Git),
-                _ => Err("it is not UTF-8".into()),
+                _ => Err("it is not valid UTF-8".into()),
             };
             match parsed {
                 Ok(pattern) => list.extend(pattern),
-                Err(reason) => errors.push(format!("line {number} is not used: {reason}")),
+                Err(reason) => errors.push(format!("line {number} is ignored: {reason}")),
             }
         }
         let patterns = Patterns::new(list).map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))?;

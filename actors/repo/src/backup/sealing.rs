@@ -99,7 +99,7 @@ impl Actor for Sealing {
             .arguments
             .writer
             .send_message(WriterMessage::Sealed(sealed.1))
-            .map_err(|_| RepoError::internal("the writer of the backup is gone"))?;
+            .map_err(|_| RepoError::internal("the backup's writer has stopped"))?;
         Ok(())
     }
 }
@@ -130,7 +130,10 @@ impl SealingArguments {
         // The plaintext is not needed any more: its memory goes to the next batch.
         let keep = (sealed.len() + batch.items_len).min(credit.num_permits());
         let keep = credit.split(keep);
-        drop(std::mem::replace(&mut credit, keep.ok_or_else(|| RepoError::internal("credit does not split"))?));
+        drop(std::mem::replace(
+            &mut credit,
+            keep.ok_or_else(|| RepoError::internal("cannot split the memory budget"))?,
+        ));
         self.buffers.give(batch.data);
         let Batch { number, last, items, items_len, problems, .. } = Batch { data: Vec::new(), ..batch };
         Ok((sealer, SealedBatch { number, last, sealed, chunks, items, items_len, problems, credit }))

@@ -44,7 +44,9 @@ pub fn check(files: &dyn Files, sources: &[PathBuf], rules: &Rules, progress: &P
             io::ErrorKind::NotFound => {
                 RepoError::new(Kind::NotFound, format!("none of the paths to back up exists: {path}"))
             }
-            _ => RepoError::invalid(format!("none of the paths to back up can be seen: {path}: {}", describe(&error))),
+            _ => {
+                RepoError::invalid(format!("none of the paths to back up is accessible: {path}: {}", describe(&error)))
+            }
         })
     };
     let refusals: Option<Vec<RepoError>> = sources.iter().map(refusal).collect();

@@ -28,7 +28,7 @@ impl Stream {
     pub fn new(name: OsString, source: Box<dyn SourceFile>) -> Result<Self, RepoError> {
         let name = Blob(name.into_vec());
         if tree::check_name(&name.0).is_err() {
-            return Err(RepoError::invalid(format!("{name:?} is not a file name")));
+            return Err(RepoError::invalid(format!("{name:?} is not a valid file name")));
         }
         Ok(Self { name, source: Arc::new(Mutex::new(Some(source))) })
     }
@@ -40,7 +40,7 @@ impl Stream {
     /// The stream itself, which is there once.
     pub(crate) fn take(&self) -> Result<Box<dyn SourceFile>, RepoError> {
         let source = self.source.lock().unwrap_or_else(PoisonError::into_inner).take();
-        source.ok_or_else(|| RepoError::invalid("the stream was begun already, and cannot be read a second time"))
+        source.ok_or_else(|| RepoError::invalid("the stream was already partly read and cannot be read a second time"))
     }
 }
 

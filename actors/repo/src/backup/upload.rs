@@ -108,7 +108,7 @@ impl Actor for Upload {
 
 impl UploadArguments {
     fn tell(&self, message: WriterMessage) -> Result<(), ActorProcessingErr> {
-        self.writer.send_message(message).map_err(|_| RepoError::internal("the writer of the backup is gone").into())
+        self.writer.send_message(message).map_err(|_| RepoError::internal("the backup's writer has stopped").into())
     }
 }
 

@@ -46,10 +46,10 @@ use crate::{
 };
 
 /// Why a backup may lack what nothing says is missing.
-const LOST_MORE: &str = "the storage has lost so much that not all of it may be known, and files that did not change \
-                         may rely upon that: `nuthatch verify` says which. If it does not get it back, make a new \
-                         domain, and have its clients join that with another data directory; keep the old ones, which \
-                         have the keys of all that can still be restored";
+const LOST_MORE: &str = "the storage has lost more objects than can be tracked, so unchanged files may refer to \
+                         missing data. Run `nuthatch verify` to list them. If the objects cannot be recovered, \
+                         create a new domain and enroll the clients in it with new data directories. Keep the old \
+                         data directories: their keys decrypt everything that can still be restored";
 
 /// What the writer is told.
 pub enum WriterMessage {
@@ -247,11 +247,11 @@ impl WriterState {
         // The next lease adopts the packs that are stored, and makes segments of them itself.
         unstored.retain(|ready| !matches!(ready.kind, ReadyKind::Segment));
         let ended = RootMessage::Ended(Box::new(Ended { result, assembly, unstored, packs }));
-        self.root.send_message(ended).map_err(|_| RepoError::internal("nobody waits for the backup"))
+        self.root.send_message(ended).map_err(|_| RepoError::internal("the backup's supervisor has stopped"))
     }
 
     async fn assemble(&mut self, batch: SealedBatch) -> Result<(), RepoError> {
-        let defect = || RepoError::internal("a batch came after the last");
+        let defect = || RepoError::internal("a batch arrived after the final batch");
         let mut assembly = self.assembly.take().ok_or_else(defect)?;
         let last = batch.last;
         let (assembly, ready) = self
@@ -323,7 +323,7 @@ impl WriterState {
     /// Makes an index segment of packs stored so far and uploads it.
     async fn segment(&mut self) -> Result<(), RepoError> {
         if self.segments.len() >= limits::SEGMENTS_PER_COMMIT_MAX {
-            return Err(RepoError::internal("the backup went on although its commit was full"));
+            return Err(RepoError::internal("the backup continued although its commit was full"));
         }
         let packs = segments::take(&mut self.rows, segments::rows_max());
         self.rows_count = self.rows.iter().map(|(_, rows)| rows.len()).sum();

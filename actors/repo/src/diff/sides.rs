@@ -128,7 +128,7 @@ impl Side {
         let entry = self.entries.next();
         if let Some(entry) = &entry {
             if self.last.as_ref().is_some_and(|last| *last >= entry.name) {
-                return Err(RepoError::corrupt("a directory's nodes are not in order"));
+                return Err(RepoError::corrupt("a directory's entries are out of order"));
             }
             self.last = Some(entry.name.clone());
         }

@@ -65,7 +65,7 @@ impl Index {
         // A published one may be signed by any orchestrator that there ever was: the log
         // decided its name, and the name is the hash of its bytes.
         if named.origin == Origin::Own && !keys.commit_keys().contains(segment.author()) {
-            return Err(RepoError::corrupt(format!("{key} was signed by another key than this client's")));
+            return Err(RepoError::corrupt(format!("{key} is not signed by this client's key")));
         }
         Ok(segment)
     }

@@ -195,14 +195,14 @@ impl Index {
     /// newer program wrote, or somebody who pretends to be one. Other errors are the caller's.
     fn tolerate(&self, name: ObjectName, error: RepoError) -> Result<(), RepoError> {
         if error.kind == Kind::Invalid && self.segments.last_resort {
-            tracing::warn!(segment = %name, error = error.told(), "an index segment is not understood");
+            tracing::warn!(segment = %name, error = error.told(), "cannot decode an index segment");
             return Ok(());
         }
         if !matches!(error.kind, Kind::Corrupt | Kind::NotFound) {
             return Err(error);
         }
         if let std::collections::btree_map::Entry::Vacant(entry) = lock(&self.damaged).entry(name) {
-            tracing::warn!(segment = %name, error = error.told(), "an index segment cannot be used");
+            tracing::warn!(segment = %name, error = error.told(), "cannot use an index segment");
             entry.insert(error);
             self.context.distrust.add(self.context.keys.segment(name));
         }

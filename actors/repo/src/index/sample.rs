@@ -67,7 +67,8 @@ impl Index {
             Some(pack) => Err(RepoError::new(
                 Kind::Poisoned,
                 format!(
-                    "{pack}, whose chunks this backup relied upon, is lost, damaged or false; back up again without it"
+                    "{pack}, whose chunks this backup reused, is missing, damaged or forged; run the backup again to \
+                     upload them afresh"
                 ),
             )),
         }
@@ -81,7 +82,10 @@ impl Index {
             None => Ok(()),
             Some(pack) => Err(RepoError::new(
                 Kind::Poisoned,
-                format!("{pack}, on which this backup may rely, is missing or damaged; back up again without it"),
+                format!(
+                    "{pack}, whose chunks this backup may have reused, is missing or damaged; run the backup again \
+                     to upload them afresh"
+                ),
             )),
         }
     }

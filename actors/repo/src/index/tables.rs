@@ -55,14 +55,12 @@ impl Tables {
             match table {
                 Ok((row, rows)) => tables.add(row, &rows),
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
-                    tracing::warn!(pack = %pack.name, error = error.told(), "a pack does not say what is in it");
+                    tracing::warn!(pack = %pack.name, error = error.told(), "cannot read a pack's table of contents");
                 }
                 Err(error) => return Err(error),
             }
             if tables.rows.len() >= limits::TABLE_ROWS_MAX {
-                tracing::warn!(
-                    "there are more chunks than can be looked for without an index: the oldest are left out"
-                );
+                tracing::warn!("there are too many chunks to search without an index; skipping the oldest packs");
                 break;
             }
         }

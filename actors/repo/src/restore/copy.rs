@@ -36,7 +36,7 @@ fn copy_file(from: &Place, identity: Identity, to: &Place, attributes: &Attribut
     let mut source = from.open()?;
     let found: Metadata = source.metadata()?;
     if Identity::of(&found) != identity {
-        return Err(io::Error::other("it was replaced by something else meanwhile"));
+        return Err(io::Error::other("it was replaced during the restore"));
     }
     let draft = to.draft();
     draft.clear()?;
@@ -62,7 +62,7 @@ fn copy_bytes(
         while at < data.end {
             let len = read_piece(source, &mut buffer, data.end - at)?;
             let Some(piece) = buffer.get(..len).filter(|piece| !piece.is_empty()) else {
-                return Err(io::Error::new(ErrorKind::UnexpectedEof, "it became shorter meanwhile"));
+                return Err(io::Error::new(ErrorKind::UnexpectedEof, "it was truncated during the restore"));
             };
             target.write_at(at, piece)?;
             at += len as u64;

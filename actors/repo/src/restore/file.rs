@@ -65,7 +65,7 @@ impl Lock {
             Locked::File(place, made) => place.hold(made).and_then(|held| held.lock(self.flags)),
         };
         if let Err(error) = locked {
-            outcome.failed(&self.path, &error, "nobody could change it, and now they can: ");
+            outcome.failed(&self.path, &error, "its immutable or append-only flag could not be restored: ");
         }
     }
 }
@@ -150,7 +150,7 @@ fn begun(mut handle: Box<dyn TargetFile>, placed: &Placed) -> Box<dyn TargetFile
 
 /// What to say of a file of which nothing is made.
 pub fn nothing_made(is_new: bool, reason: &str) -> String {
-    let kept = if is_new { "" } else { ", and what was there is kept" };
+    let kept = if is_new { "" } else { ", and the existing file was kept" };
     format!("it could not be restored{kept}: {reason}")
 }
 
@@ -278,7 +278,7 @@ impl PartWriter {
                 return writing.give_up(&error, COPY_BYTES);
             }
             writing.lost += to - from;
-            writing.reason.get_or_insert_with(|| format!("the file that is there cannot be copied: {error}"));
+            writing.reason.get_or_insert_with(|| format!("the existing file cannot be copied: {error}"));
         }
     }
 
@@ -288,7 +288,7 @@ impl PartWriter {
             writing.source = compare::open_as_found(&placed.place, found);
         }
         let (Some(source), Some(handle)) = (&mut writing.source, &mut writing.handle) else {
-            return Err(io::Error::other("it has changed since"));
+            return Err(io::Error::other("it changed during the restore"));
         };
         let mut buffer = Vec::new();
         while let Some(data) = source.data_after(at)?.filter(|data| data.start < to) {
@@ -333,7 +333,7 @@ impl PartWriter {
         if let (Some(source), Fate::Amend(found)) = (writing.source.take(), &placed.fate)
             && !source.metadata().is_ok_and(|now| compare::is_unchanged(&now, found))
         {
-            writing.reason.get_or_insert_with(|| "the file that is there changed while it was copied".into());
+            writing.reason.get_or_insert_with(|| "the existing file changed while it was being copied".into());
         }
         let dressed = handle.set_attributes(&placed.part.attributes);
         let made = handle.metadata();
@@ -381,7 +381,7 @@ impl PartWriter {
             // Another restore to the same place makes its drafts anew.
             let held = made.as_ref().map_err(|error| io::Error::new(error.kind(), error.to_string()));
             if let Err(error) = held.and_then(|made| draft.hold(*made)) {
-                let what = "another restore is writing it as well, and this one leaves it alone: ";
+                let what = "it was skipped because another restore is writing it: ";
                 return self.outcome.failed(&placed.place.path, &error, what);
             }
             if let Err(error) = self.rename(draft, placed) {
@@ -433,20 +433,22 @@ impl PartWriter {
             // It may have more, or somebody may have worked on it.
             let _ = at.remove();
             let before = damaged.path.display();
-            let told =
-                format!("it cannot be restored whole, and {before} is kept: remove that to have it anew: {reason}");
+            let told = format!(
+                "it cannot be restored completely, and the earlier partial copy {before} was kept; remove that \
+                     copy to get a new one: {reason}"
+            );
             return self.problem(&placed.place.path, told);
         }
         self.problem(
             &placed.place.path,
             match kept {
                 Ok(()) => format!(
-                    "only a part of it was restored, as {}: {} bytes are missing, and are zeros there: {reason}",
+                    "it was only partly restored, as {}: {} missing bytes were filled with zeros: {reason}",
                     damaged.path.display(),
                     writing.lost
                 ),
                 Err(error) => {
-                    format!("only a part of it was restored, and is left as {}: {reason} ({error})", at.path.display())
+                    format!("it was only partly restored, and remains at {}: {reason} ({error})", at.path.display())
                 }
             },
         );

@@ -14,7 +14,7 @@ use env::files::{Metadata, Name, Names};
 use super::place::{Identity, Place};
 
 /// Why something cannot have its name.
-pub const SAME: &str = "capital and small letters are the same here, and a name that differs in nothing else is taken";
+pub const SAME: &str = "the file system is case-insensitive, and a name that differs only in case already exists";
 
 /// What is known of a directory.
 #[derive(Default)]

@@ -296,14 +296,15 @@ pub fn go(files: &dyn Files, path: &Path) -> io::Result<Way> {
         }
         if found.uid != 0 || within.sticky || within.all != Movers::Nobody {
             let reason = format!(
-                "{} is a symbolic link that others than root may have put there: name the place to which it leads",
+                "{} is a symbolic link that a user other than root could have created: restore to the link's target \
+                 instead",
                 at.join(name).display()
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }
         links += 1;
         if links > LINKS_MAX {
-            return Err(io::Error::other("it leads through too many symbolic links"));
+            return Err(io::Error::other("it has too many levels of symbolic links"));
         }
         let mut leads_to = split(Path::new(&directory.read_link(Name::new(&name)?)?));
         leads_to.append(&mut names);

@@ -120,16 +120,17 @@ impl Place {
     /// The same, if nothing has that name.
     pub fn rename_new(&self, to: &Self) -> io::Result<()> {
         self.directory.rename_new(self.name()?, to.name()?).map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => {
-                io::Error::new(error.kind(), format!("something else got this name meanwhile; or {}", letters::SAME))
-            }
+            io::ErrorKind::AlreadyExists => io::Error::new(
+                error.kind(),
+                format!("either the name was taken during the restore, or {}", letters::SAME),
+            ),
             _ => error,
         })
     }
 }
 
 fn exchanged() -> io::Error {
-    io::Error::other("it was replaced by something else meanwhile")
+    io::Error::other("it was replaced during the restore")
 }
 
 /// What makes a thing the same. Its number alone does not: when it is removed, the next gets it.
@@ -195,7 +196,7 @@ pub fn in_the_way(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::DirectoryNotEmpty => io::Error::new(
             error.kind(),
-            "a directory with something in it is in the way: remove it, or restore to another place",
+            "a non-empty directory is in the way: remove it, or restore to another directory",
         ),
         _ => error,
     }

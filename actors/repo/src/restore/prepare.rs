@@ -22,8 +22,8 @@ use super::{
 use crate::error::RepoError;
 
 /// Why a target does not get what the snapshot says.
-const ANOTHER: &str = "it had something in it, and its path does not end like that of the directory whose content it \
-                       got: it keeps its owner and permissions";
+const ANOTHER: &str = "it keeps its owner and permissions, because it was not empty and its path does not end like \
+                       that of the restored directory";
 
 /// The target, ready to be restored into.
 pub struct Prepared {
@@ -62,14 +62,15 @@ impl Prepared {
         let heir = wanted.and_then(|wanted| Some(wanted.owner?.0));
         let is_foreign = ![Some(0), Some(self.rights.own.0), heir].contains(&Some(found.uid));
         let reason = if self.is_anybodys && is_foreign && !options.trust_directories {
-            "belongs to somebody else, and anybody could have put it there. Restore to a new directory or, if nobody \
+            "belongs to another user, and any user could have created it. Restore to a new directory or, if nobody \
              else is working there, add --trust-directories"
         } else if !self.is_empty
             && options.overwrite != Overwrite::Never
             && found.mode & EVERYBODYS == EVERYBODYS
             && wanted.is_some_and(|wanted| wanted.mode & EVERYBODYS != EVERYBODYS)
         {
-            "is used by everybody, and would be no more: restore to a new directory in it"
+            "is shared by all users, and the restore would change its permissions: restore to a new directory inside \
+             it"
         } else {
             return Ok(());
         };
@@ -158,10 +159,7 @@ pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) 
     let assumed = Rights { all: files.may_set_owner(), own: (0, 0), modes: true, trusts_directories };
     let Way { mut directory, mut movers, mut within, missing } = match open(&**files, target) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
-            return Err(RepoError::invalid(format!(
-                "{} is not a directory, or leads through something that is none",
-                target.display()
-            )));
+            return Err(RepoError::invalid(format!("{} or one of its parents is not a directory", target.display())));
         }
         way => way.map_err(fail)?,
     };
@@ -177,7 +175,8 @@ pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) 
         (is_empty, is_fresh) = (names.is_empty(), names.iter().all(|name| name == "lost+found"));
         if !is_empty && overwrite == Overwrite::Refuse {
             return Err(RepoError::invalid(format!(
-                "{} exists and is not empty: restore to another place, or say with --overwrite what to do with what is there",
+                "{} exists and is not empty: restore to another directory, or use --overwrite to choose how to treat \
+                 existing files",
                 target.display()
             )));
         }

@@ -229,7 +229,7 @@ impl Survey {
             Spot::Taken(place, found) if found.kind == Kind::Symlink => {
                 let leads_to = place.directory.read_link(place.name()?)?;
                 let reason = format!(
-                    "a symbolic link to {} is in the way of a directory: remove it, or restore to where it leads",
+                    "a symbolic link to {} is in the way of a directory: remove the link, or restore to its target",
                     Path::new(&leads_to).display()
                 );
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
@@ -346,7 +346,9 @@ impl Survey {
                 What::Symlink { target } => directory.symlink(name, &paths::os(target))?,
                 What::CharDevice { rdev } | What::BlockDevice { rdev } => {
                     directory.create_node(name, wanted.kind, *rdev).map_err(|error| match error.kind() {
-                        io::ErrorKind::PermissionDenied => io::Error::new(error.kind(), "only root may make devices"),
+                        io::ErrorKind::PermissionDenied => {
+                            io::Error::new(error.kind(), "only root can create device files")
+                        }
                         _ => error,
                     })?
                 }

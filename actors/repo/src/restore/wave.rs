@@ -138,7 +138,7 @@ impl WaveReader {
     fn end(&self, mut filling: Filling, step: Option<Step>) -> Walked {
         if self.links.parted > 0 {
             let reason = format!(
-                "{} hard links were restored as files of their own: there are more than can be remembered",
+                "{} hard links were restored as separate files, because there are too many to track",
                 self.links.parted
             );
             filling.walked.outcome.problems.add(&self.target, reason);
@@ -164,7 +164,7 @@ impl WaveReader {
                 }
             }
             Event::Damaged(path, error) => {
-                let reason = format!("a part of it cannot be read from the snapshot: {}", error.told());
+                let reason = format!("part of it cannot be read from the snapshot: {}", error.told());
                 filling.walked.outcome.problems.add(&path, reason);
             }
             Event::Other(path, entry) => {

@@ -46,7 +46,10 @@ impl Target {
         std::mem::take(&mut self.locks).into_iter().for_each(|lock| lock.set(&mut self.outcome));
         for directory in self.disks.values() {
             if let Err(error) = directory.sync() {
-                let told = format!("the disk may not have taken all that was restored: restore to another: {error}");
+                let told = format!(
+                    "the restored data could not be flushed to disk and may be incomplete; restore to \
+                    another disk: {error}"
+                );
                 self.outcome.problems.add(path, told);
             }
         }
@@ -81,7 +84,7 @@ impl Target {
                 let linked = self.link(&place, &link);
                 let linked = linked.map_err(|error| {
                     let reason = format!(
-                        "it is a further name of {}, and could not be linked to it: {error}",
+                        "it is a hard link to {}, and the link could not be created: {error}",
                         link.first.path().display()
                     );
                     io::Error::new(error.kind(), reason)
@@ -111,7 +114,7 @@ impl Target {
             self.outcome.kept += 1;
             return Ok(());
         }
-        let (first, identity) = link.first.there().ok_or_else(|| io::Error::other("that is not there"))?;
+        let (first, identity) = link.first.there().ok_or_else(|| io::Error::other("that file was not restored"))?;
         match found {
             Some(found) if Identity::of(&found) == identity => {}
             Some(found) if found.kind == Kind::Directory && !place.is_empty_directory()? => {

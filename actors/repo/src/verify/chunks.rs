@@ -163,7 +163,7 @@ impl Verifier {
             let wanted = Row { id, offset: home.offset, len: home.len };
             let row = rows.binary_search_by_key(&home.offset, |row| row.offset).ok().map(|at| rows[at]);
             if row != Some(wanted) {
-                let error = RepoError::corrupt("its table of contents does not agree with the index");
+                let error = RepoError::corrupt("its table of contents does not match the index");
                 self.blame(id, Thing::Object(self.context.keys.pack(home.pack.name)), &error, &files[file]);
             }
         }

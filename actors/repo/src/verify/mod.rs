@@ -221,7 +221,7 @@ impl Verifier {
             && snapshot.commit.previous != Some(previous.id)
         {
             let error = RepoError::corrupt(format!(
-                "it does not follow snapshot {} as its place in the chain says",
+                "it does not name snapshot {} as its predecessor, although its sequence number follows it",
                 SnapshotId(previous.object.hash.0).short()
             ));
             self.damage(&thing, &error, Cost::Nothing, None);
@@ -299,7 +299,7 @@ impl Verifier {
                 }
                 Ok(None) => break,
                 Err(error) if local(&error) => {
-                    let thing = Thing::Other(format!("list of pieces of {file}"));
+                    let thing = Thing::Other(format!("chunk list of {file}"));
                     self.damage(&thing, &error, Cost::Files, Some(&file));
                     break;
                 }

@@ -138,7 +138,7 @@ impl Fetcher {
         for (home, reference, opened) in opened {
             let chunk = match opened {
                 Err(error) if error.kind == Kind::Corrupt => {
-                    let damaged = RepoError::corrupt(format!("{key} is damaged where chunk {} lies", reference.id));
+                    let damaged = RepoError::corrupt(format!("{key} is damaged at chunk {}", reference.id));
                     let damaged = damaged.because(unread.clone().unwrap_or(error));
                     let again = self.again(&reference, home, unread.as_ref()).await?;
                     // One reply may have been wrong.

@@ -76,7 +76,9 @@ fn open(keys: &Keys, object: ObjectName, bytes: &[u8]) -> Result<Snapshot, RepoE
     let commit = CommitObject::open(bytes, keys.commit_keys()).map_err(|error| {
         match CommitBody::with_authority(bytes, &keys.client) {
             Ok((_, later)) if later.commit_keys().iter().any(|key| keys.commit_keys().contains(key)) => {
-                RepoError::invalid("it was made after its client had got new keys: its newest recovery kit opens it")
+                RepoError::invalid(
+                    "it was created after the client's keys were rotated: use the client's newest recovery kit",
+                )
             }
             _ => fail(error),
         }

@@ -144,7 +144,7 @@ impl TreeReader {
             Ok(opened) => Ok(Ok(opened)),
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
                 self.context.distrust.add(pack);
-                let named = RepoError::corrupt(format!("{pack} is damaged where tree chunk {id} lies"));
+                let named = RepoError::corrupt(format!("{pack} is damaged at tree chunk {id}"));
                 Ok(Err(named.because(error)))
             }
             Err(error) => Err(error),
@@ -185,7 +185,7 @@ impl TreeReader {
             }
         };
         if bytes.len() < range.end {
-            return Err(RepoError::corrupt(format!("{key} is cut short")));
+            return Err(RepoError::corrupt(format!("{key} is truncated")));
         }
         Ok(bytes.slice(range))
     }
@@ -208,7 +208,7 @@ impl TreeReader {
     pub async fn pieces(&self, list: &PieceList) -> Result<Vec<Piece>, RepoError> {
         let node = self.open(&list.node).await?;
         content::decode(&node, list)
-            .map_err(|error| RepoError::decoding(format_args!("list of pieces {}", list.node.id), error))
+            .map_err(|error| RepoError::decoding(format_args!("chunk list {}", list.node.id), error))
     }
 
     /// The chunks that a node needs.
@@ -298,7 +298,7 @@ impl DirectoryStream {
         loop {
             if let Some(entry) = self.entries.next() {
                 if self.last.as_ref().is_some_and(|last| *last >= entry.name) {
-                    return Err(RepoError::corrupt("a directory's nodes are not in order"));
+                    return Err(RepoError::corrupt("a directory's entries are out of order"));
                 }
                 self.last = Some(entry.name.clone());
                 return Ok(Some(entry));

@@ -58,7 +58,7 @@ impl Walk {
                 let path = paths::join(&level.path, &entry.name);
                 let What::Directory { content } = &entry.what else { return Ok(Some(Event::Other(path, entry))) };
                 if depth >= limits::TREE_DEPTH_MAX {
-                    let error = RepoError::corrupt("directories are nested more deeply than any backup makes them");
+                    let error = RepoError::corrupt("directories are nested deeper than the format allows");
                     return Ok(Some(Event::Damaged(path, error)));
                 }
                 let stream = Some(DirectoryStream::new(content.clone()));

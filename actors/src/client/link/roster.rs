@@ -70,7 +70,7 @@ impl Link {
     fn believe_opened(&self, record: &Record) -> Result<Keyset, Failure> {
         let mut trust = lock(&self.0.trust);
         let Payload::Keyset(keyset) = record.payload() else {
-            return Err(Failure::retry("the orchestrator showed something that is not a keyset"));
+            return Err(Failure::retry("the orchestrator sent a record that is not a keyset"));
         };
         if record.keyset_under(&trust.newest_root()).is_none() {
             return Err(Failure::retry("the orchestrator's keyset is not signed by this cluster's root key"));
@@ -78,12 +78,12 @@ impl Link {
         let number = record.version().keyset;
         if number < trust.keyset_floor && !probe::planted(Plant::KeysetRollsBack) {
             return Err(Failure::retry(format!(
-                "the orchestrator showed keyset {number} although {} is known: it lags, or lies",
+                "the orchestrator sent keyset {number}, but keyset {} is already known: it is lagging or compromised",
                 trust.keyset_floor
             )));
         }
         if number > trust.keyset_floor + 1 && probe::planted(Plant::KeysetMissed) {
-            return Err(Failure::retry("the orchestrator's keyset does not follow the one that is known"));
+            return Err(Failure::retry("the orchestrator's keyset does not follow the last known keyset"));
         }
         trust.keyset_floor = number;
         trust.later_root = keyset.later_root().filter(|_| !probe::planted(Plant::RootStays));

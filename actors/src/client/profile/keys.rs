@@ -78,8 +78,9 @@ impl MachineKeys {
         let (keys, next_kit) = (seeds.public(), new_kit.as_ref().unwrap_or(kit));
         let signed = kit.authorize_next(last, keys.commit, next_kit);
         let authority = Authority::open(&signed)?;
-        let ring_key =
-            next_kit.ring_key(&authority).ok_or_else(|| Failure::internal("a kit does not know its word"))?;
+        let ring_key = next_kit
+            .ring_key(&authority)
+            .ok_or_else(|| Failure::internal("the recovery kit does not match the key certificate that it signed"))?;
         if probe::planted(Plant::SecretsForgotten) {
             ring.own.clear();
         }

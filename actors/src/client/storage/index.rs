@@ -76,7 +76,7 @@ impl Attic for Listing {
     }
 
     async fn packs(&self) -> Result<Vec<ListedPack>, RepoError> {
-        tracing::warn!("a chunk is in no index segment that can be read: asking every pack what is in it");
+        tracing::warn!("a chunk is in no readable index segment; searching the table of contents of every pack");
         let mut packs = self.list("pack").await?;
         packs.sort_unstable_by_key(|(name, _)| std::cmp::Reverse(*name));
         Ok(packs.into_iter().map(|(name, len)| ListedPack { name, len }).collect())

@@ -84,7 +84,7 @@ impl StoredObjects {
                     if tried < attempts_max && self.env.clock.monotonic() < give_up =>
                 {
                     if !self.is_told.swap(true, Relaxed) {
-                        tracing::warn!(%error, "the storage gives no clear answer: trying again");
+                        tracing::warn!(%error, "a storage request failed; retrying");
                     }
                     pause(&self.env, tried).await;
                 }
@@ -100,7 +100,7 @@ impl StoredObjects {
 #[async_trait]
 impl Objects for StoredObjects {
     async fn put(&self, key: ObjectKey, _: Bytes) -> Result<(), RepoError> {
-        Err(RepoError::internal(format!("{key} cannot be written by who only reads")))
+        Err(RepoError::internal(format!("cannot write {key} with read-only access")))
     }
 
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {

@@ -116,7 +116,7 @@ impl RingOpener {
                 Err(error) => return Err(error),
             }
         }
-        let none = || RepoError::corrupt("it opens the key ring of none of the client's commits");
+        let none = || RepoError::corrupt("it decrypts the key ring in none of the client's commits");
         gathered.keys(client).ok_or_else(|| failed.unwrap_or_else(none))
     }
 

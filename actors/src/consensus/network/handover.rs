@@ -97,7 +97,7 @@ pub type Sent = Result<SnapshotResponse<u64>, RPCError<u64, Member, Fatal<u64>>>
 impl Route {
     /// Sends an image, and takes down what the voter has promised by taking it.
     pub async fn send_image(&self, vote: Vote, meta: SnapshotMeta, image: &Image) -> Sent {
-        let lost = || Err(unreachable(&Failure::retry("the voter has lost what it had of the ledger")));
+        let lost = || Err(unreachable(&Failure::retry("the voter has lost the partly transferred Raft snapshot")));
         let over = |own: Vote| {
             self.network.check_term(&own).map_err(|failure| unreachable(&failure))?;
             if own == vote {
@@ -160,7 +160,9 @@ impl Route {
                 }
             }
         });
-        done.await.unwrap_or_else(|_| Err(unreachable(&Failure::retry("the voter does not take the ledger over"))))
+        done.await.unwrap_or_else(|_| {
+            Err(unreachable(&Failure::retry("the voter did not install the Raft snapshot in time")))
+        })
     }
 
     async fn ask(&self, message: Message) -> Asked {

@@ -71,11 +71,11 @@ impl Peers {
             Ok(speech) if speech.active.is_some() => {
                 self.watch_copy(node, *reached.key(), caller);
                 let at = reached.address();
-                Err(Failure::new(Code::Superseded, format!("another process with your keys takes part, at {at}")))
+                Err(Failure::new(Code::Superseded, format!("another process with the same keys is active at {at}")))
             }
             Ok(_) => self.switch(node, &reached, caller).await,
             Err(_) if !reached.is_open() => Ok(()),
-            Err(_) => Err(Failure::retry("an earlier process with your keys may still be running: try again")),
+            Err(_) => Err(Failure::retry("an earlier process with the same keys may still be running: try again")),
         }
     }
 
@@ -99,7 +99,10 @@ impl Peers {
     async fn switch(&self, node: NodeId, idle: &Peer, caller: Process) -> Result<(), Failure> {
         self.watch_copy(node, *idle.key(), Process::of(idle.connection()));
         let Some(peer) = caller.dial(&self.0.endpoint, *idle.key()).await else {
-            return Err(Failure::retry(format!("only another process with your keys answers, at {}", idle.address())));
+            return Err(Failure::retry(format!(
+                "only another process with the same keys responds, at {}",
+                idle.address()
+            )));
         };
         self.tell_moved(&peer);
         self.with_slot(node, |slot| {
@@ -127,7 +130,11 @@ impl Peers {
                     };
                     if !report.send_replace(true) {
                         probe::sometimes("a second process with an orchestrator's keys is shut out");
-                        tracing::warn!(%node, address = %process.address, "a second process runs with an orchestrator's keys");
+                        tracing::warn!(
+                            %node,
+                            address = %process.address,
+                            "a second process is running with an orchestrator's keys"
+                        );
                     }
                     failed = 0;
                     peer.connection().closed().await;

@@ -38,31 +38,29 @@ pub async fn read(
     // Anybody could copy one to a name that is later than all.
     let own_name = |given: ObjectName| given == name(head.incarnation, head.applied, given.hash);
     let backup = objects::named(path).filter(|given| own_name(*given));
-    let backup = backup.ok_or_else(|| Failure::corrupt("it has another name than its author gave it"))?;
+    let backup = backup.ok_or_else(|| Failure::corrupt("its object name does not match its signed header"))?;
     let named = Record::open(head.keyset.clone(), &cluster)?;
     let number = named.version().keyset;
     if behind.contains(&author) || number < keyset_floor {
         return Ok(None);
     }
     if head.incarnation > u32::MAX - 2 * INCARNATIONS_LATER_MAX {
-        return Err(Failure::invalid("no ledger has begun again that often: whoever wrote it did not tell the truth"));
+        return Err(Failure::invalid("it claims an impossible number of rebuilds and must be forged"));
     }
     if !Levels::OWN.speaks(head.level) {
         return Err(Failure::denied(format!(
-            "{path}, the newest backup, was written by a newer nuthatch: update this one, and run the command again. If \
-             whoever wrote it does not tell the truth, leave it out by --skip-backup"
+            "the newest ledger backup, {path}, was written by a newer nuthatch: update nuthatch and run the command \
+             again. If you suspect that the backup is forged, skip it with --skip-backup"
         )));
     }
     if *named.author() != root.public() {
         return Err(match named.keyset_under(&root.public()) {
             Some(_) => Failure::denied(format!(
-                "this root key was followed by {}, to which the newest backup is sealed: take the file root.json from \
-                 whoever has made that. If a thief has, leave {backup} out by --skip-backup",
+                "this root key was replaced by {}, for which the newest ledger backup is encrypted: get root.json \
+                 from the person who rotated the key. If an attacker rotated it, skip {backup} with --skip-backup",
                 named.author().short()
             )),
-            None => {
-                Failure::invalid(format!("it is sealed to the root key {}, which this is not", named.author().short()))
-            }
+            None => Failure::invalid(format!("it is encrypted for a different root key, {}", named.author().short())),
         });
     }
     let sealing = root.sealing();
@@ -96,14 +94,14 @@ pub async fn read(
     records.insert_all(kept);
     let fits = |(id, secret): (&SecretId, &Committed)| records.commitment(id) == Some(&secret.hash(id));
     if !secrets.iter().all(fits) {
-        return Err(Failure::corrupt("a secret in it is not the one that an admin has named"));
+        return Err(Failure::corrupt("a secret in it does not match the hash that an admin signed"));
     }
     let keyset = records.keyset().map(|(number, keyset)| (number, keyset.clone()));
-    let keyset = keyset.ok_or_else(|| Failure::corrupt("it holds no keyset that the root signed"))?;
+    let keyset = keyset.ok_or_else(|| Failure::corrupt("it holds no keyset signed by the root key"))?;
     // Who was removed has the keyset of then, and may write as much as he likes until the credential is renewed.
     if records.keyset_record().is_none_or(|newest| *newest.hash() != head.keyset.hash()) {
         return Err(Failure::corrupt(
-            "its volumes have another keyset than its head names: whoever wrote it may have been removed",
+            "its volumes and its header have different keysets: a removed orchestrator may have written it",
         ));
     }
     let wrote = keyset.1.orchestrators.iter().find(|node| node.key == author);

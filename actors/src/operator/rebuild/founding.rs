@@ -108,7 +108,8 @@ impl Remains {
             Some(record) if names_the_same(&record, &keyset) => record,
             Some(_) => {
                 return Err(Failure::invalid(
-                    "one of these nodes is an orchestrator of this cluster already: start it with an empty data directory",
+                    "one of these nodes is already an orchestrator of this cluster: start it with an empty data \
+                     directory",
                 ));
             }
             None => {
@@ -173,8 +174,8 @@ impl Remains {
         while self.level >= levels::KEYS_CHANGE && operator.call(wire::Speak {}).await?.active < Some(self.level) {
             if operator.env.clock.monotonic() >= give_up {
                 return Err(Failure::retry(format!(
-                    "the new log does not come to level {}: all of its orchestrators have to run, with a program as new as \
-                     the lost ones had",
+                    "the new cluster has not reached cluster version {}: all of its orchestrators must be running, \
+                     with a nuthatch at least as new as that of the lost ones",
                     self.level
                 )));
             }
@@ -213,7 +214,7 @@ impl Remains {
                 begun => return begun,
             }
         }
-        Err(Failure::retry("the ledger begins again by another hand as well: make sure that only one does it"))
+        Err(Failure::retry("another rebuild of this cluster is in progress: make sure that only one runs"))
     }
 
     async fn import(&self, operator: &Operator, root: &Signer) -> Result<(), Failure> {
@@ -225,11 +226,14 @@ impl Remains {
             let items = fitting(rest, most).to_vec();
             let after = operator.call(wire::Import { from: place, items }).await?;
             if after <= place {
-                return Err(Failure::new(Code::Internal, "the import does not go on: run the same command again"));
+                return Err(Failure::new(
+                    Code::Internal,
+                    "the import is making no progress: run the same command again",
+                ));
             }
             place = after;
             if probe::buggify(Point::RebuildBreaksOff) {
-                return Err(Failure::retry("the operator's machine went away"));
+                return Err(Failure::retry("the rebuild was interrupted on the operator's machine"));
             }
         }
         Ok(())

@@ -27,7 +27,7 @@ const OTHERS_READ: usize = 4;
 /// Fails with `Corrupt` if the storage has other bytes, or cannot read them, with `Retry` if it does not answer, and
 /// with `Invalid` if it refuses.
 pub async fn read(store: &dyn ObjectStore, path: &str, clock: &dyn Clock) -> Result<Bytes, Failure> {
-    let name = named(path).ok_or_else(|| Failure::corrupt("it is not named after its bytes"))?;
+    let name = named(path).ok_or_else(|| Failure::corrupt("its name does not contain a content hash"))?;
     let (began, mut damaged) = (clock.monotonic(), 0);
     while damaged < READS_MAX {
         match store.get(path, limits::OBJECT_BYTES_MAX).await {
@@ -39,7 +39,7 @@ pub async fn read(store: &dyn ObjectStore, path: &str, clock: &dyn Clock) -> Res
                     return Err(unusable(error));
                 }
                 if clock.monotonic().saturating_sub(began) >= UNREAD_MIN {
-                    return Err(Failure::corrupt(format!("the storage has it, and cannot read it: {error}")));
+                    return Err(Failure::corrupt(format!("the storage lists it but cannot read it: {error}")));
                 }
                 clock.sleep(PAUSE).await;
             }
@@ -47,7 +47,7 @@ pub async fn read(store: &dyn ObjectStore, path: &str, clock: &dyn Clock) -> Res
             Err(error) => return Err(unusable(error)),
         }
     }
-    Err(Failure::corrupt("its bytes are not those that were written: the storage has damaged it"))
+    Err(Failure::corrupt("its content does not match its hash: it was damaged in the storage"))
 }
 
 /// Whether the storage answers for its marker, or gives one of the newest backups' heads.

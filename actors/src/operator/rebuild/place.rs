@@ -81,10 +81,10 @@ pub(super) fn named(all: &[Storage], text: &str) -> Result<RepositoryId, Failure
     let found: Vec<RepositoryId> = all.iter().filter(is_meant).map(|storage| storage.repository).collect();
     match found[..] {
         [one] => Ok(one),
-        [] => Err(Failure::not_found(format!("the lost orchestrators knew no storage {text:?}"))),
+        [] => Err(Failure::not_found(format!("the ledger backup has no storage named {text:?}"))),
         _ => {
             let ids: Vec<String> = found.iter().map(ToString::to_string).collect();
-            Err(Failure::invalid(format!("{text:?} means {} storages: give an id ({})", ids.len(), ids.join(", "))))
+            Err(Failure::invalid(format!("{text:?} matches {} storages: give an id ({})", ids.len(), ids.join(", "))))
         }
     }
 }

@@ -187,12 +187,12 @@ async fn segments_and_packs(store: &DomainStore, segments: Vec<ObjectName>) -> R
 async fn packs_of(store: &DomainStore, segment: ObjectName) -> Result<Vec<Wanted>, Failure> {
     // A backup waits for this.
     let newest = tokio::time::timeout(SEGMENT_PATIENCE, seek::newest_packs(store, segment)).await;
-    let packs = match newest.unwrap_or_else(|_| Err(Failure::retry("the storage takes too long"))) {
+    let packs = match newest.unwrap_or_else(|_| Err(Failure::retry("the storage timed out"))) {
         Ok(packs) => packs,
         // One that cannot be read says nothing of others.
         Err(failure) => {
             store.objects.head(MARKER).await.map_err(|error| unanswered(&error))?;
-            tracing::warn!(segment = %store.segment(segment), %failure, "an index segment cannot be read");
+            tracing::warn!(segment = %store.segment(segment), %failure, "cannot read an index segment");
             Vec::new()
         }
     };
@@ -217,7 +217,10 @@ async fn check_newest(
     }
     if let Some(doubt) = bad.first() {
         probe::sometimes("the storage has lost what is newest, and all of it is compared");
-        tracing::warn!(key = %doubt.key, "the storage lacks what was stored last: all of it is compared with what is listed");
+        tracing::warn!(
+            key = %doubt.key,
+            "the most recently stored objects are missing; checking all objects against the storage's listing"
+        );
     }
     compare(store, segments, word).await?;
     // What is left stands in no segment that counts. It comes last: who finds it in doubt takes it
@@ -239,7 +242,8 @@ async fn put_in_doubt(
     let by_word: Vec<ObjectName> = bad.iter().map(|doubt| doubt.key.name).filter(is_by_word).collect();
     if word.is_some_and(|word| !(word.believe)(&by_word)) {
         return Err(Failure::invalid(
-            "this client says that it has stored very much that is not there: have it join again with another data directory",
+            "this client has committed too many objects that are not in the storage: enroll it again with another \
+             data directory",
         ));
     }
     store.doubt(bad).await
@@ -469,7 +473,11 @@ async fn compare(
         unread = unclear.or(unread);
         bad.append(&mut rotten);
         if !bad.is_empty() {
-            tracing::warn!(objects = bad.len(), domain = %store.domain, "objects are missing in the storage, or of another length, and in doubt");
+            tracing::warn!(
+                objects = bad.len(),
+                domain = %store.domain,
+                "objects are missing from the storage or have the wrong size; marking them as suspect"
+            );
             put_in_doubt(store, &bad, word, |name| unlisted.get(name).is_some_and(|(_, only)| *only)).await?;
         }
         // Where a published segment is in doubt, those that it had replaced count again.

@@ -61,7 +61,7 @@ pub async fn mend(
                 if charged.charge(&publisher.eldest(&client), &names) {
                     publisher.doubt(&damaged).await?;
                 } else {
-                    tracing::error!(%client, %lease, "a client has stored very much that is nothing; it is left out");
+                    tracing::error!(%client, %lease, "a client has uploaded too many invalid objects; ignoring them");
                 }
             }
             Err(failure) => match round.failed(Piece::Lost(client, lease), failure).await? {
@@ -135,9 +135,11 @@ async fn unsaid(
         return Ok(Ok(Vec::new()));
     }
     let Some((doubt, reason)) = store.judge(key).await? else {
-        return Err(Failure::invalid(format!("{key} is sound, and does not say what is in it: {error}")));
+        return Err(Failure::invalid(format!(
+            "{key} matches its hash, but its table of contents cannot be read: {error}"
+        )));
     };
-    tracing::warn!(%key, reason, "a pack does not say what is in it");
+    tracing::warn!(%key, reason, "cannot read a pack's table of contents");
     Ok(Err(doubt))
 }
 

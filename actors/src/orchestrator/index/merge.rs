@@ -70,7 +70,7 @@ impl Cursor {
         loop {
             if let Some(location) = self.rows.next() {
                 if self.location.is_some_and(|last| last.id > location.id) {
-                    return Err(Failure::internal("the segments of a run are not in order"));
+                    return Err(Failure::internal("the index segments of a sorted run are out of order"));
                 }
                 self.location = Some(location);
                 return Ok(());
@@ -93,7 +93,7 @@ impl Cursor {
                     match store.read(store.segment(name)).await? {
                         Read::Sound(bytes) => self.whole = Some((Whole::open(bytes, &store.index)?, 0)),
                         Read::Bad { doubt, reason } => {
-                            tracing::warn!(segment = %name, reason, "a published index segment is in doubt");
+                            tracing::warn!(segment = %name, reason, "a published index segment is suspect");
                             lost.push(doubt);
                         }
                     }

@@ -154,7 +154,7 @@ impl Work {
                 self.memory(|memory| memory.rests.remove(&place));
                 continue;
             };
-            tracing::warn!(%failure, domain = place.1.short(), "index segments were not published");
+            tracing::warn!(%failure, domain = place.1.short(), "cannot publish index segments");
             self.memory(|memory| match failure.code {
                 // The next turn takes a new claim.
                 Code::Fenced => {}

@@ -204,7 +204,7 @@ impl<'a> Looker<'a> {
     async fn judge(&self, packs: BTreeSet<ObjectName>) -> Result<(), Failure> {
         for pack in packs {
             if let Some((doubt, reason)) = self.store.judge(self.store.pack(pack)).await? {
-                tracing::warn!(key = %doubt.key, reason, "a pack of directories is in doubt");
+                tracing::warn!(key = %doubt.key, reason, "a tree pack is suspect");
                 self.store.doubt(&[doubt]).await?;
             }
         }
@@ -237,7 +237,7 @@ impl<'a> Looker<'a> {
 fn check(ids: usize) -> Result<(), Failure> {
     match ids <= IDS_MAX {
         true => Ok(()),
-        false => Err(Failure::invalid("a snapshot needs so much at once that nobody looks for it")),
+        false => Err(Failure::invalid("a snapshot refers to too many chunks at once to be checked")),
     }
 }
 

@@ -60,7 +60,11 @@ pub async fn publish(
         }
         if !charged.charge(&publisher.eldest(&client), &fresh.keys().copied().collect::<Vec<_>>()) {
             let key = publisher.segment(name);
-            tracing::error!(%key, %client, "a client says that it has stored very much that is not there; it is left aside");
+            tracing::error!(
+                %key,
+                %client,
+                "a client has committed too many objects that are not in the storage; skipping its index segment"
+            );
             round.aside.never(piece);
             continue;
         }
@@ -127,7 +131,7 @@ async fn read(
     let bytes = match store.read(key).await? {
         Read::Sound(bytes) => bytes,
         Read::Bad { doubt, reason } => {
-            tracing::warn!(%key, reason, "an index segment is in doubt; it is made again from its packs");
+            tracing::warn!(%key, reason, "an index segment is suspect; rebuilding it from its packs");
             return Ok(Own::Bad(doubt));
         }
     };
@@ -138,14 +142,14 @@ async fn read(
         // This orchestrator may not have heard of a rotation yet.
         Err(error @ DecodeError::MissingKey { .. }) => return Err(Failure::invalid(format!("{key}: {error}"))),
         Err(error) if error.is_ours() => {
-            tracing::warn!(%key, %error, "this program cannot read an index segment");
+            tracing::warn!(%key, %error, "this version of nuthatch cannot read an index segment");
             return Ok(Own::Unknown);
         }
         Err(error) => return Ok(denied(&key, client, &error.to_string())),
     };
     let scope = whole.segment.scope();
     if !store.commit_keys(client).contains(whole.segment.author()) {
-        return Ok(denied(&key, client, "another key than this client's signed it"));
+        return Ok(denied(&key, client, "it is not signed by this client's key"));
     }
     if scope.repository != store.repository || scope.domain != store.domain {
         return Ok(denied(&key, client, "it was written for another repository or domain"));
@@ -154,11 +158,16 @@ async fn read(
     rows.retain(|row| sources.contains(row.pack.name.lease));
     if rows.len() < before {
         let count = before - rows.len();
-        tracing::error!(%key, %client, count, "a client's segment names packs of other leases; these rows are left out");
+        tracing::error!(
+            %key,
+            %client,
+            count,
+            "a client's index segment names packs of other leases; ignoring those rows"
+        );
     }
     match compare(store, client, rows, lost).await? {
         Some(rows) => Ok(Own::Rows(rows)),
-        None => Ok(denied(&key, client, "it says of many packs what is not so")),
+        None => Ok(denied(&key, client, "it describes too many packs incorrectly")),
     }
 }
 
@@ -173,7 +182,7 @@ fn open(bytes: bytes::Bytes, index: &IndexKeys) -> Result<(Whole, Vec<Location>)
 
 /// Names the liar.
 fn denied(key: &protocol::names::ObjectKey, client: &ClientId, reason: &str) -> Own {
-    tracing::error!(%key, %client, reason, "a client committed an index segment that is none; it is left out");
+    tracing::error!(%key, %client, reason, "a client committed an invalid index segment; ignoring it");
     Own::False
 }
 
@@ -211,12 +220,17 @@ async fn compare(
                 rows.retain(|row| agrees(row, &table) || probe::planted(Plant::RowsUnchecked));
                 if rows.len() < before {
                     let count = before - rows.len();
-                    tracing::error!(%key, %client, count, "a client claims chunks that are not in its pack; they are left out");
+                    tracing::error!(
+                        %key,
+                        %client,
+                        count,
+                        "a client's index segment lists chunks that are not in its pack; ignoring them"
+                    );
                 }
             }
             Table::Doubted => {}
             Table::Bad { doubt, reason } => {
-                tracing::warn!(%key, %client, reason, "a pack is in doubt");
+                tracing::warn!(%key, %client, reason, "a pack is suspect");
                 lost.insert(pack.name, doubt);
                 // More than it is believed of: the rest need not be looked for.
                 if lost.len() > limits::DOUBTED_OWN_MAX {
@@ -224,7 +238,11 @@ async fn compare(
                 }
             }
             Table::Other => {
-                tracing::error!(%key, %client, "a client says what is not so about a pack; its rows are left out");
+                tracing::error!(
+                    %key,
+                    %client,
+                    "a client's index segment describes a pack incorrectly; ignoring its rows"
+                );
                 rows.clear();
                 false_packs += 1;
                 if false_packs > FALSE_PACKS_MAX {

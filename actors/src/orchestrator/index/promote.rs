@@ -36,7 +36,7 @@ pub async fn promote(publisher: &Publisher, client: ClientId, rows: Vec<Location
     let met = match in_common(publisher, client, ids).await {
         Ok(met) => met,
         Err(failure) => {
-            tracing::warn!(%failure, "what members have in common is not looked for now");
+            tracing::warn!(%failure, "cannot search for chunks that members have in common");
             return Ok(rows);
         }
     };
@@ -76,7 +76,10 @@ async fn publish(publisher: &Publisher, packs: &[PackRow], attempts: &mut Attemp
             Ok(None) => continue,
             Ok(Some(read)) => read,
             Err(failure) => {
-                tracing::warn!(%failure, "what two members have in common is not shared yet");
+                tracing::warn!(
+                    %failure,
+                    "cannot verify a pack with chunks that two members have in common; they are not deduplicated yet"
+                );
                 goes_on = false;
                 break;
             }
@@ -85,7 +88,12 @@ async fn publish(publisher: &Publisher, packs: &[PackRow], attempts: &mut Attemp
             Ok(more) => rows.extend(more),
             Err((doubt, reason)) => {
                 let key = doubt.key;
-                tracing::error!(%key, lease = %pack.name.lease, reason, "what the client of this lease stored is missing or false; it is in doubt");
+                tracing::error!(
+                    %key,
+                    lease = %pack.name.lease,
+                    reason,
+                    "a pack uploaded under this lease is missing or invalid; marking it as suspect"
+                );
                 bad.push(doubt);
             }
         }
@@ -121,7 +129,7 @@ pub async fn locations(
             let sealed = bytes.get(row.offset as usize..row.offset as usize + row.len as usize).unwrap_or_default();
             match *blake3::hash(sealed).as_bytes() == row.id.0 || probe::planted(Plant::PromotedUnread) {
                 true => Ok(Location { id: row.id, pack, offset: row.offset, len: row.len }),
-                false => Err(format!("chunk {} is not where its table of contents says", row.id)),
+                false => Err(format!("chunk {} is not at the offset given in the table of contents", row.id)),
             }
         };
         Ok(rows.into_iter().map(location).collect())

@@ -41,7 +41,7 @@ pub async fn reindex(context: &Context, publisher: &Publisher) -> Result<(), Fai
             *name = copy_returned(publisher, *name).await?.unwrap_or(*name);
         }
     }
-    tracing::info!(domain = domain.short(), packs = packs.len(), "the index is rebuilt from the packs");
+    tracing::info!(domain = domain.short(), packs = packs.len(), "rebuilding the index from the packs");
     index_packs(publisher, packs).await?;
     context
         .log
@@ -57,7 +57,7 @@ async fn copy_returned(publisher: &Publisher, name: ObjectName) -> Result<Option
     let Read::Sound(bytes) = with_retries(&publisher.env, || publisher.read(publisher.pack(name))).await? else {
         return Ok(None);
     };
-    tracing::warn!(pack = %name, "a pack that a prune has deleted is in the storage again, and is indexed under a new name");
+    tracing::warn!(pack = %name, "a pruned pack has reappeared in the storage; indexing it under a new name");
     let copy = ObjectName { lease: publisher.claim, ..name };
     let path = publisher.pack(copy).to_string();
     let put = || async {
@@ -85,7 +85,7 @@ pub async fn index_packs(publisher: &Publisher, mut packs: Vec<(ObjectName, u64)
             // Anybody can store junk, so it takes only a part of the room that there is for suspect objects.
             Ok(Err(doubt)) => damaged.extend((damaged.len() < limits::DOUBTED_OWN_MAX).then_some(doubt)),
             Err(failure) if failure.code == Code::Invalid => {
-                tracing::warn!(%failure, "a pack is left out of the index")
+                tracing::warn!(%failure, "leaving a pack out of the index")
             }
             Err(failure) => return Err(failure),
         }

@@ -226,7 +226,7 @@ impl DomainStore {
     pub async fn read(&self, key: ObjectKey) -> Result<Read, Failure> {
         let path = key.to_string();
         let read = tokio::time::timeout(PATIENCE, self.objects.get(&path, limits::OBJECT_BYTES_MAX)).await;
-        let bytes = match read.map_err(|_| Failure::retry(format!("the storage takes too long for {key}")))? {
+        let bytes = match read.map_err(|_| Failure::retry(format!("the storage timed out reading {key}")))? {
             Ok(bytes) => {
                 self.context.scrubber.was_read(&key);
                 bytes
@@ -248,7 +248,7 @@ impl DomainStore {
             true => Ok(Read::Sound(bytes)),
             false => Ok(Read::Bad {
                 doubt: Doubt { key, is_missing: false },
-                reason: "its bytes are not those of its name".into(),
+                reason: "its content does not match the hash in its name".into(),
             }),
         }
     }
@@ -266,7 +266,7 @@ impl DomainStore {
         let hangs = self.env.clock.monotonic().saturating_sub(began) > HANGS;
         let judged = if self.is_damaged(&key) { None } else { Some(self.judge(key).await?) };
         if let Some(Some((doubt, reason))) = &judged {
-            tracing::warn!(%key, reason, "an object is in doubt");
+            tracing::warn!(%key, reason, "an object is suspect");
             self.doubt(&[*doubt]).await?;
         }
         let is_sound = matches!(judged, Some(None));

@@ -76,7 +76,7 @@ impl<'a> Round<'a> {
             return Err(failure);
         }
         self.store.objects.head(MARKER).await.map_err(|error| unanswered(&error))?;
-        tracing::warn!(%failure, ?piece, "a part of the index has to wait");
+        tracing::warn!(%failure, ?piece, "postponing part of the index work");
         let now = self.store.env.clock.monotonic();
         let took = now.saturating_sub(self.began);
         self.aside.failed(piece, took, now);

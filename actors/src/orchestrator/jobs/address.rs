@@ -59,7 +59,7 @@ impl Actor for AddressKeeper {
             loop {
                 work.context.env.clock.sleep(INTERVAL).await;
                 if let Err(failure) = work.round().await {
-                    tracing::warn!(%failure, "where this orchestrator is could not be kept");
+                    tracing::warn!(%failure, "cannot update the orchestrators' addresses");
                 }
             }
         });
@@ -152,12 +152,12 @@ impl Work {
         // One that does not verify is of no use, and takes none of the others with it.
         for signed in found {
             if let Err(failure) = self.context.records.take(vec![signed]).await {
-                tracing::debug!(%failure, "a storage shows an address that nobody signed");
+                tracing::debug!(%failure, "ignoring an address record in the storage that cannot be verified");
             }
         }
         if before != self.context.peers.others() {
             probe::sometimes("all orchestrators moved, and find each other by the storage");
-            tracing::info!("this orchestrator reaches no other one, and has found in the storage where they are");
+            tracing::info!("no other orchestrator was reachable; found their new addresses in the storage");
         }
         Ok(())
     }
@@ -170,7 +170,7 @@ async fn newest(store: &dyn ObjectStore, node: &NodeId) -> Result<Vec<SignedReco
     for (path, _) in store.list(&address::place(node)).await?.iter().rev().take(WORDS) {
         match store.get(path, address::LEN_MAX).await {
             Ok(bytes) => found.extend(address::decode(&bytes).ok()),
-            Err(error) => tracing::debug!(%error, "an address in the storage cannot be read"),
+            Err(error) => tracing::debug!(%error, "cannot read an address record in the storage"),
         }
     }
     Ok(found)

@@ -75,7 +75,7 @@ impl Actor for Alerts {
                 let rest = watch
                     .round(&mut seen)
                     .await
-                    .inspect_err(|failure| tracing::warn!(%failure, "alerts are not up to date"));
+                    .inspect_err(|failure| tracing::warn!(%failure, "cannot update alerts"));
                 watch.context.env.clock.sleep(rest.unwrap_or_default().max(INTERVAL)).await;
             }
         });
@@ -83,7 +83,7 @@ impl Actor for Alerts {
     }
 
     async fn handle(&self, _: ActorRef<()>, (): (), _: &mut Tasks) -> Result<(), ActorProcessingErr> {
-        Err("the rounds of alerts have ended".into())
+        Err("the alert job has stopped".into())
     }
 
     async fn post_stop(&self, _: ActorRef<()>, tasks: &mut Tasks) -> Result<(), ActorProcessingErr> {
@@ -220,14 +220,14 @@ impl Watch {
         };
         for (node, since) in context.peers.others().iter().filter_map(|node| Some((node, self.gone.get(&node.id())?))) {
             let down =
-                condition("orchestrator_down", Severity::Warning, &node.name, "This orchestrator does not answer.");
+                condition("orchestrator_down", Severity::Warning, &node.name, "This orchestrator is not responding.");
             let is_open =
                 context.log.ledger().read().alerts(None).any(|(key, it)| *key == down.key() && it.over.is_none());
             holding.extend((now >= *since + DOWN || is_open).then_some(down));
         }
         match context.backups.borrow().as_ref().map(|status| (status.trouble.is_some(), status.at)) {
             Some((true, _)) => {
-                let text = "The ledger is not backed up to every storage: backups of clients may fail as well.";
+                let text = "The ledger could not be backed up to every storage. Client backups may be failing too.";
                 holding.push(condition("ledger_backup", Severity::Critical, &cluster, text));
             }
             Some((false, Some(_))) => {}
@@ -246,7 +246,7 @@ impl Watch {
             }
         }
         if context.log.time().is_none() {
-            let text = "The orchestrators' clocks disagree: nobody can tell who is late.";
+            let text = "The orchestrators' clocks disagree, so late backups cannot be detected.";
             holding.push(condition("clocks", Severity::Critical, &cluster, text));
         }
         (holding, unknown)
@@ -290,7 +290,7 @@ impl Watch {
                 }
                 (Ok(()), _) => (now, PAUSE_FIRST),
                 (Err(why), _) => {
-                    tracing::warn!(to = target.name, why, "an alert has not arrived, and is sent again");
+                    tracing::warn!(to = target.name, why, "cannot deliver an alert; will retry");
                     (self.context.env.clock.monotonic() + pause, PAUSE_MAX.min(2 * pause))
                 }
             };
@@ -321,6 +321,6 @@ impl Watch {
     async fn send(&self, channel: &Channel, id: String, alerts: Vec<Alert>) -> Result<(), String> {
         let notice = Notice { id, cluster: self.cluster(), alerts };
         let sent = tokio::time::timeout(PATIENCE, self.context.env.notifier.send(channel, &notice)).await;
-        sent.map_err(|_| "it did not answer in time")?
+        sent.map_err(|_| "the request timed out")?
     }
 }

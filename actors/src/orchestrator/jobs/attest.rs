@@ -108,7 +108,11 @@ impl Actor for Attests {
             let rest = if done.is_ok() { took } else { REST.max(took) };
             state.rests.insert(whose, now + rest);
             if let Err(failure) = done {
-                tracing::warn!(client = whose.0.short(), %failure, "what snapshots need was not looked for; it is tried again");
+                tracing::warn!(
+                    client = whose.0.short(),
+                    %failure,
+                    "cannot check snapshots for missing data; will retry"
+                );
             }
         }
         state.rests.retain(|_, until| *until > now);
@@ -118,7 +122,7 @@ impl Actor for Attests {
             let next = match next {
                 Some(whose) => {
                     let look = tokio::time::timeout(PATIENCE, work.look(&whose.0, &whose.1)).await;
-                    let done = look.unwrap_or_else(|_| Err(Failure::retry("it takes too long")));
+                    let done = look.unwrap_or_else(|_| Err(Failure::retry("the check timed out")));
                     Message::Done(whose, clock.monotonic().saturating_sub(now), done)
                 }
                 None => {
@@ -255,7 +259,7 @@ fn lacking(snapshot: &SnapshotRecord, missing: Missing, is_settled: bool) -> Lac
         snapshot = snapshot.id.short(),
         chunks = missing.chunks,
         never_stored,
-        "a snapshot is not whole"
+        "a snapshot has missing chunks"
     );
     Lacking { snapshot: snapshot.id, chunks: missing.chunks, never_stored }
 }

@@ -39,11 +39,11 @@ impl Check {
         match found {
             Ok(None) => *self = Self { next: now + interval, ..Self::default() },
             Ok(Some(finding)) if self.is_suspected => {
-                tracing::error!(finding, "the audit of retention and pruning has failed");
+                tracing::error!(finding, "the audit of retention and pruning found a problem");
                 (self.finding, self.next) = (Some(finding), now + EXPIRIES_INTERVAL);
             }
             Ok(Some(_)) => self.is_suspected = true,
-            Err(failure) => tracing::warn!(%failure, "the audit of retention and pruning is tried again later"),
+            Err(failure) => tracing::warn!(%failure, "cannot run the audit of retention and pruning; will retry"),
         }
     }
 }
@@ -114,7 +114,9 @@ async fn check_data(context: &Context) -> Result<Option<String>, Failure> {
         let store = DomainStore::open(context, repository, domain)?;
         match census::take(context, &store, None, &Activity::default()).await {
             Ok(census) if census.lacking.is_empty() => {}
-            Ok(census) => return Ok(Some(format!("the storage lacks data of {}", census::named(&census.lacking)))),
+            Ok(census) => {
+                return Ok(Some(format!("the storage is missing data of {}", census::named(&census.lacking))));
+            }
             Err(failure) => failed = Some(failure),
         }
     }

@@ -36,7 +36,7 @@ impl Actor for Job {
     }
 
     async fn handle(&self, _: ActorRef<()>, (): (), _: &mut Tasks) -> Result<(), ActorProcessingErr> {
-        Err(format!("{} has ended", self.0).into())
+        Err(format!("{} has stopped", self.0).into())
     }
 
     async fn post_stop(&self, _: ActorRef<()>, tasks: &mut Tasks) -> Result<(), ActorProcessingErr> {

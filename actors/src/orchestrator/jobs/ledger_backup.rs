@@ -148,7 +148,7 @@ impl Place {
         match written {
             Ok(written) => {
                 let Head { at, applied, clients, snapshots, .. } = content.head;
-                tracing::debug!(applied, bytes = written.bytes, "the ledger is backed up");
+                tracing::debug!(applied, bytes = written.bytes, "backed up the ledger");
                 self.last = Some(Newest { of: content.of, began, written });
                 (self, Done::Written(LedgerBackup { at, applied, clients, snapshots }, content.of.records))
             }
@@ -319,7 +319,10 @@ impl Work {
         let log = self.context.log.clone();
         self.noting.spawn(async move {
             if let Err(failure) = log.propose(Command::NoteBackup { backup }).await {
-                tracing::debug!(%failure, "the backup is not noted: the next one will be");
+                tracing::debug!(
+                    %failure,
+                    "cannot record this ledger backup in the ledger; the next one will be recorded"
+                );
             }
         });
     }
@@ -362,8 +365,9 @@ impl Work {
             volumes: Vec::new(),
             more: Extensions::default(),
         };
-        let root =
-            sealing_key(records.root()).inspect_err(|error| tracing::warn!(%error, "no backup can be sealed")).ok()?;
+        let root = sealing_key(records.root())
+            .inspect_err(|error| tracing::warn!(%error, "cannot encrypt ledger backups for the root key"))
+            .ok()?;
         let author = self.context.identity.signer();
         Some(Arc::new(Content { of, head, ledger, records, secrets, root, author }))
     }

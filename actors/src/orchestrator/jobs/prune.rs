@@ -122,7 +122,7 @@ async fn report(context: &Context, run: &Run<'_>, activity: &Activity) -> Infall
 
 /// Pauses after a failure. One that persists ends the run, so that a person hears of it and purging is never blocked.
 async fn handle_failure(context: &Context, key: DomainKey, task: PruneTask, memory: &mut Memory, failure: Failure) {
-    tracing::warn!(%failure, domain = key.1.short(), ?task, "pruning has failed");
+    tracing::warn!(%failure, domain = key.1.short(), ?task, "pruning failed");
     let now = context.env.clock.monotonic();
     let (count, since) = if memory.failures.0 == 0 { (1, now) } else { (memory.failures.0 + 1, memory.failures.1) };
     (memory.failures, memory.rest_until) = ((count, since), now + REST_MAX.min(INTERVAL * (1 << (count - 1).min(10))));
@@ -150,6 +150,6 @@ async fn handle_failure(context: &Context, key: DomainKey, task: PruneTask, memo
     match ended.await {
         Ok(true) => (memory.failures, memory.rest_until) = Default::default(),
         Ok(false) => {}
-        Err(failure) => tracing::warn!(%failure, domain = key.1.short(), "a failed prune run could not be ended yet"),
+        Err(failure) => tracing::warn!(%failure, domain = key.1.short(), "cannot end a failed prune run yet"),
     }
 }

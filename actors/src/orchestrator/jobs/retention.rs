@@ -63,7 +63,7 @@ pub async fn run(context: Context) {
             for (client, inputs) in due.into_iter().take_while(|_| context.log.leads()) {
                 let applied = apply(&context, &client).await;
                 if let Err(failure) = &applied {
-                    tracing::warn!(client = client.short(), %failure, "retention was not applied; it is tried again");
+                    tracing::warn!(client = client.short(), %failure, "cannot apply retention; will retry");
                 }
                 evaluated.insert(client, (inputs, clock.monotonic() + if applied.is_ok() { AGAIN } else { RETRY }));
             }

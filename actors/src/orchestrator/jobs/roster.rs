@@ -40,7 +40,7 @@ pub async fn follow_roster(context: &Context) -> Result<(), Failure> {
         // Asked directly, and only now: gossip may not know a newcomer yet.
         let alive = answering(context).await;
         match context.log.follow_roster(&roster, &alive).await? {
-            Some(step) => tracing::info!(step = said(&step), "the log's voters follow the roster"),
+            Some(step) => tracing::info!(step = said(&step), "updating the Raft voters to match the keyset"),
             None => return Ok(()),
         }
     }
@@ -93,7 +93,7 @@ async fn raise_once(context: &Context) -> Result<(), Failure> {
     }
     let statements = roster.values().filter_map(|node| statements.remove(node)).collect();
     context.log.propose(Command::Raise { level, statements }).await?;
-    tracing::info!(level, "all orchestrators speak the next level of the log, so it is raised");
+    tracing::info!(level, "raised the cluster version, because all orchestrators support it");
     Ok(())
 }
 
@@ -161,13 +161,13 @@ fn seal_again(context: &Context, records: &RecordSet, keyset: &Keyset, id: Secre
     let sealed = match SharedSecret::seal(id, &committed, keyset.orchestrators.iter().map(|member| member.sealing)) {
         Ok(sealed) => sealed,
         Err(error) => {
-            tracing::warn!(?id, %error, "someone in the roster has a key to which nothing can be sealed");
+            tracing::warn!(?id, %error, "cannot encrypt a shared secret, because an orchestrator's key is invalid");
             return None;
         }
     };
     let own = records.about(Subject::Secret(id)).find(|record| *record.author() == context.identity.key());
     let before = own.map(Record::version).unwrap_or_default();
-    tracing::info!(?id, "sealed a shared secret again for a changed roster");
+    tracing::info!(?id, "re-encrypted a shared secret for the new list of orchestrators");
     let cluster = *context.log.ledger().read().cluster();
     Some(Record::sign(&context.identity.signer(), cluster, before.next(before.keyset)?, Payload::Secret(sealed)))
 }
@@ -179,8 +179,8 @@ fn members(keyset: &Keyset) -> BTreeMap<u64, NodeId> {
 
 fn said(step: &Step) -> String {
     match step {
-        Step::Learn(_, node) => format!("{node} follows"),
-        Step::Vote(voters) => format!("{} vote", voters.len()),
-        Step::Forget(gone) => format!("{} are forgotten", gone.len()),
+        Step::Learn(_, node) => format!("added {node} as a learner"),
+        Step::Vote(voters) => format!("set {} voter(s)", voters.len()),
+        Step::Forget(gone) => format!("removed {} node(s)", gone.len()),
     }
 }

@@ -130,10 +130,10 @@ impl State {
         if self.rounds.is_multiple_of(ROUNDS_PER_KEYSET)
             && let Err(failure) = roster::ask_for_keyset(&self.context).await
         {
-            tracing::warn!(%failure, "a keyset could not be kept");
+            tracing::warn!(%failure, "cannot save a keyset");
         }
         if let Err(failure) = roster::seal_for_newcomers(&self.context).await {
-            tracing::warn!(%failure, "secrets were not sealed for a newcomer");
+            tracing::warn!(%failure, "cannot encrypt the shared secrets for a new orchestrator");
         }
         let alive = self.context.gossip.alive();
         self.handed.retain(|node| alive.contains(node));
@@ -157,20 +157,20 @@ impl State {
             overdue.map(|lease| Command::Close { client: lease.client, lease: lease.id }).collect()
         };
         if let Err(failure) = self.context.log.admit_newest(self.context.records.set()).await {
-            tracing::warn!(%failure, "the newest keyset was not admitted");
+            tracing::warn!(%failure, "cannot commit the newest keyset");
         }
         if let Err(failure) = roster::follow_roster(&self.context).await {
-            tracing::warn!(%failure, "the voters do not follow the roster yet");
+            tracing::warn!(%failure, "cannot update the Raft voters to match the keyset yet");
         }
         if (self.rounds < ROUNDS_EARLY || self.rounds.is_multiple_of(ROUNDS_PER_LEVEL))
             && let Err(failure) = roster::raise_level(&self.context).await
         {
-            tracing::warn!(%failure, "the log was not raised to its next level");
+            tracing::warn!(%failure, "cannot raise the cluster version");
         }
         for command in commands {
             probe::sometimes("a lease is closed, since its time is over");
             if let Err(failure) = self.context.log.propose(command).await {
-                tracing::warn!(%failure, "an overdue lease was not closed");
+                tracing::warn!(%failure, "cannot close an expired lease");
                 return;
             }
         }

@@ -133,7 +133,7 @@ impl Run<'_> {
             unread.iter().filter_map(|id| homes.get(id)).flatten().map(|home| home.pack.name).collect();
         for name in bad {
             if let Some((doubt, reason)) = store.judge(store.pack(name)).await? {
-                tracing::warn!(key = %doubt.key, reason, "a copy of needed data is damaged, and is suspect from now on");
+                tracing::warn!(key = %doubt.key, reason, "a copy of needed data is damaged; marking it as suspect");
                 store.doubt(&[doubt]).await?;
             }
         }

@@ -94,7 +94,7 @@ impl<'a> Run<'a> {
     }
 
     async fn finish(&self, Ending { objects, bytes, is_recorded, more, problem }: Ending) -> Result<(), Failure> {
-        tracing::info!(domain = self.store.domain.short(), objects, bytes, more, problem, "a prune run has ended");
+        tracing::info!(domain = self.store.domain.short(), objects, bytes, more, problem, "prune run finished");
         self.step(PruneStep::Finish { objects, bytes, is_recorded, more, problem }).await
     }
 

@@ -76,7 +76,7 @@ impl Run<'_> {
         let bytes = match with_retries(&store.env, || store.read(store.pack(name))).await? {
             Read::Sound(bytes) => bytes,
             Read::Bad { doubt, reason } => {
-                tracing::warn!(key = %doubt.key, reason, "a pack cannot be repacked, and is suspect from now on");
+                tracing::warn!(key = %doubt.key, reason, "cannot repack a pack; marking it as suspect");
                 return store.doubt(&[doubt]).await;
             }
         };

@@ -63,7 +63,11 @@ impl Run<'_> {
                 false => retention::apply(context, &client).await,
             };
             let evaluated = evaluated.inspect_err(|failure| {
-                tracing::warn!(client = client.short(), %failure, "expired snapshots stay until retention can be evaluated");
+                tracing::warn!(
+                    client = client.short(),
+                    %failure,
+                    "expired snapshots stay until retention can be evaluated"
+                );
             });
             let confirmed = evaluated.ok().filter(|history| history.hold.is_none()).map(|history| history.policy);
             let (policy, due): (u64, Vec<u64>) = {

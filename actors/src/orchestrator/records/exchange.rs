@@ -40,7 +40,7 @@ impl Exchange {
         let mut session = Session::new(ranges, direction);
         // Others may have what this peer did not give, and it is asked again soon.
         if let Err(failure) = self.go_on(&mut session).await {
-            tracing::debug!(peer = %self.peer, %failure, "records were not reconciled");
+            tracing::debug!(peer = %self.peer, %failure, "cannot synchronize records");
         }
     }
 

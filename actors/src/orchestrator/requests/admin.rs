@@ -62,7 +62,7 @@ pub async fn submit(context: &Context, naming: &tokio::sync::Mutex<()>, call: wi
     let voters = context.log.status().voters.len();
     if keyset && kept <= voters / 2 {
         return Err(Failure::retry(format!(
-            "only {kept} of {voters} orchestrators could keep the new keyset: try again once a majority runs"
+            "only {kept} of {voters} orchestrators stored the new keyset: try again when the cluster has a quorum"
         )));
     }
     Ok(())
@@ -88,15 +88,15 @@ fn check_authors(context: &Context, records: &[Record]) -> Result<(), Failure> {
     let Some(refused) = set.refused(&acts) else { return Ok(()) };
     let is_admin = keyset.admins.iter().any(|admin| admin.key == *refused.author());
     Err(match refused.payload() {
-        Payload::Unknown(..) => Failure::invalid(
-            "this orchestrator does not understand a record that must be understood: bring its program up to date first",
-        ),
+        Payload::Unknown(..) => {
+            Failure::invalid("this orchestrator does not support a required record type: upgrade nuthatch on it first")
+        }
         Payload::Keyset(_) => Failure::denied("a keyset is not signed by this cluster's root key"),
         _ if !is_admin => Failure::denied("a record's author is not an admin of this cluster"),
         Payload::Secret(_) if refused.version().keyset <= number => {
-            Failure::retry("this orchestrator does not know whose secret that is yet: try again")
+            Failure::retry("this orchestrator has not received the record to which that secret belongs yet: try again")
         }
-        _ => Failure::retry("this orchestrator has not heard of the newest keyset yet: try again"),
+        _ => Failure::retry("this orchestrator has not received the newest keyset yet: try again"),
     })
 }
 
@@ -230,13 +230,13 @@ async fn reach(context: &Context, repository: &RepositoryId) -> Result<(), Strin
     let store = context.secrets.marked(repository).map_err(|failure| failure.message)?;
     match tokio::time::timeout(STORAGE_PATIENCE, store.marker()).await {
         Ok(Ok(Marker::Missing)) => {
-            Err("its marker is gone: is its disk mounted, and is it the right bucket? If all that it had is lost for \
-                 good, `nuthatch storage add` with --start-over begins again"
+            Err("its marker is missing: check that its disk is mounted and that the bucket is right. If its data is \
+                 permanently lost, run `nuthatch storage add` with --start-over"
                 .into())
         }
         Ok(Ok(marker)) => marker.objection().map_or(Ok(()), Err),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("it did not answer in time".into()),
+        Err(_) => Err("the request timed out".into()),
     }
 }
 

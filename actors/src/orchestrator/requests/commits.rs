@@ -107,7 +107,7 @@ fn check_lease(context: &Context, client: &ClientId, call: &wire::Commit) -> Res
     let ledger = context.log.ledger().read();
     match ledger.open_lease(&call.commit.lease) {
         Some(lease) if lease.client != *client || lease.repository != call.repository => {
-            Err(Failure::denied(format!("lease {} was not granted for this", lease.id)))
+            Err(Failure::denied(format!("lease {} was granted for another client or repository", lease.id)))
         }
         _ => Ok(()),
     }
@@ -116,7 +116,7 @@ fn check_lease(context: &Context, client: &ClientId, call: &wire::Commit) -> Res
 /// Asks the storage for a commit object. A request that gets no clear answer is sent again: it
 /// may have been lost.
 async fn ask<T, A: Future<Output = Result<T, StoreError>>>(request: impl Fn() -> A) -> Result<T, Failure> {
-    let mut last = Failure::retry("the storage did not answer in time");
+    let mut last = Failure::retry("the storage timed out");
     for _ in 0..FETCH_ATTEMPTS {
         match tokio::time::timeout(FETCH_PATIENCE, request()).await {
             Ok(Ok(answer)) => return Ok(answer),
@@ -129,5 +129,5 @@ async fn ask<T, A: Future<Output = Result<T, StoreError>>>(request: impl Fn() ->
 }
 
 fn gone() -> Failure {
-    Failure::new(Code::NotFound, "the storage does not have the commit object, or not any more: back up again")
+    Failure::new(Code::NotFound, "the commit object is missing from the storage: run the backup again")
 }

@@ -29,7 +29,9 @@ pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRec
     if is_member {
         match of_member(context, &client) {
             Ok(own) => return Ok([told, own].concat()),
-            Err(failure) => tracing::debug!(%failure, "a client is told enough to restore, and no policy"),
+            Err(failure) => {
+                tracing::debug!(%failure, "sending a client only the configuration for restores, without a policy")
+            }
         }
     }
     let (records, ledger) = (context.records.set().read(), context.log.ledger().read());

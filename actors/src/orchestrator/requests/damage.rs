@@ -196,13 +196,15 @@ impl Look {
             }
             let _turn = self.turns.acquire().await.map_err(|_| Failure::retry("this orchestrator is shutting down"))?;
             match store.look(*key).await {
-                Verdict::Sound => tracing::info!(%key, client = client.short(), "said to be damaged, and found sound"),
+                Verdict::Sound => {
+                    tracing::info!(%key, client = client.short(), "an object that was reported as damaged is intact")
+                }
                 Verdict::Bad { doubt, reason } => {
-                    tracing::warn!(%key, reason, client = client.short(), "an object is in doubt");
+                    tracing::warn!(%key, reason, client = client.short(), "an object is suspect");
                     found.doubts.push(doubt);
                 }
                 Verdict::Unknown { reason, again } => {
-                    tracing::warn!(%key, reason, "an object could not be looked at");
+                    tracing::warn!(%key, reason, "cannot check an object");
                     found.unsettled.extend(again.map(|again| (*key, again)));
                 }
             }
@@ -244,7 +246,7 @@ impl Look {
             unsettled = found.as_mut().map(|found| std::mem::take(&mut found.unsettled)).unwrap_or_default();
             match self.doubt(found).await {
                 Ok((_, more)) => more_missing |= more,
-                Err(failure) => tracing::warn!(%failure, "what could not be read was not looked at again"),
+                Err(failure) => tracing::warn!(%failure, "cannot recheck unreadable objects"),
             }
         }
         lock(&self.waiting).retain(|key| !waiting.contains(key));
@@ -286,7 +288,7 @@ impl Checks {
         lock(&self.waiting).remove(&place);
         let (repository, domain) = place;
         if let Err(failure) = inventory::check_all(context, repository, domain).await {
-            tracing::warn!(%failure, domain = domain.short(), "the storage was not compared with what it should have");
+            tracing::warn!(%failure, domain = domain.short(), "cannot check the storage for missing objects");
         }
     }
 }

@@ -32,7 +32,7 @@ const NAMED_MAX: usize = 50;
 /// What the next change of the policies begins with.
 pub async fn policies(context: &Context) -> Result<wire::PolicyBase, Failure> {
     let synced = tokio::time::timeout(MAJORITY_PATIENCE, context.log.sync()).await;
-    synced.map_err(|_| Failure::retry("this orchestrator reaches no majority"))??;
+    synced.map_err(|_| Failure::retry("this orchestrator cannot reach a quorum"))??;
     let decided = context.serve_decided().await?.map(|index| index.hash());
     let index = context.records.set().read().winner(&Subject::Policies).map(|record| record.signed().clone());
     Ok(wire::PolicyBase { decided, index })
@@ -77,7 +77,7 @@ pub async fn tell(context: &Context, caller: &Caller<'_>, call: wire::Tell) -> R
 /// Has the log keep an order of the caller.
 pub async fn put_order(context: &Context, caller: &Caller<'_>, call: wire::PutOrder) -> Result<(), Failure> {
     if call.order.head.author != caller.incoming.caller {
-        return Err(Failure::denied("an order is given by who has signed it"));
+        return Err(Failure::denied("an order must be sent by the person who signed it"));
     }
     let person =
         context.records.set().read().winner(&Subject::Person(caller.incoming.caller)).map(|word| word.signed().clone());
@@ -138,17 +138,19 @@ pub async fn test_alert(context: &Context, call: &wire::TestAlert) -> Result<(),
         let records = context.records.set().read();
         let channel =
             records.targets().find(|(target, _)| target.name == call.target).map(|(_, channel)| channel.clone());
-        let channel = channel.ok_or_else(|| Failure::not_found(format!("there is no target {:?}", call.target)))?;
+        let channel =
+            channel.ok_or_else(|| Failure::not_found(format!("there is no alert target {:?}", call.target)))?;
         let me = records.roster().into_iter().find(|node| node.id() == context.me).map(|node| node.name);
         (channel, records.keyset().map(|(_, keyset)| keyset.name.clone()).unwrap_or_default(), me.unwrap_or_default())
     };
-    let text = "Somebody has asked this orchestrator to show that alerts arrive.".into();
-    let concern = Concern { kind: "test".into(), severity: Severity::Info, text, advice: "Nothing is wrong.".into() };
+    let text = "This is a test alert, sent on request to check that alerts are delivered.".into();
+    let concern =
+        Concern { kind: "test".into(), severity: Severity::Info, text, advice: "No action is needed.".into() };
     let (condition, since) =
         (Condition { client: None, about: me, tags: Vec::new(), notify: Vec::new(), concern }, context.now());
     let alert = Alert { condition, entry: since.0, since, over: None, told: Vec::new() };
     let (id, is_heartbeat) = (alert.id(), matches!(channel, Channel::Heartbeat { .. }));
     let notice = Notice { id, cluster, alerts: if is_heartbeat { Vec::new() } else { vec![alert] } };
     let sent = tokio::time::timeout(TEST_PATIENCE, context.env.notifier.send(&channel, &notice)).await;
-    sent.unwrap_or_else(|_| Err("it did not answer in time".into())).map_err(Failure::invalid)
+    sent.unwrap_or_else(|_| Err("the request timed out".into())).map_err(Failure::invalid)
 }

@@ -21,14 +21,14 @@ use crate::{
 pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) -> Result<Enrollment, Failure> {
     // Anybody may ask the log about a token that he has found, and it has other work to do.
     if call.redemption.body.len() > limits::REDEMPTION_BYTES_MAX {
-        return Err(Failure::invalid("the redemption is too long to be one"));
+        return Err(Failure::invalid("the enrollment request is too large"));
     }
     let redemption = ledger::read_redemption(&call.redemption)?;
     if redemption.exporter != caller.incoming.exporter(wire::REDEMPTION_EXPORTER)? {
-        return Err(Failure::denied("the redemption was made for another connection"));
+        return Err(Failure::denied("the enrollment request was signed for another connection"));
     }
     if redemption.keys.tls != caller.incoming.caller {
-        return Err(Failure::denied("the redemption names another TLS key than the connection shows"));
+        return Err(Failure::denied("the enrollment request names a different TLS key than the connection uses"));
     }
     let subject = Subject::Token(redemption.token);
     let known = || context.records.set().read().winner(&subject).map(|record| record.signed().clone());
@@ -40,8 +40,8 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
                 true => Failure::not_found("this cluster does not know the token"),
                 // It was taken by one orchestrator, and may not have come further.
                 false => Failure::retry(
-                    "no orchestrator that answers knows the token, and one that does not answer may: try again \
-                     once all of them run",
+                    "no reachable orchestrator knows the token, but an offline one may: try again when all of them \
+                     are running",
                 ),
             })?
         }
@@ -53,7 +53,7 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
         let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
         let is_spent = records.token(&redemption.token).is_some_and(|terms| ledger.uses_left(terms) == 0);
         if is_spent && ledger.client_by_key(&redemption.keys.tls).is_none() {
-            return Err(Failure::denied("the token is spent, as far as this orchestrator has counted"));
+            return Err(Failure::denied("the token has no uses left, according to this orchestrator"));
         }
     }
     // The terms' author must be an admin of the keyset that the log has admitted.
@@ -79,13 +79,16 @@ pub fn release(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result
         return Err(Failure::denied("this client did not redeem that token"));
     }
     let terms = context.records.set().read().token(&token).cloned();
-    let terms = terms.ok_or_else(|| Failure::retry("the token's terms have not reached this orchestrator yet"))?;
+    let terms = terms.ok_or_else(|| Failure::retry("the token's record has not reached this orchestrator yet"))?;
     match context.release_values.get(&token)? {
         Some(value) => Ok(wire::ReleaseValue { value, terms }),
         None if context.log.time().is_some_and(|now| terms.expires < now) => Err(Failure::denied(
-            "the token expired before this machine had fetched what it was for: ask the operator for a new one and enroll with that",
+            "the token expired before this machine finished enrolling: ask the operator for a new token and enroll \
+             with that",
         )),
-        None => Err(Failure::retry("this orchestrator does not hold the token's release value, but another one may")),
+        None => {
+            Err(Failure::retry("this orchestrator does not have the token's enrollment secret, but another one may"))
+        }
     }
 }
 
@@ -114,7 +117,8 @@ pub async fn put_release(context: &Context, caller: &Caller<'_>, call: wire::Put
         return Ok(());
     }
     Err(Failure::retry(format!(
-        "only {kept} of {roster} orchestrators could keep the token's release value: try again once a majority runs"
+        "only {kept} of {roster} orchestrators stored the token's enrollment secret: try again when the cluster has \
+         a quorum"
     )))
 }
 
@@ -128,7 +132,7 @@ async fn fetch(context: &Context, subject: &Subject) -> bool {
         if let Ok(records) = context.records.open(page.items)
             && let Err(failure) = context.records.insert(records).await
         {
-            tracing::warn!(%failure, "a record that was missing here could not be kept");
+            tracing::warn!(%failure, "cannot save a record fetched from another orchestrator");
         }
     }
     all_answered

@@ -25,10 +25,12 @@ pub async fn deposit(context: &Context, caller: &Caller<'_>, call: wire::Deposit
     let news = context.log.ledger().read().news_in(&call.deposition)?;
     match news {
         None => Ok(()),
-        Some(news) if news.client != caller.client()? => Err(Failure::denied("a client leaves its own key ring only")),
+        Some(news) if news.client != caller.client()? => {
+            Err(Failure::denied("a client may deposit only its own key ring"))
+        }
         // Boxes for keys of its own would take the room of those that count.
         Some(news) if news.custody.escrow.is_some_and(|key| Some(key) != escrow_of(context, &news.client)) => {
-            Err(Failure::invalid("the domain has another escrow key now"))
+            Err(Failure::invalid("the domain's escrow key has changed"))
         }
         Some(_) => match decide(context, Command::Deposit { deposition: call.deposition }).await? {
             Decided::Deposited => Ok(()),
@@ -51,7 +53,7 @@ pub async fn find_client(
 ) -> Result<wire::Predecessor, Failure> {
     let proof: KitProof = call.proof.open("proof of a recovery kit", sign::KIT_PROOF)?;
     if proof.exporter != caller.incoming.exporter(wire::KIT_EXPORTER)? {
-        return Err(Failure::denied("the proof was made for another connection"));
+        return Err(Failure::denied("the proof was signed for another connection"));
     }
     context.log.sync().await?;
     let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
@@ -62,7 +64,8 @@ pub async fn find_client(
     }
     let ring = ledger.ring(client).cloned().ok_or_else(|| {
         Failure::invalid(format!(
-            "{name:?} has never left its key ring with the orchestrators, as its program was older: {WITHOUT}"
+            "{name:?} never deposited its key ring with the orchestrators, because it ran an older nuthatch; \
+             {WITHOUT}"
         ))
     })?;
     let mut told = configurations::configuration(domain, &records).ok_or_else(not_here_yet)?;
@@ -88,7 +91,7 @@ pub async fn succeed(context: &Context, caller: &Caller<'_>, call: wire::Succeed
         (succession.keys, enrollment.clone())
     };
     if keys.tls != caller.incoming.caller {
-        return Err(Failure::denied("the succession names another TLS key than the connection shows"));
+        return Err(Failure::denied("the key change request names a different TLS key than the connection uses"));
     }
     if context.records.set().read().client_revoked(&enrollment.client) {
         return Err(ended(&enrollment.name));
@@ -103,10 +106,10 @@ pub async fn succeed(context: &Context, caller: &Caller<'_>, call: wire::Succeed
     }
 }
 
-const WITHOUT: &str = "its kit still reads its snapshots: nuthatch restore --kit-file - --from-storage";
+const WITHOUT: &str = "its recovery kit can still read its snapshots: nuthatch restore --kit-file - --from-storage";
 
 fn ended(name: &str) -> Failure {
-    Failure::denied(format!("{name:?} was revoked for good, and nobody takes its place: {WITHOUT}"))
+    Failure::denied(format!("{name:?} was permanently revoked and cannot be recovered on another machine; {WITHOUT}"))
 }
 
 pub async fn list_tenures(context: &Context, call: &wire::ListTenures) -> Result<wire::Page<Tenure>, Failure> {
@@ -150,6 +153,7 @@ pub async fn list_shares(context: &Context, caller: &Caller<'_>) -> Result<wire:
     if let Some(client) = caller.standing.client() {
         return Ok(ledger.shares(&client));
     }
-    let (owner, share) = ledger.share(&caller.incoming.caller).ok_or_else(|| Failure::denied("the share has ended"))?;
+    let (owner, share) =
+        ledger.share(&caller.incoming.caller).ok_or_else(|| Failure::denied("the share has expired or was revoked"))?;
     Ok(wire::Shares { owner, offers: 0, shares: vec![share.clone()] })
 }

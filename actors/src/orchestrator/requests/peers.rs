@@ -7,7 +7,7 @@ use crate::orchestrator::{address::tell_address, context::Context, requests::Cal
 
 pub async fn take_raft(context: &Context, caller: &Caller<'_>, call: &wire::Raft) -> Result<Vec<u8>, Failure> {
     let Standing::Orchestrator(from) = caller.standing else {
-        return Err(Failure::denied("only an orchestrator takes part in the log"));
+        return Err(Failure::denied("only an orchestrator may send Raft messages"));
     };
     let answer = context.log.take_raft((from, caller.incoming.process()), call).await?;
     context.began.note(&context.log).await?;
@@ -17,7 +17,7 @@ pub async fn take_raft(context: &Context, caller: &Caller<'_>, call: &wire::Raft
 /// Another orchestrator reached this one in vain where it is said to be, and found it there.
 pub async fn moved(context: &Context, caller: &Caller<'_>, call: wire::Moved) -> Result<(), Failure> {
     let Standing::Orchestrator(by) = caller.standing else {
-        return Err(Failure::denied("only an orchestrator says where another one is"));
+        return Err(Failure::denied("only an orchestrator may report another orchestrator's address"));
     };
     if !is_address(&call.to) {
         return Err(Failure::invalid(format!("{:?} is not host:port", call.to)));

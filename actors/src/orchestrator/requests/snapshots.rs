@@ -22,9 +22,9 @@ pub async fn list_snapshots(
     let client = match (own, call.client) {
         (Some(own), None) => own,
         (Some(own), Some(asked)) if own == asked => own,
-        (Some(_), Some(_)) => return Err(Failure::denied("a client sees its own snapshots only")),
+        (Some(_), Some(_)) => return Err(Failure::denied("a client may list only its own snapshots")),
         (None, Some(asked)) => asked,
-        (None, None) => return Err(Failure::invalid("say whose snapshots to list")),
+        (None, None) => return Err(Failure::invalid("name the client whose snapshots to list")),
     };
     if !probe::planted(Plant::ListUnsynced) {
         context.log.sync().await?;
@@ -36,7 +36,7 @@ pub async fn list_snapshots(
         Some(after) => {
             1 + snapshots.iter().position(|snapshot| snapshot.id == after).ok_or_else(|| {
                 Failure::not_found(format!(
-                    "snapshot {after}, after which to list, does not exist: list from the start"
+                    "cannot continue the listing after snapshot {after}, which does not exist: list from the start"
                 ))
             })?
         }

@@ -26,7 +26,10 @@ pub async fn mint_puts(
     if probe::planted(Plant::LeaseByOwnClock)
         && context.log.ledger().read().open_lease(&call.lease).is_some_and(is_over)
     {
-        return Err(Failure::fenced(format!("lease {} has ended by this orchestrator's clock", call.lease)));
+        return Err(Failure::fenced(format!(
+            "lease {} has expired according to this orchestrator's clock",
+            call.lease
+        )));
     }
     context.log.check_clock()?;
     let mint = |object: &wire::PutRequest| {

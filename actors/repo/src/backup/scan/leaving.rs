@@ -32,7 +32,7 @@ impl Scanner {
         names.sort();
         let report = |name: &OsStr, error: &io::Error| {
             let (marker, reason) = (path.join(name), describe(error));
-            self.progress.warn(format!("{} is not obeyed, so its directory is backed up: {reason}.", marker.display()));
+            self.progress.warn(format!("{} is ignored, so its directory is backed up: {reason}.", marker.display()));
         };
         let listing = (directory, metadata, &names);
         let marker = self.matcher.rules_at(path).find_map(|rules| rule_files::marker(rules, listing, &report));
@@ -69,7 +69,11 @@ impl Scanner {
         let held: usize = self.ignore_files.iter().map(|(_, file)| file.len).sum();
         match IgnoreFile::read(above, directory, metadata) {
             Ok((file, _)) if held + file.len > PATTERNS_BYTES_MAX => {
-                self.problem(&path, "its patterns are not used: the ignore files above it are too long already");
+                self.problem(
+                    &path,
+                    "its patterns are not used: together with the ignore files in parent directories, they exceed \
+                     the size limit",
+                );
             }
             Ok((file, errors)) => {
                 errors.into_iter().for_each(|reason| self.problem(&path, reason));

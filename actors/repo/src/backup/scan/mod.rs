@@ -369,7 +369,7 @@ impl Scanner {
     }
 
     fn problem_of_xattrs(&mut self, path: &Path, error: &io::Error) {
-        self.problem(path, format!("its extended attributes are not kept: {}", describe(error)));
+        self.problem(path, format!("its extended attributes were not backed up: {}", describe(error)));
     }
 
     /// The extended attributes as they were `read`. Those that cannot be read are a problem,
@@ -404,7 +404,7 @@ pub(super) fn describe(error: &io::Error) -> String {
 }
 
 fn broken_stream(error: &io::Error) -> RepoError {
-    RepoError::invalid(format!("the stream ended with an error, so nothing was kept of it: {error}"))
+    RepoError::invalid(format!("reading the stream failed, so no snapshot was created: {error}"))
 }
 
 /// What entries are taken to weigh beside what an item does.

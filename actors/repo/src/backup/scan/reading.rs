@@ -124,7 +124,7 @@ impl Scanner {
             Err(error) => return self.unvisited(&path, &error),
         };
         if metadata.len > limits::FILE_BYTES_MAX {
-            return self.problem(&path, "it is longer than any disk");
+            return self.problem(&path, "it exceeds the maximum file size");
         }
         let settled = self.settling.is_settled(&*self.files, &*self.clock, &metadata, began);
         let is_busy = metadata.ctime.secs.saturating_add(BUSY_SECS) >= (began.0 / 1000).cast_signed();
@@ -174,7 +174,7 @@ impl Scanner {
         }
         if left == 0 {
             if is_said_to_be_empty(&mut open) {
-                self.problem(&open.path, "its length is said to be 0, and it is not: it is not backed up");
+                self.problem(&open.path, "it reports a size of 0 but is not empty, so it was not backed up");
                 self.forget(&open);
             } else {
                 self.end_file(open);
@@ -325,7 +325,7 @@ impl Scanner {
         self.cut(&mut open, true);
         let xattrs = open.file.xattrs();
         if change == Change::Modified {
-            self.problem(&open.path, "it changed while it was read; what was read is kept");
+            self.problem(&open.path, "it changed while it was being read; the backup contains the data as it was read");
         }
         // Without them it is not taken over as it is.
         let unsettled = change != Change::None || !open.settled || xattrs.is_err();

@@ -35,7 +35,7 @@ use crate::{
 /// Names of one directory by which nothing is found, and that are looked for again.
 const UNFOUND_MAX: usize = 1000;
 /// Why something is not backed up that is there until it is opened, as what is mounted on demand.
-const AWAY: &str = "it cannot be opened: is its disk, or the machine that has it, away?";
+const AWAY: &str = "it cannot be opened; check that its disk or file server is online";
 
 impl Scanner {
     /// Opens the root directory.
@@ -229,7 +229,8 @@ impl Scanner {
         if metadata.kind != Kind::Directory && !plan.names.is_empty() {
             let below = Plan { is_source: false, ..plan.clone() }.sources(path.clone());
             let reason = format!(
-                "{} is no directory, and is backed up as what it is: if it is a link, name where it leads",
+                "{} is not a directory, so only that entry is backed up; if it is a symbolic link, back up its \
+                 target instead",
                 path.display()
             );
             below.iter().for_each(|source| self.problem(source, &*reason));
@@ -317,10 +318,13 @@ impl Scanner {
                 || self.volumes.is_gone(&path)
                 || before.iter().any(|was| was.unsettled && was.attributes.ctime == attributes.ctime));
         if unsettled && is_listed {
-            let remedy = if is_source { "leave it out" } else { "touch it" };
+            let remedy = if is_source { "remove it from the sources" } else { "run `touch` on it" };
             self.problem(
                 &path,
-                format!("it is empty, and was not: is its disk mounted? If it is to be empty, {remedy}"),
+                format!(
+                    "it is empty but was not empty before; check that its disk is mounted. If it is meant to be \
+                     empty, {remedy}"
+                ),
             );
         }
         let xattrs = self.xattrs(&path, directory.xattrs());

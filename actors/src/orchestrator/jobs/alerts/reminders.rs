@@ -56,7 +56,7 @@ impl Watch {
         }
         let rank = context.peers.others().iter().filter(|node| node.id() < context.me).count();
         let (time, mut rest) = (context.log.sync().await.ok().and(context.log.time()), INTERVAL);
-        let text = "This orchestrator has no word of a majority, and cannot tell whether machines are backed up.";
+        let text = "This orchestrator cannot reach a quorum, so it cannot check whether clients are backed up.";
         let cut_off = self.of_itself(concerns::of_cluster("orchestrator_down", Severity::Critical, text));
         let cut_off = cut_off.filter(|_| time.is_none()).map(|condition| (condition, CUT_OFF));
         state.of_itself.note(cut_off.into_iter().collect(), 0, (began, context.now()));
@@ -158,7 +158,7 @@ impl Watch {
             let id = format!("{:.32}", Hash::of(&codec::encode(&(self.context.me, &owed))).to_string());
             match self.send(&channel, id, owed.clone()).await {
                 Ok(()) => reminders.told(&target, &owed),
-                Err(why) => tracing::warn!(to = target.name, why, "a reminder has not arrived, and is sent again"),
+                Err(why) => tracing::warn!(to = target.name, why, "cannot deliver a reminder; will retry"),
             }
         }
     }

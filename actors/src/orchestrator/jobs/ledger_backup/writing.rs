@@ -41,7 +41,7 @@ const LOOKS_MAX: usize = 3;
 /// Volumes that must be left for the next backup's changes: with fewer, it writes everything anew.
 const WHOLE_MARGIN: usize = 16;
 
-const NO_ANSWER: &str = "it did not answer in time";
+const NO_ANSWER: &str = "the request timed out";
 
 /// Everything that a backup is to have.
 pub struct Content {
@@ -243,7 +243,8 @@ pub async fn write(
         is_kept = is_kept && has(env, store, VOLUMES, name, *len).await == Some(true);
     }
     if !is_kept {
-        let why = "it took a backup, and then did not show all of it: it loses objects, or was too busy to answer";
+        let why = "it accepted a ledger backup, but parts of it could not be found afterwards: the storage loses \
+                   objects, or was too busy to respond";
         return Err(Failed { why: why.to_owned().into(), bytes });
     }
     // Those of earlier volumes are still there for whoever reads them.
@@ -287,7 +288,7 @@ async fn put_changes(
         }
         if volumes.len() >= limits::LEDGER_VOLUMES_MAX {
             return Err(Reason::from(format!(
-                "a backup of the ledger has at most {} volumes, and this one needs more: please report this",
+                "the ledger backup needs more than the limit of {} volumes: please report this as a bug",
                 limits::LEDGER_VOLUMES_MAX
             )));
         }
