@@ -1,4 +1,4 @@
-//! redb on the node's own disk.
+//! A wrapper around the redb databases in the node's data directory.
 //!
 //! Invariant: whatever became of a database's file, what comes out of it is what was
 //! put in, or a failure that names the file and says what to do. Every page is checked

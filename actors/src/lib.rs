@@ -1,6 +1,5 @@
-//! The actor system of a node: thin shells around `control` and `repo`, and their
-//! supervision. Every seam of `env` is injected; nothing here knows whether it
-//! runs on a machine or in a simulation.
+//! The actor system of a node: thin shells around `control` and `repo`, and their supervision. Every trait of `env` is
+//! injected, so nothing here knows whether it runs on a machine or in a simulation.
 
 pub mod client;
 pub mod consensus;

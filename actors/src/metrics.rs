@@ -1,4 +1,4 @@
-//! What a node says of itself in Prometheus' text format.
+//! A node's metrics page, in the Prometheus text format.
 //!
 //! Invariant: what is not known is absent, and never zero.
 

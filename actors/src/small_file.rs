@@ -1,4 +1,4 @@
-//! The small files of a node's data directory: its keys, and what it belongs to.
+//! Checksummed small files in a node's data directory, such as its keys and its cluster membership.
 //!
 //! `version ‖ postcard ‖ BLAKE3 of all before (32 bytes)`. Invariant: a file that
 //! rotted is an error that names it, and never other keys.

@@ -1,4 +1,4 @@
-//! Tasks that belong to someone.
+//! Task groups, whose tasks are cancelled when their owner is dropped.
 //!
 //! Invariant: no task outlives its group. Dropping the group ends them all, so an
 //! actor that fails leaves nothing behind.

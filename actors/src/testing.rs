@@ -1,5 +1,5 @@
-//! A node without a network, for unit tests: its data directory is in memory, and time passes
-//! when somebody waits.
+//! A node without a network, for unit tests: its data directory is in memory, and its clock advances only when a task
+//! sleeps.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Objects that cannot be read while others of their storage can: since when.
+//! Tracks how long objects have been unreadable while others in the same storage can be read.
 //!
 //! A bad sector stays bad. But a storage may also be too busy for some of what it has, or refuse it by
 //! a setting that somebody is just mending: only time tells these apart.

@@ -1,4 +1,4 @@
-//! Threads for work that computes or waits for a disk.
+//! The thread pool for CPU-bound work and blocking disk I/O.
 
 use std::{panic, pin::Pin};
 

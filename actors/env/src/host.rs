@@ -1,4 +1,4 @@
-//! The machine as a policy asks about it, and the programs that its owner has put there for policies to name.
+//! The host as policies see it: its properties, and the hooks that its owner has installed.
 
 use std::{io, path::PathBuf, time::Duration};
 

@@ -1,4 +1,5 @@
-//! How a machine gets another program. Errors are for a person.
+//! The interface for downloading, testing and installing a new version of the program. Errors are messages for the
+//! user.
 
 use std::time::Duration;
 

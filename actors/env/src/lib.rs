@@ -1,5 +1,5 @@
-//! The seams of Nuthatch: everything a node takes from the world outside its own
-//! memory. `node` implements them on a real machine, `sim` in a simulated one.
+//! Traits for everything that a node uses outside its own memory. `node` implements them on a real machine, and `sim`
+//! on a simulated one.
 //!
 //! Invariant: traits and plain data only, no implementation. Product code gets
 //! time, randomness, network, disk, files, storage and threads from here and

@@ -1,4 +1,4 @@
-//! Telling people.
+//! The interface for delivering alerts.
 
 use async_trait::async_trait;
 use protocol::{decided::Alert, record::Channel};

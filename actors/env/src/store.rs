@@ -1,6 +1,5 @@
-//! Object storage, in two halves: the `TicketedStore` of a client, which can do nothing
-//! but what it was given a ticket for, and the `ObjectStore` of an orchestrator,
-//! which holds the credential and mints the tickets.
+//! Object storage interfaces: a client's `TicketedStore`, which can only make requests for which it has a ticket, and
+//! an orchestrator's `ObjectStore`, which holds the credential and issues the tickets.
 //!
 //! Both are made for one storage; retries, tickets about to expire and the choice
 //! of an orchestrator are the caller's business.

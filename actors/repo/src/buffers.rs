@@ -1,4 +1,4 @@
-//! Memory that is used again.
+//! A pool of reusable buffers.
 //!
 //! Invariant: at most so many free buffers are kept; what they held is never
 //! read, only overwritten.

@@ -1,4 +1,4 @@
-//! Cutting files: FastCDC (Xia et al., 2020) with a gear table of the domain's own.
+//! Content-defined chunking: FastCDC (Xia et al., 2020) with a separate gear table for each domain.
 //!
 //! Invariant: where a chunk ends depends on its own bytes and on nothing before
 //! it but where it starts, so equal stretches of files are cut equally.

@@ -1,4 +1,4 @@
-//! What a job of the data plane is given of the world.
+//! The context of a data plane job: its keys, its objects and its parts of the environment.
 
 use std::sync::Arc;
 

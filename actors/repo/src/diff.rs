@@ -1,4 +1,4 @@
-//! What differs between two snapshots of a client.
+//! Compares two snapshots of a client.
 //!
 //! Both trees are walked together. Where they list the same chunks, nothing is read:
 //! the cost follows the difference, not the size.

@@ -1,4 +1,4 @@
-//! Objects that a job found lost, damaged or false, to be told to the orchestrators.
+//! The set of objects that a job found missing, damaged or forged, to be reported to the orchestrators.
 //!
 //! Invariant: what stands here is not used again by the job that found it, or was told of it.
 

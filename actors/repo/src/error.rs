@@ -1,4 +1,4 @@
-//! Errors, by what the caller should do.
+//! The data plane's error type. Its kinds tell the caller how to react.
 
 use std::{fmt, sync::Arc};
 

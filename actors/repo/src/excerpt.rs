@@ -1,4 +1,4 @@
-//! Cuts out of a snapshot what is to be shared.
+//! Extracts the part of a snapshot that a share exposes.
 //!
 //! Invariant: of the directories above it an excerpt has name and attributes, and of their other entries nothing.
 

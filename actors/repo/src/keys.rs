@@ -1,4 +1,4 @@
-//! What a client needs to know to read and write its repository.
+//! The keys and parameters with which a client reads and writes its repository.
 
 use std::{collections::BTreeMap, path::PathBuf};
 

@@ -1,4 +1,4 @@
-//! The data plane: walk, chunk, seal, pack, index, upload; restore, verify.
+//! The data plane: backup (walk, chunk, encrypt, pack, index, upload), restore and verify.
 //!
 //! Invariant: nothing here knows an orchestrator, a ticket or a connection.
 //! Objects go through [`Objects`], everything else of the world through [`Context`].

@@ -1,4 +1,4 @@
-//! Listing what is in a snapshot.
+//! Lists the contents of a snapshot.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Where objects go, and come from.
+//! The interface through which jobs read and write storage objects.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! Opening and decompressing chunks and nodes.
+//! Decrypts and decompresses chunks and tree nodes.
 
 use bytes::Bytes;
 use protocol::{

@@ -1,4 +1,4 @@
-//! Paths as the components that trees store.
+//! Converts between paths and the name components that trees store.
 
 use std::{
     ffi::{OsStr, OsString},

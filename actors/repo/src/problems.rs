@@ -1,4 +1,4 @@
-//! Files that could not be done: counted, named, and never a reason to stop.
+//! Per-file errors. They are counted and listed, and never stop a job.
 
 use std::path::Path;
 

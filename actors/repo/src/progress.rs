@@ -1,4 +1,4 @@
-//! How far a job is, for whoever wants to look.
+//! The progress counters and warnings of a running job.
 
 use std::{
     collections::BTreeSet,

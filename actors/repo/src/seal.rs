@@ -1,4 +1,4 @@
-//! Compressing and sealing chunks and nodes.
+//! Compresses and encrypts chunks and tree nodes.
 
 use protocol::{
     format::{

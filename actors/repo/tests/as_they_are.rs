@@ -1,5 +1,4 @@
-//! Files are stored as they are: with their holes, extended attributes and other names;
-//! and what moves while it is read is dealt with.
+//! Tests of file fidelity: holes, extended attributes, hard links, and files that change while they are read.
 #![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
 
 mod support;

@@ -1,4 +1,4 @@
-//! What differs between two snapshots, and what finding it costs.
+//! Tests of snapshot comparison and its cost.
 #![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
 
 mod support;

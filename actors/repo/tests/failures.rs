@@ -1,4 +1,4 @@
-//! What goes wrong is a clear error, or a named problem, and never a hang.
+//! Tests that every failure ends in a clear error or a per-file problem, and never in a hang.
 
 mod support;
 

@@ -1,4 +1,4 @@
-//! Restores to a disk on which there is no room for everything.
+//! Tests of restores to a disk that is too small.
 
 mod support;
 

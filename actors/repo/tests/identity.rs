@@ -1,4 +1,4 @@
-//! What is restored is what was backed up.
+//! Round-trip tests: a restore reproduces what was backed up.
 #![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
 
 mod support;

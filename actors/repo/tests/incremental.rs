@@ -1,4 +1,4 @@
-//! A second backup reads, seals and stores what changed.
+//! Tests that an incremental backup reads, encrypts and stores only the changes.
 
 mod support;
 

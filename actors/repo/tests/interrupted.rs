@@ -1,5 +1,5 @@
-//! A backup that was interrupted, or that is too long for one lease, is gone on with:
-//! nothing is stored twice, and what comes back is whole.
+//! Tests that a backup resumes after an interruption or the end of a lease, stores nothing twice, and restores
+//! completely.
 
 #![allow(clippy::unwrap_used, reason = "a test says by a panic that it failed")]
 

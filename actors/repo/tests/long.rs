@@ -1,5 +1,5 @@
-//! Backups that take longer than a lease: the walk goes on from one to the next, in the
-//! middle of a file or stream, and nothing is read twice.
+//! Tests of backups that outlast a lease: the walk continues under the next one, even within a file or stream, and
+//! nothing is read twice.
 
 #![allow(clippy::unwrap_used, reason = "a test says by a panic that it failed")]
 

@@ -1,4 +1,4 @@
-//! Restoring over what is there, parts of a snapshot, and what is not a plain file.
+//! Tests of restores over existing files, of partial restores, and of special files.
 #![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
 
 mod support;

@@ -1,4 +1,4 @@
-//! What is left out of a backup, and what is backed up in the place of files.
+//! Tests of exclusion rules, and of backups of streams.
 #![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
 
 mod support;

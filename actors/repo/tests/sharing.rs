@@ -1,5 +1,4 @@
-//! What clients share through published index segments, and how they get on with what
-//! others lost or lied about.
+//! Tests of deduplication through published index segments, including data that other clients lost or forged.
 
 #![allow(clippy::unwrap_used, reason = "a test says by a panic that it failed")]
 

@@ -1,4 +1,4 @@
-//! Reading where no index segment can be asked: packs say themselves what is in them.
+//! Tests of reading without index segments, from the packs' tables of contents.
 
 #![allow(clippy::unwrap_used, reason = "a test says by a panic that it failed")]
 

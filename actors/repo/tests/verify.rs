@@ -1,4 +1,4 @@
-//! Each kind of damage to what is stored is found, named, and says what it costs.
+//! Tests that verify finds each kind of damage, and names the object and the affected files.
 #![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
 
 mod support;

@@ -1,4 +1,4 @@
-//! The resident part of a client: present at an orchestrator, and informed.
+//! The agent, a client's background process: it stays connected to an orchestrator and follows configuration changes.
 //!
 //! It is told of changes as they happen (`Watch`), and asks from time to time where nobody
 //! tells it.

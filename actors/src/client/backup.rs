@@ -1,5 +1,5 @@
-//! Backing up: a chain of parts, each under a lease of its own. The walk goes on from one to
-//! the next, in the middle of a file or stream.
+//! Runs a backup as a chain of parts, each under its own lease. The walk continues from one part to the next, even
+//! within a file or stream.
 //!
 //! Invariant: what was read is not read again while this process lives, unless what it relied
 //! upon was lost, and what was stored is never stored again. A part that ends in time is

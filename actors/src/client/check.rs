@@ -1,4 +1,4 @@
-//! Finding out, on the machine that can open it, whether the newest snapshot is any good.
+//! Checks the newest snapshot on the client, which can decrypt it, by verification or a test restore.
 
 use std::{
     io,

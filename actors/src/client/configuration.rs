@@ -1,4 +1,4 @@
-//! What a client works by, as an orchestrator tells it.
+//! A client's configuration: the signed records that it fetches from an orchestrator and verifies.
 //!
 //! Invariant: nothing is in it that the newest root key that was seen, or an admin of its keyset, has not signed, itself or by
 //! its hash; and no secret that one of them has not sealed, or committed to (I1).

@@ -1,4 +1,4 @@
-//! What a client finds lost or damaged, and how it goes on without it.
+//! Damage handling on the client: reports missing or damaged objects, and continues without them.
 //!
 //! Invariant: what a job found damaged, the next backups do not rely on, whether or not the
 //! orchestrators find it damaged too.

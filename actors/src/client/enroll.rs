@@ -1,4 +1,4 @@
-//! Joining a cluster with one token.
+//! Enrolls a machine in a cluster with a token.
 
 use env::{Env, disk::Guard};
 use probe::Plant;

@@ -1,4 +1,4 @@
-//! Reading what a client shares, with the share's token and nothing else.
+//! Reads a shared snapshot using only the share's token.
 //!
 //! Invariant: a guest is no client: it has no keys on any disk, and nothing is decided for it.
 

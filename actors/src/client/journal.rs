@@ -1,4 +1,4 @@
-//! The packs that this client has stored and no commit names yet, on its own disk.
+//! The on-disk journal of packs that this client has uploaded and no commit names yet.
 //!
 //! Invariant: whatever happens to it, no backup fails by it. A row that is lost costs
 //! an upload; rows of leases that the log does not name as left are forgotten.

@@ -1,4 +1,4 @@
-//! Who can open the client's backups when this machine is gone: a person with its recovery kit, or escrow.
+//! The recovery kit and escrow, which can decrypt a client's backups after its machine is lost.
 //!
 //! Invariant: the kit leaves the disk only when it was read back; from then on a thief of the disk cannot take the
 //! client's place. Nothing is sealed to an escrow key but by `control::keys::Consent`.

@@ -1,4 +1,4 @@
-//! The connection of a client, or an operator, to whichever orchestrator answers.
+//! The connection from a client or operator to the cluster, with failover between orchestrators.
 //!
 //! Invariant: an orchestrator is believed to be one because a keyset that the root
 //! signed, no older than any seen before, names its key. Calls are made so that

@@ -1,4 +1,4 @@
-//! The lock of backups: one backup of a data directory runs at a time.
+//! The backup lock, which lets one backup run at a time for each data directory.
 //!
 //! Invariant: a crash gives it back, so whoever waits for it waits
 //! for a process that is alive. What decides which of two backups may write is not this

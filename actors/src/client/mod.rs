@@ -1,4 +1,4 @@
-//! The client role: joins, backs up, restores, verifies.
+//! The client role: enrollment, backup, restore and verification.
 //!
 //! Invariant: what a client works by - domain, storage - comes from records that
 //! an admin of the newest keyset signed, no older than any it has seen (I1).

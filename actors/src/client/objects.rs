@@ -1,4 +1,4 @@
-//! The data plane's objects, by ticket.
+//! Reads and writes the data plane's objects with tickets.
 //!
 //! Invariant: an object is reported as stored only after the storage said so for
 //! exactly these bytes, or said that the name exists, and showed an object that ends like them.

@@ -1,4 +1,4 @@
-//! What the parts of one backup come to together, and whether they get anywhere.
+//! Sums up the parts of one backup, and detects a backup whose leases store nothing new.
 //!
 //! Invariant: a person's one backup is told as one, however many commits it took; and
 //! it goes on only while it gets on.

@@ -1,4 +1,4 @@
-//! The policy that a client follows, as the data plane takes it.
+//! Translates a client's policy into the sources and rules of a backup.
 
 use std::{
     ffi::OsString,

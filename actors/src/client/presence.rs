@@ -1,5 +1,5 @@
-//! Whether another machine works as the same client: a cloned disk, a data directory that was
-//! restored while the original goes on.
+//! Clone detection: finds other machines that use this client's keys, such as a cloned disk or a restored data
+//! directory whose original still runs.
 //!
 //! Invariant: a mark is on disk before it is shown to an orchestrator, and stays the next one
 //! until that has answered. So whatever is interrupted, the original goes on from the last mark

@@ -1,5 +1,4 @@
-//! What a client keeps of itself: its keys, whom it believes, and its domain's
-//! secrets.
+//! A client's persistent profile: its keys, its trust anchors and its domain's secrets.
 //!
 //! Invariant: the keys are on disk before they are shown to anyone, and who redeems a
 //! token again does so with the same keys. They are replaced only while nothing has

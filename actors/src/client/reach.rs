@@ -1,4 +1,4 @@
-//! Which orchestrators can be reached, for a person who waits.
+//! Messages that tell a waiting user which orchestrators are reachable.
 
 use protocol::failure::Failure;
 

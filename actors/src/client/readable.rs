@@ -1,4 +1,4 @@
-//! Telling an object's trouble from its storage's.
+//! Distinguishes an unreadable object from an outage of the whole storage.
 //!
 //! A storage whose disk is not mounted says of everything that it is not there; and one with a bad
 //! sector fails to read one object, for ever. The object that was read last shows which it is.

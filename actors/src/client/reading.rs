@@ -1,4 +1,4 @@
-//! Reading what a client has stored.
+//! Read operations on a client's snapshots, such as restore, `ls`, diff and verify.
 //!
 //! Invariant: whoever gives a reader its objects, the same jobs read them: what restores
 //! with orchestrators restores without.

@@ -1,4 +1,4 @@
-//! How a machine takes a client's place with its recovery kit: a new one after a loss, or the same with new keys.
+//! Client recovery and key rotation: a machine uses the recovery kit to take over a client's identity with new keys.
 //!
 //! Invariant: nothing that an orchestrator says is believed before the kit has opened a key ring whose authority it
 //! signed itself: that names the root key. The new keys are on disk before anybody sees them, and open all that the

@@ -1,4 +1,4 @@
-//! What a person asks to be backed up, and what comes before the first lease: whose turn it is, and what the policy adds.
+//! A backup request, and the steps before its first lease: taking the backup lock and applying the policy.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! A backup by policy: its actions, its sources, and the note of how it went.
+//! Runs a backup by policy: runs its hooks, resolves its sources and records the result.
 //!
 //! Invariant: once an action before it has begun, those after it run: when it has ended in whatever way, or if this
 //! process has, by the resident client or before anything else of the next run.

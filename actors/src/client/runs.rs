@@ -1,4 +1,4 @@
-//! What a machine remembers of its runs, pauses and orders: the file `runs`, which the resident client and commands share.
+//! The `runs` file, which records a machine's runs, pauses and orders. The agent and the commands share it.
 //!
 //! Invariant: it is changed under a lock, as it is on disk. One that is lost or damaged costs a backup too many.
 

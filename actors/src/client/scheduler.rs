@@ -1,4 +1,4 @@
-//! What the resident client does by itself: runs that are due, orders, and telling of both.
+//! The agent's scheduler: starts runs that are due, executes orders, and reports on both.
 //!
 //! Invariant: the clock is looked at every few seconds and never slept on, so suspend and steps need no care of their
 //! own. An order is on disk as begun before it is, so it is carried out once at most.

@@ -1,4 +1,4 @@
-//! How one of two machines with the same keys becomes a client of its own.
+//! Turns one of two machines with the same keys into a separate client.
 //!
 //! Invariant: the new keys are on disk before anyone sees them, and an attempt that was
 //! interrupted is gone on with by the same ones. The old keys stay, to read what was made with

@@ -1,4 +1,5 @@
-//! What a client lets others read: a snapshot or a path of it, as it was then, or as the newest backup has it.
+//! Creates and updates shares. A share lets others read a snapshot or one path in it, either fixed or following the
+//! newest backup.
 //!
 //! Invariant: nothing about a share is on this machine but that there is one. Its token comes of the client's own
 //! secret, and of a salt that the log has.

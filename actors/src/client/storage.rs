@@ -1,4 +1,4 @@
-//! Reading a client's snapshots straight from the storage, when no orchestrator can be asked.
+//! Reads a client's snapshots directly from the storage, without orchestrators.
 //!
 //! What it takes is a credential that may get and list, and the client's keys, or its recovery kit. Snapshots are
 //! found by listing the client's commits, chunks by the domain's index segments, and where

@@ -1,4 +1,4 @@
-//! Keeping uploads to the rate that a policy allows at this hour.
+//! Limits uploads to the rate that the policy allows at the current time of day.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The resident client brings its program to the version that its policy names.
+//! Self-upgrade: the agent installs the version that its policy names.
 //!
 //! Invariant: nothing is run unless an admin has named its version, the release key has signed its bytes, and the
 //! machine's owner lets them. Nothing is installed that has not reported from this machine, and until it has made a

@@ -1,4 +1,4 @@
-//! How often something is tried that needs a leader.
+//! The retry loop for operations that need a leader.
 
 use std::time::Duration;
 

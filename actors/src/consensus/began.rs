@@ -1,4 +1,4 @@
-//! Whether the log has begun on this disk.
+//! The marker file that records that this disk has held a Raft log, so that a lost log is detected.
 //!
 //! Invariant: before this node first acknowledges anything of the log, a file says so.
 //! A log that is empty after that is a lost one, and its voter must not vote again: it

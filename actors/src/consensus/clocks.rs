@@ -1,4 +1,4 @@
-//! What time it is: voters tell each other with each message of replication.
+//! Cluster time, derived from the clock readings that voters attach to replication messages.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},

@@ -1,5 +1,4 @@
-//! Whether this disk is the one on which this node's voter has promised, or an old copy
-//! of it.
+//! Rollback detection: checks whether this disk is the one on which the node voted, or an old copy of it.
 //!
 //! A file system gives a copied file another number, and a host that puts a virtual machine
 //! back to a snapshot changes its generation: such a disk is not voted with. A file that was

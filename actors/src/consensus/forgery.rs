@@ -1,4 +1,4 @@
-//! That a leader has made up an image of the ledger.
+//! Records that a leader has sent a forged Raft snapshot of the ledger.
 //!
 //! Invariant: it is on disk before the image is, and stays until a person removes its file. The image is taken over all
 //! the same: a voter that refused an honest one, by a defect, could never vote again.

@@ -1,4 +1,4 @@
-//! The ledger's image: its state at one place of the log, whose entries up to there can go.
+//! The Raft snapshot: the ledger's state at one log position, which lets the entries up to there be deleted.
 //!
 //! Invariant: an image counts once all of it is on disk, and is the ledger that it was made of.
 //! On disk it lies in parts, of which only those are written that the next image has otherwise.

@@ -1,4 +1,4 @@
-//! Up to which level this node's log may hold what only newer programs understand.
+//! Tracks the highest cluster version in this node's log, so that an older program refuses to open it.
 //!
 //! Invariant: the mark is on disk no later than the entry that raises the log, decided or
 //! not, and whoever is sent anything of this log hears of it first. It never falls.

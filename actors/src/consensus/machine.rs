@@ -1,4 +1,4 @@
-//! Applying decided entries to the ledger, and images of it.
+//! The Raft state machine: applies committed entries to the ledger, and builds and installs Raft snapshots.
 //!
 //! Invariant: this is the only writer of the shared ledger.
 

@@ -1,5 +1,4 @@
-//! Who takes part in the log: brought in line with the admitted keyset by whoever
-//! leads, one step at a time.
+//! Raft membership changes: the leader adjusts the voters to the committed keyset, one step at a time.
 //!
 //! Invariant: the steps are decided in `control::voting::voters`, and each is a decision of the
 //! log. One that was interrupted is found in the log's membership and gone on with.

@@ -1,4 +1,5 @@
-//! What voters have promised each other, and whether this one has forgotten any of it.
+//! Rollback detection by peers: voters remember each other's votes and acknowledgements, and notice when one has lost
+//! them.
 //!
 //! Invariant: before a message of replication passes between this node and another, in
 //! either direction, that one was asked in this life what it remembers of this voter. Once

@@ -1,4 +1,4 @@
-//! The decided log, as the rest of an orchestrator uses it.
+//! The replicated Raft log, and its interface to the rest of an orchestrator.
 //!
 //! Any orchestrator takes proposals: they are gathered into one entry, which the
 //! leader writes. A proposal that got no clear answer is proposed again; commands

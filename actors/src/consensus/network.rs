@@ -1,4 +1,4 @@
-//! The log's replication over QUIC.
+//! Raft replication over QUIC.
 //!
 //! openraft gives up a message after one heartbeat interval and sends it anew. Over a link
 //! on which it takes longer than that, none would ever arrive; so a message with entries

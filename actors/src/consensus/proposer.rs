@@ -1,5 +1,4 @@
-//! Gathers proposals into entries, one entry under way at a time, and watches over
-//! replication.
+//! Batches proposals into log entries, with one entry in flight at a time, and monitors replication.
 //!
 //! Invariant: a proposal whose caller has gone is not proposed (again). If
 //! replication dies, this actor fails with it, and its supervisor starts the log

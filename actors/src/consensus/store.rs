@@ -1,5 +1,5 @@
-//! The log on disk: entries and vote in one redb database; the ledger's image is in another,
-//! so that no entry waits for it (`image`).
+//! The Raft log on disk: entries and the vote in one redb database. The Raft snapshot (`image`) is in another, so that
+//! writing it delays no entry.
 //!
 //! Invariant: what openraft is told to be durable has been through a commit of
 //! redb with `Durability::Immediate`, that is, an fsync. Only the committed index

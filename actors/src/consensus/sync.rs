@@ -1,4 +1,4 @@
-//! Looks at the leader, shared by those who ask at the same time.
+//! Linearizable read barrier; concurrent callers share one round trip.
 //!
 //! Invariant: whoever asked gets the result of a look that began after it asked, so
 //! that the look has seen all that was decided before. However many ask, one look is

@@ -1,4 +1,4 @@
-//! What the log is made of, for openraft.
+//! The type configuration for openraft.
 
 use protocol::{decided, ids::NodeId};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! A file of which a copy is written to, in memory.
+//! A copy-on-write overlay that keeps all writes to a file in memory.
 //!
 //! Invariant: the file itself is only read.
 

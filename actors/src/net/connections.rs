@@ -1,4 +1,4 @@
-//! The connections that others have made to this node.
+//! Tracks and limits the incoming connections of this node.
 //!
 //! Invariant: what strangers hold open is bounded, whoever they say they are, never
 //! takes the place of someone who is known here, and keeps out no stranger from

@@ -1,4 +1,4 @@
-//! The one UDP socket of a node: dials and accepts.
+//! A node's QUIC endpoint: one UDP socket for outgoing and incoming connections.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The handshakes that are under way.
+//! Tracks and limits the handshakes in progress.
 //!
 //! A caller that begins one and does not go on costs nothing but its place, for as long as
 //! an honest one may take. So places are what is fought for, and they are given fairly.

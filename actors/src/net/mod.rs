@@ -1,4 +1,4 @@
-//! QUIC between nodes: who they are, how they call each other.
+//! Networking between nodes: QUIC, peer authentication and typed calls.
 
 pub mod connections;
 pub mod endpoint;

@@ -1,4 +1,4 @@
-//! The orchestrators of the roster, as one orchestrator dials them.
+//! An orchestrator's outgoing connections to the other orchestrators.
 //!
 //! One that has moved calls us from where it is now: there it is dialed as well, and told.
 //!

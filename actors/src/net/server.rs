@@ -1,4 +1,4 @@
-//! Serving: accepts connections and hands each call to a `Service`.
+//! The server loop: accepts connections and hands each call to a `Service`.
 //!
 //! Invariant: who a caller is comes from TLS, and is passed along with every
 //! message, so that the service can ask its records anew each time. What a

@@ -1,4 +1,4 @@
-//! What an operator adds to a cluster: storages and tokens.
+//! Adds storages and tokens to a cluster.
 
 use env::{Env, ObjectStore, store::StoreError};
 use protocol::{

@@ -1,4 +1,4 @@
-//! Adding and removing admins.
+//! Adds and removes admins.
 //!
 //! Invariant: whoever leaves takes nothing along. What counts and was signed by that admin
 //! is signed again by this one before the keyset that removes it, so that at no moment a

@@ -1,4 +1,4 @@
-//! A domain over the years: its secrets, which admins share and members are sent, their generations, and its escrow.
+//! Manages a domain's secrets: sharing them among admins, delivering them to members, rotation and escrow.
 //!
 //! Invariant: a generation is decided by the log before anybody is told of it, and has all before it in its record. The
 //! domain names it only once its members' copies are with most orchestrators.

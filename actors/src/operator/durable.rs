@@ -1,5 +1,4 @@
-//! Waiting until the ledger's backup has what was just done, where that could not be done again if all orchestrators
-//! were lost.
+//! Waits until the ledger backup includes a change that could not be repeated if all orchestrators were lost.
 
 use std::time::Duration;
 

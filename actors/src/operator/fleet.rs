@@ -1,4 +1,4 @@
-//! Orders, alerts and their targets, and people who are no admins.
+//! An operator's calls about orders, alerts, alert targets, and roles for people who are not admins.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,4 +1,4 @@
-//! What an operator does over the network: makes a cluster, signs records, asks.
+//! The network side of administrative commands: creates a cluster, signs records and queries the orchestrators.
 //!
 //! Invariant: secrets leave the operator's machine only sealed: the storage's
 //! credential to the orchestrators' keys, the domain's to a token.

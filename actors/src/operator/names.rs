@@ -1,4 +1,4 @@
-//! Gives names to domains, storages and clients.
+//! Assigns names to domains, storages and clients.
 //!
 //! An orchestrator refuses a new domain or storage whose name it knows. All admins submit these to the same
 //! orchestrator, so that one of two who choose a name at the same time is refused. Only a partition, or an

@@ -1,4 +1,4 @@
-//! Where the orchestrators are, for an operator: also after they have moved.
+//! The orchestrators' addresses as an operator knows them, and reconnection after they have moved.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Reading and changing the policies.
+//! Reads and changes the policies.
 //!
 //! Invariant: a change is made to the newest index that any of a majority has and an admin has signed; its policies are
 //! with a majority before the log hears of it; and where no majority answers, nothing is signed.

@@ -1,4 +1,4 @@
-//! A lost cluster begins again: on new orchestrators, from its ledger's backup.
+//! Rebuilds a lost cluster on new orchestrators from its ledger backup.
 //!
 //! Invariant: each step may be interrupted and the whole repeated. Nothing is believed but
 //! what the root signed, or what was signed by an orchestrator that a keyset of the root

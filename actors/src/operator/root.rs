@@ -1,4 +1,4 @@
-//! What only the root key does beside keysets: it names its successor, and lets its holder in when no admin is left.
+//! Root key operations: rotating the root key, and regaining access when no admin is left.
 //!
 //! Invariant: each step may be interrupted and the whole repeated. A keyset is signed on top of the newest that a
 //! majority shows.

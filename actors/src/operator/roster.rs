@@ -1,4 +1,4 @@
-//! Adding and removing orchestrators.
+//! Adds and removes orchestrators.
 //!
 //! Invariant: each step may be interrupted and the whole repeated: what was done is
 //! found and not done again. A roster is changed only from the newest keyset that a

@@ -1,4 +1,4 @@
-//! Where this orchestrator is reached, as it tells the others and the clients.
+//! Announces this orchestrator's address to the other orchestrators and the clients.
 //!
 //! Invariant: it says nothing of itself that one other alone has claimed. Most of the others
 //! say so, or it has found itself there.

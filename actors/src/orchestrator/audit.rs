@@ -1,4 +1,4 @@
-//! What admins did, on its way into the audit trail.
+//! The queue of admin actions that wait to be committed to the audit trail.
 //!
 //! Invariant: a record is taken whether or not a majority answers. If one does, its entry is
 //! decided before the admin hears that it was taken; if not, it waits here, in memory, until

@@ -1,4 +1,4 @@
-//! What clients are configured with, kept ready for those that wait for it to change.
+//! A cache of client configurations, for the clients that watch for changes.
 //!
 //! Invariant: who waits is woken by a change of what is said to its domain, of the policies or of the orders, and by no
 //! other. What is said to a domain is put together once for each change of the records, however many of its clients

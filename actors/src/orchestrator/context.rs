@@ -1,4 +1,4 @@
-//! What the parts of an orchestrator work with once it belongs to a cluster.
+//! The state that the components of an adopted orchestrator share.
 //!
 //! Requests and jobs know this, and not each other.
 

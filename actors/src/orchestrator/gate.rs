@@ -1,4 +1,4 @@
-//! What others meet first: answers by itself before the adoption, and passes calls on after it.
+//! The entry point for incoming calls: answers them itself before the node is adopted, and forwards them afterwards.
 //!
 //! Invariant: once `close` has returned, no call holds anything of what it was passed on to.
 

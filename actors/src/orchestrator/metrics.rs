@@ -1,4 +1,4 @@
-//! What an orchestrator measures: itself, and every client as the ledger that it has applied shows it.
+//! An orchestrator's metrics: its own state, and each client's state according to the ledger that it has applied.
 
 use control::{alerts, health::Judge};
 

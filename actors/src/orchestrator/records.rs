@@ -1,5 +1,4 @@
-//! The converging records of an orchestrator: kept on disk, and reconciled with a
-//! peer that has others.
+//! An orchestrator's store of signed records: kept on disk, and reconciled with peers whose records differ.
 //!
 //! Invariant: a record is on disk before anyone is told that it was taken, and what it
 //! replaced is gone with the same transaction. This actor is the only writer of the

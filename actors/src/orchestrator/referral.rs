@@ -1,4 +1,4 @@
-//! The public address of an orchestrator that takes people's commands at another one.
+//! The service on the public address of an orchestrator that accepts administrative commands at a separate address.
 //!
 //! Invariant: here an admin's key, a person's or the root's is good for nothing but to hear where that is.
 

@@ -1,4 +1,5 @@
-//! Release values: what opens a token's welcome, together with the token.
+//! The store of enrollment secrets. A token and its enrollment secret together decrypt the domain's secrets for a new
+//! client.
 //!
 //! Invariant: a value is outside the log and outside every backup. Who has received
 //! it is decided in the log, so that all orchestrators erase their copy once each use

@@ -1,4 +1,4 @@
-//! Looks at an object of which someone says that it is damaged.
+//! Reads and checks an object that was reported as damaged.
 //!
 //! Invariant: an object is judged bad only by bytes that the storage gave, by its
 //! plain word that there is no such object (`marked` says what that takes), or if it

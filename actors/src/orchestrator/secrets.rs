@@ -1,5 +1,5 @@
-//! The storages, opened with sealed credentials when they are first needed,
-//! and the other secrets that orchestrators share.
+//! The secrets that orchestrators share, and the storage connections, which are opened on first use with their
+//! decrypted credentials.
 //!
 //! Invariant: a secret counts if an admin's word commits to it, whoever sealed it and under whatever version: no
 //! orchestrator can put another in its place. It is opened in memory only, and forgotten when another counts.

@@ -1,4 +1,4 @@
-//! Opening and closing everything with which an adopted node takes part.
+//! Starts and stops the components of an adopted orchestrator.
 //!
 //! Invariant: nothing of the log is answered before it is known that this disk is one to
 //! vote with; and once all is closed, the databases are.

@@ -1,4 +1,4 @@
-//! A data directory in memory, and randomness that counts.
+//! An in-memory data directory, and a counter in place of randomness.
 
 use std::{
     collections::BTreeMap,

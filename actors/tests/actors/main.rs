@@ -1,5 +1,4 @@
-//! What a node keeps of itself, and the groups that its tasks live in. What needs a
-//! network or several nodes is played in `sim`.
+//! Tests of a node's persistent state and of task groups. Tests that need a network or several nodes are in `sim`.
 
 #![allow(
     clippy::unwrap_used,

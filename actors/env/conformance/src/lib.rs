@@ -1,6 +1,5 @@
-//! What every storage has to do, whatever it is: written once, and run by the tests
-//! of `node` against the built-in storage and against others, and by those of `sim`
-//! against the simulated one. No product depends on this crate.
+//! The conformance suite that every object storage must pass. The tests of `node` run it against the built-in storage
+//! and others, and those of `sim` against the simulated one. No product code depends on this crate.
 //!
 //! Invariant: what is asked here is what `env::store` promises, no more; a check
 //! that fails panics with what it saw.

@@ -1,4 +1,4 @@
-//! Listings are whole and in order; what was deleted is gone.
+//! Listing checks: listings are complete, sorted, and omit deleted objects.
 
 use env::store::StoreError;
 use futures_util::{StreamExt as _, stream};

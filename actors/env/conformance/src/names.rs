@@ -1,4 +1,4 @@
-//! Names: which can be used, and that they are kept as they are.
+//! Object name checks: invalid names are refused, and valid ones are stored unchanged.
 
 use env::store::StoreError;
 

@@ -1,4 +1,4 @@
-//! What was stored comes back: whole, in parts, and as long as it was.
+//! Round-trip checks: an object is read back whole and by range, with its original length.
 
 use env::store::StoreError;
 

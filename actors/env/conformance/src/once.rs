@@ -1,4 +1,4 @@
-//! A name is written once, whoever tries again, and however many try at once.
+//! Write-once checks: a name is written only once, despite retries and concurrent writers.
 
 use bytes::Bytes;
 use env::store::StoreError;

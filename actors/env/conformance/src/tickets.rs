@@ -1,5 +1,4 @@
-//! A ticket is good for one request, for a while, and for who holds the credential
-//! to make it.
+//! Ticket checks: a ticket authorizes one request for a limited time, and only the credential's holder can create one.
 
 use bytes::Bytes;
 use env::store::StoreError;

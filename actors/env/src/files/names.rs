@@ -1,4 +1,4 @@
-//! Names in a directory: one, and all.
+//! Validated file names (`Name`), and directory listings (`Names`).
 //!
 //! Invariant: a name is of something in the directory itself, never a way out of it. All
 //! of them lie back to back in one piece of memory, so that a directory of a

@@ -1,5 +1,5 @@
-//! Puts sealed chunks into packs, and what they belong to into trees. Blocks and
-//! computes: runs a batch at a time on `Blocking`.
+//! Assembles encrypted chunks into packs, and file metadata into trees. It is CPU-bound, so it runs one batch at a time
+//! on `Blocking`.
 //!
 //! Invariant: it takes batches in the order of the walk, so the same source gives
 //! the same trees and order of chunks, however the work was scheduled.

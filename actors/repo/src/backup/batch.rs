@@ -1,4 +1,4 @@
-//! What goes down the pipeline: batches of file contents, and what they belong to.
+//! The pipeline's unit of work: a batch of file contents, with the entries that they belong to.
 //!
 //! Invariant: the batches of a backup are numbered without gaps, and their items,
 //! in that order, are one depth-first walk of the source in the order of names.

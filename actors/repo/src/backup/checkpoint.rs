@@ -1,5 +1,5 @@
-//! Where a backup stands between two leases: the walk with the file that it is reading, the
-//! trees that are being made, and what is read and not stored yet.
+//! The state of a backup between two leases: the directory walk with its open file, the unfinished trees, and data that
+//! was read but not yet stored.
 //!
 //! Invariant: nothing that was read is read again. All that the trees name so far is in a
 //! commit, is adopted from a lease that ended without one, or is here. If any of it was lost

@@ -1,4 +1,4 @@
-//! How many bytes a backup has before it, if no snapshot before tells: for whoever looks on.
+//! Estimates the size of a backup for the progress display, when no earlier snapshot gives it.
 //!
 //! Invariant: it is a guess, and nothing depends on it. It opens no file that is backed up, passes over whatever it
 //! cannot see, and works in steps: it ends soon when nobody waits for it any more.

@@ -1,4 +1,4 @@
-//! Several actors that do the same work; the least busy gets the next piece.
+//! A pool of worker actors; the least busy one gets the next piece of work.
 //!
 //! Mailboxes are unbounded: what bounds them is the byte credit in every message.
 

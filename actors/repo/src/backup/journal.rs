@@ -1,5 +1,4 @@
-//! What a backup leaves behind if it dies: packs that are stored, and that no commit
-//! names.
+//! The journal interface: it records uploaded packs that no commit names yet, so that an interrupted backup can resume.
 //!
 //! Invariant: a journal only saves uploads. Losing rows of it, or all, costs no
 //! snapshot anything; a row is believed only as far as the storage bears it out.

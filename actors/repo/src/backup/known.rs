@@ -1,5 +1,5 @@
-//! Chunks that this client knows again by the keys that their plaintexts give, without
-//! compressing and sealing them.
+//! Chunks that this client recognizes by the keys derived from their plaintext, without compressing and encrypting
+//! them.
 //!
 //! Invariant: what a file was in the parent is in doubt until the index has resolved it;
 //! only what was stored in this job, and the parent's trees, are taken as they are.

@@ -1,4 +1,4 @@
-//! The memory of contents on their way, which outlives a lease with what is in it.
+//! The memory budget and buffers for file contents in the pipeline. They outlive a lease, along with their contents.
 
 use std::sync::Arc;
 

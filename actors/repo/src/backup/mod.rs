@@ -1,4 +1,4 @@
-//! Backing up: a pipeline of actors.
+//! The backup job, a pipeline of actors.
 //!
 //! `reader` drives the walk (`scan`) and fills batches; one `sealing` actor for
 //! each core compresses and seals them; `writer` puts them in order, has packs,

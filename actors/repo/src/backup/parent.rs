@@ -1,4 +1,4 @@
-//! A directory of the parent snapshots, read along with the walk.
+//! A cursor over one directory of the parent snapshots, read in step with the walk.
 //!
 //! Names are asked for in ascending order, so each node is read once. Reading is
 //! asynchronous and the walk is not: a lookup says what it needs, and is made

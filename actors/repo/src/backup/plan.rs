@@ -1,4 +1,4 @@
-//! Which paths are walked: the sources, and the directories that lead to them.
+//! The plan of the walk: the source paths, and the directories that lead to them.
 
 use std::{collections::BTreeMap, path::PathBuf};
 

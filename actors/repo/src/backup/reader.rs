@@ -1,4 +1,4 @@
-//! Drives the walk: a step at a time, as far as the credit goes.
+//! The reader actor, which drives the directory walk one step at a time within the memory budget.
 
 use std::sync::Arc;
 

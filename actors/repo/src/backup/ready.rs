@@ -1,4 +1,4 @@
-//! Objects on their way: packs that still fill, and what is ready to be written.
+//! Objects awaiting upload: packs that are still being filled, and finished objects.
 //!
 //! Invariant: the bytes of a pack are covered by credit from before they are sealed
 //! until they are written.

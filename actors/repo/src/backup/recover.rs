@@ -1,5 +1,5 @@
-//! Adopts the packs that dead leases left: reads from storage what is in each, and
-//! writes index segments of it under the lease that is open now.
+//! Adopts the packs that expired leases left behind: reads each pack's table of contents from the storage, and writes
+//! index segments for them under the current lease.
 //!
 //! Invariant: a pack is adopted only if its table of contents is where its row says,
 //! and authentic; and only under a lease whose view names the one that wrote it. What

@@ -1,4 +1,4 @@
-//! Seals batches: one actor for each core.
+//! The actors that compress and encrypt batches, one for each core.
 //!
 //! Invariant: a chunk is taken as stored only if this job has it on its way, or
 //! the index of what the lease may reuse says so.

@@ -1,4 +1,4 @@
-//! Makes an index segment of packs.
+//! Builds an index segment for a set of packs.
 
 use bytes::Bytes;
 use probe::Limit;

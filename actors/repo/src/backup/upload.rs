@@ -1,4 +1,4 @@
-//! Writes objects: a few actors, each with one object in flight.
+//! The upload actors, each with one object in flight.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Puts sealed batches in order, has them assembled and uploaded, and commits.
+//! The writer actor: puts encrypted batches in order, has them assembled and uploaded, and commits.
 //!
 //! Invariant: the commit object is written last, when every pack and
 //! segment that it needs is stored, and still there. What is made and cannot be stored, since the lease has

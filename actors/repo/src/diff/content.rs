@@ -1,4 +1,4 @@
-//! How much two files differ in.
+//! Measures how much of their content two files differ in.
 
 use std::collections::BTreeMap;
 

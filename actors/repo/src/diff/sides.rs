@@ -1,4 +1,4 @@
-//! One directory of two snapshots, name by name.
+//! Iterates over the same directory in two snapshots, pairing entries by name.
 
 use std::{cmp::Ordering, iter::Peekable, vec::IntoIter};
 

@@ -1,5 +1,4 @@
-//! What of segments is kept in memory: opened heads, within a bound of bytes, and
-//! opened blocks, within a bound of their number.
+//! The in-memory cache of index segments: decrypted headers, bounded by size, and decrypted blocks, bounded by number.
 
 use std::{any::Any, collections::BTreeMap, sync::Arc};
 

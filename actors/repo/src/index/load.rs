@@ -1,4 +1,4 @@
-//! Reading heads and blocks of segments.
+//! Loads the headers and blocks of index segments.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Where chunks are: the index segments that a job may use.
+//! The chunk index, which maps chunk ids to packs through the index segments that a job may use.
 //!
 //! A lookup asks each segment's filter, then its block directory, then one block of
 //! rows and one of the pack table, which come from memory, the cache, or the store.

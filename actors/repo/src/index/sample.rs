@@ -1,5 +1,5 @@
-//! A few of the chunks that a backup reused and others stored, read again before
-//! it commits.
+//! Spot checks of deduplicated data: before it commits, a backup reads a sample of the chunks that it reused from
+//! others.
 //!
 //! Invariant: each chunk that was reused is in the sample with the same chance
 //! (Vitter's algorithm R, 1985), so who stores what it did not read cannot know

@@ -1,4 +1,4 @@
-//! Which segments a job may use.
+//! The set of index segments that a job may use.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 

@@ -1,5 +1,5 @@
-//! Which chunks were lost with packs: what may be taken over from a snapshot that
-//! was made before the loss was known must not need them.
+//! Suspect chunks, which were in lost packs. An entry is reused from a snapshot that predates the loss only if it needs
+//! none of them.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What packs say of themselves: where chunks are whose rows no index segment has.
+//! A fallback index built from the packs' tables of contents, for chunks that are in no index segment.
 //!
 //! Each pack's own table of contents is read once, so that a storage without any index
 //! still gives back everything.

@@ -1,4 +1,4 @@
-//! What a lookup wants, and what it has found so far.
+//! The state of an index lookup: the chunks that it needs, and those found so far.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Comparing files that are there with what is to be restored, without fetching it:
-//! the bytes at hand give the key that the snapshot's tree names.
+//! Compares existing files with the snapshot without downloading data: the key derived from the local bytes must match
+//! the key in the snapshot's tree.
 //!
 //! Invariant: a piece counts as the same only if its bytes were read here and give
 //! that key, and nobody may change them who is not to; what cannot be read is fetched.

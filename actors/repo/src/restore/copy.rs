@@ -1,5 +1,5 @@
-//! Further names where the target can have none: exFAT, some shares, a name that is on another
-//! file system, a file that has as many names as it may have.
+//! Copies a file where a hard link cannot be created: on exFAT and some network shares, across file systems, or at the
+//! link count limit.
 //!
 //! Invariant: what is copied comes whole, with its holes, or not at all.
 

@@ -1,4 +1,4 @@
-//! Writing files.
+//! Writes restored files.
 //!
 //! Invariant: what was there is there until what replaces it is whole; a loss of power before the
 //! restore has ended may still take both, and the next restore puts it right. What takes more

@@ -1,4 +1,4 @@
-//! File systems on which capital and small letters are the same.
+//! Detects name collisions on case-insensitive file systems.
 //!
 //! Invariant: what is found there is taken for what a name of the snapshot is to be only if it has that
 //! name. It may be what this restore has just made of another.

@@ -1,4 +1,4 @@
-//! Names of one and the same thing: hard links of files, links, pipes and devices.
+//! Tracks groups of hard links to files, symbolic links, pipes and devices.
 //!
 //! Invariant: a group is forgotten when its last name was seen, and what is
 //! remembered is bounded in bytes; names beyond that are restored as things of

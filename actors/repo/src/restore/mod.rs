@@ -1,4 +1,4 @@
-//! Restoring: a wave of files at a time.
+//! The restore job, which processes files in memory-bounded batches called waves.
 //!
 //! While one wave is written, the chunks of the next ones are fetched, and the trees
 //! of those after them are walked, and what is there already is looked at.

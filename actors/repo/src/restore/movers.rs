@@ -1,4 +1,4 @@
-//! Who may have put what a restore finds into its place.
+//! Guards a root restore against directory and symlink swaps by other users (TOCTOU).
 //!
 //! Root restores where others may change names: what is found may be another directory than its path
 //! says, and a link may lead anywhere.

@@ -1,4 +1,5 @@
-//! To whom files belong here: the same names may have other numbers than on the machine that was backed up.
+//! Maps file owners to local ids, because user and group names may have other numbers than on the machine that was
+//! backed up.
 //!
 //! Invariant: nothing of somebody's becomes root's, and nothing of root's somebody's. Who gets what was somebody
 //! else's, as that one is not known here and the number is, gets no program that lends rights.

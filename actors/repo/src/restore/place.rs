@@ -1,4 +1,4 @@
-//! Where something goes, the names beside it, and what is done with what is there already.
+//! The destination of a restored entry: its path, the temporary names beside it, and the handling of an existing file.
 //!
 //! Invariant: what has a name is replaced by one rename, when its successor is whole;
 //! nothing that other names share is changed through this one. Attributes are set on what was

@@ -1,4 +1,4 @@
-//! Getting the target ready.
+//! Checks and creates the target directory of a restore.
 //!
 //! Invariant: without leave to overwrite, nothing is restored into a directory that
 //! has anything in it. The way to the target is as its path says, with links that root may

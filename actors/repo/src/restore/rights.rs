@@ -1,4 +1,4 @@
-//! What this process may put back, and what of it it has to leave.
+//! The privileges of the restoring process, which decide the attributes that it can restore.
 //!
 //! Invariant: a file never gets a setuid or setgid bit that would lend the rights of
 //! someone else than the backed-up owner.

@@ -1,5 +1,5 @@
-//! What a target does not take: files for which it has no room, or that it may not write. That is
-//! found out by writing, and then nothing is fetched any more for others that cannot fit either.
+//! Handles a target that is full or not writable. A failed write reveals the limit, and files that cannot fit either
+//! are then not downloaded.
 //!
 //! Invariant: nothing is left out on a guess: it needs at least as much as something that was refused
 //! when nothing else was being written, and its file system says the same. Quotas tell little; those

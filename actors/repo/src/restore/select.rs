@@ -1,4 +1,4 @@
-//! Which part of a snapshot is restored: paths and patterns.
+//! Selects the part of a snapshot to restore, by paths and patterns.
 //!
 //! Patterns are relative to the directory at which the restore starts. One that starts with `/` also matches as an
 //! absolute path in the snapshot, and as an absolute path in the target if it spells out the target.

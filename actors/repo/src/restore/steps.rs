@@ -1,5 +1,5 @@
-//! What is handed from stage to stage: the steps that a walk comes to, and the waves of files
-//! that are made of them.
+//! The data passed between the stages of a restore: the steps that the walk produces, and the waves of files built from
+//! them.
 
 use std::{path::PathBuf, sync::Arc};
 

@@ -1,5 +1,4 @@
-//! Looking at what is there, and making what files need: directories, and what has
-//! no content.
+//! The survey stage of a restore: inspects existing entries, and creates directories and entries without content.
 //!
 //! It runs ahead of the writing, in the order of the walk, so that what is not needed
 //! is never fetched.

@@ -1,4 +1,4 @@
-//! Waves: as many files, or as much of a file, as fits the memory at once.
+//! Groups files into waves: as many files, or as much of one file, as fits in memory at once.
 
 use std::{
     path::{Path, PathBuf},

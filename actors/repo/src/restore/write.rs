@@ -1,4 +1,4 @@
-//! Writing waves: files on all cores, then what must come after them.
+//! The write stage of a restore: writes a wave's files on all cores, then runs the steps that depend on them.
 
 use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Checking chunks: that each is where the index says, and whole.
+//! Verifies that each chunk is intact and is where the index says.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Sets of chunk ids, in little memory.
+//! A compact set of chunk ids.
 //!
 //! Invariant: an id is known by its first bytes. Ids are hashes, so two of a set of
 //! millions agree in those only if someone made them to; and who could, could as well

@@ -1,4 +1,4 @@
-//! Verifying: that what a snapshot promises is there.
+//! The verify job, which checks that the storage has all the data of a snapshot.
 //!
 //! Every commit's signature and place in the chain, its manifest
 //! and whole tree are read from the store, past the cache; every chunk is

@@ -1,4 +1,4 @@
-//! The ends of packs: header, table of contents and trailer.
+//! Verifies the header, table of contents and trailer of packs.
 
 use std::{collections::VecDeque, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Which packs' data is read.
+//! Selects the packs whose data a verification reads.
 
 use std::collections::BTreeMap;
 

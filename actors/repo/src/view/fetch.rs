@@ -1,5 +1,5 @@
-//! Fetching many chunks at once: neighbours in a pack with one request, several
-//! requests in flight, opened on all cores.
+//! Fetches many chunks at once: adjacent chunks in one request, several requests in flight, and decryption on all
+//! cores.
 //!
 //! Invariant: a chunk is returned only if it hashes to its id and its key is the
 //! hash of its payload. If one home of a chunk is damaged, the others are tried.

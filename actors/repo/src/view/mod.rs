@@ -1,4 +1,4 @@
-//! A snapshot as a read-only file system: what restores, lists, compares or verifies stands on it.
+//! A snapshot as a read-only file system, used by restore, `ls`, diff and verify.
 
 pub mod fetch;
 pub mod snapshot;

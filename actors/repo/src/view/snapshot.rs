@@ -1,4 +1,4 @@
-//! What a snapshot says of itself: commit and manifest.
+//! Loads a snapshot's commit and manifest.
 
 use std::{path::Path, sync::OnceLock};
 

@@ -1,4 +1,4 @@
-//! Reading trees: through the cache first, then a whole tree pack at a time.
+//! Reads tree nodes from the cache, or else from the storage, a whole tree pack at a time.
 //!
 //! Invariant: whatever came from cache or store is opened against the reference
 //! that asked for it, so damage is an error here and never an entry.

@@ -1,4 +1,4 @@
-//! A small world in memory: files, a store, a cache, and clocks that stand still.
+//! The in-memory test environment: files, a store, a cache and stopped clocks.
 #![allow(dead_code, clippy::unwrap_used, reason = "each test binary uses a part of it")]
 
 pub mod data;

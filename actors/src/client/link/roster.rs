@@ -1,4 +1,4 @@
-//! What a link learns of the orchestrators: who they are, and where.
+//! Updates a link's list of orchestrators and their addresses from verified records.
 //!
 //! Invariant: a keyset counts if the root signed it, and if it is no older than any seen before.
 

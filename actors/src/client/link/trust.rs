@@ -1,4 +1,4 @@
-//! Whom a client, an operator or a guest believes, and where it looks for them.
+//! The trust anchors and known orchestrator addresses of a client, operator or guest.
 
 use control::RecordSet;
 use protocol::{

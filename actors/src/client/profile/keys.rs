@@ -1,4 +1,4 @@
-//! The keys with which a machine is one client.
+//! The keys of one client identity.
 
 use env::Rng;
 use probe::Plant;

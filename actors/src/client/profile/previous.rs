@@ -1,4 +1,5 @@
-//! A client's file as it was before keys could change. People keep copies of it: this form is frozen.
+//! The format of the `client` file before key rotation existed. Users keep copies of that file, so this format is
+//! frozen.
 
 use std::collections::BTreeMap;
 

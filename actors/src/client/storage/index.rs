@@ -1,4 +1,4 @@
-//! Where a domain's chunks are, by what a storage lists.
+//! Finds a domain's index segments and packs by listing the storage.
 //!
 //! Which segments count only the log knows. To read, that does not matter: a row that leads
 //! astray costs a request, as every chunk is checked against its id.

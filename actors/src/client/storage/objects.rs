@@ -1,4 +1,4 @@
-//! The data plane's objects, by a credential that may read them.
+//! Reads the data plane's objects with a storage credential.
 
 use std::{
     ops::Range,

@@ -1,4 +1,4 @@
-//! Finding a client's keys in its commits, when its machine is gone.
+//! Recovers a client's keys from the key rings in its commits, after its machine is lost.
 //!
 //! Invariant: a snapshot is read with the ring in its own commit; other rings only add what that lacks. Whoever has had
 //! the machine, a thief or malware, could seal any ring that he liked, and spoils by it nothing but his own.

@@ -1,4 +1,4 @@
-//! The ledger's image, on its way to a voter that lags behind all entries that are left.
+//! Transfers a Raft snapshot to a voter that needs entries which the log no longer has.
 //!
 //! The voter lists what stands for the parts that it has, and gets what it lacks: little, if it was
 //! away for an hour. Each step may be lost or repeated.

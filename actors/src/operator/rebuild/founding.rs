@@ -1,4 +1,4 @@
-//! New nodes become the orchestrators, and are handed what is left of the ledger.
+//! Adopts the new orchestrators of a rebuild, and imports the recovered ledger into them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Reading what the lost cluster has stored.
+//! Reads and verifies the objects that the lost cluster stored.
 //!
 //! Invariant: what is handed on are the bytes that the object's name says.
 

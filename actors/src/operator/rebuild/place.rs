@@ -1,4 +1,4 @@
-//! Where the storage is that the operator named, and where the lost orchestrators knew it.
+//! Matches the storage location that the operator gave with the storages in the ledger backup.
 
 use std::{net::IpAddr, sync::Arc};
 

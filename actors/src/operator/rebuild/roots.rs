@@ -1,5 +1,4 @@
-//! Snapshots that are in a storage and not in the ledger's backup: committed after it was
-//! written.
+//! Recovers snapshots that were committed after the ledger backup was written, by listing the storage.
 //!
 //! Invariant: what is taken comes after its client's chain, as the backup knows it, and is
 //! signed by that client. Whether the lost log had decided it is not known any more, nor what

@@ -1,4 +1,4 @@
-//! What each client has put in doubt by its word alone.
+//! Counts the objects that became suspect only through one client's claims, so that their number can be limited.
 
 use std::collections::{BTreeMap, BTreeSet};
 

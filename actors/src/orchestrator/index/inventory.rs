@@ -1,4 +1,4 @@
-//! Whether the storage has what it should have, before a backup relies on it.
+//! Checks that the storage still has the expected objects before a backup relies on them.
 //!
 //! A storage may be yesterday's, or forget. Its newest objects show that at once, so these
 //! are looked at each time; if one is missing, all are compared with what is listed.

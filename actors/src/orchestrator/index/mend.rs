@@ -1,5 +1,5 @@
-//! Making up for own segments that were lost before they were published: the packs of
-//! their leases are still there, and say themselves what is in them.
+//! Rebuilds clients' index segments that were lost before publication, from the tables of contents of their leases'
+//! packs.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Merging runs into one.
+//! Merges sorted runs of index segments into one.
 //!
 //! One segment of each run is in memory at a time, and the one that is being
 //! written: 25 MiB each at the very most.

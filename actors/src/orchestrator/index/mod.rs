@@ -1,5 +1,5 @@
-//! The publisher: turns clients' own index segments into published ones, and keeps
-//! these few.
+//! The index publisher: turns clients' own index segments into published ones, and merges those to keep their number
+//! low.
 //!
 //! It works while this node leads the log. What is to be done stands in the ledger
 //! (`control::index::publishing`), so whoever leads next goes on; what a dead leader had

@@ -1,4 +1,4 @@
-//! Which chunks snapshots need that the storage does not have, found without a client's key.
+//! Finds the chunks that snapshots need and the storage is missing, without a client's key.
 //!
 //! Invariant: a chunk counts as there only if a published segment names a pack that has it, and that pack
 //! is not in doubt. Whatever a client has stored and committed, a look takes no more than so much memory.

@@ -1,4 +1,4 @@
-//! Publishing clients' own segments.
+//! Validates and publishes clients' own index segments.
 
 use std::collections::BTreeMap;
 

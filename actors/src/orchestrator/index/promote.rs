@@ -1,5 +1,5 @@
-//! Among strangers: when a second member names a chunk, the pack of the first is
-//! read, every chunk of it is hashed to its id, and from then on all may use it.
+//! Promotes packs in a domain of untrusting members (`--strangers`). When a second member names a chunk, every chunk in
+//! the first member's pack is hashed against its id, and then all members may reuse the pack.
 //!
 //! Invariant: what is published for all members of a domain of strangers was read and
 //! hashed here. A pack that promises what it does not have is put in doubt, and its

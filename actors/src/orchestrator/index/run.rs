@@ -1,4 +1,4 @@
-//! Writes a run: sorted rows, cut into segments.
+//! Writes a sorted run of index rows, split into segments.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Looking chunks up in published segments.
+//! Looks up chunks in published index segments.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},

@@ -1,5 +1,4 @@
-//! What every piece of work needs: storage, keys, and the log to decide in; and what it
-//! takes to publish.
+//! Access to one domain's objects, keys and ledger state for index work, and the operations that publish segments.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! Packs' own tables of contents.
+//! Reads the tables of contents of packs.
 
 use env::store::StoreError;
 use protocol::{

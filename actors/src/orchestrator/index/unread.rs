@@ -1,4 +1,4 @@
-//! What cannot be read now. Each such object may take minutes, and is to hold up nothing else.
+//! Postpones index work on unreadable objects. Each may take minutes to fail, and must not delay other work.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Keeps this orchestrator and the others from losing each other when they move.
+//! The address job, which lets the orchestrators find each other again after their addresses change.
 //!
 //! One that moves alone is found by the others (`net::peers`). If all move at once, nobody
 //! knows where anybody is. What all of them still reach is the storage: so each leaves there

@@ -1,4 +1,4 @@
-//! Noticing what is wrong, and telling people: the leader's job. The others send `reminders`.
+//! The leader's alert job: detects health issues and delivers alerts. The other orchestrators send `reminders`.
 //!
 //! Invariant: the log hears that a target was told after the target has said so. A leader that is lost in between costs a
 //! message too many, with the same ids.

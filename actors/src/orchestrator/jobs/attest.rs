@@ -1,5 +1,5 @@
-//! Finds out, without any client's key, whether the storage has all that snapshots need, and has the log
-//! know it.
+//! The attestation job: checks, without any client's key, that the storage has every chunk of a snapshot, and commits
+//! the result.
 //!
 //! It works while this node leads the log. What is to be looked at stands in the ledger, so whoever leads
 //! next goes on.

@@ -1,5 +1,5 @@
-//! Writes the ledger's backups into the storages, while this node leads the log: what the
-//! operator begins again from when all orchestrators are lost.
+//! The leader's job of backing up the ledger to every storage. `cluster rebuild` starts from these backups when all
+//! orchestrators are lost.
 //!
 //! Invariant: a backup that could not be written is tried again, and its trouble is told. No
 //! storage waits for another.

@@ -1,4 +1,4 @@
-//! What an orchestrator does without being asked.
+//! An orchestrator's background jobs.
 
 pub mod address;
 pub mod alerts;

@@ -1,4 +1,4 @@
-//! Hands release values to whoever joined, and erases them when nobody needs them any more.
+//! Copies enrollment secrets to new orchestrators, and erases those that are no longer needed.
 
 use control::access::tokens;
 use protocol::{failure::Failure, ids::NodeId};

@@ -1,5 +1,4 @@
-//! How a new keyset takes effect: the log admits it, its voters follow, and whoever
-//! joins gets what orchestrators share.
+//! Puts a new keyset into effect: commits it, adjusts the Raft voters, and gives new orchestrators the shared secrets.
 //!
 //! Invariant: each of these is looked for anew in every round, from what the records and
 //! the log hold, so that an interruption anywhere is no more than a delay.

@@ -1,9 +1,7 @@
-//! What an orchestrator does without being asked: while it leads the log, it admits a
-//! newer keyset, brings the voters in line with it, raises the log's level and closes leases
-//! that are overdue;
-//! always, it seals shared secrets for newcomers and hands release values to them,
-//! erases release values that nobody needs any more, cuts connections whose key has
-//! no standing any more, and wakes the clients that wait for news.
+//! The periodic maintenance job. On the leader it commits a newer keyset, adjusts the voters to it, raises the cluster
+//! version and closes expired leases. On every orchestrator it gives shared secrets and enrollment secrets to new
+//! orchestrators, erases enrollment secrets that are no longer needed, closes connections whose key is no longer
+//! authorized, and wakes the clients that watch for changes.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

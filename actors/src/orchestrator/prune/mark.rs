@@ -1,4 +1,4 @@
-//! The mark: loads the tables of all packs, and walks snapshots to find the chunks that they need.
+//! The mark phase: loads the tables of all packs, and walks snapshots to find the chunks that they need.
 //!
 //! Invariant: it uses no index and no key that opens data. A tree node counts only if its bytes hash to its id. A node
 //! that cannot be read makes its snapshots broken, because everything below it would otherwise look unneeded.

@@ -1,5 +1,4 @@
-//! One reconciliation with one peer: what is lacking here is fetched, and what is
-//! lacking there is pushed.
+//! One reconciliation of records with one peer: fetches those missing here, and pushes those missing there.
 //!
 //! Invariant: an exchange that breaks off leaves what it has brought, and the next one
 //! goes on from there: nothing of it is remembered but records.

@@ -1,4 +1,4 @@
-//! What admins do and see, and what orchestrators read of each other's records.
+//! Handlers for admin calls, and for orchestrators that read each other's records.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

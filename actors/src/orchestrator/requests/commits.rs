@@ -1,4 +1,4 @@
-//! Commits: an object is read and checked before the log decides that it is a snapshot.
+//! The handler for commits: reads and checks the commit object before the snapshot is entered in the ledger.
 
 use std::{sync::Arc, time::Duration};
 

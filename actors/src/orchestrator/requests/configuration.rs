@@ -1,4 +1,4 @@
-//! What a client works by: told when it asks, and as soon as it changes.
+//! Handlers that send a client its configuration, on request and whenever it changes.
 //!
 //! Invariant: a client that waits costs nothing but its place, whatever else changes.
 

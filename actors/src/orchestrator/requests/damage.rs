@@ -1,4 +1,4 @@
-//! What clients read by, and what they say is damaged.
+//! Handlers for the index that clients read with, and for their reports of damaged objects.
 //!
 //! Invariant: nothing is in doubt on a client's word: this orchestrator has read the
 //! object itself, and found it lost, other than its name says, or false. What is lost must have

@@ -1,4 +1,4 @@
-//! Looking after a fleet: changes of the policies, clients' reports, orders and alerts.
+//! Handlers for fleet management: policy changes, client reports, orders and alerts.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! How a stranger becomes a client: tokens, and the release values that open what
-//! they carry.
+//! Handlers for enrollment: redeeming tokens, and storing and releasing their enrollment secrets.
 
 use control::{Standing, access::tokens, ledger};
 use probe::Plant;

@@ -1,5 +1,4 @@
-//! Keys that change: what clients leave for the day when their machine is gone, who takes its place then, and a
-//! domain's next secrets.
+//! Handlers for key management: key ring deposits, client recovery, domain secret rotation and shares.
 
 use protocol::{
     crypto::sign,

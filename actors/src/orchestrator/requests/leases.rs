@@ -1,4 +1,4 @@
-//! The right to write, and whose it is.
+//! Handlers for leases, which give a client permission to write.
 
 use control::{
     policy::{self, Selection},

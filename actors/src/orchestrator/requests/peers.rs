@@ -1,4 +1,4 @@
-//! What orchestrators say to each other.
+//! Handlers for calls between orchestrators.
 
 use control::Standing;
 use protocol::{failure::Failure, record::is_address, wire};

@@ -1,4 +1,4 @@
-//! Calls about retention, pruning and usage.
+//! Handlers for calls about retention, pruning and usage.
 
 use std::collections::BTreeMap;
 

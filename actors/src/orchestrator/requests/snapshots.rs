@@ -1,4 +1,4 @@
-//! Which snapshots there are, and what they lack.
+//! Handlers that list snapshots and their missing chunks.
 
 use control::Ledger;
 use probe::Plant;

@@ -1,4 +1,4 @@
-//! Tickets: the right to one request to the storage.
+//! Handlers that issue tickets, each of which authorizes one storage request.
 
 use control::access::tickets;
 use probe::Plant;

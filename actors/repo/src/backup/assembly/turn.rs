@@ -1,4 +1,4 @@
-//! From one lease to the next.
+//! Carries the assembly's state from one lease to the next.
 //!
 //! Invariant: what a commit needs is closed in copies, so the backup goes on as if there had
 //! been none. The tree of a part has each open directory as far as it goes, and nothing of

@@ -1,5 +1,5 @@
-//! What a file was in the parent snapshots: most of one that is read again is as it was, and is known by
-//! the keys that its chunks give.
+//! A file's chunks in the parent snapshots. Most of a modified file is usually unchanged, and those chunks are
+//! recognized by the keys derived from their plaintext.
 
 use protocol::format::{
     content::{Piece, PieceList},

@@ -1,4 +1,4 @@
-//! A directory being walked.
+//! The walk's stack frame for one directory.
 
 use std::{collections::BTreeMap, ffi::OsStr, os::unix::ffi::OsStrExt as _, sync::Arc};
 

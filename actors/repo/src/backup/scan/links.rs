@@ -1,4 +1,4 @@
-//! Files of several names that were read, so that their other names need not be.
+//! Tracks hard-linked files that were already read, so that their other names are not read again.
 //!
 //! Invariant: what it knows, the assembly knows: a file is remembered from its first
 //! name until its last, by the number of names that it had when it was first seen. A

@@ -1,4 +1,4 @@
-//! The walk: reads directories and files, cuts them, and fills batches.
+//! The directory walk: reads directories and files, splits files into chunks, and fills batches.
 //!
 //! It blocks, so it runs a step at a time on `Blocking`, and keeps everything in
 //! itself between steps, and between leases. What it needs of the parent snapshot it asks

@@ -1,4 +1,4 @@
-//! Reading and cutting one file.
+//! Reads one file and splits it into chunks.
 
 use std::{io, path::PathBuf};
 

@@ -1,4 +1,4 @@
-//! Whether a file could still change, after it was read, without a trace in its times.
+//! Detects files that could change after they were read without any change to their timestamps.
 //!
 //! Times are all that tells the next backup that a file changed, and they say less than it
 //! seems. They move by ticks, so a second change within one leaves no trace. And a store to a

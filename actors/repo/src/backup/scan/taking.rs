@@ -1,4 +1,4 @@
-//! Taking over an unchanged file from the parent snapshot.
+//! Reuses an unchanged file's entry from the parent snapshot.
 
 use env::files::Metadata;
 use probe::Plant;

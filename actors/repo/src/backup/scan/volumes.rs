@@ -1,4 +1,4 @@
-//! Which file system something is on, by a number that stays.
+//! Identifies file systems by numbers that are stable across reboots.
 //!
 //! A system may give a file system another number each time that it starts: if that stood in trees, each
 //! start would change all of them. So a file system is known again by where it is.

@@ -1,4 +1,4 @@
-//! Going from name to name.
+//! Directory traversal: visits each entry, and enters and leaves directories.
 
 use std::{
     io,

@@ -1,4 +1,4 @@
-//! What is found in a storage that has many commits which came after the backup.
+//! Tests of recovering many commits that are newer than the ledger backup.
 
 use std::{
     ops::Range,

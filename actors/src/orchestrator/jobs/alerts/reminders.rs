@@ -1,4 +1,4 @@
-//! An orchestrator that does not lead tells of machines that stay unprotected.
+//! Reminders: alerts that a follower sends on its own about machines that remain unprotected.
 //!
 //! Invariant: it believes the leader nothing that it can see for itself: not that somebody was told, nor that a
 //! snapshot was made, or when. If it cannot tell whether its ledger is the newest, it says that instead.

@@ -1,4 +1,4 @@
-//! Removes the ledger's oldest backups from a storage, where that lets orchestrators delete.
+//! Removes the oldest ledger backups from a storage that lets orchestrators delete.
 //!
 //! Invariant: no volume goes that a backup names which stays.
 

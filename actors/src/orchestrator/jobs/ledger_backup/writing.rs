@@ -1,4 +1,4 @@
-//! Writes what a storage does not have of the ledger yet.
+//! Writes a ledger backup to one storage, uploading only the parts that it does not have yet.
 //!
 //! Invariant: a head is written after the volumes that it names, so that whoever finds it finds
 //! everything. Those of earlier backups are looked at now and then, and written anew if one is missing.
