@@ -252,7 +252,7 @@ async fn a_source_that_may_not_be_seen_is_told_apart_from_one_that_is_not_there(
     let outcome = world.backup(&["/src", "/locked", "/src/file/below"]).await;
     assert_eq!(outcome.problems.count, 2, "{:?}", outcome.problems);
     assert!(outcome.problems.named[0].reason.contains("permission denied"), "{:?}", outcome.problems);
-    assert!(outcome.problems.named[1].reason.contains("is no directory"), "{:?}", outcome.problems);
+    assert!(outcome.problems.named[1].reason.contains("is not a directory"), "{:?}", outcome.problems);
     world.files.write("/other", "y");
     let outcome = world.backup(&["/src/file/below", "/locked", "/other"]).await;
     let named: Vec<_> = outcome.problems.named.iter().map(|problem| (&*problem.path, &*problem.reason)).collect();

@@ -285,7 +285,7 @@ async fn a_file_is_replaced_only_by_a_whole_one() {
     job.options.overwrite = repo::Overwrite::IfChanged;
     let outcome = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
     assert_eq!((outcome.files, outcome.problems.count), (0, 60));
-    assert!(outcome.problems.named[0].reason.contains("is kept"), "{:?}", outcome.problems.named[0]);
+    assert!(outcome.problems.named[0].reason.contains("the existing file was kept"), "{:?}", outcome.problems.named[0]);
     for number in 0..60 {
         assert_eq!(world.files.read(format!("/src/f{number:02}")), other(number));
     }

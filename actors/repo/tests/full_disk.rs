@@ -97,7 +97,7 @@ async fn a_disk_that_could_not_write_is_told_of() {
     world.files.break_disk();
     let told = world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!((told.files, told.problems.count), (1, 1), "{told:?}");
-    assert!(told.problems.named[0].reason.contains("may not have taken all"), "{told:?}");
+    assert!(told.problems.named[0].reason.contains("could not be flushed"), "{told:?}");
 }
 
 #[tokio::test]

@@ -326,7 +326,7 @@ async fn a_file_that_cannot_be_whole_does_not_look_whole() {
     assert_eq!(counts(&outcome), (1, 0, 0, 1));
     assert_eq!(names(&world, "/out"), ["big.nuthatch-damaged", "small"]);
     let reason = &outcome.problems.named[0].reason;
-    assert!(reason.contains("/out/big.nuthatch-damaged") && reason.contains("bytes are missing"), "{reason}");
+    assert!(reason.contains("/out/big.nuthatch-damaged") && reason.contains("missing bytes"), "{reason}");
     let salvaged = world.files.read("/out/big.nuthatch-damaged");
     let differ = salvaged.iter().zip(noise(1, 1 << 20)).filter(|(is, was)| **is != *was).count();
     assert!(salvaged.len() == 1 << 20 && differ > 0 && differ <= 64 << 10, "{differ}");
@@ -341,7 +341,7 @@ async fn a_file_that_cannot_be_whole_does_not_look_whole() {
     let outcome = world.restore_over(Some("/src"), "/out", Overwrite::Never).await;
     assert_eq!(names(&world, "/out"), ["big.nuthatch-damaged", "small"]);
     assert!(world.files.read("/out/big.nuthatch-damaged") == salvaged, "{outcome:?}");
-    assert!(outcome.problems.named[0].reason.contains("damaged is kept"), "{outcome:?}");
+    assert!(outcome.problems.named[0].reason.contains("damaged was kept"), "{outcome:?}");
     world.objects.remove(&data);
     let outcome = world.restore(Some("/src"), "/nothing").await.unwrap();
     assert!(outcome.is_empty() && outcome.problems.count == 2, "{outcome:?}");
@@ -932,7 +932,7 @@ async fn a_target_that_somebody_else_may_have_prepared_is_refused() {
     let mut job = world.restore_job(Some("/home/ada"), "/tmp");
     job.options.overwrite = Overwrite::IfChanged;
     let error = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap_err();
-    assert!(error.told().contains("everybody"), "{error:?}");
+    assert!(error.told().contains("shared by all users"), "{error:?}");
     assert_eq!(world.files.metadata("/tmp".as_ref()).unwrap().mode, 0o1777);
 }
 

@@ -101,7 +101,7 @@ async fn files_of_patterns_hold_where_they_are_and_below() {
     let kept = [&[".nuthatchignore", "x.txt", "then", "then/x.txt"], &below_sub[..]].concat();
     assert_eq!(stored(&world).await, set(&kept));
     assert_eq!(outcome.problems.count, 1, "{:?}", outcome.problems);
-    assert!(outcome.problems.named[0].reason.starts_with("line 5 is not used"), "{:?}", outcome.problems);
+    assert!(outcome.problems.named[0].reason.starts_with("line 5 is ignored"), "{:?}", outcome.problems);
     // The command line takes precedence over the nearest ignore file.
     backup(&mut world, &["/src"], patterns(&["*.log", "deep"])).await;
     assert!(!stored(&world).await.contains("sub/wanted.log") && !stored(&world).await.contains("sub/deep"));
@@ -273,7 +273,7 @@ async fn a_disk_below_a_source_that_is_not_mounted_is_told_until_somebody_says_t
     mount(&world, &["/src/disk"], 7);
     for _ in 0..3 {
         let unmounted = backup(&mut world, &["/src"], Rules::default()).await.problems;
-        assert!(unmounted.count == 1 && unmounted.named[0].reason.contains("touch it"), "{unmounted:?}");
+        assert!(unmounted.count == 1 && unmounted.named[0].reason.contains("run `touch`"), "{unmounted:?}");
     }
     world.files.change("/src/disk", |metadata| metadata.ctime.secs += 1);
     assert_eq!(backup(&mut world, &["/src"], Rules::default()).await.problems.count, 0);
@@ -289,7 +289,7 @@ async fn a_source_whose_disk_is_not_mounted_is_told_until_it_is() {
     for _ in 0..3 {
         let unmounted = backup(&mut world, &["/src/disk", "/src/sub"], Rules::default()).await.problems;
         assert_eq!(unmounted.count, 1, "{unmounted:?}");
-        assert!(unmounted.named[0].reason.contains("is its disk mounted?"), "{unmounted:?}");
+        assert!(unmounted.named[0].reason.contains("its disk is mounted"), "{unmounted:?}");
     }
     world.files.write("/src/disk/other", "x");
     assert_eq!(backup(&mut world, &["/src/disk", "/src/sub"], Rules::default()).await.problems.count, 0);

@@ -82,7 +82,7 @@ mod tests {
         assert!(reach(1).waits_for(&last).contains("1 of 3 can be reached"));
         assert!(reach(2).waits_for(&last).contains("the log is restarting"));
         let said = reach(1).explain(last.clone(), REMEDY).message;
-        for word in ["only 1 of 3", "o0:7300 answers", "cannot reach o1:7300: no answer", "o2:7300"] {
+        for word in ["only 1 of 3", "o0:7300 is reachable", "cannot reach o1:7300: no answer", "o2:7300"] {
             assert!(said.contains(word), "{word:?}: {said}");
         }
         assert!(!said.contains(REMEDY), "one that answers knows the others: {said}");

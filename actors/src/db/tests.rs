@@ -157,7 +157,7 @@ fn a_damaged_file_is_named_with_what_to_do() {
     let full = redb::Error::Io(io::ErrorKind::StorageFull.into());
     let failure = what.failure("/var/lib/nuthatch", &full);
     assert_eq!(failure.code, Code::Internal);
-    assert!(failure.message.contains("make room"), "{failure}");
+    assert!(failure.message.contains("free some space"), "{failure}");
 }
 
 /// A disk, and a file of it, that fail for good after some steps: for what uses them, a kill.

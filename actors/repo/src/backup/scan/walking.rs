@@ -229,7 +229,7 @@ impl Scanner {
         if metadata.kind != Kind::Directory && !plan.names.is_empty() {
             let below = Plan { is_source: false, ..plan.clone() }.sources(path.clone());
             let reason = format!(
-                "{} is not a directory, so only that entry is backed up; if it is a symbolic link, back up its \
+                "{} is not a directory, so this path was not backed up; if it is a symbolic link, back up its \
                  target instead",
                 path.display()
             );
