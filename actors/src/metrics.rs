@@ -1,4 +1,4 @@
-//! What a node says of itself in Prometheus' text format.
+//! A node's metrics page, in the Prometheus text format.
 //!
 //! Invariant: what is not known is absent, and never zero.
 
@@ -26,7 +26,12 @@ impl Metrics {
     pub fn text(&self) -> String {
         let sources: Vec<Source> = self.0.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
         let mut page = Page::default();
-        page.gauge("build_info", "The program.", &[("version", env!("CARGO_PKG_VERSION"))], Some(1));
+        page.gauge(
+            "build_info",
+            "Version of the running program; the value is always 1.",
+            &[("version", env!("CARGO_PKG_VERSION"))],
+            Some(1),
+        );
         sources.iter().for_each(|source| source(&mut page));
         page.0.into_values().collect()
     }

@@ -1,4 +1,4 @@
-//! Cutting files: FastCDC (Xia et al., 2020) with a gear table of the domain's own.
+//! Content-defined chunking: FastCDC (Xia et al., 2020) with a separate gear table for each domain.
 //!
 //! Invariant: where a chunk ends depends on its own bytes and on nothing before
 //! it but where it starts, so equal stretches of files are cut equally.
@@ -27,7 +27,7 @@ impl Cutter {
         let even = min.is_multiple_of(2) && average.is_multiple_of(2) && max.is_multiple_of(2);
         let known = (256..=4 << 20).contains(&average) && min >= 64 && max <= limits::CHUNK_BYTES_MAX;
         if !even || !known || min > average || average > max {
-            return Err(RepoError::invalid(format!("the domain's chunk sizes make no sense: {min}, {average}, {max}")));
+            return Err(RepoError::invalid(format!("the domain's chunk sizes are invalid: {min}, {average}, {max}")));
         }
         let (mask_strict, mask_loose) = select_masks(average, Normalization::Level1);
         let gear_shifted = Box::new(gear.map(|word| word << 1));

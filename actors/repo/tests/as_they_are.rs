@@ -1,5 +1,4 @@
-//! Files are stored as they are: with their holes, extended attributes and other names;
-//! and what moves while it is read is dealt with.
+//! Tests of file fidelity: holes, extended attributes, hard links, and files that change while they are read.
 #![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
 
 mod support;
@@ -253,7 +252,7 @@ async fn a_source_that_may_not_be_seen_is_told_apart_from_one_that_is_not_there(
     let outcome = world.backup(&["/src", "/locked", "/src/file/below"]).await;
     assert_eq!(outcome.problems.count, 2, "{:?}", outcome.problems);
     assert!(outcome.problems.named[0].reason.contains("permission denied"), "{:?}", outcome.problems);
-    assert!(outcome.problems.named[1].reason.contains("is no directory"), "{:?}", outcome.problems);
+    assert!(outcome.problems.named[1].reason.contains("is not a directory"), "{:?}", outcome.problems);
     world.files.write("/other", "y");
     let outcome = world.backup(&["/src/file/below", "/locked", "/other"]).await;
     let named: Vec<_> = outcome.problems.named.iter().map(|problem| (&*problem.path, &*problem.reason)).collect();

@@ -1,4 +1,5 @@
-//! What a client lets others read: a snapshot or a path of it, as it was then, or as the newest backup has it.
+//! Creates and updates shares. A share lets others read a snapshot or one path in it, either fixed or following the
+//! newest backup.
 //!
 //! Invariant: nothing about a share is on this machine but that there is one. Its token comes of the client's own
 //! secret, and of a salt that the log has.
@@ -92,7 +93,7 @@ impl Client {
     /// Has the shares that follow later backups show this one. It is a backup, whatever comes of that.
     pub(super) async fn renew_shares(&mut self, made: &SnapshotId) {
         if let Err(error) = self.renew_all(made).await {
-            tracing::warn!(error = error.told(), "shares stay as they were until the next backup");
+            tracing::warn!(error = error.told(), "cannot update the shares; they stay unchanged until the next backup");
         }
     }
 
@@ -119,7 +120,7 @@ impl Client {
             match self.put_share(offers, salt, new).await {
                 Ok(_) => offers += 1,
                 Err(error) if matches!(error.kind, repo::Kind::NotFound | repo::Kind::Invalid) => {
-                    tracing::warn!("{error}: its share stays as it was");
+                    tracing::warn!("{error}: its share was not updated");
                 }
                 Err(error) => return Err(error),
             }
@@ -174,7 +175,7 @@ impl Client {
 
     fn share_token(&self, salt: &[u8; 16]) -> Result<ShareToken, Failure> {
         let own = self.profile.present().author().own;
-        let newest = own.last().ok_or_else(|| Failure::internal("this client has no secret of its own"))?;
+        let newest = own.last().ok_or_else(|| Failure::internal("this client has no client secret"))?;
         Ok(ShareToken(self.link.trust().token(ShareToken::secret(newest, salt))))
     }
 }

@@ -1,4 +1,4 @@
-//! What time it is: voters tell each other with each message of replication.
+//! Cluster time, derived from the clock readings that voters attach to replication messages.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -67,7 +67,8 @@ impl Clocks {
             Some(time) => {
                 probe::sometimes("an orchestrator sends clients elsewhere, since its clock is wrong");
                 Err(Failure::retry(format!(
-                    "this orchestrator's clock shows {own}, and the others' {time}: another one may do, until it is set right"
+                    "this orchestrator's clock shows {own}, but the others' show {time}: use another orchestrator \
+                     until the clock is corrected"
                 )))
             }
         }

@@ -1,5 +1,4 @@
-//! Who takes part in the log: brought in line with the admitted keyset by whoever
-//! leads, one step at a time.
+//! Raft membership changes: the leader adjusts the voters to the committed keyset, one step at a time.
 //!
 //! Invariant: the steps are decided in `control::voting::voters`, and each is a decision of the
 //! log. One that was interrupted is found in the log's membership and gone on with.
@@ -51,8 +50,8 @@ impl Log {
         let changed = tokio::time::timeout(ATTEMPT_PATIENCE, self.core.raft.change_membership(changes, false)).await;
         match changed {
             Ok(Ok(_)) => Ok(Some(step)),
-            Ok(Err(error)) => Err(Failure::retry(format!("the voters were not changed: {error}"))),
-            Err(_) => Err(Failure::retry("the voters were not changed in time: no majority answers")),
+            Ok(Err(error)) => Err(Failure::retry(format!("cannot change the Raft voters: {error}"))),
+            Err(_) => Err(Failure::retry("changing the Raft voters timed out: the cluster has no quorum")),
         }
     }
 

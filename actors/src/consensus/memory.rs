@@ -1,4 +1,5 @@
-//! What voters have promised each other, and whether this one has forgotten any of it.
+//! Rollback detection by peers: voters remember each other's votes and acknowledgements, and notice when one has lost
+//! them.
 //!
 //! Invariant: before a message of replication passes between this node and another, in
 //! either direction, that one was asked in this life what it remembers of this voter. Once
@@ -119,8 +120,8 @@ impl Memory {
         if is_forgotten(kept, remembered) && !probe::planted(Plant::OldDiskVotes) {
             let Promise { term, index, .. } = remembered.unwrap_or_default();
             let why = format!(
-                "orchestrator {node} has this one's word for entry {index} of the log in term {term}, and its disk \
-                 holds only entry {} in term {}: it was put back to an earlier state",
+                "orchestrator {node} recorded that this node acknowledged log entry {index} in term {term}, but this \
+                 node's disk holds only entry {} in term {}: the disk was rolled back to an earlier state",
                 kept.index, kept.term
             );
             self.0.verdict.send_replace(Some(why.clone()));

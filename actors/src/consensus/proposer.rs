@@ -1,5 +1,4 @@
-//! Gathers proposals into entries, one entry under way at a time, and watches over
-//! replication.
+//! Batches proposals into log entries, with one entry in flight at a time, and monitors replication.
 //!
 //! Invariant: a proposal whose caller has gone is not proposed (again). If
 //! replication dies, this actor fails with it, and its supervisor starts the log
@@ -94,7 +93,7 @@ impl Actor for Proposer {
                 state.busy = false;
                 answer(batch, decision);
             }
-            Message::Died(reason) => return Err(format!("the log's replication ended: {reason}").into()),
+            Message::Died(reason) => return Err(format!("Raft replication stopped: {reason}").into()),
         }
         state.waiting.retain(|pending| !pending.reply.is_closed());
         if !state.busy && !state.waiting.is_empty() {
@@ -156,7 +155,7 @@ fn answer(batch: Vec<Pending>, decision: Result<wire::Decision, Failure>) {
                 let _ = pending.reply.send(Ok((index, outcome)));
             }
         }
-        Ok(_) => fail(batch, &Failure::internal("the leader answered for another number of commands")),
+        Ok(_) => fail(batch, &Failure::internal("the leader returned the wrong number of results")),
         Err(failure) => fail(batch, &failure),
     }
 }

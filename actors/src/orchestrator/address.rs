@@ -1,4 +1,4 @@
-//! Where this orchestrator is reached, as it tells the others and the clients.
+//! Announces this orchestrator's address to the other orchestrators and the clients.
 //!
 //! Invariant: it says nothing of itself that one other alone has claimed. Most of the others
 //! say so, or it has found itself there.
@@ -52,7 +52,7 @@ pub async fn tell_address(context: &Context, seen: Option<&str>) -> Result<(), F
         else {
             return Ok(());
         };
-        tracing::info!(named = news.named, seen = news.seen, "this orchestrator says where it is reached now");
+        tracing::info!(named = news.named, seen = news.seen, "announcing this orchestrator's new address");
         let version = records.winner(&Subject::Address(context.me)).map(Record::version).unwrap_or_default();
         // Under no keyset: one that was away while there was a new one believes it as well.
         let Some(version) = version.next(version.keyset) else { return Ok(()) };

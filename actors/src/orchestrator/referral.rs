@@ -1,4 +1,4 @@
-//! The public address of an orchestrator that takes people's commands at another one.
+//! The service on the public address of an orchestrator that accepts administrative commands at a separate address.
 //!
 //! Invariant: here an admin's key, a person's or the root's is good for nothing but to hear where that is.
 
@@ -34,9 +34,12 @@ impl Service for Referral {
     async fn answer(&self, incoming: Incoming) -> Answer {
         match incoming.request {
             Request::Refer(_) => Ok(Reply::Referred(Some(self.to.to_string()))),
-            _ if matches!(incoming.request, Request::Adopt(_)) || self.is_person(&incoming.caller) => Err(
-                Failure::denied(format!("this orchestrator takes people's commands at {}: update nuthatch", self.to)),
-            ),
+            _ if matches!(incoming.request, Request::Adopt(_)) || self.is_person(&incoming.caller) => {
+                Err(Failure::denied(format!(
+                    "this orchestrator accepts administrative commands only at {}: update nuthatch",
+                    self.to
+                )))
+            }
             _ => self.gate.answer(incoming).await,
         }
     }

@@ -1,5 +1,5 @@
-//! The storages, opened with sealed credentials when they are first needed,
-//! and the other secrets that orchestrators share.
+//! The secrets that orchestrators share, and the storage connections, which are opened on first use with their
+//! decrypted credentials.
 //!
 //! Invariant: a secret counts if an admin's word commits to it, whoever sealed it and under whatever version: no
 //! orchestrator can put another in its place. It is opened in memory only, and forgotten when another counts.
@@ -72,7 +72,7 @@ impl Secrets {
             return Ok(made.store.clone());
         }
         let Payload::Storage(storage) = storage_record.payload() else {
-            return Err(Failure::internal("a record stands under the wrong subject"));
+            return Err(Failure::internal("a record is stored under the wrong subject"));
         };
         let opened = self.find(&records, &SecretId::StorageMinting(*repository))?;
         let credential: StorageCredential = codec::decode("storage credential", opened.secret())?;

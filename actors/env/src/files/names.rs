@@ -1,4 +1,4 @@
-//! Names in a directory: one, and all.
+//! Validated file names (`Name`), and directory listings (`Names`).
 //!
 //! Invariant: a name is of something in the directory itself, never a way out of it. All
 //! of them lie back to back in one piece of memory, so that a directory of a
@@ -21,7 +21,7 @@ impl<'a> Name<'a> {
         let name = name.as_ref();
         let bytes = name.as_bytes();
         if matches!(bytes, b"" | b"." | b"..") || bytes.iter().any(|byte| matches!(byte, b'/' | 0)) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is not a name in a directory")));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is not a valid file name")));
         }
         Ok(Self(name))
     }

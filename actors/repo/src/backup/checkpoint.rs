@@ -1,5 +1,5 @@
-//! Where a backup stands between two leases: the walk with the file that it is reading, the
-//! trees that are being made, and what is read and not stored yet.
+//! The state of a backup between two leases: the directory walk with its open file, the unfinished trees, and data that
+//! was read but not yet stored.
 //!
 //! Invariant: nothing that was read is read again. All that the trees name so far is in a
 //! commit, is adopted from a lease that ended without one, or is here. If any of it was lost
@@ -187,7 +187,7 @@ impl Reliance<'_> {
 
 /// What to say when a walk cannot go on.
 pub fn lost() -> RepoError {
-    RepoError::new(Kind::Poisoned, "something that this backup relied upon was lost in the storage; back up again")
+    RepoError::new(Kind::Poisoned, "the storage has lost data that this backup reused; run the backup again")
 }
 
 /// The directories along a path, from the root down, each as it is in these snapshots.
@@ -202,7 +202,7 @@ pub async fn along(trees: &TreeReader, roots: Vec<Directory>, path: &[Blob]) -> 
                     _ => None,
                 })),
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                    tracing::warn!(%error, "a part of the parent snapshot cannot be read; its files are read again");
+                    tracing::warn!(%error, "cannot read part of the parent snapshot; reading its files again");
                 }
                 Err(error) => return Err(error),
             }

@@ -1,4 +1,4 @@
-//! Several actors that do the same work; the least busy gets the next piece.
+//! A pool of worker actors; the least busy one gets the next piece of work.
 //!
 //! Mailboxes are unbounded: what bounds them is the byte credit in every message.
 
@@ -59,7 +59,7 @@ pub fn propagate(event: ractor::SupervisionEvent) -> Result<(), ractor::ActorPro
     match event {
         ractor::SupervisionEvent::ActorFailed(_, error) => Err(error),
         ractor::SupervisionEvent::ActorTerminated(..) => {
-            Err(Box::new(RepoError::internal("a part of the backup ended before its time")))
+            Err(Box::new(RepoError::internal("a backup worker stopped unexpectedly")))
         }
         _ => Ok(()),
     }

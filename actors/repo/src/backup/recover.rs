@@ -1,5 +1,5 @@
-//! Adopts the packs that dead leases left: reads from storage what is in each, and
-//! writes index segments of it under the lease that is open now.
+//! Adopts the packs that expired leases left behind: reads each pack's table of contents from the storage, and writes
+//! index segments for them under the current lease.
 //!
 //! Invariant: a pack is adopted only if its table of contents is where its row says,
 //! and authentic; and only under a lease whose view names the one that wrote it. What
@@ -82,7 +82,7 @@ pub async fn recover(
                 return Err(lost(context, &left).because(error));
             }
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                tracing::warn!(error = error.told(), "a pack that was left by an interrupted backup cannot be used");
+                tracing::warn!(error = error.told(), "cannot reuse a pack from an interrupted backup");
                 continue;
             }
             Err(error) => return Err(error),
@@ -127,7 +127,7 @@ fn lost(context: &Context, pack: &StoredPack) -> RepoError {
     let pack = context.keys.pack(pack.pack.name);
     RepoError::new(
         Kind::Poisoned,
-        format!("{pack}, which this backup has stored, is not there any more; back up again"),
+        format!("{pack}, which this backup uploaded, is missing from the storage; run the backup again"),
     )
 }
 

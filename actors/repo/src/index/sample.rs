@@ -1,5 +1,5 @@
-//! A few of the chunks that a backup reused and others stored, read again before
-//! it commits.
+//! Spot checks of deduplicated data: before it commits, a backup reads a sample of the chunks that it reused from
+//! others.
 //!
 //! Invariant: each chunk that was reused is in the sample with the same chance
 //! (Vitter's algorithm R, 1985), so who stores what it did not read cannot know
@@ -67,7 +67,8 @@ impl Index {
             Some(pack) => Err(RepoError::new(
                 Kind::Poisoned,
                 format!(
-                    "{pack}, whose chunks this backup relied upon, is lost, damaged or false; back up again without it"
+                    "{pack}, whose chunks this backup reused, is missing, damaged or forged; run the backup again to \
+                     upload them afresh"
                 ),
             )),
         }
@@ -81,7 +82,10 @@ impl Index {
             None => Ok(()),
             Some(pack) => Err(RepoError::new(
                 Kind::Poisoned,
-                format!("{pack}, on which this backup may rely, is missing or damaged; back up again without it"),
+                format!(
+                    "{pack}, whose chunks this backup may have reused, is missing or damaged; run the backup again \
+                     to upload them afresh"
+                ),
             )),
         }
     }

@@ -1,5 +1,5 @@
-//! Further names where the target can have none: exFAT, some shares, a name that is on another
-//! file system, a file that has as many names as it may have.
+//! Copies a file where a hard link cannot be created: on exFAT and some network shares, across file systems, or at the
+//! link count limit.
 //!
 //! Invariant: what is copied comes whole, with its holes, or not at all.
 
@@ -36,7 +36,7 @@ fn copy_file(from: &Place, identity: Identity, to: &Place, attributes: &Attribut
     let mut source = from.open()?;
     let found: Metadata = source.metadata()?;
     if Identity::of(&found) != identity {
-        return Err(io::Error::other("it was replaced by something else meanwhile"));
+        return Err(io::Error::other("it was replaced during the restore"));
     }
     let draft = to.draft();
     draft.clear()?;
@@ -62,7 +62,7 @@ fn copy_bytes(
         while at < data.end {
             let len = read_piece(source, &mut buffer, data.end - at)?;
             let Some(piece) = buffer.get(..len).filter(|piece| !piece.is_empty()) else {
-                return Err(io::Error::new(ErrorKind::UnexpectedEof, "it became shorter meanwhile"));
+                return Err(io::Error::new(ErrorKind::UnexpectedEof, "it was truncated during the restore"));
             };
             target.write_at(at, piece)?;
             at += len as u64;

@@ -1,5 +1,5 @@
-//! Fetching many chunks at once: neighbours in a pack with one request, several
-//! requests in flight, opened on all cores.
+//! Fetches many chunks at once: adjacent chunks in one request, several requests in flight, and decryption on all
+//! cores.
 //!
 //! Invariant: a chunk is returned only if it hashes to its id and its key is the
 //! hash of its payload. If one home of a chunk is damaged, the others are tried.
@@ -138,7 +138,7 @@ impl Fetcher {
         for (home, reference, opened) in opened {
             let chunk = match opened {
                 Err(error) if error.kind == Kind::Corrupt => {
-                    let damaged = RepoError::corrupt(format!("{key} is damaged where chunk {} lies", reference.id));
+                    let damaged = RepoError::corrupt(format!("{key} is damaged at chunk {}", reference.id));
                     let damaged = damaged.because(unread.clone().unwrap_or(error));
                     let again = self.again(&reference, home, unread.as_ref()).await?;
                     // One reply may have been wrong.

@@ -1,5 +1,5 @@
-//! The publisher: turns clients' own index segments into published ones, and keeps
-//! these few.
+//! The index publisher: turns clients' own index segments into published ones, and merges those to keep their number
+//! low.
 //!
 //! It works while this node leads the log. What is to be done stands in the ledger
 //! (`control::index::publishing`), so whoever leads next goes on; what a dead leader had
@@ -154,7 +154,7 @@ impl Work {
                 self.memory(|memory| memory.rests.remove(&place));
                 continue;
             };
-            tracing::warn!(%failure, domain = place.1.short(), "index segments were not published");
+            tracing::warn!(%failure, domain = place.1.short(), "cannot publish index segments");
             self.memory(|memory| match failure.code {
                 // The next turn takes a new claim.
                 Code::Fenced => {}

@@ -1,4 +1,4 @@
-//! What cannot be read now. Each such object may take minutes, and is to hold up nothing else.
+//! Postpones index work on unreadable objects. Each may take minutes to fail, and must not delay other work.
 
 use std::time::Duration;
 
@@ -76,7 +76,7 @@ impl<'a> Round<'a> {
             return Err(failure);
         }
         self.store.objects.head(MARKER).await.map_err(|error| unanswered(&error))?;
-        tracing::warn!(%failure, ?piece, "a part of the index has to wait");
+        tracing::warn!(%failure, ?piece, "postponing part of the index work");
         let now = self.store.env.clock.monotonic();
         let took = now.saturating_sub(self.began);
         self.aside.failed(piece, took, now);

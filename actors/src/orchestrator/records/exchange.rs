@@ -1,5 +1,4 @@
-//! One reconciliation with one peer: what is lacking here is fetched, and what is
-//! lacking there is pushed.
+//! One reconciliation of records with one peer: fetches those missing here, and pushes those missing there.
 //!
 //! Invariant: an exchange that breaks off leaves what it has brought, and the next one
 //! goes on from there: nothing of it is remembered but records.
@@ -40,7 +39,7 @@ impl Exchange {
         let mut session = Session::new(ranges, direction);
         // Others may have what this peer did not give, and it is asked again soon.
         if let Err(failure) = self.go_on(&mut session).await {
-            tracing::debug!(peer = %self.peer, %failure, "records were not reconciled");
+            tracing::debug!(peer = %self.peer, %failure, "cannot synchronize records");
         }
     }
 

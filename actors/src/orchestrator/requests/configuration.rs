@@ -1,4 +1,4 @@
-//! What a client works by: told when it asks, and as soon as it changes.
+//! Handlers that send a client its configuration, on request and whenever it changes.
 //!
 //! Invariant: a client that waits costs nothing but its place, whatever else changes.
 
@@ -29,7 +29,9 @@ pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRec
     if is_member {
         match of_member(context, &client) {
             Ok(own) => return Ok([told, own].concat()),
-            Err(failure) => tracing::debug!(%failure, "a client is told enough to restore, and no policy"),
+            Err(failure) => {
+                tracing::debug!(%failure, "sending a client only the configuration for restores, without a policy")
+            }
         }
     }
     let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
