@@ -3,7 +3,7 @@ rule_files: [alerts.yml]
 tests:
   - interval: 1m
     input_series:
-      # One orchestrator of two says so.
+      # Only one of two orchestrators reports the issue.
       - series: 'nuthatch_client_concern{instance="two", client="3fa9", name="ada", kind="late", severity="critical"}'
         values: "_x9 1x20"
       - series: 'nuthatch_orchestrator_leads{instance="one"}'
@@ -16,12 +16,12 @@ tests:
           - exp_labels: { client: "3fa9", name: ada, kind: late, severity: critical }
             exp_annotations:
               summary: "ada is not protected: late"
-              description: "`nuthatch client show 3fa9` says why, and what to do."
+              description: "For the cause and next steps, run `nuthatch client show 3fa9`."
       - { eval_time: 15m, alertname: NuthatchNoLeader }
       - eval_time: 25m
         alertname: NuthatchNoLeader
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: No orchestrator leads, so nothing is backed up
-              description: "`nuthatch cluster status` says what to do."
+              summary: The cluster has no leader, so backups are blocked
+              description: "For details and next steps, run `nuthatch cluster status`."

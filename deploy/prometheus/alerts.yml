@@ -1,5 +1,5 @@
-# Rules for the metrics of orchestrators (metrics_listen). Scrape all of them: each judges every client by itself, so these
-# fire also if the one that leads, and sends Nuthatch's own alerts, keeps silent.
+# Alert rules for the orchestrators' metrics (metrics_listen). Scrape every orchestrator. Each evaluates all clients
+# independently, so these rules fire even if the leader, which sends Nuthatch's own alerts, fails to report a problem.
 groups:
   - name: nuthatch
     rules:
@@ -9,44 +9,44 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.name }} is not protected: {{ $labels.kind }}"
-          description: "`nuthatch client show {{ $labels.client }}` says why, and what to do."
+          description: "For the cause and next steps, run `nuthatch client show {{ $labels.client }}`."
       - alert: NuthatchClientNeedsALook
         expr: max by (client, name, kind) (nuthatch_client_concern{severity="warning"})
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.name }} needs a look: {{ $labels.kind }}"
-          description: "`nuthatch client show {{ $labels.client }}` says why, and what to do."
+          summary: "{{ $labels.name }} needs attention: {{ $labels.kind }}"
+          description: "For the cause and next steps, run `nuthatch client show {{ $labels.client }}`."
       - alert: NuthatchNoLeader
         expr: absent(nuthatch_orchestrator_leads == 1)
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: No orchestrator leads, so nothing is backed up
-          description: "`nuthatch cluster status` says what to do."
+          summary: The cluster has no leader, so backups are blocked
+          description: "For details and next steps, run `nuthatch cluster status`."
       - alert: NuthatchOrchestratorDown
         expr: max(nuthatch_orchestrator_voters - nuthatch_orchestrator_voters_alive) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: An orchestrator does not answer
-          description: "`nuthatch cluster status` says which."
+          summary: An orchestrator is not responding
+          description: "To see which one, run `nuthatch cluster status`."
       - alert: NuthatchLedgerForged
         expr: nuthatch_orchestrator_ledger_forged > 0
         labels: { severity: critical }
         annotations:
-          summary: An orchestrator was handed a ledger that its leader has made up
-          description: "`nuthatch cluster status` says by which, and what to do."
+          summary: An orchestrator received a forged ledger from its leader
+          description: "For the sender and next steps, run `nuthatch cluster status`."
       - alert: NuthatchLedgerNotBackedUp
         expr: time() - max(nuthatch_ledger_backup_timestamp_seconds) > 26 * 3600
         labels: { severity: warning }
         annotations:
-          summary: The ledger was not backed up for more than a day
-          description: "`nuthatch cluster status` says why."
+          summary: The ledger has not been backed up for more than a day
+          description: "For the cause, run `nuthatch cluster status`."
       - alert: NuthatchAlertsDoNotArrive
         expr: min by (target) (nuthatch_alerts_untold) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "Alerts do not reach {{ $labels.target }}"
-          description: "`nuthatch alert test {{ $labels.target }}` says why."
+          summary: "Alerts cannot be delivered to {{ $labels.target }}"
+          description: "For the cause, run `nuthatch alert test {{ $labels.target }}`."
