@@ -27,7 +27,7 @@ impl Change {
     /// Parses `field=value`, `field+=item` or `field-=item`, and converts name and value to their stored form.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (name, value) =
-            text.split_once('=').ok_or("write FIELD=VALUE; for lists also FIELD+=ITEM or FIELD-=ITEM")?;
+            text.split_once('=').ok_or("write FIELD=VALUE, or for a list also FIELD+=ITEM or FIELD-=ITEM")?;
         let (name, edit): (_, fn(String) -> Edit) = match (name.strip_suffix('+'), name.strip_suffix('-')) {
             (Some(name), _) => (name, Edit::Add),
             (_, Some(name)) => (name, Edit::Remove),
@@ -38,7 +38,7 @@ impl Change {
         let value = if name.ends_with(' ') { value.trim_start() } else { value };
         match edit(field.normalize(value)) {
             Edit::Add(_) | Edit::Remove(_) if !field.is_list => {
-                Err(format!("{0} is no list: write {0}=VALUE", field.name))
+                Err(format!("{0} is not a list: write {0}=VALUE", field.name))
             }
             edit => Ok(Self { field: field.name.into(), edit }),
         }
@@ -46,7 +46,7 @@ impl Change {
 
     /// The layer is to say nothing of a field, which may be one that this program does not know.
     pub fn unset(field: &str) -> Self {
-        Self { field: Field::spelled(field).map_or(field, |field| field.name).into(), edit: Edit::Unset }
+        Self { field: Field::stored_name(field).into(), edit: Edit::Unset }
     }
 
     /// Makes changes to a layer, or to what that says of a path. What they set is `fixed` or not, if that is said.

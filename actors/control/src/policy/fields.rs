@@ -34,11 +34,22 @@ pub(super) struct Since {
 }
 
 /// Other names that people may write for a field. Only the field's own name is signed.
-const ALIASES: [(&str, &str); 4] = [
+const ALIASES: &[(&str, &str)] = &[
+    ("after_hook", "after"),
+    ("before_hook", "before"),
+    ("exclude_larger_than", "largest_file"),
     ("hook_timeout", "action_timeout"),
+    ("late_after", "overdue"),
+    ("limit_upload", "bandwidth"),
     ("max_file_size", "largest_file"),
     ("min_version", "least_version"),
+    ("post_hook", "after"),
+    ("pre_hook", "before"),
+    ("recommended_version", "wanted_version"),
+    ("retry_delay", "retry"),
     ("timezone", "time_zone"),
+    ("upgrade_url", "upgrade_from"),
+    ("verify_schedule", "verify"),
 ];
 
 /// One field.
@@ -71,7 +82,17 @@ impl Field {
         Self::named(ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name.as_str(), |(_, own)| *own))
     }
 
-    /// What it is for, for a person.
+    /// Returns the name under which a field is stored and sent. The name of an unknown field is returned unchanged.
+    pub fn stored_name(name: &str) -> &str {
+        Self::spelled(name).map_or(name, |field| field.name)
+    }
+
+    /// Returns the other names that are accepted for this field.
+    pub fn aliases(&self) -> Vec<&'static str> {
+        ALIASES.iter().filter(|(_, own)| *own == self.name).map(|(alias, _)| *alias).collect()
+    }
+
+    /// Returns the description that `policy fields` prints.
     pub fn about(&self) -> &'static str {
         self.about.trim_start()
     }
@@ -119,17 +140,17 @@ macro_rules! first {
 /// - `since "0.2.0"` marks a field that older clients ignore, and `since "0.2.0" if PREDICATE` some of its values.
 macro_rules! fields {
     ($(
-        #[doc = $about:literal] $scope:ident $name:ident: $type:ty = $shape:ident($parse:path, $default:expr)
+        $(#[doc = $about:literal])+ $scope:ident $name:ident: $type:ty = $shape:ident($parse:path, $default:expr)
         $(from $convert:ident)? $(since $version:literal $(if $is_new:path)?)?;
     )*) => {
         /// What all fields come to.
         #[derive(Debug, Clone, Default)]
-        pub struct Values { $(#[doc = $about] pub $name: $type,)* }
+        pub struct Values { $($(#[doc = $about])+ pub $name: $type,)* }
 
         /// All fields.
         pub const FIELDS: &[Field] = &[$(Field {
             name: stringify!($name),
-            about: $about,
+            about: concat!($($about),+),
             is_list: matches!(stringify!($shape).as_bytes(), b"list"),
             default: &$default,
             scope: Scope::$scope,
@@ -158,58 +179,61 @@ const LEFT_OUT: [&str; 13] = [
 ];
 
 fields! {
-    /// What is backed up: absolute paths. Of the default, those that the machine has.
+    /// Absolute paths to back up. A missing path fails the run, unless it is one of the defaults.
     Machine sources: Vec<PathBuf> = list(parse::path, ["/etc", "/home", "/opt", "/root", "/srv", "/usr/local", "/var"])
         from path;
-    /// What is left out, as in gitignore: /path is absolute, all else matches anywhere, ! takes back in.
+    /// Patterns to exclude, as in gitignore: /path is absolute, others match at any depth, and ! includes again.
     Path exclude: Vec<String> = list(parse::pattern, LEFT_OUT);
-    /// Leaves out what is in directories that have a file of such a name.
+    /// Excludes the contents of directories that contain a file with one of these names.
     Path exclude_if_present: Vec<String> = list(parse::file_name, []);
-    /// Leaves out what is in directories with a CACHEDIR.TAG.
+    /// Excludes the contents of directories that contain a CACHEDIR.TAG file.
     Path exclude_caches: bool = one(parse::switch, ["true"]) from switch;
-    /// Whether files named .nuthatchignore count.
+    /// Applies the exclude patterns in .nuthatchignore files.
     Path ignore_files: bool = one(parse::switch, ["true"]) from switch;
-    /// Leaves out what is mounted below a source.
+    /// Excludes other file systems that are mounted below a source.
     Path one_file_system: bool = one(parse::switch, ["false"]) from switch;
-    /// Leaves out longer files: 4GB, or none.
+    /// Excludes files larger than this size, such as 4GB. With none, there is no limit.
     Path largest_file: Option<u64> = one(parse::size_or_none, ["none"]) from size_or_none;
-    /// Where backups go: the name of a storage, or default for that of the domain.
+    /// The name of the storage to back up to. With default, the domain's storage is used.
     Machine storage: Option<String> = one(parse::storage, ["default"]);
-    /// When: daily, 02:00, every 4h, mon..fri 12:30, cron 0 2 * * *, manual; several with a semicolon.
+    /// When to back up: daily, 02:00, every 4h, mon..fri 12:30, cron 0 2 * * *, or manual. Separate several with
+    /// semicolons.
     Machine schedule: Schedule = one(Schedule::parse, ["daily"]) from schedule;
-    /// Of schedules, windows and bandwidth: local, or one like Europe/Berlin.
+    /// The time zone of schedules, windows and bandwidth limits: local, or a name such as Europe/Berlin.
     Machine time_zone: Option<TimeZone> = one(schedule::time_zone, ["local"]);
-    /// Each machine begins up to so long after a time of day, always by the same.
+    /// The longest delay after a scheduled time of day. Each machine has its own fixed delay, which spreads the load.
     Machine jitter: Duration = one(parse::span, ["30m"]) from duration;
-    /// When scheduled runs may be under way, like mon..fri 22:00-06:00. Without any: always.
+    /// Periods in which scheduled runs are allowed, such as mon..fri 22:00-06:00. If empty, they may run at any time.
     Machine windows: Vec<Window> = list(Window::parse, []) from window;
-    /// Bytes a second to the storage, like 10MB or mon..fri 08:00-18:00 1MB. The last that fits counts.
+    /// Upload limits in bytes per second, such as 10MB or mon..fri 08:00-18:00 1MB. The last match applies.
     Machine bandwidth: Vec<Bandwidth> = list(Bandwidth::parse, []) from bandwidth;
-    /// Scheduled runs on a battery: run, wait, or a charge like 30% below which they wait.
+    /// Scheduled runs on battery power: run, wait, or a charge such as 30% below which they wait.
     Machine on_battery: Battery = one(Battery::parse, ["20%"]) from percent;
-    /// Whether scheduled runs use a network that NetworkManager calls metered.
+    /// Allows scheduled runs on networks that NetworkManager marks as metered.
     Machine on_metered: bool = one(parse::switch, ["true"]) from switch;
-    /// How much a backup gives way to other programs: 0 to 19.
+    /// The niceness of a backup, from 0 to 19. A higher value gives it a lower priority.
     Machine nice: u8 = one(parse::nice, ["10"]);
-    /// Requests to the storage at the same time: 1 to 16.
+    /// The number of parallel requests to the storage, from 1 to 16.
     Machine transfers: u8 = one(parse::transfers, ["4"]);
-    /// What files are that cannot be read: ignore, warn or fail. The rest is backed up in any case.
+    /// How to treat unreadable files: ignore, warn or fail. The other files are always backed up.
     Machine file_errors: FileErrors = one(FileErrors::parse, ["warn"]);
-    /// After what time a run that failed is tried again; then after twice as long, up to 6h.
+    /// The delay before a failed run is retried. It doubles after each failure, up to 6h.
     Machine retry: Duration = one(parse::positive_span, ["15m"]) from duration;
-    /// Actions before a backup: names of programs in /etc/nuthatch/actions. If one fails, there is none.
+    /// Hooks to run before a backup: names of programs in /etc/nuthatch/actions. If one fails, no backup is made.
     Machine before: Vec<String> = list(parse::action, []);
-    /// Actions after it, whatever came of it.
+    /// Hooks to run after a backup, whether it succeeded or failed.
     Machine after: Vec<String> = list(parse::action, []);
-    /// How long one action may take.
+    /// The timeout for each hook.
     Machine action_timeout: Duration = one(parse::positive_span, ["10m"]) from duration;
-    /// When the newest snapshot is verified: a schedule.
+    /// When to verify the newest snapshot. It takes the same values as schedule.
     Machine verify: Schedule = one(Schedule::parse, ["every 30d"]) from schedule;
-    /// How much of its data is read then: 0% to 100%.
+    /// The percentage of the snapshot's data that a scheduled verification reads, from 0% to 100%.
     Machine verify_read: u8 = one(parse::percent, ["1%"]) from percent;
-    /// How old the newest snapshot may be: 36h, never, or auto: the schedule's longest gap plus 50%, at least 2h more.
+    /// The age of the newest snapshot at which a client is reported as late: a duration such as 36h, never, or auto.
+    /// With auto, it is the schedule's longest gap plus a margin of half that gap, or of 2h if that is more.
     Machine overdue: Overdue = one(Overdue::parse, ["auto"]) from duration;
-    /// Retention: keeps the newest N snapshots, and the newest of each of the last N days. With no keep_ field, all stay.
+    /// Keeps the newest N snapshots, and the newest of each of the last N days. If no keep_ field is set, all snapshots
+    /// are kept.
     Machine keep_last: u32 = one(parse::keep_count, ["0"]);
     /// Keeps the newest snapshot of each of the last N hours that have one: a number, or unlimited.
     Machine keep_hourly: u32 = one(parse::keep_count, ["0"]);
@@ -223,22 +247,66 @@ fields! {
     Machine keep_yearly: u32 = one(parse::keep_count, ["0"]);
     /// Keeps every snapshot within this time before the newest one: 30d, or none.
     Machine keep_within: Option<Duration> = one(parse::span_or_none, ["none"]) from duration;
-    /// New backups are refused while the client stores this much: 500GB, or none.
+    /// Refuses new backups while the client stores at least this much: a size such as 500GB, or none.
     Machine quota: Option<u64> = one(parse::size_or_none, ["none"]) from size_or_none;
-    /// New backups are refused while the client's whole domain stores this much: 4TB, or none.
+    /// Refuses new backups while the client's whole domain stores at least this much: a size such as 4TB, or none.
     Machine domain_quota: Option<u64> = one(parse::size_or_none, ["none"]) from size_or_none;
-    /// The targets that hear of its alerts; * is all that need not be named.
+    /// The alert targets that receive the client's alerts. * means all targets except those added with --only-named.
     Machine notify: Vec<String> = list(parse::name, ["*"]);
-    /// Older programs do not back up: 1.2.0, or none.
+    /// The oldest version of nuthatch that may back up, such as 1.2.0, or none. Older clients can still restore.
     Machine least_version: Option<Version> = one(parse::version, ["none"]) from version;
-    /// Older programs are pointed out: 1.2.0, or none.
+    /// The recommended version of nuthatch, such as 1.2.0, or none. Older clients are reported, but still back up.
     Machine wanted_version: Option<Version> = one(parse::version, ["none"]) from version;
-    /// The release that machines install: 1.2.0, or first a share of them like 1.2.0 10%, or none.
+    /// The release that clients install: 1.2.0 for all of them, 1.2.0 10% for a staged rollout, or none.
     Machine upgrade: Option<Rollout> = one(Rollout::parse, ["none"]) from rollout;
-    /// Where releases are served: https://HOST/PATH, or none.
+    /// The URL from which clients download releases: https://HOST/PATH, or none.
     Machine upgrade_from: Option<String> = one(parse::address, ["none"]) from address;
-    /// How long a new program has to report, before it is taken back.
+    /// The time in which an upgraded client must report to the cluster. Otherwise the upgrade is rolled back.
     Machine upgrade_timeout: Duration = one(parse::positive_span, ["5m"]) from duration;
-    /// Of one client: changes the tags that it has from its token.
+    /// Changes the tags that a client got from its token. It can be set only for a single client.
     Client tags: Vec<String> = list(parse::name, []);
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::record::{Layer, Setting, Value};
+
+    use super::*;
+    use crate::policy::{Change, normalize};
+
+    #[test]
+    fn every_alias_belongs_to_one_field_and_hides_none() {
+        for (alias, own) in ALIASES {
+            assert!(Field::named(alias).is_none(), "{alias}");
+            let owners: Vec<_> = FIELDS.iter().filter(|it| it.aliases().contains(alias)).map(|it| it.name).collect();
+            assert_eq!(owners, [*own]);
+        }
+    }
+
+    #[test]
+    fn aliases_in_commands_are_stored_under_the_released_name() {
+        for (alias, own) in ALIASES {
+            let change = |name: &str| Change::parse(&format!("{name}=1")).unwrap();
+            assert_eq!(change(alias), change(own));
+            assert_eq!(change(&alias.to_uppercase().replace('_', "-")), change(own));
+            assert_eq!(Change::unset(alias), Change::unset(own));
+        }
+        assert_eq!(Change::parse("pre_hook+=dump").unwrap(), Change::parse("before+=dump").unwrap());
+        assert_eq!(Field::stored_name("of_a_later_release"), "of_a_later_release");
+    }
+
+    #[test]
+    fn aliases_in_files_are_stored_under_the_released_name() {
+        let layer = |names: &[&str]| {
+            let setting = Setting { value: Value::One("1".into()), fixed: true };
+            let mut layer = Layer::default();
+            layer.settings.extend(names.iter().map(|name| (name.to_string(), setting.clone())));
+            layer.paths.insert("/srv".into(), layer.settings.clone());
+            normalize(layer)
+        };
+        for &(alias, own) in ALIASES {
+            assert_eq!(layer(&[alias]).unwrap(), layer(&[own]).unwrap());
+            assert!(layer(&[alias, own]).unwrap_err().contains("set twice"), "{alias}");
+        }
+    }
 }
