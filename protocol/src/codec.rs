@@ -34,7 +34,7 @@ pub enum DecodeError {
         extra: usize,
     },
     /// The bytes announce a version that this program does not know.
-    #[error("{what} has version {found}, and this program reads up to version {known}: update nuthatch")]
+    #[error("{what} has version {found}, but this program reads only up to version {known}: upgrade nuthatch")]
     UnknownVersion {
         /// What was being read.
         what: &'static str,
@@ -44,13 +44,13 @@ pub enum DecodeError {
         known: u8,
     },
     /// The bytes are of a draft of the format, from before the first release.
-    #[error("{what} is from before the first release: only the program that wrote it can read it")]
+    #[error("{what} predates the first release: only the program that wrote it can read it")]
     Draft {
         /// What was being read.
         what: &'static str,
     },
     /// Something of it must be understood, and is not.
-    #[error("{what} says something that this program does not know (extension {tag}): update nuthatch")]
+    #[error("{what} uses a feature that this version does not support (extension {tag}): upgrade nuthatch")]
     UnknownExtension {
         /// What was being read.
         what: &'static str,
@@ -58,7 +58,7 @@ pub enum DecodeError {
         tag: u32,
     },
     /// It is of a kind, or made by a means, that this program does not know.
-    #[error("{what} was made in a way that this program does not know ({number}): update nuthatch")]
+    #[error("{what} uses a method that this version does not support ({number}): upgrade nuthatch")]
     UnknownKind {
         /// What was being read.
         what: &'static str,
@@ -66,7 +66,7 @@ pub enum DecodeError {
         number: u32,
     },
     /// It is sealed under a key that is not among those at hand.
-    #[error("{what} is sealed under key {number} of its domain, which this machine was not given")]
+    #[error("{what} is encrypted with key {number} of its domain, which this machine does not have")]
     MissingKey {
         /// What was being read.
         what: &'static str,

@@ -178,7 +178,7 @@ impl Record {
             return Err(forged("it was signed for another cluster"));
         }
         if head.body != Hash::of(&signed.body.0) {
-            return Err(forged("its author signed another body"));
+            return Err(forged("its body does not match the signed hash"));
         }
         // Of a later program, which says that this one must not work without it.
         let payload = match head.more.understood(WHAT, &[]) {

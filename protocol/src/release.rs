@@ -81,11 +81,11 @@ impl Release {
         let forged = |reason| Err(DecodeError::Forged { what: WHAT, reason });
         let signed: Signed = codec::decode(WHAT, bytes)?;
         if signed.author != *key {
-            return forged("another key than the cluster's release key has signed it");
+            return forged("it is not signed with the cluster's release key");
         }
         let release: Self = signed.open(WHAT, sign::RELEASE)?;
         release.more.understood(WHAT, &[])?;
-        if release.version == version { Ok(release) } else { forged("it is of another version") }
+        if release.version == version { Ok(release) } else { forged("it is for another version") }
     }
 }
 

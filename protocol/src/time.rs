@@ -21,6 +21,11 @@ impl UnixMillis {
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
+
+    /// Formats this moment as `2026-01-31 12:00:00 UTC`, for messages whose reader may be in any time zone.
+    pub fn utc(self) -> String {
+        format!("{} UTC", self.to_string().trim_end_matches('Z'))
+    }
 }
 
 /// A file's timestamp: whole seconds since 1970 (negative before) and nanoseconds past them.
@@ -72,5 +77,6 @@ mod tests {
         assert_eq!(date(951_827_696), "2000-02-29 12:34:56Z");
         assert_eq!(date(-1), "1969-12-31 23:59:59Z");
         assert_eq!(UnixMillis(1_798_761_599_999).to_string(), "2026-12-31 23:59:59Z");
+        assert_eq!(UnixMillis(1_798_761_599_999).utc(), "2026-12-31 23:59:59 UTC");
     }
 }

@@ -25,7 +25,7 @@ const TYPOS_MAX: usize = 2;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WordsError {
     /// One is no such word.
-    #[error("word {place} of the recovery kit, {word:?}, is none that kits have{}", perhaps(*.like))]
+    #[error("word {place} of the recovery kit, {word:?}, is not in the word list{}", perhaps(*.like))]
     Unknown {
         /// Which one, from 1.
         place: usize,
@@ -35,18 +35,18 @@ pub enum WordsError {
         like: Option<&'static str>,
     },
     /// Some are missing.
-    #[error("a recovery kit has {WORDS} words, and {0} of them are missing")]
+    #[error("a recovery kit has {WORDS} words, but {0} of them are missing")]
     Missing(usize),
     /// There are more than a kit has.
-    #[error("a recovery kit has {WORDS} words, and these are more")]
+    #[error("too many words: a recovery kit has {WORDS}")]
     TooMany,
     /// They do not belong together.
-    #[error("these words are no recovery kit: one is another than was written down, or two have changed places")]
+    #[error("these words are not a valid recovery kit: a word is wrong, or two words are swapped")]
     Sum,
 }
 
 fn perhaps(like: Option<&str>) -> String {
-    like.map(|like| format!(": perhaps {like:?}")).unwrap_or_default()
+    like.map(|like| format!(": did you mean {like:?}?")).unwrap_or_default()
 }
 
 /// A client's kit, and which client's it is.

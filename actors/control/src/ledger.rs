@@ -187,7 +187,7 @@ impl Ledger {
     /// terms, and that it was refused), how far an import has come, and which doubts were for want of an object.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Vec<Outcome> {
         if self.applied.is_some_and(|applied| index <= applied) {
-            let again = Failure::internal(format!("entry {index} of the log was applied before: this is a defect"));
+            let again = Failure::internal(format!("log entry {index} was already applied: this is a bug"));
             return vec![Err(again); entry.commands.len()];
         }
         self.applied = Some(index);
@@ -200,7 +200,7 @@ impl Ledger {
     fn decide(&mut self, place: Place, command: &Command) -> Outcome {
         if place.position >= limits::COMMANDS_PER_ENTRY_MAX {
             return Err(Failure::invalid(format!(
-                "an entry of the log holds at most {} commands: propose the rest in another",
+                "a log entry holds at most {} commands: propose the rest in another entry",
                 limits::COMMANDS_PER_ENTRY_MAX
             )));
         }
@@ -217,7 +217,9 @@ impl Ledger {
 
     fn carry_out(&mut self, place: Place, command: &Command) -> Outcome {
         match command {
-            Command::Under { .. } => Err(Failure::invalid("a command is made under one authority")),
+            Command::Under { .. } => {
+                Err(Failure::invalid("a command cannot be wrapped in more than one key certificate"))
+            }
             Command::Admit { keyset } => self.admit(keyset).map(Decided::Admitted),
             Command::Redeem { terms, redemption } => self.redeem(terms, redemption).map(Decided::Redeemed),
             Command::Grant { client, repository, lineage, attempt, after } => {

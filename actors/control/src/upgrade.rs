@@ -43,7 +43,7 @@ impl Rollout {
         match version.parse() {
             Ok(version) => Ok(Some(Self { version, percent: percent(share)? })),
             Err(_) if text == "none" => Ok(None),
-            Err(_) => Err("write a version, or with a share like 1.2.0 10%, or none".into()),
+            Err(_) => Err("write a version like 1.2.0, a version and a percentage like 1.2.0 10%, or none".into()),
         }
     }
 
@@ -196,7 +196,7 @@ impl Upgrades {
             return Start::OnProbation;
         }
         // It stays on probation: putting the other one back may fail.
-        let failed = Some((Cause::TAKEN_BACK, format!("it was installed, and has died {STARTS_MAX} times in a row")));
+        let failed = Some((Cause::TAKEN_BACK, format!("it was installed, but crashed {STARTS_MAX} times in a row")));
         let (version, terms, due) = (probation.step.to.clone(), probation.terms, now.plus_secs(PAUSE_MAX.as_secs()));
         self.pending = Some(Pending { version, terms, due, attempts: u32::MAX, failed });
         Start::TakeBack

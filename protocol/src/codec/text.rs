@@ -22,13 +22,13 @@ pub struct Text {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TextError {
     /// It does not begin as such words do.
-    #[error("this is no {}: that starts with \"{}\"", .0.what, .0.prefix)]
+    #[error("this is not a valid {}: it must start with \"{}\"", .0.what, .0.prefix)]
     Other(Text),
     /// Mistyped or cut short.
-    #[error("the {} is garbled: a character is wrong or missing; copy it again, whole", .0.what)]
+    #[error("the {} is garbled: a character is wrong or missing; copy all of it again", .0.what)]
     Garbled(Text),
     /// Made by a newer program.
-    #[error("the {} has version {}, which this program does not know: update nuthatch", .0.what, .1)]
+    #[error("the {} has version {}, which this program does not support: upgrade nuthatch", .0.what, .1)]
     UnknownVersion(Text, u8),
 }
 

@@ -64,7 +64,7 @@ impl fmt::Debug for AdoptionCode {
 
 /// A text that should have been an adoption code was none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a node prints its code at its start: 16 letters and digits, as in k7qm-2xpa-nd4e-w6zt")]
+#[error("expected the code that the node prints at startup: 16 letters and digits, as in k7qm-2xpa-nd4e-w6zt")]
 pub struct NotACode;
 
 impl FromStr for AdoptionCode {

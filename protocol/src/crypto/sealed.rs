@@ -73,7 +73,7 @@ pub fn seal_to(
     plaintext: &[u8],
     fill: &mut dyn FnMut(&mut [u8]),
 ) -> Result<SealedBox, DecodeError> {
-    let refuse = |_| DecodeError::Malformed { what: "sealing key", reason: "not a usable X25519 key".into() };
+    let refuse = |_| DecodeError::Malformed { what: "encryption key", reason: "not a usable X25519 key".into() };
     let key = <X25519HkdfSha256 as hpke::Kem>::PublicKey::from_bytes(&to.0).map_err(refuse)?;
     let (encapsulated, ciphertext) = hpke::single_shot_seal_with_rng::<HpkeAead, HkdfSha256, X25519HkdfSha256>(
         &OpModeS::Base,
@@ -97,7 +97,7 @@ pub struct SealedToMany {
 }
 
 impl SealedToMany {
-    const WHAT: &str = "sealed secret";
+    const WHAT: &str = "encrypted secret";
 
     /// As [`seal_to`], to each of these.
     pub fn seal(
@@ -115,7 +115,7 @@ impl SealedToMany {
     /// Opens it with one of the keys.
     pub fn open(&self, secret: &SealingSecret, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecodeError> {
         let own = self.boxes.iter().find(|sealed| sealed.to == secret.public);
-        let own = own.ok_or(DecodeError::Forged { what: Self::WHAT, reason: "it is sealed to other keys" })?;
+        let own = own.ok_or(DecodeError::Forged { what: Self::WHAT, reason: "it is encrypted to other keys" })?;
         let key: Zeroizing<[u8; 32]> = Zeroizing::new(codec::decode(Self::WHAT, &secret.open(own, info)?)?);
         siv::open(Self::WHAT, &key, info, &self.ciphertext.0).map(Zeroizing::new)
     }
@@ -150,11 +150,11 @@ impl SealingSecret {
 
     /// Opens a box that was sealed to this key with the same `info`.
     pub fn open(&self, sealed: &SealedBox, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecodeError> {
-        const WHAT: &str = "sealed box";
+        const WHAT: &str = "encrypted message";
         if sealed.algorithm != ALGORITHM {
             return Err(DecodeError::UnknownKind { what: WHAT, number: sealed.algorithm });
         }
-        let refuse = |_| DecodeError::Forged { what: WHAT, reason: "this key does not open it" };
+        let refuse = |_| DecodeError::Forged { what: WHAT, reason: "this key does not decrypt it" };
         let encapsulated =
             <X25519HkdfSha256 as hpke::Kem>::EncappedKey::from_bytes(&sealed.encapsulated).map_err(refuse)?;
         hpke::single_shot_open::<HpkeAead, HkdfSha256, X25519HkdfSha256>(
@@ -195,5 +195,5 @@ pub fn open_in_place(
 ) -> Result<(), DecodeError> {
     ChaCha20Poly1305::new(key.into())
         .decrypt_in_place(nonce.into(), associated, buffer)
-        .map_err(|_| DecodeError::Forged { what, reason: "it was damaged, or sealed with another key" })
+        .map_err(|_| DecodeError::Forged { what, reason: "it is damaged, or was encrypted with another key" })
 }

@@ -128,7 +128,7 @@ impl std::fmt::Debug for Signature {
 
 /// The X25519 public key that belongs to an Ed25519 one: the same point in Montgomery form.
 pub fn to_x25519(key: &PublicKey) -> Result<SealingKey, DecodeError> {
-    let forged = |_| DecodeError::Forged { what: "public key", reason: "it is no Ed25519 key" };
+    let forged = |_| DecodeError::Forged { what: "public key", reason: "it is not an Ed25519 key" };
     let key = VerifyingKey::from_bytes(&key.0).map_err(forged)?;
     Ok(SealingKey(key.to_montgomery().to_bytes()))
 }
@@ -150,7 +150,7 @@ pub fn verify(
     signature: &Signature,
 ) -> Result<(), DecodeError> {
     let forged = |reason| DecodeError::Forged { what, reason };
-    let key = VerifyingKey::from_bytes(&key.0).map_err(|_| forged("its author is not a key"))?;
+    let key = VerifyingKey::from_bytes(&key.0).map_err(|_| forged("its author is not a valid public key"))?;
     let signature = ed25519_dalek::Signature::from_bytes(&signature.to_bytes());
     key.verify_strict(&message(context, body), &signature).map_err(|_| forged("the signature does not match"))
 }

@@ -64,7 +64,7 @@ pub fn open_in_place(
         return Ok(());
     }
     bytes.fill(0);
-    Err(DecodeError::Forged { what, reason: "it was damaged, or sealed with another key" })
+    Err(DecodeError::Forged { what, reason: "it is damaged, or was encrypted with another key" })
 }
 
 /// The tag, and behind it what was sealed.

@@ -196,7 +196,7 @@ pub struct TimeCheck {
 }
 
 impl TimeCheck {
-    const WHAT: &str = "word for the time";
+    const WHAT: &str = "signed time statement";
 
     /// Signs it with the root's key.
     pub fn sign(&self, root: &Signer) -> Signed {

@@ -56,9 +56,9 @@ impl Levels {
 impl fmt::Display for Levels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.first == self.last {
-            return write!(f, "level {}", self.first);
+            return write!(f, "version {}", self.first);
         }
-        write!(f, "levels {} to {}", self.first, self.last)
+        write!(f, "versions {} to {}", self.first, self.last)
     }
 }
 
@@ -74,7 +74,7 @@ pub struct Statement {
 }
 
 impl Statement {
-    const WHAT: &str = "statement of levels";
+    const WHAT: &str = "statement of supported cluster versions";
 
     /// Signs it with the orchestrator's key.
     pub fn sign(&self, node: &Signer) -> Signed {

@@ -145,7 +145,7 @@ pub fn open<'a>(
     buffer.clear();
     buffer.extend_from_slice(payload);
     let payload = cipher.open(&derived(&reference.key).0, *nonce, buffer);
-    let payload = payload.ok_or_else(|| forged("its key does not open it"))?;
+    let payload = payload.ok_or_else(|| forged("its key does not decrypt it"))?;
     let codec = PayloadCodec::of(WHAT, payload.first().copied())?;
     Ok((codec, &payload[1..]))
 }
@@ -154,6 +154,6 @@ pub fn open<'a>(
 pub fn check(chunk_key: &ChunkKey, plain: &[u8], reference: &ChunkRef) -> Result<(), DecodeError> {
     match chunk_key.of(plain) == reference.key {
         true => Ok(()),
-        false => Err(DecodeError::Forged { what: WHAT, reason: "its key is not that of its content" }),
+        false => Err(DecodeError::Forged { what: WHAT, reason: "its key does not match its content" }),
     }
 }

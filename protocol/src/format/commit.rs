@@ -128,7 +128,7 @@ impl CommitBody {
         let authority = Authority::open(&body.authority)?;
         match (authority.client, body.client, authority.commit) == (*client, *client, signed.author) {
             true => Ok((body, authority)),
-            false => Err(DecodeError::Forged { what, reason: "its authority does not answer for its author" }),
+            false => Err(DecodeError::Forged { what, reason: "its key certificate does not match its author" }),
         }
     }
 

@@ -108,7 +108,7 @@ pub fn total(pieces: &[Piece]) -> u64 {
 pub(super) fn check(pieces: &[Piece]) -> Result<(), DecodeError> {
     let is_long = |piece: &Piece| matches!(piece, Piece::Bytes(bytes) if bytes.0.len() > limits::INLINE_BYTES_MAX);
     match pieces.iter().any(|piece| piece.is_empty() || is_long(piece)) {
-        true => Err(malformed("a piece of a file has no bytes, or too many")),
+        true => Err(malformed("a piece of a file is empty or too long")),
         false => Ok(()),
     }
 }
@@ -125,6 +125,6 @@ pub fn decode(node: &Node, list: &PieceList) -> Result<Vec<Piece>, DecodeError> 
     check(&pieces)?;
     match total(&pieces) == list.len {
         true => Ok(pieces),
-        false => Err(malformed("its pieces do not add up to the length that it should have")),
+        false => Err(malformed("its pieces do not add up to the expected length")),
     }
 }

@@ -86,7 +86,9 @@ impl Escrow {
         escrow.more.understood(WHAT, &[])?;
         match signed.author == *root && escrow.domain == *domain {
             true => Ok(escrow.key),
-            false => Err(DecodeError::Forged { what: WHAT, reason: "the root key has not signed it for this domain" }),
+            false => {
+                Err(DecodeError::Forged { what: WHAT, reason: "it is not signed by the root key for this domain" })
+            }
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::{
     token::Welcome,
 };
 
-const AUTHORITY: &str = "authority of a client";
+const AUTHORITY: &str = "client key certificate";
 const RING: &str = "key ring";
 /// The extension of an authority that has the commit keys of those before it. It must be understood.
 const EARLIER: u32 = 1;
@@ -233,7 +233,10 @@ impl Authority {
     pub fn open(signed: &Signed) -> Result<Self, DecodeError> {
         let authority: Self = signed.open(AUTHORITY, sign::AUTHORITY)?;
         if authority.kit.signing != signed.author {
-            return Err(DecodeError::Forged { what: AUTHORITY, reason: "another kit signed it than it names" });
+            return Err(DecodeError::Forged {
+                what: AUTHORITY,
+                reason: "it is not signed by the recovery kit that it names",
+            });
         }
         authority.more.read::<Vec<PublicKey>>(AUTHORITY, EARLIER)?;
         authority.more.understood(AUTHORITY, &[EARLIER]).map(|()| authority)

@@ -148,7 +148,7 @@ impl Head {
         signed.verify(what, sign::LEDGER)?;
         let head: Self = codec::decode(what, &signed.body)?;
         if head.cluster != *cluster {
-            return Err(DecodeError::Forged { what, reason: "it is of another cluster" });
+            return Err(DecodeError::Forged { what, reason: "it belongs to another cluster" });
         }
         let volumes: BTreeSet<&ObjectName> = head.volumes.iter().collect();
         if head.volumes.len() > limits::LEDGER_VOLUMES_MAX || volumes.len() < head.volumes.len() {

@@ -131,7 +131,10 @@ impl Manifest {
             && matches!(root.what, What::Directory { .. });
         match is_sane {
             true => Ok(Self { root, ..manifest }),
-            false => Err(DecodeError::Malformed { what: WHAT, reason: "it says what no backup does".into() }),
+            false => Err(DecodeError::Malformed {
+                what: WHAT,
+                reason: "its root is not a directory, or it lists too many volumes or owners".into(),
+            }),
         }
     }
 

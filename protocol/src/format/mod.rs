@@ -87,7 +87,7 @@ pub fn body(magic: Magic, bytes: &[u8]) -> Result<&[u8], DecodeError> {
         Some(extra) => Err(DecodeError::Trailing { what: magic.name, extra }),
         None => Err(DecodeError::Malformed {
             what: magic.name,
-            reason: format!("{} bytes announced, {} there", len, rest.len()),
+            reason: format!("its header announces {} bytes, but {} are present", len, rest.len()),
         }),
     }
 }

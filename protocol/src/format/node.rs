@@ -77,14 +77,14 @@ impl Needs {
         let mut fields = Fields::new(WHAT, &start);
         let counts = [fields.u32()? as usize, fields.u32()? as usize];
         if counts.iter().any(|count| *count > NEEDS_MAX) {
-            return Err(malformed("it needs more chunks than any node"));
+            return Err(malformed("it lists more chunks than a node may have"));
         }
         Ok((8 + ChunkId::LEN * (counts[0] + counts[1]), counts))
     }
 
     /// Opens those at the start of `sealed`; returns also what is behind them.
     fn open<'a>(key: &[u8; 32], sealed: &'a [u8]) -> Result<(Self, &'a [u8]), DecodeError> {
-        let short = || malformed("it is shorter than what it says that it needs");
+        let short = || malformed("it is too short for the chunks that it lists");
         let (len, [nodes, chunks]) = Self::len(siv::peek(key, sealed).ok_or_else(short)?)?;
         let (sealed, rest) = sealed.split_at_checked(siv::TAG_LEN + len).ok_or_else(short)?;
         let bytes = siv::open(WHAT, key, b"", sealed)?;
@@ -157,7 +157,7 @@ impl<'a> Finder<'a> {
         let met = &mut self.met[usize::from(is_node)];
         let id = list.get(place).filter(|_| place <= *met);
         *met += usize::from(place == *met);
-        let id = *id.ok_or_else(|| malformed("it refers to a chunk that is not the next one that it needs"))?;
+        let id = *id.ok_or_else(|| malformed("it refers to a chunk out of the listed order"))?;
         Ok(ChunkRef { id, key, len, under })
     }
 
@@ -165,7 +165,7 @@ impl<'a> Finder<'a> {
     pub fn finish(self) -> Result<(), DecodeError> {
         match self.met == [self.needs.chunks.len(), self.needs.nodes.len()] {
             true => Ok(()),
-            false => Err(malformed("it says that it needs chunks to which it does not refer")),
+            false => Err(malformed("it lists chunks to which it does not refer")),
         }
     }
 }
@@ -237,7 +237,7 @@ impl NodeKeys {
         let opened = open(sealed, reference)?;
         match sealed.starts_with(&siv::seal(&self.keeper.0, b"", &derived(&reference.key).0)) {
             true => Ok(opened),
-            false => Err(DecodeError::Forged { what: WHAT, reason: "its key does not open it" }),
+            false => Err(DecodeError::Forged { what: WHAT, reason: "its key does not decrypt it" }),
         }
     }
 
@@ -245,7 +245,7 @@ impl NodeKeys {
     pub fn check(&self, node: &Node, reference: &ChunkRef) -> Result<(), DecodeError> {
         match self.key(node) == reference.key {
             true => Ok(()),
-            false => Err(DecodeError::Forged { what: WHAT, reason: "its key is not that of its content" }),
+            false => Err(DecodeError::Forged { what: WHAT, reason: "its key does not match its content" }),
         }
     }
 }

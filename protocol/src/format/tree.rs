@@ -191,7 +191,7 @@ impl Default for Entry {
 fn check_branches(branches: &[Branch], most: usize) -> Result<(), DecodeError> {
     match branches.len() <= most && branches.is_sorted_by(|a, b| a.first < b.first) {
         true => Ok(()),
-        false => Err(malformed("its nodes are too many, or not in order")),
+        false => Err(malformed("its nodes are too many or out of order")),
     }
 }
 
@@ -294,7 +294,7 @@ pub fn check_name(name: &[u8]) -> Result<(), DecodeError> {
     let refuse = |reason: &str| Err(DecodeError::Malformed { what: WHAT, reason: reason.into() });
     match name {
         b"" => refuse("an entry has no name"),
-        b"." | b".." => refuse("an entry is named like a directory's own links"),
+        b"." | b".." => refuse("an entry is named . or .."),
         _ if name.len() > limits::NAME_BYTES_MAX => refuse("an entry's name is too long"),
         _ if name.contains(&b'/') || name.contains(&0) => refuse("an entry's name has a slash or a NUL in it"),
         _ => Ok(()),
@@ -365,7 +365,7 @@ pub fn decode(node: &Node, branch: &Branch) -> Result<Names, DecodeError> {
     };
     match first == Some(&branch.first) {
         true => Ok(names),
-        false => Err(malformed("its first name is not the one that it should have")),
+        false => Err(malformed("its first name is not the expected one")),
     }
 }
 

@@ -165,7 +165,7 @@ impl Payload {
             Subject::Unknown { .. } => Self::Unknown(subject, Blob(body.to_vec())),
         };
         if payload.subject() != subject {
-            return Err(DecodeError::Forged { what: WHAT, reason: "its body is about something else" });
+            return Err(DecodeError::Forged { what: WHAT, reason: "its body does not match its subject" });
         }
         match payload.understood() {
             Ok(()) => Ok(payload),

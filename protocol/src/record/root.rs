@@ -18,7 +18,7 @@ use crate::{
 
 /// The extension of a keyset that has the line: a sequence of signed `NextRoot`s. It must be understood.
 pub(super) const LINE: u32 = 1;
-const WHAT: &str = "line of root keys";
+const WHAT: &str = "chain of root keys";
 
 /// A root key's word for the one that follows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -61,7 +61,7 @@ pub fn read_call(bytes: &[u8]) -> Result<Envelope, Failure> {
             .map(|(number, _)| number);
         match number {
             Ok(number) if number as usize >= Request::NAMES.len() => Failure::invalid(format!(
-                "call {number} is not known here: this program is older than the caller's, so update it"
+                "call {number} is not known here: this node runs an older version than the caller, so upgrade it"
             )),
             _ => Failure::invalid(error.to_string()),
         }

@@ -91,10 +91,14 @@ impl Standing {
     pub const fn refusal(&self) -> Option<&'static str> {
         match self {
             Self::Revoked => Some(
-                "this client was revoked: ask the operator why. To come back it needs a new token and another data directory; keep this one: its keys open its snapshots, by `nuthatch restore --from-storage`",
+                "this client was revoked: ask the operator why. To enroll again, use a new token and another data \
+                 directory. Keep this data directory: its keys decrypt its snapshots with `nuthatch restore \
+                 --from-storage`",
             ),
             Self::Replaced => Some(
-                "this client's recovery kit has given it other keys than this machine has. If `key rotate` was interrupted here, run it again. If another machine has taken the place of this one, and should not have: `nuthatch recover --new-kit`",
+                "this machine's keys were replaced using the client's recovery kit. If `nuthatch key rotate` was \
+                 interrupted here, run it again. If another machine has wrongly replaced this one, run `nuthatch \
+                 recover --new-kit`",
             ),
             _ => None,
         }
@@ -108,12 +112,13 @@ impl Standing {
             Self::Admin(_) => "an admin's",
             Self::Person(Role::Viewer) => "a viewer's",
             Self::Person(Role::Operator) => "an operator's",
-            Self::Person(Role::Owner(_)) => "that of one machine's owner",
+            Self::Person(Role::Owner(_)) => "a machine owner's",
             Self::Revoked => "a revoked client's",
-            Self::Replaced => "one that a client had before",
-            Self::Guest(_) => "that of a share",
+            Self::Replaced => "a client's former key",
+            Self::Guest(_) => "a share's",
             Self::Stranger => {
-                "not known to this cluster: a client has to be enrolled (if it got new keys just before a rebuild: `nuthatch recover` again), and an admin's key added as `nuthatch admin create` printed it"
+                "not known to this cluster. A client must be enrolled first; if it got new keys just before a rebuild, \
+                 run `nuthatch recover` again. An admin's key must be added as `nuthatch admin create` printed it"
             }
         }
     }
@@ -141,9 +146,9 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         // `Adopt` is proved by what is in it, not by who calls.
         Request::Hello(_) | Request::Adopt(_) | Request::Speak(_) | Request::Refer(_) => (true, "anyone"),
         // A client that lost the answer asks again.
-        Request::Redeem(_) => (matches!(standing, Stranger | Client(_)), "clients that join"),
+        Request::Redeem(_) => (matches!(standing, Stranger | Client(_)), "enrolling clients"),
         Request::FindClient(_) | Request::Succeed(_) => {
-            (matches!(standing, Stranger | Client(_)), "who has a recovery kit")
+            (matches!(standing, Stranger | Client(_)), "holders of a recovery kit")
         }
         Request::Configure(_)
         | Request::MintGets(_)
@@ -165,7 +170,9 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::Deposit(_)
         | Request::PutShare(_)
         | Request::Tell(_) => (matches!(standing, Client(_)), "enrolled clients"),
-        Request::ListAttests(_) => (may_look || matches!(standing, Client(_)), "clients and who may look"),
+        Request::ListAttests(_) => {
+            (may_look || matches!(standing, Client(_)), "clients, admins, operators and viewers")
+        }
         Request::ListSnapshots(list) => (may_list(standing, list), "that client and admins"),
         Request::ReviewSnapshots(review) => {
             // The policy's reasons take reads in the storage, so a machine cannot ask for them.
@@ -212,7 +219,7 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
     if allowed {
         return Ok(());
     }
-    Err(Failure::denied(format!("{} is for {whom}, and your key is {}", request.name(), standing.said())))
+    Err(Failure::denied(format!("{} is only for {whom}, and your key is {}", request.name(), standing.said())))
 }
 
 fn may_list(standing: &Standing, list: &ListSnapshots) -> bool {

@@ -62,7 +62,10 @@ pub fn guest_may_get(ledger: &Ledger, owner: &ClientId, request: &MintGets) -> R
 pub fn may_report(ledger: &Ledger, client: &ClientId, request: &Report) -> Result<(), Failure> {
     let enrollment = enrollment(ledger, client)?;
     if request.objects.len() > limits::REPORT_OBJECTS_MAX {
-        return Err(Failure::invalid(format!("report at most {} objects at once", limits::REPORT_OBJECTS_MAX)));
+        return Err(Failure::invalid(format!(
+            "too many objects in one report: the limit is {}",
+            limits::REPORT_OBJECTS_MAX
+        )));
     }
     match request.objects.iter().find(|key| !is_own(enrollment, key.place)) {
         None => Ok(()),
@@ -76,7 +79,7 @@ fn check_put(enrollment: &Enrollment, lease: &OpenLease, object: &PutRequest) ->
         return Err(Failure::denied(format!("{key} belongs to another client or domain")));
     }
     if key.name.lease != lease.id && !probe::planted(Plant::AnyLeaseMints) {
-        return Err(Failure::denied(format!("{key} was named under another lease than {}", lease.id)));
+        return Err(Failure::denied(format!("{key} does not belong to lease {}", lease.id)));
     }
     let most = match key.place {
         Place::Snapshot(_) => limits::COMMIT_BYTES_MAX,
@@ -84,7 +87,9 @@ fn check_put(enrollment: &Enrollment, lease: &OpenLease, object: &PutRequest) ->
     };
     // A ticket of length 0 would let some storages honour headers that were not signed.
     if !(1..=most as u64).contains(len) {
-        return Err(Failure::invalid(format!("{key} has {len} bytes, and such an object has 1 to {most}")));
+        return Err(Failure::invalid(format!(
+            "{key} has {len} bytes, but an object of this kind must have 1 to {most}"
+        )));
     }
     Ok(())
 }
@@ -104,7 +109,7 @@ fn check_count(count: usize) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::invalid(format!(
-        "{count} tickets asked for at once: ask for at most {}",
+        "{count} tickets were requested at once: the limit is {}",
         limits::TICKETS_PER_CALL_MAX
     )))
 }

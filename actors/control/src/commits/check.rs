@@ -76,7 +76,7 @@ pub fn agree(expected: Expected<'_>, read: &ReadCommit) -> Result<(), Failure> {
         )));
     }
     if read.client != *client {
-        return Err(Failure::denied(format!("the commit object {name} is another client's")));
+        return Err(Failure::denied(format!("the commit object {name} belongs to another client")));
     }
     let differing = [
         ("repository", read.repository == *repository),
@@ -89,6 +89,8 @@ pub fn agree(expected: Expected<'_>, read: &ReadCommit) -> Result<(), Failure> {
     ];
     match differing.into_iter().find(|(_, same)| !same) {
         None => Ok(()),
-        Some((what, _)) => Err(Failure::invalid(format!("the commit object {name} names another {what} than claimed"))),
+        Some((what, _)) => {
+            Err(Failure::invalid(format!("the commit object {name} does not match the request in its {what}")))
+        }
     }
 }

@@ -3,61 +3,65 @@
 use protocol::decided::Cause;
 
 const DIAGNOSE: &str =
-    "`nuthatch order diagnose CLIENT` says more, and so does `nuthatch schedule status` on the machine.";
+    "For details, run `nuthatch order diagnose CLIENT`, or `nuthatch schedule status` on the machine.";
 
 /// What happened, and what to do. `CLIENT` stands for its name.
 pub fn words(cause: Cause) -> (&'static str, &'static str) {
     match cause {
         Cause::UNREACHABLE => (
-            "the storage, or a majority of the orchestrators, did not answer",
-            "Look at the machine's network, and at `nuthatch cluster status`.",
+            "the storage or a quorum of the orchestrators did not respond",
+            "Check the machine's network connection, and run `nuthatch cluster status`.",
         ),
         Cause::REFUSED => (
-            "it was refused",
-            "The storage may be full, or its credential expired: `nuthatch storage check`. To free space, run `nuthatch snapshot forget --all-clients --expired --now --yes`, then `nuthatch storage prune --now`, and on the built-in storage `nuthatch node empty-trash`.",
+            "a request was refused",
+            "The storage may be full, or its credential may have expired: run `nuthatch storage check`. To free space, \
+             run `nuthatch snapshot forget --all-clients --expired --now --yes`, then `nuthatch storage prune --now`, \
+             and on the built-in storage `nuthatch node empty-trash`.",
         ),
         Cause::DAMAGED => (
-            "something that is stored is damaged or missing",
-            "`nuthatch order back-up client:CLIENT` stores it again, and `nuthatch order verify client:CLIENT` looks once more.",
+            "stored data is damaged or missing",
+            "Run `nuthatch order back-up client:CLIENT` to upload the data again, then `nuthatch order verify \
+             client:CLIENT` to check it.",
         ),
         Cause::SOURCE_MISSING => (
-            "a source that the policy names is not there",
-            "Mount it, or change `sources`: `nuthatch policy explain CLIENT` lists them.",
+            "a source path in the policy does not exist",
+            "Mount the path, or change `sources`. `nuthatch policy explain CLIENT` lists the sources.",
         ),
         Cause::FILE_ERRORS => ("files could not be read", DIAGNOSE),
-        Cause::BEFORE => ("an action before it failed", DIAGNOSE),
-        Cause::AFTER => ("an action after it failed", DIAGNOSE),
-        Cause::INTERRUPTED => ("it was interrupted", "Order it again."),
-        Cause::OUTDATED => ("the program is older than the policy allows", "Update nuthatch on the machine."),
-        Cause::NO_SNAPSHOT => ("there is no snapshot yet", "`nuthatch order back-up client:CLIENT` makes one."),
-        Cause::PAUSED => ("it is paused", "`nuthatch order resume client:CLIENT` ends that."),
-        Cause::WINDOW => {
-            ("it is outside the policy's windows", "Have the machine run within them, or change `windows`.")
-        }
-        Cause::BATTERY => ("the machine runs on its battery", "Plug it in, or change `on_battery`."),
-        Cause::METERED => ("its network is metered", "Connect it to another one, or change `on_metered`."),
-        Cause::BUSY => ("another backup of the machine is under way", "Wait for that."),
-        Cause::CHECKING => (
-            "a verification is under way",
-            "Wait for that, or end it by `nuthatch order pause` and `resume`. Less `verify_read` takes less time.",
+        Cause::BEFORE => ("a `before` hook failed", DIAGNOSE),
+        Cause::AFTER => ("an `after` hook failed", DIAGNOSE),
+        Cause::INTERRUPTED => ("it was interrupted", "Repeat the order."),
+        Cause::OUTDATED => ("nuthatch is older than the policy allows", "Upgrade nuthatch on the machine."),
+        Cause::NO_SNAPSHOT => ("there is no snapshot yet", "Run `nuthatch order back-up client:CLIENT` to create one."),
+        Cause::PAUSED => ("the client is paused", "To resume, run `nuthatch order resume client:CLIENT`."),
+        Cause::WINDOW => (
+            "the time is outside the policy's backup windows",
+            "Keep the machine on during a window, or change `windows`.",
         ),
-        Cause::STALLED => {
-            ("it did not get on for hours", "Look on the machine for a mount that hangs, and leave that out.")
-        }
+        Cause::BATTERY => ("the machine is on battery power", "Plug the machine in, or change `on_battery`."),
+        Cause::METERED => ("the network is metered", "Connect the machine to another network, or change `on_metered`."),
+        Cause::BUSY => ("another backup is running on the machine", "Wait for it to finish."),
+        Cause::CHECKING => (
+            "a verification is running",
+            "Wait for it to finish, or stop it with `nuthatch order pause` and then `resume`. A lower `verify_read` \
+             makes verification faster.",
+        ),
+        Cause::STALLED => ("it made no progress for hours", "Check the machine for a hung mount, and exclude it."),
         Cause::NOT_ALLOWED => (
-            "the machine does not let policies install programs",
-            "Update nuthatch there by hand, or have its owner write `upgrade = true` under [client] in its configuration.",
+            "the machine does not allow upgrades by policy",
+            "Upgrade nuthatch there by hand, or ask its owner to set `upgrade = true` under [client] in its \
+             configuration.",
         ),
         Cause::NOT_FETCHED => (
-            "the release could not be fetched, or has nothing for this machine",
-            "Look at what `upgrade_from` names. `nuthatch order diagnose CLIENT` says more.",
+            "the release could not be downloaded, or has no build for this machine",
+            "Check the URL in `upgrade_from`. For details, run `nuthatch order diagnose CLIENT`.",
         ),
         Cause::NOT_SIGNED => (
-            "the cluster's release key has not signed what is served",
-            "`nuthatch release status` shows that key, and `nuthatch release sign` signs with it.",
+            "the release is not signed with the cluster's release key",
+            "`nuthatch release status` shows that key, and `nuthatch release sign` signs a release with it.",
         ),
-        Cause::TAKEN_BACK => ("the new program did not work, and was taken back", DIAGNOSE),
-        Cause::NOT_INSTALLED => ("the new program could not be installed", DIAGNOSE),
-        _ => ("something went wrong on the machine", DIAGNOSE),
+        Cause::TAKEN_BACK => ("the new version did not work and was rolled back", DIAGNOSE),
+        Cause::NOT_INSTALLED => ("the new version could not be installed", DIAGNOSE),
+        _ => ("an error occurred on the machine", DIAGNOSE),
     }
 }

@@ -15,50 +15,60 @@ fn concern(kind: &str, severity: Severity, text: String, advice: String) -> Conc
 
 /// Something about the cluster, of which `cluster status` knows more.
 pub fn of_cluster(kind: &str, severity: Severity, text: &str) -> Concern {
-    concern(kind, severity, text.into(), "`nuthatch cluster status` says what to do.".into())
+    concern(kind, severity, text.into(), "For details and next steps, run `nuthatch cluster status`.".into())
 }
 
 /// The ledger says of a client's backups what the storage or the clocks do not bear out.
 pub fn unfounded() -> Concern {
-    let text =
-        "Its newest snapshot in the ledger is not in the storage as the machine has signed it, or is dated ahead.";
-    let advice = "Try `nuthatch verify` on the machine. If the storage has lost nothing, an orchestrator lies.";
+    let text = "The client's newest snapshot in the ledger has no matching signed commit in the storage, or is dated \
+                in the future.";
+    let advice = "Run `nuthatch verify` on the machine. If the storage has lost nothing, an orchestrator is reporting \
+                  false data and may be compromised.";
     concern("unfounded", Severity::Critical, text.into(), advice.into())
 }
 
 /// No new commit was seen for so long, though the ledger may say otherwise.
 pub fn unseen(overdue: Duration) -> Concern {
     let text = format!(
-        "An orchestrator has looked in vain for a new snapshot of it in the storage for {}.",
+        "An orchestrator has found no new snapshot of this client in the storage for {}.",
         duration_text(overdue)
     );
-    let advice = "Look at `nuthatch schedule status` on the machine. If `client list` calls it good, and `cluster status` the \
-                  storage, an orchestrator lies.";
+    let advice = "Run `nuthatch schedule status` on the machine. If `nuthatch client list` shows the client as good \
+                  and `nuthatch cluster status` shows the storage as healthy, an orchestrator is reporting false data \
+                  and may be compromised.";
     concern("late", Severity::Critical, text, advice.into())
 }
 
 /// The leader of this name, if it is in the roster still, has handed over a ledger with so many contradictions.
 pub fn forged(by: Option<&str>, at: UnixMillis, first: &str, count: u64) -> Concern {
-    let by = by.unwrap_or("a former orchestrator");
+    let (by, at) = (by.unwrap_or("a former orchestrator"), at.utc());
     let more = if count > 1 { format!(", and {} more", count - 1) } else { String::new() };
-    let text = format!("At {at}, {by} has handed it a ledger that contradicts what was decided: {first}{more}.");
-    let advice = "That one, or a leader before it, was taken over: believe no list of clients, and do as THREATS.md \
-                  says under \"Forged ledger\".";
+    let text =
+        format!("At {at}, {by} sent this orchestrator a ledger that contradicts committed entries: {first}{more}.");
+    let advice = "The sender or an earlier leader is compromised. Do not trust the list of clients, and follow \
+                  \"Forged ledger\" in THREATS.md.";
     concern("unfounded", Severity::Critical, text, advice.into())
 }
 
 /// A second process with the keys of this orchestrator runs at this address.
 pub fn copied_orchestrator(name: &str, at: &SocketAddr) -> Concern {
-    let text = format!("A copy of the orchestrator {name} runs at {at} with the same keys, and is shut out.");
-    let advice = "Stop the one of the two that you do not want, and delete its data directory. Restart the other if \
-                  it does not take part. To add an orchestrator, start it with an empty data directory.";
+    let text = format!(
+        "A copy of the orchestrator {name} is running at {at} with the same keys. Its connections are refused."
+    );
+    let advice = "Stop the one that you do not want, and delete its data directory. Restart the other if it does not \
+                  rejoin the cluster. To add an orchestrator, start it with an empty data directory.";
     concern("copied", Severity::Warning, text, advice.into())
 }
 
 /// Alerts do not arrive at the target of this name. Why they do not may tell where it is, which is for admins.
 pub fn unreached(target: &str) -> Concern {
-    let text = format!("Its alerts do not arrive at {target:?}, and are sent again.");
-    concern("unreached", Severity::Warning, text, "`nuthatch alert test NAME` or its log says why.".into())
+    let text = format!("Alerts cannot be delivered to {target:?}. Delivery is being retried.");
+    concern(
+        "unreached",
+        Severity::Warning,
+        text,
+        "To see the cause, run `nuthatch alert test NAME` or read this orchestrator's log.".into(),
+    )
 }
 
 /// A prune run in this storage has stopped early.
@@ -71,7 +81,7 @@ pub fn prune_stopped(storage: &str, problem: &str) -> Concern {
 pub fn audit_failed(finding: &str) -> Concern {
     let advice = "Run `nuthatch storage prune --disable` now. The storage keeps deleted objects for 14 days: see \"Undoing a \
                   prune\" in docs/retention.md.";
-    concern("audit", Severity::Critical, format!("Its audit has found that {finding}."), advice.into())
+    concern("audit", Severity::Critical, format!("An orchestrator's audit has found that {finding}."), advice.into())
 }
 
 /// A storage refuses to read this object, because it is in an archive class.

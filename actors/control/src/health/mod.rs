@@ -137,17 +137,17 @@ impl Judge {
         concerns.extend(case.reported());
         if !ledger.custody(client).is_some_and(|custody| custody.kit_kept || custody.escrow.is_some()) {
             let severity = if case.joined.plus_secs(KIT_SECS) < now { Severity::Warning } else { Severity::Info };
-            let text = "It has no recovery kit: if the machine is lost, nobody can read its backups.";
+            let text = "The client has no recovery kit. If the machine is lost, nobody can decrypt its backups.";
             concerns.push(case.concern(
                 "no_kit",
                 severity,
                 text,
-                "On the machine: `nuthatch key export`, then `nuthatch key check`.",
+                "On the machine, run `nuthatch key export`, then `nuthatch key check`.",
             ));
         }
         if !ledger.machines(client).is_empty() {
-            let text = "Several machines work as this client, and their snapshots are mixed.";
-            concerns.push(case.concern("copied", Severity::Warning, text, "On one of them: `nuthatch separate`."));
+            let text = "Several machines are using this client's keys, so their snapshots are mixed.";
+            concerns.push(case.concern("copied", Severity::Warning, text, "Run `nuthatch separate` on one of them."));
         }
         if let Some(text) = quota::exceeded(ledger, enrollment, terms.values.quota, terms.values.domain_quota) {
             let text = format!("{text} New backups are refused.");
@@ -156,8 +156,9 @@ impl Judge {
         let by_owner = ledger.forgotten(client).filter(|it| it.by == ForgottenBy::Owner && it.purged.is_none());
         let recent = by_owner.filter(|it| ledger.corrected(it.at).plus_secs(OWNER_ALERT_SECS) > now).count();
         if recent > 0 {
-            let text =
-                format!("Its owner has forgotten {recent} of its snapshots. They can be undeleted for seven days.");
+            let text = format!(
+                "The machine's owner has forgotten {recent} of its snapshots. They can be undeleted for seven days."
+            );
             let advice =
                 "`nuthatch snapshot retention CLIENT` lists them; `nuthatch snapshot undelete` brings one back.";
             concerns.push(case.concern("forgotten", Severity::Warning, &text, advice));
@@ -165,11 +166,12 @@ impl Judge {
         if let Err(failure) = selection.as_ref().map_err(Clone::clone).and_then(|selection| selection.storage(records))
         {
             concerns.retain(|concern| concern.kind != "policy");
-            let advice = "If it stays so, go back to policies that were whole: `nuthatch policy history`.";
+            let advice =
+                "If this persists, find a working revision with `nuthatch policy history` and roll back to it.";
             concerns.push(case.concern(
                 "policy",
                 Severity::Critical,
-                &format!("It cannot back up: {failure}."),
+                &format!("The client cannot back up: {failure}."),
                 advice,
             ));
         }
@@ -251,25 +253,29 @@ impl Case<'_> {
         }
         let allowed = duration_text(overdue);
         let text = match self.protection.newest {
-            Some(newest) => format!("Its newest snapshot is of {newest}, and may be {allowed} old."),
-            None => format!("It has joined at {}, and has no snapshot after {allowed}.", self.joined),
+            Some(newest) => format!("The last backup was at {}; the age limit is {allowed}.", newest.utc()),
+            None => format!("The client enrolled at {} and has made no backup within {allowed}.", self.joined.utc()),
         };
         let failed = self.report.and_then(|report| report.backup?.failed).filter(|_| !self.has_recovered);
         let is_scheduled = self.report.is_some_and(|report| report.next_run.is_some());
         let silent = self.heard.filter(|at| is_scheduled && at.plus_secs(2 * TELL_AGAIN.as_secs()) < self.now);
         let (reason, advice) = match (silent, self.report.and_then(|report| report.waits), failed) {
-            _ if self.is_at_work => (" A backup is under way.".into(), "Wait for that."),
+            _ if self.is_at_work => (" A backup is running now.".into(), "Wait for it to finish."),
             (Some(at), ..) => (
-                format!(" It was last heard of at {at}."),
-                "Is the machine off, or away? If it is gone for good: `nuthatch client revoke CLIENT`.",
+                format!(" The client last reported at {}.", at.utc()),
+                "Check whether the machine is off or offline. If it is gone for good, run `nuthatch client revoke \
+                 CLIENT`.",
             ),
-            (_, Some(cause), _) => (format!(" It waits, as {}.", words(cause).0), words(cause).1),
-            (.., Some(cause)) => (format!(" Its last backup failed: {}.", words(cause).0), words(cause).1),
+            (_, Some(cause), _) => (format!(" The next backup is waiting because {}.", words(cause).0), words(cause).1),
+            (.., Some(cause)) => (format!(" The last attempt failed: {}.", words(cause).0), words(cause).1),
             _ if !is_scheduled => (
-                " Nothing on it follows a schedule.".into(),
-                "Start the resident client there: `systemctl enable --now nuthatch-client`.",
+                " No backup is scheduled on the machine.".into(),
+                "Start the agent on the machine with `systemctl enable --now nuthatch-client`.",
             ),
-            _ => (String::new(), "Is the machine off, or away? If not: `nuthatch order diagnose CLIENT`."),
+            _ => (
+                String::new(),
+                "Check whether the machine is off or offline. If it is online, run `nuthatch order diagnose CLIENT`.",
+            ),
         };
         Some(self.concern("late", Severity::Critical, &(text + &reason), advice))
     }
@@ -278,37 +284,44 @@ impl Case<'_> {
     fn unscheduled(&self) -> Option<Concern> {
         let overdue = self.terms.overdue.filter(|_| !self.terms.values.schedule.is_manual())?;
         let at = self.by_policy.filter(|at| at.plus_secs(overdue.as_secs()) < self.now)?;
-        let text = format!("Its last backup by policy is of {at}: the snapshots since may be of other paths.");
-        let advice =
-            "Does its resident client run? If it is not to: `nuthatch policy set client:CLIENT schedule=manual`.";
+        let text = format!("The last backup by policy was at {}. Later snapshots may cover other paths.", at.utc());
+        let advice = "Check that the agent is running on the machine. If the machine should back up only by hand, run \
+                      `nuthatch policy set client:CLIENT schedule=manual`.";
         Some(self.concern("unscheduled", Severity::Warning, &text, advice))
     }
 
     fn damaged(&self) -> Option<Concern> {
         let (severity, which) = match self.protection {
             Protection { lacking: 0, .. } => return None,
-            Protection { is_behind: true, .. } => (Severity::Critical, "Its newest snapshot"),
+            Protection { is_behind: true, .. } => (Severity::Critical, "The newest snapshot"),
             _ => (Severity::Warning, "An earlier snapshot"),
         };
         let text =
-            format!("{which} cannot be restored whole, since the storage has lost or archived some of its data.");
-        let advice = "`nuthatch order back-up client:CLIENT` stores again what the machine still has.";
+            format!("{which} cannot be fully restored, because the storage has lost or archived some of its data.");
+        let advice = "Run `nuthatch order back-up client:CLIENT` to upload again the data that the machine still has.";
         Some(self.concern("damaged", severity, &text, advice))
     }
 
     fn outdated(&self) -> Option<Concern> {
         let (agent, values) = (self.report.map(|report| report.agent.as_str()), &self.terms.values);
-        let has = agent.map_or_else(|| "It has never told its version".into(), |agent| format!("It has {agent}"));
+        let has = agent.map_or_else(
+            || "The client has never reported its version".into(),
+            |agent| format!("The client runs {agent}"),
+        );
         let is_older = |than: &&semver::Version| policy::is_older(agent, than);
         let (kind, severity, text) =
             match (values.least_version.as_ref().filter(is_older), values.wanted_version.as_ref().filter(is_older)) {
-                (Some(least), _) => {
-                    ("outdated", Severity::Critical, format!("{has}, and may not back up with less than {least}."))
+                (Some(least), _) => (
+                    "outdated",
+                    Severity::Critical,
+                    format!("{has}; the policy requires {least} or later for backups."),
+                ),
+                (_, Some(wanted)) => {
+                    ("behind", Severity::Info, format!("{has}; the policy recommends {wanted} or later."))
                 }
-                (_, Some(wanted)) => ("behind", Severity::Info, format!("{has}, and {wanted} is wanted.")),
                 _ => return None,
             };
-        Some(self.concern(kind, severity, &text, "Update nuthatch on the machine."))
+        Some(self.concern(kind, severity, &text, "Upgrade nuthatch on the machine."))
     }
 
     /// What only the client can know.
@@ -323,17 +336,16 @@ impl Case<'_> {
                     let limit = self.failing.zip(self.terms.overdue).map(|(since, it)| since.plus_secs(it.as_secs()));
                     let is_overdue = limit.is_some_and(|limit| limit < self.now);
                     let severity = if is_overdue { Severity::Critical } else { Severity::Warning };
-                    add("failing", severity, format!("Its last backup failed: {why}."), advice)
+                    add("failing", severity, format!("The last backup failed: {why}."), advice)
                 }
                 None if run.files == 0 => {
-                    let advice =
-                        "Is its disk mounted? Else `nuthatch policy test CLIENT PATH` says why a file is left out.";
-                    add("empty", Severity::Warning, "Its last backup has not one file.".into(), advice);
+                    let advice = "Check that the disk is mounted. `nuthatch policy test CLIENT PATH` shows why a file \
+                                  is excluded.";
+                    add("empty", Severity::Warning, "The last backup contains no files.".into(), advice);
                 }
                 None if run.problems > 0 && self.terms.values.file_errors != FileErrors::Ignore => {
-                    let text =
-                        format!("Its last backup is without {} of its files: they could not be read.", run.problems);
-                    add("file_errors", Severity::Warning, text, "`nuthatch order diagnose CLIENT` names them.");
+                    let text = format!("The last backup could not read {} of the files.", run.problems);
+                    add("file_errors", Severity::Warning, text, "To list them, run `nuthatch order diagnose CLIENT`.");
                 }
                 None => {}
             }
@@ -341,7 +353,7 @@ impl Case<'_> {
                 add(
                     "missed",
                     Severity::Info,
-                    format!("Its last backup has made up for {} more that were due.", run.missed),
+                    format!("The client missed {} of its scheduled backups; the last backup caught up.", run.missed),
                     "",
                 );
             }
@@ -350,7 +362,7 @@ impl Case<'_> {
             add(
                 "check_failed",
                 Severity::Warning,
-                format!("Its last verification or test restore failed: {why}."),
+                format!("The last verification or test restore failed: {why}."),
                 advice,
             );
         }
@@ -359,19 +371,20 @@ impl Case<'_> {
         if let Some(failed) = report.failed_upgrade().filter(|failed| Some(&failed.version) == wanted.as_ref()) {
             let severity = if failed.cause == Cause::NOT_ALLOWED { Severity::Info } else { Severity::Warning };
             let (why, advice) = words(failed.cause);
-            add("upgrade_failed", severity, format!("It has not got {}: {why}.", failed.version), advice);
+            add("upgrade_failed", severity, format!("The upgrade to {} failed: {why}.", failed.version), advice);
         }
         let is_old = policy::is_older(Some(&report.agent), &semver::Version::new(0, 2, 0));
         if report.not_understood as usize > if is_old { self.terms.central } else { 0 } {
-            let text = "Its program does not understand all of its policies, and follows the rest.".into();
-            add("policy", Severity::Warning, text, "Update nuthatch on the machine.");
+            let text =
+                "The client's version of nuthatch does not understand some policy settings, and ignores them.".into();
+            add("policy", Severity::Warning, text, "Upgrade nuthatch on the machine.");
         }
         if let Some(until) = report.paused.filter(|until| *until > self.now) {
             add(
                 "paused",
                 Severity::Info,
-                format!("It is paused until {until}."),
-                "`nuthatch order resume client:CLIENT` ends that.",
+                format!("The client is paused until {}.", until.utc()),
+                "To resume, run `nuthatch order resume client:CLIENT`.",
             );
         }
         concerns

@@ -35,7 +35,7 @@ impl Ledger {
         let number = record.version().keyset;
         let is_earlier = self.keyset().is_some_and(|(current, _)| number < current);
         if record.keyset_under(&if is_earlier { self.root } else { self.root() }).is_none() {
-            return Err(Failure::denied("this keyset is not signed by the cluster's root key: sign it with that one"));
+            return Err(Failure::denied("this keyset is not signed by the cluster's root key: sign it with that key"));
         }
         if let Some(current) = &self.keyset {
             // Whoever proposes an older one has not heard of this one yet, and can go on.
@@ -44,7 +44,7 @@ impl Ledger {
             }
             if number == current.number {
                 return Err(Failure::invalid(format!(
-                    "keyset {number} is in force, and another of that number cannot replace it: number it {}",
+                    "keyset {number} is already in force: give the new keyset the number {}",
                     number.saturating_add(1)
                 )));
             }
@@ -80,7 +80,7 @@ fn check_roster(keyset: &Keyset) -> Result<(), Failure> {
     let roster = &keyset.orchestrators;
     if !(1..=limits::ROSTER_MAX).contains(&roster.len()) {
         return Err(Failure::invalid(format!(
-            "a keyset names 1 to {} orchestrators, and this one names {}",
+            "a keyset must list 1 to {} orchestrators, but this one lists {}",
             limits::ROSTER_MAX,
             roster.len()
         )));

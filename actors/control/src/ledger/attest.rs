@@ -114,7 +114,7 @@ impl Ledger {
         }
         if keepers.len() >= most {
             return Err(Failure::invalid(format!(
-                "this client has shown {} keeper keys, and may have no more",
+                "this client has registered {} keeper keys, which is the limit",
                 keepers.len()
             )));
         }
@@ -139,7 +139,7 @@ impl Ledger {
         let known = chain.into_iter().flat_map(|chain| chain.snapshots.values());
         let known = known.filter(|snapshot| lacking.contains(&snapshot.id)).count();
         if known < found.lacking.len() || found.through > newest || found.epoch > epoch.unwrap_or(0) {
-            return Err(Failure::invalid("what was found is about snapshots that this client does not have"));
+            return Err(Failure::invalid("the attestation result refers to snapshots that this client does not have"));
         }
         let visible = chain.into_iter().flat_map(Chain::visible).map(|snapshot| snapshot.id);
         let visible: BTreeSet<SnapshotId> = visible.filter(|id| lacking.contains(id)).collect();

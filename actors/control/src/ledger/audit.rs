@@ -43,7 +43,7 @@ impl Ledger {
         } else {
             let admins = self.keyset.iter().flat_map(|admitted| &admitted.keyset.admins);
             let admin = admins.into_iter().find(|admin| admin.key == *record.author() && !is_keyset);
-            admin.ok_or_else(|| Failure::denied("this record is signed by nobody who may"))?.name.clone()
+            admin.ok_or_else(|| Failure::denied("this record is not signed by an authorized key"))?.name.clone()
         };
         if self.is_recent(record.hash()) {
             return Ok(());

@@ -28,7 +28,8 @@ impl Ledger {
     /// What was asked under an authority, if that is the client's of now.
     pub(super) fn unwrap(&self, authority: u64, command: &Blob) -> Result<Command, Failure> {
         let command: Command = codec::decode("command", &command.0).map_err(refused)?;
-        let client = command.caller().ok_or_else(|| Failure::invalid("no client asks for this"))?;
+        let client =
+            command.caller().ok_or_else(|| Failure::invalid("this command is not one that a client can request"))?;
         match self.enrollment(&client).is_some_and(|enrollment| enrollment.authority == authority) {
             true => Ok(command),
             false => Err(replaced()),
@@ -46,5 +47,5 @@ impl Ledger {
 
 /// Whoever asks again meets an orchestrator that has caught up, and is told why not; or served, if the keys are the new ones.
 fn replaced() -> Failure {
-    Failure::retry("this client has got other keys than the orchestrator knew of: try again")
+    Failure::retry("this client's keys changed while the request was in progress: try again")
 }

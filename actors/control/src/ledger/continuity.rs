@@ -22,12 +22,12 @@ impl Ledger {
             return Vec::new();
         }
         let whole = [
-            (self.level() < earlier.level(), "the level of the log has fallen"),
-            (self.incarnation != earlier.incarnation || self.is_importing(), "it has begun again"),
+            (self.level() < earlier.level(), "the cluster version has decreased"),
+            (self.incarnation != earlier.incarnation || self.is_importing(), "the ledger has restarted as if rebuilt"),
         ];
         let whole = whole.into_iter().filter(|(is_so, _)| *is_so).map(|(_, what)| what.to_owned());
         let of_clients = earlier.clients.iter().filter_map(|(id, was)| {
-            let what = self.clients.get(id).map_or(Some("is gone"), |now| {
+            let what = self.clients.get(id).map_or(Some("is missing"), |now| {
                 now.contradiction(was, earlier.level()).or_else(|| self.mark_contradiction(earlier, now, was))
             })?;
             Some(format!("the client {:?} {what}", was.enrollment.name))
@@ -44,11 +44,11 @@ impl Client {
         };
         // Dates are set back if clocks were ahead, and never forward.
         if terms(now) != terms(then) || now.at > then.at {
-            Some("has joined otherwise")
+            Some("has a different enrollment")
         } else if !self.has_snapshots_of(was) {
-            Some("has other snapshots")
+            Some("has different snapshots")
         } else if !self.has_tenures_of(was) {
-            Some("has other key rings")
+            Some("has different key rings")
         } else if level >= levels::FLEET && !self.has_keys_after(was) {
             Some("has keys that its recovery kit has not signed")
         } else {

@@ -34,14 +34,14 @@ fn read_succession(signed: &Signed) -> Result<(Succession, Authority), Failure> 
     let named = (ClusterId::of_root(&authority.root), authority.client, authority.commit);
     match named == (succession.cluster, succession.client, succession.keys.commit) {
         true => Ok((succession, authority)),
-        false => Err(Failure::denied("the recovery kit does not answer for this client and its new keys")),
+        false => Err(Failure::denied("the recovery kit's key certificate does not match this client and its new keys")),
     }
 }
 
 fn check_len(what: &str, signed: &Signed) -> Result<(), Failure> {
     match signed.body.len() <= limits::DEPOSITION_BYTES_MAX {
         true => Ok(()),
-        false => Err(Failure::invalid(format!("the {what} is too long to be one"))),
+        false => Err(Failure::invalid(format!("the {what} is too long"))),
     }
 }
 
@@ -98,13 +98,13 @@ impl Ledger {
             (self.signer(client, signed)?, Authority::open(&ring.authority).map_err(refused)?);
         let named = (ClusterId::of_root(&authority.root), authority.client, authority.number, authority.commit);
         if named != (self.cluster, *client, enrollment.authority, signed.author) || authority.kit != enrollment.kit {
-            return Err(Failure::denied("the recovery kit of this client does not answer for that key ring"));
+            return Err(Failure::denied("the key ring is not certified by this client's recovery kit"));
         }
         let is_plain = |sealed: &SealedBox| sealed.encapsulated.len() + sealed.ciphertext.len() <= BOX_BYTES_MAX;
         if !ring.escrow.iter().map(|sealed| sealed.to).eq(custody.escrow.map(|key| key.0))
             || !ring.escrow.iter().all(is_plain)
         {
-            return Err(Failure::invalid("the key ring is not sealed to the escrow key that is named"));
+            return Err(Failure::invalid("the key ring is not encrypted to the specified escrow key"));
         }
         let is_same = |known: Custody| known == Custody { kit_kept: custody.kit_kept || known.kit_kept, ..*custody };
         let has_boxes =
@@ -116,38 +116,43 @@ impl Ledger {
     /// The client whose commit key of now has signed this.
     pub(super) fn signer(&self, client: &ClientId, signed: &Signed) -> Result<&Enrollment, Failure> {
         let enrollment = self.enrollment(client).filter(|enrollment| enrollment.keys.commit == signed.author);
-        enrollment.ok_or_else(|| Failure::denied("it is not signed with the key that this client has now"))
+        enrollment.ok_or_else(|| Failure::denied("the request is not signed with this client's current key"))
     }
 
     /// Reads a succession, and refuses one that cannot be decided. Its client as that is now, too.
     pub fn judge_succession(&self, signed: &Signed) -> Result<(Succession, Authority, &Enrollment), Failure> {
         let (succession, authority) = read_succession(signed)?;
         let enrollment = self.enrollment(&succession.client).filter(|_| succession.cluster == self.cluster);
-        let enrollment = enrollment.ok_or_else(|| Failure::denied("the succession is of no client of this cluster"))?;
+        let enrollment =
+            enrollment.ok_or_else(|| Failure::denied("the key replacement is not for a client of this cluster"))?;
         if (enrollment.keys, enrollment.authority) == (succession.keys, authority.number) {
             return Ok((succession, authority, enrollment));
         }
         if signed.author != enrollment.kit.signing && !probe::planted(Plant::AnyKitSucceeds) {
-            return Err(Failure::denied("the succession is not signed by the recovery kit that this client has now"));
+            return Err(Failure::denied("the key replacement is not signed by this client's current recovery kit"));
         }
         if self.level() >= levels::FLEET
             && !authority.follows(&enrollment.kit)
             && !probe::planted(Plant::AnyKitSucceeds)
         {
-            return Err(Failure::denied("the recovery kit has not handed over to the new one: update nuthatch here"));
+            return Err(Failure::denied(
+                "the current recovery kit has not certified the new one: upgrade nuthatch on this machine",
+            ));
         }
         if authority.number != enrollment.authority + 1 {
-            return Err(Failure::superseded("another machine has taken this client's place meanwhile: run this again"));
+            return Err(Failure::superseded(
+                "another machine has replaced this client in the meantime: run the command again",
+            ));
         }
         if authority.number > limits::AUTHORITIES_MAX {
             return Err(Failure::denied(format!(
-                "this client has had {} sets of keys, and may have no more: join with a token, and restore with \
+                "this client has had {} sets of keys, which is the limit: enroll with a token, and restore with \
                  --from-storage",
                 enrollment.authority
             )));
         }
         if self.is_taken(&succession.keys.tls) || !succession.ring.escrow.is_empty() {
-            return Err(Failure::denied("a succession needs keys that are all new"));
+            return Err(Failure::denied("a key replacement needs keys that are all new"));
         }
         Ok((succession, authority, enrollment))
     }
@@ -208,16 +213,17 @@ impl Ledger {
         }
         Err(match alike().find(|client| client.tenures.iter().any(|tenure| tenure.kit.signing == *kit)) {
             Some(client) => Failure::denied(format!(
-                "{:?} has a newer recovery kit than this: give that one. This one still reads what was backed up before \
-                 it was replaced, with --from-storage",
+                "{:?} has a newer recovery kit: use that one. With --from-storage, this kit still decrypts the backups \
+                 made before it was replaced",
                 client.enrollment.name
             )),
             None if alike().next().is_some() => Failure::not_found(
-                "this is nearly the recovery kit of a client of this cluster: compare each word with what was written down",
+                "this recovery kit almost matches that of a client of this cluster: compare each word with your \
+                 written copy",
             ),
             None => Failure::not_found(
-                "no client of this cluster has this recovery kit: it is of another cluster, or one of its last words is \
-                 mistyped",
+                "no client of this cluster has this recovery kit: it belongs to another cluster, or one of its last \
+                 words is mistyped",
             ),
         })
     }

@@ -94,7 +94,7 @@ impl Ledger {
         }
         match whole == Some(Hash(*hasher.finalize().as_bytes())) {
             true => Ok(empty),
-            false => Err(DecodeError::Forged { what: "ledger", reason: "its parts are not those of who sent it" }),
+            false => Err(DecodeError::Forged { what: "ledger", reason: "its parts do not match the sender's" }),
         }
     }
 }

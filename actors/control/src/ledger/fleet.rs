@@ -67,17 +67,17 @@ impl Ledger {
             return Ok(());
         }
         if !matches!(record.payload(), Payload::Policies(_)) {
-            return Err(Failure::invalid("this record is no index of policies"));
+            return Err(Failure::invalid("this record is not a policy index"));
         }
         let is_ahead = self.keyset().is_none_or(|(number, _)| record.version().keyset > number);
         if !self.is_admin(record.author()) || is_ahead {
-            return Err(Failure::denied("the policies are not signed by an admin of the keyset in force"));
+            return Err(Failure::denied("the policies are not signed by an admin in the current keyset"));
         }
         let last = self.fleet.amendments.values().next_back().map(Arc::as_ref);
         let follows =
             last.map(|(_, last)| last.index.hash()) == after && last.is_none_or(|last| last.0 < record.version());
         if !follows && !probe::planted(Plant::EditOverwrites) {
-            return Err(Failure::superseded("somebody else has changed the policies meanwhile"));
+            return Err(Failure::superseded("somebody else has changed the policies in the meantime"));
         }
         let entry = last.map_or(0, |(_, last)| last.entry) + 1;
         self.witness(signed)?;
@@ -119,7 +119,7 @@ impl Ledger {
         let open = |signed: &SignedRecord| Record::open(signed.clone(), &self.cluster).map_err(refused);
         let (record, person, now) = (open(signed)?, person.map(open).transpose()?, self.time.clock());
         let (Payload::Order(order), true) = (record.payload(), signed.len_max() <= ORDER_BYTES_MAX) else {
-            return Err(Failure::invalid("this record is no order"));
+            return Err(Failure::invalid("this record is not a valid order"));
         };
         let is_let = |word: &Record| match word.payload() {
             Payload::Person(person) => person.key == *record.author() && person.may_order(&order.to, now),
@@ -127,7 +127,7 @@ impl Ledger {
         };
         if !self.is_admin(record.author()) && !person.is_some_and(|word| self.is_admin(word.author()) && is_let(&word))
         {
-            return Err(Failure::denied("whoever has signed this order may not give it"));
+            return Err(Failure::denied("the signer of this order is not allowed to give it"));
         }
         if let Some(known) = self.fleet.orders.get(&order.id) {
             return if known.record == *signed { Ok(()) } else { Err(Failure::invalid("another order has this id")) };
@@ -136,7 +136,7 @@ impl Ledger {
         let last = if let Task::Pause(until) = order.task { until.max(order.expires) } else { order.expires };
         if !is_in_time || last > order.given.plus_secs(limits::ORDER_SECS_MAX) {
             return Err(Failure::invalid(
-                "an order waits, and a pause lasts, for 30 days at most; and its author's clock has to be right",
+                "an order's expiry and a pause are limited to 30 days, and the sender's clock must be correct",
             ));
         }
         let (is_admin, orders) = (self.is_admin(record.author()), &mut self.fleet.orders);
@@ -147,7 +147,7 @@ impl Ledger {
         let room = if is_admin { limits::ORDERS_MAX } else { limits::ORDERS_MAX / 2 };
         if orders.len() >= room || own >= limits::ORDERS_OF_ONE_MAX {
             return Err(Failure::denied(
-                "there are too many orders: each counts until a week after it has expired, so give them less time with --expires",
+                "there are too many orders: each counts until a week after it expires, so use a shorter --expires",
             ));
         }
         let at = self.time.decided();
@@ -213,6 +213,6 @@ pub fn check_report(report: &ClientReport) -> Result<(), Failure> {
         && report.agent.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/.+-".contains(&byte));
     match is_plain && codec::encode(report).len() <= limits::REPORT_BYTES_MAX {
         true => Ok(()),
-        false => Err(Failure::invalid("this is no report of a client")),
+        false => Err(Failure::invalid("this is not a valid client report")),
     }
 }

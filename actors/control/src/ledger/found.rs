@@ -56,11 +56,13 @@ impl Ledger {
         }
         let is_new = self.clients.is_empty() && self.tokens.is_empty() && self.reuse.is_empty();
         if !is_new && !self.is_importing() {
-            return Err(Failure::invalid("this cluster is at work: a ledger is rebuilt on new orchestrators only"));
+            return Err(Failure::invalid(
+                "this cluster is already in use: a ledger can be rebuilt only on new orchestrators",
+            ));
         }
         if charter.incarnation <= self.incarnation {
             return Err(Failure::invalid(format!(
-                "this ledger is in incarnation {}, so it cannot begin again as {}",
+                "this ledger is in incarnation {}, so it cannot be rebuilt as incarnation {}",
                 self.incarnation, charter.incarnation
             )));
         }
@@ -82,13 +84,13 @@ impl Ledger {
     /// there are then.
     pub(super) fn import(&mut self, from: u64, items: &[Item]) -> Result<u64, Failure> {
         if items.len() > limits::IMPORT_ITEMS_MAX {
-            return Err(Failure::invalid(format!("{} pieces of a ledger at once are too many", items.len())));
+            return Err(Failure::invalid(format!("{} ledger items are too many for one import request", items.len())));
         }
         let Some(Import { place, .. }) = self.import.clone() else {
-            return Err(Failure::invalid("this ledger does not begin again: there is nothing to be imported"));
+            return Err(Failure::invalid("this ledger is not being rebuilt, so nothing can be imported"));
         };
         let Some(known) = place.checked_sub(from) else {
-            return Err(Failure::invalid(format!("pieces {place} to {from} of the ledger are missing")));
+            return Err(Failure::invalid(format!("ledger items {place} to {from} are missing")));
         };
         let was_importing = self.is_importing();
         let fresh = items.iter().skip(usize::try_from(known).unwrap_or(usize::MAX));
@@ -99,7 +101,7 @@ impl Ledger {
     }
 
     fn take(&mut self, item: &Item) -> Result<(), Failure> {
-        let full = || Failure::invalid("the charter names fewer pieces of the ledger than these");
+        let full = || Failure::invalid("the import has more ledger items than the rebuild charter lists");
         if self.import.as_ref().is_none_or(|import| import.place >= import.charter.items) {
             return Err(full());
         }
@@ -118,7 +120,7 @@ impl Ledger {
         if place == import.charter.items && !import.is_whole() {
             let charter = import.charter.clone();
             self.begin_import(charter);
-            return Err(Failure::corrupt("what was imported is not what the charter names: import it anew"));
+            return Err(Failure::corrupt("the imported ledger does not match the rebuild charter: import it again"));
         }
         if import.is_whole() && was_importing {
             self.enter(Act::Rebuilt(self.incarnation));
@@ -129,7 +131,7 @@ impl Ledger {
     }
 
     fn put(&mut self, item: &Item) -> Result<(), Failure> {
-        let unknown = || Failure::invalid("a piece of the ledger is about a client that was not named before");
+        let unknown = || Failure::invalid("a ledger item refers to a client that has not been imported");
         match item {
             Item::Client { enrollment, welcomed, keepers } => {
                 self.time.take_date(enrollment.at);
@@ -144,7 +146,7 @@ impl Ledger {
                 let (number, newest) = (snapshot.commit.sequence, chain.newest().map(|newest| newest.commit.sequence));
                 if number <= newest.unwrap_or(0) {
                     return Err(Failure::invalid(format!(
-                        "snapshot {} is number {number} of its client, and one that came later is there already",
+                        "snapshot {} is number {number} of its client, but a later one has already been imported",
                         snapshot.id.short()
                     )));
                 }
@@ -170,7 +172,7 @@ impl Ledger {
                 let chain = self.holder(client)?.chains.get_mut(repository);
                 let chain = chain.filter(|chain| chain.snapshots.contains_key(sequence));
                 chain
-                    .ok_or_else(|| Failure::invalid("a mark comes before its snapshot"))?
+                    .ok_or_else(|| Failure::invalid("a snapshot mark was imported before its snapshot"))?
                     .marks
                     .insert(*sequence, mark);
             }

@@ -165,7 +165,7 @@ impl Ledger {
             return match &chain.lease {
                 Some(lease) if lease.id == granted && lease.lineage == *lineage => Ok(with_view(lease, chain, reuse)),
                 Some(lease) if lease.id == granted => {
-                    Err(Failure::invalid("this attempt at a lease was made for another lineage before"))
+                    Err(Failure::invalid("this lease request was already used for another lineage"))
                 }
                 _ => Err(self.ended(client, &granted)),
             };
@@ -190,7 +190,7 @@ impl Ledger {
             && one.at.plus_secs(86_400) > now
         {
             return Err(Failure::denied(format!(
-                "this client has made {} snapshots within a day, and no client makes more: back up less often",
+                "this client has made {} snapshots within a day, which is the limit: back up less often",
                 limits::SNAPSHOTS_A_DAY_MAX
             )));
         }
@@ -253,7 +253,7 @@ impl Ledger {
         if own + commit.segments.len() > limits::VIEW_SEGMENTS_MAX {
             return Err(Failure::new(
                 Code::Unavailable,
-                format!("{own} index segments of this client have to be published first: that takes minutes"),
+                format!("{own} index segments of this client must be published first: try again in a few minutes"),
             ));
         }
         let Some(chain) =
@@ -360,7 +360,7 @@ impl Ledger {
     /// The id of a lease granted here. Ids grow with the log.
     pub(super) fn lease_id(&self, place: Place) -> Result<LeaseId, Failure> {
         if place.index >> (u64::BITS - POSITION_BITS) != 0 {
-            return Err(Failure::internal("the log is too long to number another lease: rebuild the ledger"));
+            return Err(Failure::internal("the log has run out of lease numbers: rebuild the ledger"));
         }
         Ok(LeaseId { incarnation: self.incarnation, index: place.index << POSITION_BITS | place.position as u64 })
     }
@@ -390,13 +390,14 @@ fn with_view(lease: &OpenLease, chain: &Chain, reuse: &Reuse) -> Lease {
 
 fn fenced(lease: &LeaseId) -> Failure {
     Failure::fenced(format!(
-        "lease {lease} has ended: its time was over, or it was closed; start the backup again, and it goes on from there"
+        "lease {lease} has ended because it expired or was closed: start the backup again, and it resumes where it \
+         stopped"
     ))
 }
 
 fn superseded(lease: &LeaseId) -> Failure {
     Failure::superseded(format!(
-        "lease {lease} has ended: another backup of this client has begun since and took its place; this one stops"
+        "lease {lease} has ended because another backup of this client has started, so this backup stops"
     ))
 }
 
@@ -404,7 +405,10 @@ fn superseded(lease: &LeaseId) -> Failure {
 fn check(lease: &OpenLease, commit: &CommitFacts) -> Result<(), Failure> {
     let invalid = |message: String| Err(Failure::invalid(message));
     if commit.sequence != lease.sequence {
-        return invalid(format!("this commit is number {}, and {} is the next", commit.sequence, lease.sequence));
+        return invalid(format!(
+            "this commit has sequence number {}, but {} was expected",
+            commit.sequence, lease.sequence
+        ));
     }
     if commit.previous != lease.previous {
         return invalid("this commit does not follow the newest snapshot of its client".into());
@@ -413,7 +417,7 @@ fn check(lease: &OpenLease, commit: &CommitFacts) -> Result<(), Failure> {
         return invalid("this commit belongs to another lineage than its lease".into());
     }
     if commit.object.lease != lease.id {
-        return invalid(format!("the commit object {} was named under another lease", commit.object));
+        return invalid(format!("the commit object {} belongs to another lease", commit.object));
     }
     if commit.segments.len() > limits::SEGMENTS_PER_COMMIT_MAX {
         return invalid(format!(
@@ -423,7 +427,7 @@ fn check(lease: &OpenLease, commit: &CommitFacts) -> Result<(), Failure> {
         ));
     }
     if let Some(foreign) = commit.segments.iter().find(|segment| segment.lease != lease.id) {
-        return invalid(format!("the index segment {foreign} was named under another lease"));
+        return invalid(format!("the index segment {foreign} belongs to another lease"));
     }
     if commit.segments.iter().collect::<BTreeSet<_>>().len() < commit.segments.len() {
         return invalid("this commit names an index segment twice".into());

@@ -62,7 +62,7 @@ impl Ledger {
         }
         if Some(level) != self.level().checked_add(1) {
             return Err(Failure::invalid(format!(
-                "the log is at level {}: it goes up one at a time, and never down, so not to {level}",
+                "the cluster version is {} and can only rise one step at a time, so it cannot become {level}",
                 self.level()
             )));
         }
@@ -79,13 +79,13 @@ impl Ledger {
             count += 1;
             if !speak.contains(&orchestrator.key) && !probe::planted(Plant::LevelRaisedAlone) {
                 return Err(Failure::invalid(format!(
-                    "{} has not said that it speaks level {level}: bring its program up to date first",
+                    "{} has not reported that it supports cluster version {level}: upgrade it first",
                     orchestrator.name
                 )));
             }
         }
         if count == 0 {
-            return Err(Failure::invalid("no keyset is in force yet, so nobody can say what is spoken"));
+            return Err(Failure::invalid("no keyset is in force yet, so the supported cluster versions are unknown"));
         }
         (self.later.level, self.later.changed) = (level, self.applied);
         self.enter(Act::Level(level));
@@ -120,7 +120,8 @@ impl Ledger {
             return Ok(());
         }
         Err(Failure::invalid(format!(
-            "this decision needs level {}, and the log is at level {}: it rises once all orchestrators are up to date",
+            "this operation needs cluster version {}, but the cluster is at version {}: the version rises once all \
+             orchestrators are upgraded",
             command.level(),
             self.level()
         )))

@@ -154,7 +154,9 @@ impl Ledger {
             return Ok(());
         }
         if is_counted && number != holder.statements.len() as u64 + 1 {
-            return Err(Failure::superseded("somebody else changed this client's snapshots meanwhile: run this again"));
+            return Err(Failure::superseded(
+                "somebody else changed this client's snapshots in the meantime: run the command again",
+            ));
         }
         let mut wanted: BTreeSet<SnapshotId> = snapshots.into_iter().collect();
         let mut changes = Vec::new();
@@ -279,7 +281,7 @@ impl Ledger {
     /// The reason why the marks of a client cannot have come from those in an `earlier` ledger.
     pub(super) fn mark_contradiction(&self, earlier: &Self, now: &Client, was: &Client) -> Option<&'static str> {
         if was.statements.iter().any(|(number, statement)| now.statements.get(number) != Some(statement)) {
-            return Some("has other statements about its snapshots");
+            return Some("has different statements about its snapshots");
         }
         let mut actions: BTreeMap<SnapshotId, Vec<MarkAction>> = BTreeMap::new();
         for (number, (signed, person)) in now.statements.range(was.statements.len() as u64 + 1..) {

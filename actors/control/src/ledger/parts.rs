@@ -172,7 +172,7 @@ impl Ledger {
             PartKey::Core => {
                 let core: (ClusterId, u32, Option<u64>, Option<Admitted>, Option<Import>) = read(bytes)?;
                 if core.0 != self.cluster {
-                    return Err(misplaced("it is of another cluster"));
+                    return Err(misplaced("it belongs to another cluster"));
                 }
                 (_, self.incarnation, self.applied, self.keyset, self.import) = core;
             }
@@ -183,7 +183,7 @@ impl Ledger {
             PartKey::Client(id, OfClient::Enrollment) => {
                 let (enrollment, welcomed, machines): (Enrollment, _, _) = read(bytes)?;
                 if enrollment.client != id {
-                    return Err(misplaced("it is another client's"));
+                    return Err(misplaced("it belongs to another client"));
                 }
                 self.clients.insert(id, Arc::new(Client { machines, ..Client::new(enrollment, welcomed) }));
             }
@@ -195,7 +195,7 @@ impl Ledger {
             PartKey::Client(id, OfClient::Snapshots(repository, _)) => {
                 let snapshots: Vec<SnapshotRecord> = read(bytes)?;
                 if snapshots.iter().any(|snapshot| (snapshot.client, snapshot.repository) != (id, repository)) {
-                    return Err(misplaced("its snapshots are another client's, or lie elsewhere"));
+                    return Err(misplaced("its snapshots belong to another client or repository"));
                 }
                 let chain = self.chain_mut(&id, &repository)?;
                 chain.snapshots.extend(snapshots.into_iter().map(|snapshot| (snapshot.commit.sequence, snapshot)));
@@ -208,7 +208,7 @@ impl Ledger {
             PartKey::Client(id, OfClient::Marks(repository, _)) => {
                 let (marks, chain): (Vec<(u64, Mark)>, _) = (read(bytes)?, self.chain_mut(&id, &repository)?);
                 if marks.iter().any(|(sequence, _)| !chain.snapshots.contains_key(sequence)) {
-                    return Err(misplaced("it marks a snapshot that is not there"));
+                    return Err(misplaced("it marks a snapshot that does not exist"));
                 }
                 chain.marks.extend(marks);
             }
@@ -414,7 +414,7 @@ fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 }
 
 fn no_client() -> DecodeError {
-    misplaced("it is about a client that is not there")
+    misplaced("it refers to a client that does not exist")
 }
 
 fn misplaced(reason: &str) -> DecodeError {

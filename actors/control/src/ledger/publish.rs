@@ -218,14 +218,14 @@ impl Reuse {
         let invalid = |message: String| Err(Failure::invalid(message));
         let names: BTreeSet<&ObjectName> = segments.iter().map(|segment| &segment.name).collect();
         if names.len() < segments.len() || names.iter().any(|name| name.lease != *claim) {
-            return invalid("a published segment is named twice, or under another claim".into());
+            return invalid("a published segment is listed twice, or belongs to another claim".into());
         }
         if let Some(name) = names.iter().find(|name| self.doubts.has_segment(name)) {
-            return invalid(format!("segment {name} is in doubt, so it cannot be published"));
+            return invalid(format!("segment {name} is suspected to be damaged, so it cannot be published"));
         }
         let ours = |holder: &ClientId| scope.is_none_or(|scope| scope == *holder);
         if let Some((_, name)) = covers_own.iter().find(|own| !ours(&own.0) || !self.own.contains(own)) {
-            return invalid(format!("segment {name} is not one that waits to be published for these members"));
+            return invalid(format!("segment {name} is not waiting to be published for these members"));
         }
         let replaceable = |name: &ObjectName| self.published.get(name).is_some_and(|old| old.scope == *scope);
         if let Some(name) = covers.iter().find(|name| !replaceable(name)) {
@@ -355,9 +355,9 @@ impl Ledger {
         let own = lost.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().len();
         if reuse.doubts.shared() + shared.count() - own > limits::DOUBTED_MAX {
             return Err(Failure::invalid(format!(
-                "more than {} objects of this domain are missing or damaged: if its storage does not get them back, make a \
-                 new domain, and have its clients join that with another data directory; keep the old ones, which have the \
-                 keys of all that can still be restored",
+                "more than {} objects of this domain are missing or damaged. If the storage cannot recover them, \
+                 create a new domain and enroll the clients in it with new data directories. Keep the old data \
+                 directories: their keys decrypt everything that can still be restored",
                 limits::DOUBTED_MAX
             )));
         }

@@ -68,7 +68,7 @@ pub fn read_redemption(signed: &Signed) -> Result<Redemption, Failure> {
     let redemption: Redemption = codec::decode(WHAT, &signed.body).map_err(refused)?;
     redemption.more.understood(WHAT, &[]).map_err(refused)?;
     if redemption.token.0 != signed.author.0 {
-        return Err(Failure::denied("the redemption is not signed with the key of its token"));
+        return Err(Failure::denied("the enrollment request is not signed with its token's key"));
     }
     check_name(&redemption.name)?;
     Ok(redemption)
@@ -78,7 +78,7 @@ pub fn read_redemption(signed: &Signed) -> Result<Redemption, Failure> {
 pub fn check_name(name: &str) -> Result<(), Failure> {
     if name.is_empty() || name.len() > limits::LABEL_BYTES_MAX {
         return Err(Failure::invalid(format!(
-            "a client's name has 1 to {} bytes, and this one has {}: choose another",
+            "a client's name must have 1 to {} bytes, but this one has {}: choose another",
             limits::LABEL_BYTES_MAX,
             name.len()
         )));
@@ -94,7 +94,7 @@ impl Ledger {
     pub(super) fn redeem(&mut self, terms: &SignedRecord, redemption: &Signed) -> Result<Enrollment, Failure> {
         let redemption = read_redemption(redemption)?;
         if redemption.cluster != self.cluster {
-            return Err(Failure::denied("the redemption was signed for another cluster"));
+            return Err(Failure::denied("the enrollment request was signed for another cluster"));
         }
         let client = ClientId::of_key(&redemption.keys.tls);
         // Before the terms: whoever redeemed may ask again after the token has ended.
@@ -106,7 +106,7 @@ impl Ledger {
             return Err(Failure::denied("this key belongs to an orchestrator or an admin: a client needs its own"));
         }
         if self.later_keys.contains_key(&redemption.keys.tls) {
-            return Err(Failure::denied("these keys are enrolled already: to enroll again, make new keys"));
+            return Err(Failure::denied("these keys are already enrolled: to enroll again, create new keys"));
         }
         let kit = self.read_authority(&redemption.authority, &client, &redemption.keys)?;
         let terms = self.read_terms(terms, &redemption.token)?;
@@ -115,13 +115,13 @@ impl Ledger {
             return Err(self.expired(&name, terms.expires));
         }
         let Some(token) = self.tokens.get_mut(&redemption.token) else {
-            return Err(Failure::internal(format!("token {name} has terms that were not kept: this is a defect")));
+            return Err(Failure::internal(format!("the terms of token {name} were not stored: this is a bug")));
         };
         if token.redeemed >= terms.uses && !probe::planted(Plant::UsesCountedHere) {
             probe::sometimes("a token is shown by more keys than it has uses");
             token.refuse(decided, &redemption);
             return Err(Failure::denied(format!(
-                "token {name} is spent: it was good for {} and other keys came first; ask the operator for a new one",
+                "token {name} is used up: it was valid for {}; ask the operator for a new one",
                 if terms.uses == 1 { "one client".into() } else { format!("{} clients", terms.uses) }
             )));
         }
@@ -154,28 +154,30 @@ impl Ledger {
         let named = (ClusterId::of_root(&authority.root), authority.client, authority.number, authority.commit);
         match named == (self.cluster, *client, 1, keys.commit) {
             true => Ok(authority.kit),
-            false => Err(Failure::denied("the recovery kit does not answer for this client and its keys")),
+            false => Err(Failure::denied("the recovery kit's key certificate does not match this client and its keys")),
         }
     }
 
     /// What a machine hears whose token has expired: with the times, since one of them may be wrong.
     fn expired(&self, name: &str, expires: UnixMillis) -> Failure {
-        let decided = self.decided();
-        if expires > self.time.clock() && self.time.is_ahead() {
+        let is_clock_fault = expires > self.time.clock() && self.time.is_ahead();
+        let (expires, decided) = (expires.utc(), self.decided().utc());
+        if is_clock_fault {
             return Failure::denied(format!(
-                "token {name} is good until {expires}, and the cluster takes it to be {decided}, since a clock was wrong \
-                 once: ask the operator to run `nuthatch cluster set-time`, and try again"
+                "token {name} is valid until {expires}, but the cluster's time is {decided} because a clock was once \
+                 wrong: ask the operator to run `nuthatch cluster set-time`, then try again"
             ));
         }
         Failure::denied(format!(
-            "token {name} has expired: it was good until {expires}, and it is {decided}; ask the operator for a new one"
+            "token {name} has expired: it was valid until {expires}, and the time is now {decided}; ask the operator \
+             for a new one"
         ))
     }
 
     /// Notes that a client has opened the welcome of the token that it redeemed.
     /// Noting it again changes nothing.
     pub(super) fn acknowledge(&mut self, client: &ClientId, token: &TokenId) -> Result<(), Failure> {
-        let not_redeemed = || Failure::denied(format!("this client did not redeem token {}", token.short()));
+        let not_redeemed = || Failure::denied(format!("this client did not enroll with token {}", token.short()));
         let holder = self.clients.get_mut(client).map(Arc::make_mut).ok_or_else(not_redeemed)?;
         if holder.enrollment.token != *token {
             return Err(not_redeemed());
@@ -194,11 +196,11 @@ impl Ledger {
     fn read_terms(&mut self, signed: &SignedRecord, token: &TokenId) -> Result<TokenTerms, Failure> {
         let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
         let Payload::Token(terms) = record.payload() else {
-            return Err(Failure::invalid("this record is not a token's terms"));
+            return Err(Failure::invalid("this record does not contain a token's terms"));
         };
         if !self.is_admin(record.author()) {
             return Err(Failure::denied(format!(
-                "the terms of token {} are not signed by an admin of this cluster: have one sign them again",
+                "the terms of token {} are not signed by an admin of this cluster: ask an admin to sign them again",
                 token.short()
             )));
         }
@@ -207,7 +209,7 @@ impl Ledger {
         }
         if !(1..=limits::TOKEN_USES_MAX).contains(&terms.uses) {
             return Err(Failure::invalid(format!(
-                "a token has 1 to {} uses, and this one has {}",
+                "a token must allow 1 to {} uses, but this one allows {}",
                 limits::TOKEN_USES_MAX,
                 terms.uses
             )));
@@ -222,7 +224,7 @@ impl Ledger {
                 if known.terms > rank && self.keyset.as_ref().is_some_and(|k| k.is_admin(&known.terms.author)) =>
             {
                 return Err(Failure::retry(format!(
-                    "token {} has newer terms than this orchestrator knows: try another one",
+                    "this orchestrator does not have the newest terms of token {} yet: try another orchestrator",
                     token.short()
                 )));
             }
@@ -248,12 +250,12 @@ fn same_answer(enrollment: &Enrollment, token: &TokenId, keys: &ClientKeys) -> R
     let name = &enrollment.name;
     if enrollment.keys != *keys {
         return Err(Failure::denied(format!(
-            "this TLS key is enrolled as {name:?} with other keys: enroll with keys that are all new"
+            "this TLS key is already enrolled as {name:?} with other keys: enroll with keys that are all new"
         )));
     }
     if enrollment.token != *token {
         return Err(Failure::denied(format!(
-            "these keys are enrolled already, as {name:?} by token {}: to enroll again, make new keys",
+            "these keys are already enrolled as {name:?} with token {}: to enroll again, create new keys",
             enrollment.token.short()
         )));
     }

@@ -45,10 +45,10 @@ impl Ledger {
     fn read_rotation(&self, signed: &SignedRecord) -> Result<(DomainId, Rotation), Failure> {
         let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
         let Payload::AdminSecrets(secrets) = record.payload() else {
-            return Err(Failure::invalid("this record has no secrets of a domain"));
+            return Err(Failure::invalid("this record does not contain a domain's secrets"));
         };
         if !self.is_admin(record.author()) {
-            return Err(Failure::denied("a domain's secrets are not signed by an admin of this cluster"));
+            return Err(Failure::denied("the domain's secrets are not signed by an admin of this cluster"));
         }
         Ok((secrets.domain, Rotation { generation: secrets.generation, secrets: signed.clone() }))
     }

@@ -63,7 +63,9 @@ impl Ledger {
         separation.more.understood(WHAT, &[]).map_err(refused)?;
         let Separation { cluster, client: from, mark, keys, authority, name, warrant, .. } = separation;
         if (cluster, from, signed.author) != (self.cluster, *client, keys.tls) {
-            return Err(Failure::denied("the separation is not of this client, or not signed by its new key"));
+            return Err(Failure::denied(
+                "the separation request is for another client, or is not signed with its new key",
+            ));
         }
         let old = &self.enrollment(client).ok_or_else(|| not_enrolled(client))?.keys;
         sign::verify(WHAT, sign::WARRANT, &old.commit, &keys.tls.0, &warrant).map_err(refused)?;
@@ -73,7 +75,7 @@ impl Ledger {
             return self.separate_again(place, &from, (&id, keys), mark);
         }
         if self.is_taken(&keys.tls) {
-            return Err(Failure::denied("this key belongs to somebody else: a client needs its own"));
+            return Err(Failure::denied("this key is already in use: a client needs its own"));
         }
         let kit = self.read_authority(&authority, &id, &keys)?;
         let eldest = self.eldest(&from);
@@ -83,7 +85,8 @@ impl Ledger {
         let old = self.clients.get_mut(&from).map(Arc::make_mut).ok_or_else(|| not_enrolled(client))?;
         if separated >= limits::SEPARATED_MAX {
             return Err(Failure::denied(format!(
-                "{separated} machines have separated from {:?} already: ask the operator for a token",
+                "{separated} machines have already separated from {:?}, which is the limit: ask the operator for a \
+                 token",
                 old.enrollment.name
             )));
         }

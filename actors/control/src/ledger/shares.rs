@@ -42,7 +42,7 @@ impl Ledger {
         self.signer(&client, signed)?;
         if share.as_ref().is_some_and(|share| share.sealed.0.len() > limits::SHARE_BYTES_MAX) {
             return Err(Failure::invalid(
-                "this is too much to be said of one share: share the directory that it is in",
+                "the description of this share is too large: share the parent directory instead",
             ));
         }
         if self.guests.get(&guest) != Some(&client) && self.is_taken(&guest) {
@@ -54,13 +54,15 @@ impl Ledger {
             return Ok(());
         }
         if number != shares.offers + 1 {
-            return Err(Failure::superseded("the shares of this client were changed meanwhile: run this again"));
+            return Err(Failure::superseded(
+                "this client's shares were changed in the meantime: run the command again",
+            ));
         }
         shares.by_guest.retain(|other, share| *other != guest && share.expires > now);
         shares.by_guest.extend(share.map(|share| (guest, share)));
         if shares.by_guest.len() > limits::SHARES_MAX {
             return Err(Failure::denied(format!(
-                "this client has {} shares, and may have no more: end one with `nuthatch share end`",
+                "this client has {} shares, which is the limit: end one with `nuthatch share end`",
                 limits::SHARES_MAX
             )));
         }

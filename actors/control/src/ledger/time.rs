@@ -207,8 +207,10 @@ impl Ledger {
         let clock = self.time.clock;
         if check.now.0.abs_diff(clock.0) > limits::CLOCKS_APART_MS_MAX {
             return Err(Failure::invalid(format!(
-                "the orchestrators' clocks show {clock}, and the operator's showed {}: set them right first, by NTP",
-                check.now
+                "the orchestrators' clocks show {}, but the operator's clock showed {}: synchronize the clocks with \
+                 NTP first",
+                clock.utc(),
+                check.now.utc()
             )));
         }
         if !self.time.is_ahead() {

@@ -142,13 +142,13 @@ impl<'a> Selection<'a> {
         match self.only("storage").storage {
             Some(name) => Some(records.storages_called(&name)).filter(|found| !found.is_empty()).ok_or_else(|| {
                 Failure::retry(format!(
-                    "the policy of this client names the storage {name:?}, and no record says where that is"
+                    "the policy of this client names the storage {name:?}, but no storage of that name is known"
                 ))
             }),
             None => {
                 let storage =
                     records.domain(&self.member.domain).and_then(|domain| records.storage(&domain.repository));
-                let missing = || Failure::retry("no record says where the domain of this client stores");
+                let missing = || Failure::retry("the storage of this client's domain is not known");
                 Ok(vec![storage.ok_or_else(missing)?])
             }
         }
@@ -185,8 +185,9 @@ impl RecordSet {
     /// The policy of this hash.
     pub fn policy(&self, hash: &Hash) -> Result<(&Record, &Layer), Failure> {
         let record = self.winner(&Subject::Policy(*hash));
-        let record = record
-            .ok_or_else(|| Failure::retry(format!("the index names a policy that is not there ({})", hash.short())))?;
+        let record = record.ok_or_else(|| {
+            Failure::retry(format!("a policy listed in the policy index is missing ({})", hash.short()))
+        })?;
         match record.payload() {
             Payload::Policy(policy) => Ok((record, &policy.layer)),
             _ => Err(later()),
@@ -195,7 +196,7 @@ impl RecordSet {
 }
 
 fn later() -> Failure {
-    Failure::invalid("the policies were written by a later program: update nuthatch")
+    Failure::invalid("the policies were written by a newer version: upgrade nuthatch")
 }
 
 impl Values {
@@ -241,9 +242,9 @@ impl Values {
         match self.least_version.as_ref().filter(|least| is_older(agent, least)) {
             None => Ok(()),
             Some(least) => Err(Failure::denied(format!(
-                "this machine has {}, and its policy allows no backup by a program older than {least}: update nuthatch \
-                 here. Restoring works as it is",
-                agent.unwrap_or("a program that does not tell its version")
+                "this machine runs {}, but its policy requires {least} or later for backups: upgrade nuthatch on this \
+                 machine. Restores still work",
+                agent.unwrap_or("an unknown version of nuthatch")
             ))),
         }
     }

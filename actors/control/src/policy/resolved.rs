@@ -191,10 +191,10 @@ pub fn check(name: &str, setting: &Setting, origin: &Origin) -> Result<&'static 
     let field = super::field(name)?;
     match (field.scope, origin) {
         (Scope::Machine | Scope::Client, Origin::Policy(_, Some(_))) => {
-            return Err(format!("{name} holds for a whole machine, and not for a path"));
+            return Err(format!("{name} applies to the whole machine and cannot be set for a path"));
         }
         (Scope::Client, Origin::Policy(Selector::Cluster | Selector::Domain(_) | Selector::Tag(_), _)) => {
-            return Err(format!("{name} can be set for one client only"));
+            return Err(format!("{name} can be set only for a single client"));
         }
         _ => {}
     }
@@ -202,7 +202,7 @@ pub fn check(name: &str, setting: &Setting, origin: &Origin) -> Result<&'static 
         Value::One(text) if !field.is_list => std::slice::from_ref(text),
         Value::List { add, .. } if field.is_list => add,
         Value::One(_) => return Err(format!("{name} is a list")),
-        Value::List { .. } => return Err(format!("{name} is one value, and no list")),
+        Value::List { .. } => return Err(format!("{name} takes one value, not a list")),
     };
     for text in texts {
         field.check(text).map_err(|why| super::abbreviate(format!("{name} cannot be {text:?}: {why}")))?;

@@ -27,7 +27,7 @@ impl Bandwidth {
     pub fn parse(text: &str) -> Result<Self, String> {
         let (window, rate) = text.rsplit_once(' ').map_or((None, text), |(window, rate)| (Some(window), rate));
         match size_or_none(rate.strip_suffix("/s").unwrap_or(rate))? {
-            Some(..BANDWIDTH_MIN) => Err(format!("{rate} a second is too slow for a backup: give it 100kB at least")),
+            Some(..BANDWIDTH_MIN) => Err(format!("{rate} per second is too slow for a backup: the minimum is 100kB")),
             rate => Ok(Self { window: window.map(Window::parse).transpose()?, rate }),
         }
     }
@@ -107,7 +107,10 @@ pub fn path(text: &str) -> Result<PathBuf, String> {
     let is_plain = |rest: &str| rest.is_empty() || rest.split('/').all(|name| !["", ".", ".."].contains(&name));
     match text.strip_prefix('/').is_some_and(is_plain) && !text.contains('\0') {
         true => Ok(text.into()),
-        false => Err("a path begins with a slash, does not end with one, and has no . or .. in it".into()),
+        false => {
+            Err("a path must begin with a slash, must not end with one, and must not contain . or .. as a component"
+                .into())
+        }
     }
 }
 
@@ -115,9 +118,10 @@ pub fn path(text: &str) -> Result<PathBuf, String> {
 pub fn pattern(text: &str) -> Result<String, String> {
     let (sign, rest) = text.strip_prefix('!').map_or(("", text), |rest| ("!", rest));
     match rest.trim_matches('/') {
-        "" => Err("a pattern names something".into()),
+        "" => Err("a pattern must not be empty or consist only of slashes".into()),
         _ if rest.starts_with(['#', '~']) => {
-            Err("write an absolute path; or a backslash first, if a name begins so".into())
+            Err("a pattern cannot begin with # or ~: write an absolute path, or escape the character with a backslash"
+                .into())
         }
         // In gitignore it would hold only where the file is.
         inner if inner.contains('/') && !rest.starts_with('/') && !rest.starts_with("**/") => {
@@ -135,14 +139,14 @@ pub fn file_name(text: &str) -> Result<String, String> {
 pub fn action(text: &str) -> Result<String, String> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
     name(text).ok().filter(|name| is_plain && !name.starts_with('.')).ok_or_else(|| {
-        "an action is the name of a program in the machine's directory of actions: no path, no arguments".into()
+        "a hook is the name of a program in the machine's actions directory, without a path or arguments".into()
     })
 }
 
 pub fn name(text: &str) -> Result<String, String> {
     match (1..=limits::LABEL_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control) {
         true => Ok(text.into()),
-        false => Err(format!("a name has 1 to {} bytes and no control characters", limits::LABEL_BYTES_MAX)),
+        false => Err(format!("a name must have 1 to {} bytes and no control characters", limits::LABEL_BYTES_MAX)),
     }
 }
 
@@ -170,16 +174,18 @@ pub fn size_or_none(text: &str) -> Result<Option<u64>, String> {
 }
 
 pub fn span(text: &str) -> Result<Duration, String> {
-    Some(stored::duration(text)?).filter(|span| *span <= SPAN_MAX).ok_or_else(|| "that is more than ten years".into())
+    Some(stored::duration(text)?).filter(|span| *span <= SPAN_MAX).ok_or_else(|| "the maximum is ten years".into())
 }
 
 pub fn positive_span(text: &str) -> Result<Duration, String> {
-    Some(span(text)?).filter(|span| span.as_secs() > 0).ok_or_else(|| "it is a second at least".into())
+    Some(span(text)?).filter(|span| span.as_secs() > 0).ok_or_else(|| "the minimum is one second".into())
 }
 
 /// `30%`.
 pub fn percent(text: &str) -> Result<u8, String> {
-    text.strip_suffix('%').and_then(|text| number(text, 0, 100).ok()).ok_or_else(|| "write 0% to 100%".into())
+    text.strip_suffix('%')
+        .and_then(|text| number(text, 0, 100).ok())
+        .ok_or_else(|| "write a percentage from 0% to 100%".into())
 }
 
 pub fn nice(text: &str) -> Result<u8, String> {
@@ -191,7 +197,10 @@ pub fn transfers(text: &str) -> Result<u8, String> {
 }
 
 fn number(text: &str, least: u8, most: u8) -> Result<u8, String> {
-    text.parse().ok().filter(|number| (least..=most).contains(number)).ok_or_else(|| format!("write {least} to {most}"))
+    text.parse()
+        .ok()
+        .filter(|number| (least..=most).contains(number))
+        .ok_or_else(|| format!("write a number from {least} to {most}"))
 }
 
 pub fn version(text: &str) -> Result<Option<Version>, String> {

@@ -38,7 +38,7 @@ impl RecordSet {
             Payload::Storage(new) if self.storages().any(|storage| storage.name == new.name) => ("storage", &new.name),
             _ => return Ok(()),
         };
-        Err(Failure::invalid(format!("there is a {kind} {name:?} already: choose another name")))
+        Err(Failure::invalid(format!("a {kind} named {name:?} already exists: choose another name")))
     }
 
     /// Returns a client's name: the one that an admin has given it, or else the one under which it enrolled.

@@ -27,10 +27,10 @@ impl<T: Hashed> Trie<T> {
     /// another here, in the order in which they were asked for.
     pub fn answer(&self, probes: &[Probe]) -> Result<Vec<Part>, Failure> {
         if probes.len() > limits::PROBES_MAX {
-            return Err(Failure::invalid(format!("{} ranges at once are too many", probes.len())));
+            return Err(Failure::invalid(format!("{} ranges are too many for one request", probes.len())));
         }
         if probes.iter().any(|probe| !probe.range.is_valid()) {
-            return Err(Failure::invalid("a range has digits that no range can have"));
+            return Err(Failure::invalid("a range has an invalid prefix"));
         }
         let other = probes.iter().filter(|probe| self.fingerprint(probe.range) != probe.fingerprint);
         Ok(other.map(|probe| Part { range: probe.range, content: self.content(probe.range) }).collect())

@@ -215,5 +215,6 @@ fn hold(ledger: &Ledger, client: &ClientId, now: UnixMillis) -> Option<String> {
         return Some("several machines back up as this client; run `nuthatch separate` on one of them".into());
     }
     let until = ledger.recovered(client)?.plus_secs(limits::RECOVERY_HOLD_SECS);
-    (now < until).then(|| format!("this client was recovered or got new keys, so retention pauses until {until}"))
+    (now < until)
+        .then(|| format!("this client was recovered or got new keys, so retention pauses until {}", until.utc()))
 }

@@ -93,7 +93,7 @@ impl Calendar {
         let date = words.next_if(|word| !word.contains(':')).unwrap_or("*-*");
         let time: Vec<&str> = words.next().unwrap_or("0:0").split(':').collect();
         if let Some(word) = words.next() {
-            return Err(format!("{word:?} does not belong behind the time; a time zone is a field of its own"));
+            return Err(format!("unexpected {word:?} after the time; to set a time zone, use the field time_zone"));
         }
         let (year, month, day) = match date.split(['-', '~']).collect::<Vec<_>>()[..] {
             [month, day] => ("*", month, day),
@@ -131,7 +131,7 @@ impl Calendar {
     pub fn cron(text: &str) -> Result<Self, String> {
         let text = text.to_ascii_lowercase();
         let [minute, hour, day, month, weekday] = text.split_whitespace().collect::<Vec<_>>()[..] else {
-            return Err("a line of cron has five fields: minute, hour, day, month and weekday".into());
+            return Err("a cron expression has five fields: minute, hour, day, month and weekday".into());
         };
         let month =
             (1..).zip(MONTHS).fold(month.to_owned(), |text, (number, name)| text.replace(name, &number.to_string()));
@@ -194,7 +194,7 @@ impl Unit {
                 None => (self.number(range)?, if step.is_some() { most } else { self.number(range)? }),
             };
             if first > last {
-                return Err(format!("the {name}s {range} end before they begin"));
+                return Err(format!("the range of {name}s {range} ends before it begins"));
             }
             set.extend((first..=last).step_by(step.map_or(Ok(1), |step| self.step(step))?));
         }
@@ -204,10 +204,13 @@ impl Unit {
     fn number(self, text: &str) -> Result<i16, String> {
         let Self(name, least, most) = self;
         let number = text.parse().ok().filter(|number| (least..=most).contains(number));
-        number.ok_or_else(|| format!("{text:?} is no {name}: that is {least} to {most}"))
+        number.ok_or_else(|| format!("{text:?} is not a valid {name}: write {least} to {most}"))
     }
 
     fn step(self, text: &str) -> Result<usize, String> {
-        text.parse().ok().filter(|step| *step > 0).ok_or_else(|| format!("{text:?} is no number of {}s", self.0))
+        text.parse()
+            .ok()
+            .filter(|step| *step > 0)
+            .ok_or_else(|| format!("{text:?} is not a valid number of {}s", self.0))
     }
 }

@@ -66,7 +66,9 @@ impl Schedule {
             };
             let is_times = part.contains(',') && part.split(',').all(is_time);
             match part.split_once(' ') {
-                _ if part.is_empty() => return Err("it says nothing: for no runs at all, write manual".into()),
+                _ if part.is_empty() => {
+                    return Err("the schedule is empty: to disable scheduled runs, write manual".into());
+                }
                 _ if is_times => {
                     for time in part.split(',') {
                         rules.push(Rule::At(Calendar::systemd(time)?));
@@ -74,7 +76,7 @@ impl Schedule {
                 }
                 Some(("every", span)) => match u64::try_from(stored::duration(span)?.as_millis()) {
                     Ok(millis @ 1000..) => rules.push(Rule::Every(millis)),
-                    _ => return Err(format!("nothing is done every {span}")),
+                    _ => return Err(format!("the interval {span} is out of range: the minimum is 1s")),
                 },
                 Some(("cron", line)) => rules.push(Rule::At(Calendar::cron(line)?)),
                 _ => rules.push(Rule::At(Calendar::systemd(part).map_err(|why| format!("{why}. {FORMS}"))?)),
@@ -82,7 +84,7 @@ impl Schedule {
         }
         let never = |rule: &Rule| matches!(rule, Rule::At(calendar) if calendar.after(civil(&TimeZone::UTC, UnixMillis(0))).is_none() && calendar.after(civil(&TimeZone::UTC, SAMPLE)).is_none());
         match rules.iter().any(never) {
-            true => Err("there is no such day".into()),
+            true => Err("this date never occurs".into()),
             false => Ok(Self { text: text.into(), rules }),
         }
     }
@@ -98,13 +100,13 @@ impl Schedule {
     }
 }
 
-const FORMS: &str = "Schedules are like: daily, 02:00, every 4h, mon..fri 12:30, cron 0 2 * * *, manual";
+const FORMS: &str = "Examples of schedules: daily, 02:00, every 4h, mon..fri 12:30, cron 0 2 * * *, manual";
 
 /// The time zone of this name; none for `local`, which is the machine's.
 pub fn time_zone(name: &str) -> Result<Option<TimeZone>, String> {
     let named = || TimeZoneDatabase::bundled().get(name);
     let zone = (name != "local").then(named).transpose();
-    zone.map_err(|_| format!("{name:?} is no time zone: write local, UTC, or one like Europe/Berlin"))
+    zone.map_err(|_| format!("{name:?} is not a time zone: write local, UTC, or a name like Europe/Berlin"))
 }
 
 /// What a clock on the wall shows.

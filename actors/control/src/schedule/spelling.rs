@@ -78,7 +78,7 @@ fn calendar(text: &str) -> Result<String, String> {
     let date = words.next_if(|word| word.contains(['-', '~']) && !word.contains(':') && !word.ends_with('m'));
     let times = words.next().unwrap_or("00:00");
     if let Some(word) = words.next() {
-        return Err(format!("{word:?} does not belong behind the time; a time zone is a field of its own"));
+        return Err(format!("unexpected {word:?} after the time; to set a time zone, use the field time_zone"));
     }
     let times = match times.contains(['*', '/']) || times.contains("..") {
         // This is a pattern of systemd, such as `8..17:0/15`.

@@ -20,7 +20,7 @@ pub struct Window {
 impl Window {
     /// `22:00-06:00`, `mon..fri 08:00-18:00`, `sat,sun`.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is no window: write 22:00-06:00, or mon..fri 08:00-18:00");
+        let wrong = || format!("{text:?} is not a window: write 22:00-06:00, or mon..fri 08:00-18:00");
         let (days, hours) = match text.split_whitespace().collect::<Vec<_>>()[..] {
             [hours] if hours.contains(':') => (Weekdays::ALL, hours),
             [days] => (Weekdays::parse(days)?, "00:00-24:00"),

@@ -89,7 +89,7 @@ impl Session {
             if !was_asked || !is_possible(range, &content) {
                 self.differing.clear();
                 return Err(Failure::corrupt(
-                    "a peer's records could not be compared: it answered something that was not asked",
+                    "a peer's records could not be compared: its reply does not match the request",
                 ));
             }
             match content {
