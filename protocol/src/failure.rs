@@ -1,5 +1,4 @@
-//! What goes wrong, as it travels between nodes: a stable code that tells the
-//! caller what to do, and a sentence for a person.
+//! Errors as they are sent between nodes: a stable code that tells the caller how to react, and a message for a person.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,5 @@
-//! Every byte of Nuthatch that leaves a process: identifiers, limits, signed
-//! records, the commands of the log, wire messages, tokens, shares, recovery kits, error codes and the
-//! on-storage formats.
+//! The formats of all data that leaves a Nuthatch process: identifiers, limits, signed records, the commands of the
+//! log, wire messages, tokens, shares, recovery kits, error codes and the on-storage formats.
 //!
 //! Invariant: nothing here does I/O, reads a clock or draws randomness. Whoever
 //! needs either passes the result in. `WIRE.md` and `FORMAT.md` beside this

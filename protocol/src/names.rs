@@ -1,4 +1,4 @@
-//! Where things lie in storage.
+//! Object names and keys in the storage.
 //!
 //! Invariant: every object but the marker is named `<lease id>-<SHA-256 of its
 //! bytes>`. A name is minted under one lease and commits to its bytes, so

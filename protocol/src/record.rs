@@ -1,4 +1,4 @@
-//! Converging records: what a person decided, signed, and spread by gossip.
+//! Converging records: configuration that a person has signed, and that spreads by gossip.
 //!
 //! A record is an envelope: a signed head says what it is about and which version it has, and names the
 //! body by its hash. Who does not know what a record is about keeps it, passes it on, and works on.

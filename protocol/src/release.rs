@@ -1,4 +1,4 @@
-//! Releases: the programs of one version, and the release key's word for them.
+//! Releases: the programs of one version, signed by the release key.
 //!
 //! Invariant: whoever serves a release is believed nothing. It is bound to no cluster, so that one key can serve many:
 //! the root names that key, and an admin the version.

@@ -1,4 +1,4 @@
-//! Shares: one string that reads a part of a snapshot.
+//! Shares: strings that grant read access to a part of a snapshot.
 //!
 //! A share's token has the form of one that joins. From its bits come the TLS key by which orchestrators know a
 //! *guest*, and the key of an *excerpt*: a snapshot that has nothing but the way to what is shared.

@@ -1,4 +1,4 @@
-//! Tokens: joining is one string.
+//! Tokens: strings with which a machine enrolls.
 //!
 //! A token carries 256 random bits, the cluster's root key and the addresses of
 //! orchestrators. From the bits come an Ed25519 key, whose public half an admin

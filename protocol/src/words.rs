@@ -1,4 +1,4 @@
-//! A recovery kit as people keep it: fifteen words.
+//! The encoding of a recovery kit as fifteen words.
 //!
 //! They are words of BIP 39's English list, of which the first four letters tell each from all others, and
 //! stand for 20 bytes: the kit's seed, and the beginning of its client's id, by which a storage

@@ -1,4 +1,4 @@
-//! What becomes of alerts, and who has to hear of them.
+//! Alert life cycle and routing: opens and resolves alerts, and selects the targets to notify.
 //!
 //! Invariant: a target has heard of something only once the log says so. So whoever leads next tells it again, rather
 //! than nobody; and an alert goes only when all have heard that it is over, or have not answered for a week.

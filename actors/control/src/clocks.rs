@@ -1,4 +1,4 @@
-//! What time it is, if some clocks are wrong.
+//! Estimates the time from several clocks, some of which may be wrong.
 //!
 //! Invariant: a clock that no majority of the orchestrators agrees with dates nothing and
 //! ends nothing. Others' clocks are known by their own word; between two of them the

@@ -1,4 +1,4 @@
-//! What a machine lets go into escrow.
+//! A machine's consent to key escrow.
 //!
 //! Invariant: a person's own machine seals to no key but one that somebody there has agreed to, and no machine to one
 //! that its domain does not name.

@@ -1,4 +1,4 @@
-//! The log's state machine: what the orchestrators have decided.
+//! The ledger: the state machine of the replicated log.
 //!
 //! Invariant: `apply` reads nothing but this state and the entry, so replicas
 //! that applied the same entries are equal, serialized or not. A decision that

@@ -1,4 +1,4 @@
-//! The decisions of Nuthatch, pure: state and events in, decisions out.
+//! The decision logic of Nuthatch, without I/O: it takes state and events, and returns decisions.
 //!
 //! Invariant: nothing here waits, does I/O, reads a clock or draws randomness.
 //! Time and random numbers are arguments, so that every replica decides alike,

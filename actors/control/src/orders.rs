@@ -1,4 +1,4 @@
-//! Which orders are for a client, and which it believes.
+//! Selects and verifies the orders that apply to a client.
 //!
 //! Invariant: a client does only what an admin has signed for it, or somebody whom an admin lets; an orchestrator can
 //! keep an order back, and neither make one up nor hand it to another.

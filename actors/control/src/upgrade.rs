@@ -1,4 +1,4 @@
-//! Upgrades by policy: which machines are to have which version, and when each tries.
+//! Upgrades by policy: the target version of each machine, and the timing of its attempts.
 //!
 //! Invariant: a machine goes to a lower version only soon after an upgrade, and not below what it had before that. The
 //! pause after an attempt is noted before it begins, and a start before it is made: nothing that ends the process is

@@ -1,4 +1,4 @@
-//! Room to grow: what later programs say of a thing that earlier ones know.
+//! Extension fields, which let newer versions add data to a type that older versions know.
 //!
 //! Invariant: an extension with an odd tag must be understood, or the thing that has it is refused; one with
 //! an even tag may be skipped. None depends on where the thing stands, so it can be copied along.

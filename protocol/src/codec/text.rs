@@ -1,4 +1,4 @@
-//! Values as one word of text, for people to hand over.
+//! Text encoding of values as a single word, for people to copy.
 //!
 //! A prefix that says what it is, and lower-case base32 (RFC 4648, no padding) of
 //! `version ‖ postcard ‖ first 4 bytes of BLAKE3 of all before`.

@@ -1,5 +1,4 @@
-//! How a node that waits for its owner and the operator know each other: by a code that the node shows where only
-//! its owner reads.
+//! Adoption codes: a new node and its operator authenticate each other with a code that only the node's owner can read.
 //!
 //! Invariant: neither side says the code. Each proves it for one connection and one node, so that a proof is worth
 //! nothing anywhere else; and the operator signs nothing for a node that has not proved it.

@@ -1,4 +1,4 @@
-//! Signatures, and what is sealed.
+//! Signatures and encryption.
 
 pub mod adoption;
 pub mod aead;

@@ -1,4 +1,4 @@
-//! Secrets under a key: to one holder's public key, or under a shared symmetric key.
+//! Encryption of secrets, to one holder's public key or with a shared symmetric key.
 //!
 //! To a public key: HPKE (RFC 9180) base mode, DHKEM(X25519, HKDF-SHA256),
 //! HKDF-SHA256, ChaCha20-Poly1305. Under a symmetric key: ChaCha20-Poly1305

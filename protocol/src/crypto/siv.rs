@@ -1,4 +1,4 @@
-//! Sealing without a nonce: equal input gives equal bytes, and nothing else of it is told.
+//! Deterministic encryption (SIV): equal plaintexts give equal ciphertexts, and nothing else is revealed.
 //!
 //! The construction is SIV (Rogaway and Shrimpton 2006), of BLAKE3 alone: a keyed hash of the plaintext
 //! is its tag, and the tag chooses the key stream.

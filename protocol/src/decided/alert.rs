@@ -1,4 +1,4 @@
-//! What is wrong, and who has been told.
+//! Health issues and alerts, with the targets that have been notified.
 
 use serde::{Deserialize, Serialize};
 

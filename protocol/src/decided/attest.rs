@@ -1,4 +1,4 @@
-//! Whether the storage has what snapshots need: what orchestrators find out without a client's key.
+//! Attestation results: orchestrators check, without a client's key, that the storage has all chunks of its snapshots.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What was done to a cluster, by whom and when: the log's memory of administrative acts.
+//! The audit trail: the log's record of administrative acts, with their authors and times.
 //!
 //! Invariant: an act by a person is there with what that person signed, or with its hash:
 //! the log dates it, and cannot invent it.

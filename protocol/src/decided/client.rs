@@ -1,4 +1,4 @@
-//! Clients, as the log knows them, and how a machine becomes one.
+//! Client enrollments in the ledger, and the messages that create them.
 
 use serde::{Deserialize, Serialize};
 

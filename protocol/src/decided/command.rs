@@ -1,4 +1,4 @@
-//! What the log decides, one command at a time, and what comes of it.
+//! Commands of the replicated log, and their results.
 
 use serde::{Deserialize, Serialize};
 

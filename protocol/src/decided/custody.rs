@@ -1,4 +1,5 @@
-//! What is left with the orchestrators for the day when a client's machine is gone, and how another takes its place.
+//! Key custody: the data deposited with the orchestrators in case a machine is lost, and the replacement of that
+//! machine.
 
 use serde::{Deserialize, Serialize};
 

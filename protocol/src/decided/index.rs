@@ -1,4 +1,4 @@
-//! Index segments that are shared, and objects in doubt.
+//! Published index segments and suspect objects.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The right to write for a while, and what may be reused under it.
+//! Leases: a time-limited permission to write, and the data that may be reused under it.
 
 use serde::{Deserialize, Serialize};
 

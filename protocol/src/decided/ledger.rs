@@ -1,4 +1,4 @@
-//! What a ledger holds, piece by piece: how a lost one is made again from its backup.
+//! The ledger's contents as a sequence of items, from which a lost ledger is rebuilt.
 //!
 //! Invariant: items are only ever appended to, like commands. Put into an empty ledger in
 //! the order in which they were written, they make one that knows the same clients and

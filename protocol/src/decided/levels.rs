@@ -1,5 +1,4 @@
-//! Levels of what orchestrators decide together: how programs of different versions work
-//! side by side.
+//! Cluster versions (levels) of the log, which let orchestrators of different releases work together.
 //!
 //! Invariant: a level names all that may stand in the log and in a ledger's image, and
 //! never means anything else. The log begins at level 1 and decides when it rises: when

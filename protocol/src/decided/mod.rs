@@ -1,4 +1,4 @@
-//! The decided log: what orchestrators agree on, one command at a time.
+//! The replicated log: the commands that orchestrators commit, and the types in them.
 //!
 //! Invariant: applying a command reads nothing but the state of the log and the
 //! command itself, signed records that it depends on included, so that every

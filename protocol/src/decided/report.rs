@@ -1,4 +1,4 @@
-//! What a client says of its runs.
+//! Client reports about their runs.
 //!
 //! Invariant: codes and counts. Names of files stay on the client, or go sealed to who asks.
 

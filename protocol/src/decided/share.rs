@@ -1,4 +1,4 @@
-//! What a client lets others read.
+//! Shares as the ledger stores them.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What the log keeps of snapshots.
+//! The ledger's records of snapshots.
 
 use serde::{Deserialize, Serialize};
 

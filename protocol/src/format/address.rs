@@ -1,5 +1,5 @@
-//! Where an orchestrator is reached, for the others, in case that all of them moved: a
-//! record (`record::NodeAddress`) as it was signed, behind the header.
+//! Address objects, by which orchestrators find each other if all of them have moved. Each holds a header and a signed
+//! record (`record::NodeAddress`).
 //!
 //! Invariant: a storage can hide or repeat such a record. It cannot make one.
 

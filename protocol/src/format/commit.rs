@@ -1,4 +1,4 @@
-//! Commit objects: what makes a snapshot real.
+//! Commit objects: the signed objects in the storage that establish a snapshot.
 //!
 //! `header ‖ postcard(Signed)`; the signed body is `postcard(CommitBody)`. All but
 //! the manifest is readable to anyone, so that an orchestrator can check it

@@ -1,4 +1,4 @@
-//! What a file has in it: pieces, in order, however many.
+//! File contents: an ordered list of any number of pieces.
 //!
 //! Invariant: a piece says how many bytes of the file it is, and so does one that stands for a list of others;
 //! whoever wants a part of a file reads the nodes that lead there, and no others.

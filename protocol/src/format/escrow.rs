@@ -1,4 +1,4 @@
-//! Escrow: what opens a client's key rings, sealed to a key whose private half is offline.
+//! Escrow: the key to a client's key rings, encrypted to a public key whose private half is offline.
 //!
 //! Invariant: nothing that signs is ever in it. Who has the escrow key reads a client's backups, and cannot act as it.
 

@@ -1,4 +1,4 @@
-//! A client's recovery kit: one secret, which opens what each of the client's commits has for it.
+//! A client's recovery kit: one secret that decrypts the key ring in each of the client's commits.
 //!
 //! From the kit's secret come a key that opens **key rings**: all keys that it takes to restore what the client
 //! made; one that signs **authorities**: which commit key speaks for the client; and one to which others seal what

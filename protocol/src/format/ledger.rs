@@ -1,4 +1,4 @@
-//! The ledger's own backup: what is needed to begin again when all orchestrators are lost.
+//! Ledger backups, from which a cluster is rebuilt when all orchestrators are lost.
 //!
 //! A *head* names *volumes*. What a later one says takes the place of what an earlier one said,
 //! so that a backup writes what has changed since the one before, and names its volumes again.

@@ -1,4 +1,4 @@
-//! The manifest of a snapshot: what a person wants to know of it, and its root.
+//! The manifest of a snapshot: its metadata and its root directory.
 //!
 //! It is sealed under the client's own secret, and bound to the lease. The nodes of the root are named by their
 //! places in the commit, where orchestrators see them.

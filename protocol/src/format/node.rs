@@ -1,5 +1,5 @@
-//! Nodes: the chunks that say what a snapshot has. Directories are made of them, and so are the lists of
-//! long files.
+//! Tree nodes: the chunks that describe a snapshot's contents. They hold directories, and the piece lists of large
+//! files.
 //!
 //! `siv(keeper key, listing key) ‖ siv(listing key, needs) ‖ siv(body key, codec ‖ body)`. The needs are the ids
 //! of all chunks that the body refers to, and the body names them by their places among these. Whoever has

@@ -1,4 +1,4 @@
-//! Packs: sealed chunks back to back, then their sealed table of contents.
+//! Packs: encrypted chunks back to back, followed by their encrypted table of contents.
 //!
 //! `header ‖ sealed chunks ‖ sealed table ‖ trailer`. The table has a row of chunk id and length for each
 //! chunk, in order, sealed under the domain's index key. Table and trailer are the pack's tail; an index

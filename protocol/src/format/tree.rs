@@ -1,4 +1,4 @@
-//! Trees: what a directory holds.
+//! Trees: directory entries and their metadata.
 //!
 //! A directory is a stream of entries sorted by name, cut into nodes at entries
 //! whose name says so, so that a huge directory never has to fit in memory and an

@@ -1,4 +1,4 @@
-//! A domain's secrets on their way through the orchestrators, who cannot open them: to admins, and to members.
+//! A domain's secrets, encrypted for admins and for members. Orchestrators relay them but cannot decrypt them.
 
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;

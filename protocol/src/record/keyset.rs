@@ -1,4 +1,4 @@
-//! Who may do what, and who orchestrates.
+//! Keysets: the lists of a cluster's admins and orchestrators.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What clients are told to do once.
+//! Orders: one-time instructions to clients.
 
 use serde::{Deserialize, Serialize};
 

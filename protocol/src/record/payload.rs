@@ -1,4 +1,4 @@
-//! What a record says.
+//! Record payloads.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 

@@ -1,4 +1,4 @@
-//! People who are no admins.
+//! Roles of people who are not admins.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Policies as they are given: what each layer says, and the index that lists them all.
+//! Policies as they are signed: the settings of each layer, and the index that lists all layers.
 //!
 //! Invariant: values are text, and fields are known by name: who does not know one keeps it, and says so. What they
 //! mean is `control::policy`'s to say.

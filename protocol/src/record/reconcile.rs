@@ -1,6 +1,5 @@
-//! How two nodes find out what the sets of the one and the other differ in: range-based
-//! set reconciliation (A. Meyer, "Range-Based Set Reconciliation", SRDS 2023), whose
-//! ranges are the branches of a trie.
+//! Messages for range-based set reconciliation (A. Meyer, "Range-Based Set Reconciliation", SRDS 2023), by which two
+//! nodes find the difference of their sets. The ranges are the branches of a trie.
 //!
 //! The caller sends fingerprints of ranges; where the callee's are others, it answers
 //! with what lies below: the fingerprints of sixteen smaller ranges, or the hashes

@@ -1,4 +1,4 @@
-//! Root keys that follow each other.
+//! The chain of root keys after rotations.
 //!
 //! A cluster is named by its first root key. A keyset that a later one signs has the line that leads to it: each key's
 //! word for the next.

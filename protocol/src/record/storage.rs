@@ -1,4 +1,4 @@
-//! Where a repository lies.
+//! Storage records: the location of a repository, and its credential.
 
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop};

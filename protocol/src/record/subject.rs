@@ -1,4 +1,4 @@
-//! What records are about.
+//! Record subjects, which identify the thing that a record describes.
 //!
 //! Invariant: a subject is its kind's number and an id, and ordered by them, so that programs of all
 //! versions list records in the same order.

@@ -1,4 +1,4 @@
-//! Where alerts go.
+//! Alert targets.
 
 use serde::{Deserialize, Serialize};
 

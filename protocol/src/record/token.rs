@@ -1,4 +1,4 @@
-//! What a token is good for.
+//! The terms of a token.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What admins ask of orchestrators.
+//! Calls from admins to orchestrators.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What clients ask of orchestrators.
+//! Calls from clients to orchestrators.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What is asked where a fleet is looked after: policies, reports, orders and alerts.
+//! Calls for fleet management: policies, reports, orders and alerts.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! How anyone becomes a member: orchestrators by adoption, clients by a token.
+//! Calls for joining a cluster: orchestrators by adoption, and clients with a token.
 
 use serde::{Deserialize, Serialize};
 

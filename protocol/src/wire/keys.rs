@@ -1,4 +1,4 @@
-//! What is asked where keys change: by a client, by whoever has its recovery kit, by an admin, by a guest.
+//! Calls for key changes, made by a client, the holder of its recovery kit, an admin or a guest.
 
 use serde::{Deserialize, Serialize};
 

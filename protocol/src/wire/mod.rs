@@ -1,4 +1,4 @@
-//! What nodes say to each other over QUIC. `WIRE.md` is the reference.
+//! The wire protocol between nodes, over QUIC. `WIRE.md` is the reference.
 //!
 //! One bidirectional stream per call: the caller sends one `Envelope` and
 //! finishes; the callee answers with one `Result<Reply, Failure>` and finishes.

@@ -1,4 +1,4 @@
-//! What orchestrators ask of each other.
+//! Calls between orchestrators.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What WIRE.md says, done a second time without the code that it documents.
+//! An independent implementation of WIRE.md, checked against the real one.
 
 use data_encoding::BASE32_NOPAD;
 use ed25519_dalek::{Signer as _, SigningKey};

@@ -1,5 +1,5 @@
-//! WIRE.md says what the code says: every serialized type stands in it word for
-//! word, every call with its number, every constant with its value.
+//! Checks that WIRE.md matches the code: every serialized type word for word, every call with its number, and every
+//! constant with its value.
 
 use protocol::{crypto::sign, limits, wire};
 

@@ -1,5 +1,5 @@
-//! Whatever arrives is read whole or refused: nothing panics, no tail is ignored,
-//! nothing is allocated beyond what the bytes at hand can fill.
+//! Tests of malformed input. It is decoded entirely or refused: nothing panics, no trailing bytes are ignored, and no
+//! allocation exceeds what the input can fill.
 
 use std::sync::LazyLock;
 

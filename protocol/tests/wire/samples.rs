@@ -1,4 +1,4 @@
-//! One of everything that is sent, made from fixed keys and numbers.
+//! Samples of every wire message, made from fixed keys and numbers.
 
 mod fleet;
 mod keys;

@@ -1,4 +1,4 @@
-//! How often a client may have the log decide something.
+//! Rate limits on the log entries that one client can cause.
 //!
 //! Each decision costs every orchestrator a write to its disk, so one client that asks in a loop would slow all
 //! others down.

@@ -1,4 +1,4 @@
-//! Who may do what.
+//! Access control: the identity of callers, their permissions and their rate limits.
 
 pub mod budget;
 pub mod standing;

@@ -1,4 +1,4 @@
-//! Who a TLS key is right now, and what it may ask for.
+//! Caller identity and authorization: maps a TLS key to its current role, and checks requests against that role.
 //!
 //! Invariant: a certificate proves possession of a key, never who it is. Who it
 //! is stands in signed records and in the log, and is looked up for every

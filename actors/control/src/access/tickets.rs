@@ -1,4 +1,4 @@
-//! Which objects a client may be given tickets for.
+//! Authorization of tickets: the objects that a client may read or write.
 //!
 //! Invariant: a ticket to write is only for a name under the caller's own open
 //! lease, at a place of its own (I10). A ticket to read is only for its own

@@ -1,4 +1,4 @@
-//! When a token has done what it was for.
+//! Decides when a token's enrollment secret is no longer needed.
 
 use probe::Plant;
 use protocol::{ids::TokenId, record::TokenTerms};

@@ -1,4 +1,4 @@
-//! Whether a commit object says what its client claims of it.
+//! Checks a commit object against its client's claims about it.
 //!
 //! Invariant: what the log decides about a commit is what its signed object
 //! says, so that a restore without orchestrators comes to the same chain.

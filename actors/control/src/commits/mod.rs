@@ -1,4 +1,4 @@
-//! What commit objects say, and whether it holds.
+//! Validation and ordering of commit objects.
 
 pub mod chain;
 pub mod check;

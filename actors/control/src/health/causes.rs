@@ -1,4 +1,4 @@
-//! What the codes of clients mean, in words.
+//! Descriptions and advice for the cause codes that clients report.
 
 use protocol::decided::Cause;
 

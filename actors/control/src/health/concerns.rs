@@ -1,4 +1,4 @@
-//! What an orchestrator finds wrong by itself, in words.
+//! Texts of the health issues that an orchestrator detects by itself.
 
 use std::{net::SocketAddr, time::Duration};
 

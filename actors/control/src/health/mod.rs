@@ -1,4 +1,4 @@
-//! Who is protected: judged here and nowhere else, so that command line, metrics and alerts say the same.
+//! Client health checks. They are evaluated only here, so that the command line, metrics and alerts agree.
 //!
 //! Invariant: whether a client is late follows from the ledger and its policy alone. What it reports can add a concern
 //! or a reason, and takes none away; and a failure that it has reported is over with the next snapshot that shows so.

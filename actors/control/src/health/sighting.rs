@@ -1,4 +1,4 @@
-//! What one orchestrator has seen for itself of a client's backups, in the storage.
+//! One orchestrator's own observations of a client's backups in the storage.
 //!
 //! Invariant: it goes by that node's monotonic clock, and by what the client has signed. No date of the ledger counts, nor
 //! what time its leader says it is.

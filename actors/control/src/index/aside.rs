@@ -1,4 +1,4 @@
-//! Work that failed, and is left for later.
+//! Backoff for work that failed and is retried later.
 //!
 //! Invariant: what fails for ever holds up nothing else, and what can be done again is done in the end.
 

@@ -1,4 +1,4 @@
-//! What is done about index segments.
+//! Scheduling of the work on index segments.
 
 pub mod aside;
 pub mod publishing;

@@ -1,4 +1,4 @@
-//! What a publisher does next: which segments are published, merged, or made up for.
+//! Plans the publisher's next step: the index segments to publish, merge or replace.
 //!
 //! Segments of one publication are a *run*: one sorted row of chunk ids. Runs of
 //! about one size are merged into one when there are too many of them, as in a

@@ -1,4 +1,4 @@
-//! Keysets in the log: whose records count in commands.
+//! Admission of keysets to the log, which determines whose signed records are valid in commands.
 //!
 //! Invariant: the keyset's number never falls, and one number never means two
 //! keysets.

@@ -1,4 +1,4 @@
-//! What snapshots lack, and which are to be looked at.
+//! Attestation state: the snapshots with missing chunks, and those that are due for a check.
 //!
 //! Invariant: what was found counts for the epoch of doubt in which it was looked for. When more is in doubt,
 //! it is looked for again; and so is what was missing, when more is published, or in use again.

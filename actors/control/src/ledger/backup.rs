@@ -1,4 +1,4 @@
-//! When the ledger is backed up, how much of it is written, and which backups are kept.
+//! The schedule, extent and retention of ledger backups.
 //!
 //! Invariant: a function of what has changed since the last backup, of its age and of its
 //! size: backups never take more than a small part of what the orchestrators can send. Those

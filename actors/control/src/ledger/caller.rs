@@ -1,4 +1,4 @@
-//! What is proposed on a client's word, and with which of its keys that was given.
+//! Commands proposed on a client's behalf, bound to the keys with which it requested them.
 //!
 //! Invariant: once a succession is decided, nothing is on the word of the keys before it, however far the orchestrator
 //! lags that took it.

@@ -1,4 +1,4 @@
-//! Whether a ledger can have come of an earlier one.
+//! Continuity check: verifies that a ledger can be a successor of an earlier one.
 //!
 //! A voter that lags is handed an image in place of the entries that it has missed, and so checks none of them. A leader
 //! that was taken over could hide a client in that way, or the want of its backups.

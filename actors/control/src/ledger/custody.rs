@@ -1,4 +1,4 @@
-//! A client's keys over the years: the key rings that it leaves here, and the machines that take its place.
+//! A client's key history: the key rings that it deposits, and the machines that replace it.
 //!
 //! Invariant: only its recovery kit gives a client other keys, one authority after the other, and then those before
 //! them are good for nothing but to check what they signed. Whoever has a client's machine can add to what it has left

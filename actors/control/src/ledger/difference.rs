@@ -1,4 +1,4 @@
-//! What one node's ledger has otherwise than another's that lags behind, found by fingerprints of their parts.
+//! The difference between a ledger and a lagging replica, found by comparing fingerprints of their parts.
 //!
 //! Invariant: whatever the one had, with the changes it has what the other has.
 

@@ -1,4 +1,4 @@
-//! Objects in doubt: missing or damaged, so that nothing new relies on them.
+//! Suspect objects: those reported missing or damaged, which new backups must not reuse.
 //!
 //! Invariant: an object is in doubt by its whole key. Clients name what they store, so one
 //! object never stands for another of the same name.

@@ -1,4 +1,4 @@
-//! What the log knows of looking after a fleet: changes of the policies, clients' reports, orders and alerts. Level 4.
+//! Fleet management state in the ledger: policy revisions, client reports, orders and alerts. Level 4.
 //!
 //! Invariant: of two changes of the policies that begin with the same index, one is decided and the other hears of it.
 //! None of this is in the ledger's backup: the policies are records too, and the rest is told again or over.

@@ -1,4 +1,4 @@
-//! A lost ledger begins again: from its backup, in a new incarnation.
+//! Rebuild of a lost ledger from its backup, as a new incarnation.
 //!
 //! Invariant: a ledger in which anything was ever decided for a client is not begun again.
 //! One that is being imported decides nothing else, and is whole only with exactly what its

@@ -1,4 +1,4 @@
-//! Leases and commits: who may write now, and what became a snapshot.
+//! Leases and commits: a client's permission to write, and the snapshots that result.
 //!
 //! Invariant: a client has at most one open lease in a repository. A lease ends
 //! once, by `Commit`, by `Close` or by the next `Grant`; its expiry only prompts

@@ -1,4 +1,4 @@
-//! Levels of the log, and what a ledger keeps from the second on.
+//! Cluster versions (levels) of the log, and the state that a ledger keeps from level 2 on.
 //!
 //! Invariant: the level never falls, and rises by one when every orchestrator of the keyset
 //! in force has signed that it speaks the next. What a level brought is in no part of a

@@ -1,4 +1,4 @@
-//! Which machines work as a client: one, unless a disk was copied.
+//! Clone detection: tracks the machines that act as one client, as after a disk was copied.
 //!
 //! Invariant: a machine goes on from the mark that it showed last. One that comes with a mark
 //! that is not the last of any has a copy of an earlier state of a disk. If the machine that it

@@ -1,4 +1,4 @@
-//! The ledger in parts: what is written to a disk of it, and what is sent.
+//! Serialization of the ledger in parts, for storing it on disk and sending it to peers.
 //!
 //! Invariant: equal ledgers have equal parts, and an empty ledger that takes all parts of another
 //! equals it. Which of them changed is found by comparing two states of the ledger, and never by a

@@ -1,5 +1,5 @@
-//! Index segments that are shared, and objects in doubt: what the members of a domain
-//! may reuse in one repository.
+//! Published index segments and suspect objects, which determine the data that a domain's members may reuse in one
+//! repository.
 //!
 //! Invariant: a published segment is named under a claim that was the current one
 //! when it was decided, and takes the place only of segments of its own scope that

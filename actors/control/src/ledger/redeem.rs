@@ -1,4 +1,4 @@
-//! Redeeming tokens: how a stranger becomes a client.
+//! Token redemption, which enrolls a new client.
 //!
 //! Invariant: no token is redeemed by more keys than its uses (I4). The first
 //! keys win, and the same keys always get the same answer.

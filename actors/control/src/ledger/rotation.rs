@@ -1,4 +1,4 @@
-//! Which secrets a domain's generations have.
+//! The secrets of each key generation of a domain.
 //!
 //! Invariant: of two admins who rotate at once, one hears of the other. So no number means two secrets, and whoever
 //! adds the next one knows all that anything may have been sealed under.

@@ -1,4 +1,4 @@
-//! Machines that were one client by mistake, and part.
+//! Separation of cloned machines into distinct clients.
 //!
 //! Invariant: a machine that separates gains nothing: it has the rights of a member of its
 //! domain, which it had, and may read what was made as the old client until then, which it

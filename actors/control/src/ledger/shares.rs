@@ -1,4 +1,4 @@
-//! Who may read what a client shares.
+//! Shares in the ledger: the guest keys that may read a client's shared data.
 //!
 //! Invariant: a client's offers are decided in the order in which it made them, so a share that it has ended stays
 //! ended.

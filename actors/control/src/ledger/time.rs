@@ -1,4 +1,4 @@
-//! The decided time: by what the log dates, and when tokens and leases end.
+//! The replicated clock, which dates log entries and expires tokens and leases.
 //!
 //! Invariant: it follows the clocks of proposers with whom a majority agrees, and falls by
 //! the root's word alone. While it is ahead of them it all but stands still, and what the

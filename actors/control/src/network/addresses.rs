@@ -1,4 +1,4 @@
-//! Where orchestrators are reached.
+//! The addresses of orchestrators.
 //!
 //! The keyset names an address for each. One that has moved since says itself where it is
 //! (`NodeAddress`). An *address* here is `host:port`, or several of them with commas between:

@@ -1,4 +1,4 @@
-//! Which orchestrator to try next.
+//! Failover: chooses the next orchestrator to try.
 //!
 //! Invariant: nobody waits while an orchestrator is untried. When the one that
 //! worked fails, every other may be tried at once, whatever was held against it:

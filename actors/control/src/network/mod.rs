@@ -1,4 +1,4 @@
-//! Whom to reach, and whom to let in.
+//! Network decisions: addresses, failover and admission of connections.
 
 pub mod addresses;
 pub mod failover;

@@ -1,4 +1,4 @@
-//! Who gets one of the few places that there are for those who are not known.
+//! Allocation of the few connection slots for unauthenticated peers.
 //!
 //! Invariant: no more are taken than there are. Who comes from a network that holds fewer
 //! than another, or within it from an address that does, gets one at once, from those who

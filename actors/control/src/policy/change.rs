@@ -1,4 +1,4 @@
-//! What a person changes of one layer.
+//! Edits to one policy layer, such as `FIELD=VALUE` and `FIELD+=ITEM`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What a policy can say: each field once, with its type, its default and what it is for.
+//! The table of policy fields, with the type, default, description and aliases of each.
 
 use std::{path::PathBuf, time::Duration};
 

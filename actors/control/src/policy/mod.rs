@@ -1,4 +1,4 @@
-//! Policies: which layers select a client, and what they come to.
+//! Policies: selects the layers that apply to a client, and resolves them to values.
 //!
 //! One model in three forms: what is given (`protocol::record::Layer`), what that comes to ([`Resolved`], typed as
 //! [`Values`]), and a [`Change`]. Layers count in this order: cluster, domain, tags by their names, client, paths.

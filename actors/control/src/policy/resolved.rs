@@ -1,4 +1,4 @@
-//! What the layers of a client come to, and where each value is from.
+//! Resolved policy: a client's effective values, and the origin of each.
 //!
 //! Invariant: there is one `merge`. The most specific value wins; lists add up, unless a layer takes out or replaces;
 //! and whatever a layer says, a more specific one can undo, unless it was fixed.

@@ -1,5 +1,4 @@
-//! What orchestrators compare to find out whether the other has other records, and
-//! what they then send.
+//! Digests that orchestrators compare to detect differing records, and the records that they then send.
 //!
 //! Invariant: two sets have equal digests exactly if they hold the same records
 //! (as far as BLAKE3 goes). Only what has changed since is computed anew.

@@ -1,5 +1,5 @@
-//! Finding out what two sets of hashes differ in, at a cost that follows the
-//! difference and not the sets.
+//! Set reconciliation: finds the difference of two sets of hashes, at a cost that depends on the difference and not on
+//! the size of the sets.
 //!
 //! One side, the caller, holds a `Session`: it asks, reads the answers, and learns
 //! what it lacks and what the peer lacks. The other answers from its `Trie` and keeps

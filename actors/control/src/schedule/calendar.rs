@@ -1,4 +1,4 @@
-//! Dates and times of day that come again, as systemd's calendar events and cron's lines say them.
+//! Recurring dates and times, parsed from systemd calendar events and cron expressions.
 //!
 //! Invariant: this knows the calendar and no time zone. Both notations become the same sets, so summer time means the same
 //! for both.

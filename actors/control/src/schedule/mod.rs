@@ -1,4 +1,4 @@
-//! When a machine is to back up.
+//! Backup schedules, and the computation of a machine's next run.
 //!
 //! A schedule has *slots*: the moments at which a run is due. A run covers all slots before its beginning.
 //!

@@ -1,4 +1,4 @@
-//! Hours of the day, on some days of the week.
+//! Time windows: a range of hours on some days of the week.
 
 use jiff::civil::{DateTime, Time};
 

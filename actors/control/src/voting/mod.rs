@@ -1,4 +1,4 @@
-//! Who votes, and what it has promised.
+//! Raft membership changes, and the tracking of voters' promises.
 
 pub mod promises;
 pub mod voters;

@@ -1,4 +1,4 @@
-//! What voters promised, as those remember it to whom they did.
+//! Voters' promises, as recorded by the peers that received them.
 //!
 //! A voter that grants a vote promises to grant no other in that term; one that
 //! acknowledges entries promises to keep them. Whoever was put back to an earlier disk has

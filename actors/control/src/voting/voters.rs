@@ -1,4 +1,4 @@
-//! From the voters that there are to those whom the admitted keyset permits.
+//! Plans the membership changes from the current voters to those in the admitted keyset.
 //!
 //! Invariant: a newcomer votes only after it has caught up, and no step is taken to
 //! voters of whom a majority is not alive: a change of the roster that comes at a bad

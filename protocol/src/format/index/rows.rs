@@ -1,4 +1,4 @@
-//! What stands in the tables of an index.
+//! The rows of an index's tables.
 //!
 //! Invariant: rows sort as their bytes do, as far as they are looked for.
 

@@ -1,4 +1,4 @@
-//! Policies, reports, orders and alerts.
+//! Samples of the messages for policies, reports, orders and alerts.
 
 use protocol::{
     codec::{self, blob::Blob},

@@ -1,4 +1,4 @@
-//! One of everything that is sent where keys change: all of level 3.
+//! Samples of the messages for key changes, all of level 3.
 
 use protocol::{
     codec::{self, blob::Blob},

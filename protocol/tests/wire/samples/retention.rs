@@ -1,4 +1,4 @@
-//! Retention, pruning and usage.
+//! Samples of the messages for retention, pruning and usage.
 
 use protocol::{
     codec,

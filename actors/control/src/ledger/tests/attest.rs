@@ -1,4 +1,4 @@
-//! What is found of snapshots, and when they are to be looked at.
+//! Tests of attestation results and their scheduling.
 
 use protocol::{
     decided::{Attest, Lacking},

@@ -1,4 +1,4 @@
-//! Images that a leader has made up.
+//! Tests of the continuity check against Raft snapshots that a leader has forged.
 
 use super::{
     keys::{KITS, decide, deposit, ledger, succeed},

@@ -1,6 +1,5 @@
-//! Any sequence of events, applied by two replicas, one of which is written and
-//! read back between entries. After each entry every invariant is checked against
-//! a record of what was answered so far.
+//! A property test of the ledger. Any sequence of events, applied by two replicas, one of which is written and read
+//! back between entries. After each entry every invariant is checked against a record of what was answered so far.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! A lost ledger begins again.
+//! Tests of rebuilding a lost ledger.
 
 use protocol::{
     decided::{

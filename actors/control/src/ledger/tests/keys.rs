@@ -1,4 +1,4 @@
-//! Keys that change: those of clients, of domains and of the root; and those of guests.
+//! Tests of key changes for clients, domains, the root and guests.
 
 use protocol::{
     codec::blob::Blob,

@@ -1,4 +1,4 @@
-//! The log's level.
+//! Tests of the cluster version.
 
 use protocol::{
     decided::{

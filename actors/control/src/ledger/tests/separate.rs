@@ -1,4 +1,4 @@
-//! Machines with the same keys: who is told, and how they part.
+//! Tests of clone detection and separation.
 
 use proptest::prelude::*;
 use protocol::{

@@ -1,4 +1,4 @@
-//! Any sequence of commits, claims, publications and doubts, by two replicas.
+//! A property test of sharing. Two replicas apply any sequence of commits, claims, publications and damage reports.
 //! After each, every client's view must still lead to all that it ever committed.
 
 use std::collections::{BTreeMap, BTreeSet};

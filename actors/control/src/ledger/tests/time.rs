@@ -1,4 +1,4 @@
-//! Clocks that are wrong for a while, and what is set right afterwards.
+//! Tests of clocks that are temporarily wrong, and of the corrections afterwards.
 
 use proptest::prelude::*;
 use protocol::{

@@ -1,4 +1,4 @@
-//! A set of things that have hashes, as a trie with Merkle fingerprints.
+//! A set of hashed items, stored as a trie with Merkle fingerprints.
 //!
 //! Invariant: its shape is a function of what is in it. A node has sixteen parts if
 //! it holds more than `RANGE_HASHES_MAX` things, and is a sorted list otherwise, so
