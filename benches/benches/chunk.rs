@@ -1,4 +1,4 @@
-//! Cutting: bytes a second through FastCDC with a keyed gear table.
+//! Chunking benchmark: the throughput of FastCDC with a keyed gear table.
 #![allow(missing_docs, clippy::unwrap_used, reason = "a benchmark")]
 
 use std::hint::black_box;

@@ -1,4 +1,4 @@
-//! Packing: bytes of sealed chunks a second into a pack with its table.
+//! Packing benchmark: the throughput of writing encrypted chunks and their table into a pack.
 #![allow(missing_docs, clippy::unwrap_used, reason = "a benchmark")]
 
 use std::hint::black_box;

@@ -1,4 +1,4 @@
-//! Sealing and opening: bytes of plaintext a second on one core, with compression.
+//! Encryption and decryption benchmark: plaintext throughput on one core, with compression.
 #![allow(missing_docs, clippy::unwrap_used, reason = "a benchmark")]
 
 use std::hint::black_box;

@@ -1,5 +1,5 @@
-//! The seams of `env` for a program that plays clients and operators: the real machine's, but for randomness that comes
-//! from a seed and sockets that are small enough for very many.
+//! An `env` for programs that act as clients and operators. It uses the real machine, but with seeded randomness and
+//! with sockets small enough to open very many.
 
 use std::{
     io::{self, IoSliceMut},

@@ -1,4 +1,4 @@
-//! What the kernel tells of processes, and what it allows this one.
+//! Process statistics and resource limits from the kernel.
 
 use std::{fs, time::Duration};
 

@@ -1,5 +1,4 @@
-//! How a cluster is measured: the options that all such programs have, the directory in
-//! which everything works, and the end.
+//! Common setup of the cluster benchmarks: shared options, the working directory, and shutdown.
 
 use std::{
     fmt::Display,

@@ -1,4 +1,4 @@
-//! Why a measurement ended without a report.
+//! The error type for a measurement that ends without a report.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Answers, as a client reads them from an orchestrator.
+//! Fuzzes the responses that a client reads from an orchestrator.
 #![no_main]
 
 use fuzz::{bounded, message};

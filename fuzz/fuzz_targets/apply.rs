@@ -1,4 +1,4 @@
-//! Entries of the log, applied to a ledger: whatever was proposed, no voter stops.
+//! Fuzzes the application of log entries to a ledger. No proposal may stop a voter.
 //!
 //! What the input's commands carry is signed here, by the one key that is root,
 //! admin and token, so that it is looked into.

@@ -1,4 +1,4 @@
-//! Chunks: sealed bytes as they come, and payloads sealed here.
+//! Fuzzes chunks, both as raw ciphertext and as correctly encrypted payloads.
 //!
 //! The first two bytes are the low bits of the length that the reference claims.
 #![no_main]

@@ -1,4 +1,4 @@
-//! Commit objects, as they come and signed here.
+//! Fuzzes commit objects, both raw and correctly signed.
 #![no_main]
 
 use fuzz::{bounded, name, signer};

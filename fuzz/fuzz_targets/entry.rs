@@ -1,4 +1,4 @@
-//! Entries of the decided log, messages of replication, and parts of the ledger.
+//! Fuzzes log entries, replication messages and parts of the ledger.
 #![no_main]
 
 use actors::consensus::types::{RaftEntry, TypeConfig};

@@ -1,4 +1,4 @@
-//! Requests, as a server reads them from whoever connects.
+//! Fuzzes the requests that a server reads from any peer.
 #![no_main]
 
 use fuzz::{bounded, message};

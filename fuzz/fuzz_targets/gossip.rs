@@ -1,4 +1,4 @@
-//! Messages of gossip, as one orchestrator reads them from another.
+//! Fuzzes the gossip messages that one orchestrator reads from another.
 #![no_main]
 
 use actors::orchestrator::read_gossip;

@@ -1,4 +1,4 @@
-//! The files of the operator's directory.
+//! Fuzzes the files in the operator's directory.
 #![no_main]
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Index objects: as they come, and sealed here.
+//! Fuzzes index objects, both raw and correctly encrypted.
 #![no_main]
 
 use fuzz::{bounded, index_keys, signer};

@@ -1,4 +1,4 @@
-//! The ledger's backups: heads as they come and signed here, volumes as they come and sealed here.
+//! Fuzzes ledger backups: heads, both raw and correctly signed, and volumes, both raw and correctly encrypted.
 #![no_main]
 
 use fuzz::{bounded, signer};

@@ -1,4 +1,4 @@
-//! Manifests, as they come and as they are when they were opened.
+//! Fuzzes manifests, both encrypted and decrypted.
 #![no_main]
 
 use fuzz::{KEY, bounded, name};

@@ -1,4 +1,4 @@
-//! Repository markers.
+//! Fuzzes repository markers.
 #![no_main]
 
 use fuzz::bounded;

@@ -1,4 +1,4 @@
-//! Names and ids, as people and storages write them.
+//! Fuzzes the parsers of names and ids.
 #![no_main]
 
 use std::{fmt::Display, str::FromStr};

@@ -1,4 +1,4 @@
-//! Sealed nodes, as they come, and with needs that were sealed here.
+//! Fuzzes encrypted tree nodes, both raw and with a correctly encrypted list of needed chunks.
 #![no_main]
 
 use fuzz::{KEY, bounded};

@@ -1,4 +1,4 @@
-//! Packs: trailer and table of contents, as they come and sealed here.
+//! Fuzzes the trailer and table of contents of packs, both raw and correctly encrypted.
 #![no_main]
 
 use fuzz::{bounded, index_keys};

@@ -1,4 +1,4 @@
-//! Lists of pieces of files, whatever their node needs.
+//! Fuzzes the piece lists of files, with arbitrary needed chunks.
 #![no_main]
 
 use fuzz::{bounded, node};

@@ -1,4 +1,4 @@
-//! Signed records, redemptions and releases, as they come and signed here.
+//! Fuzzes records, redemptions and releases, both raw and correctly signed.
 #![no_main]
 
 use fuzz::{bounded, message, signer};

@@ -1,5 +1,4 @@
-//! Heads of HTTP requests to the built-in storage: method, path and headers, one on
-//! each line.
+//! Fuzzes the heads of HTTP requests to the built-in storage: method, path and headers, one on each line.
 #![no_main]
 
 use fuzz::bounded;

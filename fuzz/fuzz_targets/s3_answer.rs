@@ -1,4 +1,4 @@
-//! What a storage says: error documents and pages of listings.
+//! Fuzzes S3 responses: error documents and pages of listings.
 #![no_main]
 
 use fuzz::bounded;

@@ -1,4 +1,4 @@
-//! Boxes sealed to a key.
+//! Fuzzes messages encrypted to a public key.
 #![no_main]
 
 use fuzz::{bounded, message};

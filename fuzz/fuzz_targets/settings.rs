@@ -1,4 +1,4 @@
-//! The configuration of a node.
+//! Fuzzes a node's configuration file.
 #![no_main]
 
 use fuzz::bounded;

@@ -1,4 +1,4 @@
-//! The small files of a data directory: as they lie there, and with a right sum.
+//! Fuzzes the small files of a data directory, both raw and with a correct checksum.
 #![no_main]
 
 use actors::client::Profile;

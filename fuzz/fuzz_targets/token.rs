@@ -1,4 +1,5 @@
-//! Tokens, shares and what escrow hands over, as text and as bytes with a right sum, and the welcomes sealed for them.
+//! Fuzzes tokens, shares and escrow messages, as text and as bytes with a correct checksum, and the welcomes encrypted
+//! for them.
 #![no_main]
 
 use data_encoding::BASE32_NOPAD;

@@ -1,4 +1,4 @@
-//! Nodes of directories, whatever they need.
+//! Fuzzes directory nodes, with arbitrary needed chunks.
 #![no_main]
 
 use fuzz::{bounded, node};

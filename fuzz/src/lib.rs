@@ -1,5 +1,5 @@
-//! What the fuzz targets share. One target for each decoder that reads what came
-//! from a network, a storage, a disk or a person.
+//! Helpers shared by the fuzz targets. There is one target for each decoder of input from a network, a storage, a disk
+//! or a person.
 //!
 //! Each target asserts three things of whatever bytes it is given: nothing panics
 //! (overflows included); decoding takes no more memory than [`bounded`] allows; and

@@ -1,4 +1,4 @@
-//! What targets of the program share beside.
+//! Additional helpers for the targets that fuzz the program's own decoders.
 
 use std::{io, sync::Mutex};
 

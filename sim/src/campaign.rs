@@ -1,4 +1,4 @@
-//! Many runs, as many at a time as there are processors, and what came of them.
+//! Campaigns: many runs in parallel, one for each processor, and a summary of their results.
 //!
 //! Invariant: each seed of the range is played once, in whatever order; a run that could
 //! not even be made counts as failed.

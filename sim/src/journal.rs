@@ -1,5 +1,4 @@
-//! What nodes log, in the trace: the events of `tracing`, with the time of the
-//! simulation.
+//! Copies the nodes' `tracing` events into the trace, with simulated time.
 //!
 //! Invariant: an event's line holds its level, target and fields, and nothing of
 //! the process (no thread, no address, no span ids).

@@ -1,4 +1,4 @@
-//! Whole clusters of the real actor system in one thread, from one seed.
+//! The deterministic simulator: runs whole clusters of the real actor system in one thread, from one seed.
 //!
 //! Each node is an unmodified tokio runtime on a simulated machine: its clocks,
 //! entropy, network, disk, files and object storage are the `kernel`'s and the

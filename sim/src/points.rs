@@ -1,5 +1,5 @@
-//! Paths that are worth seeing taken, beside those in the product: of the simulated world,
-//! and of scenarios, whose names they begin with.
+//! Coverage points of the simulated world and of scenarios, in addition to those in the product. A scenario's points
+//! begin with its name.
 
 /// All of them. What stands here and is never reached shows that a scenario has become
 /// too gentle.

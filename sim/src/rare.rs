@@ -1,4 +1,4 @@
-//! How rarely the product does what is rare but legal, in one run.
+//! The rates at which the product takes rare but legal paths in one run.
 //!
 //! Swarm style: each seed draws which points there are at all, and how often each says
 //! yes, so that no point hides what another would show. Some seeds also shrink sizes, so that

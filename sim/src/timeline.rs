@@ -1,5 +1,4 @@
-//! A run as a person reads it: when, who, what, one event a line. Packets and syncs of
-//! disks are counted and left out.
+//! A readable timeline of a run, with one event on each line. Packets and disk syncs are counted but not listed.
 //!
 //! Invariant: every other line of the trace is there, in its order; names stand for the
 //! numbers of nodes, and long lines are cut.

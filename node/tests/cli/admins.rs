@@ -1,4 +1,4 @@
-//! Admins come and go, and what they decided stays.
+//! Tests of adding and removing admins, whose signed changes stay in force.
 
 use serde_json::{Value, json};
 

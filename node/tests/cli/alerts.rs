@@ -1,4 +1,4 @@
-//! The backup that did not happen is told by mail and by HTTP, whichever orchestrator lives to do so.
+//! Tests of alerts: a missed backup is reported by mail and HTTP, by whichever orchestrator survives.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},

@@ -1,5 +1,4 @@
-//! All orchestrators are gone for ever, and a person needs the files now: what is left is the
-//! storage, a credential that reads it, and a copy of the client's keys.
+//! Tests of restoring without orchestrators, from the storage, a read credential and a copy of the client's keys.
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Command};
 

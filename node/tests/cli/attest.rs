@@ -1,4 +1,4 @@
-//! Orchestrators, who open nothing, say whether backups are whole.
+//! Tests of attestation: orchestrators check that backups are complete without decrypting them.
 
 use std::{fs, path::PathBuf};
 

@@ -1,4 +1,4 @@
-//! What people get wrong, and what breaks: each a clear error, and nothing is lost.
+//! Tests of bad input and failures. Each gives a clear error, and no data is lost.
 
 use protocol::token::Token;
 

@@ -1,4 +1,4 @@
-//! A clock that was wrong for a moment, or is: nobody is shut out, and it is said.
+//! Tests of wrong clocks: nobody is locked out, and the problem is reported.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! Several orchestrators: some come, some go, and backups go on.
+//! Tests of adding and removing orchestrators while backups continue.
 
 use serde_json::{Value, json};
 

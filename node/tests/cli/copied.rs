@@ -1,4 +1,4 @@
-//! Two machines with the same keys: both are told, and one command parts them.
+//! Tests of cloned clients: both machines are warned, and one command separates them.
 
 use std::{fs, path::Path, process::Command};
 

@@ -1,4 +1,4 @@
-//! What somebody gains who has all that the centre has: the storage's credential, the orchestrators' disks and memory.
+//! Tests of what an attacker gains from the storage credential and the orchestrators' disks and memory.
 //!
 //! The storage is the built-in one; with `NUTHATCH_TEST_S3` the one that `S3_ENDPOINT`, `S3_BUCKET`, `S3_ACCESS_KEY`
 //! and `S3_SECRET_KEY` name. `NUTHATCH_TEST_CLIENTS` says how many clients there are.

@@ -1,4 +1,4 @@
-//! `nuthatch demo`.
+//! Tests of `nuthatch demo`.
 
 use std::os::unix::fs::symlink;
 

@@ -1,4 +1,4 @@
-//! What lies in `deploy/` names commands, files and directories that exist.
+//! Checks that the files in `deploy/` name commands, files and directories that exist.
 
 use std::{
     ffi::OsString,

@@ -1,4 +1,4 @@
-//! The company opens a machine's backups, with a key that is offline; and cannot where it may not.
+//! Tests of escrow: an organization decrypts a machine's backups with an offline key, but only where it is allowed to.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! One orchestrator, a storage, and whoever a test needs, in a directory of the test's own.
+//! The test fixture: one orchestrator, a storage and any clients that a test needs, in the test's own directory.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},

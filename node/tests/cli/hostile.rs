@@ -1,5 +1,5 @@
-//! What a machine does to its own files: damage, full and read-only disks. Each a
-//! clear error that names the file, and nothing is lost.
+//! Tests of local file damage, and of full and read-only disks. Each gives a clear error that names the file, and no
+//! data is lost.
 
 use std::{
     fs,

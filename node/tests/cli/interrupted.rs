@@ -1,4 +1,4 @@
-//! Backups that are killed, stopped, lose their storage, or meet another one.
+//! Tests of backups that are killed, stopped, lose their storage, or overlap with another backup.
 
 use std::{
     fs,

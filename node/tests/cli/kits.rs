@@ -1,4 +1,4 @@
-//! A machine is lost, and its keys with it. What is left is its recovery kit, on paper, and the storage.
+//! Tests of recovery kits: restoring with the kit and the storage after a machine and its keys are lost.
 
 use std::{fs, os::unix::fs::MetadataExt as _};
 

@@ -1,4 +1,4 @@
-//! What an operator sees of tokens and clients, and how both are ended.
+//! Tests of listing and revoking tokens and clients.
 
 use std::{
     io::{BufRead as _, BufReader},

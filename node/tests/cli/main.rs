@@ -1,4 +1,4 @@
-//! The program as its users meet it: real processes, real sockets, exit codes and words.
+//! End-to-end tests of the program, with real processes, sockets, exit codes and output.
 
 #![allow(clippy::disallowed_methods, reason = "a test uses the machine as any program would")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test says by a panic that it failed")]

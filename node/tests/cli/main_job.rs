@@ -1,4 +1,4 @@
-//! Back up, look, restore, verify: one command at a time.
+//! Tests of the basic commands: back up, list, restore and verify.
 
 use std::{
     fs,

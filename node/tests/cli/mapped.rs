@@ -1,4 +1,4 @@
-//! Files that a program changes through memory.
+//! Tests of backing up files that a program changes through a memory mapping.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Metrics say what the command line says, and the rules and the dashboard in `deploy/` know them.
+//! Tests of metrics: they agree with the command line, and with the rules and the dashboard in `deploy/`.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! Orchestrators that come back at other addresses, with their disks and keys.
+//! Tests of orchestrators that restart at other addresses with their disks and keys.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Orders reach machines that are there and wait for those that are not, and are carried out once.
+//! Tests of orders: they reach online machines, wait for offline ones, and are carried out once.
 
 use std::{fs, io::Write as _};
 

@@ -1,4 +1,4 @@
-//! Storages that are empty, or yesterday's, for a while: what that costs, it costs for that while.
+//! Tests of storages that are temporarily empty or rolled back. The effects last only as long as the outage.
 
 use std::{
     fs,

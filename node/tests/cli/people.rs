@@ -1,4 +1,4 @@
-//! People who are no admins do what their role allows, for as long as it lasts.
+//! Tests of roles: people who are not admins can do what their role allows, until it expires.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Policies are changed, explained and followed.
+//! Tests of changing, explaining and applying policies.
 
 use std::fs;
 

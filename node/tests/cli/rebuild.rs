@@ -1,4 +1,4 @@
-//! All orchestrators are lost, and the cluster begins again from what is in the storage.
+//! Tests of rebuilding a cluster from the storage after all orchestrators are lost.
 
 use std::{
     path::{Path, PathBuf},

@@ -1,4 +1,4 @@
-//! A machine is gone while the cluster lives: a client's, or the operator's.
+//! Tests of recovering a lost client or operator machine while the cluster is running.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! `storage remove` and `domain remove`.
+//! Tests of `storage remove` and `domain remove`.
 
 use super::{cluster::Cluster, fleet::Fleet, shared::plant};
 

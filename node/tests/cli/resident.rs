@@ -1,4 +1,4 @@
-//! Resident clients, their actions, and waiting for what they do by themselves.
+//! Test helpers that run agents, install their hooks, and wait for their background work.
 
 use std::{
     fs,

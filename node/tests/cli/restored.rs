@@ -1,4 +1,4 @@
-//! What comes back, on a real file system: every kind of file, over what is there, in parts.
+//! Tests of restores on a real file system: every file type, overwriting, and partial restores.
 
 use std::{
     fs,

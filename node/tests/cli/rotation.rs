@@ -1,4 +1,4 @@
-//! A domain's secrets and the root key are followed by others, and everything stays readable.
+//! Tests of rotating a domain's secrets and the root key. All backups stay readable.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The resident client backs up by itself, and says why if it does not.
+//! Tests of scheduled backups: the agent runs them, or reports why it does not.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Keys that lie sealed on a disk: they work with their passphrase, and with nothing else.
+//! Tests of passphrase-protected keys on disk, which work only with their passphrase.
 
 use std::{fs, path::Path};
 

@@ -1,4 +1,4 @@
-//! What clients share, and what is done about what the storage loses.
+//! Tests of deduplication between clients, and of the handling of data that the storage loses.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Somebody else reads a part of a snapshot, with one string.
+//! Tests of shares, which let somebody else read a part of a snapshot.
 
 use super::{
     fleet::{Done, Fleet, nuthatch, put, run},

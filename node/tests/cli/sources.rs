@@ -1,4 +1,4 @@
-//! What is backed up, and what is left out: patterns, caches, links, streams.
+//! Tests of backup sources and exclusions: patterns, caches, links and streams.
 
 use std::{
     fs,

@@ -1,5 +1,4 @@
-//! Storages as operators meet them: TLS with an authority of one's own, and what is
-//! found out about them.
+//! Tests of storage administration: TLS with a private CA, and the probing of storages.
 
 use std::path::Path;
 

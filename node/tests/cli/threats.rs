@@ -1,4 +1,4 @@
-//! What `THREATS.md` names as its proof is there.
+//! Checks that the evidence cited in `THREATS.md` exists.
 
 use std::path::Path;
 

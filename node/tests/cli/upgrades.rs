@@ -1,4 +1,4 @@
-//! Machines install what an admin has named and the release key has signed, and nothing that does not report.
+//! Tests of upgrades: machines install only a signed release that an admin has named, and keep it only if it reports.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Wrong usage, and configurations that make no sense: exit code 2.
+//! Tests of usage errors and invalid configurations, which give exit code 2.
 
 use super::fleet::{nuthatch, put, run};
 

@@ -1,4 +1,4 @@
-//! Root restores and backs up, while somebody without rights puts links in the way.
+//! Tests of backups and restores by root while an unprivileged user swaps in symlinks (TOCTOU).
 //!
 //! He strikes at a moment that is certain: while a restore waits for its storage, or a backup
 //! looks at the clock before it opens a file. Every such moment is tried, each in a run of its own.

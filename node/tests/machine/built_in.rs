@@ -1,4 +1,4 @@
-//! The built-in storage: that it conforms, and what is its own.
+//! Tests of the built-in storage: S3 conformance, and its own features.
 
 use std::{io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 

@@ -1,5 +1,4 @@
-//! What the seam offers, one thing after the other, each reached from the directory that its
-//! path leads to.
+//! A test helper that offers the file operations by path, each resolved from its parent directory.
 
 use std::{ffi::OsStr, io, path::Path};
 

@@ -1,4 +1,4 @@
-//! The seams on this machine, and the built-in storage, as they really behave.
+//! Tests of the real implementations of `env`, and of the built-in storage.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,

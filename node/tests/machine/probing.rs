@@ -1,4 +1,4 @@
-//! What is found out about storages: the built-in one always, another one if there is one.
+//! Tests of storage probing, against the built-in storage and, if one is configured, another.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What becomes of connections when it changes who their callers are.
+//! Tests of open connections whose caller's identity changes.
 
 use std::{
     net::SocketAddr,

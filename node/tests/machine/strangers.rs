@@ -1,4 +1,4 @@
-//! Strangers that begin handshakes and do not end them.
+//! Tests of unauthenticated peers that begin handshakes and never finish them.
 
 use std::{
     collections::BTreeSet,

@@ -1,5 +1,4 @@
-//! TLS to a storage: whose word on a server's name is taken, and what is said when
-//! it is not.
+//! Tests of TLS to a storage: the CAs that are trusted, and the errors for an untrusted certificate.
 
 use std::path::Path;
 

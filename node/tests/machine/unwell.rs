@@ -1,4 +1,4 @@
-//! Storages that are broken, slow, full or lying.
+//! Tests of storages that are broken, slow, full or return false data.
 
 use std::{
     sync::{

@@ -1,5 +1,5 @@
-//! A simulated machine as a policy asks about it: plugged in, without actions, and with nobody to tell. A scenario that is
-//! about these gives its machines others.
+//! The simulated host that policies query: on mains power, without hooks, and without alert delivery. Scenarios that
+//! test these supply their own.
 
 use std::{io, path::PathBuf};
 

@@ -1,4 +1,4 @@
-//! The promises, as checks of a whole history.
+//! Checks of the system's guarantees against a whole history.
 //!
 //! Invariant: an answer that was unclear is counted for whichever outcome breaks no
 //! promise, so what is reported was broken whatever happened behind unclear answers.

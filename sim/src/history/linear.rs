@@ -1,5 +1,5 @@
-//! Whether a history can be explained by operations that took effect one after the other,
-//! each at some moment between when it was asked for and when it was answered.
+//! Linearizability checker: tests whether a history can be explained by operations that took effect one at a time, each
+//! between its request and its response.
 //!
 //! The search is that of Wing and Gong ("Testing and verifying concurrent objects",
 //! 1993), with Lowe's memory of what was tried ("Testing for linearizability", 2017).

@@ -1,4 +1,4 @@
-//! What people and machines asked of a cluster, when, and what they were told.
+//! Histories: the requests that people and machines made to a cluster, with their times and responses.
 //!
 //! Invariant: the checks know nothing of how Nuthatch works, only what it promises. So
 //! one and the same set of them judges simulated runs, in which scenarios record what

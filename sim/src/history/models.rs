@@ -1,5 +1,5 @@
-//! What is promised to be linearizable, and the simplest object that behaves so: a token
-//! with its uses, a client's leases and snapshots, the roster.
+//! Sequential models of the linearizable objects: a token with its uses, a client's leases and snapshots, and the
+//! roster.
 //!
 //! Invariant: a model knows nothing of time but the order, and lets a lease end of itself
 //! at any moment: whatever is refused is allowed here, and judged elsewhere.

@@ -1,4 +1,4 @@
-//! How a simulated machine writes down what it asks for.
+//! Records a simulated machine's requests in the history.
 //!
 //! Invariant: what was asked for stands in the history from the moment it was asked,
 //! as something of which nobody knows what became of it. So a machine that dies in the

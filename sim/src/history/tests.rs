@@ -1,4 +1,4 @@
-//! Each check lets a right history pass and finds what is wrong in a wrong one.
+//! Tests of the history checks: each accepts a correct history and finds the error in a wrong one.
 
 use protocol::record::Version;
 

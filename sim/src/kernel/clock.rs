@@ -1,4 +1,4 @@
-//! The two clocks of a simulated machine, which run as wrong as they are told to.
+//! The two clocks of a simulated machine, with configurable errors.
 //!
 //! Invariant: the monotonic clock never goes back, whatever steps and drifts.
 

@@ -1,4 +1,4 @@
-//! What can go wrong, as data.
+//! Faults, described as data.
 //!
 //! Invariant: every fault of a run is on an explicit list, with its time, and
 //! draws nothing by itself but from a stream of its own. A list with entries

@@ -1,6 +1,5 @@
-//! Where a simulated node meets the operating system: the functions of libc
-//! that would let time, entropy, threads or the machine's shape leak in are
-//! defined here and preempt libc's own.
+//! Interposition of libc: the functions that would let time, entropy, threads or the host's properties leak into a
+//! simulated node are defined here, and override libc's own.
 //!
 //! Invariant: on a thread that is not simulating, every function below does
 //! exactly what libc's does. On one that is, its answers depend on nothing but

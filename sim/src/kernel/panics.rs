@@ -1,5 +1,5 @@
-//! Panics inside the simulation are part of what happened: they go into the
-//! trace and to the checkers, even when the runtime or an actor catches them.
+//! Panic capture: a panic inside the simulation goes into the trace and to the checkers, even if the runtime or an
+//! actor catches it.
 
 use std::{cell::RefCell, panic, sync::Once};
 

@@ -1,4 +1,4 @@
-//! What is going to happen.
+//! The queue of future events.
 //!
 //! Invariant: events leave in order of time, and those of one moment in the
 //! order in which they were scheduled. Time never goes back.

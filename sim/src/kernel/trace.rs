@@ -1,4 +1,4 @@
-//! What happened in a run, in order, as bytes.
+//! The trace of a run: its events in order, as bytes.
 //!
 //! Invariant: the trace depends on nothing but the run. Two runs of one seed
 //! have the same bytes; the hash stands for all of them, kept or not.

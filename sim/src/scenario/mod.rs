@@ -1,4 +1,4 @@
-//! What is played in a world, and what must hold.
+//! Scenarios: the workloads that run in a world, and the conditions that must hold.
 //!
 //! Invariant: a scenario's options, faults and play are functions of the seed;
 //! the faults are a list apart from the play, so that a shorter list can be tried.

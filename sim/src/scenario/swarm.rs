@@ -1,5 +1,5 @@
-//! Faults in swarm style: each seed draws which kinds of trouble there are at all, and
-//! then how often, when, to whom and how strong.
+//! Swarm-style faults: each seed draws the kinds of faults that occur at all, and then their frequency, times, victims
+//! and strength.
 //!
 //! That finds more than the same mixture on every seed (Groce and others, "Swarm
 //! testing", 2012): a kind that is left out cannot hide what another would show.

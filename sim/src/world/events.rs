@@ -1,4 +1,4 @@
-//! What happens in a world: packets, timers, faults; lives that begin and end.
+//! The events of a world: packets, timers, faults, and the start and end of processes.
 //!
 //! Invariant: a node's code runs only in `run_node` and `drop_runtime`, with its
 //! machine's clocks and the entropy of its life.

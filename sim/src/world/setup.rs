@@ -1,4 +1,4 @@
-//! What worlds and machines are told when they are made.
+//! Configuration of worlds and machines.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},

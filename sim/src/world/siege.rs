@@ -1,4 +1,4 @@
-//! Strangers that begin handshakes with a machine, and go on with none.
+//! Unauthenticated peers that begin handshakes with a machine and never continue them.
 //!
 //! They sit at a machine of their own, which answers when it is asked whether it is there,
 //! and hears nothing else: so none of its handshakes comes to an end.

@@ -1,4 +1,4 @@
-//! Who takes part: programs that back up and restore, each with a repository of its own.
+//! Contenders: the backup programs under comparison, each with its own repository.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! One process, from its start to its end: seconds, processor time, most memory.
+//! Measures one process: elapsed time, CPU time and peak memory.
 //!
 //! Invariant: this program itself stays small. A process starts with the most
 //! memory that its parent ever had as its own (Linux counts it across `exec`), so

@@ -1,5 +1,5 @@
-//! This project's own program, as people run it: three orchestrators and the
-//! built-in storage as processes, an enrolled client, and its commands.
+//! Nuthatch as a contender: three orchestrators and the built-in storage as processes, an enrolled client, and its
+//! commands.
 //!
 //! Invariant: however it ends, none of its processes outlives it.
 

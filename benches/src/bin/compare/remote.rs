@@ -1,4 +1,4 @@
-//! A storage that speaks S3, for all contenders, and a way to it that takes time.
+//! An S3 storage for all contenders, and a path to it with added latency.
 
 use std::{
     io::{Read as _, Write as _},

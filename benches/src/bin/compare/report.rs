@@ -1,4 +1,4 @@
-//! What came of it: a table for each part, with ratios to the best peer.
+//! The comparison's report: a table for each part, with ratios to the best peer.
 //!
 //! Invariant: a ratio is the median over rounds of the ratio within each round, so
 //! that a machine that got slower in between does not pass for a contender that did.

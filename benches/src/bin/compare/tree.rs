@@ -1,4 +1,4 @@
-//! Directories as a comparison sees them: their files, their size, and whether two are equal.
+//! Directory trees for the comparison: lists their files, measures their size, and tests two for equality.
 
 use std::{
     fs::{self, File},

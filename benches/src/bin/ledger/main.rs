@@ -1,5 +1,5 @@
-//! Begins a lost cluster again from the backup of a very large ledger, and reports what
-//! that costs, and what an orchestrator costs that has such a ledger.
+//! Rebuilds a lost cluster from the backup of a very large ledger. Reports the cost of the rebuild, and of running an
+//! orchestrator with that ledger.
 //!
 //! `just ledger` builds what it needs and runs it; by hand:
 //! `cargo build --profile dist -p node && cargo run --profile dist -p benches --bin ledger -- --help`.

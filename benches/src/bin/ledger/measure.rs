@@ -1,4 +1,4 @@
-//! The steps, and what is looked at in each.
+//! The steps of the ledger benchmark, and the measurements of each.
 
 use std::{
     fs::{self, File},

@@ -1,4 +1,4 @@
-//! The operator of the cluster, who types commands.
+//! Runs the operator's commands for the ledger benchmark.
 //!
 //! Invariant: however this program ends, none of the commands outlives it, and none is
 //! waited for without an end.

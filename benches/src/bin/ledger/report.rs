@@ -1,4 +1,4 @@
-//! What came of it: one table, or one object.
+//! The ledger benchmark's report, as a table or a JSON object.
 
 use std::{
     fmt::{Display, Write as _},

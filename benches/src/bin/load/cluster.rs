@@ -1,4 +1,4 @@
-//! A cluster, and the operator who rules it.
+//! The cluster under load, and its operator.
 
 use std::{
     path::Path,

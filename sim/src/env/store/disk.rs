@@ -1,4 +1,4 @@
-//! What the storage's disk holds, and what becomes of it behind everyone's back.
+//! The simulated storage's disk: its contents, and the faults that silently change them.
 //!
 //! Invariant: whatever is gone is known, and since when: a checker can put it back, and so
 //! tell what is missed for no other reason.

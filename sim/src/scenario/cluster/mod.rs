@@ -1,6 +1,6 @@
-//! The main job in a simulated world: three orchestrators of the real actor
-//! system, an operator and a client. The client joins with a token, backs up, sees
-//! an orchestrator die in the middle, backs up again after a change, and restores.
+//! The basic scenario. The main job in a simulated world: three orchestrators of the real actor system, an operator and
+//! a client. The client joins with a token, backs up, sees an orchestrator die in the middle, backs up again after a
+//! change, and restores.
 //!
 //! What must hold: every backup that was reported as done restores byte for byte;
 //! the operator and the client finish whatever happens to one orchestrator; no file

@@ -1,4 +1,4 @@
-//! What the operator and the person at the client do.
+//! The scripted behaviour of the operator and the person at the client.
 
 use actors::client::{Client, Reader as _, Stamina, enroll};
 use anyhow::{Context, bail, ensure};

@@ -1,6 +1,5 @@
-//! The storage's disk dies slowly: it cannot read some of its objects any more, and each in
-//! its own way. Some fail at once, some only after longer than anybody waits, some in one part, and
-//! some are gone.
+//! A scenario of storage decay. The storage's disk dies slowly: it cannot read some of its objects any more, and each
+//! in its own way. Some fail at once, some only after longer than anybody waits, some in one part, and some are gone.
 //!
 //! What must hold (I14, I15): whoever looks finds it, and what is backed up after that does
 //! not rely on it. And the orchestrators tell everybody who did not look.

@@ -1,5 +1,5 @@
-//! A member stores and names far more than is there: packs that nobody stored, or packs that are none, whose own
-//! segment is lost. Another backs up meanwhile.
+//! A scenario of false uploads. A member stores and names far more than is there: packs that nobody stored, or packs
+//! that are none, whose own segment is lost. Another backs up meanwhile.
 //!
 //! What must hold (I16): what is in doubt on the word of one member leaves room for what others miss; and what the
 //! other stores is published all the same, restores and verifies.

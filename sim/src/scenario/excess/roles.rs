@@ -1,4 +1,4 @@
-//! What the operator and the two members do.
+//! The scripted behaviour of the operator and the two members.
 
 use actors::client::{Reader as _, enroll};
 use anyhow::{Context, ensure};

@@ -1,6 +1,6 @@
-//! Resident clients follow their schedules and orders, and two admins change the policies at once, while machines are lost,
-//! hang and are cut off. Then one client only says that it backs up, and the leader dies as it is about to tell of that, or
-//! only says that it has. Now and then it is the last one alive.
+//! A scenario of fleet management. Agents follow their schedules and orders, and two admins change the policies at
+//! once, while machines are lost, hang and are cut off. Then one client falsely reports backups, and the leader dies
+//! just before it sends the alert, or falsely claims to have sent it. Sometimes it is the last orchestrator alive.
 //!
 //! What must hold: every change that an admin was told is made is in the policies, and none that was refused (I3). No order is
 //! carried out twice, and nothing of policies of which one is kept back (I1). Once it is calm, schedules go on (I14), and what

@@ -1,4 +1,4 @@
-//! What admins and clients do.
+//! The scripted behaviour of admins and clients.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Actions and alerts that stand in the script.
+//! Simulated hooks and alert delivery, which are recorded in the script.
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 

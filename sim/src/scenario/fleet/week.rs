@@ -1,5 +1,5 @@
-//! A week of a laptop that is to back up each night and is off then, and is away for three days; the cluster runs
-//! throughout.
+//! A scenario of one week: a laptop is off at the time of its nightly backup, and is offline for three days. The
+//! cluster runs throughout.
 //!
 //! What must hold: each morning makes up for the night by one backup; it is late while it is away, which is told once, and
 //! so is the end of that.

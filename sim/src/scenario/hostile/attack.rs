@@ -1,4 +1,4 @@
-//! What should never be sent.
+//! The invalid messages that the attacker sends.
 
 use std::{net::SocketAddr, time::Duration};
 

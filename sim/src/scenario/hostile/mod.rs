@@ -1,6 +1,6 @@
-//! Strangers flood an orchestrator, on some seeds also hold up all of them with handshakes
-//! that never end, and another orchestrator is taken over and sends
-//! the others everything that should never be sent.
+//! A scenario of hostile peers. Unauthenticated peers flood an orchestrator, and on some seeds stall all orchestrators
+//! with handshakes that never end. Another orchestrator is compromised, and sends the others every kind of invalid
+//! message.
 //!
 //! What must hold: nobody adopts a node without its code; strangers take no more than their share, and a client with a token
 //! joins meanwhile; the orchestrators that were not taken over go on deciding, also

@@ -1,4 +1,4 @@
-//! What each machine does.
+//! The scripted behaviour of each machine.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},

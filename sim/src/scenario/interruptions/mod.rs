@@ -1,6 +1,6 @@
-//! A client whose backups are interrupted in every way: it loses its power, is stopped
-//! for longer than a lease lasts, is cut off, has a second backup take its place; its
-//! backups are cut into parts; orchestrators and the storage fail meanwhile.
+//! A scenario of interrupted backups. A client whose backups are interrupted in every way: it loses its power, is
+//! stopped for longer than a lease lasts, is cut off, has a second backup take its place; its backups are cut into
+//! parts; orchestrators and the storage fail meanwhile.
 //!
 //! What must hold: every complete snapshot restores byte for byte to what the tree was
 //! when it was made; every part restores to a part of that; whoever is taken over from

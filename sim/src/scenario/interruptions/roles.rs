@@ -1,4 +1,4 @@
-//! What the operator and the person at the client do.
+//! The scripted behaviour of the operator and the person at the client.
 
 use std::{path::Path, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Several clients race for one token that is good for fewer of them, while
+//! A scenario of concurrent enrollment. Several clients race for one token that is good for fewer of them, while
 //! orchestrators are killed, lose power, are cut off, hang, and have no room on disk.
 //!
 //! What must hold: as many clients join as the token has uses, never more (I4), and

@@ -1,4 +1,4 @@
-//! The calls of which leases are made, as they are asked for and recorded.
+//! The lease calls, made and recorded in the history.
 
 use protocol::{decided::Lease, failure::Failure, ids::SnapshotId, wire};
 

@@ -1,4 +1,4 @@
-//! What a checker sees from outside, on the disks.
+//! Checks of the state on the disks, made from outside the nodes.
 
 use anyhow::{Context, ensure};
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};

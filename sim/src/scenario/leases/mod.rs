@@ -1,7 +1,7 @@
-//! Clients that speak the protocol by hand, each call at another orchestrator: they ask
-//! for leases, repeat themselves late, use leases that have ended, commit, lie about what
-//! they commit, and report packs that are gone. Meanwhile orchestrators suffer, all lose
-//! their power right after an answer, and one of them loses its log.
+//! A scenario of the lease protocol. Clients that speak the protocol by hand, each call at another orchestrator: they
+//! ask for leases, repeat themselves late, use leases that have ended, commit, lie about what they commit, and report
+//! packs that are gone. Meanwhile orchestrators suffer, all lose their power right after an answer, and one of them
+//! loses its log.
 //!
 //! What must hold: each client's history is one that a list of snapshots and at most one
 //! open lease explain (`model`), whichever orchestrator answered (I3); what a client may

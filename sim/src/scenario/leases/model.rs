@@ -1,4 +1,4 @@
-//! What one client must see: the simplest thing that explains its history.
+//! The sequential model that must explain one client's history.
 //!
 //! A client makes one call after the other, and each until it is clear what came of it.
 //! So all there is to know is which lease is open, which have ended, and the list of

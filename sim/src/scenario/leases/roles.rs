@@ -1,4 +1,4 @@
-//! What the operator, the thief and the clients do.
+//! The scripted behaviour of the operator, the thief and the clients.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a client writes by hand: commit objects, packs and index segments.
+//! Builds commit objects, packs and index segments without the client's code.
 
 use bytes::Bytes;
 use protocol::{

@@ -1,5 +1,5 @@
-//! One of three orchestrators is cut off from the two others for ten minutes, with a client
-//! on its side.
+//! A scenario of a minority partition. One of three orchestrators is cut off from the two others for ten minutes, with
+//! a client on its side.
 //!
 //! What must hold: the majority does everything meanwhile; the one that is alone goes on
 //! serving policy and rights to read to those it knows, takes records, and decides nothing;

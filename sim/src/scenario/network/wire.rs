@@ -1,5 +1,4 @@
-//! What this scenario's clients and servers say to each other: one request and
-//! one reply per QUIC stream.
+//! This scenario's protocol: one request and one reply per QUIC stream.
 
 use anyhow::Context;
 use protocol::{

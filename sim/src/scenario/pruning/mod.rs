@@ -1,4 +1,5 @@
-//! An admin forgets snapshots and prunes again and again, while two clients back up and restore.
+//! A scenario of concurrent pruning. An admin forgets snapshots and prunes again and again, while two clients back up
+//! and restore.
 //!
 //! The clients draw their files from one small pool, so they keep reusing chunks that have just become garbage.
 //! Orchestrators lose their power in the middle of their storage requests, and clients are paused.

@@ -1,7 +1,6 @@
-//! All orchestrators are lost with their disks while clients back up, and the operator
-//! begins the cluster again on empty ones, from the ledger's backup and the commits that
-//! came after it. The operator's machine is killed on the way, and so are the new
-//! orchestrators; whoever sits there runs the same command again.
+//! A scenario of a cluster rebuild. All orchestrators are lost with their disks while clients back up, and the operator
+//! begins the cluster again on empty ones, from the ledger's backup and the commits that came after it. The operator's
+//! machine is killed on the way, and so are the new orchestrators; whoever sits there runs the same command again.
 //!
 //! What must hold: every snapshot that a client was told of is there again, and restores
 //! and verifies (I3); leases and epochs are of a new incarnation; clients go on by

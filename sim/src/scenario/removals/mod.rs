@@ -1,6 +1,7 @@
-//! An admin is removed while the orchestrators are split, and reaches one of them: there it says, before or
-//! after, whatever does harm, with the highest version that there can be. A client hears of both sides.
-//! Then the network heals. On some seeds the operator reaches them all, and one alone knows whom the admin has revoked.
+//! A scenario of removing an admin during a partition. The removed admin reaches one orchestrator, and there signs
+//! harmful records with the highest possible version, before or after the removal. A client hears from both sides. Then
+//! the network heals. On some seeds the operator reaches all orchestrators, and only one knows whom the admin has
+//! revoked.
 //!
 //! What must hold (I1, I2): afterwards all orchestrators hold the same records; nothing that the admin has said
 //! since counts, though it came later, and what it said as one of them still does; the client believes those who

@@ -1,4 +1,4 @@
-//! What the two admins and the client do.
+//! The scripted behaviour of the two admins and the client.
 
 use std::{collections::BTreeSet, net::Ipv4Addr, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Clients stay resident, and an operator changes what they work by again and again, while
-//! orchestrators and clients are lost, hang and are cut off.
+//! A scenario of agents. An operator changes their configuration repeatedly, while orchestrators and clients are lost,
+//! hang and are cut off.
 //!
 //! What must hold: no client ever goes by an older version than before, whatever it is told
 //! and by whom (I1). Once it is calm, all of them come to the newest; and a change that is

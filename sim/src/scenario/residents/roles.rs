@@ -1,4 +1,4 @@
-//! What the operator and the residents do.
+//! The scripted behaviour of the operator and the agents.
 
 use std::time::Duration;
 

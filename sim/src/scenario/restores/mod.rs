@@ -1,5 +1,5 @@
-//! A client restores over what it restored before, while the storage loses bits of packs
-//! and the client is killed on the way.
+//! A scenario of restores under faults. A client restores over what it restored before, while the storage loses bits of
+//! packs and the client is killed on the way.
 //!
 //! What must hold (I8): what bears a file's name is whole: what the snapshot has, or, if
 //! somebody was told that it could not be restored, what was there before.

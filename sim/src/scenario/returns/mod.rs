@@ -1,6 +1,6 @@
-//! One of three orchestrators is lost while clients join and back up all the time, and
-//! comes back: with an empty disk, with an older copy of its files, with a disk that was
-//! put back whole to an earlier state, or late and unharmed.
+//! A scenario of a returning orchestrator. One of three orchestrators is lost while clients join and back up all the
+//! time, and comes back: with an empty disk, with an older copy of its files, with a disk that was put back whole to an
+//! earlier state, or late and unharmed.
 //!
 //! What must hold: no client sees an error, and nothing that one was told is gone in the
 //! end (I3); a disk that is not the newest is recognised, and not voted with; whoever takes

@@ -1,7 +1,6 @@
-//! Orchestrators come and go: a fourth joins, one is lost with its disk and removed, its
-//! machine joins again as a new node in the place of another. Meanwhile orchestrators
-//! are killed, lose power, hang and are cut off, and so is the operator, who begins
-//! again with whatever was under way.
+//! A scenario of membership changes. Orchestrators come and go: a fourth joins, one is lost with its disk and removed,
+//! its machine joins again as a new node in the place of another. Meanwhile orchestrators are killed, lose power, hang
+//! and are cut off, and so is the operator, who begins again with whatever was under way.
 //!
 //! What must hold: whoever had joined is still enrolled in the end (I3), all that are in
 //! the roster hold the same records and the same log (I2), and each of them can serve:

@@ -1,4 +1,4 @@
-//! What the two admins do.
+//! The scripted behaviour of the two admins.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What the people at the clients do, and the thief of one.
+//! The scripted behaviour of the people at the clients, and of the thief of one.
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 

@@ -1,6 +1,6 @@
-//! A year in which everything is followed by something else: a domain's secrets, by two admins at once; an admin; the
-//! root key; the storage's credential; and a client's keys, after its machine was stolen. One client is away all the
-//! while. The year has four days on which anything runs, and on each of them machines are lost, hang and are cut off.
+//! A scenario of one year of rotations: a domain's secrets, by two admins at once; an admin; the root key; the
+//! storage's credential; and a client's keys, after its machine was stolen. One client is offline throughout. The
+//! simulation runs on four days of the year, and on each of them machines are lost, hang and are cut off.
 //!
 //! What must hold: the kit of the first day opens the last snapshot, and all before it (I8). Who was away goes on, under
 //! the newest secret and the newest root (I1, I14). The thief and who has left get nothing (I4), and escrow only what

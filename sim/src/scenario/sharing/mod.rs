@@ -1,7 +1,6 @@
-//! Two clients of a domain with the same files, while the orchestrators that
-//! publish index segments lose their power in the middle of that work. On some seeds they are
-//! strangers to each other, and a third member has come first, who stores something else than
-//! its packs and segments say.
+//! A scenario of deduplication. Two clients of a domain back up the same files, while the orchestrators that publish
+//! index segments lose power in the middle of that work. On some seeds the domain's members do not trust each other,
+//! and a third member has first stored data that differs from what its packs and segments claim.
 //!
 //! What must hold: whoever leads goes on with the work until nothing waits; then the
 //! second client stores next to nothing of what the first has; both restore byte for

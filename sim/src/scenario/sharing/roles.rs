@@ -1,4 +1,4 @@
-//! What the operator and the people at the two clients do.
+//! The scripted behaviour of the operator and the people at the two clients.
 
 use actors::{
     client::{Client, Profile, Reader as _, Stamina},

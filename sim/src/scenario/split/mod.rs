@@ -1,6 +1,6 @@
-//! The orchestrators are split in two, and on each side somebody goes on deciding, as
-//! the same admin: the same subjects, the same versions, other words, and another
-//! keyset of the same number; a client backs up. Then the network heals.
+//! A scenario of a network partition. The orchestrators are split in two, and the same admin makes conflicting changes
+//! on each side: the same subjects and versions with different contents, and different keysets of the same number. A
+//! client backs up. Then the network heals.
 //!
 //! What must hold (I2): each side takes records while it is alone, a minority too.
 //! Afterwards all orchestrators hold the same records, byte for byte, on their disks;

@@ -1,5 +1,5 @@
-//! An ordinary accident after a play has ended well, and what people do then: they look
-//! whether their backups are sound, back up again, and restore.
+//! An ordinary accident after a scenario has ended well, and the users' response: they verify their backups, back up
+//! again, and restore.
 //!
 //! So every scenario has such accidents, in whatever state it leaves a cluster, and none has
 //! to know of them.

@@ -1,4 +1,4 @@
-//! What is left when a run has ended: the storage as it then is, and the clients' keys.
+//! Checks that backups can be restored from what remains after a run: the storage and the clients' keys.
 //!
 //! Invariant: a fresh machine that has nothing else restores every snapshot that a client was
 //! told of, just as it was (I8, I15). Excused is only what needs an object that was destroyed

@@ -1,6 +1,5 @@
-//! A machine is copied with its client after a play: a virtual machine that was cloned, or a
-//! data directory that was put back on another one. Both go on as one client, until somebody
-//! makes the copy a client of its own.
+//! Cloning of a client after a scenario, as when a virtual machine or a data directory is copied. Both machines act as
+//! one client until the copy is separated.
 //!
 //! Invariant: both are told of each other, and once they have parted each backs up and restores
 //! what is its own, and takes no snapshot of the other for its newest.

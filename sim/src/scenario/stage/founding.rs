@@ -1,4 +1,4 @@
-//! A cluster as an operator makes it, with the same calls that the program makes.
+//! Cluster creation by an operator, with the same calls that the program makes.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,6 +1,5 @@
-//! A member who lies: its packs' tables and its index segment say that it has stored what
-//! others have, or will have. Where that should be is something else. Its snapshot needs what nobody
-//! has ever stored.
+//! A dishonest member. Its pack tables and its index segment claim chunks that others have or will have, but the packs
+//! hold other data. Its snapshot needs chunks that nobody has stored.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! What most scenarios have in common: three orchestrators of the real actor system,
-//! people at machines of their own, and a script that all of them read and write.
+//! The stage that most scenarios share: three orchestrators of the real actor system, people at their own machines, and
+//! a script that all of them read and write.
 //!
 //! Invariant: a person whose process ends in an error, and a panic that the scenario
 //! does not expect, fail the run wherever it is.

@@ -1,4 +1,4 @@
-//! What a person at a client does, with the same calls that the program makes.
+//! A user's commands on a client, with the same calls that the program makes.
 
 use std::{ops::RangeFrom, path::PathBuf, sync::Arc, time::Duration};
 

@@ -1,5 +1,4 @@
-//! One process on the stage, and what it does again and again: look into the script,
-//! wait, and repeat what may be repeated.
+//! One process on the stage, with helpers to read the script, wait, and retry.
 
 use std::{fmt, sync::MutexGuard, time::Duration};
 

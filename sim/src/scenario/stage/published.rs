@@ -1,4 +1,4 @@
-//! What orchestrators published for a domain, as a checker sees it in the storage.
+//! Reads the index segments published for a domain from the storage, for checkers.
 
 use anyhow::{Context, ensure};
 use protocol::{

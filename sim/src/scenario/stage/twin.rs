@@ -1,4 +1,4 @@
-//! An orchestrator's disk is copied to another machine after a play, and both run.
+//! Cloning of an orchestrator's disk to another machine after a scenario. Both then run.
 //!
 //! The copy starts beside a running cluster, or all start together. In the second case the copy has a
 //! head start, so it often wins the election, and the original may be so late that the copy has taken its place.

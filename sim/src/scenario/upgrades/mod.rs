@@ -1,7 +1,6 @@
-//! Orchestrators are brought up to date, one after the other, while clients back up: two
-//! versions of the program work side by side. Then one is started with the old program
-//! again, and another one with it wants to join. The operator's program is newer than all of them, and says what
-//! they do not know.
+//! A scenario of a rolling upgrade. Orchestrators are upgraded one at a time while clients back up, so two versions
+//! work side by side. Then one is restarted with the old version, and another with that version tries to join. The
+//! operator's program is newer than all of them, and makes calls that they do not know.
 //!
 //! What must hold: the log stays at the old level until the last one is up to date, and
 //! rises then; the old program refuses the newer log by name, and harms nothing; nothing

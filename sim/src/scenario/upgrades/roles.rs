@@ -1,4 +1,4 @@
-//! What the orchestrators, the operator and the clients do.
+//! The scripted behaviour of the orchestrators, the operator and the clients.
 
 use std::{net::Ipv4Addr, time::Duration};
 

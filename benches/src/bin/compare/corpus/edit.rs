@@ -1,4 +1,4 @@
-//! A day's work on a corpus.
+//! Edits to a corpus that imitate a day's work.
 //!
 //! In a tree one file in a hundred is rewritten in part, 40 are renamed, 40 are
 //! deleted and 40 are new. In an image up to 4 KiB are inserted in 20 places, so

@@ -1,4 +1,4 @@
-//! What is backed up: made from a seed, byte for byte the same on every machine.
+//! The corpus to back up. It is generated from a seed, and is identical on every machine.
 //!
 //! Two shapes. *Tree*: 60,000 files whose lengths are log-normal (median 3.6 KB, at
 //! most 400 KB, 510 MB in all, 620 MB of blocks), 400 to a module and 40 to a

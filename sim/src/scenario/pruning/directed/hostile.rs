@@ -1,4 +1,5 @@
-//! An orchestrator is taken over. It forges a statement, expires snapshots, invents a commit, and deletes packs.
+//! A scenario of hostile pruning. An orchestrator is taken over. It forges a statement, expires snapshots, invents a
+//! commit, and deletes packs.
 //!
 //! The simulated storage has no trash, so the director takes the packs away and later puts them back.
 //!

@@ -1,4 +1,5 @@
-//! All orchestrators are lost after a prune, often with every ledger backup that knew of it. Index segments are lost too.
+//! Scenarios of rebuilds after pruning. All orchestrators are lost after a prune, often with every ledger backup that
+//! knew of it. Index segments are lost too.
 //!
 //! Invariant: no purged snapshot returns, no backup relies on deleted data, and no prune deletes the data of a commit
 //! that the rebuilt ledger does not know (I13). Every kept snapshot restores (I15).
