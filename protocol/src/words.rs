@@ -229,7 +229,7 @@ mod tests {
         let mut typed = Typed::default();
         let wrong = typed.take(&format!("{} {} abandno {}", words[0], words[1], words[3])).unwrap_err();
         assert_eq!(wrong, WordsError::Unknown { place: 3, word: "abandno".into(), like: Some("abandon") });
-        assert!(wrong.to_string().contains("word 3") && wrong.to_string().ends_with("perhaps \"abandon\""), "{wrong}");
+        assert!(wrong.to_string().contains("word 3") && wrong.to_string().ends_with("mean \"abandon\"?"), "{wrong}");
         assert!(matches!(typed.take("qqqqqqqq"), Err(WordsError::Unknown { place: 3, like: None, .. })));
         assert_eq!((typed.next(), typed.words()), (3, words[..2].to_vec()));
         typed.take(&words[2..].join(" ")).unwrap();

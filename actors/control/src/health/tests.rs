@@ -74,7 +74,8 @@ fn the_backup_that_did_not_happen_is_noticed_whatever_the_client_says() {
     assert_eq!([world.kinds(76), world.kinds(77)], ["", "late"]);
     world.tell(77, ClientReport { waits: Some(Cause::BATTERY), next_run: Some(UnixMillis(1)), ..Default::default() });
     let [soon, later] = [78, 100].map(|hour| world.health(hour).unwrap().concerns.remove(0).text);
-    assert!(soon.contains("battery") && later.contains("last heard of"), "{soon} {later}");
+    assert!(soon.contains("battery") && later.contains("last reported at"), "{soon} {later}");
+    assert!(later.contains(" UTC"), "{later}");
     world.records.insert(testing::revocation(ADMINS[0], 0));
     assert_eq!(world.health(77), None);
 }

@@ -121,7 +121,7 @@ impl Ledger {
             probe::sometimes("a token is shown by more keys than it has uses");
             token.refuse(decided, &redemption);
             return Err(Failure::denied(format!(
-                "token {name} is used up: it was valid for {}; ask the operator for a new one",
+                "token {name} is spent: it was valid for {} and has no uses left; ask the operator for a new one",
                 if terms.uses == 1 { "one client".into() } else { format!("{} clients", terms.uses) }
             )));
         }

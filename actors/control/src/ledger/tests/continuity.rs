@@ -26,14 +26,14 @@ fn snapshots(ledger: &mut Ledger) -> &mut BTreeMap<u64, SnapshotRecord> {
 fn whatever_would_hide_that_a_client_is_late_contradicts_what_was_decided() {
     type Forgery = fn(&mut Ledger);
     let forgeries: [(Forgery, &str); 15] = [
-        (|it| _ = it.clients.remove(&client(0)), "the client \"client 0\" is gone"),
-        (|it| it.later = Later::default(), "level"),
-        (|it| it.incarnation += 1, "begun again"),
-        (|it| victim(it).enrollment.tags.push("manual".into()), "joined otherwise"),
-        (|it| victim(it).enrollment.at.0 += 1, "joined otherwise"),
-        (|it| snapshots(it).clear(), "other snapshots"),
-        (|it| snapshots(it).values_mut().for_each(|snapshot| snapshot.at.0 += 1), "other snapshots"),
-        (|it| snapshots(it).values_mut().for_each(|it| it.adopted.push(it.commit.lease)), "other snapshots"),
+        (|it| _ = it.clients.remove(&client(0)), "the client \"client 0\" is missing"),
+        (|it| it.later = Later::default(), "cluster version"),
+        (|it| it.incarnation += 1, "restarted"),
+        (|it| victim(it).enrollment.tags.push("manual".into()), "different enrollment"),
+        (|it| victim(it).enrollment.at.0 += 1, "different enrollment"),
+        (|it| snapshots(it).clear(), "different snapshots"),
+        (|it| snapshots(it).values_mut().for_each(|snapshot| snapshot.at.0 += 1), "different snapshots"),
+        (|it| snapshots(it).values_mut().for_each(|it| it.adopted.push(it.commit.lease)), "different snapshots"),
         (|it| victim(it).tenures.clear(), "key rings"),
         (|it| victim(it).tenures[0].ring = None, "key rings"),
         (|it| victim(it).enrollment.keys.commit = key(7), "keys"),

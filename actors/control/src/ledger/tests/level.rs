@@ -33,7 +33,7 @@ fn the_level_rises_when_all_of_the_roster_speak_the_next() {
     let mut ledger = admitted();
     assert_eq!(ledger.level(), 1);
     let refused = raise(&mut ledger, 2, all(2)[..2].to_vec()).unwrap_err();
-    assert!(refused.message.contains("orchestrator 22 has not said"), "{refused}");
+    assert!(refused.message.contains("orchestrator 22 has not reported"), "{refused}");
     let mut one_old = all(2);
     one_old[1] = statement(ORCHESTRATORS[1], 1);
     assert!(raise(&mut ledger, 2, one_old).unwrap_err().message.contains("orchestrator 21"));
@@ -76,7 +76,7 @@ fn who_joins_the_roster_has_to_say_so_as_well() {
 fn what_a_level_brings_waits_for_it() {
     let mut ledger = admitted();
     let early = apply(&mut ledger, 60, note(1)).unwrap_err();
-    assert!(early.message.contains("needs level 2, and the log is at level 1"), "{early}");
+    assert!(early.message.contains("needs cluster version 2, but the cluster is at version 1"), "{early}");
     assert_eq!(ledger.backup(), None);
     raise(&mut ledger, 2, all(2)).unwrap();
     let raised = ledger.applied();

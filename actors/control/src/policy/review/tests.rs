@@ -100,7 +100,7 @@ fn refused_values_name_the_cause() {
         ("schedule=0 0 2 * * *", "five fields"),
         ("schedule=@reboot", "not supported"),
         ("schedule=2am UTC", "time zone"),
-        ("schedule=dayly", "Schedules are like"),
+        ("schedule=dayly", "Examples of schedules"),
         ("windows=9-5", "14:30"),
         ("sources=~/work", "does not expand"),
         ("sources=/a/../b", ".."),
