@@ -1,4 +1,4 @@
-//! Converging records: what a person decided, signed, and spread by gossip.
+//! Converging records: configuration that a person has signed, and that spreads by gossip.
 //!
 //! A record is an envelope: a signed head says what it is about and which version it has, and names the
 //! body by its hash. Who does not know what a record is about keeps it, passes it on, and works on.
@@ -178,7 +178,7 @@ impl Record {
             return Err(forged("it was signed for another cluster"));
         }
         if head.body != Hash::of(&signed.body.0) {
-            return Err(forged("its author signed another body"));
+            return Err(forged("its body does not match the signed hash"));
         }
         // Of a later program, which says that this one must not work without it.
         let payload = match head.more.understood(WHAT, &[]) {

@@ -1,4 +1,4 @@
-//! Releases: the programs of one version, and the release key's word for them.
+//! Releases: the programs of one version, signed by the release key.
 //!
 //! Invariant: whoever serves a release is believed nothing. It is bound to no cluster, so that one key can serve many:
 //! the root names that key, and an admin the version.
@@ -81,11 +81,11 @@ impl Release {
         let forged = |reason| Err(DecodeError::Forged { what: WHAT, reason });
         let signed: Signed = codec::decode(WHAT, bytes)?;
         if signed.author != *key {
-            return forged("another key than the cluster's release key has signed it");
+            return forged("it is not signed with the cluster's release key");
         }
         let release: Self = signed.open(WHAT, sign::RELEASE)?;
         release.more.understood(WHAT, &[])?;
-        if release.version == version { Ok(release) } else { forged("it is of another version") }
+        if release.version == version { Ok(release) } else { forged("it is for another version") }
     }
 }
 

@@ -1,4 +1,4 @@
-//! A recovery kit as people keep it: fifteen words.
+//! The encoding of a recovery kit as fifteen words.
 //!
 //! They are words of BIP 39's English list, of which the first four letters tell each from all others, and
 //! stand for 20 bytes: the kit's seed, and the beginning of its client's id, by which a storage
@@ -25,7 +25,7 @@ const TYPOS_MAX: usize = 2;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WordsError {
     /// One is no such word.
-    #[error("word {place} of the recovery kit, {word:?}, is none that kits have{}", perhaps(*.like))]
+    #[error("word {place} of the recovery kit, {word:?}, is not in the word list{}", perhaps(*.like))]
     Unknown {
         /// Which one, from 1.
         place: usize,
@@ -35,18 +35,18 @@ pub enum WordsError {
         like: Option<&'static str>,
     },
     /// Some are missing.
-    #[error("a recovery kit has {WORDS} words, and {0} of them are missing")]
+    #[error("a recovery kit has {WORDS} words, but {0} of them are missing")]
     Missing(usize),
     /// There are more than a kit has.
-    #[error("a recovery kit has {WORDS} words, and these are more")]
+    #[error("too many words: a recovery kit has {WORDS}")]
     TooMany,
     /// They do not belong together.
-    #[error("these words are no recovery kit: one is another than was written down, or two have changed places")]
+    #[error("these words are not a valid recovery kit: a word is wrong, or two words are swapped")]
     Sum,
 }
 
 fn perhaps(like: Option<&str>) -> String {
-    like.map(|like| format!(": perhaps {like:?}")).unwrap_or_default()
+    like.map(|like| format!(": did you mean {like:?}?")).unwrap_or_default()
 }
 
 /// A client's kit, and which client's it is.
@@ -229,7 +229,7 @@ mod tests {
         let mut typed = Typed::default();
         let wrong = typed.take(&format!("{} {} abandno {}", words[0], words[1], words[3])).unwrap_err();
         assert_eq!(wrong, WordsError::Unknown { place: 3, word: "abandno".into(), like: Some("abandon") });
-        assert!(wrong.to_string().contains("word 3") && wrong.to_string().ends_with("perhaps \"abandon\""), "{wrong}");
+        assert!(wrong.to_string().contains("word 3") && wrong.to_string().ends_with("mean \"abandon\"?"), "{wrong}");
         assert!(matches!(typed.take("qqqqqqqq"), Err(WordsError::Unknown { place: 3, like: None, .. })));
         assert_eq!((typed.next(), typed.words()), (3, words[..2].to_vec()));
         typed.take(&words[2..].join(" ")).unwrap();

@@ -1,5 +1,4 @@
-//! How a node that waits for its owner and the operator know each other: by a code that the node shows where only
-//! its owner reads.
+//! Adoption codes: a new node and its operator authenticate each other with a code that only the node's owner can read.
 //!
 //! Invariant: neither side says the code. Each proves it for one connection and one node, so that a proof is worth
 //! nothing anywhere else; and the operator signs nothing for a node that has not proved it.
@@ -64,7 +63,7 @@ impl fmt::Debug for AdoptionCode {
 
 /// A text that should have been an adoption code was none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a node prints its code at its start: 16 letters and digits, as in k7qm-2xpa-nd4e-w6zt")]
+#[error("expected the code that the node prints at startup: 16 letters and digits, as in k7qm-2xpa-nd4e-w6zt")]
 pub struct NotACode;
 
 impl FromStr for AdoptionCode {

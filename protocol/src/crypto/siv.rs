@@ -1,4 +1,4 @@
-//! Sealing without a nonce: equal input gives equal bytes, and nothing else of it is told.
+//! Deterministic encryption (SIV): equal plaintexts give equal ciphertexts, and nothing else is revealed.
 //!
 //! The construction is SIV (Rogaway and Shrimpton 2006), of BLAKE3 alone: a keyed hash of the plaintext
 //! is its tag, and the tag chooses the key stream.
@@ -64,7 +64,7 @@ pub fn open_in_place(
         return Ok(());
     }
     bytes.fill(0);
-    Err(DecodeError::Forged { what, reason: "it was damaged, or sealed with another key" })
+    Err(DecodeError::Forged { what, reason: "it is damaged, or was encrypted with another key" })
 }
 
 /// The tag, and behind it what was sealed.

@@ -1,5 +1,4 @@
-//! Levels of what orchestrators decide together: how programs of different versions work
-//! side by side.
+//! Cluster versions (levels) of the log, which let orchestrators of different releases work together.
 //!
 //! Invariant: a level names all that may stand in the log and in a ledger's image, and
 //! never means anything else. The log begins at level 1 and decides when it rises: when
@@ -56,9 +55,9 @@ impl Levels {
 impl fmt::Display for Levels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.first == self.last {
-            return write!(f, "level {}", self.first);
+            return write!(f, "version {}", self.first);
         }
-        write!(f, "levels {} to {}", self.first, self.last)
+        write!(f, "versions {} to {}", self.first, self.last)
     }
 }
 
@@ -74,7 +73,7 @@ pub struct Statement {
 }
 
 impl Statement {
-    const WHAT: &str = "statement of levels";
+    const WHAT: &str = "statement of supported cluster versions";
 
     /// Signs it with the orchestrator's key.
     pub fn sign(&self, node: &Signer) -> Signed {

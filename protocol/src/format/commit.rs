@@ -1,4 +1,4 @@
-//! Commit objects: what makes a snapshot real.
+//! Commit objects: the signed objects in the storage that establish a snapshot.
 //!
 //! `header ‖ postcard(Signed)`; the signed body is `postcard(CommitBody)`. All but
 //! the manifest is readable to anyone, so that an orchestrator can check it
@@ -128,7 +128,7 @@ impl CommitBody {
         let authority = Authority::open(&body.authority)?;
         match (authority.client, body.client, authority.commit) == (*client, *client, signed.author) {
             true => Ok((body, authority)),
-            false => Err(DecodeError::Forged { what, reason: "its authority does not answer for its author" }),
+            false => Err(DecodeError::Forged { what, reason: "its key certificate does not match its author" }),
         }
     }
 

@@ -1,4 +1,4 @@
-//! A client's recovery kit: one secret, which opens what each of the client's commits has for it.
+//! A client's recovery kit: one secret that decrypts the key ring in each of the client's commits.
 //!
 //! From the kit's secret come a key that opens **key rings**: all keys that it takes to restore what the client
 //! made; one that signs **authorities**: which commit key speaks for the client; and one to which others seal what
@@ -24,7 +24,7 @@ use crate::{
     token::Welcome,
 };
 
-const AUTHORITY: &str = "authority of a client";
+const AUTHORITY: &str = "client key certificate";
 const RING: &str = "key ring";
 /// The extension of an authority that has the commit keys of those before it. It must be understood.
 const EARLIER: u32 = 1;
@@ -233,7 +233,10 @@ impl Authority {
     pub fn open(signed: &Signed) -> Result<Self, DecodeError> {
         let authority: Self = signed.open(AUTHORITY, sign::AUTHORITY)?;
         if authority.kit.signing != signed.author {
-            return Err(DecodeError::Forged { what: AUTHORITY, reason: "another kit signed it than it names" });
+            return Err(DecodeError::Forged {
+                what: AUTHORITY,
+                reason: "it is not signed by the recovery kit that it names",
+            });
         }
         authority.more.read::<Vec<PublicKey>>(AUTHORITY, EARLIER)?;
         authority.more.understood(AUTHORITY, &[EARLIER]).map(|()| authority)

@@ -1,4 +1,4 @@
-//! The ledger's own backup: what is needed to begin again when all orchestrators are lost.
+//! Ledger backups, from which a cluster is rebuilt when all orchestrators are lost.
 //!
 //! A *head* names *volumes*. What a later one says takes the place of what an earlier one said,
 //! so that a backup writes what has changed since the one before, and names its volumes again.
@@ -148,7 +148,7 @@ impl Head {
         signed.verify(what, sign::LEDGER)?;
         let head: Self = codec::decode(what, &signed.body)?;
         if head.cluster != *cluster {
-            return Err(DecodeError::Forged { what, reason: "it is of another cluster" });
+            return Err(DecodeError::Forged { what, reason: "it belongs to another cluster" });
         }
         let volumes: BTreeSet<&ObjectName> = head.volumes.iter().collect();
         if head.volumes.len() > limits::LEDGER_VOLUMES_MAX || volumes.len() < head.volumes.len() {

@@ -1,4 +1,4 @@
-//! What snapshots lack, and which are to be looked at.
+//! Attestation state: the snapshots with missing chunks, and those that are due for a check.
 //!
 //! Invariant: what was found counts for the epoch of doubt in which it was looked for. When more is in doubt,
 //! it is looked for again; and so is what was missing, when more is published, or in use again.
@@ -114,7 +114,7 @@ impl Ledger {
         }
         if keepers.len() >= most {
             return Err(Failure::invalid(format!(
-                "this client has shown {} keeper keys, and may have no more",
+                "this client has registered {} keeper keys, which is the limit",
                 keepers.len()
             )));
         }
@@ -139,7 +139,7 @@ impl Ledger {
         let known = chain.into_iter().flat_map(|chain| chain.snapshots.values());
         let known = known.filter(|snapshot| lacking.contains(&snapshot.id)).count();
         if known < found.lacking.len() || found.through > newest || found.epoch > epoch.unwrap_or(0) {
-            return Err(Failure::invalid("what was found is about snapshots that this client does not have"));
+            return Err(Failure::invalid("the attestation result refers to snapshots that this client does not have"));
         }
         let visible = chain.into_iter().flat_map(Chain::visible).map(|snapshot| snapshot.id);
         let visible: BTreeSet<SnapshotId> = visible.filter(|id| lacking.contains(id)).collect();

@@ -1,4 +1,4 @@
-//! What one node's ledger has otherwise than another's that lags behind, found by fingerprints of their parts.
+//! The difference between a ledger and a lagging replica, found by comparing fingerprints of their parts.
 //!
 //! Invariant: whatever the one had, with the changes it has what the other has.
 
@@ -94,7 +94,7 @@ impl Ledger {
         }
         match whole == Some(Hash(*hasher.finalize().as_bytes())) {
             true => Ok(empty),
-            false => Err(DecodeError::Forged { what: "ledger", reason: "its parts are not those of who sent it" }),
+            false => Err(DecodeError::Forged { what: "ledger", reason: "its parts do not match the sender's" }),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Which secrets a domain's generations have.
+//! The secrets of each key generation of a domain.
 //!
 //! Invariant: of two admins who rotate at once, one hears of the other. So no number means two secrets, and whoever
 //! adds the next one knows all that anything may have been sealed under.
@@ -45,10 +45,10 @@ impl Ledger {
     fn read_rotation(&self, signed: &SignedRecord) -> Result<(DomainId, Rotation), Failure> {
         let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
         let Payload::AdminSecrets(secrets) = record.payload() else {
-            return Err(Failure::invalid("this record has no secrets of a domain"));
+            return Err(Failure::invalid("this record does not contain a domain's secrets"));
         };
         if !self.is_admin(record.author()) {
-            return Err(Failure::denied("a domain's secrets are not signed by an admin of this cluster"));
+            return Err(Failure::denied("the domain's secrets are not signed by an admin of this cluster"));
         }
         Ok((secrets.domain, Rotation { generation: secrets.generation, secrets: signed.clone() }))
     }
