@@ -5,7 +5,6 @@
 
 mod child;
 pub mod cli;
-pub mod demo;
 pub mod env;
 pub mod error;
 pub mod home;
@@ -17,7 +16,6 @@ pub mod s3;
 pub mod s3_server;
 pub mod service;
 pub mod settings;
-mod setup;
 pub mod terminal;
 mod text_file;
 mod web;

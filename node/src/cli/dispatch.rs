@@ -6,6 +6,7 @@ use protocol::decided::MarkAction;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::EnvFilter;
 
+use super::{demo, setup};
 use crate::{
     cli::{
         Cli, admins, alert,
@@ -18,11 +19,9 @@ use crate::{
         policy, rebuild, reconnect, recover, release, restore, retention, root, schedule, separate, share, snapshot,
         storage, time, token, tokens, verify,
     },
-    demo,
     error::{CliError, Exit},
     service,
     settings::LogLevel,
-    setup,
     terminal::output::Output,
 };
 

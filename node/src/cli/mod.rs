@@ -8,14 +8,11 @@ pub(crate) mod backup;
 mod choose;
 pub mod clients;
 pub mod cluster;
+mod commands;
 pub(crate) mod diff;
 mod dispatch;
 pub(crate) mod domain;
-pub(crate) mod enroll;
-pub(crate) mod escrow;
-pub(crate) mod generate;
 mod health;
-pub(crate) mod key;
 pub(crate) mod orchestrators;
 pub(crate) mod order;
 mod patterns;
@@ -25,14 +22,12 @@ mod protection;
 mod reader;
 pub(crate) mod rebuild;
 pub(crate) mod reconnect;
-pub(crate) mod recover;
 pub(crate) mod release;
 pub(crate) mod restore;
 pub(crate) mod retention;
 pub(crate) mod root;
 pub(crate) mod schedule;
 mod selectors;
-pub(crate) mod separate;
 pub(crate) mod session;
 pub(crate) mod share;
 mod since;
@@ -50,6 +45,7 @@ use std::{ffi::OsString, process::ExitCode};
 
 use clap::Parser as _;
 
+use self::commands::{demo, enroll, escrow, key, man as generate, recover, separate, setup};
 pub use self::{
     args::{Cli, Demo, DemoStorage, NodeRun, NodeVouch},
     cluster::NewCluster,

@@ -20,7 +20,7 @@ pub use self::{
     at_rest::change_passphrase,
     typed::{read, read_openers},
 };
-use super::{
+use crate::cli::{
     args::{KeyCheck, KeyExport},
     escrow, storage,
 };

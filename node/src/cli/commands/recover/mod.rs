@@ -16,7 +16,7 @@ use protocol::{
 use repo::{CancellationToken, Kind, Overwrite, Progress, RestoreOptions, RestoreOutcome, Selection};
 use serde_json::{Value, json};
 
-use super::{
+use crate::cli::{
     args::{KeyRotate, Recover},
     choose, escrow, key,
     orchestrators::again,

@@ -6,7 +6,7 @@ use ::env::Disk as _;
 use actors::client::Profile;
 use serde_json::json;
 
-use super::super::{args::KeyChangePassphrase, session::absolute};
+use crate::cli::{args::KeyChangePassphrase, session::absolute};
 use crate::{
     env::DataDir,
     error::CliError,

@@ -4,7 +4,7 @@ use actors::client::Reader;
 use protocol::decided::{Company, Machine};
 use serde_json::{Value, json};
 
-use super::{args::Separate, choose, session::ClientSession};
+use crate::cli::{args::Separate, choose, session::ClientSession};
 use crate::{
     env::host_name,
     error::CliError,

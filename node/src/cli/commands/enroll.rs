@@ -11,7 +11,7 @@ use protocol::{
 };
 use serde_json::json;
 
-use super::{
+use crate::cli::{
     args::Enroll,
     escrow, key,
     orchestrators::again,

@@ -11,7 +11,7 @@ use protocol::{
 use serde_json::json;
 
 pub use self::offline::{create, recover};
-use super::{
+use crate::cli::{
     args::{EscrowConsent, EscrowRequest, EscrowSet},
     choose, clients,
     orchestrators::root_key,

@@ -9,7 +9,7 @@ use std::{
 use clap::CommandFactory as _;
 use serde_json::json;
 
-use super::args::{Cli, Completions, Man};
+use crate::cli::args::{Cli, Completions, Man};
 use crate::{
     error::CliError,
     terminal::{human, output::Output},
@@ -30,7 +30,7 @@ pub fn completions(args: &Completions) -> Result<(), CliError> {
 
 /// `man`.
 pub fn man(args: &Man, output: Output) -> Result<(), CliError> {
-    let directory = super::session::absolute(&args.directory)?;
+    let directory = crate::cli::session::absolute(&args.directory)?;
     fs::create_dir_all(&directory).map_err(|error| CliError::file("make", &directory, &error))?;
     let mut command = Cli::command();
     // Names each command after those above it.

@@ -1,0 +1,10 @@
+//! One module for each top-level command.
+
+pub mod demo;
+pub mod enroll;
+pub mod escrow;
+pub mod key;
+pub mod man;
+pub mod recover;
+pub mod separate;
+pub mod setup;
