@@ -1,4 +1,4 @@
-//! `nuthatch node run`: the roles of one node, until it is told to stop.
+//! The node process behind `nuthatch node run`: it runs the configured roles until a signal stops it.
 //!
 //! Invariant: stdout carries only the lines that others rely on, each once:
 //! `listening on ADDRESS`, `key HEX`, `serving http[s]://ADDRESS`, `client ID`, `metrics URL`, `reported PROGRAM`.
@@ -32,15 +32,11 @@ use tokio::net::TcpListener;
 use tracing_subscriber::EnvFilter;
 
 use crate::{
-    cli::{self, NodeRun, NodeVouch},
-    env::{CacheSettings, DataDir, EnvSettings, REPORTED, RealEnv, SystemClock, ThisProgram, Unwritten},
+    env::{CacheSettings, DataDir, EnvSettings, REPORTED, RealEnv, SystemClock, ThisProgram, Unwritten, client_cache},
     error::CliError,
     s3_server::{Access, StorageActor, StorageArguments, StorageMessage, StorageSettings, recognise},
     settings::{LogFormat, LogLevel, RoleName, Settings, StorageRole},
-    terminal::{
-        output::{Output, line},
-        signals::StopSignals,
-    },
+    terminal::{output::line, signals::StopSignals},
 };
 
 /// How much libraries may say.
@@ -48,14 +44,23 @@ const QUIET: &str = "openraft=off,foyer=off,foyer_storage=off,foyer_memory=off,c
 /// Index pages that a node keeps in memory, in bytes, if it reads none.
 const CACHE_BYTES: usize = 1 << 20;
 
-/// Runs a node until a signal, or until it cannot go on.
-pub async fn run(args: NodeRun) -> Result<(), CliError> {
-    if args.with_parent {
+/// The options of a node that are not in its configuration.
+#[derive(Debug, Clone, Copy)]
+pub struct RunOptions {
+    /// Whether the node exits when its parent process does.
+    pub with_parent: bool,
+    /// Whether this is the trial run of an upgrade, which reports once as the agent and writes nothing.
+    pub trial: bool,
+}
+
+/// Runs the node that the file `config` describes, until a signal arrives or a role fails for good.
+pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
+    if options.with_parent {
         end_with_parent()?;
     }
-    let mut settings = Settings::load(&args.config)?;
+    let mut settings = Settings::load(config)?;
     start_log(&settings)?;
-    if args.trial {
+    if options.trial {
         follow_parent()?;
         (settings.roles, settings.metrics_listen, settings.client_schedule) = (vec![RoleName::Client], None, false);
     }
@@ -64,13 +69,13 @@ pub async fn run(args: NodeRun) -> Result<(), CliError> {
     let follows_schedule = settings.roles.contains(&RoleName::Client) && settings.client_schedule;
     let unusable = |error| CliError::file("use the data directory", &settings.data_dir, &error);
     let disk = Arc::new(DataDir::open(&settings.data_dir).map_err(unusable)?);
-    let _guard = (!args.trial).then(|| hold(&*disk, &settings)).transpose()?;
+    let _guard = (!options.trial).then(|| hold(&*disk, &settings)).transpose()?;
     if follows_schedule && let Err(error) = disk.keep_reserve() {
-        tracing::info!(%error, "no room is kept for the day on which this disk is full");
+        tracing::info!(%error, "cannot reserve space for when this disk is full");
     }
-    let program = follows_schedule.then(|| ThisProgram::new(&args.config, &settings.data_dir)).and_then(|found| {
+    let program = follows_schedule.then(|| ThisProgram::new(config, &settings.data_dir)).and_then(|found| {
         found
-            .inspect_err(|error| tracing::warn!(%error, "this program does not find itself, and makes no upgrades"))
+            .inspect_err(|error| tracing::warn!(%error, "cannot find this program's file, so upgrades are disabled"))
             .ok()
     });
     if let Some(program) = &program
@@ -80,15 +85,15 @@ pub async fn run(args: NodeRun) -> Result<(), CliError> {
     }
     let cache = match follows_schedule {
         // One of its own: commands have theirs while it runs.
-        true => cli::client_cache(&settings.data_dir.join("cache-resident")),
+        true => client_cache(&settings.data_dir.join("cache-resident")),
         false => CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 },
     };
     let real = RealEnv::open(&EnvSettings { data: settings.data_dir.clone(), cache }).await.map_err(unusable)?;
     let mut env = real.env().clone();
-    if args.trial {
+    if options.trial {
         env.disk = Arc::new(Unwritten(env.disk));
     }
-    let done = serve(&env, &settings, (program.as_ref(), args.trial), &mut signals).await;
+    let done = serve(&env, &settings, (program.as_ref(), options.trial), &mut signals).await;
     real.close().await;
     match (done?, program) {
         (Ended::Replaced, Some(program)) if signals.next().now_or_never().is_none() => {
@@ -110,8 +115,8 @@ async fn is_taken_back(program: &ThisProgram, disk: &Arc<DataDir>) -> bool {
             false
         }
         Start::TakeBack => {
-            tracing::warn!("this program is new and keeps dying: it is taken back");
-            program.take_back().await.inspect_err(|why| tracing::warn!(why, "it stays")).is_ok()
+            tracing::warn!("the upgraded program keeps crashing; rolling back to the previous version");
+            program.take_back().await.inspect_err(|why| tracing::warn!(why, "the rollback failed")).is_ok()
         }
     }
 }
@@ -132,26 +137,21 @@ fn go_on_as(program: &Path) -> CliError {
     CliError::file("run", program, &Command::new(program).args(std::env::args_os().skip(1)).exec())
 }
 
-/// Notes that a data directory is the one that its node ran with last.
-pub async fn vouch(args: NodeVouch, output: Output) -> Result<(), CliError> {
-    let settings = Settings::load(&args.config)?;
+/// Records that a stopped node's data directory is the one that it last ran with.
+pub async fn vouch(settings: &Settings) -> Result<(), CliError> {
     let cache = CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 };
     let real = RealEnv::open(&EnvSettings { data: settings.data_dir.clone(), cache }).await;
     let real = real.map_err(|error| CliError::file("use the data directory", &settings.data_dir, &error))?;
-    let vouched = hold(&*real.env().disk, &settings).and_then(|_guard| Ok(orchestrator::vouch(real.env())?));
+    let vouched = hold(&*real.env().disk, settings).and_then(|_guard| Ok(orchestrator::vouch(real.env())?));
     real.close().await;
-    vouched?;
-    output.result(serde_json::json!({ "data_dir": settings.data_dir }), || {
-        format!("Noted: the node goes on with {}. Start it again.", settings.data_dir.display())
-    });
-    Ok(())
+    vouched
 }
 
 /// Two nodes with one data directory would be one voter with two minds.
 fn hold(disk: &dyn Disk, settings: &Settings) -> Result<Box<dyn Guard>, CliError> {
     disk.lock("node").map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => {
-            CliError::new("retry", format!("another node runs with the data directory {}", disk.place()))
+            CliError::new("retry", format!("another node is using the data directory {}", disk.place()))
                 .hint("Stop it first, or give this one a directory of its own.")
         }
         _ => CliError::file("lock", &settings.data_dir, &error),
@@ -233,13 +233,15 @@ async fn serve(
     for text in &lines {
         line(text);
     }
-    tracing::info!(roles = ?settings.roles, data_dir = %settings.data_dir.display(), "the node runs");
+    tracing::info!(roles = ?settings.roles, data_dir = %settings.data_dir.display(), "the node has started");
     let replaced = async {
         let Some(program) = program else { return std::future::pending().await };
         program.replaced.cancelled().await;
     };
-    let failed =
-        || CliError::new("internal", "the node ended by itself").hint("The log says why: the last errors on stderr.");
+    let failed = || {
+        CliError::new("internal", "the node stopped unexpectedly")
+            .hint("The last errors in the log on standard error show why.")
+    };
     let ended = tokio::select! {
         () = system.ended() => return Err(failed()),
         () = measured => return Err(failed()),
@@ -250,7 +252,7 @@ async fn serve(
         }
         () = replaced => Ended::Replaced,
     };
-    tracing::info!("the node stops");
+    tracing::info!("the node is stopping");
     system.stop().await;
     Ok(ended)
 }
@@ -285,13 +287,13 @@ fn storage_role(env: &Env, role: &StorageRole) -> Result<Role, CliError> {
             };
             let settings = run_blocking(&*env.blocking, prepare)
                 .await
-                .map_err(|error| Failure::invalid(format!("the storage does not start: {error}")))?;
+                .map_err(|error| Failure::invalid(format!("cannot start the storage: {error}")))?;
             let arguments = StorageArguments { settings, clock: env.clock.clone() };
             let started = StorageActor::spawn_linked(None, StorageActor, arguments, supervisor).await;
             let (actor, _) = started
                 .map_err(|error| Failure::internal(format!("cannot start the storage: {}", start_error(&error))))?;
             let address = ractor::call!(actor, StorageMessage::Address)
-                .map_err(|error| Failure::internal(format!("the storage ended at once: {error}")))?;
+                .map_err(|error| Failure::internal(format!("the storage stopped right after starting: {error}")))?;
             let first = bound.lock().unwrap_or_else(PoisonError::into_inner).replace(address).is_none();
             if first {
                 line(&format!("serving {scheme}://{address}"));
@@ -308,14 +310,14 @@ fn secret(path: &Path) -> Result<String, CliError> {
 
 fn follow_parent() -> Result<(), CliError> {
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
-        .map_err(|error| CliError::new("internal", format!("cannot follow the parent process: {error}")))
+        .map_err(|error| CliError::new("internal", format!("cannot watch the parent process: {error}")))
 }
 
 fn end_with_parent() -> Result<(), CliError> {
     follow_parent()?;
     // It may have ended before the request.
     if rustix::process::getppid().is_none_or(rustix::process::Pid::is_init) {
-        return Err(CliError::cancelled("the process that started this one has ended"));
+        return Err(CliError::cancelled("the parent process has exited"));
     }
     Ok(())
 }
@@ -327,7 +329,7 @@ fn start_log(settings: &Settings) -> Result<(), CliError> {
     // directives come later, and so win.
     let filter = EnvFilter::try_new(format!("{QUIET},{directives}")).map_err(|error| {
         CliError::usage(format!("log.level = {level:?} cannot be used: {error}"))
-            .hint("Write error, warn, info, debug or trace.")
+            .hint("Use error, warn, info, debug or trace.")
     })?;
     // Whoever read the log may have gone, or its disk be full: to say so there would end the node.
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).log_internal_errors(false);

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::{
     args::{SnapshotCreate, StaminaArgs},
-    policy, separate,
+    clones as separate, policy,
     snapshot::{contents_text, finish, problems_json, stats_json, stopped},
     sources::sources,
 };

@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 use super::{
     args::{ClientRename, ClientRevoke, ClientShow, HomeArgs},
     choose,
+    clones::machines_json,
+    custody as escrow,
     domain::domains,
-    escrow, protection,
-    separate::machines_json,
+    protection,
     session::OperatorSession,
     tokens,
 };

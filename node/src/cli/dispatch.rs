@@ -6,21 +6,18 @@ use protocol::decided::MarkAction;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::EnvFilter;
 
-use super::{demo, setup};
+use super::commands;
 use crate::{
     cli::{
         Cli, admins, alert,
         args::{
-            AdminCommand, AlertCommand, ClientCommand, ClusterCommand, Command, DomainCommand, EscrowCommand,
-            KeyCommand, NodeCommand, OrchestratorCommand, PersonCommand, ShareCommand, SnapshotCommand, StorageCommand,
-            TokenCommand,
+            AdminCommand, AlertCommand, ClientCommand, ClusterCommand, Command, DomainCommand, OrchestratorCommand,
+            PersonCommand, ShareCommand, SnapshotCommand, StorageCommand, TokenCommand,
         },
-        audit, backup, clients, cluster, diff, domain, enroll, escrow, generate, key, orchestrators, order, people,
-        policy, rebuild, reconnect, recover, release, restore, retention, root, schedule, separate, share, snapshot,
-        storage, time, token, tokens, verify,
+        audit, backup, clients, cluster, diff, domain, orchestrators, order, people, policy, rebuild, reconnect,
+        release, restore, retention, root, schedule, share, snapshot, storage, time, token, tokens, verify,
     },
     error::{CliError, Exit},
-    service,
     settings::LogLevel,
     terminal::output::Output,
 };
@@ -30,7 +27,7 @@ pub fn run(cli: Cli) -> ExitCode {
     let output = Output::new(cli.json);
     leave_no_dump();
     // A node's log follows its configuration.
-    let is_node = matches!(cli.command, Command::Node(NodeCommand::Run(_)));
+    let is_node = matches!(cli.command, Command::Node(commands::node::Command::Run(_)));
     if !is_node {
         log_warnings();
     }
@@ -60,12 +57,17 @@ fn leave_no_dump() {
 
 async fn execute(command: Command, output: Output) -> Result<Exit, CliError> {
     match command {
-        Command::Demo(args) => return Box::pin(demo::run(args, output)).await,
-        Command::Setup(args) => Box::pin(setup::run(*args, output)).await?,
-        Command::Node(NodeCommand::Run(args)) => service::run(args).await?,
-        Command::Node(NodeCommand::Vouch(args)) => service::vouch(args, output).await?,
-        Command::Node(NodeCommand::EmptyTrash(args)) => crate::cli::trash::empty(&args, output)?,
-        Command::Node(NodeCommand::RestoreTrash(args)) => crate::cli::trash::restore(&args, output)?,
+        Command::Demo(args) => return Box::pin(commands::demo::run(args, output)).await,
+        Command::Setup(args) => return Box::pin(commands::setup::run(*args, output)).await,
+        Command::Node(args) => return Box::pin(commands::node::run(args, output)).await,
+        Command::Escrow(args) => return Box::pin(commands::escrow::run(args, output)).await,
+        Command::Enroll(args) => return Box::pin(commands::enroll::run(args, output)).await,
+        Command::Recover(args) => return Box::pin(commands::recover::run(args, output)).await,
+        Command::Reconnect(args) => return Box::pin(commands::reconnect::run(args, output)).await,
+        Command::Separate(args) => return Box::pin(commands::separate::run(args, output)).await,
+        Command::Key(args) => return Box::pin(commands::key::run(args, output)).await,
+        Command::Completions(args) => return Box::pin(commands::completions::run(args, output)).await,
+        Command::Man(args) => return Box::pin(commands::man::run(args, output)).await,
         Command::Cluster(ClusterCommand::Init(args)) => cluster::init(args, output).await?,
         Command::Cluster(ClusterCommand::Status(home)) => return cluster::status(&home, output).await,
         Command::Cluster(ClusterCommand::Reconnect(args)) => reconnect::operator(args, output).await?,
@@ -115,19 +117,6 @@ async fn execute(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Person(PersonCommand::Add(args)) => people::add(args, output).await?,
         Command::Person(PersonCommand::Remove(args)) => people::remove(args, output).await?,
         Command::Person(PersonCommand::List(home)) => people::list(&home, output).await?,
-        Command::Escrow(EscrowCommand::Create(args)) => escrow::create(&args, output)?,
-        Command::Escrow(EscrowCommand::Set(args)) => escrow::set(args, output).await?,
-        Command::Escrow(EscrowCommand::Consent(args)) => escrow::consent(args, output).await?,
-        Command::Escrow(EscrowCommand::Request(args)) => escrow::request(args, output).await?,
-        Command::Escrow(EscrowCommand::Recover(args)) => escrow::recover(&args, output)?,
-        Command::Enroll(args) => enroll::enroll(args, output).await?,
-        Command::Recover(args) => return Box::pin(recover::recover(args, output)).await,
-        Command::Reconnect(args) => reconnect::client(args, output).await?,
-        Command::Separate(args) => separate::separate(args, output).await?,
-        Command::Key(KeyCommand::Export(args)) => key::export(args, output).await?,
-        Command::Key(KeyCommand::Check(args)) => key::check(args, output).await?,
-        Command::Key(KeyCommand::Rotate(args)) => recover::rotate(args, output).await?,
-        Command::Key(KeyCommand::ChangePassphrase(args)) => key::change_passphrase(&args, output)?,
         Command::Snapshot(SnapshotCommand::Create(args)) => return backup::create(args, output).await,
         Command::Snapshot(SnapshotCommand::List(args)) if args.forgotten => {
             retention::list_forgotten(args.read, output).await?
@@ -147,8 +136,6 @@ async fn execute(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Share(ShareCommand::Create(args)) => share::create(args, output).await?,
         Command::Share(ShareCommand::List(data)) => share::list(&data, output).await?,
         Command::Share(ShareCommand::End(args)) => share::end(args, output).await?,
-        Command::Completions(args) => generate::completions(&args)?,
-        Command::Man(args) => generate::man(&args, output)?,
         Command::Verify(args) => return verify::verify(args, output).await,
     }
     Ok(Exit::Success)

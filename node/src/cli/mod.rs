@@ -7,12 +7,16 @@ pub(crate) mod audit;
 pub(crate) mod backup;
 mod choose;
 pub mod clients;
+mod clones;
 pub mod cluster;
 mod commands;
+mod custody;
 pub(crate) mod diff;
 mod dispatch;
 pub(crate) mod domain;
 mod health;
+mod kit;
+mod new_keys;
 pub(crate) mod orchestrators;
 pub(crate) mod order;
 mod patterns;
@@ -45,12 +49,11 @@ use std::{ffi::OsString, process::ExitCode};
 
 use clap::Parser as _;
 
-use self::commands::{demo, enroll, escrow, key, man as generate, recover, separate, setup};
 pub use self::{
-    args::{Cli, Demo, DemoStorage, NodeRun, NodeVouch},
+    args::Cli,
     cluster::NewCluster,
     dispatch::run,
-    session::{ClientSession, OperatorSession, client_cache, client_env},
+    session::{ClientSession, OperatorSession, client_env},
     storage::NewStorage,
     token::NewToken,
 };

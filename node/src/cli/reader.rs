@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::{
     args::{BucketArgs, FromStorageArgs, ReadArgs, SnapshotAddress},
-    key, separate,
+    clones as separate, kit as key,
     session::{ClientSession, reader_env},
     share,
     storage::location::read_source,

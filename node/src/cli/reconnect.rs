@@ -1,26 +1,13 @@
 //! Finding the orchestrators again after all of them have moved.
 
-use actors::client::Client;
 use protocol::record::Orchestrator;
 use serde_json::{Value, json};
 
-use super::{
-    args::{ClusterReconnect, Reconnect},
-    session::OperatorSession,
-};
+use super::{args::ClusterReconnect, session::OperatorSession};
 use crate::{
     error::CliError,
     terminal::{output::Output, text},
 };
-
-/// `reconnect`.
-pub async fn client(args: Reconnect, output: Output) -> Result<(), CliError> {
-    let session = args.data.open().await?;
-    let found = Client::reconnect(session.env(), &args.address).await.map_err(CliError::from);
-    let found = session.close(found).await?;
-    output.result(found_json(&found), || format!("{} From now on this machine finds the others by it.", said(&found)));
-    Ok(())
-}
 
 /// `cluster reconnect`.
 pub async fn operator(args: ClusterReconnect, output: Output) -> Result<(), CliError> {

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::{
     args::{ReadArgs, SnapshotLs, SnapshotShow},
-    separate,
+    clones as separate,
 };
 use crate::{
     error::{CliError, Exit},

@@ -4,7 +4,10 @@
 //! unusable is warned of once, and the cache is then in memory only, as it is for the
 //! second of two processes.
 
-use std::{io, path::PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use ::env::Cache;
 use async_trait::async_trait;
@@ -24,6 +27,19 @@ pub struct CacheSettings {
     pub memory_bytes: usize,
     /// Bytes of pages on disk, at least `BLOCK_BYTES` times four to be of any use.
     pub disk_bytes: usize,
+}
+
+/// The bytes of index pages that a client keeps in memory, and on disk.
+const CLIENT_MEMORY_BYTES: usize = 32 << 20;
+const CLIENT_DISK_BYTES: usize = 1 << 30;
+
+/// The settings of a client's cache in this directory.
+pub fn client_cache(directory: &Path) -> CacheSettings {
+    CacheSettings {
+        directory: Some(directory.into()),
+        memory_bytes: CLIENT_MEMORY_BYTES,
+        disk_bytes: CLIENT_DISK_BYTES,
+    }
 }
 
 /// What foyer evicts at once; a page must fit into it.

@@ -1,4 +1,4 @@
-//! The seams of `env` on a real machine.
+//! The implementations of the `env` traits for a real machine.
 //!
 //! Invariant: each file implements one trait and keeps no state that another
 //! needs; `RealEnv` only puts them together.
@@ -22,7 +22,7 @@ use ::env::{Clock, Env};
 pub use self::{
     actions::Actions,
     blocking::ThreadPool,
-    cache::{CacheSettings, PageCache},
+    cache::{CacheSettings, PageCache, client_cache},
     clock::{OsRandom, SystemClock},
     directory::{FileLock, give_to_owner, lock_file, private_dir, sync_dir},
     disk::DataDir,

@@ -1,6 +1,5 @@
-//! What a person hands to a command: files by name, standard input, answers at a
-//! terminal. Secrets come this way and never as arguments, which everyone on the
-//! machine can read.
+//! A command's input: files, standard input and terminal prompts. Secrets arrive this way and never as arguments,
+//! which every user of the machine can read.
 
 use std::{
     io::{self, IsTerminal as _},
@@ -65,7 +64,7 @@ pub fn ask(question: &str, default: Option<&str>) -> Result<String, CliError> {
         say(&default.map_or_else(|| question.to_owned(), |default| format!("{question} [{default}]")));
         let mut answer = String::new();
         if !io::stdin().read_line(&mut answer).is_ok_and(|len| len > 0) {
-            return Err(CliError::cancelled("there was no answer"));
+            return Err(CliError::cancelled("the input ended before the question was answered"));
         }
         if let Some(answer) = Some(answer.trim()).filter(|answer| !answer.is_empty()).or(default) {
             return Ok(answer.into());
@@ -103,7 +102,7 @@ pub fn warn_if_open(path: &Path) {
     let mode = std::fs::metadata(path).map_or(0, |metadata| metadata.permissions().mode());
     if mode & 0o077 != 0 {
         let path = text::safe_path(path);
-        tracing::warn!("{path} holds a secret, and others on this machine may read it: chmod 600 {path}");
+        tracing::warn!("{path} holds a secret, but other users can read it; run: chmod 600 {path}");
     }
 }
 
@@ -127,23 +126,30 @@ pub fn passphrase(file: Option<&Path>, what: &str) -> Result<Passphrase, CliErro
 
 /// A new passphrase for something: from a file, or typed twice.
 pub fn new_passphrase(file: Option<&Path>, what: &str) -> Result<Passphrase, CliError> {
-    if let Some(path) = file {
-        return read_passphrase(path);
+    match file {
+        Some(path) => read_passphrase(path),
+        None => ask_new_passphrase(what)?,
     }
+}
+
+/// Asks for a new passphrase twice. The outer error is a failure of the terminal, and the inner one a typing mistake.
+pub fn ask_new_passphrase(what: &str) -> Result<Result<Passphrase, CliError>, CliError> {
     let first = ask_passphrase(&format!("New passphrase for {what}: "), what)?;
-    if first.as_str().is_empty() {
-        return Err(CliError::invalid("the passphrase is empty"));
-    }
-    if ask_passphrase("The same again: ", what)?.as_str() != first.as_str() {
-        return Err(CliError::invalid("the two passphrases differ: nothing was made"));
-    }
-    Ok(first)
+    Ok(if first.as_str().is_empty() {
+        Err(CliError::invalid("the passphrase is empty"))
+    } else if ask_passphrase("Repeat the passphrase: ", what)?.as_str() != first.as_str() {
+        Err(CliError::invalid("the two passphrases differ, so nothing was changed"))
+    } else {
+        Ok(first)
+    })
 }
 
 fn ask_passphrase(prompt: &str, what: &str) -> Result<Passphrase, CliError> {
     if !io::stdin().is_terminal() {
-        return Err(CliError::usage(format!("a passphrase for {what} is needed, and there is no terminal to ask at"))
-            .hint("Write it into a file that only you can read, and add --passphrase-file FILE."));
+        return Err(CliError::usage(format!(
+            "a passphrase for {what} is needed, but there is no terminal to ask for it"
+        ))
+        .hint("Put it in a file that only you can read, and add --passphrase-file FILE."));
     }
     rpassword::prompt_password(prompt)
         .map(|typed| Passphrase::new(&Zeroizing::new(typed)))

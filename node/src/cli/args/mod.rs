@@ -4,19 +4,14 @@ mod admin;
 mod alert;
 mod client;
 mod domain;
-mod escrow;
-mod generate;
-mod key;
 mod operator;
 mod orchestrator;
 mod order;
 mod person;
 mod policy;
 mod reading;
-mod recover;
 mod release;
 mod retention;
-mod setup;
 mod share;
 mod sources;
 mod storage;
@@ -29,14 +24,11 @@ use clap::{Args, Parser, Subcommand};
 pub use self::{
     admin::{AdminAdd, AdminCommand, AdminCreate, AdminRecover, AdminRemove},
     alert::{AlertAdd, AlertCommand, AlertTarget},
-    client::{Enroll, Reconnect, Separate, SnapshotCommand, SnapshotCreate, SnapshotLs, SnapshotShow, StaminaArgs},
+    client::{SnapshotCommand, SnapshotCreate, SnapshotLs, SnapshotShow, StaminaArgs},
     domain::{DomainCommand, DomainCreate, DomainNamed, DomainRemove, DomainRotate},
-    escrow::{EscrowCommand, EscrowConsent, EscrowCreate, EscrowRecover, EscrowRequest, EscrowSet},
-    generate::{Completions, Man},
-    key::{KeyChangePassphrase, KeyCheck, KeyCommand, KeyExport, KeyRotate},
     operator::{
         ClientCommand, ClientRename, ClientRevoke, ClientShow, ClusterCommand, ClusterInit, ClusterRebuild,
-        ClusterReconnect, ClusterRotateRoot, ClusterSetTime, TokenCommand, TokenCreate, TokenRevoke,
+        ClusterReconnect, ClusterRotateRoot, ClusterSetTime, TokenCommand, TokenCreate, TokenRevoke, address, label,
     },
     orchestrator::{OrchestratorAdd, OrchestratorCommand, OrchestratorRemove},
     order::{OrderArgs, OrderCommand, OrderShow, ScheduleCommand},
@@ -45,19 +37,18 @@ pub use self::{
         AmendArgs, ClientTag, PolicyApply, PolicyCommand, PolicyDiff, PolicyEdit, PolicyExplain, PolicyExport,
         PolicyGet, PolicyRollback, PolicySet, PolicyTest,
     },
-    reading::{ReadArgs, Restore, SnapshotAddress, SnapshotDiff, Verify},
-    recover::Recover,
+    reading::{OverwriteMode, ReadArgs, Restore, SnapshotAddress, SnapshotDiff, Verify},
     release::{ReleaseCommand, ReleaseKey, ReleaseSign, ReleaseTrust},
     retention::{SnapshotForget, SnapshotList, SnapshotMark, SnapshotRetention, StoragePrune, StorageUsage},
-    setup::Setup,
     share::{ShareCommand, ShareCreate, ShareEnd},
     sources::{RuleArgs, SourceArgs, StreamArgs},
     storage::{
         BucketArgs, CredentialArgs, FromStorageArgs, ProvisionArgs, StorageAdd, StorageCheck, StorageCommand,
         StoragePlaceArgs, StoragePolicy, StorageRemove,
     },
-    trash::{NodeEmptyTrash, NodeRestoreTrash, StorageUndelete},
+    trash::{SinceArgs, StorageUndelete},
 };
+use super::commands;
 
 const AFTER: &str = "\
 First try, with nothing to configure:
@@ -102,11 +93,10 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "what has arguments is explained there")]
 pub enum Command {
-    Demo(Demo),
-    Setup(Box<Setup>),
-    /// Run a node in the foreground.
+    Demo(commands::demo::Args),
+    Setup(Box<commands::setup::Args>),
     #[command(subcommand)]
-    Node(NodeCommand),
+    Node(commands::node::Command),
     /// Make a cluster, and look at it.
     #[command(subcommand)]
     Cluster(ClusterCommand),
@@ -153,16 +143,14 @@ JSON: entries: [number, at_ms, who, act, about, key, version, hash, verified]")]
     /// Sign new programs, for machines to install by policy.
     #[command(subcommand)]
     Release(ReleaseCommand),
-    /// Let the company open machines' backups, with a key that is offline.
     #[command(subcommand)]
-    Escrow(EscrowCommand),
-    Enroll(Enroll),
-    Recover(Recover),
-    Reconnect(Reconnect),
-    Separate(Separate),
-    /// Keep what brings this machine's backups back when it is gone; and lock its keys up.
+    Escrow(commands::escrow::Command),
+    Enroll(commands::enroll::Args),
+    Recover(commands::recover::Args),
+    Reconnect(commands::reconnect::Args),
+    Separate(commands::separate::Args),
     #[command(subcommand)]
-    Key(KeyCommand),
+    Key(commands::key::Command),
     /// Back up, and look at what was backed up.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
@@ -174,124 +162,8 @@ JSON: entries: [number, at_ms, who, act, about, key, version, hash, verified]")]
     /// Let others read a snapshot, or one path of it.
     #[command(subcommand)]
     Share(ShareCommand),
-    Completions(Completions),
-    Man(Man),
-}
-
-/// Show the main job on this machine: back up, lose an orchestrator, restore.
-///
-/// Nothing has to be configured. Starts three orchestrators and a storage as processes on free loopback ports,
-/// enrolls a client, backs up DIR, kills the orchestrator that the client is using
-/// in the middle of the backup, backs up again after a small change, restores, and
-/// compares every byte and attribute. Shows that a used-up token is refused. Cleans
-/// up behind itself.
-///
-/// DIR is only read. What is changed between the two backups lies in a small
-/// directory of the demo's own, which is backed up along with it.
-#[derive(Debug, Args)]
-#[command(after_long_help = "\
-Examples:
-  nuthatch demo
-  nuthatch demo /usr/share
-  nuthatch demo /usr/share --keep --json
-
-With --json the last line is an object with ok, identical,
-orchestrator_killed, token_reuse_refused, files, bytes_read, bytes_stored,
-bytes_via_orchestrators and failover_ms, among others. With --keep it also has
-work_dir, home, data_dir, restored, objects and pids.")]
-pub struct Demo {
-    /// What to back up. Without it, a sample tree of about 100 MB is made.
-    pub dir: Option<PathBuf>,
-    /// Leave everything running at the end, and say how to talk to it.
-    #[arg(long)]
-    pub keep: bool,
-    /// Where the demo works: an empty directory, or one to be made. Default: a new one for temporary files.
-    #[arg(long, value_name = "DIR")]
-    pub work_dir: Option<PathBuf>,
-    #[command(flatten)]
-    #[allow(missing_docs)]
-    pub storage: DemoStorage,
-}
-
-/// An S3 to use instead of the built-in storage. Everything is stored below a fresh
-/// prefix, and deleted at the end if the credential may.
-#[derive(Debug, Args)]
-pub struct DemoStorage {
-    /// Use this S3 instead of the built-in storage, written as for `storage add --endpoint`.
-    #[arg(long, value_name = "URL")]
-    pub s3: Option<String>,
-    /// Its bucket, if the address does not name it. It must exist.
-    #[arg(long, requires = "s3")]
-    pub bucket: Option<String>,
-    /// The region that requests are signed for. Default: the one that the server names, or us-east-1.
-    #[arg(long, requires = "s3")]
-    pub region: Option<String>,
-    /// Allow plain HTTP to another machine.
-    #[arg(long, requires = "s3")]
-    pub allow_http: bool,
-    /// The bucket stands in the host name instead of the path.
-    #[arg(long, requires = "s3")]
-    pub virtual_host: bool,
-    /// A file with the certificate of the authority that signed the server's, in PEM or DER.
-    #[arg(long, value_name = "FILE", requires = "s3")]
-    pub ca_file: Option<PathBuf>,
-    #[command(flatten)]
-    #[allow(missing_docs)]
-    pub credential: CredentialArgs,
-}
-
-/// Commands about nodes.
-#[derive(Debug, Subcommand)]
-#[allow(missing_docs, reason = "explained at its arguments")]
-pub enum NodeCommand {
-    Run(NodeRun),
-    Vouch(NodeVouch),
-    EmptyTrash(NodeEmptyTrash),
-    RestoreTrash(NodeRestoreTrash),
-}
-
-/// Say that a node's data directory is the one it ran with last, as it was then.
-///
-/// An orchestrator whose data directory was restored from a copy may have forgotten
-/// what it promised to others, and could undo what they decided. So one that finds
-/// itself on files that were copied, or given other owners, does not take part. Run
-/// this after a move to another disk or another user, with the node stopped, and never
-/// after a restore: then it needs an empty data directory and the place of the old
-/// (`nuthatch orchestrator add --replace`).
-#[derive(Debug, Args)]
-#[command(after_long_help = "\
-Example:
-  nuthatch node vouch --config /etc/nuthatch/orchestrator.toml
-
-JSON: data_dir")]
-pub struct NodeVouch {
-    /// The node's configuration, in TOML.
-    #[arg(long, value_name = "FILE")]
-    pub config: PathBuf,
-}
-
-/// Run the roles that a configuration file names, until Ctrl-C or SIGTERM.
-///
-/// An orchestrator prints `listening on ADDRESS` on stdout when it is ready, and until it
-/// is adopted `code CODE`, which `cluster init`, `orchestrator add` and `cluster rebuild`
-/// take behind its address; a storage prints `serving http://ADDRESS`, a client `client
-/// ID`. Log lines go to stderr.
-#[derive(Debug, Args)]
-#[command(after_long_help = "\
-Example:
-  nuthatch node run --config /etc/nuthatch/orchestrator.toml
-
-Example files for every role: deploy/examples/*.toml")]
-pub struct NodeRun {
-    /// The configuration, in TOML.
-    #[arg(long, value_name = "FILE")]
-    pub config: PathBuf,
-    /// End when the process that started this one has ended.
-    #[arg(long, hide = true)]
-    pub with_parent: bool,
-    /// Only show that this program works as the node's client: report once, and change nothing on the disk.
-    #[arg(long)]
-    pub trial: bool,
+    Completions(commands::completions::Args),
+    Man(commands::man::Args),
 }
 
 /// Where the operator's keys are.

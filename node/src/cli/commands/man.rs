@@ -1,49 +1,54 @@
-//! Completions and manual pages, made of the command line as it is.
+//! `nuthatch man`: generates manual pages from the command definitions.
 
 use std::{
     fs::{self, OpenOptions},
     io::{self, BufWriter},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use clap::CommandFactory as _;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use crate::cli::args::{Cli, Completions, Man};
 use crate::{
-    error::CliError,
-    terminal::{human, output::Output},
+    cli::{Cli, session::absolute},
+    error::{CliError, Exit},
+    terminal::{human, json_help, output::Output},
 };
 
-/// `completions`.
-pub fn completions(args: &Completions) -> Result<(), CliError> {
-    let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "nuthatch", &mut script);
-    match io::Write::write_all(&mut io::stdout().lock(), &script) {
-        // Whoever reads may have read enough.
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(CliError::new("internal", format!("cannot print the script: {error}")))
-        }
-        _ => Ok(()),
-    }
+/// Write a manual page for each command.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Example:
+  nuthatch man /usr/local/share/man/man1"))]
+pub struct Args {
+    /// The directory for the pages. It is created if it does not exist.
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
 }
 
-/// `man`.
-pub fn man(args: &Man, output: Output) -> Result<(), CliError> {
-    let directory = crate::cli::session::absolute(&args.directory)?;
-    fs::create_dir_all(&directory).map_err(|error| CliError::file("make", &directory, &error))?;
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    directory: &'a Path,
+    pages: u64,
+}
+
+/// Runs `man`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let directory = absolute(&args.directory)?;
+    fs::create_dir_all(&directory).map_err(|error| CliError::file("create", &directory, &error))?;
     let mut command = Cli::command();
-    // Names each command after those above it.
+    // Building gives each subcommand its full name.
     command.build();
     let mut pages = 0;
     write_pages(&command, "nuthatch", &directory, &mut pages)?;
-    output.result(json!({ "directory": directory, "pages": pages }), || {
-        format!("Wrote {} into {}.", human::counted(pages, "page"), directory.display())
+    output.result(Report { directory: &directory, pages }, || {
+        format!("Wrote {} to {}.", human::counted(pages, "page"), directory.display())
     });
-    Ok(())
+    Ok(Exit::Success)
 }
 
-/// One page for a command, and for each below it.
+/// Writes the pages of a command and of its subcommands.
 fn write_pages(command: &clap::Command, name: &str, directory: &Path, pages: &mut u64) -> Result<(), CliError> {
     let path = directory.join(format!("{name}.1"));
     OpenOptions::new()

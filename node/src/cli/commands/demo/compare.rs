@@ -127,7 +127,7 @@ impl Comparer<'_> {
                 return;
             }
             Err(error) => {
-                self.done.excluded.add(&pair.source, format!("cannot be looked at: {error}"));
+                self.done.excluded.add(&pair.source, format!("cannot be inspected: {error}"));
                 return;
             }
         };
@@ -166,7 +166,7 @@ impl Comparer<'_> {
                 Ok((was != is).then(|| format!("pointed to {} and points to {}", was.display(), is.display())))
             }
             Kind::CharDevice | Kind::BlockDevice => {
-                Ok((source.rdev != restored.rdev).then(|| "is another device".into()))
+                Ok((source.rdev != restored.rdev).then(|| "has another device number".into()))
             }
             Kind::Fifo | Kind::Socket => Ok(None),
         }
@@ -184,7 +184,7 @@ impl Comparer<'_> {
             ));
         }
         if source.mtime != restored.mtime {
-            return Some(format!("was last changed at {:?} and is at {:?}", source.mtime, restored.mtime));
+            return Some(format!("had the modification time {:?} and has {:?}", source.mtime, restored.mtime));
         }
         None
     }
@@ -224,7 +224,7 @@ impl Comparer<'_> {
         names.sort();
         restored.sort();
         let more = restored.iter().find(|name| !names.has(name));
-        let difference = more.map(|name| format!("has {:?}, which it had not", name.to_string_lossy()));
+        let difference = more.map(|name| format!("has the extra entry {:?}", name.to_string_lossy()));
         let below = |name: &OsString| Pair { source: pair.source.join(name), restored: pair.restored.join(name) };
         self.stack.extend(names.to_vec().iter().rev().map(below));
         Ok(difference)
@@ -313,7 +313,7 @@ mod tests {
         differs("mode", &|root| {
             fs::set_permissions(root.join("d/two"), fs::Permissions::from_mode(0o641)).unwrap();
         });
-        differs("last changed", &|root| {
+        differs("modification time", &|root| {
             let file = fs::OpenOptions::new().write(true).open(root.join("single")).unwrap();
             file.set_modified(SystemTime::UNIX_EPOCH + Duration::new(1_000_000, 123_456_788)).unwrap();
         });
@@ -326,7 +326,7 @@ mod tests {
             fs::remove_file(root.join("single")).unwrap();
             settle_all_but(root, "single");
         });
-        differs("which it had not", &|root| {
+        differs("extra entry", &|root| {
             fs::create_dir(root.join("more")).unwrap();
             settle(root);
         });

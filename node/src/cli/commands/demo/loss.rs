@@ -1,4 +1,4 @@
-//! The loss of an orchestrator, in the middle of a backup.
+//! The kill of an orchestrator in the middle of a backup.
 //!
 //! The moment is chosen by what was stored, not by a clock: once the first packs
 //! are stored, the next upload waits until the orchestrator that the client is

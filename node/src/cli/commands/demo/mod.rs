@@ -1,4 +1,4 @@
-//! `nuthatch demo`: the main job on one machine, with real processes and a real loss.
+//! `nuthatch demo`: a backup and a restore on a temporary local cluster, during which an orchestrator is killed.
 //!
 //! Invariant: what it says was measured, and what it could not do it says. However
 //! it ends, no process and no temporary file of it stays, unless `--keep`.
@@ -11,35 +11,58 @@ mod sample;
 mod stage;
 mod storage;
 
-use serde_json::Value;
+use std::path::PathBuf;
 
+use self::{report::JsonReport, storage::StorageArgs};
 use crate::{
-    cli::Demo,
     error::{CliError, Exit},
-    terminal::{output::Output, signals::StopSignals},
+    terminal::{json_help, output::Output, signals::StopSignals},
 };
 
+/// Try a backup and a restore on a temporary local cluster.
+///
+/// The demo needs no configuration. It starts three orchestrators and a storage on free loopback ports, enrolls a
+/// client and backs up DIR. During the backup it kills the orchestrator that the client is using. It then backs up a
+/// small change, restores, compares every byte and attribute, checks that the spent token is refused, and cleans up.
+///
+/// DIR is only read. The files that change between the two backups are in a small directory of the demo's own, which is
+/// backed up together with DIR.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<JsonReport<'_>>("\
+Examples:
+  nuthatch demo
+  nuthatch demo /usr/share
+  nuthatch demo /usr/share --keep --json
+
+Only with --keep does the JSON have work_dir, home, data_dir, restored,
+objects and pids."))]
+pub struct Args {
+    /// The directory to back up. Default: a generated sample tree of about 100 MB.
+    dir: Option<PathBuf>,
+    /// Leave the cluster running at the end, and print how to use it.
+    #[arg(long)]
+    keep: bool,
+    /// The demo's working directory, which must be empty or not exist. Default: a new temporary directory.
+    #[arg(long, value_name = "DIR")]
+    work_dir: Option<PathBuf>,
+    #[command(flatten)]
+    storage: StorageArgs,
+}
+
 /// Runs the demo.
-pub async fn run(args: Demo, output: Output) -> Result<Exit, CliError> {
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let mut signals = StopSignals::listen()
         .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
     let mut stage = stage::Stage::open(&args).await?;
     let played = signals.guard(Box::pin(play::play(&args, output, &mut stage))).await;
-    let played =
-        played.unwrap_or_else(|| Err(CliError::cancelled("the demo was stopped: it has cleaned up behind itself")));
+    let played = played.unwrap_or_else(|| Err(CliError::cancelled("the demo was interrupted and has cleaned up")));
     let keep = args.keep && played.is_ok();
     let ended = stage.end(keep).await;
     // What went wrong first is what matters.
     let report = played?;
     let kept = ended?;
-    let mut object = report.json();
-    if let Some(kept) = &kept
-        && let (Value::Object(object), Value::Object(more)) = (&mut object, kept.json())
-    {
-        object.extend(more);
-    }
-    output.result(object, || {
-        let kept = kept.map(|kept| format!("\n{}", kept.text())).unwrap_or_default();
+    output.result(report.json(kept.as_ref()), || {
+        let kept = kept.as_ref().map(|kept| format!("\n{}", kept.text())).unwrap_or_default();
         format!("{}{kept}", report.table())
     });
     Ok(if report.ok() { Exit::Success } else { Exit::Failed })

@@ -1,4 +1,4 @@
-//! What happens in the demo, in order.
+//! The demo's steps, in order.
 
 use std::{
     path::{Path, PathBuf},
@@ -20,6 +20,7 @@ use protocol::{crypto::aead::Cipher, failure::Code, record::Trust, token::Token}
 use repo::{CancellationToken, Outcome, Progress, ReadData, RestoreOptions};
 
 use super::{
+    Args,
     compare::{Pair, compare},
     loss::{Loss, Moment, WatchedStorages, lose},
     report::{Backup, Report},
@@ -27,7 +28,7 @@ use super::{
     stage::Stage,
 };
 use crate::{
-    cli::{Demo, NewCluster, NewStorage, NewToken, OperatorSession, client_env},
+    cli::{NewCluster, NewStorage, NewToken, OperatorSession, client_env},
     error::CliError,
     passphrase::Passphrase,
     terminal::{
@@ -44,7 +45,7 @@ const SETTLES: Duration = Duration::from_millis(2200);
 const TOKEN_LASTS: Duration = Duration::from_secs(3600);
 
 /// Plays it.
-pub async fn play(args: &Demo, output: Output, stage: &mut Stage) -> Result<Report, CliError> {
+pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Report, CliError> {
     let mut number = 0;
     let mut step = |text: &str| {
         number += 1;
@@ -59,24 +60,24 @@ pub async fn play(args: &Demo, output: Output, stage: &mut Stage) -> Result<Repo
     let real = client_env(&stage.path("client")).await?;
     let player = Player { env: real.env().clone(), output };
     let extra = sample::place(&stage.path(""), own.is_none());
-    step(if own.is_none() { "making a sample tree" } else { "making a few files to change later, beside yours" });
+    step(if own.is_none() { "creating a sample tree" } else { "creating a few extra files to change later" });
     player.make(&extra, own.is_none()).await?;
     let settled = player.env.clock.monotonic() + SETTLES;
 
     step(&match stage.elsewhere() {
-        None => "starting three orchestrators and a storage, each a process of its own".into(),
+        None => "starting three orchestrators and a storage as separate processes".into(),
         Some(storage) => {
-            format!("starting three orchestrators, each a process of its own; the storage is {}", storage.endpoint)
+            format!("starting three orchestrators as separate processes; the storage is {}", storage.endpoint)
         }
     });
     let token = set_up(stage).await?;
     let sources: Vec<PathBuf> = own.iter().cloned().chain([extra.clone()]).collect();
 
-    step("enrolling a client with a token that is good once");
+    step("enrolling a client with a single-use token");
     client::enroll(&player.env, &token, "demo-client").await?;
     player.env.clock.sleep(settled.saturating_sub(player.env.clock.monotonic())).await;
 
-    step("backing up; in the middle, killing the orchestrator that the client uses");
+    step("backing up, and killing the client's orchestrator halfway");
     let (client, first, loss) = player.first_backup(&sources, stage).await?;
     let mut client = client;
     let failover = loss.as_ref().and_then(|loss| client.link().report().failover_done?.checked_sub(loss.at));
@@ -98,17 +99,17 @@ pub async fn play(args: &Demo, output: Output, stage: &mut Stage) -> Result<Repo
     let (files, problems) = (player.env.files.clone(), second.problems.clone());
     let comparison = run_blocking(&*player.env.blocking, move || compare(&*files, pairs, &problems, began)).await;
 
-    step("verifying all that lies in the storage, byte for byte");
+    step("verifying all stored data");
     let verified = player.verify(&mut client).await?;
     let bytes_via_orchestrators = client.link().report().bytes_sent;
     client.close().await?;
     real.close().await;
 
-    step("trying the used token with a second key");
+    step("trying to enroll a second client with the spent token");
     let token_refusal = second_key(stage, &token).await?;
 
     let source = match &own {
-        Some(dir) => format!("{}, and a few files of the demo beside it", dir.display()),
+        Some(dir) => format!("{}, plus a few files that the demo created", dir.display()),
         None => "A sample tree".into(),
     };
     Ok(Report {
@@ -133,11 +134,11 @@ fn source_directory(dir: &Path, stage: &Stage) -> Result<PathBuf, CliError> {
     let work = stage.path("");
     if work.starts_with(&source) || source.starts_with(&work) {
         return Err(CliError::usage(format!(
-            "{} and the demo's own directory {} lie in each other",
+            "{} overlaps the demo's working directory {}",
             source.display(),
             work.display()
         ))
-        .hint("Give the demo another place with --work-dir: it would back up its own storage."));
+        .hint("The demo would back up its own storage. Choose another directory with --work-dir."));
     }
     Ok(source)
 }
@@ -190,7 +191,7 @@ impl Player {
         let (files, place) = (self.env.files.clone(), root.to_path_buf());
         let size = if alone { sample::WHOLE } else { sample::SMALL };
         let made = run_blocking(&*self.env.blocking, move || sample::make(&*files, &place, size)).await;
-        made.map_err(|error| CliError::file("make", root, &error))
+        made.map_err(|error| CliError::file("create", root, &error))
     }
 
     /// The first backup, with the loss in the middle.
@@ -243,7 +244,7 @@ impl Player {
         let snapshot = snapshots
             .last()
             .cloned()
-            .ok_or_else(|| CliError::new("internal", "the snapshots that were just made are not there"))?;
+            .ok_or_else(|| CliError::new("internal", "the new snapshots are missing from the list"))?;
         let (clock, progress) = (self.env.clock.clone(), Arc::new(Progress::default()));
         let request = RestoreRequest {
             snapshot,

@@ -1,18 +1,20 @@
-//! What the demo measured, for people and for scripts.
+//! The demo's measurements, as a table and as JSON.
 
 use std::time::Duration;
 
 use protocol::format::manifest::Stats;
 use repo::{Problems, RestoreOutcome, VerifyReport};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::{
     compare::{Comparison, Names},
     loss::Loss,
+    stage::Kept,
 };
 use crate::terminal::human;
 
-const WRONG: &str = "Not all went as it should: what differs is named.";
+const WRONG: &str = "The demo failed at least one check; the report has the details.";
 /// Names that the table shows.
 const SHOWN_MAX: usize = 10;
 
@@ -73,61 +75,60 @@ impl Report {
             && self.restored.problems.count == 0
     }
 
-    /// One object, for scripts.
-    pub fn json(&self) -> Value {
-        let names = |names: &Names| -> Value {
-            names.named.iter().map(|(path, reason)| json!({ "path": path, "reason": reason })).collect()
-        };
-        json!({
-            "ok": self.ok(),
-            "code": (!self.ok()).then_some("internal"),
-            "message": (!self.ok()).then_some(WRONG),
-            "identical": self.identical(),
-            "orchestrator_killed": self.loss.is_some(),
-            "token_reuse_refused": self.token_refusal.is_some(),
-            "files": self.second.stats.files,
-            "directories": self.second.stats.directories,
-            "bytes_source": self.second.stats.bytes_source,
-            "bytes_read": self.first.stats.bytes_read + self.second.stats.bytes_read,
-            "bytes_stored": self.bytes_stored(),
-            "bytes_via_orchestrators": self.bytes_via_orchestrators,
-            "failover_ms": self.failover.map(|failover| failover.as_millis() as u64),
-            "killed_after_bytes_stored": self.loss.as_ref().map(|loss| loss.bytes_stored),
-            "first": backup_json(&self.first),
-            "second": backup_json(&self.second),
-            "restore_seconds": self.restore_took.as_secs_f64(),
-            "restore_problems": self.restored.problems.count,
-            "entries_compared": self.comparison.entries,
-            "bytes_compared": self.comparison.bytes,
-            "differences": self.comparison.differences.count,
-            "difference_list": names(&self.comparison.differences),
-            "excluded": self.comparison.excluded.count,
-            "excluded_list": names(&self.comparison.excluded),
-            "verify_damages": self.verified.damages_count,
-        })
+    /// The JSON output.
+    pub fn json<'a>(&'a self, kept: Option<&'a Kept>) -> JsonReport<'a> {
+        let (first, second) = (&self.first.stats, &self.second.stats);
+        JsonReport {
+            ok: self.ok(),
+            code: (!self.ok()).then_some("internal"),
+            message: (!self.ok()).then_some(WRONG),
+            identical: self.identical(),
+            orchestrator_killed: self.loss.is_some(),
+            token_reuse_refused: self.token_refusal.is_some(),
+            files: second.files,
+            directories: second.directories,
+            bytes_source: second.bytes_source,
+            bytes_read: first.bytes_read + second.bytes_read,
+            bytes_stored: self.bytes_stored(),
+            bytes_via_orchestrators: self.bytes_via_orchestrators,
+            failover_ms: self.failover.map(|failover| failover.as_millis() as u64),
+            killed_after_bytes_stored: self.loss.as_ref().map(|loss| loss.bytes_stored),
+            first: backup_json(&self.first),
+            second: backup_json(&self.second),
+            restore_seconds: self.restore_took.as_secs_f64(),
+            restore_problems: self.restored.problems.count,
+            entries_compared: self.comparison.entries,
+            bytes_compared: self.comparison.bytes,
+            differences: self.comparison.differences.count,
+            difference_list: paths_json(&self.comparison.differences),
+            excluded: self.comparison.excluded.count,
+            excluded_list: paths_json(&self.comparison.excluded),
+            verify_damages: self.verified.damages_count,
+            kept,
+        }
     }
 
-    /// For people.
+    /// The text output.
     pub fn table(&self) -> String {
         let (first, second) = (&self.first, &self.second);
         let both = |name: &str, cell: fn(&Backup) -> String| vec![name.into(), cell(first), cell(second)];
         let rows = [
             vec![String::new(), "first backup".into(), "after a change".into()],
             both("files", |backup| human::count(backup.stats.files)),
-            both("  not opened, unchanged", |backup| human::count(backup.stats.files_unchanged)),
+            both("  unchanged", |backup| human::count(backup.stats.files_unchanged)),
             both("size", |backup| human::bytes(backup.stats.bytes_source)),
             both("read", |backup| human::bytes(backup.stats.bytes_read)),
-            both("  new to the storage", |backup| human::bytes(backup.stats.bytes_new)),
+            both("  new data", |backup| human::bytes(backup.stats.bytes_new)),
             both("stored", |backup| human::bytes(backup.stats.bytes_stored)),
-            both("  of its size", |backup| human::percent(backup.stats.bytes_stored, backup.stats.bytes_source)),
+            both("  share of size", |backup| human::percent(backup.stats.bytes_stored, backup.stats.bytes_source)),
             both("time", |backup| human::seconds(backup.took.as_secs_f64())),
-            both("  per second", |backup| human::speed(backup.stats.bytes_source, backup.took.as_secs_f64())),
-            both("could not be read", |backup| human::count(backup.problems.count)),
+            both("  throughput", |backup| human::speed(backup.stats.bytes_source, backup.took.as_secs_f64())),
+            both("unreadable files", |backup| human::count(backup.problems.count)),
         ];
         let mut text = format!("\n{}\n\n{}\n", self.source, human::columns(&rows, &[1, 2]));
         text.push_str(&human::columns(&self.findings(), &[]));
         for (title, names) in
-            [("Differences", &self.comparison.differences), ("Left out of the comparison", &self.comparison.excluded)]
+            [("Differences", &self.comparison.differences), ("Not compared", &self.comparison.excluded)]
         {
             if names.count > 0 {
                 text.push_str(&format!("\n{title}: {}\n", human::count(names.count)));
@@ -139,37 +140,34 @@ impl Report {
         for problem in self.restored.problems.named.iter().take(SHOWN_MAX) {
             text.push_str(&format!("  not restored: {}: {}\n", problem.path, problem.reason));
         }
-        text.push_str(&format!("\n{}\n", if self.ok() { "All well." } else { WRONG }));
+        text.push_str(&format!("\n{}\n", if self.ok() { "All checks passed." } else { WRONG }));
         text
     }
 
     fn findings(&self) -> Vec<Vec<String>> {
         let lost = match &self.loss {
-            Some(loss) => format!(
-                "{} at {}, killed when {} were stored",
-                loss.name,
-                loss.address,
-                human::bytes(loss.bytes_stored)
-            ),
-            None => "none: the client used none when it was to be killed".into(),
+            Some(loss) => {
+                format!("{} at {}, after {} had been stored", loss.name, loss.address, human::bytes(loss.bytes_stored))
+            }
+            None => "none: the client was not connected at that moment".into(),
         };
         let went_on = match (&self.failover, &self.went_on_with) {
-            (Some(took), Some(name)) => format!("with {name}, {:.2} s later", took.as_secs_f64()),
-            _ => "not shown".into(),
+            (Some(took), Some(name)) => format!("to {name} in {:.2} s", took.as_secs_f64()),
+            _ => "not observed".into(),
         };
         let share = human::percent(self.bytes_via_orchestrators, self.bytes_stored());
         let comparison = &self.comparison;
         let verdict = if self.identical() { "identical" } else { "NOT identical" };
         let damages = match self.verified.damages_count {
-            0 => format!("no damage; {} read and opened", human::bytes(self.verified.bytes_read)),
+            0 => format!("no damage; {} read and decrypted", human::bytes(self.verified.bytes_read)),
             count => format!("{} DAMAGED", human::count(count)),
         };
         [
-            ("orchestrator lost", lost),
-            ("client went on", went_on),
+            ("orchestrator killed", lost),
+            ("client failed over", went_on),
             (
                 "sent to orchestrators",
-                format!("{}, {share} of what was stored", human::bytes(self.bytes_via_orchestrators)),
+                format!("{}, {share} of the stored data", human::bytes(self.bytes_via_orchestrators)),
             ),
             (
                 "restored",
@@ -184,15 +182,12 @@ impl Report {
                 "compared",
                 format!(
                     "{verdict}: {}, {}",
-                    human::counted(comparison.entries, "name"),
+                    human::counted(comparison.entries, "path"),
                     human::bytes(comparison.bytes)
                 ),
             ),
             ("verified", damages),
-            (
-                "token, second key",
-                self.token_refusal.as_ref().map_or_else(|| "NOT refused".into(), |_| "refused".into()),
-            ),
+            ("token reuse", self.token_refusal.as_ref().map_or_else(|| "NOT refused".into(), |_| "refused".into())),
         ]
         .into_iter()
         .map(|(name, value)| vec![name.into(), value])
@@ -200,15 +195,69 @@ impl Report {
     }
 }
 
-fn backup_json(backup: &Backup) -> Value {
-    json!({
-        "files": backup.stats.files,
-        "files_unchanged": backup.stats.files_unchanged,
-        "bytes_source": backup.stats.bytes_source,
-        "bytes_read": backup.stats.bytes_read,
-        "bytes_new": backup.stats.bytes_new,
-        "bytes_stored": backup.stats.bytes_stored,
-        "seconds": backup.took.as_secs_f64(),
-        "problems": backup.problems.count,
-    })
+/// The demo's JSON output. It sets `ok` itself, because a demo that fails a check still has measurements.
+#[derive(Serialize, JsonSchema)]
+pub struct JsonReport<'a> {
+    ok: bool,
+    code: Option<&'a str>,
+    message: Option<&'a str>,
+    identical: bool,
+    orchestrator_killed: bool,
+    token_reuse_refused: bool,
+    files: u64,
+    directories: u64,
+    bytes_source: u64,
+    bytes_read: u64,
+    bytes_stored: u64,
+    bytes_via_orchestrators: u64,
+    failover_ms: Option<u64>,
+    killed_after_bytes_stored: Option<u64>,
+    first: JsonBackup,
+    second: JsonBackup,
+    restore_seconds: f64,
+    restore_problems: u64,
+    entries_compared: u64,
+    bytes_compared: u64,
+    differences: u64,
+    difference_list: Vec<JsonPath<'a>>,
+    excluded: u64,
+    excluded_list: Vec<JsonPath<'a>>,
+    verify_damages: u64,
+    #[serde(flatten)]
+    kept: Option<&'a Kept>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct JsonBackup {
+    files: u64,
+    files_unchanged: u64,
+    bytes_source: u64,
+    bytes_read: u64,
+    bytes_new: u64,
+    bytes_stored: u64,
+    seconds: f64,
+    problems: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct JsonPath<'a> {
+    path: &'a str,
+    reason: &'a str,
+}
+
+fn backup_json(Backup { stats, problems, took }: &Backup) -> JsonBackup {
+    JsonBackup {
+        files: stats.files,
+        files_unchanged: stats.files_unchanged,
+        bytes_source: stats.bytes_source,
+        bytes_read: stats.bytes_read,
+        bytes_new: stats.bytes_new,
+        bytes_stored: stats.bytes_stored,
+        seconds: took.as_secs_f64(),
+        problems: problems.count,
+    }
+}
+
+fn paths_json(names: &Names) -> Vec<JsonPath<'_>> {
+    names.named.iter().map(|(path, reason)| JsonPath { path, reason }).collect()
 }

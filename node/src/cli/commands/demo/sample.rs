@@ -1,4 +1,4 @@
-//! A tree to try a backup on: the same at every run, and as odd as real ones are.
+//! A sample tree for the demo: identical on every run, and with the oddities of real trees.
 
 use std::{
     ffi::{OsStr, OsString},

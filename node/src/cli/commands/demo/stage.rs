@@ -1,4 +1,4 @@
-//! Where the demo plays: a directory, and the processes in it.
+//! The demo's working directory and child processes.
 
 use std::{
     fs, io,
@@ -10,12 +10,15 @@ use std::{
 use actors::operator::Candidate;
 use env::Disk as _;
 use protocol::record::{Storage, StorageCredential};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::storage::{StorageAccess, random, storage};
+use super::{
+    Args,
+    storage::{StorageAccess, random, storage},
+};
 use crate::{
     child::{Process, address},
-    cli::Demo,
     env::DataDir,
     error::CliError,
     terminal::output::say,
@@ -47,50 +50,45 @@ struct Orchestrator {
     lost: bool,
 }
 
-/// What still runs when the demo has ended.
+/// The cluster that `--keep` leaves running.
+#[derive(Serialize, JsonSchema)]
 pub struct Kept {
-    work: PathBuf,
-    /// Where the objects are.
-    stored: String,
+    work_dir: PathBuf,
+    home: PathBuf,
+    data_dir: PathBuf,
+    restored: PathBuf,
+    /// The directory or address of the stored objects.
+    objects: String,
     pids: Vec<u32>,
 }
 
 impl Kept {
-    /// How to talk to it, and how to end it.
+    /// Explains how to use the cluster and how to stop it.
     pub fn text(&self) -> String {
-        let (home, data) = (self.work.join("home"), self.work.join("client"));
-        let (home, data, work, stored) = (home.display(), data.display(), self.work.display(), &self.stored);
+        let (home, data, work) = (self.home.display(), self.data_dir.display(), self.work_dir.display());
         let pids: Vec<String> = self.pids.iter().map(u32::to_string).collect();
         let exe = std::env::current_exe().map_or_else(|_| "nuthatch".into(), |exe| exe.display().to_string());
         [
-            format!("Everything still runs, in {work}; the orchestrator that was killed is back. Try:"),
+            format!("The cluster is still running in {work}, and the killed orchestrator has been restarted. Try:"),
             format!("  {exe} cluster status --home {home}"),
             format!("  {exe} client list --home {home}"),
             format!("  {exe} snapshot list --data-dir {data}"),
             format!("  {exe} restore latest DEST --data-dir {data}"),
             "The passphrase of its root key is `demo`.".into(),
-            format!("What was restored lies in {work}/restored, what is stored in {stored}."),
-            format!("To end it:\n  kill {}; rm -rf {work}", pids.join(" ")),
+            format!(
+                "The restored files are in {}, and the stored objects in {}.",
+                self.restored.display(),
+                self.objects
+            ),
+            format!("To stop the cluster and remove it:\n  kill {}; rm -rf {work}", pids.join(" ")),
         ]
         .join("\n")
-    }
-
-    /// The same for a script.
-    pub fn json(&self) -> Value {
-        json!({
-            "work_dir": self.work,
-            "home": self.work.join("home"),
-            "data_dir": self.work.join("client"),
-            "restored": self.work.join("restored"),
-            "objects": self.stored,
-            "pids": self.pids,
-        })
     }
 }
 
 impl Stage {
     /// Makes the directory.
-    pub async fn open(args: &Demo) -> Result<Self, CliError> {
+    pub async fn open(args: &Args) -> Result<Self, CliError> {
         let elsewhere = StorageAccess::named(&args.storage).await?;
         let (work, made) = match &args.work_dir {
             Some(path) => given(path)?,
@@ -210,7 +208,8 @@ impl Stage {
         }
         let removed = remove(&self.work, self.made);
         removed.map_err(|error| {
-            CliError::file("remove", &self.work, &error).hint("Remove it by hand: nothing else uses it.")
+            CliError::file("remove", &self.work, &error)
+                .hint("Nothing uses it any more, so you can remove it yourself.")
         })?;
         Ok(None)
     }
@@ -221,13 +220,20 @@ impl Stage {
             orchestrator.process.restart().await?;
         }
         let processes = self.orchestrators.iter().map(|orchestrator| &orchestrator.process).chain(&self.storage);
-        let stored = match &self.elsewhere {
+        let objects = match &self.elsewhere {
             Some(StorageAccess { storage, .. }) => {
                 format!("{}/{}/{}", storage.endpoint, storage.bucket, storage.prefix)
             }
             None => self.path("storage/objects").display().to_string(),
         };
-        Ok(Kept { work: self.work.clone(), stored, pids: processes.filter_map(Process::id).collect() })
+        Ok(Kept {
+            work_dir: self.work.clone(),
+            home: self.path("home"),
+            data_dir: self.path("client"),
+            restored: self.path("restored"),
+            objects,
+            pids: processes.filter_map(Process::id).collect(),
+        })
     }
 
     fn write(&self, name: &str, text: &str) -> Result<PathBuf, CliError> {
@@ -252,7 +258,7 @@ fn given(path: &Path) -> Result<(PathBuf, bool), CliError> {
         Err(error) => Err(CliError::file("work in", path, &error)),
     }
     .and_then(|(path, made)| {
-        fs::create_dir_all(&path).map_err(|error| CliError::file("make", &path, &error))?;
+        fs::create_dir_all(&path).map_err(|error| CliError::file("create", &path, &error))?;
         Ok((path, made))
     })
 }

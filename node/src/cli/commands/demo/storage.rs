@@ -1,17 +1,47 @@
-//! The demo's storage: its own, or one that a person named.
+//! The demo's storage: the built-in one, or a fresh prefix on the user's S3 server.
+
+use std::path::PathBuf;
 
 use data_encoding::HEXLOWER;
 use env::{Rng, Storages as _, store::StoreError};
 use protocol::record::{Storage, StorageCredential};
 
 use crate::{
-    cli::{DemoStorage, args::BucketArgs, storage::read_place},
+    cli::{
+        args::{BucketArgs, CredentialArgs},
+        storage::read_place,
+    },
     env::OsRandom,
     error::CliError,
     s3::{Bucket, S3Storages},
 };
 
-/// Where the demo's storage is, and what opens it.
+/// The options for an S3 server. The demo stores below a fresh prefix, and deletes that if the credential allows it.
+#[derive(Debug, clap::Args)]
+pub struct StorageArgs {
+    /// Use this S3 server instead of the built-in storage. The address is as for `storage add --endpoint`.
+    #[arg(long, value_name = "URL")]
+    s3: Option<String>,
+    /// The bucket, if the address does not include it. It must exist.
+    #[arg(long, requires = "s3")]
+    bucket: Option<String>,
+    /// The region for signing requests. Default: the one that the server reports, or us-east-1.
+    #[arg(long, requires = "s3")]
+    region: Option<String>,
+    /// Allow plain HTTP to another machine.
+    #[arg(long, requires = "s3")]
+    allow_http: bool,
+    /// Put the bucket in the host name instead of the path.
+    #[arg(long, requires = "s3")]
+    virtual_host: bool,
+    /// A file with the CA certificate that verifies the server, in PEM or DER.
+    #[arg(long, value_name = "FILE", requires = "s3")]
+    ca_file: Option<PathBuf>,
+    #[command(flatten)]
+    credential: CredentialArgs,
+}
+
+/// The demo's storage and its credential.
 #[derive(Clone)]
 pub struct StorageAccess {
     /// Where.
@@ -22,7 +52,7 @@ pub struct StorageAccess {
 
 impl StorageAccess {
     /// The S3 that a person named, if they did: a part of it that nobody has used.
-    pub async fn named(args: &DemoStorage) -> Result<Option<Self>, CliError> {
+    pub async fn named(args: &StorageArgs) -> Result<Option<Self>, CliError> {
         let Some(address) = &args.s3 else { return Ok(None) };
         let options = BucketArgs {
             bucket: args.bucket.clone(),
@@ -50,8 +80,9 @@ impl StorageAccess {
         };
         clear.await.map_err(|error: StoreError| {
             let Storage { bucket, prefix, .. } = &self.storage;
-            let stays = format!("what the demo stored stays, below {prefix}/ in the bucket {bucket}");
-            CliError::new("denied", format!("{stays}: {error}")).hint("Delete it with a key that may.")
+            let stays = format!("cannot delete the demo's objects below {prefix}/ in the bucket {bucket}");
+            CliError::new("denied", format!("{stays}: {error}"))
+                .hint("Delete them with a credential that is allowed to.")
         })
     }
 }

@@ -1,9 +1,8 @@
 //! Collects the choices of a setup from flags, an earlier run and the terminal, and checks them before anything is made.
 
 use std::{
-    net::{Ipv4Addr, TcpListener, UdpSocket},
-    os::unix::fs::MetadataExt as _,
-    path::{Path, PathBuf},
+    net::{Ipv4Addr, UdpSocket},
+    path::Path,
 };
 
 use actors::orchestrator;
@@ -12,34 +11,26 @@ use env::Rng;
 use nix::net::if_::InterfaceFlags;
 use protocol::{
     ids::RepositoryId,
-    record::{Layer, Selector, Storage, StorageCredential},
+    record::{Layer, Selector, Storage},
 };
 
 use super::{
+    Args,
+    prompt::{Rejected, until_valid},
     state::{Choices, Stage, State},
-    systemd,
+    storage, systemd,
 };
 use crate::{
-    cli::{
-        args::Setup,
-        policy::form,
-        session::absolute,
-        storage::location::{self, Keys},
-    },
+    cli::{policy::form, storage::location::Keys},
     env::{DataDir, OsRandom},
     error::CliError,
     home::Home,
     passphrase::Passphrase,
-    s3::Address,
     settings::is_host,
     terminal::{input, output::Output},
 };
 
-/// The name of the storage, and of the directory or prefix that setup stores in.
-pub const STORAGE: &str = "main";
-const SUBDIRECTORY: &str = "nuthatch";
 const PORT: u16 = 7300;
-const STORAGE_PORT: u16 = 9300;
 
 /// The answers that are not kept in the state.
 pub struct Answers {
@@ -52,7 +43,7 @@ pub struct Answers {
 }
 
 /// Returns the state to go on with. It creates only the storage's directory.
-pub async fn gather(args: &Setup, home: &Path, output: Output) -> Result<(State, Answers), CliError> {
+pub async fn gather(args: &Args, home: &Path, output: Output) -> Result<(State, Answers), CliError> {
     let earlier = State::load(home)?;
     let has_cluster = open(home)?.is_some_and(|disk| Home::on(std::sync::Arc::new(disk)).check_vacant().is_err());
     let choices = choices(args, earlier.as_ref(), has_cluster)?;
@@ -65,25 +56,26 @@ pub async fn gather(args: &Setup, home: &Path, output: Output) -> Result<(State,
         earlier => begin(args, home, earlier, output).await?,
     };
     state.choices = choices;
-    let bucket = match wanted_storage(args, &state, output)? {
-        None => None,
-        Some(Wanted::Directory(path)) => claim(args, &mut state, &path, output).map(|()| None)?,
-        Some(Wanted::Bucket(address)) => bucket(args, &mut state, &address, output)?,
-    };
+    let bucket = Box::pin(storage::choose(args, &mut state, output)).await?;
     let policy = first_policy(&state.choices.sources, state.directory.as_deref())?;
-    let passphrase = (!has_cluster).then(|| {
-        if args.root.passphrase_file.is_none() {
-            output.status(
-                "The root key is needed to rebuild the cluster and to change its admins. A passphrase protects it.",
-            );
-        }
-        input::new_passphrase(args.root.passphrase_file.as_deref(), "the root key")
-    });
-    Ok((state, Answers { bucket, passphrase: passphrase.transpose()?, policy }))
+    let passphrase = if has_cluster { None } else { Some(root_passphrase(args, output).await?) };
+    Ok((state, Answers { bucket, passphrase, policy }))
+}
+
+async fn root_passphrase(args: &Args, output: Output) -> Result<Passphrase, CliError> {
+    const WHAT: &str = "the root key";
+    if let Some(file) = &args.root.passphrase_file {
+        return input::new_passphrase(Some(file), WHAT);
+    }
+    output.status("The root key is needed to rebuild the cluster and to change its admins. A passphrase protects it.");
+    until_valid(input::can_ask(output), async || {
+        input::ask_new_passphrase(WHAT).map_err(Rejected::Fatal)?.map_err(Rejected::Answer)
+    })
+    .await
 }
 
 /// The flags of this run over those of earlier ones. A choice that has taken effect cannot be changed here.
-fn choices(args: &Setup, earlier: Option<&State>, has_cluster: bool) -> Result<Choices, CliError> {
+fn choices(args: &Args, earlier: Option<&State>, has_cluster: bool) -> Result<Choices, CliError> {
     let before = earlier.map(|state| state.choices.clone()).unwrap_or_default();
     let after = Choices {
         name: args.name.as_ref().unwrap_or(&before.name).clone(),
@@ -133,13 +125,8 @@ pub fn not_ours(what: String) -> CliError {
         .hint("To add a machine to an existing cluster, run `nuthatch token create`. After losing a server, see docs/disaster-recovery.md.")
 }
 
-fn other_storage() -> CliError {
-    CliError::invalid("this server was set up with another storage")
-        .hint("Leave the storage out to continue with that one. `nuthatch storage add` adds a second one.")
-}
-
 /// Refuses flags that contradict a cluster that exists.
-fn unchanged(args: &Setup, state: State) -> Result<State, CliError> {
+fn unchanged(args: &Args, state: State) -> Result<State, CliError> {
     let is_other = args.address.as_ref().is_some_and(|address| *address != state.address)
         || args.port.is_some_and(|port| port != 0 && port != state.port);
     if is_other {
@@ -150,7 +137,7 @@ fn unchanged(args: &Setup, state: State) -> Result<State, CliError> {
 }
 
 /// The state of a server that belongs to no cluster yet.
-async fn begin(args: &Setup, home: &Path, earlier: Option<State>, output: Output) -> Result<State, CliError> {
+async fn begin(args: &Args, home: &Path, earlier: Option<State>, output: Output) -> Result<State, CliError> {
     let is_service = !args.no_service && systemd::is_installed().await;
     let (data_dir, configured_port) =
         if is_service { systemd::orchestrator(args.port)? } else { (home.join("server"), None) };
@@ -158,20 +145,7 @@ async fn begin(args: &Setup, home: &Path, earlier: Option<State>, output: Output
         return Err(not_ours(format!("the orchestrator in {} belongs to a cluster", data_dir.display())));
     }
     let known = earlier.as_ref().map(|it| it.address.clone()).or_else(local_address);
-    let address = match (&args.address, known) {
-        (Some(address), _) => address.trim_matches(['[', ']']).to_owned(),
-        (None, known) if input::can_ask(output) => input::ask(
-            "At which host name or IP address do the other machines reach this one? It should not change.",
-            known.as_deref(),
-        )?,
-        (None, known) => {
-            known.ok_or_else(|| CliError::usage("this machine has no network address").hint("Add --address HOST."))?
-        }
-    };
-    if !is_host(&address) {
-        return Err(CliError::usage(format!("{address:?} is not a host name or an IP address"))
-            .hint("Give it without a scheme or a port, such as nas.lan. The port has its own flag, --port."));
-    }
+    let address = address(args, known, output).await?;
     let port = match configured_port {
         Some(port) => port,
         None => free_port(args.port.unwrap_or(PORT), "--port", |at| UdpSocket::bind(at)?.local_addr())?,
@@ -180,6 +154,30 @@ async fn begin(args: &Setup, home: &Path, earlier: Option<State>, output: Output
     let (directory, storage_port) = earlier.map_or((None, 0), |it| (it.directory, it.storage_port));
     let (stage, bucket, choices) = (Stage::Begun, None, Choices::default());
     Ok(State { stage, address, port, directory, bucket, storage_port, data_dir, is_service, repository, choices })
+}
+
+/// The address from the flag, from the terminal, or else the `known` one.
+async fn address(args: &Args, known: Option<String>, output: Output) -> Result<String, CliError> {
+    const QUESTION: &str =
+        "At which host name or IP address do the other machines reach this one? It should not change.";
+    let is_typed = args.address.is_none() && input::can_ask(output);
+    until_valid(is_typed, async || {
+        let address = match args.address.as_ref().or(known.as_ref()) {
+            _ if is_typed => input::ask(QUESTION, known.as_deref()).map_err(Rejected::Fatal)?,
+            Some(address) => address.clone(),
+            None => {
+                return Err(CliError::usage("this machine has no network address").hint("Add --address HOST.").into());
+            }
+        };
+        let address = address.trim_matches(['[', ']']);
+        if !is_host(address) {
+            return Err(CliError::usage(format!("{address:?} is not a host name or an IP address"))
+                .hint("Give it without a scheme or a port, such as nas.lan. The port has its own flag, --port.")
+                .into());
+        }
+        Ok(address.to_owned())
+    })
+    .await
 }
 
 /// The IPv4 address of the interface with the default route, or else of the first one that is up.
@@ -193,7 +191,7 @@ fn local_address() -> Option<String> {
     })
 }
 
-fn free_port(
+pub fn free_port(
     port: u16,
     flag: &str,
     bind: impl FnOnce((Ipv4Addr, u16)) -> std::io::Result<std::net::SocketAddr>,
@@ -202,89 +200,4 @@ fn free_port(
         CliError::invalid(format!("port {port} cannot be used: {error}"))
             .hint(format!("Stop the program that uses it, or choose another with {flag}."))
     })
-}
-
-enum Wanted {
-    Directory(PathBuf),
-    Bucket(String),
-}
-
-/// The storage that the flags name, or that the person types. None if an earlier run has settled that.
-fn wanted_storage(args: &Setup, state: &State, output: Output) -> Result<Option<Wanted>, CliError> {
-    let text = match (&args.dir, &args.storage) {
-        (Some(path), _) => return Ok(Some(Wanted::Directory(location::expand_home(path.clone())))),
-        (_, Some(text)) => text.clone(),
-        _ if state.directory.is_some() || state.stage > Stage::Begun => return Ok(None),
-        _ if input::can_ask(output) => input::ask(
-            "Where should backups be stored? Give a directory (/mnt/backup) or an S3 address (https://HOST/BUCKET).",
-            None,
-        )?,
-        _ => {
-            return Err(
-                CliError::usage("the storage is missing").hint("Give a directory with --dir, or an S3 address.")
-            );
-        }
-    };
-    Ok(Some(match location::parse(&text)? {
-        Address::Directory(path) => Wanted::Directory(path),
-        Address::Bucket(_) => Wanted::Bucket(text),
-    }))
-}
-
-/// Chooses the storage's own subdirectory, which must be new.
-fn claim(args: &Setup, state: &mut State, path: &Path, output: Output) -> Result<(), CliError> {
-    let path = absolute(path)?;
-    let own = path.canonicalize().unwrap_or_else(|_| path.clone()).join(SUBDIRECTORY);
-    if state.directory.is_some() || state.stage > Stage::Begun {
-        return if state.directory.as_ref() == Some(&own) { Ok(()) } else { Err(other_storage()) };
-    }
-    if own.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
-        return Err(not_ours(format!("{} holds files", own.display())));
-    }
-    if state.is_service {
-        systemd::check_storage(&own)?;
-    }
-    state.storage_port = free_port(args.storage_port.unwrap_or(STORAGE_PORT), "--storage-port", |at| {
-        TcpListener::bind(at)?.local_addr()
-    })?;
-    let made =
-        std::fs::create_dir_all(&path).and_then(|()| crate::env::private_dir(&own)).and_then(|()| own.canonicalize());
-    let own = made.map_err(|error| CliError::file("create", &own, &error))?;
-    if own.to_str().is_none() {
-        return Err(CliError::usage(format!("the name of {} is not UTF-8: choose another directory", own.display())));
-    }
-    let device = |path: &Path| path.metadata().map(|metadata| metadata.dev()).ok();
-    if device(&own) == device(Path::new("/")) {
-        output.note(&format!(
-            "Note: {} is on the system disk. If you meant another disk, it is not mounted.",
-            path.display()
-        ));
-    }
-    (state.directory, state.bucket) = (Some(own), None);
-    Ok(())
-}
-
-/// A bucket's location, as it is shown and compared.
-pub fn location(storage: &Storage) -> String {
-    format!("{}/{}/{}", storage.endpoint, storage.bucket, storage.prefix)
-}
-
-/// The bucket to add, or none if an earlier run has added it.
-fn bucket(args: &Setup, state: &mut State, address: &str, output: Output) -> Result<Option<(Storage, Keys)>, CliError> {
-    let mut storage = location::read_storage(address, &args.options, STORAGE)?;
-    if storage.prefix.is_empty() {
-        storage.prefix = SUBDIRECTORY.into();
-    }
-    if state.directory.is_some() || state.stage > Stage::Begun {
-        return if state.bucket == Some(location(&storage)) { Ok(None) } else { Err(other_storage()) };
-    }
-    state.bucket = Some(location(&storage));
-    let keys = match Keys::read(&args.options, &args.provision) {
-        Err(missing) if missing.code == "usage" && input::can_ask(output) => {
-            let access = input::ask("What is the access key id? Use a key that is limited to this bucket.", None)?;
-            Keys::Cluster(StorageCredential::new(access, input::read_stdin("Secret key: ")?.trim()))
-        }
-        keys => keys?,
-    };
-    Ok(Some((storage, keys)))
 }

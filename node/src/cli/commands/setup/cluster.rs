@@ -16,13 +16,15 @@ use protocol::{
 };
 
 use super::{
-    answers::{Answers, STORAGE, location},
+    Args,
+    answers::Answers,
     state::{Stage, State},
+    storage::{STORAGE, location},
 };
 use crate::{
     cli::{
         NewCluster, NewStorage, NewToken, OperatorSession,
-        args::{CredentialArgs, Setup},
+        args::CredentialArgs,
         domain::domains,
         root,
         storage::{check::dangers, location::Keys, read_authorities, read_credential, storages},
@@ -63,7 +65,7 @@ pub struct FirstToken {
 
 /// Creates whatever the cluster lacks.
 pub async fn configure(
-    args: &Setup,
+    args: &Args,
     home: &Path,
     state: &mut State,
     answers: Answers,
@@ -142,7 +144,7 @@ async fn started<T>(state: &State, role: &str, find: impl Fn() -> Option<T>) -> 
 
 async fn add_storage(
     session: &OperatorSession,
-    args: &Setup,
+    args: &Args,
     state: &State,
     bucket: Option<(Storage, Keys)>,
     output: Output,

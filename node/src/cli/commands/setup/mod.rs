@@ -5,14 +5,17 @@
 
 mod answers;
 mod cluster;
+mod prompt;
 mod server;
 mod state;
+mod storage;
 mod systemd;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use protocol::time::UnixMillis;
-use serde_json::json;
+use protocol::{limits::TOKEN_USES_MAX, time::UnixMillis};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use self::{
     cluster::Outcome,
@@ -20,13 +23,88 @@ use self::{
     state::{Stage, State},
 };
 use crate::{
-    cli::args::Setup,
-    error::CliError,
-    terminal::{human, output::Output, signals::StopSignals, text::word},
+    cli::args::{BucketArgs, HomeArgs, ProvisionArgs, RootKeyArgs, label},
+    error::{CliError, Exit},
+    terminal::{human, json_help, output::Output, signals::StopSignals, text::word},
 };
 
-/// `setup`.
-pub async fn run(args: Setup, output: Output) -> Result<(), CliError> {
+/// Set up this machine as a backup server.
+///
+/// Creates a cluster of one orchestrator with a storage, a domain, a retention policy and weekly pruning,
+/// and prints a token. Each machine to back up then runs `nuthatch enroll`.
+///
+/// Where the systemd units are installed, root gets services that start at boot. Elsewhere the server runs
+/// in the foreground. On a terminal, the command asks for what is missing. It can be run again after an
+/// interruption, and it refuses a cluster that it did not begin.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Examples:
+  nuthatch setup --dir /mnt/backup
+  nuthatch setup --dir /mnt/backup --address nas.lan --passphrase-file pass
+  nuthatch setup https://s3.us-west-004.backblazeb2.com/my-backups \\
+    --credentials-file credentials
+
+With --json the server does not stay in the foreground."))]
+pub struct Args {
+    /// The S3 address to store in, written as for `storage add --endpoint`. Without a prefix, `nuthatch` is used.
+    #[arg(value_name = "S3-ADDRESS", conflicts_with = "dir")]
+    storage: Option<String>,
+    /// The directory to store in. Backups go into its subdirectory `nuthatch`.
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// The host name or IP address at which the other machines reach this one. Default: its address on the network.
+    #[arg(long, value_name = "HOST")]
+    address: Option<String>,
+    /// The name of the cluster and of its domain. Default: home.
+    #[arg(long, value_parser = label)]
+    name: Option<String>,
+    /// A directory that every machine backs up. May be given several times. Default: the policy's default sources.
+    #[arg(long = "source", value_name = "PATH")]
+    sources: Vec<String>,
+    /// The number of machines that may join with the first token, within seven days. Default: 5.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(TOKEN_USES_MAX)))]
+    machines: Option<u32>,
+    /// Prune even if the storage deletes at once, so that a mistake cannot be undone.
+    #[arg(long)]
+    irreversible: bool,
+    #[command(flatten)]
+    root: RootKeyArgs,
+    /// The orchestrator's UDP port; 0 picks a free one. Default: 7300.
+    #[arg(long, help_heading = "Server")]
+    port: Option<u16>,
+    /// The TCP port of the built-in storage; 0 picks a free one. Default: 9300.
+    #[arg(long, value_name = "PORT", help_heading = "Server")]
+    storage_port: Option<u16>,
+    /// Do not use systemd, even if the units are installed.
+    #[arg(long, help_heading = "Server")]
+    no_service: bool,
+    /// Without systemd: print the command that runs the server, instead of staying in the foreground.
+    #[arg(long, help_heading = "Server")]
+    no_run: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+    #[command(flatten, next_help_heading = "S3")]
+    options: BucketArgs,
+    #[command(flatten)]
+    provision: ProvisionArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    name: &'a str,
+    address: String,
+    home: &'a Path,
+    storage: &'a str,
+    pruning: bool,
+    service: bool,
+    config: &'a Path,
+    token: Option<&'a str>,
+    token_uses: Option<u32>,
+    token_expires_ms: Option<u64>,
+}
+
+/// Runs `setup`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let home = args.home.path()?;
     let (mut state, answers) = answers::gather(&args, &home, output).await?;
     let mut signals = StopSignals::listen()
@@ -37,26 +115,26 @@ pub async fn run(args: Setup, output: Output) -> Result<(), CliError> {
     let configured = signals.guard(Box::pin(cluster::configure(&args, &home, &mut state, answers, output))).await;
     let outcome = match configured.unwrap_or_else(|| Err(CliError::cancelled("the setup was interrupted"))) {
         Ok(outcome) => outcome,
-        Err(trouble) => {
+        Err(error) => {
             server.stop().await;
             if state.stage == Stage::Done {
-                return Err(trouble);
+                return Err(error);
             }
-            let hint = trouble.hint.clone().map(|hint| hint + " ").unwrap_or_default();
-            return Err(trouble.hint(format!("{hint}Run `nuthatch setup` again to continue.")));
+            let hint = error.hint.clone().map(|hint| hint + " ").unwrap_or_default();
+            return Err(error.hint(format!("{hint}Run `nuthatch setup` again to continue.")));
         }
     };
     let stays = server.is_child() && !args.no_run && !output.is_json();
     report(&state, &outcome, (&home, &server, stays), output);
     if !stays {
         server.stop().await;
-        return Ok(());
+        return Ok(Exit::Success);
     }
     match signals.guard(server.failure()).await {
-        Some(trouble) => Err(trouble),
+        Some(error) => Err(error),
         None => {
             server.stop().await;
-            Ok(())
+            Ok(Exit::Success)
         }
     }
 }
@@ -64,19 +142,19 @@ pub async fn run(args: Setup, output: Output) -> Result<(), CliError> {
 fn report(state: &State, outcome: &Outcome, (home, server, stays): (&Path, &Server, bool), output: Output) {
     let Outcome { name, location, is_pruned, token } = outcome;
     let config = state.config(home);
-    let object = json!({
-        "name": name,
-        "address": state.socket(state.port),
-        "home": home,
-        "storage": location,
-        "pruning": is_pruned,
-        "service": state.is_service,
-        "config": config,
-        "token": token.as_ref().map(|token| &token.text),
-        "token_uses": token.as_ref().map(|token| token.uses),
-        "token_expires_ms": token.as_ref().map(|token| token.expires_ms),
-    });
-    output.result(object, || {
+    let report = Report {
+        name,
+        address: state.socket(state.port),
+        home,
+        storage: location,
+        pruning: *is_pruned,
+        service: state.is_service,
+        config: &config,
+        token: token.as_ref().map(|token| token.text.as_str()),
+        token_uses: token.as_ref().map(|token| token.uses),
+        token_expires_ms: token.as_ref().map(|token| token.expires_ms),
+    };
+    output.result(report, || {
         let ports = match state.directory {
             Some(_) => format!("UDP port {} and TCP port {}", state.port, state.storage_port),
             None => format!("UDP port {}", state.port),

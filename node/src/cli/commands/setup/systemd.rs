@@ -45,11 +45,16 @@ pub fn orchestrator(wanted_port: Option<u16>) -> Result<(PathBuf, Option<u16>), 
     Ok((settings.data_dir, Some(settings.listen.port())))
 }
 
-/// Refuses to replace a storage that somebody has configured, and a path that a unit file cannot name.
-pub fn check_storage(directory: &Path) -> Result<(), CliError> {
+/// Refuses to replace a storage that somebody has configured.
+pub fn check_no_storage() -> Result<(), CliError> {
     if Path::new(STORAGE_CONFIG).exists() {
         return Err(not_ours(format!("{STORAGE_CONFIG} configures a storage")));
     }
+    Ok(())
+}
+
+/// Refuses a path that a unit file cannot name.
+pub fn check_mountable(directory: &Path) -> Result<(), CliError> {
     if directory.to_string_lossy().contains(|c: char| c.is_control() || "\"\\:".contains(c)) {
         return Err(CliError::usage(format!("systemd cannot mount {directory:?} for the service"))
             .hint("Choose a path without quotes, backslashes and colons."));
@@ -133,7 +138,7 @@ async fn run(program: &str, args: &[&str]) -> Result<(), CliError> {
         output if output.status.success() => Ok(()),
         output => Err(CliError::new(
             "internal",
-            format!("`{program} {}` has failed: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim()),
+            format!("`{program} {}` failed: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim()),
         )),
     }
 }

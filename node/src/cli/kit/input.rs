@@ -1,4 +1,4 @@
-//! A recovery kit as it comes in: from a file with whatever else, or typed from paper.
+//! The reader of recovery kits, which takes them from a file with other text in it, from a pipe or from the terminal.
 
 use std::{
     io::{self, BufRead as _, IsTerminal as _},
@@ -21,8 +21,7 @@ use crate::{
     text_file,
 };
 
-/// The kits in a file, of which one that was made for a machine has several if that was another client before; with `-`, what
-/// is typed, or comes from a pipe.
+/// Reads the kits in a file, or with `-` from standard input. A machine that was another client before has several.
 pub fn read(path: &Path) -> Result<Vec<KitWords>, CliError> {
     match text(path)? {
         Some(text) => kits(&text),
@@ -30,7 +29,7 @@ pub fn read(path: &Path) -> Result<Vec<KitWords>, CliError> {
     }
 }
 
-/// The same where what comes from escrow does as well.
+/// Like [`read`], but also accepts the output of `escrow recover`.
 pub fn read_openers(path: &Path) -> Result<Vec<RingOpener>, CliError> {
     let Some(text) = text(path)? else { return Ok(vec![RingOpener::Kit(typed()?)]) };
     let rings: Result<Vec<_>, _> = text_file::words(ANSWER, &text).iter().map(|word| ANSWER.read(word)).collect();
@@ -54,13 +53,13 @@ fn text(path: &Path) -> Result<Option<Zeroizing<String>>, CliError> {
 
 fn kits(text: &str) -> Result<Vec<KitWords>, CliError> {
     if ANSWER.find(text).next().is_some() {
-        return Err(CliError::invalid("this comes from escrow, and is no recovery kit: it only reads")
-            .hint("nuthatch restore --kit-file FILE --from-storage"));
+        return Err(CliError::invalid("this is a key file from escrow, not a recovery kit: it can only read backups")
+            .hint("Restore with it: nuthatch restore --kit-file FILE --from-storage"));
     }
     found(text).map_err(|error| match error {
         Some(error) => CliError::invalid(error.to_string()),
-        None => CliError::invalid(format!("there is no recovery kit in it: that has {WORDS} words"))
-            .hint("`nuthatch key export` shows how one looks."),
+        None => CliError::invalid(format!("the input contains no recovery kit; a kit consists of {WORDS} words"))
+            .hint("Give the words that `nuthatch key export` printed on the backed-up machine."),
     })
 }
 
@@ -94,7 +93,7 @@ fn split(text: &str) -> impl Iterator<Item = &str> {
 
 /// Asks until there is a whole kit. Who mistypes a word has to repeat only that.
 fn typed() -> Result<KitWords, CliError> {
-    say(&format!("The {WORDS} words of the recovery kit, one or more in a line; four letters of each are enough."));
+    say(&format!("Type the {WORDS} words of the recovery kit, one or more per line. Four letters of each are enough."));
     let mut typed = Typed::default();
     loop {
         let missing = match typed.whole() {
@@ -105,7 +104,7 @@ fn typed() -> Result<KitWords, CliError> {
             }
             Err(error) => {
                 say(&format!(
-                    "{}{error}.\nCompare them, and type the right one behind its number:",
+                    "{}{error}.\nCompare them with your copy. To correct a word, type its number and the word:",
                     rows(&typed.words())
                 ));
                 error
@@ -113,7 +112,7 @@ fn typed() -> Result<KitWords, CliError> {
         };
         let mut line = Zeroizing::new(String::new());
         let read = io::stdin().lock().read_line(&mut line);
-        if read.map_err(|error| CliError::invalid(format!("cannot read what is typed: {error}")))? == 0 {
+        if read.map_err(|error| CliError::invalid(format!("cannot read from the terminal: {error}")))? == 0 {
             return Err(CliError::invalid(missing.to_string()));
         }
         if let Err(error) = typed.take(&line) {
@@ -123,7 +122,7 @@ fn typed() -> Result<KitWords, CliError> {
 }
 
 /// Whether standard input is a file on the disk that this directory is on.
-pub fn lies_beside(directory: &Path) -> bool {
+pub fn is_stdin_on_disk_of(directory: &Path) -> bool {
     let Ok(input) = fstat(io::stdin()) else { return false };
     let is_file = FileType::from_raw_mode(input.st_mode) == FileType::RegularFile;
     is_file && std::fs::metadata(directory).is_ok_and(|beside| beside.dev() == input.st_dev)

@@ -1,0 +1,114 @@
+//! `nuthatch key change-passphrase`: encrypts the keys in a data directory or an operator's directory.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use ::env::Disk as _;
+use actors::client::Profile;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    cli::{args::DataArgs, session::absolute},
+    env::DataDir,
+    error::CliError,
+    terminal::{input, json_help, output::Output, text},
+};
+
+/// Every process that uses the keys of a client, a node or an operator holds one of these locks.
+const LOCKS: [&str; 5] = ["node", "backup", "profile", "enroll", "lock"];
+
+/// Set, change or remove the passphrase of the keys on this machine.
+///
+/// The passphrase encrypts the key files, so a stolen disk or a copy of the files does not reveal the keys. Every
+/// command that uses the keys then reads the passphrase from the file in NUTHATCH_PASSPHRASE_FILE, from the output of
+/// the command in NUTHATCH_PASSPHRASE_COMMAND, or from the terminal. If either variable is set when a machine enrolls,
+/// its keys are never written unencrypted.
+///
+/// Stop any node that uses the keys first, and give it one of the two variables afterwards. If you forget the
+/// passphrase, only the recovery kit can decrypt the backups.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Examples:
+  nuthatch key change-passphrase
+  nuthatch key change-passphrase --home ~/.config/nuthatch
+  NUTHATCH_PASSPHRASE_COMMAND='pass show nuthatch' \\
+    nuthatch snapshot create /home"))]
+pub struct Args {
+    /// Read the new passphrase from the first line of this file instead of asking for it.
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+    /// Remove the passphrase and store the keys unencrypted.
+    #[arg(long, conflicts_with = "passphrase_file")]
+    remove: bool,
+    /// Change the keys in this operator's directory instead of a data directory.
+    #[arg(long, value_name = "DIR", help_heading = "Where")]
+    home: Option<PathBuf>,
+    #[command(flatten)]
+    data: DataArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    directory: &'a Path,
+    files: usize,
+    sealed: bool,
+}
+
+pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
+    let path = match &args.home {
+        Some(home) => absolute(home)?,
+        None => args.data.path()?,
+    };
+    let refused = |error: io::Error| CliError::file("use the directory", &path, &error);
+    let vacant = || {
+        CliError::not_found(format!("there are no keys in {}", path.display()))
+            .hint("Give their directory with --data-dir DIR or --home DIR.")
+    };
+    if !path.is_dir() {
+        return Err(vacant());
+    }
+    let disk = DataDir::open(&path).map_err(refused)?;
+    if !args.remove {
+        warn(&disk)?;
+    }
+    let passphrase = match args.remove {
+        true => None,
+        false => Some(input::new_passphrase(args.passphrase_file.as_deref(), "these keys")?),
+    };
+    let guards: io::Result<Vec<_>> = LOCKS.iter().map(|lock| disk.lock(lock)).collect();
+    let _guards = guards.map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => {
+            CliError::new("busy", format!("another process is using the keys in {}", path.display()))
+                .hint("Stop the node that uses them, or wait for the backup to finish.")
+        }
+        _ => refused(error),
+    })?;
+    let files = disk.change_passphrase(passphrase.as_ref().map(|text| text.as_str())).map_err(refused)?;
+    if files == 0 {
+        return Err(vacant());
+    }
+    output.result(Report { directory: &path, files, sealed: passphrase.is_some() }, || {
+        let directory = text::safe_path(&path);
+        match passphrase {
+            Some(_) => format!("The keys in {directory} are encrypted. Commands that use them need the passphrase."),
+            None => format!("The keys in {directory} are not encrypted. Anyone with the disk can read them."),
+        }
+    });
+    Ok(())
+}
+
+/// Warns about the consequences of a forgotten passphrase.
+fn warn(disk: &DataDir) -> Result<(), CliError> {
+    match Profile::load(disk)? {
+        Some(client) if !client.present().is_kit_kept() => tracing::warn!(
+            "if you forget this passphrase, nobody can decrypt this machine's backups; save its recovery kit first \
+             (nuthatch key export, nuthatch key check)"
+        ),
+        Some(_) => {}
+        None => tracing::warn!("keep a copy of this passphrase elsewhere; the keys are lost without it"),
+    }
+    Ok(())
+}

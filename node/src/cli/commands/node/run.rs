@@ -1,0 +1,38 @@
+//! `nuthatch node run`: the arguments of a node, which `service` runs.
+
+use std::path::PathBuf;
+
+use crate::{
+    error::CliError,
+    service::{self, RunOptions},
+};
+
+/// Run a node in the foreground until Ctrl-C or SIGTERM.
+///
+/// The configuration file lists the node's roles. Each role prints a line on standard output when it is ready:
+/// `listening on ADDRESS` for an orchestrator, `serving http://ADDRESS` for the built-in storage, and `client ID` for
+/// an agent. The log goes to standard error.
+///
+/// Until it belongs to a cluster, an orchestrator also prints `code CODE`. Pass the code as HOST:PORT#CODE to `cluster
+/// init`, `orchestrator add` or `cluster rebuild`.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = "\
+Example:
+  nuthatch node run --config /etc/nuthatch/orchestrator.toml
+
+Example files for every role: deploy/examples/*.toml")]
+pub struct Args {
+    /// The node's configuration, in TOML.
+    #[arg(long, value_name = "FILE")]
+    config: PathBuf,
+    /// Exit when the parent process exits.
+    #[arg(long, hide = true)]
+    with_parent: bool,
+    /// Test this program as the node's agent: report to an orchestrator once, and write nothing to disk.
+    #[arg(long)]
+    trial: bool,
+}
+
+pub async fn run(args: Args) -> Result<(), CliError> {
+    service::run(&args.config, RunOptions { with_parent: args.with_parent, trial: args.trial }).await
+}

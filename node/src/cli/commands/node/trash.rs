@@ -1,0 +1,148 @@
+//! `node empty-trash` and `node restore-trash`, which work directly on the built-in storage's directory.
+
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use env::Clock as _;
+use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    cli::{
+        args::SinceArgs,
+        choose,
+        trash::{amount, reindex_advice},
+    },
+    env::SystemClock,
+    error::CliError,
+    s3_server::trash::{self, RestoreStats, TrashStats},
+    settings::Settings,
+    terminal::{human, json_help, output::Output},
+};
+
+/// Permanently remove the objects in the built-in storage's trash.
+///
+/// The built-in storage keeps deleted objects for 14 days of running time. This command
+/// frees their space at once. Run it on the storage's machine, as root or as the storage's
+/// user. The storage can keep running.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<choose::Preview<EmptyReport>>("\
+Example:
+  nuthatch node empty-trash --config /etc/nuthatch/storage.toml --yes"))]
+pub struct EmptyArgs {
+    /// The storage node's configuration, in TOML.
+    #[arg(long, value_name = "FILE")]
+    config: PathBuf,
+    /// Empty the trash instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Restore objects from the built-in storage's trash.
+///
+/// Restores the objects that were deleted since TIME, in all buckets and repositories. Run
+/// it on the storage's machine, as root or as the storage's user. The storage can keep
+/// running.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<choose::Preview<RestoreReport>>("\
+Example:
+  nuthatch node restore-trash --config /etc/nuthatch/storage.toml \\
+    --since 3d --yes"))]
+pub struct RestoreArgs {
+    /// The storage node's configuration, in TOML.
+    #[arg(long, value_name = "FILE")]
+    config: PathBuf,
+    #[command(flatten)]
+    since: SinceArgs,
+    /// Restore the objects instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct EmptyReport {
+    acted: bool,
+    objects: u64,
+    bytes: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RestoreReport {
+    acted: bool,
+    since_ms: u64,
+    objects: u64,
+    bytes: u64,
+    present: u64,
+}
+
+/// `node empty-trash`.
+pub fn empty(args: &EmptyArgs, output: Output) -> Result<(), CliError> {
+    let directory = enter_storage(&args.config)?;
+    let TrashStats { objects, bytes } =
+        trash::empty(Path::new("."), !args.yes).map_err(|error| failed("empty the trash in", &directory, &error))?;
+    let report = EmptyReport { acted: args.yes, objects, bytes };
+    let amount = amount(objects, bytes);
+    if objects == 0 {
+        output.result(report, || "The trash is empty.".into());
+    } else if choose::decided(output, args.yes, &[format!("permanently remove {amount} from the trash")], &report) {
+        output.result(report, || format!("Removed {amount} from the trash."));
+    }
+    Ok(())
+}
+
+/// `node restore-trash`.
+pub fn restore(args: &RestoreArgs, output: Output) -> Result<(), CliError> {
+    let since = args.since.time.resolve(SystemClock::new().now())?;
+    let directory = enter_storage(&args.config)?;
+    let RestoreStats { restored: TrashStats { objects, bytes }, present } =
+        trash::restore(Path::new("."), since, !args.yes)
+            .map_err(|error| failed("restore from the trash in", &directory, &error))?;
+    let report = RestoreReport { acted: args.yes, since_ms: since.0, objects, bytes, present };
+    let restored = format!("{} deleted since {}", amount(objects, bytes), human::time(since));
+    if present > 0 {
+        output.note(&format!("Skipping {} that the storage has again.", human::counted(present, "deleted object")));
+    }
+    if choose::decided(output, args.yes, &[format!("restore {restored}")], &report) {
+        output.result(report, || format!("Restored {restored}.\n{}", reindex_advice("NAME")));
+    }
+    Ok(())
+}
+
+/// Makes the storage's directory the working directory, and returns its configured path.
+///
+/// Root continues as the directory's owner. New directories then belong to the storage, and no link that the
+/// storage's user planted is followed with root's rights. That user may be unable to reach the directory by its path,
+/// as with systemd's `DynamicUser`, so all further paths are relative.
+fn enter_storage(config: &Path) -> Result<PathBuf, CliError> {
+    let Some(storage) = Settings::load(config)?.storage else {
+        return Err(CliError::usage(format!("{} does not configure the storage role", config.display()))
+            .hint("Give the configuration of the node that runs the built-in storage."));
+    };
+    let enter = || {
+        std::env::set_current_dir(&storage.dir)?;
+        let owner = fs::metadata(".")?;
+        if Uid::effective().is_root() && owner.uid() != 0 {
+            setgroups(&[])?;
+            setgid(Gid::from_raw(owner.gid()))?;
+            setuid(Uid::from_raw(owner.uid()))?;
+        }
+        trash::is_storage(Path::new("."))
+    };
+    match enter() {
+        Ok(true) => Ok(storage.dir),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("open", &storage.dir, &error)),
+        _ => Err(CliError::not_found(format!("{} holds no storage", storage.dir.display()))
+            .hint("Run this on the storage's machine, and check that its disk is mounted.")),
+    }
+}
+
+fn failed(verb: &str, directory: &Path, error: &io::Error) -> CliError {
+    CliError::file(verb, directory, error).hint(match error.kind() {
+        io::ErrorKind::PermissionDenied => "Run this as root or as the storage's user.",
+        _ => "Check the disk, and then repeat the command to continue.",
+    })
+}

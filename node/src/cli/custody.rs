@@ -1,0 +1,47 @@
+//! A client's custody: who owns the machine, and who else can decrypt its backups.
+
+use actors::client::Client;
+use clap::ValueEnum;
+use protocol::decided::{Custody, Ownership};
+
+use crate::terminal::output::Output;
+
+/// The owner of a machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Owner {
+    /// A person owns it. Escrow cannot be enabled later without consent on this machine.
+    Personal,
+    /// The company owns it. It accepts its domain's escrow key at any time, and runs the company's releases as root.
+    Company,
+}
+
+impl From<Owner> for Ownership {
+    fn from(owner: Owner) -> Self {
+        match owner {
+            Owner::Personal => Self::Personal,
+            Owner::Company => Self::Company,
+        }
+    }
+}
+
+/// Uploads a machine's key ring to the orchestrators. If that fails, the next backup tries again.
+pub async fn deposit(client: &mut Client, output: Output) -> Option<Custody> {
+    let deposited = client.deposit().await;
+    let note = |failure: &_| {
+        output.note(&format!(
+            "Note: this machine's key ring could not be sent to the orchestrators, so the next backup will send it: \
+             {failure}"
+        ))
+    };
+    deposited.inspect_err(note).ok()
+}
+
+/// Names the means by which a client's backups can be decrypted without the machine.
+pub fn recovery(custody: Option<Custody>) -> &'static str {
+    match custody.map(|custody| (custody.kit_kept, custody.escrow.is_some())) {
+        Some((true, true)) => "kit, escrow",
+        Some((true, false)) => "kit",
+        Some((false, true)) => "escrow",
+        Some((false, false)) | None => "no kit",
+    }
+}
