@@ -58,8 +58,8 @@ impl Process {
             let log = read_file(&self.log).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n  ");
-            CliError::new("internal", format!("the process of {} {reason}", self.name))
-                .hint(format!("Its last words:\n  {last}"))
+            CliError::new("internal", format!("the node process ({}) {reason}", self.name))
+                .hint(format!("The end of its log:\n  {last}"))
         };
         let Some(stdout) = self.child.stdout.take() else { return Err(failed("has no output")) };
         let mut lines = BufReader::new(stdout).lines();
@@ -77,7 +77,7 @@ impl Process {
         };
         match timeout(START_PATIENCE, reading).await {
             Ok(true) => Ok(found.map(Option::unwrap_or_default)),
-            Ok(false) => Err(failed("ended at once")),
+            Ok(false) => Err(failed("exited during startup")),
             Err(_) => Err(failed("did not start in time")),
         }
     }
@@ -136,5 +136,5 @@ fn spawn(config: &Path, log: &Path, keep: bool) -> Result<Child, CliError> {
 
 /// What a node said is an address.
 pub fn address(text: &str) -> Result<SocketAddr, CliError> {
-    text.parse().map_err(|_| CliError::new("internal", format!("a node says that it listens on {text:?}")))
+    text.parse().map_err(|_| CliError::new("internal", format!("a node reported the invalid address {text:?}")))
 }

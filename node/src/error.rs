@@ -1,5 +1,4 @@
-//! What went wrong, as a person or a script is told: what happened, to what, and
-//! what to do next.
+//! The error type and exit codes of commands. An error says what happened, to what, and what to do next.
 //!
 //! Invariant: codes and exit codes are stable; scripts rely on them.
 
@@ -49,7 +48,7 @@ pub struct CliError {
 }
 
 impl CliError {
-    /// A trouble with this code.
+    /// An error with this code.
     pub fn new(code: &'static str, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), causes: Vec::new(), hint: None }
     }
@@ -126,7 +125,8 @@ impl fmt::Display for CliError {
 }
 
 /// What to do when orchestrators or storage did not answer.
-const AGAIN: &str = "Nothing that was stored is lost. Check that the orchestrators and the storage run and can be reached, then run it again.";
+const AGAIN: &str = "No stored data was lost. Check that the orchestrators and the storage are running and reachable, \
+    and then try again.";
 
 fn code_of(code: Code) -> &'static str {
     match code {
@@ -144,12 +144,14 @@ fn code_of(code: Code) -> &'static str {
 fn hint_of(code: &str) -> Option<String> {
     match code {
         "retry" => Some(AGAIN.into()),
-        "fenced" => Some("Nothing that was stored is lost: run it again, and it goes on from there.".into()),
+        "fenced" => Some("No stored data was lost. Run the command again to continue.".into()),
         "superseded" => Some(
-            "Another backup of this client was started with --take-over, or from a copy of its data directory. It uses what this one has stored.".into(),
+            "Another backup of this client was started with --take-over, or from a copy of its data directory. It \
+             reuses the data that this backup uploaded."
+                .into(),
         ),
-        "busy" => Some("Add --wait to wait for it, or --take-over to have it stop and to go on in its place.".into()),
-        "corrupt" => Some("`nuthatch verify --read-data` says which files need what is damaged.".into()),
+        "busy" => Some("Add --wait to wait for it, or --take-over to stop it and continue its work.".into()),
+        "corrupt" => Some("Run `nuthatch verify --read-data` to list the affected files.".into()),
         _ => None,
     }
 }

@@ -1,4 +1,4 @@
-//! What a node takes from a real machine, and what it offers on one.
+//! The `nuthatch` program: its command line, and the adapters between the simulated core and a real machine.
 //!
 //! Invariant: nothing here decides anything that the simulator could not run.
 //! These modules implement the seams of `env`, and serve the built-in storage.

@@ -118,7 +118,7 @@ impl Kdf {
 }
 
 fn damaged() -> Failure {
-    Failure::corrupt("the file says nothing sensible of how its key is made of the passphrase: restore it from a copy")
+    Failure::corrupt("the file's key derivation parameters are damaged: restore it from a copy")
 }
 
 #[cfg(test)]

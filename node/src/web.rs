@@ -1,4 +1,4 @@
-//! Requests to addresses on the web that people have named: for alerts, and for releases.
+//! HTTP requests to user-supplied addresses, for alerts and releases.
 //!
 //! Invariant: what is said here of an address is its host alone: the path of a webhook may be its secret.
 
@@ -14,7 +14,7 @@ pub fn origin(url: &str) -> Result<String, String> {
     let uri = url.replace("{id}", "0").parse::<hyper::Uri>().ok();
     match uri.as_ref().and_then(|uri| uri.scheme_str().zip(uri.authority())) {
         Some((scheme @ ("http" | "https"), host)) if !host.as_str().contains('@') => Ok(format!("{scheme}://{host}")),
-        _ => Err("an address is http[s]://HOST/PATH; a user and password go into a header".into()),
+        _ => Err("the address must be http[s]://HOST/PATH; put a user name and password in a header".into()),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Running the programs that a machine's owner has put there for policies and targets to name.
+//! The runner of hooks: programs that the machine's owner has installed, and that policies and alert targets name.
 //!
 //! Invariant: nothing runs but what lies in the directory of actions, and only if nobody but root, and the user of this
 //! process, can change it or any directory on the way to it. It gets no arguments.
@@ -80,7 +80,7 @@ impl Actions {
 
     async fn run_with_grace(&self, action: Action<'_>, grace: Duration) -> Result<(), String> {
         let name = control::policy::action(action.name)?;
-        let refused = |error: io::Error| format!("the action {} cannot be run: {error}", self.0.join(&name).display());
+        let refused = |error: io::Error| format!("cannot run the hook {}: {error}", self.0.join(&name).display());
         let mut child = Command::new(self.trusted(&name).map_err(refused)?)
             .envs(action.variables.iter().map(|(name, value)| (name, value)))
             .current_dir("/")
@@ -114,7 +114,7 @@ impl Actions {
                 if status.success() {
                     return Ok(());
                 }
-                format!("has failed ({status})")
+                format!("failed ({status})")
             }
             Err(_) => {
                 // The pipe is drained meanwhile, so that a hook cannot block on its last messages.
@@ -127,11 +127,11 @@ impl Actions {
                 };
                 let _ = timeout(grace, terminated).await;
                 drop(group);
-                format!("was ended after {}", control::units::duration_text(action.patience))
+                format!("timed out after {}", control::units::duration_text(action.patience))
             }
         };
         let _ = timeout(COMPLAINTS_PATIENCE, listen(&mut complaints, &mut said)).await;
-        Err(format!("the action {name} {how}: {}", String::from_utf8_lossy(&said).trim()).trim_end_matches(": ").into())
+        Err(format!("the hook {name} {how}: {}", String::from_utf8_lossy(&said).trim()).trim_end_matches(": ").into())
     }
 
     /// Where an action is, if nobody else has a say in that.
@@ -150,9 +150,10 @@ fn check(path: &Path, excuse: u32) -> io::Result<()> {
     let is_own = found.uid() == 0 || found.uid() == geteuid().as_raw();
     match is_own && (found.mode() & 0o022 == 0 || found.mode() & excuse != 0) {
         true => Ok(()),
-        false => {
-            Err(io::Error::other(format!("others than root can change {}: chown root, and chmod go-w", path.display())))
-        }
+        false => Err(io::Error::other(format!(
+            "users other than root can change {}: run chown root and chmod go-w on it",
+            path.display()
+        ))),
     }
 }
 
@@ -204,7 +205,7 @@ mod tests {
         let text =
             "(trap 'sleep 0.2; echo thawed >&2; touch done; exit' TERM; : >ready; while :; do sleep 0.1; done) & wait";
         let (why, dir) = time_out(text, Duration::from_secs(60)).await;
-        assert!(why.contains("was ended") && why.contains("thawed"), "{why}");
+        assert!(why.contains("timed out") && why.contains("thawed"), "{why}");
         assert!(dir.path().join("done").exists());
     }
 
@@ -212,7 +213,7 @@ mod tests {
     async fn a_hook_that_ignores_sigterm_is_killed() {
         let text = "trap '' TERM; echo $$ >pid; : >ready; exec sleep 600";
         let (why, dir) = time_out(text, Duration::from_millis(100)).await;
-        assert!(why.contains("was ended"), "{why}");
+        assert!(why.contains("timed out"), "{why}");
         let pid = std::fs::read_to_string(dir.path().join("pid")).unwrap();
         let is_running =
             || std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).is_ok_and(|it| !it.contains(") Z"));
@@ -240,8 +241,8 @@ mod tests {
         assert_eq!(run("well", 15_000).await, Ok(()), "what it has left running is not waited for");
         for (name, millis, words) in [
             ("fails", 60_000, "(exit status: 3): no database"),
-            ("hangs", 100, "was ended"),
-            ("open", 60_000, "others than root"),
+            ("hangs", 100, "timed out"),
+            ("open", 60_000, "users other than root"),
             ("absent", 60_000, "No such file"),
             ("../../bin/true", 60_000, "no path"),
         ] {
@@ -249,6 +250,6 @@ mod tests {
             assert!(why.contains(words), "{name}: {why}");
         }
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o1777)).unwrap();
-        assert!(run("well", 60_000).await.unwrap_err().contains("others than root"));
+        assert!(run("well", 60_000).await.unwrap_err().contains("users other than root"));
     }
 }

@@ -112,7 +112,7 @@ impl Blocking for ThreadPool {
         drop(state);
         if grow && let Err(error) = self.grow() {
             // The threads that there are will come to the job, only later.
-            tracing::warn!(%error, "the machine gives no further thread");
+            tracing::warn!(%error, "cannot start another thread");
             self.shared.lock().threads -= 1;
         }
         self.shared.wake.notify_one();

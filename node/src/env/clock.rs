@@ -55,7 +55,7 @@ impl Rng for OsRandom {
         if let Err(error) = getrandom::fill(bytes) {
             // Keys made of anything else would be worse than no process at all, and
             // a panic could be caught.
-            tracing::error!(%error, "the kernel gives no randomness: stopping");
+            tracing::error!(%error, "cannot get random bytes from the kernel; stopping");
             std::process::abort();
         }
     }

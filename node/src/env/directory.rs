@@ -1,4 +1,4 @@
-//! Directories that are the node's own: readable by nobody else, and durable.
+//! The node's private directories, which are durable and readable only by their owner.
 
 use std::{
     io,

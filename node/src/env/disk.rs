@@ -69,7 +69,9 @@ impl DataDir {
             // Root is not to be shown another's file.
             let found = std::fs::symlink_metadata(self.path.join(&name))?;
             if !found.is_file() || found.nlink() != 1 || found.uid() != owner {
-                return Err(io::Error::other(format!("{name} is no file of its own, or not of the directory's owner")));
+                return Err(io::Error::other(format!(
+                    "{name} must be a regular file with one link, and belong to the directory's owner"
+                )));
             }
             let content = Zeroizing::new(self.read(&name)?);
             contents.push((name, content));
@@ -97,7 +99,7 @@ impl DataDir {
         let found = file.metadata()?;
         (found.is_file() && found.nlink() == 1)
             .then_some(file)
-            .ok_or_else(|| io::Error::other("it is no file of its own"))
+            .ok_or_else(|| io::Error::other("it is not a regular file with a single link"))
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
@@ -155,7 +157,7 @@ impl Disk for DataDir {
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let mut file = File::from(rustix::fs::openat(CWD, component(&self.path, name)?, flags, Mode::empty())?);
         if !file.metadata()?.is_file() {
-            return Err(io::Error::other(format!("{name} is no file")));
+            return Err(io::Error::other(format!("{name} is not a regular file")));
         }
         let mut bytes = Vec::new();
         io::Read::read_to_end(&mut file, &mut bytes)?;

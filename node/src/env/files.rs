@@ -90,7 +90,7 @@ impl Files for HostFiles {
 /// Who is found, if the machine could look.
 fn known<T>(found: nix::Result<Option<T>>) -> Option<T> {
     found.unwrap_or_else(|error| {
-        tracing::warn!(%error, "users and groups cannot be looked up: files go by their numbers");
+        tracing::warn!(%error, "cannot look up users and groups; using numeric ids");
         None
     })
 }

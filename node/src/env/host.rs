@@ -1,4 +1,4 @@
-//! A Linux machine, as a policy asks about it.
+//! The state of a Linux host that policies depend on, such as battery power and metered networks.
 //!
 //! Invariant: what cannot be found out keeps no backup waiting.
 

@@ -64,6 +64,6 @@ fn enlarge_buffers(socket: &UdpSocket) {
     let send = sockopt::set_socket_send_buffer_size_force(socket, SOCKET_BUFFER_BYTES)
         .or_else(|_| sockopt::set_socket_send_buffer_size(socket, SOCKET_BUFFER_BYTES));
     if let Err(error) = receive.and(send) {
-        tracing::debug!(%error, "socket buffers stay as they are");
+        tracing::debug!(%error, "cannot enlarge the socket buffers");
     }
 }

@@ -1,6 +1,6 @@
-//! Files with keys, sealed with a passphrase: whoever has only the disk, or a copy of it, has no keys.
+//! Key files that are encrypted with a passphrase, so that a stolen disk or a copy of it reveals no keys.
 //!
-//! Each of them says itself how its key is made of the passphrase: wherever a copy lies, the two are enough.
+//! Each file holds its own key derivation parameters, so a copy of it and the passphrase are enough to decrypt it.
 //!
 //! Invariant: what replaces a sealed file is sealed; a new file is, if any other in its directory is.
 
@@ -125,7 +125,7 @@ impl Secrets {
 
     /// Opens a sealed file. What it is sealed with, and what is in it.
     fn unlock(&self, name: &str, bytes: &[u8]) -> io::Result<(Key, Vec<u8>)> {
-        let damaged = || io::Error::other(format!("{name} is damaged: put back a copy of it"));
+        let damaged = || io::Error::other(format!("{name} is damaged: restore it from a copy"));
         let body = bytes.strip_prefix(MAGIC).ok_or_else(damaged)?;
         let (kdf, sealed): (Kdf, Blob) = codec::decode("sealed file", body).map_err(|_| damaged())?;
         let open = |key: &Key| siv::open("sealed file", &key.1, name.as_bytes(), &sealed.0).ok();
@@ -144,7 +144,8 @@ impl Secrets {
             }
         }
         Err(io::Error::other(format!(
-            "{name} does not open with this passphrase. If a change of it was interrupted, run `nuthatch key change-passphrase` again"
+            "wrong passphrase for {name}. If a passphrase change was interrupted, run \
+                 `nuthatch key change-passphrase` again"
         )))
     }
 
@@ -192,7 +193,8 @@ fn ask(directory: &Path) -> io::Result<Passphrase> {
         let path = value(PASSPHRASE_FILE);
         whole(Path::new(&path)).map_err(|error| about(&format!("cannot read {}", path.display()), &error))?
     } else if is_set(PASSPHRASE_COMMAND) {
-        let failed = |error: &dyn fmt::Display| about(&format!("{PASSPHRASE_COMMAND} gives no passphrase"), error);
+        let failed =
+            |error: &dyn fmt::Display| about(&format!("{PASSPHRASE_COMMAND} did not print a passphrase"), error);
         let run = Command::new("sh").arg("-c").arg(value(PASSPHRASE_COMMAND)).stderr(Stdio::inherit()).output();
         let run = run.map_err(|error| failed(&error))?;
         if !run.status.success() {
@@ -204,7 +206,8 @@ fn ask(directory: &Path) -> io::Result<Passphrase> {
         return Ok(Passphrase::new(&Zeroizing::new(typed)));
     } else {
         return Err(io::Error::other(format!(
-            "its keys are sealed with a passphrase, and there is no terminal to ask at: set {PASSPHRASE_FILE} or {PASSPHRASE_COMMAND}"
+            "its keys are encrypted, and there is no terminal to ask for the passphrase: set {PASSPHRASE_FILE} or \
+             {PASSPHRASE_COMMAND}"
         )));
     };
     let passphrase = Passphrase::from_file(&read).map_err(|error| about("cannot read the passphrase", &error))?;

@@ -2,11 +2,11 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `root.json` | the root key, sealed with a passphrase |
-//! | `root-next.json`, `root-<key>.json` | one that is about to follow it, and those that it has followed |
+//! | `root.json` | the root key, encrypted with a passphrase |
+//! | `root-next.json`, `root-<key>.json` | the next root key during a rotation, and the previous ones |
 //! | `admin.json` | the admin key |
-//! | `cluster.json` | the cluster's name, its root's public key, where its orchestrators are |
-//! | `domain-<hash of the name>.json` | a domain's secrets, as earlier programs kept them: now the cluster has them, sealed |
+//! | `cluster.json` | the cluster's name, its root's public key, its orchestrators' addresses |
+//! | `domain-<hash of the name>.json` | a domain's secrets, from earlier versions; the cluster now stores them encrypted |
 //!
 //! Invariant: a key that was ever shown to anyone is on disk before, and no file
 //! with a key is ever lost to one with another.
@@ -137,7 +137,7 @@ impl Home {
         match self.read::<ClusterFile>(CLUSTER)? {
             None => Ok(()),
             Some(cluster) => Err(Failure::invalid(format!(
-                "{} holds the keys of the cluster {:?} already: give another directory with --home for another cluster",
+                "{} already holds the keys of the cluster {:?}: for a second cluster, give another directory with --home",
                 self.place(),
                 cluster.name
             ))),
@@ -159,8 +159,9 @@ impl Home {
         match (self.read::<AdminFile>(ADMIN)?, self.read::<ClusterFile>(CLUSTER)?) {
             (Some(admin), Some(cluster)) => Ok((self.admin_seed(admin)?, cluster)),
             _ => Err(Failure::not_found(format!(
-                "{} holds no cluster: say with --home where its keys are, or a copy of them (whoever made it has them); \
-                 with a copy of root.json alone, `nuthatch admin recover` lets you in; `nuthatch cluster init` makes another cluster, which knows nothing of this one",
+                "{} holds no cluster: use --home to give the directory with the cluster's keys, or a copy of it. If you \
+                 have only root.json, run `nuthatch admin recover`. To create a new, unrelated cluster, run \
+                 `nuthatch cluster init`",
                 self.place()
             ))),
         }
@@ -200,7 +201,7 @@ impl Home {
             index.push(IndexKey { number: *number, secret: *self.key(&domain_file(&file.name), secret)? });
         }
         let index = IndexKeys::of(index)
-            .ok_or_else(|| self.damaged(&domain_file(&file.name), "a domain has an index key at least"))?;
+            .ok_or_else(|| self.damaged(&domain_file(&file.name), "the domain has no index key"))?;
         Ok(Welcome { generations, index, more: Default::default() })
     }
 
@@ -213,7 +214,7 @@ impl Home {
     fn key(&self, name: &str, hex: &str) -> Result<Zeroizing<[u8; 32]>, Failure> {
         let bytes = HEXLOWER.decode(hex.as_bytes()).map(Zeroizing::new).ok();
         let key = bytes.and_then(|bytes| <[u8; 32]>::try_from(bytes.as_slice()).ok());
-        key.map(Zeroizing::new).ok_or_else(|| self.damaged(name, "a key has 64 hexadecimal digits"))
+        key.map(Zeroizing::new).ok_or_else(|| self.damaged(name, "a key must have 64 hexadecimal digits"))
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Failure> {

@@ -1,4 +1,4 @@
-//! The root key in the operator's directory: made, brought from a copy, and followed by another.
+//! The root key in the operator's directory: its creation, its import from a copy, and its rotation.
 
 use env::Rng;
 use protocol::{crypto::sign::Signer, failure::Failure, ids::PublicKey};
@@ -18,9 +18,13 @@ impl Home {
     /// The same for the one that is to follow it, in the cluster of this first root key.
     pub fn next_root_key(&self, first: PublicKey, passphrase: &Passphrase, rng: &dyn Rng) -> Result<Signer, Failure> {
         self.key_in(NEXT, Some(first), passphrase, rng).map_err(|failure| match self.disk.exists(NEXT) {
-            Ok(true) => {
-                Failure::new(failure.code, format!("{NEXT} is from an attempt that was interrupted, and has its passphrase: {failure}. If that is forgotten, and `admin list` still shows the old key, delete the file"))
-            }
+            Ok(true) => Failure::new(
+                failure.code,
+                format!(
+                    "{NEXT} is left from an interrupted rotation, and needs the passphrase chosen then: {failure}. \
+                         If you have forgotten it, and `admin list` still shows the old key, delete the file"
+                ),
+            ),
             _ => failure,
         })
     }
@@ -49,7 +53,7 @@ impl Home {
     pub fn open_root_key(&self, passphrase: &Passphrase) -> Result<Signer, Failure> {
         let sealed = self.read::<SealedKey>(ROOT)?.ok_or_else(|| {
             Failure::not_found(format!(
-                "the root key is not in {}: run this where the cluster was made, or put a copy of its {ROOT} here",
+                "the root key is not in {}: run this where the cluster was created, or copy its {ROOT} there",
                 self.place()
             ))
         })?;

@@ -1,8 +1,7 @@
-//! A key sealed with a passphrase.
+//! A key file that is encrypted with a passphrase.
 //!
-//! The file is JSON: version, the public half, Argon2id's parameters and salt, and
-//! the sealed seed. The key that Argon2id makes of passphrase and salt seals once:
-//! each file has its own random salt.
+//! The file is JSON: a version, the public key, Argon2id's parameters and salt, and the encrypted seed. Each file has
+//! its own random salt, so each derived key encrypts only one message.
 
 use actors::client::Trust;
 use data_encoding::HEXLOWER;
@@ -91,7 +90,7 @@ impl SealedKey {
     pub fn open(&self, kind: KeyKind, passphrase: &Passphrase) -> Result<Signer, Failure> {
         let name = kind.name();
         if self.kind.strip_prefix("nuthatch ") != Some(name) {
-            return Err(Failure::invalid(format!("this is a {:?}, and no {name}", self.kind)));
+            return Err(Failure::invalid(format!("this file holds a {:?}, not a {name}", self.kind)));
         }
         if self.version != VERSION {
             return Err(Failure::invalid(format!(
@@ -107,12 +106,12 @@ impl SealedKey {
                 return Ok(Signer::from_seed(buffer.as_slice().try_into().map_err(|_| damaged())?));
             }
         }
-        Err(Failure::denied(format!("the passphrase does not open the {name}")))
+        Err(Failure::denied(format!("wrong passphrase for the {name}")))
     }
 }
 
 fn damaged() -> Failure {
-    Failure::corrupt("the file of the key is damaged: restore it from a copy")
+    Failure::corrupt("the key file is damaged: restore it from a copy")
 }
 
 #[cfg(test)]

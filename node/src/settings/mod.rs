@@ -1,4 +1,4 @@
-//! What `nuthatch node run` is told: a TOML file, checked and made whole.
+//! A node's configuration: the TOML file of `nuthatch node run`, validated and completed with defaults.
 //!
 //! Invariant: `Settings` makes sense as it is: every unit was read, every secret
 //! named by file, and no key of the file was ignored.
@@ -197,7 +197,7 @@ impl Settings {
             return Err("roles is empty: name one or more of orchestrator, client, storage".into());
         }
         if let Some(twice) = roles.iter().enumerate().find(|(place, role)| roles[..*place].contains(role)) {
-            return Err(format!("roles names {:?} twice", twice.1));
+            return Err(format!("roles lists {:?} twice", twice.1));
         }
         let storage = match (roles.contains(&RoleName::Storage), file.storage) {
             (true, Some(storage)) => Some(storage.check(&file.data_dir)?),
@@ -214,7 +214,9 @@ impl Settings {
         }
         let is_only_client = roles == [RoleName::Client];
         if upgrade == Some(true) && !is_only_client {
-            return Err("client.upgrade is for a node without other roles: those are upgraded one at a time".into());
+            return Err(
+                "client.upgrade cannot be used on a node with other roles; upgrade such nodes one at a time".into()
+            );
         }
         Ok(Self {
             storage,
@@ -239,7 +241,7 @@ impl StorageFile {
         let tls = match (self.certificate_file, self.certificate_key_file) {
             (Some(certificate), Some(key)) => Some(TlsFiles { certificate, key }),
             (None, None) => None,
-            _ => return Err("storage.certificate_file and storage.certificate_key_file go together".into()),
+            _ => return Err("storage.certificate_file and storage.certificate_key_file must be set together".into()),
         };
         if tls.is_some() && !self.names.is_empty() {
             return Err(
@@ -251,11 +253,12 @@ impl StorageFile {
             return Err(format!("storage.names has {name:?}, which is not a host name or an IP address"));
         }
         if self.access_key_file.is_some() != self.secret_key_file.is_some() {
-            return Err("storage.access_key_file and storage.secret_key_file go together".into());
+            return Err("storage.access_key_file and storage.secret_key_file must be set together".into());
         }
         if tls.is_none() && self.names.is_empty() && !listen.ip().is_loopback() {
             return Err(format!(
-                "storage.listen = {listen}: a storage that speaks plain HTTP listens on 127.0.0.1 or [::1] only; for TLS, list its host names in storage.names, or give it certificate_file and certificate_key_file"
+                "storage.listen = {listen}: with plain HTTP the storage can listen only on 127.0.0.1 or [::1]; for \
+                 TLS, list its host names in storage.names, or set certificate_file and certificate_key_file"
             ));
         }
         Ok(StorageRole {
@@ -350,7 +353,7 @@ mod tests {
             ),
             (
                 "data_dir = \"/x\"\nroles = [\"storage\"]\n[storage]\ncertificate_file = \"/c\"\naccess_key_file = \"/a\"\nsecret_key_file = \"/s\"",
-                "certificate_key_file go together",
+                "certificate_key_file must be set together",
             ),
             (
                 "data_dir = \"/x\"\nroles = [\"storage\"]\n[storage]\nsecret_key = \"s\"\naccess_key_file = \"/a\"\nsecret_key_file = \"/s\"",

@@ -1,4 +1,4 @@
-//! Durations and sizes, as people write them.
+//! Parsers for durations and sizes in flags and configuration files.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ pub fn lifetime(text: &str) -> Result<Duration, String> {
     const LONGEST: Duration = Duration::from_secs(10 * 366 * 86_400);
     let lifetime = duration(text)?;
     match lifetime {
-        Duration::ZERO => Err("it must last for some time: write 15m, 24h or 7d".into()),
-        _ if lifetime > LONGEST => Err(format!("{text} is too long: at most ten years")),
+        Duration::ZERO => Err("the duration must be greater than zero, such as 15m, 24h or 7d".into()),
+        _ if lifetime > LONGEST => Err(format!("{text} is too long: the limit is ten years")),
         _ => Ok(lifetime),
     }
 }

@@ -1,4 +1,4 @@
-//! What a command says: results on stdout, everything else on stderr.
+//! A command's output: results go to stdout, and everything else to stderr.
 //!
 //! With `--json` a result is one JSON object on one line, and stdout carries nothing else. The last object is held
 //! back until the command ends, so that it can list the command's notes under `notes`.
@@ -168,9 +168,9 @@ pub fn new_file(path: &Path) -> Result<File, CliError> {
     let made = made.and_then(|file| give_to_owner(path, &file).map(|()| file));
     made.map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
-            CliError::invalid(format!("{} exists already: give a new name", path.display()))
+            CliError::invalid(format!("{} already exists: choose another name", path.display()))
         }
-        _ => CliError::file("make", path, &error),
+        _ => CliError::file("create", path, &error),
     })
 }
 

@@ -1,5 +1,4 @@
-//! How far a job is: a bar on a terminal, now and then a plain line elsewhere,
-//! nothing for scripts. And how it is stopped.
+//! Progress reports and cancellation of a job. A terminal gets a bar, a pipe an occasional line, and `--json` nothing.
 
 use std::{cell::Cell, io::IsTerminal as _, pin::pin, sync::Arc, time::Duration};
 
@@ -51,9 +50,9 @@ pub async fn follow<F: Future>(
             done = &mut watched => return Ok(done),
             () = signals.next() => {
                 if cancel.is_cancelled() {
-                    return Err(CliError::cancelled("stopped at once"));
+                    return Err(CliError::cancelled("aborted by a second signal"));
                 }
-                output.status("stopping (Ctrl-C again stops at once)");
+                output.status("stopping (press Ctrl-C again to abort immediately)");
                 cancel.cancel();
             }
         }

@@ -1,4 +1,4 @@
-//! Names of others on a person's terminal, and in commands that a person may copy.
+//! Escaping of untrusted names for the terminal, and quoting for commands that a user may copy.
 //!
 //! Invariant: nothing that someone else has named (a file, a client, a storage's
 //! answer) moves the cursor, changes colours or reorders what stands beside it.

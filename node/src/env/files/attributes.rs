@@ -1,4 +1,4 @@
-//! Attributes of what is held.
+//! Reads and changes file attributes through a descriptor.
 //!
 //! Invariant: whatever is asked or changed here reaches the very thing that a descriptor is of.
 

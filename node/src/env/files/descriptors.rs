@@ -1,4 +1,4 @@
-//! How many directories are open: a process can have only so many descriptors.
+//! A limit on the number of open directories, which keeps the process within its file descriptor limit.
 //!
 //! Invariant: those that are in use stay open; of the others the oldest are closed, and opened
 //! again when they are needed.

@@ -1,4 +1,4 @@
-//! Directories that are open, and all that is done in them.
+//! Open directories, and the operations on their entries.
 //!
 //! Invariant: a directory stays what it was when it was opened, whatever its name stands for by
 //! now. One that was closed for want of descriptors is opened again by its name in the one above
@@ -192,7 +192,7 @@ impl HostDirectory {
 }
 
 fn moved() -> io::Error {
-    io::Error::other("it was moved or replaced meanwhile")
+    io::Error::other("it was moved or replaced while in use")
 }
 
 impl Handle for HostDirectory {

@@ -1,4 +1,4 @@
-//! Things that are held without being opened.
+//! Handles that refer to a file without opening it (`O_PATH`).
 //!
 //! Invariant: the thing itself is not opened, so no pipe or device feels it, and whoever gets
 //! its name meanwhile is not reached.

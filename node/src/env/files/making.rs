@@ -1,8 +1,7 @@
-//! Whether what has a name is what was just made under it.
+//! A check that a name still refers to the entry that was just created under it (TOCTOU).
 //!
-//! Linux makes directories, links and devices by their names, and hands out none of them open.
-//! Where others may change names, somebody could have put something else there in between, to
-//! have it given to him with the owner and mode that the new one was to get.
+//! Linux creates directories, links and devices by name and returns no descriptor for them. Another user who can
+//! write to the parent could swap in a different file, which would then get the new entry's owner and mode.
 
 use std::io;
 
@@ -51,5 +50,5 @@ pub fn made(at: &Descriptor, name: Name<'_>, kind: Kind, rdev: u64) -> io::Resul
 
 /// What to say if it is not.
 pub fn replaced() -> io::Error {
-    io::Error::other("somebody else gave its name to something else while it was made")
+    io::Error::other("another process replaced it while it was being created")
 }

@@ -1,4 +1,4 @@
-//! Which files processes can store to through memory.
+//! Detection of files that a process has mapped for writing.
 
 use std::{
     collections::BTreeSet,

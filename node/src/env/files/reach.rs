@@ -1,4 +1,4 @@
-//! Where somebody wants to begin: the one thing that is reached by a path.
+//! Resolution of a source or target path of any length.
 //!
 //! Invariant: the kernel is only ever given a path it takes; the directories on the way
 //! of a longer one are opened one stretch after the other, and mean what they would in it.

@@ -1,4 +1,4 @@
-//! Regular files that are open.
+//! Open regular files.
 
 use std::{
     io,

@@ -1,4 +1,4 @@
-//! What `stat` says, and attributes as the kernel takes them.
+//! Conversions between the kernel's `stat` data and the metadata types of `env`.
 
 use std::{ffi::OsStr, io, os::fd::AsFd};
 
@@ -25,7 +25,10 @@ pub fn kind_of(raw_mode: u32) -> io::Result<Kind> {
         FileType::CharacterDevice => Kind::CharDevice,
         FileType::BlockDevice => Kind::BlockDevice,
         FileType::Unknown => {
-            return Err(io::Error::new(io::ErrorKind::Unsupported, format!("its kind is unknown (mode {raw_mode:o})")));
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                format!("its file type is unknown (mode {raw_mode:o})"),
+            ));
         }
     })
 }
@@ -101,7 +104,7 @@ pub fn lock(fd: impl AsFd, wanted: u32) -> io::Result<()> {
     set_flags(&fd, LOCKS, wanted)?;
     match flags(fd) & LOCKS == wanted & LOCKS {
         true => Ok(()),
-        false => Err(io::Error::new(io::ErrorKind::Unsupported, "this file system has nothing for that")),
+        false => Err(io::Error::new(io::ErrorKind::Unsupported, "the file system does not support this")),
     }
 }
 

@@ -48,7 +48,10 @@ pub fn read(of: &Of<'_>) -> io::Result<Vec<Xattr>> {
 }
 
 fn too_many() -> io::Error {
-    io::Error::new(io::ErrorKind::FileTooLarge, format!("they have more than {} bytes", limits::XATTRS_BYTES_MAX))
+    io::Error::new(
+        io::ErrorKind::FileTooLarge,
+        format!("the extended attributes exceed {} bytes", limits::XATTRS_BYTES_MAX),
+    )
 }
 
 fn grown(mut read: impl FnMut(&mut [u8]) -> rustix::io::Result<usize>) -> rustix::io::Result<Vec<u8>> {

@@ -1,4 +1,4 @@
-//! Fetching a file from whoever serves it.
+//! The download of a release file over HTTP.
 //!
 //! Invariant: it ends, whatever the server does, and soon if that is nothing.
 
@@ -42,12 +42,12 @@ impl<'a> Download<'a> {
     pub async fn next(&mut self) -> Result<Option<&[u8]>, String> {
         let address = self.address;
         let read = timeout(STALL, self.response.read(&mut self.piece)).await.map_err(|_| silent(address))?;
-        let read = read.map_err(|error| format!("{address} has broken off: {error}"))?;
-        self.left = self.left.checked_sub(read as u64).ok_or_else(|| format!("{address} is longer than it may be"))?;
+        let read = read.map_err(|error| format!("the download of {address} was interrupted: {error}"))?;
+        self.left = self.left.checked_sub(read as u64).ok_or_else(|| format!("{address} is larger than expected"))?;
         Ok((read > 0).then(|| &self.piece[..read]))
     }
 }
 
 fn silent(address: &str) -> String {
-    format!("nothing has come of {address} for {} seconds", STALL.as_secs())
+    format!("the download of {address} timed out: no data for {} seconds", STALL.as_secs())
 }

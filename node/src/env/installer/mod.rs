@@ -1,4 +1,5 @@
-//! Replacing the program of a resident client: by its Debian package if it has one, else by itself.
+//! The installer that upgrades an agent's program: with the Debian package if that is installed, or else by
+//! replacing the executable.
 //!
 //! Invariant: a candidate lies where nobody else can reach it, from its first byte until it is installed. What is
 //! installed is the very file that was tried.
@@ -108,10 +109,10 @@ impl Installer for ThisProgram {
             None => (Form::Program, std::env::consts::ARCH.into()),
         };
         let path = self.staging(form);
-        fs::DirBuilder::new().mode(0o700).create(&path).map_err(cannot("make", &path))?;
+        fs::DirBuilder::new().mode(0o700).create(&path).map_err(cannot("create", &path))?;
         let (name, directory) = (form.name(version, &architecture), Arc::new(Directory(path)));
         if statvfs(&directory.0).is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::NOEXEC)) {
-            return Err(format!("no program can be tried in {}: it is mounted noexec", directory.0.display()));
+            return Err(format!("cannot test the new program in {}: it is mounted noexec", directory.0.display()));
         }
         Ok(Box::new(Staged { program: self.clone(), form, name, directory }))
     }
@@ -146,7 +147,7 @@ impl Candidate for Staged {
             file.write_all(piece).map_err(cannot("write", &path))?;
         }
         if hasher.count() < len {
-            return Err(format!("{address} has ended after {} of {len} bytes", hasher.count()));
+            return Err(format!("the download of {address} ended after {} of {len} bytes", hasher.count()));
         }
         file.sync_all().map_err(cannot("write", &path))?;
         Ok(Hash(*hasher.finalize().as_bytes()))
@@ -168,7 +169,7 @@ impl Candidate for Staged {
     async fn install(&mut self) -> Result<(), String> {
         let (file, ThisProgram { path, replaced, .. }) = (self.file(), self.program.clone());
         let previous = self.program.previous();
-        previous.parent().map(private_dir).transpose().map_err(cannot("make room for", &previous))?;
+        previous.parent().map(private_dir).transpose().map_err(cannot("create the directory for", &previous))?;
         // The one that runs: another may have been installed since.
         copy("/proc/self/exe".as_ref(), &previous.with_extension("new"), &previous)?;
         if self.form == Form::Program {

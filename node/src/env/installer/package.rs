@@ -1,4 +1,4 @@
-//! The Debian package, by dpkg.
+//! Installation of the Debian package with dpkg.
 
 use std::{
     io,
@@ -85,5 +85,5 @@ fn said(name: &str, ended: io::Result<Output>) -> Result<String, String> {
     let complaints = String::from_utf8_lossy(&stderr);
     let mut lines: Vec<&str> = complaints.lines().collect();
     lines.extend(lines.is_empty().then_some("see `journalctl -t nuthatch-upgrade`"));
-    Err(format!("{name} has failed ({status}): {}", lines[lines.len().saturating_sub(LINES_MAX)..].join(" ")))
+    Err(format!("{name} failed ({status}): {}", lines[lines.len().saturating_sub(LINES_MAX)..].join(" ")))
 }

@@ -1,4 +1,4 @@
-//! A new program runs as the resident client, beside the one that is installed: both sides of that.
+//! Both sides of a trial run, in which a new program runs as the agent next to the installed one.
 //!
 //! Invariant: programs of different versions meet here, so arguments and the line that is printed never change
 //! (`protocol/WIRE.md`). A trial leaves nothing in the data directory that the program before could stumble over.
@@ -30,7 +30,7 @@ const SAID_BYTES: u64 = 4096;
 /// Tries a program, which prints into files in a directory. As which program it has reported.
 pub async fn run(program: &Path, config: &Path, directory: &Path, patience: Duration) -> Result<String, String> {
     let (printed, logged) = (directory.join("stdout"), directory.join("stderr"));
-    let output = |path| File::create_new(path).map_err(cannot("make", path));
+    let output = |path| File::create_new(path).map_err(cannot("create", path));
     let mut command = Command::new(program);
     command.args(["node", "run", "--config"]).arg(config).arg("--trial");
     command.stdin(Stdio::null()).stdout(output(&printed)?).stderr(output(&logged)?).process_group(0);
@@ -40,16 +40,16 @@ pub async fn run(program: &Path, config: &Path, directory: &Path, patience: Dura
         Ok(ended) => {
             group.has_ended();
             let status = ended.map_err(cannot("wait for", program))?;
-            if status.success() { None } else { Some(format!("it has failed ({status})")) }
+            if status.success() { None } else { Some(format!("it failed ({status})")) }
         }
-        Err(_) => Some(format!("it was ended after {}", duration_text(patience))),
+        Err(_) => Some(format!("it timed out after {}", duration_text(patience))),
     };
     let [printed, logged] = [printed, logged].map(|path| end_of(&path).unwrap_or_default());
     match (how, printed.lines().find_map(|line| line.strip_prefix(REPORTED))) {
         (None, Some(agent)) => Ok(agent.into()),
         (how, _) => {
             let last: Vec<&str> = logged.lines().rev().filter(|line| !line.is_empty()).take(2).collect();
-            let how = how.unwrap_or_else(|| "it has ended without a report".into());
+            let how = how.unwrap_or_else(|| "it exited without reporting to an orchestrator".into());
             Err(last.iter().rev().fold(how, |all, line| format!("{all}: {line}")))
         }
     }
