@@ -6,7 +6,7 @@
 //! | `root-next.json`, `root-<key>.json` | the next root key during a rotation, and the previous ones |
 //! | `admin.json` | the admin key |
 //! | `cluster.json` | the cluster's name, its root's public key, its orchestrators' addresses |
-//! | `domain-<hash of the name>.json` | a domain's secrets, from earlier versions; the cluster now stores them encrypted |
+//! | `domain-<hash of the name>.json` | a domain's secrets, from earlier versions; now encrypted in the cluster |
 //!
 //! Invariant: a key that was ever shown to anyone is on disk before, and no file
 //! with a key is ever lost to one with another.
@@ -137,7 +137,7 @@ impl Home {
         match self.read::<ClusterFile>(CLUSTER)? {
             None => Ok(()),
             Some(cluster) => Err(Failure::invalid(format!(
-                "{} already holds the keys of the cluster {:?}: for a second cluster, give another directory with --home",
+                "{} already holds the keys of the cluster {:?}: for another cluster, use another --home",
                 self.place(),
                 cluster.name
             ))),
@@ -159,7 +159,7 @@ impl Home {
         match (self.read::<AdminFile>(ADMIN)?, self.read::<ClusterFile>(CLUSTER)?) {
             (Some(admin), Some(cluster)) => Ok((self.admin_seed(admin)?, cluster)),
             _ => Err(Failure::not_found(format!(
-                "{} holds no cluster: use --home to give the directory with the cluster's keys, or a copy of it. If you \
+                "{} holds no cluster: give --home the directory with the cluster's keys, or a copy of it. If you \
                  have only root.json, run `nuthatch admin recover`. To create a new, unrelated cluster, run \
                  `nuthatch cluster init`",
                 self.place()

@@ -67,7 +67,8 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     for ((path, share), number) in paths.iter().zip(Sharks(needed).dealer(&*seed)).zip(1..) {
         let part = Zeroizing::new(PART.write(1, &KeyPart { key, needed, share: (&share).into() }));
         let about = format!(
-            "Part {number} of {count} of a Nuthatch escrow key. Any {needed} can decrypt backups: nuthatch escrow recover"
+            "Part {number} of {count} of a Nuthatch escrow key. Any {needed} can decrypt backups: \
+             nuthatch escrow recover"
         );
         write_new(path, &Zeroizing::new(format!("{about}\n\n{}\n\nPublic key:\n\n{key}\n", *part)))?;
     }

@@ -109,7 +109,8 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     });
     if closed > 0 {
         output.note(&format!(
-            "Note: this escrow key cannot decrypt {closed} of the client's key rings, so some snapshots may be unreadable."
+            "Note: this escrow key cannot decrypt {closed} of the client's key rings, so some snapshots may be \
+             unreadable."
         ));
     }
     Ok(())

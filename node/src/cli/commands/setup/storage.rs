@@ -47,8 +47,8 @@ pub async fn choose(args: &Args, state: &mut State, output: Output) -> Result<Op
     // With the address in a flag, only the credential can be typed. `bucket` marks all other errors as fatal.
     until_valid(input::can_ask(output), async || {
         if is_typed {
-            let question =
-                "Where should backups be stored? Give a directory (/mnt/backup) or an S3 address (https://HOST/BUCKET).";
+            let question = "Where should backups be stored? Give a directory (/mnt/backup) or an S3 address \
+                (https://HOST/BUCKET).";
             text = Some(input::ask(question, text.as_deref()).map_err(Rejected::Fatal)?);
         }
         let text = text.as_deref().unwrap_or_default();
