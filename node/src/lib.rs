@@ -1,11 +1,10 @@
-//! What a node takes from a real machine, and what it offers on one.
+//! The `nuthatch` program: its command line, and the adapters between the simulated core and a real machine.
 //!
 //! Invariant: nothing here decides anything that the simulator could not run.
 //! These modules implement the seams of `env`, and serve the built-in storage.
 
 mod child;
 pub mod cli;
-pub mod demo;
 pub mod env;
 pub mod error;
 pub mod home;
@@ -17,7 +16,6 @@ pub mod s3;
 pub mod s3_server;
 pub mod service;
 pub mod settings;
-mod setup;
 pub mod terminal;
 mod text_file;
 mod web;

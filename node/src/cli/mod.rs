@@ -7,15 +7,16 @@ pub(crate) mod audit;
 pub(crate) mod backup;
 mod choose;
 pub mod clients;
+mod clones;
 pub mod cluster;
+mod commands;
+mod custody;
 pub(crate) mod diff;
 mod dispatch;
 pub(crate) mod domain;
-pub(crate) mod enroll;
-pub(crate) mod escrow;
-pub(crate) mod generate;
 mod health;
-pub(crate) mod key;
+mod kit;
+mod new_keys;
 pub(crate) mod orchestrators;
 pub(crate) mod order;
 mod patterns;
@@ -25,14 +26,12 @@ mod protection;
 mod reader;
 pub(crate) mod rebuild;
 pub(crate) mod reconnect;
-pub(crate) mod recover;
 pub(crate) mod release;
 pub(crate) mod restore;
 pub(crate) mod retention;
 pub(crate) mod root;
 pub(crate) mod schedule;
 mod selectors;
-pub(crate) mod separate;
 pub(crate) mod session;
 pub(crate) mod share;
 mod since;
@@ -51,10 +50,10 @@ use std::{ffi::OsString, process::ExitCode};
 use clap::Parser as _;
 
 pub use self::{
-    args::{Cli, Demo, DemoStorage, NodeRun, NodeVouch},
+    args::Cli,
     cluster::NewCluster,
     dispatch::run,
-    session::{ClientSession, OperatorSession, client_cache, client_env},
+    session::{ClientSession, OperatorSession, client_env},
     storage::NewStorage,
     token::NewToken,
 };

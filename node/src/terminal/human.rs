@@ -1,4 +1,4 @@
-//! Numbers and times, as people read them.
+//! Human-readable numbers, sizes and times.
 
 use std::sync::LazyLock;
 

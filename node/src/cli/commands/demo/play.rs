@@ -1,0 +1,306 @@
+//! The demo's steps, in order.
+
+use std::{
+    path::{Path, PathBuf},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
+
+use actors::{
+    client::{self, BackupRequest, Client, Means, Reader as _, RestoreRequest},
+    net::Pace,
+};
+use env::{
+    Env,
+    files::{Kind, Name},
+    run_blocking,
+};
+use protocol::{crypto::aead::Cipher, failure::Code, record::Trust, token::Token};
+use repo::{CancellationToken, Outcome, Progress, ReadData, RestoreOptions};
+
+use super::{
+    Args,
+    compare::{Pair, compare},
+    loss::{Loss, Moment, WatchedStorages, lose},
+    report::{Backup, Report},
+    sample,
+    stage::Stage,
+};
+use crate::{
+    cli::{NewCluster, NewStorage, NewToken, OperatorSession, client_env},
+    error::CliError,
+    passphrase::Passphrase,
+    terminal::{
+        output::{Output, line},
+        progress::{Shown, watch},
+    },
+};
+
+const DOMAIN: &str = "demo";
+const STEPS: u32 = 8;
+/// After which time a file that was changed is taken to have stopped changing, and a little more.
+const SETTLES: Duration = Duration::from_millis(2200);
+/// Long enough for the longest demo.
+const TOKEN_LASTS: Duration = Duration::from_secs(3600);
+
+/// Plays it.
+pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Report, CliError> {
+    let mut number = 0;
+    let mut step = |text: &str| {
+        number += 1;
+        if !output.is_json() {
+            line(&format!("[{number}/{STEPS}] {text}"));
+        }
+    };
+    let own = args.dir.as_deref().map(|dir| source_directory(dir, stage)).transpose()?;
+
+    // First, so that its files have settled when they are backed up: one that was
+    // changed less than two seconds before is read again by the next backup.
+    let real = client_env(&stage.path("client")).await?;
+    let player = Player { env: real.env().clone(), output };
+    let extra = sample::place(&stage.path(""), own.is_none());
+    step(if own.is_none() { "creating a sample tree" } else { "creating a few extra files to change later" });
+    player.make(&extra, own.is_none()).await?;
+    let settled = player.env.clock.monotonic() + SETTLES;
+
+    step(&match stage.elsewhere() {
+        None => "starting three orchestrators and a storage as separate processes".into(),
+        Some(storage) => {
+            format!("starting three orchestrators as separate processes; the storage is {}", storage.endpoint)
+        }
+    });
+    let token = set_up(stage).await?;
+    let sources: Vec<PathBuf> = own.iter().cloned().chain([extra.clone()]).collect();
+
+    step("enrolling a client with a single-use token");
+    client::enroll(&player.env, &token, "demo-client").await?;
+    player.env.clock.sleep(settled.saturating_sub(player.env.clock.monotonic())).await;
+
+    step("backing up, and killing the client's orchestrator halfway");
+    let (client, first, loss) = player.first_backup(&sources, stage).await?;
+    let mut client = client;
+    let failover = loss.as_ref().and_then(|loss| client.link().report().failover_done?.checked_sub(loss.at));
+    let went_on_with = client.link().report().connected.map(|orchestrator| orchestrator.name);
+
+    step("changing a few files, and backing up again");
+    let (files, changed) = (player.env.files.clone(), extra.clone());
+    run_blocking(&*player.env.blocking, move || sample::change(&*files, &changed))
+        .await
+        .map_err(|error| CliError::file("change", &extra, &error))?;
+    let began = player.env.clock.now();
+    let second = player.backup(&mut client, &sources, "after a change").await?;
+
+    step("restoring everything, and comparing every byte and attribute");
+    let target = stage.path("restored");
+    let (restored, restore_took) = player.restore(&mut client, &target).await?;
+    let pairs =
+        sources.iter().map(|source| Pair { source: source.clone(), restored: below(&target, source) }).collect();
+    let (files, problems) = (player.env.files.clone(), second.problems.clone());
+    let comparison = run_blocking(&*player.env.blocking, move || compare(&*files, pairs, &problems, began)).await;
+
+    step("verifying all stored data");
+    let verified = player.verify(&mut client).await?;
+    let bytes_via_orchestrators = client.link().report().bytes_sent;
+    client.close().await?;
+    real.close().await;
+
+    step("trying to enroll a second client with the spent token");
+    let token_refusal = second_key(stage, &token).await?;
+
+    let source = match &own {
+        Some(dir) => format!("{}, plus a few files that the demo created", dir.display()),
+        None => "A sample tree".into(),
+    };
+    Ok(Report {
+        source,
+        first,
+        second,
+        loss,
+        failover,
+        went_on_with,
+        restored,
+        restore_took,
+        comparison,
+        token_refusal,
+        verified,
+        bytes_via_orchestrators,
+    })
+}
+
+/// The directory that the person named, without links in its path.
+fn source_directory(dir: &Path, stage: &Stage) -> Result<PathBuf, CliError> {
+    let source = std::fs::canonicalize(dir).map_err(|error| CliError::file("back up", dir, &error))?;
+    let work = stage.path("");
+    if work.starts_with(&source) || source.starts_with(&work) {
+        return Err(CliError::usage(format!(
+            "{} overlaps the demo's working directory {}",
+            source.display(),
+            work.display()
+        ))
+        .hint("The demo would back up its own storage. Choose another directory with --work-dir."));
+    }
+    Ok(source)
+}
+
+/// Where a whole snapshot puts a path.
+fn below(target: &Path, source: &Path) -> PathBuf {
+    target.join(source.strip_prefix("/").unwrap_or(source))
+}
+
+/// Cluster, storage, domain, token: what an operator does once.
+async fn set_up(stage: &mut Stage) -> Result<Token, CliError> {
+    let candidates = stage.start_orchestrators().await?;
+    let access = stage.start_storage().await?;
+    let home = stage.path("home");
+    // The root key of the demo's cluster protects nothing for longer than the demo.
+    let passphrase = Passphrase::new("demo");
+    let new = NewCluster { name: "demo", candidates: &candidates, admin: "demo", passphrase: &passphrase };
+    new.make(&home).await?;
+    let session = OperatorSession::open(&home).await?;
+    let made = async {
+        NewStorage::new(access.storage, access.credential).add(&session).await?;
+        stage.stores();
+        session.create_domain(DOMAIN, "demo", Trust::Trusting, Cipher::Aes256Gcm).await?;
+        let new = NewToken { domain: DOMAIN, uses: 1, lasts: TOKEN_LASTS, tags: &[], name: "demo" };
+        Ok(new.make(&session).await?.0)
+    }
+    .await;
+    session.close(made).await
+}
+
+/// Tries the token with other keys. Returns what it was told, if it was refused.
+async fn second_key(stage: &Stage, token: &Token) -> Result<Option<String>, CliError> {
+    let real = client_env(&stage.path("second-client")).await?;
+    let joined = client::enroll(real.env(), token, "second-client").await;
+    real.close().await;
+    match joined {
+        Ok(_) => Ok(None),
+        Err(failure) if matches!(failure.code, Code::Denied | Code::Invalid) => Ok(Some(failure.message)),
+        Err(failure) => Err(failure.into()),
+    }
+}
+
+struct Player {
+    env: Env,
+    output: Output,
+}
+
+impl Player {
+    async fn make(&self, root: &Path, alone: bool) -> Result<(), CliError> {
+        let (files, place) = (self.env.files.clone(), root.to_path_buf());
+        let size = if alone { sample::WHOLE } else { sample::SMALL };
+        let made = run_blocking(&*self.env.blocking, move || sample::make(&*files, &place, size)).await;
+        made.map_err(|error| CliError::file("create", root, &error))
+    }
+
+    /// The first backup, with the loss in the middle.
+    async fn first_backup(
+        &self,
+        sources: &[PathBuf],
+        stage: &mut Stage,
+    ) -> Result<(Client, Backup, Option<Loss>), CliError> {
+        let (files, counted) = (self.env.files.clone(), sources.to_vec());
+        let bytes =
+            run_blocking(&*self.env.blocking, move || counted.iter().map(|source| bytes_below(&*files, source)).sum())
+                .await;
+        let progress = Arc::new(Progress::default());
+        let (moment, asked) = Moment::new(bytes);
+        let mut env = self.env.clone();
+        env.storages = Arc::new(WatchedStorages { inner: env.storages, moment: moment.clone() });
+        let mut client = Client::open(&env, Pace::Busy)?;
+        let link = client.link().clone();
+        let started = env.clock.monotonic();
+        let shown = Shown { verb: "backing up", moved: "stored", bytes_total: None };
+        let mut loss = None;
+        let outcome = {
+            let job = client.backup(request(sources, "first"), progress.clone(), CancellationToken::new());
+            let mut backup = pin!(watch(self.output, env.clock.clone(), shown, &progress, Box::pin(job)));
+            let mut losing = pin!(lose(asked, &moment, &link, stage, &*env.clock));
+            loop {
+                tokio::select! {
+                    done = &mut backup => break done?,
+                    lost = &mut losing, if loss.is_none() => loss = Some(lost?),
+                }
+            }
+        };
+        let took = env.clock.monotonic() - started;
+        let Outcome { stats, problems, .. } = outcome;
+        Ok((client, Backup { stats, problems, took }, loss.flatten()))
+    }
+
+    async fn backup(&self, client: &mut Client, sources: &[PathBuf], description: &str) -> Result<Backup, CliError> {
+        let (clock, progress) = (self.env.clock.clone(), Arc::new(Progress::default()));
+        let started = clock.monotonic();
+        let shown = Shown { verb: "backing up", moved: "stored", bytes_total: None };
+        let job = client.backup(request(sources, description), progress.clone(), CancellationToken::new());
+        let Outcome { stats, problems, .. } =
+            watch(self.output, clock.clone(), shown, &progress, Box::pin(job)).await?;
+        Ok(Backup { stats, problems, took: clock.monotonic() - started })
+    }
+
+    async fn restore(&self, client: &mut Client, target: &Path) -> Result<(repo::RestoreOutcome, Duration), CliError> {
+        let snapshots = client.snapshots().await?;
+        let snapshot = snapshots
+            .last()
+            .cloned()
+            .ok_or_else(|| CliError::new("internal", "the new snapshots are missing from the list"))?;
+        let (clock, progress) = (self.env.clock.clone(), Arc::new(Progress::default()));
+        let request = RestoreRequest {
+            snapshot,
+            path: None,
+            target: target.into(),
+            options: RestoreOptions::default(),
+            means: Means::default(),
+        };
+        let started = clock.monotonic();
+        let shown = Shown { verb: "restoring", moved: "fetched", bytes_total: None };
+        let job = client.restore(request, progress.clone(), CancellationToken::new());
+        let restored = watch(self.output, clock.clone(), shown, &progress, Box::pin(job)).await?;
+        Ok((restored, clock.monotonic() - started))
+    }
+
+    async fn verify(&self, client: &mut Client) -> Result<repo::VerifyReport, CliError> {
+        let snapshots = client.snapshots().await?;
+        let (clock, progress) = (self.env.clock.clone(), Arc::new(Progress::default()));
+        let shown = Shown { verb: "verifying", moved: "fetched", bytes_total: None };
+        let job =
+            client.verify(&snapshots, ReadData::All, Means::default(), progress.clone(), CancellationToken::new());
+        Ok(watch(self.output, clock, shown, &progress, Box::pin(job)).await?)
+    }
+}
+
+fn request(sources: &[PathBuf], description: &str) -> BackupRequest {
+    BackupRequest {
+        sources: sources.to_vec(),
+        rules: repo::Rules::default(),
+        stream: None,
+        host: "demo-client".into(),
+        description: description.into(),
+        tags: Vec::new(),
+        means: Means::default(),
+        stamina: client::Stamina::default(),
+        overrides: Default::default(),
+    }
+}
+
+/// Length of all files below a path. What cannot be looked at counts for nothing:
+/// this only says where the middle of the backup is.
+fn bytes_below(files: &dyn env::Files, root: &Path) -> u64 {
+    let Ok((directory, name)) = files.place(root) else { return 0 };
+    let mut stack = vec![(directory, name.as_os().to_owned())];
+    let mut bytes = 0;
+    while let Some((directory, name)) = stack.pop() {
+        let Ok(name) = Name::new(&name) else { continue };
+        match directory.look(name) {
+            Ok(found) if found.kind == Kind::Directory => {
+                let Ok(below) = directory.directory(name) else { continue };
+                let names = below.names().unwrap_or_default();
+                stack.extend(names.iter().map(|name| (below.clone(), name.to_owned())));
+            }
+            Ok(found) if found.kind == Kind::File => bytes += found.len,
+            _ => {}
+        }
+    }
+    bytes
+}

@@ -1,0 +1,98 @@
+//! The demo's storage: the built-in one, or a fresh prefix on the user's S3 server.
+
+use std::path::PathBuf;
+
+use data_encoding::HEXLOWER;
+use env::{Rng, Storages as _, store::StoreError};
+use protocol::record::{Storage, StorageCredential};
+
+use crate::{
+    cli::{
+        args::{BucketArgs, CredentialArgs},
+        storage::read_place,
+    },
+    env::OsRandom,
+    error::CliError,
+    s3::{Bucket, S3Storages},
+};
+
+/// The options for an S3 server. The demo stores below a fresh prefix, and deletes that if the credential allows it.
+#[derive(Debug, clap::Args)]
+pub struct StorageArgs {
+    /// Use this S3 server instead of the built-in storage. The address is as for `storage add --endpoint`.
+    #[arg(long, value_name = "URL")]
+    s3: Option<String>,
+    /// The bucket, if the address does not include it. It must exist.
+    #[arg(long, requires = "s3")]
+    bucket: Option<String>,
+    /// The region for signing requests. Default: the one that the server reports, or us-east-1.
+    #[arg(long, requires = "s3")]
+    region: Option<String>,
+    /// Allow plain HTTP to another machine.
+    #[arg(long, requires = "s3")]
+    allow_http: bool,
+    /// Put the bucket in the host name instead of the path.
+    #[arg(long, requires = "s3")]
+    virtual_host: bool,
+    /// A file with the CA certificate that verifies the server, in PEM or DER.
+    #[arg(long, value_name = "FILE", requires = "s3")]
+    ca_file: Option<PathBuf>,
+    #[command(flatten)]
+    credential: CredentialArgs,
+}
+
+/// The demo's storage and its credential.
+#[derive(Clone)]
+pub struct StorageAccess {
+    /// Where.
+    pub storage: Storage,
+    /// Its credential.
+    pub credential: StorageCredential,
+}
+
+impl StorageAccess {
+    /// The S3 that a person named, if they did: a part of it that nobody has used.
+    pub async fn named(args: &StorageArgs) -> Result<Option<Self>, CliError> {
+        let Some(address) = &args.s3 else { return Ok(None) };
+        let options = BucketArgs {
+            bucket: args.bucket.clone(),
+            prefix: String::new(),
+            region: args.region.clone(),
+            credential: args.credential.clone(),
+            virtual_host: args.virtual_host,
+            ca_file: args.ca_file.clone(),
+            allow_http: args.allow_http,
+        };
+        let (mut storage, credential) = read_place(address, &options, "demo").await?;
+        storage.prefix = format!("{}/nuthatch-demo-{}", storage.prefix, random(16)).trim_start_matches('/').into();
+        Ok(Some(Self { storage, credential }))
+    }
+
+    /// Deletes what the demo stored, as far as the credential may. The error says what stays.
+    pub async fn clear(&self) -> Result<(), CliError> {
+        let storages = S3Storages::standalone()?;
+        let clear = async {
+            let store = storages.store(&self.storage, &self.credential)?;
+            for (path, _) in store.list("").await? {
+                store.delete(&path).await?;
+            }
+            Ok(())
+        };
+        clear.await.map_err(|error: StoreError| {
+            let Storage { bucket, prefix, .. } = &self.storage;
+            let stays = format!("cannot delete the demo's objects below {prefix}/ in the bucket {bucket}");
+            CliError::new("denied", format!("{stays}: {error}"))
+                .hint("Delete them with a credential that is allowed to.")
+        })
+    }
+}
+
+/// A storage of the demo.
+pub fn storage(endpoint: String, bucket: &str, prefix: String) -> Storage {
+    Bucket { endpoint, name: bucket.into(), prefix, virtual_host: false }.storage("demo")
+}
+
+/// Up to 64 digits that nobody guesses.
+pub fn random(len: usize) -> String {
+    HEXLOWER.encode(&(&OsRandom as &dyn Rng).array::<32>())[..len].to_owned()
+}

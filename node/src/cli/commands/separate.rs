@@ -1,0 +1,101 @@
+//! `nuthatch separate`: turns a cloned machine into a client of its own.
+
+use actors::client::{Client, Reader as _};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    cli::{
+        args::{DataArgs, label},
+        choose,
+        new_keys::lock_holder,
+    },
+    env::host_name,
+    error::{CliError, Exit},
+    terminal::{human, json_help, output::Output, text},
+};
+
+/// Make a cloned machine a separate client.
+///
+/// A cloned machine has the same keys as the original, and so does a data directory that is restored while the original
+/// is still in use. Both then act as one client: their snapshots are mixed, and each interrupts the other's backups.
+///
+/// Run this on one of the two. It gets new keys without a token and stays in the same domain. The other machine keeps
+/// the existing client with all snapshots, but this machine can still read those that it made. Without --yes, the
+/// command only shows a preview.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<choose::Preview<Report>>("\
+Example:
+  nuthatch separate --name laptop-2 --yes"))]
+pub struct Args {
+    /// The new client's name. Default: the host name.
+    #[arg(long, value_parser = label)]
+    name: Option<String>,
+    /// Separate the machine instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    data: DataArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    acted: bool,
+    name: String,
+    was: String,
+    was_name: String,
+    snapshots: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    client: Option<String>,
+}
+
+/// Runs `separate`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let mut session = args.data.open().await?;
+    let done = separate(&mut session.client, &args, output).await;
+    session.close(done).await.map(|()| Exit::Success)
+}
+
+async fn separate(client: &mut Client, args: &Args, output: Output) -> Result<(), CliError> {
+    let old = client.enrollment().clone();
+    let (old_name, snapshots) = (text::safe(&old.name).into_owned(), client.snapshots().await?);
+    let name = args.name.clone().unwrap_or_else(|| another_name(&old.name));
+    let made = snapshots.iter().filter(|snapshot| client.made(snapshot)).count() as u64;
+    let would = [
+        format!("make this machine a new client named {}, with new keys and without a token", text::safe(&name)),
+        format!("leave {old_name} ({}) and all of its snapshots to the other machine", old.client.short()),
+        format!("keep read access to the {} that this machine made", human::counted(made, "snapshot")),
+    ];
+    let report = Report {
+        acted: args.yes,
+        name,
+        was: old.client.to_string(),
+        was_name: old.name,
+        snapshots: made,
+        client: None,
+    };
+    if !choose::decided(output, args.yes, &would, &report) {
+        return Ok(());
+    }
+    let enrollment = client.separate(&report.name, &lock_holder()).await?;
+    let report = Report { name: enrollment.name.clone(), client: Some(enrollment.client.to_string()), ..report };
+    output.result(report, || {
+        format!(
+            "This machine is now the client {} ({}). Its next backup starts a new history and uploads only new data.",
+            text::safe(&enrollment.name),
+            enrollment.client.short()
+        )
+    });
+    output.note("It has new keys and a new recovery kit. Save the new kit, and keep the old one: nuthatch key export");
+    output.note(&format!(
+        "Both machines still have the old keys, which can read and write as {old_name}. If you do not trust the other \
+         machine's owner, ask an admin to revoke {old_name}, and enroll that machine again."
+    ));
+    Ok(())
+}
+
+/// The host name, with a suffix if the old client already has that name.
+fn another_name(old: &str) -> String {
+    let host = host_name();
+    if host == old { format!("{host}-2") } else { host }
+}

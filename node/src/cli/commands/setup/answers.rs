@@ -1,0 +1,203 @@
+//! Collects the choices of a setup from flags, an earlier run and the terminal, and checks them before anything is made.
+
+use std::{
+    net::{Ipv4Addr, UdpSocket},
+    path::Path,
+};
+
+use actors::orchestrator;
+use control::policy::{self, Change};
+use env::Rng;
+use nix::net::if_::InterfaceFlags;
+use protocol::{
+    ids::RepositoryId,
+    record::{Layer, Selector, Storage},
+};
+
+use super::{
+    Args,
+    prompt::{Rejected, until_valid},
+    state::{Choices, Stage, State},
+    storage, systemd,
+};
+use crate::{
+    cli::{policy::form, storage::location::Keys},
+    env::{DataDir, OsRandom},
+    error::CliError,
+    home::Home,
+    passphrase::Passphrase,
+    settings::is_host,
+    terminal::{input, output::Output},
+};
+
+const PORT: u16 = 7300;
+
+/// The answers that are not kept in the state.
+pub struct Answers {
+    /// The bucket, until the cluster has its storage. None for the built-in storage.
+    pub bucket: Option<(Storage, Keys)>,
+    /// The passphrase of the root key, until the cluster exists.
+    pub passphrase: Option<Passphrase>,
+    /// The cluster's first policy.
+    pub policy: Layer,
+}
+
+/// Returns the state to go on with. It creates only the storage's directory.
+pub async fn gather(args: &Args, home: &Path, output: Output) -> Result<(State, Answers), CliError> {
+    let earlier = State::load(home)?;
+    let has_cluster = open(home)?.is_some_and(|disk| Home::on(std::sync::Arc::new(disk)).check_vacant().is_err());
+    let choices = choices(args, earlier.as_ref(), has_cluster)?;
+    // Bad sources are refused before any question is asked.
+    first_policy(&choices.sources, None)?;
+    let mut state = match earlier.clone() {
+        // Until the orchestrator is adopted, nothing depends on its address.
+        Some(earlier) if has_cluster || is_adopted(&earlier.data_dir)? => unchanged(args, earlier)?,
+        None if has_cluster => return Err(not_ours(format!("{} holds the keys of a cluster", home.display()))),
+        earlier => begin(args, home, earlier, output).await?,
+    };
+    state.choices = choices;
+    let bucket = Box::pin(storage::choose(args, &mut state, output)).await?;
+    let policy = first_policy(&state.choices.sources, state.directory.as_deref())?;
+    let passphrase = if has_cluster { None } else { Some(root_passphrase(args, output).await?) };
+    Ok((state, Answers { bucket, passphrase, policy }))
+}
+
+async fn root_passphrase(args: &Args, output: Output) -> Result<Passphrase, CliError> {
+    const WHAT: &str = "the root key";
+    if let Some(file) = &args.root.passphrase_file {
+        return input::new_passphrase(Some(file), WHAT);
+    }
+    output.status("The root key is needed to rebuild the cluster and to change its admins. A passphrase protects it.");
+    until_valid(input::can_ask(output), async || {
+        input::ask_new_passphrase(WHAT).map_err(Rejected::Fatal)?.map_err(Rejected::Answer)
+    })
+    .await
+}
+
+/// The flags of this run over those of earlier ones. A choice that has taken effect cannot be changed here.
+fn choices(args: &Args, earlier: Option<&State>, has_cluster: bool) -> Result<Choices, CliError> {
+    let before = earlier.map(|state| state.choices.clone()).unwrap_or_default();
+    let after = Choices {
+        name: args.name.as_ref().unwrap_or(&before.name).clone(),
+        sources: if args.sources.is_empty() { &before.sources } else { &args.sources }.clone(),
+        machines: args.machines.unwrap_or(before.machines),
+        irreversible: args.irreversible || before.irreversible,
+    };
+    let Some(earlier) = earlier else { return Ok(after) };
+    let is_done = earlier.stage == Stage::Done;
+    let (flag, hint) = if has_cluster && after.name != before.name {
+        ("--name", "Leave it out.")
+    } else if is_done && after.sources != before.sources {
+        ("--source", "Change the sources with `nuthatch policy set cluster sources=PATH`.")
+    } else if is_done && after.machines != before.machines {
+        ("--machines", "Create another token with `nuthatch token create`.")
+    } else {
+        return Ok(after);
+    };
+    Err(CliError::invalid(format!("this server was set up with another {flag}. Nothing was changed")).hint(hint))
+}
+
+/// The policy excludes the built-in storage, because the server may be a client too and would back up its own backups.
+fn first_policy(sources: &[String], storage: Option<&Path>) -> Result<Layer, CliError> {
+    let retention = form::PRESETS.iter().find(|(name, _)| *name == "retention").map_or("", |(_, text)| text);
+    let mut layer = form::read(retention).map_err(CliError::invalid)?;
+    let texts =
+        sources.iter().enumerate().map(|(at, path)| format!("sources{}={path}", if at == 0 { "" } else { "+" }));
+    let escaped = |c: char| ["\\*?[]{}".contains(c).then_some('\\'), Some(c)].into_iter().flatten();
+    let own = storage.map(|path| path.to_string_lossy().chars().flat_map(escaped).collect::<String>());
+    let texts = texts.chain(own.map(|pattern| format!("exclude+={pattern}")));
+    let changes = texts.map(|text| Change::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(CliError::usage)?;
+    Change::apply_all(&changes, &mut layer, None, None);
+    policy::check(&Selector::Cluster, &layer, None).map_err(CliError::usage)?;
+    Ok(layer)
+}
+
+fn open(path: &Path) -> Result<Option<DataDir>, CliError> {
+    path.is_dir().then(|| DataDir::open(path)).transpose().map_err(|error| CliError::file("read", path, &error))
+}
+
+fn is_adopted(data_dir: &Path) -> Result<bool, CliError> {
+    Ok(open(data_dir)?.is_some_and(|disk| orchestrator::is_adopted(&disk)))
+}
+
+pub fn not_ours(what: String) -> CliError {
+    CliError::invalid(format!("{what} that this setup did not begin. Nothing was changed"))
+        .hint("To add a machine to an existing cluster, run `nuthatch token create`. After losing a server, see docs/disaster-recovery.md.")
+}
+
+/// Refuses flags that contradict a cluster that exists.
+fn unchanged(args: &Args, state: State) -> Result<State, CliError> {
+    let is_other = args.address.as_ref().is_some_and(|address| *address != state.address)
+        || args.port.is_some_and(|port| port != 0 && port != state.port);
+    if is_other {
+        return Err(CliError::invalid(format!("this server was set up at {}", state.socket(state.port)))
+            .hint("Leave --address and --port out. To move the server, see \"Change addresses\" in docs/cluster.md."));
+    }
+    Ok(state)
+}
+
+/// The state of a server that belongs to no cluster yet.
+async fn begin(args: &Args, home: &Path, earlier: Option<State>, output: Output) -> Result<State, CliError> {
+    let is_service = !args.no_service && systemd::is_installed().await;
+    let (data_dir, configured_port) =
+        if is_service { systemd::orchestrator(args.port)? } else { (home.join("server"), None) };
+    if is_adopted(&data_dir)? {
+        return Err(not_ours(format!("the orchestrator in {} belongs to a cluster", data_dir.display())));
+    }
+    let known = earlier.as_ref().map(|it| it.address.clone()).or_else(local_address);
+    let address = address(args, known, output).await?;
+    let port = match configured_port {
+        Some(port) => port,
+        None => free_port(args.port.unwrap_or(PORT), "--port", |at| UdpSocket::bind(at)?.local_addr())?,
+    };
+    let repository = RepositoryId((&OsRandom as &dyn Rng).array()).to_string();
+    let (directory, storage_port) = earlier.map_or((None, 0), |it| (it.directory, it.storage_port));
+    let (stage, bucket, choices) = (Stage::Begun, None, Choices::default());
+    Ok(State { stage, address, port, directory, bucket, storage_port, data_dir, is_service, repository, choices })
+}
+
+/// The address from the flag, from the terminal, or else the `known` one.
+async fn address(args: &Args, known: Option<String>, output: Output) -> Result<String, CliError> {
+    const QUESTION: &str =
+        "At which host name or IP address do the other machines reach this one? It should not change.";
+    let is_typed = args.address.is_none() && input::can_ask(output);
+    until_valid(is_typed, async || {
+        let address = match args.address.as_ref().or(known.as_ref()) {
+            _ if is_typed => input::ask(QUESTION, known.as_deref()).map_err(Rejected::Fatal)?,
+            Some(address) => address.clone(),
+            None => {
+                return Err(CliError::usage("this machine has no network address").hint("Add --address HOST.").into());
+            }
+        };
+        let address = address.trim_matches(['[', ']']);
+        if !is_host(address) {
+            return Err(CliError::usage(format!("{address:?} is not a host name or an IP address"))
+                .hint("Give it without a scheme or a port, such as nas.lan. The port has its own flag, --port.")
+                .into());
+        }
+        Ok(address.to_owned())
+    })
+    .await
+}
+
+/// The IPv4 address of the interface with the default route, or else of the first one that is up.
+fn local_address() -> Option<String> {
+    // Connecting a UDP socket only chooses a route. Nothing is sent to this address, which is reserved for examples.
+    let routed = UdpSocket::bind("0.0.0.0:0").and_then(|socket| socket.connect("192.0.2.1:9").and(socket.local_addr()));
+    routed.ok().map(|address| address.ip().to_string()).or_else(|| {
+        let up = nix::ifaddrs::getifaddrs().ok()?.filter(|interface| interface.flags.contains(InterfaceFlags::IFF_UP));
+        let mut addresses = up.filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()));
+        addresses.find(|address| !address.is_loopback()).map(|address| address.to_string())
+    })
+}
+
+pub fn free_port(
+    port: u16,
+    flag: &str,
+    bind: impl FnOnce((Ipv4Addr, u16)) -> std::io::Result<std::net::SocketAddr>,
+) -> Result<u16, CliError> {
+    bind((Ipv4Addr::UNSPECIFIED, port)).map(|address| address.port()).map_err(|error| {
+        CliError::invalid(format!("port {port} cannot be used: {error}"))
+            .hint(format!("Stop the program that uses it, or choose another with {flag}."))
+    })
+}
