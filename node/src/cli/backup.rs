@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::{
     args::{SnapshotCreate, StaminaArgs},
-    policy, separate,
+    policy_text, separate,
     snapshot::{contents_text, finish, problems_json, stats_json, stopped},
     sources::sources,
 };
@@ -46,7 +46,7 @@ pub async fn create(args: SnapshotCreate, output: Output) -> Result<Exit, CliErr
         stamina: stamina(&args.stamina),
         overrides,
     };
-    let (is_by_policy, overridden) = (request.sources.is_empty(), policy::lines(&request.overrides));
+    let (is_by_policy, overridden) = (request.sources.is_empty(), policy_text::lines(&request.overrides));
     let is_stream = request.stream.is_some();
     let (has_rules, overrides) = (request.rules != Rules::default(), request.overrides.clone());
     let (clock, progress, cancel) =

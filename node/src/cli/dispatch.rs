@@ -8,15 +8,16 @@ use tracing_subscriber::EnvFilter;
 
 use crate::{
     cli::{
-        Cli, admins, alert,
+        Cli, admins,
         args::{
             AdminCommand, AlertCommand, ClientCommand, ClusterCommand, Command, DomainCommand, EscrowCommand,
             KeyCommand, NodeCommand, OrchestratorCommand, PersonCommand, ShareCommand, SnapshotCommand, StorageCommand,
             TokenCommand,
         },
-        audit, backup, clients, cluster, diff, domain, enroll, escrow, generate, key, orchestrators, order, people,
-        policy, rebuild, reconnect, recover, release, restore, retention, root, schedule, separate, share, snapshot,
-        storage, time, token, tokens, verify,
+        audit, backup, clients, cluster,
+        commands::{self, alert, order, policy, release, schedule},
+        diff, domain, enroll, escrow, generate, key, orchestrators, people, rebuild, reconnect, recover, restore,
+        retention, root, separate, share, snapshot, storage, time, token, tokens, verify,
     },
     demo,
     error::{CliError, Exit},
@@ -83,13 +84,15 @@ async fn execute(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Admin(AdminCommand::List(home)) => admins::list(&home, output).await?,
         Command::Audit(home) => audit::audit(&home, output).await?,
         Command::Storage(StorageCommand::Add(args)) => Box::pin(storage::add(*args, output)).await?,
-        Command::Storage(StorageCommand::Policy(args)) => storage::policy(args, output).await?,
-        Command::Storage(StorageCommand::Remove(args)) => storage::remove(args, output).await?,
+        Command::Storage(StorageCommand::Policy(args)) => commands::storage::policy::policy(args, output).await?,
+        Command::Storage(StorageCommand::Remove(args)) => commands::storage::remove::remove(args, output).await?,
         Command::Storage(StorageCommand::Check(args)) => return storage::check(args, output).await,
-        Command::Storage(StorageCommand::Undelete(args)) => return storage::undelete(args, output).await,
+        Command::Storage(StorageCommand::Undelete(args)) => {
+            return commands::storage::undelete::undelete(args, output).await;
+        }
         Command::Storage(StorageCommand::List(home)) => storage::list(&home, output).await?,
-        Command::Storage(StorageCommand::Usage(args)) => storage::usage::usage(args, output).await?,
-        Command::Storage(StorageCommand::Prune(args)) => storage::prune::prune(args, output).await?,
+        Command::Storage(StorageCommand::Usage(args)) => commands::storage::usage::usage(args, output).await?,
+        Command::Storage(StorageCommand::Prune(args)) => commands::storage::prune::prune(args, output).await?,
         Command::Domain(DomainCommand::Create(args)) => domain::create(args, output).await?,
         Command::Domain(DomainCommand::List(home)) => domain::list(&home, output).await?,
         Command::Domain(DomainCommand::Explain(args)) => domain::explain(args, output).await?,

@@ -1,13 +1,13 @@
 //! The command line: what can be asked, what is done then, and how it went.
 
 pub(crate) mod admins;
-pub(crate) mod alert;
 pub(crate) mod args;
 pub(crate) mod audit;
 pub(crate) mod backup;
 mod choose;
 pub mod clients;
 pub mod cluster;
+pub(crate) mod commands;
 pub(crate) mod diff;
 mod dispatch;
 pub(crate) mod domain;
@@ -17,20 +17,17 @@ pub(crate) mod generate;
 mod health;
 pub(crate) mod key;
 pub(crate) mod orchestrators;
-pub(crate) mod order;
 mod patterns;
 pub(crate) mod people;
-pub(crate) mod policy;
+pub(crate) mod policy_text;
 mod protection;
 mod reader;
 pub(crate) mod rebuild;
 pub(crate) mod reconnect;
 pub(crate) mod recover;
-pub(crate) mod release;
 pub(crate) mod restore;
 pub(crate) mod retention;
 pub(crate) mod root;
-pub(crate) mod schedule;
 mod selectors;
 pub(crate) mod separate;
 pub(crate) mod session;

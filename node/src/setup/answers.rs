@@ -22,7 +22,7 @@ use super::{
 use crate::{
     cli::{
         args::Setup,
-        policy::form,
+        policy_text as form,
         session::absolute,
         storage::location::{self, Keys},
     },

@@ -25,7 +25,7 @@ use crate::{
         args::{CredentialArgs, Setup},
         domain::domains,
         root,
-        storage::{check::dangers, location::Keys, read_authorities, read_credential, storages},
+        storage::{location::Keys, probe::dangers, read_authorities, read_credential, storages},
     },
     env::{DataDir, SystemClock, host_name},
     error::CliError,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use protocol::record::{Storage, StorageCredential, StorageFlag};
 
-use super::{check::about, read_authorities, read_credential};
+use super::{probe::about, read_authorities, read_credential};
 use crate::{
     cli::args::{BucketArgs, CredentialArgs, ProvisionArgs},
     error::CliError,

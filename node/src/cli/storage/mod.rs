@@ -1,15 +1,10 @@
 //! Storages: adding, checking and listing them.
 
-mod add;
 mod aws;
-pub mod check;
 mod credential;
 pub mod location;
-mod policy;
-pub mod prune;
-mod remove;
-mod undelete;
-pub mod usage;
+mod new_storage;
+pub mod probe;
 
 use protocol::{
     failure::Failure,
@@ -18,13 +13,10 @@ use protocol::{
 use serde_json::{Value, json};
 
 pub use self::{
-    add::{NewStorage, add},
-    check::check,
     credential::{read_authorities, read_credential},
     location::read_place,
-    policy::policy,
-    remove::remove,
-    undelete::undelete,
+    new_storage::{NewStorage, add},
+    probe::check,
 };
 use super::{args::HomeArgs, choose, session::OperatorSession};
 use crate::{

@@ -21,7 +21,7 @@ use semver::Version;
 use serde_json::json;
 use zeroize::Zeroizing;
 
-use super::{
+use crate::cli::{
     args::{HomeArgs, ReleaseCommand, ReleaseKey, ReleaseSign, ReleaseTrust},
     choose,
     orchestrators::root_key,

@@ -10,7 +10,7 @@ use env::Env;
 use protocol::time::UnixMillis;
 use serde_json::{Value, json};
 
-use super::args::ScheduleCommand;
+use crate::cli::args::ScheduleCommand;
 use crate::{
     error::CliError,
     terminal::{human, output::Output, text},

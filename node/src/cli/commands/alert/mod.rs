@@ -7,7 +7,7 @@ use protocol::{
 };
 use serde_json::{Value, json};
 
-use super::{
+use crate::cli::{
     args::{AlertAdd, AlertTarget, HomeArgs},
     choose,
     session::OperatorSession,

@@ -18,10 +18,10 @@ type Settings = BTreeMap<String, Setting>;
 
 /// The ready-made policies.
 pub const PRESETS: [(&str, &str); 4] = [
-    ("retention", include_str!("../../../../deploy/policies/retention.toml")),
-    ("laptop", include_str!("../../../../deploy/policies/laptop.toml")),
-    ("server", include_str!("../../../../deploy/policies/server.toml")),
-    ("database", include_str!("../../../../deploy/policies/database.toml")),
+    ("retention", include_str!("../../../deploy/policies/retention.toml")),
+    ("laptop", include_str!("../../../deploy/policies/laptop.toml")),
+    ("server", include_str!("../../../deploy/policies/server.toml")),
+    ("database", include_str!("../../../deploy/policies/database.toml")),
 ];
 
 /// Reads TOML, and converts everyday spellings to their stored form. It does not check fields and values.

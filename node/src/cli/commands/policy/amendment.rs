@@ -132,7 +132,7 @@ fn check(before: &Policies, after: &Policies, known: &Known) -> Result<(), Failu
         if let Some(Given::One(name)) = layer.settings.get("storage").map(|setting| &setting.value)
             && name != "default"
         {
-            super::super::storage::check_policy_value(&known.storages, name)?;
+            crate::cli::storage::check_policy_value(&known.storages, name)?;
         }
         let named_before = BTreeSet::from_iter(notified(before.get(selector)));
         let mut new = notified(Some(layer)).iter().filter(|name| *name != "*" && !named_before.contains(name));

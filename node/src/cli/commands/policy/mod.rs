@@ -1,18 +1,18 @@
 //! Policies: what machines back up, when, and where to.
 
-mod change;
+mod amendment;
 mod explain;
 mod files;
-pub mod form;
 mod warnings;
 
 use control::policy::{FIELDS, Policies, Scope};
 use protocol::ids::PublicKey;
 use serde_json::json;
 
-use self::change::{Amendment, differences};
-pub use self::{change::tag, form::lines};
-use super::{
+pub use self::amendment::tag;
+use self::amendment::{Amendment, differences};
+use crate::cli::policy_text::{self as form, lines};
+use crate::cli::{
     args::{PolicyCommand, PolicyDiff, PolicyGet, PolicyRollback},
     selectors::Names,
     session::OperatorSession as Session,
@@ -26,10 +26,10 @@ use crate::{
 pub async fn run(command: PolicyCommand, output: Output) -> Result<(), CliError> {
     match &command {
         PolicyCommand::Set(args) => {
-            Session::with(&args.amend.home, async |it| change::set(it, args, output).await).await
+            Session::with(&args.amend.home, async |it| amendment::set(it, args, output).await).await
         }
         PolicyCommand::Edit(args) => {
-            Session::with(&args.amend.home, async |it| change::edit(it, args, output).await).await
+            Session::with(&args.amend.home, async |it| amendment::edit(it, args, output).await).await
         }
         PolicyCommand::Apply(args) => {
             Session::with(&args.amend.home, async |it| files::apply(it, args, output).await).await

@@ -10,7 +10,7 @@ use protocol::{
 };
 use serde_json::{Value, json};
 
-use super::{
+use crate::cli::{
     args::{OrderArgs, OrderCommand, OrderShow},
     choose,
     selectors::Names,

@@ -4,17 +4,14 @@ use env::store::StoreError;
 use protocol::record::StorageCredential;
 use serde_json::json;
 
-use super::{
-    super::{
+use super::{check::chosen, read_credential, storages};
+use crate::{
+    cli::{
         args::StorageUndelete,
         choose,
         session::OperatorSession,
         trash::{amount, reindex_advice},
     },
-    check::chosen,
-    read_credential, storages,
-};
-use crate::{
     error::{CliError, Exit},
     s3::{S3Storages, UndeleteError, UndeleteStats},
     terminal::{human, output::Output, text::word},

@@ -9,7 +9,7 @@ use control::policy::{self, Policies};
 use protocol::failure::Failure;
 use serde_json::json;
 
-use super::{change::Amendment, form, warnings};
+use super::{amendment::Amendment, form, warnings};
 use crate::{
     cli::{
         args::{PolicyApply, PolicyExport},

@@ -11,8 +11,8 @@ use serde_json::json;
 use super::{
     super::{args::StorageAdd, choose, session::OperatorSession},
     among,
-    check::{self, dangers},
     location::{self, Keys},
+    probe::{self as check, dangers},
     storages,
 };
 use crate::{
