@@ -166,7 +166,7 @@ pub async fn status(home: &HomeArgs, output: Output) -> Result<Exit, CliError> {
         "concerns": concerns,
         "may_lose_one": health::may_lose_one(&roster, &findings),
         "time": time_json(&roster),
-        "pruning": pruning.as_ref().map(super::commands::storage::usage::status_json),
+        "pruning": pruning.as_ref().map(super::storage::pruning::status_json),
         "backup": health::backup(inspections).map(|backup| json!({
             "at_ms": backup.at.map(|at| at.0),
             "applied": backup.applied,
@@ -202,7 +202,7 @@ pub async fn status(home: &HomeArgs, output: Output) -> Result<Exit, CliError> {
             let (clients, snapshots) = (human::counted(clients, "client"), human::counted(snapshots, "snapshot"));
             format!("The ledger was last backed up at {}, with {clients} and {snapshots}.\n", human::time(at))
         });
-        let pruning = pruning.as_ref().map(super::commands::storage::usage::status_text).unwrap_or_default();
+        let pruning = pruning.as_ref().map(super::storage::pruning::status_text).unwrap_or_default();
         format!("Cluster {name:?}, keyset {keyset}. {verdict}\n{counts}{}{pruning}\n{table}\n{spare}", backed_up.unwrap_or_default())
     });
     for problem in &findings.problems {

@@ -41,6 +41,7 @@ pub(crate) mod time;
 pub(crate) mod token;
 pub(crate) mod tokens;
 pub(crate) mod trash;
+mod value_parsers;
 pub(crate) mod verify;
 
 use std::{ffi::OsString, process::ExitCode};

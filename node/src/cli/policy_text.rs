@@ -1,4 +1,4 @@
-//! A policy as text: in TOML, and a line for each thing that it says.
+//! The text forms of a policy: TOML, and one `FIELD=VALUE` line for each setting.
 //!
 //! Invariant: what is written is read as the same. A list says whether it adds or replaces: a plain one would be taken for
 //! either, and what is backed up depends on that.
@@ -39,23 +39,23 @@ fn read_layer(mut table: Table) -> Result<Layer, String> {
 }
 
 fn section(name: &str, value: Toml) -> Result<Table, String> {
-    value.try_into().map_err(|_| format!("{name} is no section like [path.\"/srv\"]"))
+    value.try_into().map_err(|_| format!("{name} must be a section such as [path.\"/srv\"]"))
 }
 
 fn read_settings(mut table: Table) -> Result<Settings, String> {
     let texts = |name: &str, value: Option<Toml>| -> Result<Vec<String>, String> {
-        value.map_or(Ok(Vec::new()), |value| value.try_into().map_err(|_| format!("{name} is no list of texts")))
+        value.map_or(Ok(Vec::new()), |value| value.try_into().map_err(|_| format!("{name} must be a list of strings")))
     };
     let fixed = BTreeSet::from_iter(texts("fixed", table.remove("fixed"))?);
     if let Some(name) = fixed.iter().find(|name| !table.contains_key(*name)) {
-        return Err(format!("{name} is fixed, and not set"));
+        return Err(format!("{name} is listed in `fixed`, but is not set"));
     }
     let setting = |(name, value): (String, Toml)| {
         let value = match value {
             Toml::String(text) => Value::One(text),
             Toml::Array(_) => {
                 return Err(format!(
-                    "say {name}.add = [..] to add to what less specific layers say, or {name}.only = [..] to replace that"
+                    "write {name}.add = [..] to extend the inherited list, or {name}.only = [..] to replace it"
                 ));
             }
             Toml::Table(mut parts) => {
@@ -63,7 +63,7 @@ fn read_settings(mut table: Table) -> Result<Settings, String> {
                 let (replace, add) = (only.is_some(), texts(&name, only.or_else(|| parts.remove("add")))?);
                 let remove = texts(&name, if replace { None } else { parts.remove("remove") })?;
                 if !parts.is_empty() {
-                    return Err(format!("{name} has either only, or add and remove"));
+                    return Err(format!("{name} accepts either `only`, or `add` and `remove`"));
                 }
                 Value::List { replace, remove, add }
             }

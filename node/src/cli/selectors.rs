@@ -1,4 +1,4 @@
-//! Whom a policy or an order is for, as people write it.
+//! Selectors such as `tag:web`, which name the clients that a policy or an order applies to.
 
 use protocol::{
     failure::Failure,
@@ -45,7 +45,7 @@ impl<'a> Names<'a> {
                 Ok(Selector::Client(clients::among(self.clients().await?, name)?.enrollment.client))
             }
             Some(("domain", name)) => Ok(Selector::Domain(domain::among(self.domains().await?, name)?.id)),
-            _ => Err(CliError::usage(format!("{text:?} does not say whom this is for"))
+            _ => Err(CliError::usage(format!("{text:?} is not a valid selector"))
                 .hint("Write cluster, domain:NAME, tag:NAME or client:NAME.")),
         }
     }

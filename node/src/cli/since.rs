@@ -1,4 +1,4 @@
-//! Parses a point in the past: a date, a date and time, or a duration ago.
+//! The `--since` option, which takes a point in the past: a date, a date and time, or a duration ago.
 
 use std::time::Duration;
 
@@ -6,6 +6,16 @@ use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use protocol::time::UnixMillis;
 
 use crate::{error::CliError, settings::units::duration};
+
+/// The time from which deletes are undone.
+#[derive(Debug, clap::Args)]
+pub struct SinceArgs {
+    /// Undo the deletes since this time: 2026-01-31, "2026-01-31 14:30", or a duration ago such as 3d.
+    ///
+    /// A time is local unless it ends with Z or an offset.
+    #[arg(long = "since", value_name = "TIME", value_parser = Since::parse)]
+    pub time: Since,
+}
 
 /// The value of `--since`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

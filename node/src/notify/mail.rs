@@ -1,4 +1,4 @@
-//! Alerts by SMTP.
+//! Alert delivery by SMTP.
 //!
 //! Invariant: nothing leaves this machine without TLS.
 
@@ -20,7 +20,7 @@ type Transport = AsyncSmtpTransport<Tokio1Executor>;
 /// How a server is reached: `smtps://host[:465]`, or `smtp://host[:587]`.
 pub fn server(address: &str) -> Result<AsyncSmtpTransportBuilder, String> {
     let wrong =
-        || format!("{address:?} is no mail server: write smtps://HOST[:PORT], or smtp://HOST[:PORT] for STARTTLS");
+        || format!("invalid mail server {address:?}: use smtps://HOST[:PORT], or smtp://HOST[:PORT] for STARTTLS");
     let uri: hyper::Uri = address.parse().map_err(|_| wrong())?;
     let host = uri.host().filter(|_| !address.contains('@')).ok_or_else(wrong)?.trim_matches(['[', ']']);
     let is_here = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
@@ -39,7 +39,8 @@ pub fn server(address: &str) -> Result<AsyncSmtpTransportBuilder, String> {
 
 /// The mail of a notice.
 pub fn compose(from: &str, to: &[String], notice: &Notice, now: UnixMillis) -> Result<Message, String> {
-    let mailbox = |text: &str| text.parse::<Mailbox>().map_err(|error| format!("{text:?} is no mail address: {error}"));
+    let mailbox =
+        |text: &str| text.parse::<Mailbox>().map_err(|error| format!("invalid email address {text:?}: {error}"));
     let from = mailbox(from)?;
     let mut mail = Message::builder()
         .message_id(Some(format!("<{}@{}>", notice.id, from.email.domain())))
@@ -59,5 +60,5 @@ pub async fn send(address: &str, login: Option<&(String, String)>, mail: Message
         server = server.credentials(Credentials::new(user.clone(), password.clone()));
     }
     let sent = server.build::<Tokio1Executor>().send(mail).await;
-    sent.map(drop).map_err(|error| format!("{address} did not take the mail: {error}"))
+    sent.map(drop).map_err(|error| format!("cannot send email through {address}: {error}"))
 }

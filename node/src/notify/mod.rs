@@ -1,4 +1,4 @@
-//! Telling people: by mail, by HTTP, or through an action of this machine.
+//! Alert delivery by email, by HTTP, or through a hook on this machine.
 
 mod mail;
 pub mod message;
@@ -12,8 +12,8 @@ use protocol::record::Channel;
 
 use crate::env::Actions;
 
-/// How long a command may take: less than whoever sends waits.
-const COMMAND_PATIENCE: Duration = Duration::from_secs(20);
+/// The timeout of a command, which is shorter than the sender's own timeout.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// All channels.
 pub struct Notifiers {
@@ -38,20 +38,20 @@ impl Notifier for Notifiers {
                 let variables = [("NUTHATCH_TITLE", message::title(notice)), ("NUTHATCH_TEXT", message::text(notice))];
                 let input = message::object(notice).to_string();
                 self.actions
-                    .run(Action { name, variables: &variables, input: input.as_bytes(), patience: COMMAND_PATIENCE })
+                    .run(Action { name, variables: &variables, input: input.as_bytes(), patience: COMMAND_TIMEOUT })
                     .await
             }
         }
     }
 }
 
-/// Where a channel leads, without its secrets; or why nothing could ever be sent through it.
+/// Describes a channel's destination without its secrets, or returns why the channel is invalid.
 pub fn describe(channel: &Channel) -> Result<String, String> {
     match channel {
         Channel::Mail { server, from, to, .. } => {
             mail::server(server)?;
             mail::compose(from, to, &message::sample(), Default::default())
-                .map(|_| format!("{} by {server}", to.join(", ")))
+                .map(|_| format!("{} via {server}", to.join(", ")))
         }
         Channel::Webhook { url, template, .. } => {
             message::render(template, &message::sample()).and_then(|_| crate::web::origin(url))

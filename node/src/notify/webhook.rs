@@ -1,4 +1,4 @@
-//! Alerts and heartbeats by HTTP.
+//! Delivery of alerts and heartbeats by HTTP.
 
 use reqx::prelude::RedirectPolicy;
 
@@ -19,10 +19,10 @@ pub async fn send(url: &str, id: &str, headers: &[(String, String)], body: Optio
         }
     };
     for (name, value) in headers {
-        request = request.try_header(name, value).map_err(|_| format!("the header {name:?} cannot be sent"))?;
+        request = request.try_header(name, value).map_err(|_| format!("the HTTP header {name:?} is invalid"))?;
     }
     match request.send_response_stream().await.map_err(failed)?.status() {
         status if status.is_success() => Ok(()),
-        status => Err(format!("{origin} has answered {status}")),
+        status => Err(format!("{origin} responded with HTTP {status}")),
     }
 }

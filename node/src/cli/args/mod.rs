@@ -1,7 +1,6 @@
 //! The command line: what can be asked, and how it is explained.
 
 mod admin;
-mod alert;
 mod client;
 mod domain;
 mod escrow;
@@ -9,17 +8,13 @@ mod generate;
 mod key;
 mod operator;
 mod orchestrator;
-mod order;
 mod person;
-mod policy;
 mod reading;
 mod recover;
-mod release;
 mod retention;
 mod setup;
 mod share;
 mod sources;
-mod storage;
 mod trash;
 
 use std::path::PathBuf;
@@ -28,7 +23,6 @@ use clap::{Args, Parser, Subcommand};
 
 pub use self::{
     admin::{AdminAdd, AdminCommand, AdminCreate, AdminRecover, AdminRemove},
-    alert::{AlertAdd, AlertCommand, AlertTarget},
     client::{Enroll, Reconnect, Separate, SnapshotCommand, SnapshotCreate, SnapshotLs, SnapshotShow, StaminaArgs},
     domain::{DomainCommand, DomainCreate, DomainNamed, DomainRemove, DomainRotate},
     escrow::{EscrowCommand, EscrowConsent, EscrowCreate, EscrowRecover, EscrowRequest, EscrowSet},
@@ -39,24 +33,20 @@ pub use self::{
         ClusterReconnect, ClusterRotateRoot, ClusterSetTime, TokenCommand, TokenCreate, TokenRevoke,
     },
     orchestrator::{OrchestratorAdd, OrchestratorCommand, OrchestratorRemove},
-    order::{OrderArgs, OrderCommand, OrderShow, ScheduleCommand},
     person::{PersonAdd, PersonCommand, PersonRemove},
-    policy::{
-        AmendArgs, ClientTag, PolicyApply, PolicyCommand, PolicyDiff, PolicyEdit, PolicyExplain, PolicyExport,
-        PolicyGet, PolicyRollback, PolicySet, PolicyTest,
-    },
     reading::{ReadArgs, Restore, SnapshotAddress, SnapshotDiff, Verify},
     recover::Recover,
-    release::{ReleaseCommand, ReleaseKey, ReleaseSign, ReleaseTrust},
-    retention::{SnapshotForget, SnapshotList, SnapshotMark, SnapshotRetention, StoragePrune, StorageUsage},
+    retention::{SnapshotForget, SnapshotList, SnapshotMark, SnapshotRetention},
     setup::Setup,
     share::{ShareCommand, ShareCreate, ShareEnd},
     sources::{RuleArgs, SourceArgs, StreamArgs},
-    storage::{
-        BucketArgs, CredentialArgs, FromStorageArgs, ProvisionArgs, StorageAdd, StorageCheck, StorageCommand,
-        StoragePlaceArgs, StoragePolicy, StorageRemove,
-    },
-    trash::{NodeEmptyTrash, NodeRestoreTrash, StorageUndelete},
+    trash::{NodeEmptyTrash, NodeRestoreTrash},
+};
+
+use super::commands;
+pub use super::{
+    commands::policy::tag::Args as ClientTag,
+    storage::args::{BucketArgs, CredentialArgs, FromStorageArgs, ProvisionArgs, StoragePlaceArgs},
 };
 
 const AFTER: &str = "\
@@ -129,9 +119,8 @@ Example:
 
 JSON: entries: [number, at_ms, who, act, about, key, version, hash, verified]")]
     Audit(HomeArgs),
-    /// Add object storage to the cluster.
     #[command(subcommand)]
-    Storage(StorageCommand),
+    Storage(commands::storage::Command),
     /// Make domains: clients that share deduplication.
     #[command(subcommand)]
     Domain(DomainCommand),
@@ -141,18 +130,14 @@ JSON: entries: [number, at_ms, who, act, about, key, version, hash, verified]")]
     /// Look at the machines that have joined, and shut them out.
     #[command(subcommand)]
     Client(ClientCommand),
-    /// Say what machines back up, when, and where to.
     #[command(subcommand)]
-    Policy(PolicyCommand),
-    /// Have machines back up, pause, verify or say what is wrong, now.
+    Policy(commands::policy::Command),
     #[command(subcommand)]
-    Order(OrderCommand),
-    /// Have people told when a backup did not happen.
+    Order(commands::order::Command),
     #[command(subcommand)]
-    Alert(AlertCommand),
-    /// Sign new programs, for machines to install by policy.
+    Alert(commands::alert::Command),
     #[command(subcommand)]
-    Release(ReleaseCommand),
+    Release(commands::release::Command),
     /// Let the company open machines' backups, with a key that is offline.
     #[command(subcommand)]
     Escrow(EscrowCommand),
@@ -166,9 +151,8 @@ JSON: entries: [number, at_ms, who, act, about, key, version, hash, verified]")]
     /// Back up, and look at what was backed up.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// See when this machine backs up next, and pause that.
     #[command(subcommand)]
-    Schedule(ScheduleCommand),
+    Schedule(commands::schedule::Command),
     Restore(Restore),
     Verify(Verify),
     /// Let others read a snapshot, or one path of it.

@@ -1,103 +1,185 @@
-//! The schedule, for who sits at the machine.
+//! `nuthatch schedule`: the state of this machine's scheduled runs, and a local pause.
+
+use std::time::Duration;
 
 use actors::client::{
     is_scheduled,
     runs::{Finished, RunLog},
     upgrade,
 };
-use control::{health::words, schedule::civil};
+use clap::Subcommand;
+use control::health::words;
 use env::Env;
 use protocol::time::UnixMillis;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use crate::cli::args::ScheduleCommand;
 use crate::{
-    error::CliError,
-    terminal::{human, output::Output, text},
+    cli::args::DataArgs,
+    error::{CliError, Exit},
+    settings::units::lifetime,
+    terminal::{human, json_help, output::Output, text},
 };
 
-/// Any command about it.
-pub async fn run(command: ScheduleCommand, output: Output) -> Result<(), CliError> {
+/// Show or pause this machine's scheduled backups.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Show the time of the next backup and the result of the last one.
+    ///
+    /// This reads only local state, so it works offline. To back up now, run `nuthatch snapshot create`.
+    #[command(alias = "show", after_long_help = json_help::with_keys::<StatusReport>("\
+Example:
+  nuthatch schedule status"))]
+    Status(DataArgs),
+    /// Pause scheduled runs, and stop any run in progress.
+    #[command(after_long_help = json_help::with_keys::<PauseReport>("\
+Example:
+  nuthatch schedule pause --for 2h"))]
+    Pause(PauseArgs),
+    /// Resume scheduled runs, and catch up on any that were missed.
+    #[command(alias = "unpause", after_long_help = json_help::with_keys::<PauseReport>("\
+Example:
+  nuthatch schedule resume"))]
+    Resume(DataArgs),
+}
+
+/// The arguments of `schedule pause`.
+#[derive(Debug, clap::Args)]
+pub struct PauseArgs {
+    /// How long to pause.
+    #[arg(long = "for", value_name = "DURATION", default_value = "4h", value_parser = lifetime)]
+    lasts: Duration,
+    #[command(flatten)]
+    data: DataArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct PauseReport {
+    paused_ms: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct StatusReport {
+    /// Whether the agent is running.
+    resident: bool,
+    next_run_ms: Option<u64>,
+    waits: Option<&'static str>,
+    paused_ms: Option<u64>,
+    backup: Option<RunReport>,
+    check: Option<RunReport>,
+    upgrade: Option<UpgradeReport>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RunReport {
+    at_ms: u64,
+    failed: Option<&'static str>,
+    files: u64,
+    problems: u64,
+    missed: u32,
+    details: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct UpgradeReport {
+    version: String,
+    due_ms: u64,
+    failed: Option<&'static str>,
+    details: Option<String>,
+}
+
+impl RunReport {
+    fn new(Finished { run, details }: &Finished) -> Self {
+        Self {
+            at_ms: run.at.0,
+            failed: run.failed.map(|cause| words(cause).0),
+            files: run.files,
+            problems: run.problems,
+            missed: run.missed,
+            details: details.clone(),
+        }
+    }
+
+    /// The time and the outcome of the run, on one line.
+    fn summary(&self) -> String {
+        let outcome = self.failed.map_or_else(|| human::counted(self.files, "file"), |why| format!("failed: {why}"));
+        let mut line = format!("{}, {outcome}", human::time(UnixMillis(self.at_ms)));
+        if self.problems > 0 {
+            line += &format!(", {}", human::counted(self.problems, "error"));
+        }
+        if self.missed > 0 {
+            line += &format!("; caught up on {}", human::counted(self.missed.into(), "missed run"));
+        }
+        line
+    }
+}
+
+/// Runs a `schedule` subcommand.
+pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
     let session = match &command {
-        ScheduleCommand::Status(data) | ScheduleCommand::Resume(data) => data.open().await?,
-        ScheduleCommand::Pause(args) => args.data.open().await?,
+        Command::Status(data) | Command::Resume(data) => data.open().await?,
+        Command::Pause(args) => args.data.open().await?,
     };
     let env = session.env();
     let done = match &command {
-        ScheduleCommand::Status(_) => {
+        Command::Status(_) => {
             status(env, output);
             Ok(())
         }
-        ScheduleCommand::Pause(args) => pause(env, Some(env.clock.now().plus_secs(args.lasts.as_secs())), output).await,
-        ScheduleCommand::Resume(_) => pause(env, None, output).await,
+        Command::Pause(args) => pause(env, Some(env.clock.now().plus_secs(args.lasts.as_secs())), output).await,
+        Command::Resume(_) => pause(env, None, output).await,
     };
-    session.close(done).await
-}
-
-/// As the machine's own clock shows it.
-fn local(env: &Env, at: UnixMillis) -> String {
-    civil(&env.host.time_zone(), at).strftime("%a %Y-%m-%d %H:%M:%S").to_string()
+    session.close(done).await.map(|()| Exit::Success)
 }
 
 async fn pause(env: &Env, until: Option<UnixMillis>, output: Output) -> Result<(), CliError> {
     RunLog::change(env, |log| log.paused = until).await?;
-    output.result(json!({ "paused_ms": until.map(|until| until.0) }), || match until {
-        Some(until) => format!("No scheduled run until {}. Sooner: nuthatch schedule resume", local(env, until)),
-        None => "Runs are made as the policy says.".into(),
+    output.result(PauseReport { paused_ms: until.map(|until| until.0) }, || match until.map(human::time) {
+        Some(until) => {
+            format!("Scheduled runs are paused until {until}. To resume earlier, run: nuthatch schedule resume")
+        }
+        None => "Scheduled runs are no longer paused.".into(),
     });
     Ok(())
 }
 
 fn status(env: &Env, output: Output) {
-    let (log, now, is_resident) = (RunLog::load(env), env.clock.now(), is_scheduled(env));
+    let (log, now, has_agent) = (RunLog::load(env), env.clock.now(), is_scheduled(env));
     let (outlook, paused) =
-        (if is_resident { log.outlook } else { Default::default() }, log.paused.filter(|_| log.is_paused(now)));
-    let last = |last: Option<&Finished>| -> Value {
-        let Some(Finished { run, details }) = last else { return Value::Null };
-        let failed = run.failed.map(|cause| words(cause).0);
-        json!({ "at_ms": run.at.0, "failed": failed, "files": run.files, "problems": run.problems, "missed": run.missed, "details": details })
-    };
+        (if has_agent { log.outlook } else { Default::default() }, log.paused.filter(|_| log.is_paused(now)));
     let upgrades = upgrade::remembered(&*env.disk);
     let failure = upgrades.failure().map(|(failed, details)| (words(failed.cause).0, details));
-    let upgrade = upgrades.next().map(|(version, due)| {
-        json!({ "version": version, "due_ms": due.0, "failed": failure.map(|it| it.0), "details": failure.map(|it| it.1) })
-    });
-    let object = json!({
-        "resident": is_resident,
-        "next_run_ms": outlook.next_run.map(|at| at.0),
-        "waits": outlook.waits.map(|cause| words(cause).0),
-        "paused_ms": paused.map(|until| until.0),
-        "backup": last(log.backup.as_ref()),
-        "check": last(log.check.as_ref()),
-        "upgrade": upgrade,
-    });
-    output.result(object, || {
-        let next = match (outlook.next_run, outlook.waits) {
-            _ if !is_resident => {
-                "none: the resident client does not run (systemctl enable --now nuthatch-client)".into()
-            }
-            (Some(at), Some(cause)) => format!("{}; it waits, as {}", local(env, at), words(cause).0),
-            (Some(at), None) if at <= now => format!("now: it was due at {}", local(env, at)),
-            (Some(at), None) => format!("{}, in {}", local(env, at), human::span(at.since(now))),
-            (None, _) => "none: the policy has no schedule, or no orchestrator has told it yet".into(),
+    let report = StatusReport {
+        resident: has_agent,
+        next_run_ms: outlook.next_run.map(|at| at.0),
+        waits: outlook.waits.map(|cause| words(cause).0),
+        paused_ms: paused.map(|until| until.0),
+        backup: log.backup.as_ref().map(RunReport::new),
+        check: log.check.as_ref().map(RunReport::new),
+        upgrade: upgrades.next().map(|(version, due)| UpgradeReport {
+            version: version.to_string(),
+            due_ms: due.0,
+            failed: failure.map(|(why, _)| why),
+            details: failure.map(|(_, details)| details.to_owned()),
+        }),
+    };
+    output.result(&report, || {
+        let next = match (outlook.next_run, report.waits) {
+            _ if !has_agent => "none: the agent is not running (systemctl enable --now nuthatch-client)".into(),
+            (Some(at), Some(why)) => format!("{}; waiting because {why}", human::time(at)),
+            (Some(at), None) if at <= now => format!("now (due at {})", human::time(at)),
+            (Some(at), None) => format!("{}, in {}", human::time(at), human::span(at.since(now))),
+            (None, _) => "none: the policy has no schedule, or has not been received yet".into(),
         };
         let mut rows = vec![vec!["Next backup".into(), next]];
-        rows.extend(paused.map(|until| vec!["Paused until".into(), local(env, until)]));
-        for (what, last) in [("Last backup", &log.backup), ("Last check", &log.check)] {
-            let Some(Finished { run, details }) = last else { continue };
-            let mut how = run
-                .failed
-                .map_or_else(|| human::counted(run.files, "file"), |cause| format!("failed: {}", words(cause).0));
-            how.extend((run.problems > 0).then(|| format!(", {} with a problem", human::count(run.problems))));
-            how.extend(
-                (run.missed > 0)
-                    .then(|| format!("; it has made up for {}", human::counted(run.missed.into(), "missed run"))),
-            );
-            rows.push(vec![what.into(), format!("{}, {how}", local(env, run.at))]);
-            rows.extend(details.lines().map(|line| vec![String::new(), text::safe(line).into()]));
+        rows.extend(paused.map(|until| vec!["Paused until".into(), human::time(until)]));
+        for (label, run) in [("Last backup", &report.backup), ("Last check", &report.check)] {
+            let Some(run) = run else { continue };
+            rows.push(vec![label.into(), run.summary()]);
+            rows.extend(run.details.lines().map(|line| vec![String::new(), text::safe(line).into()]));
         }
         if let Some((version, due)) = upgrades.next() {
-            rows.push(vec!["Next upgrade".into(), format!("{}, to {version}", local(env, due))]);
+            rows.push(vec!["Next upgrade".into(), format!("{}, to {version}", human::time(due))]);
         }
         if let Some((why, details)) = failure {
             rows.push(vec!["Last upgrade".into(), format!("failed: {why}")]);

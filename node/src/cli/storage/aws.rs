@@ -1,4 +1,4 @@
-//! Reads storage credentials from the files and environment variables of the AWS tools.
+//! A reader for storage credentials from the files and environment variables of the AWS tools.
 //!
 //! Invariant: only keys that are written down are used. No metadata service is asked, and no `credential_process` is run.
 

@@ -1,10 +1,10 @@
-//! Credentials and certificates, as people hand them over: in files.
+//! Readers for the credential and CA files that the storage options name.
 
 use std::path::Path;
 
 use protocol::record::StorageCredential;
 
-use super::{super::args::CredentialArgs, aws};
+use super::{args::CredentialArgs, aws};
 use crate::{error::CliError, s3::certificates, terminal::input};
 
 /// The credential that the arguments name, or else the environment.

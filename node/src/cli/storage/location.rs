@@ -1,12 +1,15 @@
-//! Turns a storage's address and its options into a record and a credential.
+//! Conversion of a storage's address and its options into a record and a credential.
 
 use std::path::PathBuf;
 
 use protocol::record::{Storage, StorageCredential, StorageFlag};
 
-use super::{probe::about, read_authorities, read_credential};
+use super::{
+    args::{BucketArgs, CredentialArgs, ProvisionArgs},
+    probe::about,
+    read_authorities, read_credential,
+};
 use crate::{
-    cli::args::{BucketArgs, CredentialArgs, ProvisionArgs},
     error::CliError,
     s3::{self, Address, S3Storages},
     terminal::{output::Output, text::word},

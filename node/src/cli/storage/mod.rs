@@ -1,28 +1,27 @@
-//! Storages: adding, checking and listing them.
+//! Storage code that several commands share: lookup, addresses, credentials, probes and the state of pruning.
 
+pub mod args;
 mod aws;
 mod credential;
 pub mod location;
 mod new_storage;
 pub mod probe;
+pub mod pruning;
 
 use protocol::{
     failure::Failure,
     record::{Payload, Record, Storage, StorageFlag},
 };
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 pub use self::{
     credential::{read_authorities, read_credential},
     location::read_place,
-    new_storage::{NewStorage, add},
-    probe::check,
+    new_storage::{Added, NewStorage, name_taken},
 };
-use super::{args::HomeArgs, choose, session::OperatorSession};
-use crate::{
-    error::CliError,
-    terminal::{human, output::Output},
-};
+use super::{choose, session::OperatorSession};
+use crate::error::CliError;
 
 /// The names of a storage's flags in JSON.
 const FLAGS: [(StorageFlag, &str); 6] = [
@@ -49,14 +48,29 @@ pub fn among<'a>(storages: &'a [Storage], wanted: &str) -> Result<&'a Storage, C
     choose::choose(storages, wanted, "storage", "nuthatch storage list", |it| &it.name, |it| it.repository.to_string())
 }
 
+/// Returns the named storage, or the only one if no name is given.
+pub fn chosen(known: &[Storage], name: Option<&str>) -> Result<Storage, CliError> {
+    match (name, known) {
+        (Some(name), _) => among(known, name).cloned(),
+        (None, [one]) => Ok(one.clone()),
+        (None, []) => Err(CliError::not_found("there is no storage yet").hint("Add one: nuthatch storage add")),
+        (None, several) => {
+            let names: Vec<&str> = several.iter().map(|storage| storage.name.as_str()).collect();
+            Err(CliError::usage("there are several storages").hint(format!("Name one of them: {}.", names.join(", "))))
+        }
+    }
+}
+
 /// Refuses a policy's `storage` unless it is the name or the whole repository id of exactly one storage.
 pub fn check_policy_value(storages: &[Storage], value: &str) -> Result<(), Failure> {
     let meant = storages.iter().filter(|storage| storage.name == value || storage.repository.to_string() == value);
     let ids: Vec<String> = meant.map(|storage| storage.repository.to_string()).collect();
     match ids.len() {
-        0 => Err(Failure::not_found(format!("there is no storage {value:?}: `nuthatch storage list` shows them"))),
+        0 => Err(Failure::not_found(format!(
+            "there is no storage {value:?}: `nuthatch storage list` lists the storages"
+        ))),
         1 => Ok(()),
-        count => Err(Failure::invalid(format!("{value:?} means {count} storages: give an id ({})", ids.join(", ")))),
+        count => Err(Failure::invalid(format!("{value:?} matches {count} storages: give an id ({})", ids.join(", ")))),
     }
 }
 
@@ -83,44 +97,32 @@ pub fn weaknesses(storages: &[Storage]) -> Vec<String> {
     storages.iter().filter(|storage| storage.has(StorageFlag::CopiesUnsigned)).map(warning).collect()
 }
 
-/// `storage list`.
-pub async fn list(home: &HomeArgs, output: Output) -> Result<(), CliError> {
-    let session = OperatorSession::open(&home.path()?).await?;
-    let found = storages(&session).await;
-    let found = session.close(found).await?;
-    output.result(json!({ "storages": found.iter().map(object).collect::<Vec<_>>() }), || {
-        if found.is_empty() {
-            return "No storage yet: nuthatch storage add".into();
-        }
-        let mut rows = vec![["NAME", "ENDPOINT", "BUCKET", "PREFIX", "REPOSITORY"].map(String::from).to_vec()];
-        rows.extend(found.iter().map(row));
-        human::columns(&rows, &[])
-    });
-    shared_names(&found).iter().for_each(|warning| output.note(warning));
-    Ok(())
+/// A storage in JSON output.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct StorageJson {
+    name: String,
+    repository: String,
+    endpoint: String,
+    region: String,
+    bucket: String,
+    prefix: String,
+    virtual_host: bool,
+    /// The number of CA certificates.
+    authorities: usize,
+    flags: Vec<&'static str>,
 }
 
-/// A storage, for scripts.
-pub fn object(storage: &Storage) -> Value {
-    json!({
-        "name": storage.name,
-        "repository": storage.repository.to_string(),
-        "endpoint": storage.endpoint,
-        "region": storage.region,
-        "bucket": storage.bucket,
-        "prefix": storage.prefix,
-        "virtual_host": storage.virtual_host,
-        "authorities": storage.authorities.len(),
-        "flags": FLAGS.iter().filter(|(flag, _)| storage.has(*flag)).map(|(_, name)| name).collect::<Vec<_>>(),
-    })
-}
-
-fn row(storage: &Storage) -> Vec<String> {
-    vec![
-        storage.name.clone(),
-        storage.endpoint.clone(),
-        storage.bucket.clone(),
-        storage.prefix.clone(),
-        storage.repository.short(),
-    ]
+/// Describes a storage for JSON output.
+pub fn object(storage: &Storage) -> StorageJson {
+    StorageJson {
+        name: storage.name.clone(),
+        repository: storage.repository.to_string(),
+        endpoint: storage.endpoint.clone(),
+        region: storage.region.clone(),
+        bucket: storage.bucket.clone(),
+        prefix: storage.prefix.clone(),
+        virtual_host: storage.virtual_host,
+        authorities: storage.authorities.len(),
+        flags: FLAGS.iter().filter(|(flag, _)| storage.has(*flag)).map(|(_, name)| *name).collect(),
+    }
 }

@@ -1,4 +1,4 @@
-//! Adding storages.
+//! The steps that add a storage to the cluster, or update a known one.
 
 use actors::operator::{self, Expect};
 use protocol::{
@@ -6,19 +6,12 @@ use protocol::{
     record::{Storage, StorageCredential, StorageFlag},
     wire,
 };
-use serde_json::json;
 
-use super::{
-    super::{args::StorageAdd, choose, session::OperatorSession},
-    among,
-    location::{self, Keys},
-    probe::{self as check, dangers},
-    storages,
-};
+use super::{among, probe, storages};
 use crate::{
+    cli::session::OperatorSession,
     error::CliError,
-    s3::{Finding, PLAIN_HTTP_RISK, Verdict},
-    terminal::{output::Output, text::word},
+    s3::{Finding, Verdict},
 };
 
 /// A storage that is to be added.
@@ -57,7 +50,7 @@ impl NewStorage {
             return Ok(known.iter().find(|known| known.name == self.storage.name));
         }
         match among(known, &self.storage.name) {
-            Err(trouble) if trouble.code == "not_found" => Ok(None),
+            Err(error) if error.code == "not_found" => Ok(None),
             found => found.map(Some),
         }
     }
@@ -76,8 +69,8 @@ impl NewStorage {
             place(known) == place(&self.storage) && same.is_none_or(|same| same.repository != known.repository)
         });
         if let Some(other) = here {
-            return Err(CliError::invalid(format!("this is the place of the storage {:?}", other.name))
-                .hint("Choose another prefix; or give that name, with --adopt, to renew what is known of it."));
+            return Err(CliError::invalid(format!("the storage {:?} already uses this location", other.name))
+                .hint("Choose another prefix. To update that storage instead, give its name and add --adopt."));
         }
         let chosen = Some(self.storage.repository).filter(|id| id.0 != [0; 16]);
         self.storage.repository =
@@ -92,11 +85,8 @@ impl NewStorage {
             (Some(_), true, _) => Expect::Itself,
             (Some(same), ..) => return Err(name_taken(same)),
             (None, _, true) => {
-                return Err(CliError::not_found(format!(
-                    "there is no storage {:?} that could start over",
-                    self.storage.name
-                ))
-                .hint("See what there is: nuthatch storage list"));
+                return Err(CliError::not_found(format!("there is no storage {:?} to start over", self.storage.name))
+                    .hint("`nuthatch storage list` lists the storages."));
             }
             (None, true, _) => Expect::Another,
             (None, ..) => Expect::Nothing,
@@ -111,13 +101,13 @@ impl NewStorage {
         if same.is_some() {
             operator::refuse_foreign(env, &self.storage, &self.credential).await?;
         }
-        let mut findings = check::adapt(env, &mut self.storage, &self.credential).await;
+        let mut findings = probe::adapt(env, &mut self.storage, &self.credential).await;
         if findings.is_err() && kept.is_some() {
             self.storage.authorities.clear();
-            findings = check::adapt(env, &mut self.storage, &self.credential).await;
+            findings = probe::adapt(env, &mut self.storage, &self.credential).await;
         }
         let findings = findings
-            .map_err(|trouble| trouble.hint("Check endpoint, bucket, region and credential. Nothing was added."))?;
+            .map_err(|error| error.hint("Check the endpoint, bucket, region and credential. Nothing was added."))?;
         if let Some(broken) = findings.iter().find(|one| one.check == "read_after_write" && one.verdict == Verdict::Bad)
         {
             return Err(CliError::new("denied", format!("{} {} Nothing was added.", broken.found, broken.follows)));
@@ -128,9 +118,10 @@ impl NewStorage {
     }
 }
 
-fn name_taken(storage: &Storage) -> CliError {
-    CliError::invalid(format!("there is a storage {:?} already", storage.name))
-        .hint("Choose another name; or say --adopt to renew its credential or its address.")
+/// The error for a name that another storage has.
+pub fn name_taken(storage: &Storage) -> CliError {
+    CliError::invalid(format!("a storage named {:?} already exists", storage.name))
+        .hint("Choose another name, or add --adopt to update its credential or address.")
 }
 
 /// Nothing starts over that an orchestrator can still read.
@@ -141,66 +132,12 @@ async fn refuse_if_alive(session: &OperatorSession, storage: &Storage) -> Result
     if !seen.iter().flatten().any(reaches) {
         return Ok(());
     }
-    Err(CliError::invalid(format!("the storage {:?} is there, and need not start over", storage.name))
-        .hint("If something of it is lost, back up again: `nuthatch verify` on a client says what is missing. To have it somewhere else, copy all of its objects there, and give the new place with --adopt."))
-}
-
-/// `storage add`.
-pub async fn add(args: StorageAdd, output: Output) -> Result<(), CliError> {
-    let mut storage = location::read_storage(&args.place.endpoint, &args.place.options, &args.name)?;
-    let keys = Keys::read(&args.place.options, &args.provision)?;
-    let would = [
-        format!("make the storage {:?} begin with nothing, at {}/{}", storage.name, storage.bucket, storage.prefix),
-        "have each client store everything again with its next backup".into(),
-        "leave what was backed up before to what is left of the old disk: it cannot be restored from here".into(),
-    ];
-    if args.start_over && !choose::decided(output, args.yes, &would, json!({ "name": storage.name })) {
-        return Ok(());
-    }
-    let added = OperatorSession::with(&args.home, async |session| {
-        // No bucket or key is created for a storage that cannot be added.
-        let may_exist = args.adopt || args.start_over;
-        if let Some(same) = storages(session).await?.iter().find(|known| known.name == args.name && !may_exist) {
-            return Err(name_taken(same));
-        }
-        let credential = keys.prepare(&mut storage, &args.place.options, output).await?;
-        let (adopt, start_over, allow_archive) = (args.adopt, args.start_over, args.allow_archive);
-        NewStorage { storage, credential, adopt, start_over, allow_archive }.add(session).await
-    });
-    let Added { storage, is_known, findings } = added.await?;
-    let object = json!({
-        "name": storage.name,
-        "repository": storage.repository.to_string(),
-        "warnings": dangers(&findings).collect::<Vec<_>>(),
-        "checks": check::json(&findings),
-    });
-    output.result(object, || {
-        if args.start_over {
-            return format!(
-                "The storage {:?} starts over, with nothing in it.\nEach client stores everything again with its next \
-                 backup. What was backed up before cannot be restored any more.",
-                storage.name
-            );
-        }
-        if is_known {
-            return format!(
-                "Renewed what is known of the storage {:?}: repository {}.\nClients follow by themselves. A credential \
-                 that this one replaces can be disabled now.",
-                storage.name, storage.repository
-            );
-        }
-        format!(
-            "Added the storage {:?}: repository {}.\nNext: nuthatch domain create NAME --storage {}",
-            storage.name,
-            storage.repository,
-            word(&storage.name)
-        )
-    });
-    for danger in dangers(&findings) {
-        output.note(&format!("Note: {danger}"));
-    }
-    if storage.has(StorageFlag::PlainHttp) {
-        output.note(&format!("Note: {PLAIN_HTTP_RISK} Clients need nuthatch 0.2.0 or later."));
-    }
-    Ok(())
+    Err(CliError::invalid(format!(
+        "the storage {:?} is still readable, so it does not need to start over",
+        storage.name
+    ))
+    .hint(
+        "If some data is lost, back up again; `nuthatch verify` on a client reports what is missing. To move the \
+             storage, copy all of its objects to the new location, and add that location with --adopt.",
+    ))
 }

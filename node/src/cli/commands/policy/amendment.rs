@@ -1,36 +1,70 @@
-//! Changing policies, and showing what changes.
+//! The steps that every policy change shares: validation, replication, and a report of the differences.
 
-use std::{collections::BTreeSet, io::Write as _};
+use std::collections::BTreeSet;
 
 use actors::{
     client::policy::places,
     operator::{Amended, Revision},
 };
-use control::policy::{self, Change, Field, Layers, Policies};
+use control::policy::{self, Layers, Policies};
 use protocol::{
     failure::{Code, Failure},
     record::{Layer, Selector, Value as Given},
 };
 use repo::Rules;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::{form, warnings};
+use super::warnings;
 use crate::{
     cli::{
-        args::{AmendArgs, ClientTag, PolicyEdit, PolicySet},
+        args::HomeArgs,
+        policy_text,
         selectors::Names,
         session::OperatorSession,
-        storage::storages,
+        storage::{check_policy_value, storages},
+        value_parsers::reason,
     },
     error::CliError,
-    terminal::{human, input, output::Output, text},
+    terminal::{human, output::Output, text},
 };
 
-/// One change of the policies, by a person.
+/// The options of every command that changes policies.
+#[derive(Debug, clap::Args)]
+pub struct AmendArgs {
+    /// A description of the change, for `policy history`.
+    #[arg(long, short, value_parser = reason)]
+    message: Option<String>,
+    /// Show what would change, without changing anything.
+    #[arg(long)]
+    pub dry_run: bool,
+    #[command(flatten)]
+    pub home: HomeArgs,
+}
+
+/// The result of a policy change.
+#[derive(Serialize, JsonSchema)]
+pub struct AmendReport {
+    acted: bool,
+    number: u64,
+    changes: Vec<Difference>,
+    /// The number of affected clients, if the cluster could list them.
+    clients: Option<u64>,
+}
+
+/// The settings that were removed from and added to one policy.
+#[derive(Serialize, JsonSchema)]
+pub struct Difference {
+    who: String,
+    removed: Vec<String>,
+    added: Vec<String>,
+}
+
+/// A policy change in progress.
 pub struct Amendment<'a> {
     session: &'a OperatorSession,
     args: &'a AmendArgs,
-    /// Whom policies are for.
+    /// Resolves the names in selectors.
     pub names: Names<'a>,
     known: Known,
 }
@@ -42,7 +76,7 @@ struct Known {
 }
 
 impl<'a> Amendment<'a> {
-    /// Fails at once if it could not be decided.
+    /// Starts a change. Unless it is a dry run, this fails at once if the cluster has no quorum.
     pub async fn begin(session: &'a OperatorSession, args: &'a AmendArgs) -> Result<Self, CliError> {
         if !args.dry_run {
             session.operator.policy_base().await.map_err(repeat)?;
@@ -53,7 +87,7 @@ impl<'a> Amendment<'a> {
     }
 
     /// Changes one policy.
-    async fn of_one(
+    pub async fn of_one(
         &self,
         who: &Selector,
         change: impl Fn(&mut Layer) -> Result<(), Failure> + Sync,
@@ -69,7 +103,7 @@ impl<'a> Amendment<'a> {
         .await
     }
 
-    /// Makes other policies of those that there are.
+    /// Computes the new policies from the current ones.
     pub async fn of_all(
         &self,
         change: impl Fn(&Policies) -> Result<Policies, Failure> + Sync,
@@ -81,7 +115,7 @@ impl<'a> Amendment<'a> {
         self.make(Revision::Of(&mut checked), output).await
     }
 
-    /// Puts these in the place of all that there are, or were.
+    /// Replaces all policies, even if the current ones cannot be read.
     pub async fn replace(&self, policies: Policies, output: Output) -> Result<(), CliError> {
         check(&self.session.operator.policies().await.unwrap_or_default().1, &policies, &self.known)?;
         self.make(Revision::All(policies), output).await
@@ -99,30 +133,32 @@ impl<'a> Amendment<'a> {
         } else {
             operator.amend(self.args.message.as_deref().unwrap_or_default(), revision).await.map_err(repeat)?
         };
-        let (changes, shown) = differences(&self.names, &before, &after).await;
-        // A tag that was mistyped concerns nobody.
+        let changes = differences(&self.names, &before, &after).await;
+        // The count reveals a mistyped tag, which affects no client.
         let clients = self.names.clients().await.ok();
-        let concerned = clients.map(|all| {
-            let there = all.iter().filter(|client| !client.is_ended()).map(|client| &client.enrollment);
-            there.filter(|client| Layers::of(&before, client) != Layers::of(&after, client)).count() as u64
+        let affected = clients.map(|all| {
+            let active = all.iter().filter(|client| !client.is_ended()).map(|client| &client.enrollment);
+            active.filter(|client| Layers::of(&before, client) != Layers::of(&after, client)).count() as u64
         });
-        let acted = !is_dry && !changes.is_empty();
-        output.result(json!({ "acted": acted, "number": number, "changes": changes, "clients": concerned }), || {
-            let concerned = concerned
-                .map(|count| format!(" That concerns {} now.", human::counted(count, "client")))
-                .unwrap_or_default();
-            match (changes.is_empty(), is_dry) {
-                (true, _) => "The policies are so already.".into(),
-                (_, true) => format!("{shown}Nothing was changed.{concerned}"),
-                (_, false) => format!("{shown}The policies are number {number}.{concerned}"),
+        let report = AmendReport { acted: !is_dry && !changes.is_empty(), number, changes, clients: affected };
+        output.result(&report, || {
+            if report.changes.is_empty() {
+                return "The policies already have these settings; nothing was changed.".into();
             }
+            let summary = match (is_dry, affected.map(|count| human::counted(count, "client"))) {
+                (true, Some(clients)) => format!("This would affect {clients}. Nothing was changed."),
+                (true, None) => "Nothing was changed.".into(),
+                (false, Some(clients)) => format!("Saved policy revision {number}, which affects {clients}."),
+                (false, None) => format!("Saved policy revision {number}."),
+            };
+            differences_text(&report.changes) + &summary
         });
         warnings::report(&warnings::about_change(&before, &after, clients), output);
         Ok(())
     }
 }
 
-/// Refuses what clients could not follow.
+/// Rejects settings that clients could not apply.
 fn check(before: &Policies, after: &Policies, known: &Known) -> Result<(), Failure> {
     for (selector, layer) in after.iter().filter(|(selector, layer)| before.get(selector) != Some(layer)) {
         policy::check(selector, layer, before.get(selector)).map_err(Failure::invalid)?;
@@ -132,13 +168,13 @@ fn check(before: &Policies, after: &Policies, known: &Known) -> Result<(), Failu
         if let Some(Given::One(name)) = layer.settings.get("storage").map(|setting| &setting.value)
             && name != "default"
         {
-            crate::cli::storage::check_policy_value(&known.storages, name)?;
+            check_policy_value(&known.storages, name)?;
         }
         let named_before = BTreeSet::from_iter(notified(before.get(selector)));
         let mut new = notified(Some(layer)).iter().filter(|name| *name != "*" && !named_before.contains(name));
         if let Some(name) = new.find(|name| !known.targets.contains(name)) {
             return Err(Failure::not_found(format!(
-                "there is no target {name:?}: `nuthatch alert targets` shows them"
+                "there is no target {name:?}: `nuthatch alert targets` lists the alert targets"
             )));
         }
     }
@@ -153,114 +189,52 @@ fn notified(layer: Option<&Layer>) -> &[String] {
     }
 }
 
-/// Where no majority answers, a person is given the command again.
+/// Adds the command line to an error that a retry may fix.
 fn repeat(failure: Failure) -> CliError {
     let words: Vec<String> =
         std::env::args_os().skip(1).map(|word| text::word(&word.to_string_lossy()).into_owned()).collect();
     let again = format!("nuthatch {}", words.join(" "));
     match failure.code {
-        Code::Unavailable => CliError::new("retry", failure.message).hint(format!("Once one does: {again}")),
+        Code::Unavailable => {
+            CliError::new("retry", failure.message).hint(format!("When the cluster has a quorum again, run: {again}"))
+        }
         Code::Retry => {
-            CliError::from(failure).hint(format!("It may have been decided. It does no harm to repeat it: {again}"))
+            CliError::from(failure).hint(format!("The change may have been saved. It is safe to repeat: {again}"))
         }
         _ => failure.into(),
     }
 }
 
-/// What differs, for scripts and for people.
-pub async fn differences(names: &Names<'_>, before: &Policies, after: &Policies) -> (Vec<Value>, String) {
-    let (mut objects, mut shown) = (Vec::new(), String::new());
+/// Compares two sets of policies.
+pub async fn differences(names: &Names<'_>, before: &Policies, after: &Policies) -> Vec<Difference> {
+    let mut found = Vec::new();
     for selector in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
-        let [was, is] = [before, after].map(|policies| policies.get(selector).map(form::lines).unwrap_or_default());
-        if was == is {
+        let [old, new] =
+            [before, after].map(|policies| policies.get(selector).map(policy_text::lines).unwrap_or_default());
+        if old == new {
             continue;
         }
-        let mut sides = [(&was, &is), (&is, &was)].map(|(one, other)| {
+        let [mut removed, mut added] = [(&old, &new), (&new, &old)].map(|(one, other)| {
             let other = BTreeSet::from_iter(other);
-            one.iter().filter(|line| !other.contains(line)).collect::<Vec<_>>()
+            one.iter().filter(|line| !other.contains(line)).cloned().collect::<Vec<_>>()
         });
-        // Of patterns, the order counts.
-        if sides.iter().all(Vec::is_empty) {
-            sides = [was.iter().collect(), is.iter().collect()];
+        // Only the order has changed, which matters for patterns.
+        if removed.is_empty() && added.is_empty() {
+            (removed, added) = (old, new);
         }
-        let who = names.show(selector).await;
-        shown += &format!("{}\n", text::safe(&who));
-        for (sign, lines) in ['-', '+'].into_iter().zip(&sides) {
+        found.push(Difference { who: names.show(selector).await, removed, added });
+    }
+    found
+}
+
+/// Formats differences as whole lines, with `-` and `+` as in a diff.
+pub fn differences_text(differences: &[Difference]) -> String {
+    let mut shown = String::new();
+    for Difference { who, removed, added } in differences {
+        shown += &format!("{}\n", text::safe(who));
+        for (sign, lines) in [('-', removed), ('+', added)] {
             shown.extend(lines.iter().map(|line| format!("  {sign} {}\n", text::safe(line))));
         }
-        objects.push(json!({ "who": who, "removed": sides[0], "added": sides[1] }));
     }
-    (objects, shown)
-}
-
-/// `policy set`.
-pub async fn set(session: &OperatorSession, args: &PolicySet, output: Output) -> Result<(), CliError> {
-    let amendment = Amendment::begin(session, &args.amend).await?;
-    let preset = form::PRESETS.iter().find(|(name, _)| args.preset.as_deref() == Some(name));
-    let preset = preset.map(|(_, text)| form::read(text)).transpose().map_err(CliError::invalid)?.unwrap_or_default();
-    let changes: Vec<Change> =
-        args.unset.iter().map(|field| Change::unset(field)).chain(args.changes.iter().cloned()).collect();
-    let path = args.path.as_deref().map(policy::normalize_path);
-    let change = |layer: &mut Layer| {
-        let said = path.as_ref().map_or(Some(&layer.settings), |path| layer.paths.get(path));
-        let unknown = args.unset.iter().filter(|field| Field::spelled(field).is_none());
-        let mut unsaid = unknown.filter(|field| said.is_none_or(|said| !said.contains_key(*field)));
-        unsaid.try_for_each(|field| policy::field(field).map(drop)).map_err(Failure::invalid)?;
-        match (&path, args.clear) {
-            (Some(path), true) => _ = layer.paths.remove(path),
-            (None, true) => *layer = Layer::default(),
-            (_, false) => {}
-        }
-        layer.settings.extend(preset.settings.clone());
-        layer.paths.extend(preset.paths.clone());
-        Change::apply_all(&changes, layer, path.as_deref(), args.fixed);
-        Ok(())
-    };
-    amendment.of_one(&amendment.names.parse(&args.who).await?, change, output).await
-}
-
-/// `client tag`.
-pub async fn tag(args: ClientTag, output: Output) -> Result<(), CliError> {
-    let texts =
-        args.remove.iter().map(|tag| format!("tags-={tag}")).chain(args.add.iter().map(|tag| format!("tags+={tag}")));
-    let changes = texts.map(|text| Change::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(CliError::usage)?;
-    let change = |layer: &mut Layer| {
-        Change::apply_all(&changes, layer, None, None);
-        Ok(())
-    };
-    OperatorSession::with(&args.amend.home, async |session| {
-        let amendment = Amendment::begin(session, &args.amend).await?;
-        amendment.of_one(&amendment.names.parse(&format!("client:{}", args.client)).await?, change, output).await
-    })
-    .await
-}
-
-/// `policy edit`. What a person has written is kept until it is in force.
-pub async fn edit(session: &OperatorSession, args: &PolicyEdit, output: Output) -> Result<(), CliError> {
-    const HEAD: &str =
-        "# `nuthatch policy fields` lists the fields. Of lists: FIELD.add, FIELD.remove or FIELD.only = [..].\n";
-    let amendment = Amendment::begin(session, &args.amend).await?;
-    let who = amendment.names.parse(&args.who).await?;
-    let shown = session.operator.policies().await?.1.remove(&who).unwrap_or_default();
-    let draft = || {
-        let (mut file, path) = tempfile::Builder::new().prefix("policy-").suffix(".toml").tempfile()?.keep()?;
-        write!(file, "{HEAD}{}", form::write(&shown)).map(|()| path)
-    };
-    let path = draft().map_err(|error| CliError::file("make a file in", &std::env::temp_dir(), &error))?;
-    let done = async {
-        let mut editor = tokio::process::Command::new("sh");
-        let ended = editor.args(["-c", r#"exec ${VISUAL:-${EDITOR:-vi}} "$0""#]).arg(&path).status().await;
-        if !ended.is_ok_and(|ended| ended.success()) {
-            return Err(CliError::cancelled("the editor has failed: nothing was changed"));
-        }
-        let written = form::read(&input::read_list(&path)?).map_err(CliError::invalid)?;
-        let change = |layer: &mut Layer| match std::mem::replace(layer, written.clone()) {
-            now if now == shown || now == written => Ok(()),
-            _ => Err(Failure::invalid("somebody else has changed this policy meanwhile: nothing was changed")),
-        };
-        amendment.of_one(&who, change, output).await
-    };
-    done.await.map_err(|trouble| trouble.hint(format!("What you wrote is in {}.", path.display())))?;
-    let _ = std::fs::remove_file(path);
-    Ok(())
+    shown
 }

@@ -1,4 +1,4 @@
-//! Warnings about a change of the policies: probable mistakes, and clients that are too old for a setting.
+//! Warnings about a policy change: probable mistakes, and clients that are too old for a setting.
 
 use control::policy::{self, Layers, Policies, Requirement};
 use protocol::{record::Selector, wire::ClientStatus};

@@ -1,18 +1,53 @@
-//! `storage policy`: prints the access policy that the orchestrators' credential needs.
+//! `storage policy`, which prints the access policy that the orchestrators' credential needs.
 
 use protocol::names::is_path;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::{check::chosen, storages};
 use crate::{
-    cli::{args::StoragePolicy, session::OperatorSession},
+    cli::{
+        args::HomeArgs,
+        session::OperatorSession,
+        storage::{chosen, storages},
+    },
     error::CliError,
     s3,
-    terminal::output::Output,
+    terminal::{json_help, output::Output},
 };
 
-/// `storage policy`.
-pub async fn policy(args: StoragePolicy, output: Output) -> Result<(), CliError> {
+/// Print the least-privilege access policy for a storage, for AWS or MinIO.
+///
+/// The policy allows backups, restores and pruning in one repository. It denies deleting old versions,
+/// and uploads that copy another object. Attach it to the cluster's user or access key.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch storage policy --bucket backups --prefix home > policy.json
+  nuthatch storage policy main
+  nuthatch storage policy main --principal arn:aws:iam::123456789012:user/nh"))]
+pub struct Args {
+    /// A storage of the cluster. Default: the only one.
+    #[arg(conflicts_with = "bucket")]
+    name: Option<String>,
+    /// The bucket of a storage that has not been added yet. No cluster is needed then.
+    #[arg(long)]
+    bucket: Option<String>,
+    /// The prefix of all object names in that bucket.
+    #[arg(long, default_value = "", hide_default_value = true, requires = "bucket")]
+    prefix: String,
+    /// Print a bucket policy for the user with this ARN, instead of a policy to attach to the user.
+    #[arg(long, value_name = "ARN")]
+    principal: Option<String>,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    policy: serde_json::Value,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let (bucket, prefix) = match args.bucket {
         Some(bucket) => (bucket, args.prefix.trim_matches('/').to_owned()),
         None => {
@@ -30,6 +65,7 @@ pub async fn policy(args: StoragePolicy, output: Output) -> Result<(), CliError>
         Some(principal) => s3::bucket_policy(&bucket, &prefix, principal),
         None => s3::user_policy(&bucket, &prefix),
     };
-    output.result(json!({ "policy": policy }), || format!("{policy:#}"));
+    let report = Report { policy };
+    output.result(&report, || format!("{:#}", report.policy));
     Ok(())
 }

@@ -1,20 +1,27 @@
-//! `storage prune`: asks the leader for a run, and follows it.
+//! `storage prune`, which asks the leader to prune a storage and follows its progress.
 
 use std::{collections::BTreeMap, time::Duration};
 
+use control::policy::percent;
 use protocol::{
     decided::{PruneAction, PruneOptions, PruneTotals},
     ids::{DomainId, RepositoryId},
     wire::{DomainPruning, StoragePruning},
 };
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::usage;
 use crate::{
-    cli::{args::StoragePrune, choose::choose, session::OperatorSession},
-    error::CliError,
+    cli::{
+        args::HomeArgs,
+        choose::choose,
+        session::OperatorSession,
+        storage::pruning::{StorageUsageJson, activity},
+    },
+    error::{CliError, Exit},
     terminal::{
-        human,
+        human, json_help,
         output::{Output, say},
     },
 };
@@ -22,6 +29,77 @@ use crate::{
 /// The time between two questions about the progress, and between two lines about the same activity.
 const POLL: Duration = Duration::from_millis(500);
 const REPEAT: Duration = Duration::from_secs(10);
+
+/// Delete the data that no snapshot needs any more.
+///
+/// The leader does the work while backups and restores continue. A run purges the snapshots that were forgotten more
+/// than seven days ago, repacks mostly unused packs, and deletes the unneeded objects a day later, so that running
+/// restores can finish. You can interrupt this command at any time: the run continues without it.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch storage prune --dry-run
+  nuthatch storage prune --enable
+  nuthatch storage prune main --now --max-unused 0
+
+With --dry-run, the JSON is that of `storage usage`. With --enable or
+--disable, it has only `storage` and `scheduled`."))]
+pub struct Args {
+    /// The storage. Default: the only one.
+    name: Option<String>,
+    /// Only show what a run would free.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not wait a day before deleting, and give up the uploads of interrupted backups. Running backups are still
+    /// waited for.
+    #[arg(long)]
+    now: bool,
+    /// Repack until at most this share of the stored data is unused.
+    #[arg(long, value_name = "PERCENT", default_value = "10%", value_parser = max_unused)]
+    max_unused: u8,
+    /// Prune every week from now on.
+    #[arg(long, conflicts_with_all = ["dry_run", "now", "ignore_unknown", "reindex"])]
+    enable: bool,
+    /// Stop the weekly runs, and cancel a run that has not begun to delete.
+    #[arg(long, conflicts_with_all = ["enable", "dry_run", "now", "ignore_unknown", "irreversible", "max_unused"])]
+    disable: bool,
+    /// Also rebuild the index from the packs, after deleted objects were restored.
+    #[arg(long, requires = "disable")]
+    reindex: bool,
+    /// Prune although this storage does not keep deleted objects for a while. Then a mistake, or a compromised
+    /// orchestrator, cannot be undone.
+    #[arg(long)]
+    irreversible: bool,
+    /// Also delete the data of commits in the storage that the orchestrators have no record of.
+    #[arg(long)]
+    ignore_unknown: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+fn max_unused(text: &str) -> Result<u8, String> {
+    percent(&format!("{}%", text.trim().trim_end_matches('%')))
+}
+
+/// The result of a prune.
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    #[serde(flatten)]
+    storage: StorageUsageJson,
+    snapshots_purged: u64,
+    objects_deleted: u64,
+    bytes_deleted: u64,
+    bytes_copied: u64,
+    bytes_freed: u64,
+    waiting_until_ms: Option<u64>,
+}
+
+/// The result of `--enable` and `--disable`.
+#[derive(Serialize, JsonSchema)]
+struct ScheduleReport {
+    storage: String,
+    scheduled: bool,
+}
 
 /// The state of the storage that was named, or of the only one.
 pub(super) async fn named(session: &OperatorSession, name: Option<&str>) -> Result<StoragePruning, CliError> {
@@ -32,7 +110,7 @@ pub(super) async fn named(session: &OperatorSession, name: Option<&str>) -> Resu
                 .cloned()
         }
         (None, [only]) => Ok(only.clone()),
-        (None, []) => Err(CliError::not_found("there is no storage yet").hint("First: nuthatch storage add")),
+        (None, []) => Err(CliError::not_found("there is no storage yet").hint("Add one: nuthatch storage add")),
         (None, _) => {
             Err(CliError::usage("there are several storages, so name one").hint("`nuthatch storage list` shows them."))
         }
@@ -67,32 +145,9 @@ pub(super) async fn follow(
     }
 }
 
-/// The activity in a domain, and how far it has come.
-pub(super) fn activity(domain: &DomainPruning) -> Option<(String, String)> {
-    let activity = match (domain.wait, &domain.progress) {
-        _ if domain.is_reindexing => "rebuilding the index from the packs".into(),
-        _ if domain.is_measuring => "measuring".into(),
-        (Some(wait), _) => match wait.until {
-            Some(until) => {
-                format!("waiting until {} before deleting, so that running restores can finish", human::time(until))
-            }
-            None => {
-                let backups = human::counted(wait.backups, "running backup");
-                format!("waiting for {backups}, until {} at the latest", human::time(wait.backups_until))
-            }
-        },
-        (None, Some(progress)) if progress.total > 0 => {
-            let count = format!(" ({} of {})", human::count(progress.done), human::count(progress.total));
-            return Some((progress.activity.clone(), count));
-        }
-        (None, progress) => progress.as_ref().map(|it| it.activity.clone()).filter(|activity| !activity.is_empty())?,
-    };
-    Some((activity, String::new()))
-}
-
-/// `storage prune`.
-pub async fn prune(args: StoragePrune, output: Output) -> Result<(), CliError> {
-    let StoragePrune { now, irreversible, ignore_unknown, max_unused, .. } = args;
+/// Runs `storage prune`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let Args { now, irreversible, ignore_unknown, max_unused, .. } = args;
     let options = PruneOptions { now, irreversible, ignore_unknown, max_unused };
     OperatorSession::with(&args.home, async |session| {
         let before = named(session, args.name.as_deref()).await?;
@@ -109,12 +164,13 @@ pub async fn prune(args: StoragePrune, output: Output) -> Result<(), CliError> {
         };
         report(&before, &follow(session, before.repository, output, is_busy).await?, options, output)
     })
-    .await
+    .await?;
+    Ok(Exit::Success)
 }
 
 async fn schedule(
     session: &OperatorSession,
-    args: &StoragePrune,
+    args: &Args,
     storage: &StoragePruning,
     options: PruneOptions,
     output: Output,
@@ -128,15 +184,20 @@ async fn schedule(
         follow(session, storage.repository, output, |domain| domain.is_reindexing).await?;
     }
     let has_retention = operator.pruning().await?.has_retention;
-    output.result(json!({ "storage": name, "scheduled": args.enable }), || match (args.enable, args.reindex) {
-        (true, _) => {
-            format!("{name:?} is pruned every week from now on. `nuthatch cluster status` shows the last run.")
+    output.result(ScheduleReport { storage: name.clone(), scheduled: args.enable }, || {
+        match (args.enable, args.reindex) {
+            (true, _) => {
+                format!("{name:?} is pruned every week from now on. `nuthatch cluster status` shows the last run.")
+            }
+            (false, false) => format!("Pruning of {name:?} is off. A run that has not begun to delete is cancelled."),
+            (false, true) => format!("Pruning of {name:?} is off, and its index was rebuilt from the packs."),
         }
-        (false, false) => format!("Pruning of {name:?} is off. A run that has not begun to delete is cancelled."),
-        (false, true) => format!("Pruning of {name:?} is off, and its index was rebuilt from the packs."),
     });
     if args.enable && !has_retention {
-        output.note("No retention is set, so only snapshots that you forget by hand will go. To set one: nuthatch policy set cluster --preset retention");
+        output.note(
+            "No retention is set, so only snapshots that you forget by hand will be deleted. To set one: nuthatch \
+             policy set cluster --preset retention",
+        );
     }
     Ok(())
 }
@@ -168,29 +229,29 @@ fn report(
         lines.push(domain_text(domain, done));
     }
     if !problems.is_empty() {
-        let freed = format!("Until then it freed {}.", human::bytes(sum.bytes_freed()));
-        let trouble = CliError::invalid(format!("the prune did not finish: {}", problems.join("; ")));
-        return Err(if sum.objects > 0 { trouble.hint(freed) } else { trouble });
+        let freed = format!("It has freed {} so far.", human::bytes(sum.bytes_freed()));
+        let error = CliError::invalid(format!("the prune did not finish: {}", problems.join("; ")));
+        return Err(if sum.objects > 0 { error.hint(freed) } else { error });
     }
     let waiting = after.domains.iter().filter_map(|domain| domain.wait?.until).max();
-    let object = json!({
-        "storage": after.name,
-        "scheduled": after.schedule.is_some(),
-        "snapshots_purged": sum.snapshots,
-        "objects_deleted": sum.objects,
-        "bytes_deleted": sum.bytes_deleted,
-        "bytes_copied": sum.bytes_copied,
-        "bytes_freed": sum.bytes_freed(),
-        "waiting_until_ms": waiting.map(|until| until.0),
-        "domains": after.domains.iter().map(usage::domain_json).collect::<Value>(),
-    });
-    output.result(object, || {
+    let report = Report {
+        storage: StorageUsageJson::new(after),
+        snapshots_purged: sum.snapshots,
+        objects_deleted: sum.objects,
+        bytes_deleted: sum.bytes_deleted,
+        bytes_copied: sum.bytes_copied,
+        bytes_freed: sum.bytes_freed(),
+        waiting_until_ms: waiting.map(|until| until.0),
+    };
+    output.result(report, || {
         lines.extend(after.domains.is_empty().then(|| format!("Nothing is stored in {:?} yet.", after.name)));
-        lines.extend(waiting.map(|_| "The leader goes on by itself. To delete at once: nuthatch storage prune --now".into()));
+        lines.extend(
+            waiting.map(|_| "The leader continues automatically. To delete now: nuthatch storage prune --now".into()),
+        );
         if sum.objects > 0 && !options.irreversible && !after.schedule.is_some_and(|it| it.irreversible) {
             lines.push(
-                "The storage keeps deleted objects for a while. To have the space today, run `nuthatch node empty-trash` on \
-                 the built-in storage, or remove the old versions at your provider."
+                "The storage keeps deleted objects for a while. To free the space today, run `nuthatch node \
+                 empty-trash` on the built-in storage, or remove the old versions at your provider."
                     .into(),
             );
         }

@@ -2,23 +2,64 @@
 
 use env::store::StoreError;
 use protocol::record::StorageCredential;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::{check::chosen, read_credential, storages};
 use crate::{
     cli::{
-        args::StorageUndelete,
-        choose,
+        args::HomeArgs,
+        choose::{self, Preview},
         session::OperatorSession,
+        since::SinceArgs,
+        storage::{args::CredentialArgs, chosen, read_credential, storages},
         trash::{amount, reindex_advice},
+        value_parsers::label,
     },
     error::{CliError, Exit},
     s3::{S3Storages, UndeleteError, UndeleteStats},
-    terminal::{human, output::Output, text::word},
+    terminal::{human, json_help, output::Output, text::word},
 };
 
-/// `storage undelete`.
-pub async fn undelete(args: StorageUndelete, output: Output) -> Result<Exit, CliError> {
+/// Restore objects that were deleted from a versioned bucket.
+///
+/// Removes the delete markers below the repository's domain/ and client/ that were made
+/// since TIME. This needs the credential of the bucket's owner, which may list and delete
+/// versions. For the built-in storage, use `nuthatch node restore-trash`.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
+Examples:
+  nuthatch storage undelete main --since 3d --credentials-file owner
+  nuthatch storage undelete main --since 2026-01-31 \\
+    --credentials-file owner --yes
+
+Exit code 3 if the bucket no longer keeps a version of some deleted objects."))]
+pub struct Args {
+    /// The storage. Default: the only one.
+    #[arg(value_parser = label)]
+    name: Option<String>,
+    #[command(flatten)]
+    since: SinceArgs,
+    /// Remove the markers instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    credential: CredentialArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    name: String,
+    acted: bool,
+    since_ms: u64,
+    markers: u64,
+    objects: u64,
+    bytes: u64,
+    expired: u64,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let credential = read_credential(&args.credential)?;
     let session = OperatorSession::open(&args.home.path()?).await?;
     let done = undelete_in(&session, &args, &credential, output).await;
@@ -27,7 +68,7 @@ pub async fn undelete(args: StorageUndelete, output: Output) -> Result<Exit, Cli
 
 async fn undelete_in(
     session: &OperatorSession,
-    args: &StorageUndelete,
+    args: &Args,
     credential: &StorageCredential,
     output: Output,
 ) -> Result<Exit, CliError> {
@@ -36,18 +77,17 @@ async fn undelete_in(
     let storage = chosen(&storages(session).await?, args.name.as_deref())?;
     let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
     let failed = |error| explain(error, &storage.name);
-    let object = |stats: UndeleteStats| {
-        json!({
-            "name": storage.name,
-            "acted": args.yes,
-            "since_ms": since.0,
-            "markers": stats.markers,
-            "objects": stats.objects,
-            "bytes": stats.bytes,
-            "expired": stats.expired,
-        })
+    let report = |UndeleteStats { markers, objects, bytes, expired }| Report {
+        name: storage.name.clone(),
+        acted: args.yes,
+        since_ms: since.0,
+        markers,
+        objects,
+        bytes,
+        expired,
     };
-    let restored = |stats: UndeleteStats| format!("{} deleted since {since}", amount(stats.objects, stats.bytes));
+    let since_text = if output.is_json() { since.to_string() } else { human::time(since) };
+    let restored = |stats: UndeleteStats| format!("{} deleted since {since_text}", amount(stats.objects, stats.bytes));
 
     // The dry run also rejects an unsuitable storage or credential before anything is changed.
     let preview = s3.undelete(&storage, credential, since, true).await.map_err(failed)?;
@@ -59,12 +99,12 @@ async fn undelete_in(
         format!("remove {}", human::counted(preview.markers, "delete marker")),
         format!("restore {}", restored(preview)),
     ];
-    if !choose::decided(output, args.yes, &would, object(preview)) {
+    if !choose::decided(output, args.yes, &would, report(preview)) {
         return Ok(Exit::Success);
     }
 
     let stats = s3.undelete(&storage, credential, since, false).await.map_err(failed)?;
-    output.result(object(stats), || format!("Restored {}.\n{}", restored(stats), reindex_advice(&word(&storage.name))));
+    output.result(report(stats), || format!("Restored {}.\n{}", restored(stats), reindex_advice(&word(&storage.name))));
     Ok(if stats.expired == 0 { Exit::Success } else { Exit::FileErrors })
 }
 

@@ -1,21 +1,55 @@
-//! `storage usage`, and the lines about retention and pruning in `cluster status`.
+//! `storage usage`, which shows the space that each domain and client uses.
 
 use protocol::{
     decided::{PruneAction, PruneOptions, Usage},
     failure::Code,
-    wire::{DomainPruning, NamedUsage, PruningStatus, StoragePruning},
+    wire::{DomainPruning, NamedUsage, StoragePruning},
 };
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::prune::{activity, follow, named};
+use super::prune::{follow, named};
 use crate::{
-    cli::{args::StorageUsage, session::OperatorSession},
+    cli::{args::HomeArgs, session::OperatorSession, storage::pruning::StorageUsageJson},
     error::CliError,
-    terminal::{human, output::Output},
+    terminal::{human, json_help, output::Output},
 };
 
-/// `storage usage`.
-pub async fn usage(args: StorageUsage, output: Output) -> Result<(), CliError> {
+/// Show the space used by each domain and client, and how much a prune would free.
+///
+/// The leader measures the usage, which takes two small requests for each pack.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Example:
+  nuthatch storage usage"))]
+pub struct Args {
+    /// The storage. Default: the only one.
+    name: Option<String>,
+    /// Show the last measurement instead of making a new one. This is always the case for non-admins.
+    #[arg(long)]
+    cached: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    #[serde(flatten)]
+    storage: StorageUsageJson,
+    clients: Vec<ClientReport>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ClientReport {
+    name: String,
+    client: String,
+    domain: String,
+    bytes_own: u64,
+    bytes_shared: u64,
+    quota: Option<u64>,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| {
         let storage = named(session, args.name.as_deref()).await?;
         let options = (!args.cached).then(|| storage.schedule.unwrap_or_default());
@@ -34,7 +68,7 @@ pub(super) async fn show(
     if let Some(options) = options {
         match session.operator.order_prune(storage.repository, PruneAction::Measure(options)).await {
             Err(failure) if failure.code == Code::Denied => {
-                output.note("Only an admin can measure anew. These are the last figures.")
+                output.note("Only an admin can start a new measurement. These figures are from the last one.")
             }
             ordered => {
                 ordered?;
@@ -49,13 +83,9 @@ pub(super) async fn show(
     }
     let mut clients = session.operator.usage(storage.repository).await?;
     clients.sort_by_key(|client| std::cmp::Reverse(client.usage.own.saturating_add(client.usage.shared)));
-    let object = json!({
-        "storage": storage.name,
-        "scheduled": storage.schedule.is_some(),
-        "domains": storage.domains.iter().map(domain_json).collect::<Value>(),
-        "clients": clients.iter().map(client_json).collect::<Value>(),
-    });
-    output.result(object, || match &storage.domains[..] {
+    let report =
+        Report { storage: StorageUsageJson::new(&storage), clients: clients.iter().map(client_report).collect() };
+    output.result(report, || match &storage.domains[..] {
         [] => format!("Nothing is stored in {:?} yet.", storage.name),
         domains => {
             domains.iter().map(|domain| domain_text(&storage.name, domain, &clients)).collect::<Vec<_>>().join("\n")
@@ -107,89 +137,13 @@ fn domain_text(storage: &str, domain: &DomainPruning, clients: &[NamedUsage]) ->
     format!("{text}\n{}", human::columns(&rows, &[1, 2, 3]))
 }
 
-pub(super) fn domain_json(domain: &DomainPruning) -> Value {
-    let figure = |figure: fn(&Usage) -> u64| domain.usage.as_ref().map(figure);
-    json!({
-        "name": domain.name,
-        "domain": domain.domain.to_string(),
-        "measured_ms": figure(|it| it.at.0),
-        "snapshots": figure(|it| it.snapshots),
-        "snapshots_forgotten": figure(|it| it.snapshots_forgotten),
-        "snapshots_due": figure(|it| it.snapshots_due),
-        "bytes_stored": figure(|it| it.stored),
-        "bytes_live": figure(|it| it.live),
-        "bytes_referenced": figure(|it| it.referenced),
-        "bytes_forgotten": figure(|it| it.forgotten),
-        "bytes_freeable": figure(|it| it.freeable),
-        "bytes_to_copy": figure(|it| it.to_copy),
-        "bytes_unused": figure(|it| it.unused),
-        "bytes_pending": figure(|it| it.pending),
-        "bytes_unreadable": figure(|it| it.unreadable),
-        "blocked": domain.usage.as_ref().and_then(|it| it.blocked.as_ref()),
-        "running": domain.is_pruning,
-        "waiting_until_ms": domain.wait.and_then(|wait| wait.until).map(|until| until.0),
-        "last_run": domain.last.as_ref().map(|last| json!({
-            "at_ms": last.at.0,
-            "snapshots_purged": last.totals.snapshots,
-            "bytes_freed": last.totals.bytes_freed(),
-            "problem": last.problem,
-        })),
-    })
-}
-
-fn client_json(client: &NamedUsage) -> Value {
-    json!({
-        "name": client.name,
-        "client": client.client.to_string(),
-        "domain": client.domain.to_string(),
-        "bytes_own": client.usage.own,
-        "bytes_shared": client.usage.shared,
-        "quota": client.quota,
-    })
-}
-
-/// The part of `cluster status --json` about retention and pruning.
-pub fn status_json(status: &PruningStatus) -> Value {
-    let storage = |storage: &StoragePruning| {
-        let domains: Value = storage.domains.iter().map(domain_json).collect();
-        json!({ "storage": storage.name, "scheduled": storage.schedule.is_some(), "domains": domains })
-    };
-    json!({ "retention": status.has_retention, "storages": status.storages.iter().map(storage).collect::<Value>() })
-}
-
-/// The same for a person, as whole lines.
-pub fn status_text(status: &PruningStatus) -> String {
-    let mut lines = Vec::new();
-    if !status.has_retention && status.storages.iter().any(|storage| !storage.domains.is_empty()) {
-        lines.push(
-            "No retention is set, so every snapshot stays. To set one: nuthatch policy set cluster --preset retention"
-                .into(),
-        );
+fn client_report(client: &NamedUsage) -> ClientReport {
+    ClientReport {
+        name: client.name.clone(),
+        client: client.client.to_string(),
+        domain: client.domain.to_string(),
+        bytes_own: client.usage.own,
+        bytes_shared: client.usage.shared,
+        quota: client.quota,
     }
-    for StoragePruning { name, schedule, domains, .. } in &status.storages {
-        if status.has_retention && schedule.is_none() && !domains.is_empty() {
-            lines.push(format!("{name:?} is not pruned by a schedule, so no space is freed. To change that: nuthatch storage prune --enable"));
-        }
-        for domain in domains {
-            let state = match (activity(domain).filter(|_| domain.is_pruning), &domain.last) {
-                (Some((activity, count)), _) => format!("{activity}{count}"),
-                (None, Some(last)) => match &last.problem {
-                    Some(problem) => format!("the last run stopped at {}: {problem}", human::time(last.at)),
-                    None => format!(
-                        "the last run ended at {} and freed {}",
-                        human::time(last.at),
-                        human::bytes(last.totals.bytes_freed())
-                    ),
-                },
-                (None, None) => continue,
-            };
-            let error = domain
-                .progress
-                .as_ref()
-                .and_then(|it| it.error.as_ref())
-                .map(|error| format!("; it keeps failing: {error}"));
-            lines.push(format!("Pruning of {name:?}, domain {:?}: {state}{}.", domain.name, error.unwrap_or_default()));
-        }
-    }
-    lines.into_iter().map(|line: String| line + "\n").collect()
 }

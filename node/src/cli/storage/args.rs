@@ -1,0 +1,135 @@
+//! The options that locate a storage and name its credential.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+/// The option with which a bucket and a key are created.
+#[derive(Debug, Args)]
+pub struct ProvisionArgs {
+    /// Create the bucket and an access key with the administrator credential in this file (AWS format).
+    ///
+    /// The credential is used once and not stored. If the bucket is missing, it is created with versioning and a
+    /// lifecycle rule. An existing bucket is not changed. Unless another credential option names the cluster's key, a
+    /// key that is limited to this repository is created too, which works on MinIO and AWS.
+    #[arg(long, value_name = "FILE")]
+    pub admin_credentials_file: Option<PathBuf>,
+}
+
+/// A storage's address and credential.
+#[derive(Debug, Args)]
+pub struct StoragePlaceArgs {
+    /// The address: `https://HOST[:PORT][/BUCKET[/PREFIX]]`, `s3://BUCKET[/PREFIX]` for AWS, or restic's
+    /// `s3:https://HOST/BUCKET`.
+    #[arg(long, value_name = "URL")]
+    pub endpoint: String,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub options: BucketArgs,
+}
+
+/// The options that complete a storage's address.
+#[derive(Debug, Args)]
+pub struct BucketArgs {
+    /// The bucket, if the address does not include it.
+    #[arg(long)]
+    pub bucket: Option<String>,
+    /// The prefix of all object names, if the address does not include it.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub prefix: String,
+    /// The region that requests are signed for. Default: the region that the server reports, or us-east-1.
+    #[arg(long)]
+    pub region: Option<String>,
+    /// Allow plain HTTP to another machine.
+    ///
+    /// Files stay encrypted, but anyone on the network path can copy the encrypted objects, repeat captured
+    /// requests, and make an upload seem stored when it is not. Use it only on a network that you trust.
+    #[arg(long)]
+    pub allow_http: bool,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub credential: CredentialArgs,
+    /// Use virtual-hosted-style URLs, with the bucket in the host name instead of the path.
+    #[arg(long)]
+    pub virtual_host: bool,
+    /// Verify the server with the CA certificate in this file (PEM or DER).
+    ///
+    /// Clients and orchestrators receive the certificate, and trust no other CA for this storage. Without this option,
+    /// they use their system's CA certificates.
+    #[arg(long, value_name = "FILE")]
+    pub ca_file: Option<PathBuf>,
+}
+
+/// The credential of a storage, in files.
+#[derive(Debug, Clone, Default, Args)]
+pub struct CredentialArgs {
+    /// Read the access key id from the first line of this file.
+    #[arg(long, value_name = "FILE", requires = "secret_key_file")]
+    pub access_key_file: Option<PathBuf>,
+    /// Read the secret access key from the first line of this file.
+    #[arg(long, value_name = "FILE", requires = "access_key_file")]
+    pub secret_key_file: Option<PathBuf>,
+    /// Read the session token of a temporary credential from the first line of this file.
+    #[arg(long, value_name = "FILE", requires = "access_key_file")]
+    pub session_token_file: Option<PathBuf>,
+    /// Read the credential from an AWS credentials file, with `aws_access_key_id = ...`, `aws_secret_access_key = ...`
+    /// and optionally `aws_session_token = ...`.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["access_key_file", "secret_key_file", "session_token_file"])]
+    pub credentials_file: Option<PathBuf>,
+    /// The profile to use from --credentials-file, or from ~/.aws/credentials. Default: AWS_PROFILE, or `default`.
+    ///
+    /// Without any of these flags, the credential comes from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and
+    /// AWS_SESSION_TOKEN, or else from AWS_PROFILE and AWS_SHARED_CREDENTIALS_FILE. No metadata service is queried.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["access_key_file", "secret_key_file", "session_token_file"])]
+    pub profile: Option<String>,
+}
+
+impl CredentialArgs {
+    /// Whether any file or a profile is named.
+    pub fn is_given(&self) -> bool {
+        [&self.access_key_file, &self.secret_key_file, &self.session_token_file, &self.credentials_file]
+            .iter()
+            .any(|file| file.is_some())
+            || self.profile.is_some()
+    }
+}
+
+/// The options for reading directly from a storage, without orchestrators.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Reading without orchestrators")]
+pub struct FromStorageArgs {
+    /// Read directly from this storage: an address as for `storage add`, or a directory.
+    ///
+    /// This needs the client's keys (the file `client` in its data directory, or a copy) or its recovery kit, and a
+    /// credential that can get and list objects. A directory, which is the built-in storage's or a copy of a bucket,
+    /// needs no credential. Nothing is written to the storage.
+    #[arg(long = "from-storage", alias = "endpoint", value_name = "URL|DIR")]
+    pub endpoint: Option<String>,
+    /// Read the client's recovery kit from this file, or use `-` to type its fifteen words.
+    ///
+    /// Other text in the file is ignored. A file written by `escrow recover` also works. With a kit, no data directory
+    /// is needed.
+    #[arg(long, value_name = "FILE", requires = "endpoint")]
+    pub kit_file: Option<PathBuf>,
+    /// The bucket, if the address does not include it.
+    #[arg(long, requires = "endpoint")]
+    pub bucket: Option<String>,
+    /// The prefix of all object names, if the address does not include it.
+    #[arg(long, default_value = "", hide_default_value = true, requires = "endpoint")]
+    pub prefix: String,
+    /// The region that requests are signed for. Default: the region that the server reports, or us-east-1.
+    #[arg(long, requires = "endpoint")]
+    pub region: Option<String>,
+    /// Allow plain HTTP to another machine.
+    #[arg(long, requires = "endpoint")]
+    pub allow_http: bool,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub credential: CredentialArgs,
+    /// Use virtual-hosted-style URLs, with the bucket in the host name instead of the path.
+    #[arg(long, requires = "endpoint")]
+    pub virtual_host: bool,
+    /// Verify the server with the CA certificate in this file (PEM or DER).
+    #[arg(long, value_name = "FILE", requires = "endpoint")]
+    pub ca_file: Option<PathBuf>,
+}
