@@ -1,4 +1,4 @@
-//! Parses the address of a storage as people write it: for the AWS tools, for restic, or as a URL or a directory.
+//! A parser for storage addresses: the forms of the AWS tools and of restic, URLs, and directories.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! What a storage's answers mean for the caller.
+//! Classification of a storage's HTTP responses as errors, with advice for each.
 
 use ::env::store::{HOW_TO_FREE_SPACE, StoreError};
 
@@ -60,7 +60,7 @@ pub fn failure_of(what: &str, error: &s3::Error) -> StoreError {
             failure(what, status.as_u16(), code.as_deref(), message.as_deref())
         }
         s3::Error::InvalidConfig { message } | s3::Error::Signing { message } => {
-            StoreError::Invalid { reason: format!("{what} cannot be asked for: {message}") }
+            StoreError::Invalid { reason: format!("{what} cannot be requested: {message}") }
         }
         other => unclear(what, other),
     }
@@ -117,31 +117,37 @@ fn text(status: u16, code: Option<&str>, message: Option<&str>) -> String {
 fn advice(status: u16, code: &str) -> Option<&'static str> {
     Some(match (status, code) {
         (_, "InvalidAccessKeyId" | "NotSignedUp") => {
-            "It does not know this access key: give one that it does; to the whole cluster with `nuthatch storage add` and --adopt"
+            "The storage does not know this access key. To replace the cluster's credential, run `nuthatch storage \
+             add` with --adopt"
         }
         (_, "SignatureDoesNotMatch") => {
-            "The secret key is not the access key's, or the region is another: give the right ones; to the whole cluster with `nuthatch storage add` and --adopt"
+            "The secret key does not match the access key, or the region is wrong. To correct them for the cluster, \
+             run `nuthatch storage add` with --adopt"
         }
         (_, "ExpiredToken" | "TokenRefreshRequired" | "InvalidToken") => {
-            "The session token is over: give a new one with its keys, with `nuthatch storage add` and --adopt, or keys that last"
+            "The session token has expired. Run `nuthatch storage add` with --adopt and a new temporary credential, \
+             or with permanent keys"
         }
         (_, "NoSuchBucket" | "InvalidBucketName") => {
-            "Make that bucket, or name the right one; --virtual-host says whether it stands in the host name"
+            "Create that bucket, or correct its name. Use --virtual-host if the server expects the bucket in the host \
+             name"
         }
         (_, "RequestTimeTooSkewed") => {
-            "The clocks of the storage and of who asked, or who minted the ticket, are more than 15 minutes apart: set them"
+            "The storage's clock is more than 15 minutes apart from that of this machine, or of the orchestrator that \
+             issued the ticket. Correct the clocks"
         }
         (301 | 307, _) | (400, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException") => {
             "The bucket is in another region, or at another address: give the right --region and --endpoint"
         }
         (_, "AccessDenied" | "AllAccessDisabled") | (401 | 403, "") => {
-            "The key may not do this, or the ticket has expired: it must be allowed to put, get and list there (and to delete, for pruning), and clocks must be right"
+            "The key may not do this, or the ticket has expired: it must be allowed to put, get and list there (and \
+             to delete, for pruning), and clocks must be right"
         }
         (_, "AccessControlListNotSupported") => PROBE_AGAIN,
         (413, _) | (_, "EntityTooLarge") => BODY_LIMIT,
-        (407, _) => "The HTTP proxy wants a login: write it into HTTPS_PROXY as http://USER:PASSWORD@HOST:PORT",
-        (405 | 501, _) => "It cannot do what is needed here: is there an S3 at this address?",
-        (400, "") => "Is there an S3 at this address, and does it speak https?",
+        (407, _) => "The HTTP proxy requires a login: set HTTPS_PROXY to http://USER:PASSWORD@HOST:PORT",
+        (405 | 501, _) => "The server does not support this request. Check that the address is an S3 endpoint",
+        (400, "") => "Check that the address is an S3 endpoint, and whether it uses https",
         _ => return None,
     })
 }
@@ -210,7 +216,7 @@ mod tests {
             (403, "InvalidAccessKeyId", "access key"),
             (403, "SignatureDoesNotMatch", "secret key"),
             (400, "ExpiredToken", "session token"),
-            (404, "NoSuchBucket", "Make that bucket"),
+            (404, "NoSuchBucket", "Create that bucket"),
             (403, "RequestTimeTooSkewed", "clocks"),
             (301, "PermanentRedirect", "--region"),
             (400, "AuthorizationHeaderMalformed", "--region"),

@@ -1,4 +1,4 @@
-//! Certificates of authorities, as people have them: in a file.
+//! A parser for CA certificate files, in PEM or DER.
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 

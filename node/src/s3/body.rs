@@ -1,4 +1,4 @@
-//! Bodies on their way: sent in slices, received whole or not at all.
+//! HTTP bodies, which are sent in slices and received completely or not at all.
 
 use std::{
     convert::Infallible,

@@ -1,4 +1,4 @@
-//! Probes whether a storage delays deletion, by deleting one small object.
+//! The probe for delayed deletion, which deletes one small object.
 //!
 //! The verdict comes from the answers to the deletes, because the credential may not be allowed to read the
 //! bucket's settings. Only a success or a denial of permission counts as evidence; any other answer is an error.

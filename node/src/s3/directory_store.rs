@@ -1,4 +1,4 @@
-//! Reads a repository straight from a directory: the built-in storage's own, or a copy of a bucket.
+//! Read-only access to a repository in a directory: the built-in storage's own, or a copy of a bucket.
 //!
 //! Invariant: nothing is written, so the directory may be read-only, or in use by a running storage.
 

@@ -1,4 +1,4 @@
-//! Why a storage's certificate is not believed, in words that say what to do.
+//! Error messages for a storage's TLS certificate that fails verification, each with its remedy.
 
 use std::{error::Error, io};
 
@@ -14,31 +14,37 @@ pub fn reason(place: &Place, error: &(dyn Error + 'static)) -> Option<String> {
         rustls::Error::InvalidCertificate(error) => match error {
             // The signature is bad if an authority was made anew under its old name.
             CertificateError::UnknownIssuer | CertificateError::BadSignature if own => format!(
-                "{endpoint} shows a certificate that the storage's own authority did not sign. If the server has a new authority, `nuthatch storage add` with --adopt and --ca-file replaces the old one; if not, something else answers there"
+                "{endpoint} presents a certificate that the storage's CA did not sign. If the server has a new CA, \
+                 run `nuthatch storage add` with --adopt and --ca-file; otherwise a different server is answering at \
+                 that address"
             ),
             CertificateError::UnknownIssuer => format!(
-                "{endpoint} shows a certificate of an authority that this machine does not know: give the authority's certificate to `nuthatch storage add` with --ca-file"
+                "{endpoint} presents a certificate from a CA that this machine does not trust: give the CA \
+                 certificate to `nuthatch storage add` with --ca-file"
             ),
             CertificateError::NotValidForNameContext { presented, .. } => format!(
-                "{endpoint} shows a certificate for other names ({}): reach it by one of those, or give it a certificate for this one",
+                "{endpoint} presents a certificate for other names ({}): use one of those names, or issue a \
+                 certificate for this one",
                 names(presented)
             ),
             CertificateError::NotValidForName => format!(
-                "{endpoint} shows a certificate for another name: reach it by that one, or give it a certificate for this one"
+                "{endpoint} presents a certificate for another name: use that name, or issue a certificate for this one"
             ),
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => format!(
-                "the certificate of {endpoint} has expired: renew it on the server, or set this machine's clock if that is wrong"
+                "the certificate of {endpoint} has expired: renew it on the server, or set this machine's clock if \
+                 that is wrong"
             ),
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => format!(
-                "the certificate of {endpoint} is not valid yet: set the clock of this machine, or of the one that made it"
+                "the certificate of {endpoint} is not valid yet: set the clock of this machine, or of the one that \
+                 issued the certificate"
             ),
-            error if error.to_string().contains("CaUsedAsEndEntity") => format!(
-                "{endpoint} shows the certificate of an authority as its own: make one for the server, signed by it"
-            ),
-            error => format!("{endpoint} shows a certificate that cannot be believed: {error}"),
+            error if error.to_string().contains("CaUsedAsEndEntity") => {
+                format!("{endpoint} presents a CA certificate as its own: issue a server certificate signed by that CA")
+            }
+            error => format!("{endpoint} presents a certificate that cannot be verified: {error}"),
         },
         rustls::Error::InvalidMessage(_) => {
-            format!("{endpoint} does not answer in TLS: is that the right port, and does it speak https?")
+            format!("{endpoint} did not respond with TLS: check the port, and that the server uses https")
         }
         _ => return None,
     })

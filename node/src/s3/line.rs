@@ -1,4 +1,4 @@
-//! One storage as this process reaches it: one HTTP client for whatever is asked.
+//! The HTTP client that this process uses for all requests to one storage.
 //!
 //! Invariant: one request is one attempt, answered or given up within a time that
 //! follows from its length; redirects are not followed; and over TLS only the
@@ -66,7 +66,7 @@ impl Line {
         };
         match http {
             Ok(http) => Ok(Self { place, http, clock, not_before: Mutex::default() }),
-            Err(error) => invalid(format!("no connection to {} can be prepared: {error}", place.endpoint)),
+            Err(error) => invalid(format!("cannot create an HTTP client for {}: {error}", place.endpoint)),
         }
     }
 
@@ -139,7 +139,7 @@ fn retry_after(value: &str, now_ms: u64) -> Option<Duration> {
 
 /// Nothing came for too long.
 pub fn silent(what: &str) -> StoreError {
-    let reason = format!("nothing moved for {STORE_STALL_SECS_MAX} seconds");
+    let reason = format!("no data was transferred for {STORE_STALL_SECS_MAX} seconds");
     StoreError::Unclear { what: what.to_string(), reason }
 }
 

@@ -1,4 +1,4 @@
-//! Pages of a listing, as S3 writes them.
+//! A parser for the pages of an S3 object listing.
 
 use serde::Deserialize;
 

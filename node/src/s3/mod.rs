@@ -1,4 +1,4 @@
-//! Object storage that speaks S3.
+//! The client for S3-compatible object storage.
 //!
 //! Invariant: a `TicketedStore` holds no credential and sends nothing but what a ticket
 //! signed; only an `ObjectStore` holds one, and no error text ever contains it.

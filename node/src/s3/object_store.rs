@@ -1,8 +1,8 @@
-//! The orchestrator's half of one storage: holds the credential, mints tickets,
-//! lists, looks and deletes.
+//! An orchestrator's access to one storage. It holds the credential, issues tickets, and lists, stats and deletes
+//! objects.
 //!
-//! Requests of its own are pre-signed by the `s3` crate and sent like everything
-//! else, since that crate's own sender knows no storage's own authorities.
+//! Its own requests are pre-signed by the `s3` crate and sent through our HTTP client, because that crate's client
+//! does not support a CA per storage.
 
 use std::{
     collections::BTreeSet,
@@ -268,7 +268,10 @@ impl ObjectStore for S3ObjectStore {
             return Err(archived);
         }
         let len = response.headers().get("content-length").and_then(|value| value.to_str().ok()?.parse().ok());
-        len.ok_or_else(|| StoreError::Unclear { what: path.into(), reason: "the answer names no length".into() })
+        len.ok_or_else(|| StoreError::Unclear {
+            what: path.into(),
+            reason: "the response has no Content-Length".into(),
+        })
     }
 
     async fn get(&self, path: &str, len_max: usize) -> Result<Bytes, StoreError> {

@@ -1,4 +1,4 @@
-//! Where a repository lies: the checked form of a `Storage` record.
+//! A repository's location: the validated form of a `Storage` record.
 //!
 //! Invariant: what stands here needs no escaping anywhere, in no URL, header or
 //! signature; and plain HTTP leads to this machine only, unless an admin has allowed it.
@@ -51,18 +51,22 @@ impl Place {
         let bucket = &storage.bucket;
         if !is_bucket(bucket) {
             return invalid(format!(
-                "{bucket:?} is not a bucket name: 3 to 63 lower-case letters, digits, dots and hyphens"
+                "{bucket:?} is not a bucket name: use 3 to 63 lower-case letters, digits, dots and hyphens"
             ));
         }
         if storage.region.is_empty() || !storage.region.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
-            return invalid(format!("{:?} is not a region: us-east-1 suits most servers of one's own", storage.region));
+            return invalid(format!(
+                "{:?} is not a region: us-east-1 works with most self-hosted servers",
+                storage.region
+            ));
         }
         let key_prefix = match storage.prefix.as_str() {
             "" => String::new(),
             prefix if is_path(prefix) => format!("{prefix}/"),
             prefix => {
                 return invalid(format!(
-                    "the prefix {prefix:?} cannot be used: letters, digits, '-', '.', '_', '~', and single slashes between them"
+                    "the prefix {prefix:?} cannot be used: use only letters, digits, '-', '.', '_', '~', and single \
+                     slashes between them"
                 ));
             }
         };
@@ -71,7 +75,8 @@ impl Place {
             false => authority.clone(),
             true if is_ip(&authority) => {
                 return invalid(format!(
-                    "{authority} is an address, so the bucket cannot stand in the host name: use path style"
+                    "{authority} is an IP address, so the bucket cannot be part of the host name: use path style, \
+                     without --virtual-host"
                 ));
             }
             true => format!("{bucket}.{authority}"),
@@ -129,7 +134,7 @@ fn server(endpoint: &str, allows_http: bool) -> Result<(bool, String), StoreErro
         return invalid(format!("{endpoint:?} is not an address: {what_to_do}"));
     };
     if authority.as_str().contains('@') || uri.path() != "/" || uri.query().is_some() {
-        return invalid(format!("{endpoint:?} says more than where the server is: {what_to_do}"));
+        return invalid(format!("{endpoint:?} must contain only the server's address: {what_to_do}"));
     }
     let host = authority.host().to_ascii_lowercase();
     let (tls, usual_port) = match scheme {
@@ -137,7 +142,8 @@ fn server(endpoint: &str, allows_http: bool) -> Result<(bool, String), StoreErro
         "http" if allows_http || is_loopback(&host) => (false, 80),
         "http" => {
             return invalid(format!(
-                "{endpoint} is plain HTTP to another machine: use https, or on a network that you trust add --allow-http. {PLAIN_HTTP_RISK}"
+                "{endpoint} is plain HTTP to another machine: use https, or on a network that you trust add \
+                 --allow-http. {PLAIN_HTTP_RISK}"
             ));
         }
         _ => return invalid(format!("{endpoint:?}: {scheme} is not HTTP: {what_to_do}")),
@@ -180,18 +186,19 @@ pub fn is_bucket(name: &str) -> bool {
 /// server that shows one.
 fn authorities(given: &[Vec<u8>], tls: bool) -> Result<Vec<Vec<u8>>, StoreError> {
     if !given.is_empty() && !tls {
-        return invalid("a storage that is reached by plain http shows no certificate: leave the authority out".into());
+        return invalid("a storage that uses plain HTTP has no certificate: omit --ca-file".into());
     }
     let len: usize = given.iter().map(Vec::len).sum();
     if len > STORAGE_CA_BYTES_MAX {
         return invalid(format!(
-            "the authority's certificates have {len} bytes, of at most {STORAGE_CA_BYTES_MAX}: give the one that signed the server's"
+            "the CA certificates have {len} bytes, but may have at most {STORAGE_CA_BYTES_MAX}: give only the CA that \
+             signed the server's certificate"
         ));
     }
     let mut roots = RootCertStore::empty();
     for (number, certificate) in given.iter().enumerate() {
         if let Err(error) = roots.add(CertificateDer::from(certificate.as_slice())) {
-            return invalid(format!("certificate {} of the storage's authority cannot be used: {error}", number + 1));
+            return invalid(format!("certificate {} of the storage's CA cannot be used: {error}", number + 1));
         }
     }
     Ok(given.to_vec())
@@ -267,7 +274,7 @@ mod tests {
         let good = made.der().to_vec();
         assert_eq!(with("https://example.org", vec![good.clone()]).unwrap().authorities, std::slice::from_ref(&good));
         for (endpoint, authorities, word) in [
-            ("http://127.0.0.1:1", vec![good.clone()], "plain http"),
+            ("http://127.0.0.1:1", vec![good.clone()], "plain HTTP"),
             ("https://example.org", vec![good.clone(), vec![0x30; 40]], "certificate 2"),
             ("https://example.org", vec![Vec::new()], "certificate 1"),
             ("https://example.org", vec![vec![0x30; STORAGE_CA_BYTES_MAX + 1]], "at most"),

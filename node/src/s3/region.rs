@@ -1,4 +1,4 @@
-//! Finds a bucket's region, from the server's name or from its answer.
+//! Discovery of a bucket's region, from the server's name or from its answer.
 
 use hyper::Method;
 use protocol::{limits::STORE_ERROR_BYTES_MAX, record::Storage};

@@ -1,4 +1,4 @@
-//! Mints tickets: the signed headers of one PUT, and pre-signed GETs.
+//! The ticket signer. A ticket is the signed headers of one PUT, or a pre-signed GET.
 //!
 //! Invariant: a ticket fixes everything that a storage acts upon: method, path,
 //! host, length, hash of the body and, where the storage accepts those headers, that
@@ -70,7 +70,7 @@ impl TicketSigner {
     pub fn put(&self, path: &str, len: u64, hash: &Sha256, now: UnixMillis) -> Result<PutTicket, StoreError> {
         if len == 0 || len > OBJECT_BYTES_MAX as u64 {
             return invalid(format!(
-                "no ticket can be minted for {path}: it has {len} bytes, of at most {OBJECT_BYTES_MAX}"
+                "no ticket can be minted for {path}: it has {len} bytes, and the limit is {OBJECT_BYTES_MAX}"
             ));
         }
         let request_path = self.place.request_path(&self.place.key(path)?);

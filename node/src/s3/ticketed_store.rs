@@ -1,4 +1,4 @@
-//! Carries objects to and from a storage, by ticket.
+//! Uploads and downloads that are authorized by tickets.
 //!
 //! Invariant: nothing is sent that the ticket did not sign, and nothing goes
 //! anywhere but to the repository that this store is for. One call is one
@@ -142,7 +142,7 @@ impl S3TicketedStore {
         ];
         required.extend(self.0.place.form.conditional.then(|| ("if-none-match", "*".into())));
         match required.iter().find(|(name, value)| header(name) != Some(value)) {
-            Some((name, _)) => invalid(format!("the ticket for {what} has no fitting header {name}")),
+            Some((name, _)) => invalid(format!("the ticket for {what} has no matching header {name}")),
             None => Ok(what),
         }
     }

@@ -1,4 +1,4 @@
-//! Brings back deleted objects of a versioned bucket by removing their delete markers.
+//! Recovery of deleted objects in a versioned bucket, by removing their delete markers.
 //!
 //! Invariant: only delete markers are removed, never a version that holds data.
 

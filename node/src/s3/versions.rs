@@ -1,4 +1,4 @@
-//! Parses the pages of `ListObjectVersions`.
+//! A parser for the pages of `ListObjectVersions`.
 
 use protocol::time::UnixMillis;
 use serde::{Deserialize, Deserializer, de::Error as _};

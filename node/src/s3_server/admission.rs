@@ -1,4 +1,4 @@
-//! Refuses requests by their headers alone, before anything else looks at them.
+//! The admission check, which rejects requests by their headers before any other processing.
 //!
 //! Invariant: what passes is signed with Signature Version 4 for S3, every
 //! `x-amz-*` header in it is signed and known, and an upload commits to its
@@ -26,17 +26,17 @@ pub fn check(parts: &Parts) -> S3Result<()> {
             return Err(s3_error!(AccessDenied, "the header {name} is not signed"));
         }
         if !KNOWN.contains(&name) {
-            return Err(s3_error!(NotImplemented, "this storage does not know the header {name}"));
+            return Err(s3_error!(NotImplemented, "this storage does not support the header {name}"));
         }
     }
     if !matches!(only(&parts.headers, "x-amz-acl")?, None | Some("private")) {
-        return Err(s3_error!(NotImplemented, "all objects here are private"));
+        return Err(s3_error!(NotImplemented, "this storage supports only private objects"));
     }
     match &parts.method {
         &Method::GET | &Method::HEAD | &Method::DELETE => Ok(()),
         &Method::PUT if names_object(parts.uri.path()) => check_upload(&parts.headers),
         &Method::PUT => Ok(()),
-        method => Err(s3_error!(MethodNotAllowed, "{method} is not used here")),
+        method => Err(s3_error!(MethodNotAllowed, "{method} is not supported")),
     }
 }
 
@@ -48,7 +48,7 @@ fn signed_headers(parts: &Parts) -> S3Result<&str> {
     match (only(&parts.headers, "authorization")?, parameter("X-Amz-SignedHeaders")) {
         // Without it, a body might be awaited before anything is checked.
         (Some(_), None) if only(&parts.headers, "x-amz-content-sha256")?.is_none() => {
-            denied("a signed request says the SHA-256 of its body")
+            denied("a signed request must state the SHA-256 of its body")
         }
         (Some(authorization), None) => {
             let signed = authorization.split_once("SignedHeaders=").and_then(|(_, rest)| rest.split(',').next());
@@ -58,12 +58,14 @@ fn signed_headers(parts: &Parts) -> S3Result<&str> {
                 {
                     Ok(signed.trim())
                 }
-                _ => denied("requests are signed with AWS4-HMAC-SHA256 for the service s3"),
+                _ => denied("requests must be signed with AWS4-HMAC-SHA256 for the service s3"),
             }
         }
         (None, Some("host")) if parts.method != Method::PUT => Ok("host"),
-        (None, Some(_)) => denied("a pre-signed URL signs the host alone, and uploads are signed in their headers"),
-        (Some(_), Some(_)) => denied("a request has one signature"),
+        (None, Some(_)) => {
+            denied("a pre-signed URL must sign only the host, and uploads must be signed in their headers")
+        }
+        (Some(_), Some(_)) => denied("a request must have only one signature"),
         (None, None) => denied("the request is not signed"),
     }
 }
@@ -71,7 +73,7 @@ fn signed_headers(parts: &Parts) -> S3Result<&str> {
 fn check_upload(headers: &HeaderMap) -> S3Result<()> {
     let hash = only(headers, "x-amz-content-sha256")?;
     if !hash.is_some_and(|hash| hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit())) {
-        return Err(s3_error!(AccessDenied, "an upload signs the SHA-256 of its body"));
+        return Err(s3_error!(AccessDenied, "an upload must sign the SHA-256 of its body"));
     }
     let signed = hash.and_then(|hash| data_encoding::HEXLOWER_PERMISSIVE.decode(hash.as_bytes()).ok());
     if only(headers, CHECKSUM)?.is_some_and(|checksum| data_encoding::BASE64.decode(checksum.as_bytes()).ok() != signed)
@@ -79,13 +81,13 @@ fn check_upload(headers: &HeaderMap) -> S3Result<()> {
         return Err(s3_error!(BadDigest, "the checksum is not the SHA-256 that was signed"));
     }
     if headers.contains_key("transfer-encoding") || headers.contains_key("content-encoding") {
-        return Err(s3_error!(NotImplemented, "bodies are stored as they are sent, in one piece"));
+        return Err(s3_error!(NotImplemented, "a body must be sent in one piece, without an encoding"));
     }
     match only(headers, "content-length")?.and_then(|len| len.parse::<u64>().ok()) {
-        None => Err(s3_error!(MissingContentLength, "an upload says its length")),
+        None => Err(s3_error!(MissingContentLength, "an upload must state its length")),
         Some(0) => Err(s3_error!(InvalidRequest, "this storage holds no empty objects")),
         Some(len) if len > OBJECT_BYTES_MAX as u64 => {
-            Err(s3_error!(EntityTooLarge, "an object has at most {OBJECT_BYTES_MAX} bytes"))
+            Err(s3_error!(EntityTooLarge, "an object can have at most {OBJECT_BYTES_MAX} bytes"))
         }
         Some(_) if only(headers, "if-none-match")? != Some("*") => {
             Err(s3_error!(NotImplemented, "this storage never overwrites: send If-None-Match: *"))
@@ -102,7 +104,7 @@ fn only<'a>(headers: &'a HeaderMap, name: &'static str) -> S3Result<Option<&'a s
         (Some(value), None) => {
             Ok(Some(value.to_str().map_err(|_| s3_error!(InvalidRequest, "the header {name} is not text"))?))
         }
-        (Some(_), Some(_)) => Err(s3_error!(InvalidRequest, "the header {name} stands there twice")),
+        (Some(_), Some(_)) => Err(s3_error!(InvalidRequest, "the header {name} appears twice")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Who may hold connections to the built-in storage: `STORAGE_CONNECTIONS_MAX`, and some strangers.
+//! The built-in storage's connection limits: `STORAGE_CONNECTIONS_MAX`, and a few for unauthenticated peers.
 //!
 //! Invariant: who has no request under way, and was not allowed what he asked for last, holds few of them,
 //! shared fairly among networks (`control::network::places`): so nobody without a credential or ticket keeps

@@ -191,7 +191,9 @@ impl Directory {
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.has_bucket(bucket) => {
                 private_dir(directory)?;
                 // Nobody asked for the draft: that it is missing is no answer to a client.
-                draft.link(&path).map_err(|error| io::Error::other(format!("its draft cannot be linked: {error}")))?;
+                draft
+                    .link(&path)
+                    .map_err(|error| io::Error::other(format!("its temporary file cannot be linked: {error}")))?;
             }
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 sync_dir(directory)?;
@@ -287,7 +289,7 @@ fn walk(path: &Path, above: &str, query: &Query, page: &mut Page) -> io::Result<
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             // One that cannot be read hides no other: of it nothing can be had.
             Err(error) => {
-                tracing::error!(key = entry, %error, "an object's file cannot be looked at: check the disk");
+                tracing::error!(key = entry, %error, "cannot stat an object's file: check the disk");
                 page.objects.push((entry, Facts { len: 0, written: UNIX_EPOCH }));
             }
         }

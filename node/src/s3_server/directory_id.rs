@@ -1,8 +1,7 @@
-//! Whether a directory is the one that this node served before.
+//! The check that a directory is the one that this node served before.
 //!
-//! A disk that is not mounted leaves an empty directory in its place. Served, it would answer
-//! everybody that nothing of theirs exists, and take new objects that vanish behind the disk
-//! when that is mounted.
+//! A disk that is not mounted leaves an empty directory at its mount point. Serving that directory would report every
+//! object as missing, and would accept new objects that are hidden once the disk is mounted.
 //!
 //! Invariant: a random id stands in the directory and, afterwards, in the node's own data.
 //! From then on only the directory with this id is served.

@@ -1,4 +1,4 @@
-//! An object that is being written.
+//! The temporary file of an upload in progress.
 //!
 //! Invariant: a draft is nobody's object until it is linked under its name, and
 //! its own name goes when it is dropped, whatever happened.
@@ -16,7 +16,7 @@ use rustix::{
     io::Errno,
 };
 
-/// An object that is being written.
+/// The temporary file of an upload in progress.
 #[derive(Debug)]
 pub struct Draft {
     file: File,
@@ -73,7 +73,7 @@ impl Drop for Draft {
         if let Err(error) = std::fs::remove_file(&self.path)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(path = %self.path.display(), %error, "an unfinished object stays until the next start");
+            tracing::warn!(path = %self.path.display(), %error, "a partial upload stays until the next start");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The S3 interface of the directory: what `s3s` calls once it has checked a signature.
+//! The S3 request handlers, which `s3s` calls after it has verified a request's signature.
 //!
 //! Invariant: memory per request is bounded by two buffers, whatever the object's
 //! length. The length and hash of an upload are checked by the stream that `s3s`
@@ -264,10 +264,10 @@ async fn gather(body: &mut StreamingBlob) -> S3Result<Vec<Bytes>> {
                 pieces.push(piece);
             }
             Ok(Some(Err(error))) => {
-                return Err(s3_error!(BadDigest, "the body is not what was signed: {error}"));
+                return Err(s3_error!(BadDigest, "the body does not match its signature: {error}"));
             }
             Ok(None) => break,
-            Err(_) => return Err(s3_error!(RequestTimeout, "no byte came for {STORE_STALL_SECS_MAX} seconds")),
+            Err(_) => return Err(s3_error!(RequestTimeout, "no data was received for {STORE_STALL_SECS_MAX} seconds")),
         }
     }
     Ok(pieces)
@@ -287,14 +287,14 @@ fn key_of(text: &str) -> S3Result<Key> {
     Key::parse(text).ok_or_else(|| {
         s3_error!(
             InvalidArgument,
-            "keys here consist of letters, digits, '-', '.', '_', '~', and single slashes between them"
+            "an object key may contain only letters, digits, '-', '.', '_', '~', and single slashes between them"
         )
     })
 }
 
 fn refuse_any(asked: &[bool]) -> S3Result<()> {
     match asked.contains(&true) {
-        true => Err(s3_error!(NotImplemented, "this storage does not do what was asked for")),
+        true => Err(s3_error!(NotImplemented, "this storage does not support the request")),
         false => Ok(()),
     }
 }
@@ -305,13 +305,13 @@ fn signed(len: u64) -> i64 {
 }
 
 fn exists_already() -> S3Error {
-    s3_error!(PreconditionFailed, "there is an object of that name")
+    s3_error!(PreconditionFailed, "the object already exists")
 }
 
 /// What trouble with the disk means to a client. Paths stay here.
 fn failure(error: io::Error) -> S3Error {
     match error.kind() {
-        io::ErrorKind::NotFound => s3_error!(NoSuchKey, "there is no object of that name"),
+        io::ErrorKind::NotFound => s3_error!(NoSuchKey, "the object does not exist"),
         io::ErrorKind::AlreadyExists => exists_already(),
         io::ErrorKind::InvalidInput => s3_error!(InvalidBucketName),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {

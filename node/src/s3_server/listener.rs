@@ -1,4 +1,4 @@
-//! Accepts connections and serves them.
+//! The built-in storage's TCP listener, which accepts and serves connections.
 //!
 //! Invariant: a bounded number of connections is open (`connections`), each of
 //! them ends if its peer is silent for long, and none outlives the listener.
@@ -78,7 +78,7 @@ impl Listener {
                         // It counts until its socket is closed.
                         let connection = Arc::new(connection);
                         tokio::select! {
-                            () = connection.leave.cancelled() => tracing::debug!("a connection made room for another"),
+                            () = connection.leave.cancelled() => tracing::debug!("evicted a connection for a new one"),
                             () = welcome(stream, tls, service, stopping, connection.clone()) => {}
                         }
                     });
@@ -105,7 +105,7 @@ async fn welcome(
     connection: Arc<Connection>,
 ) {
     if let Err(error) = prepare(&stream) {
-        tracing::debug!(%error, "a connection's options stay as they are");
+        tracing::debug!(%error, "cannot set the socket options of a connection");
     }
     let Some(tls) = tls else { return serve_one(stream, service, stopping, connection).await };
     let shaken = tokio::select! {
@@ -114,8 +114,8 @@ async fn welcome(
     };
     match shaken {
         Ok(Ok(stream)) => serve_one(stream, service, stopping, connection).await,
-        Ok(Err(error)) => tracing::debug!(%error, "a connection did not become one of TLS"),
-        Err(_) => tracing::debug!("a connection did not become one of TLS in time"),
+        Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
+        Err(_) => tracing::debug!("a TLS handshake timed out"),
     }
 }
 

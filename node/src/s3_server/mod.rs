@@ -101,7 +101,7 @@ impl Actor for StorageActor {
         let StorageArguments { settings, clock } = arguments;
         if settings.tls.is_none() && !settings.listen.ip().is_loopback() {
             let reason = format!(
-                "a storage that speaks plain HTTP listens on loopback only, not on {}: use 127.0.0.1, or give it a certificate",
+                "a storage without TLS can listen on loopback only, not on {}: use 127.0.0.1, or give it a certificate",
                 settings.listen
             );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason).into());
@@ -135,7 +135,7 @@ impl Actor for StorageActor {
             // An actor that is gone needs no news.
             let _ = myself.send_message(StorageMessage::Ended);
         });
-        tracing::info!(%address, directory = %settings.directory.display(), "the storage serves");
+        tracing::info!(%address, directory = %settings.directory.display(), "the storage is serving");
         Ok(StorageState { address, stop, listener: tasks, expiry })
     }
 
@@ -158,7 +158,7 @@ impl Actor for StorageActor {
     async fn post_stop(&self, _: ActorRef<StorageMessage>, state: &mut StorageState) -> Result<(), ActorProcessingErr> {
         let _ = state.stop.send(true);
         if timeout(GRACE * 2, state.listener.join_next()).await.is_err() {
-            tracing::warn!("the storage's connections did not end in time; they are cut");
+            tracing::warn!("closing the storage's remaining connections after the shutdown timeout");
         }
         // Running time that is not saved only keeps the trash for longer.
         let _ = timeout(GRACE, state.expiry.join_next()).await;

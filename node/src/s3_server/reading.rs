@@ -1,4 +1,4 @@
-//! Streams objects to readers, and limits the threads that one hanging object can occupy.
+//! Object downloads, with a limit on the threads that one hanging object can occupy.
 
 use std::{
     collections::HashMap,
@@ -45,7 +45,7 @@ impl Reads {
         let read = reads.entry(object).or_default().clone();
         match read.0.load(Relaxed) < READS_MAX {
             true => Ok(read),
-            false => Err(s3_error!(SlowDown, "too many read this object at the same time")),
+            false => Err(s3_error!(SlowDown, "too many concurrent reads of this object")),
         }
     }
 }

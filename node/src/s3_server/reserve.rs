@@ -1,4 +1,4 @@
-//! Keeps some disk space away from backups, because pruning must write a little before it frees anything.
+//! The disk space that backups may not use, because pruning must write a little before it frees anything.
 //!
 //! The decision depends on the object's key alone. That is sufficient because a client gets tickets only for
 //! packs, commits and index segments under its own lease, which is never a claim.

@@ -1,4 +1,4 @@
-//! The certificate with which the storage proves its name.
+//! The built-in storage's TLS certificate and private key.
 
 use std::{
     io,
@@ -43,7 +43,7 @@ impl TlsFiles {
             .with_no_client_auth()
             .with_single_cert(chain, key);
         let mut config = config.map_err(|error| {
-            wrong(&self.certificate, &format!("it does not go with the key {}: {error}", self.key.display()))
+            wrong(&self.certificate, &format!("it does not match the key {}: {error}", self.key.display()))
         })?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(TlsAcceptor::from(Arc::new(config)))

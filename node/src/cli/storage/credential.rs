@@ -13,7 +13,8 @@ pub fn read_credential(args: &CredentialArgs) -> Result<StorageCredential, CliEr
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
         return aws::find(args.credentials_file.as_deref(), args.profile.as_deref(), &variable)?.ok_or_else(|| {
             CliError::usage(
-                "the credential is missing: give --access-key-file and --secret-key-file, --credentials-file, or --profile",
+                "the credential is missing: give --access-key-file and --secret-key-file, --credentials-file, or \
+                 --profile",
             )
             .hint("AWS_ACCESS_KEY_ID with AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, also work.")
         });

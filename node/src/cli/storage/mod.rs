@@ -88,9 +88,9 @@ pub fn shared_names(storages: &[Storage]) -> Vec<String> {
 pub fn weaknesses(storages: &[Storage]) -> Vec<String> {
     let warning = |storage: &Storage| {
         format!(
-            "On the storage {:?}, a client can copy any object that the cluster's key may read, because the server obeys \
-             an unsigned x-amz-copy-source. Apply the policy from `nuthatch storage policy`, then run `nuthatch storage \
-             add` again with --adopt.",
+            "On the storage {:?}, a client can copy any object that the cluster's key may read, because the server \
+             obeys an unsigned x-amz-copy-source. Apply the policy from `nuthatch storage policy`, then run `nuthatch \
+             storage add` again with --adopt.",
             storage.name
         )
     };

@@ -1,4 +1,4 @@
-//! What a bucket is set to, and who reads it.
+//! Probes of a bucket's versioning, Object Lock, clock and public access.
 
 use std::time::Duration;
 
@@ -45,19 +45,21 @@ pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
         ),
         (200, true) => Finding::note(
             "versioning",
-            "On: what is deleted or overwritten stays as an old version.",
-            "Pruning frees space only when a lifecycle rule expires old versions. Keep them for at least 14 days, so that a delete can be undone. Some servers ignore If-None-Match here.",
+            "On: deleted and overwritten objects are kept as old versions.",
+            "Pruning frees space only when a lifecycle rule expires old versions. Keep them for at least 14 days, so \
+             that a delete can be undone. Some servers ignore If-None-Match here.",
         ),
         (200, false) => Finding::note(
             "versioning",
-            "Off: what is deleted or overwritten is gone.",
-            "Turn it on, with a lifecycle rule that expires old versions after at least 14 days. Pruning needs that, and it protects against a stolen credential.",
+            "Off: deleted and overwritten objects are lost.",
+            "Turn it on, with a lifecycle rule that expires old versions after at least 14 days. Pruning needs that, \
+             and it protects against a stolen credential.",
         ),
-        (403, _) => unknown("versioning", "The credential may not ask whether versioning is on."),
+        (403, _) => unknown("versioning", "The credential may not read the versioning setting."),
         (status, _) => Finding::note(
             "versioning",
             format!("The storage has no versioning (HTTP status {status})."),
-            "What is deleted or overwritten is gone.",
+            "Deleted and overwritten objects are lost.",
         ),
     };
     let (status, _, lock) = setting(probe.store, "object-lock").await?;
@@ -76,19 +78,15 @@ pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
             "Object Lock is available, but no default retention is set.",
             "A default retention would keep even the bucket's owner from destroying recent objects.",
         ),
-        (403, _) => unknown("object_lock", "The credential may not ask whether objects are locked."),
-        _ => Finding::note(
-            "object_lock",
-            "Objects are not locked.",
-            "The rights of the credentials are what protects them.",
-        ),
+        (403, _) => unknown("object_lock", "The credential may not read the Object Lock setting."),
+        _ => Finding::note("object_lock", "Objects are not locked.", "Only the credentials' permissions protect them."),
     };
     let is_built_in = headers.contains_key(built_in::TRASH_HEADER) && !headers.contains_key("server");
     Ok(Settings { clock, versioning, lock, keeps_versions: enabled, is_built_in })
 }
 
 fn unknown(check: &'static str, found: &str) -> Finding {
-    Finding::note(check, found, "Look for yourself with the credential of the bucket's owner.")
+    Finding::note(check, found, "Check this yourself with the credential of the bucket's owner.")
 }
 
 /// The status, headers and document of one of a bucket's settings.
@@ -109,7 +107,7 @@ pub async fn setting(store: &S3ObjectStore, name: &str) -> Result<(u16, HeaderMa
 fn clock(date: Option<&str>, before: u64, after: u64) -> Finding {
     const CHECK: &str = "clock";
     let Some(date) = date.and_then(|date| httpdate::parse_http_date(date).ok()) else {
-        return unknown(CHECK, "The storage does not tell its time.");
+        return unknown(CHECK, "The storage does not report its time.");
     };
     let millis = date.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis();
     let theirs = u64::try_from(millis).unwrap_or(u64::MAX);
@@ -118,9 +116,13 @@ fn clock(date: Option<&str>, before: u64, after: u64) -> Finding {
         Duration::from_millis(before.saturating_sub(theirs.saturating_add(999)).max(theirs.saturating_sub(after)));
     let found = format!("The storage's clock and this machine's are {} seconds apart.", apart.as_secs());
     if apart >= Duration::from_secs(PUT_TICKET_SECS) {
-        Finding::bad(CHECK, found, "Tickets do not work: set the clock that is wrong.")
+        Finding::bad(CHECK, found, "Tickets do not work. Correct the clock that is wrong.")
     } else if apart > APART_NOTED {
-        Finding::warning(CHECK, found, "From 15 minutes on tickets do not work: set the clock that is wrong.")
+        Finding::warning(
+            CHECK,
+            found,
+            "Tickets stop working at a difference of 15 minutes. Correct the clock that is wrong.",
+        )
     } else {
         Finding::good(CHECK, "The storage's clock and this machine's agree.")
     }
@@ -134,7 +136,8 @@ pub async fn private(probe: &Probe<'_>) -> Result<Finding, StoreError> {
         true => Finding::warning(
             "private",
             "Anyone can read the bucket without a ticket.",
-            "Everything in it is sealed, but who reads it learns sizes and times, and can collect it: take the bucket's public access away.",
+            "All data is encrypted, but anyone can copy it and see object sizes and times. Turn off public access to \
+             the bucket.",
         ),
     })
 }

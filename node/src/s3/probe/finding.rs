@@ -1,4 +1,4 @@
-//! What was found out about a storage, and what follows from it.
+//! The result of one storage probe, with its verdict and its consequence.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! Finds out what a storage really enforces. Servers answer 200 to what they do not
-//! do, so everything is tried, and then looked at.
+//! The storage probe, which tests the guarantees that a storage enforces. Some servers answer 200 to requests that they
+//! do not carry out, so the effect of each request is verified.
 //!
 //! Invariant: all that is written lies below one fresh name in `cluster/probe`, and
 //! is deleted in the end, however the checks went, as far as the credential may.
@@ -136,12 +136,13 @@ impl<'a> Probe<'a> {
                 Err(error) => return Err(error),
             }
         }
-        let left = format!("{stay} small objects of this check stay below {}", self.below);
+        let left = format!("{stay} small test objects remain under {}", self.below);
         Ok(match (deletion, stay) {
             (Deletion::Refused(_), _) => Finding::note(
                 CHECK,
                 format!("The credential may not delete; {left}."),
-                "Backups work, but pruning cannot free space. To prune, turn on bucket versioning and allow s3:DeleteObject, but not s3:DeleteObjectVersion.",
+                "Backups work, but pruning cannot free space. To prune, turn on bucket versioning and allow \
+                 s3:DeleteObject, but not s3:DeleteObjectVersion.",
             ),
             (Deletion::Delayed, 0) => Finding::good(
                 CHECK,
@@ -150,7 +151,8 @@ impl<'a> Probe<'a> {
             (Deletion::Immediate(_), 0) => Finding::warning(
                 CHECK,
                 "The credential may delete objects permanently.",
-                "One stolen orchestrator could destroy this repository. Turn on bucket versioning, and use a credential that has s3:DeleteObject, which pruning needs, but not s3:DeleteObjectVersion.",
+                "One compromised orchestrator could destroy this repository. Turn on bucket versioning, and use a \
+                 credential that has s3:DeleteObject, which pruning needs, but not s3:DeleteObjectVersion.",
             ),
             _ => Finding::note(
                 CHECK,

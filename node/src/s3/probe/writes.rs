@@ -1,4 +1,4 @@
-//! What a storage makes of writes that are as they should be, and of others.
+//! Probes of how a storage handles valid and invalid uploads.
 
 use ::env::{ObjectStore as _, TicketedStore as _, store::StoreError};
 use protocol::{ids::Sha256, limits::PUT_TICKET_SECS, time::UnixMillis, wire::PutTicket};
@@ -24,11 +24,11 @@ pub async fn kept(probe: &Probe<'_>) -> Result<[Finding; 2], StoreError> {
     let store = probe.store;
     let whole = store.head(&path).await? == body.len() as u64 && store.get(&path, body.len()).await? == body;
     let kept = match whole && store.get_range(&path, 3..9).await? == body.slice(3..9) {
-        true => Finding::good(CHECK, "What is written is there at once, whole and in parts."),
+        true => Finding::good(CHECK, "A new object can be read immediately, whole and by byte range."),
         false => Finding::bad(
             CHECK,
-            "What was written comes back changed.",
-            "This storage keeps nothing reliably: do not use it.",
+            "An object was read back with different contents.",
+            "This storage is unreliable: do not use it.",
         ),
     };
     let mut paths = vec![path];
@@ -37,10 +37,10 @@ pub async fn kept(probe: &Probe<'_>) -> Result<[Finding; 2], StoreError> {
     }
     let listed = store.list(&probe.below).await?;
     let listed = match paths.iter().all(|path| listed.iter().any(|(listed, _)| listed == path)) {
-        true => Finding::good("listing", "What is written is listed at once."),
+        true => Finding::good("listing", "A new object is listed immediately."),
         false => Finding::warning(
             "listing",
-            "What was written is not listed yet.",
+            "A new object is not listed immediately.",
             "No backup relies on listings, but rebuilding a lost ledger would miss the newest snapshots.",
         ),
     };
@@ -74,8 +74,8 @@ pub async fn large(probe: &Probe<'_>) -> Result<Finding, StoreError> {
 pub async fn written_once(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     const CHECK: &str = "conditional_writes";
     if !probe.store.line.place.form.conditional {
-        let follows =
-            "Names commit to their bytes, so clients can only repeat what they wrote, and no backup is at risk.";
+        let follows = "An object's name fixes its contents, so a client can only upload the same bytes again, \
+                       and no backup is at risk.";
         return Ok(Finding::note(CHECK, "If-None-Match is not supported: an object can be written twice.", follows));
     }
     let (path, first) = probe.write("first").await?;
@@ -85,21 +85,22 @@ pub async fn written_once(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     let kept = probe.found(&path, first.len()).await?.is_some_and(|found| found == first);
     Ok(match (answer, kept) {
         (Err(StoreError::Exists { .. }), true) => {
-            Finding::good(CHECK, "If-None-Match is honoured: what exists is not written again.")
+            Finding::good(CHECK, "If-None-Match is honoured: existing objects are not overwritten.")
         }
         (Ok(()), true) => Finding::note(
             CHECK,
-            "If-None-Match is ignored, but what was there stays.",
-            "Names commit to their bytes, so no backup is at risk.",
+            "If-None-Match is ignored, but the existing object is kept.",
+            "An object's name fixes its contents, so no backup is at risk.",
         ),
         (Ok(()), false) => Finding::note(
             CHECK,
             "If-None-Match is ignored: an object can be written twice.",
-            "Names commit to their bytes, so clients can only repeat what they wrote, and no backup is at risk.",
+            "An object's name fixes its contents, so a client can only upload the same bytes again, and no backup is \
+             at risk.",
         ),
         (Err(error), _) => Finding::warning(
             CHECK,
-            format!("A second write ended otherwise than it should: {error}"),
+            format!("A repeated upload failed unexpectedly: {error}"),
             "Uploads that are repeated after a broken connection may fail.",
         ),
     })
@@ -111,12 +112,13 @@ pub async fn hash(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     let ticket = probe.ticket(&path, &signed)?;
     let accepted = probe.store.is_accepted(&ticket, other.clone()).await?;
     Ok(match (accepted, probe.found(&path, other.len()).await?) {
-        (false, None) => Finding::good("body_hash", "A body with another SHA-256 than was signed is refused."),
-        (true, None) => Finding::good("body_hash", "A body with another SHA-256 than was signed is not stored."),
+        (false, None) => Finding::good("body_hash", "An upload that does not match its signed SHA-256 is refused."),
+        (true, None) => Finding::good("body_hash", "An upload that does not match its signed SHA-256 is not stored."),
         (_, Some(_)) => Finding::warning(
             "body_hash",
-            "A body with another SHA-256 than was signed is stored.",
-            "A client can store under a name of its own what does not belong there; whoever reads it notices. Give domains of strangers a stricter storage.",
+            "An upload that does not match its signed SHA-256 is stored.",
+            "A client can store wrong data under one of its own object names, which readers detect. Use a stricter \
+             storage for domains whose clients do not trust each other.",
         ),
     })
 }
@@ -148,7 +150,8 @@ pub async fn signed_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> {
         false => Finding::bad(
             CHECK,
             format!("Signed headers can be changed or left out: {}.", obeyed.join(", ")),
-            "The storage does not check signatures: whoever has a ticket can do more than it says. Do not use it with clients that you do not trust.",
+            "The storage does not check signatures: anyone with a ticket can do more than it allows. Do not use it \
+             with clients that you do not trust.",
         ),
     })
 }
@@ -175,18 +178,19 @@ pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<Finding, StoreError> 
         if obeyed {
             return Ok(Finding::bad(
                 CHECK,
-                format!("The header {name} is obeyed although nobody signed it."),
+                format!("The header {name} is obeyed although it is not signed."),
                 match name {
                     COPY_SOURCE => COPY_REMEDY,
                     _ => {
-                        "A client could publish its encrypted objects. Do not use this storage with clients that you do not trust."
+                        "A client could publish its encrypted objects. Do not use this storage with clients that you \
+                         do not trust."
                     }
                 },
             ));
         }
     }
     let found = if refused { "refused" } else { "left alone" };
-    Ok(Finding::good(CHECK, format!("Headers that nobody signed are {found}.")))
+    Ok(Finding::good(CHECK, format!("Unsigned headers are {found}.")))
 }
 
 /// That a ticket ends.
@@ -197,10 +201,10 @@ pub async fn expired(probe: &Probe<'_>) -> Result<Finding, StoreError> {
     let ticket: PutTicket = probe.store.signer.put(&path, body.len() as u64, &Sha256::of(&body), late)?;
     let accepted = probe.store.is_accepted(&ticket, body.clone()).await?;
     Ok(match accepted || probe.found(&path, body.len()).await?.is_some() {
-        false => Finding::good("expired_tickets", "A ticket of an hour ago is refused."),
+        false => Finding::good("expired_tickets", "A ticket issued an hour ago is refused."),
         true => Finding::note(
             "expired_tickets",
-            "A ticket of an hour ago is still good.",
+            "A ticket issued an hour ago is still accepted.",
             "A ticket that leaks can be used for longer, but only to store the bytes that it names.",
         ),
     })
@@ -217,13 +221,14 @@ pub async fn overwriting(probe: &Probe<'_>, keeps_versions: bool) -> Result<Find
         (true, _) => Finding::good(CHECK, "The credential may not overwrite."),
         (false, true) => Finding::note(
             CHECK,
-            "The credential may overwrite, and the storage keeps what was there.",
-            "After a theft of the credential, the versions before it have everything, if it may not delete those too.",
+            "The credential may overwrite, and the storage keeps the previous version.",
+            "If the credential is stolen, the old versions preserve all data, provided that it cannot delete them.",
         ),
         (false, false) => Finding::warning(
             CHECK,
             "The credential may overwrite.",
-            "One stolen orchestrator could destroy this repository: switch the bucket's versioning on and keep old versions for a while, or use a storage whose policies can refuse it.",
+            "One compromised orchestrator could destroy this repository. Turn on bucket versioning and keep old \
+             versions for a while, or use a storage whose access policies can deny overwrites.",
         ),
     })
 }

@@ -1,4 +1,4 @@
-//! Creates a user with an inline policy and an access key through AWS IAM.
+//! Provisioning through AWS IAM, which creates a user with an inline policy and an access key.
 
 use ::env::{Rng, store::StoreError};
 use hyper::Method;

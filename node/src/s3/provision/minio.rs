@@ -1,4 +1,4 @@
-//! Creates an access key with an inline policy through MinIO's admin API.
+//! Provisioning through MinIO's admin API, which creates an access key with an inline policy.
 
 use ::env::{Rng, store::StoreError};
 use argon2::{Algorithm, Argon2, Params, Version};

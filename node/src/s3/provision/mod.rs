@@ -1,4 +1,4 @@
-//! Creates a bucket and a restricted key with an administrator's credential, which is not kept.
+//! Provisioning of a bucket and a restricted key with an administrator's credential, which is not kept.
 //!
 //! Invariant: no setting of a bucket is changed unless this call has created the bucket.
 
@@ -119,7 +119,8 @@ impl Admin<'_> {
         let location = match &*storage.region {
             region::DEFAULT => String::new(),
             region => format!(
-                "<CreateBucketConfiguration {XMLNS}><LocationConstraint>{region}</LocationConstraint></CreateBucketConfiguration>"
+                "<CreateBucketConfiguration \
+                 {XMLNS}><LocationConstraint>{region}</LocationConstraint></CreateBucketConfiguration>"
             ),
         };
         self.put_setting("the new bucket", "", location).await?;

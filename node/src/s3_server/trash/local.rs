@@ -1,4 +1,4 @@
-//! Empties the trash and restores from it, for commands that run on the storage's machine.
+//! Operations that empty the trash or restore from it, for commands that run on the storage's machine.
 //!
 //! Every step is one atomic file operation, so the storage may be running, and an interrupted command can be repeated.
 

@@ -91,7 +91,8 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = lifetime, help_heading = "Heartbeat")]
     every: Duration,
     /// Send only alerts of this kind. Can be repeated.
-    #[arg(long = "kind", value_name = "KIND", value_parser = keyword(KINDS), ignore_case = true, help_heading = "Filters")]
+    #[arg(long = "kind", value_name = "KIND", value_parser = keyword(KINDS), ignore_case = true)]
+    #[arg(help_heading = "Filters")]
     kinds: Vec<String>,
     /// Send only alerts of this severity or higher.
     #[arg(long, default_value = "warning", ignore_case = true, help_heading = "Filters")]

@@ -66,7 +66,8 @@ pub struct Args {
     adopt: bool,
     /// Restart an existing storage as empty, after all of its data has been permanently lost.
     ///
-    /// Its snapshots can no longer be restored. Clients stay enrolled, and upload everything again in their next backup.
+    /// Its snapshots can no longer be restored. Clients stay enrolled, and upload everything again in their next
+    /// backup.
     #[arg(long, conflicts_with = "adopt")]
     start_over: bool,
     /// Carry out --start-over instead of showing a preview.
