@@ -1,0 +1,71 @@
+//! `storage policy`, which prints the access policy that the orchestrators' credential needs.
+
+use protocol::names::is_path;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    cli::{
+        args::HomeArgs,
+        session::OperatorSession,
+        storage::{chosen, storages},
+    },
+    error::CliError,
+    s3,
+    terminal::{json_help, output::Output},
+};
+
+/// Print the least-privilege access policy for a storage, for AWS or MinIO.
+///
+/// The policy allows backups, restores and pruning in one repository. It denies deleting old versions,
+/// and uploads that copy another object. Attach it to the cluster's user or access key.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch storage policy --bucket backups --prefix home > policy.json
+  nuthatch storage policy main
+  nuthatch storage policy main --principal arn:aws:iam::123456789012:user/nh"))]
+pub struct Args {
+    /// A storage of the cluster. Default: the only one.
+    #[arg(conflicts_with = "bucket")]
+    name: Option<String>,
+    /// The bucket of a storage that has not been added yet. No cluster is needed then.
+    #[arg(long)]
+    bucket: Option<String>,
+    /// The prefix of all object names in that bucket.
+    #[arg(long, default_value = "", hide_default_value = true, requires = "bucket")]
+    prefix: String,
+    /// Print a bucket policy for the user with this ARN, instead of a policy to attach to the user.
+    #[arg(long, value_name = "ARN")]
+    principal: Option<String>,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    policy: serde_json::Value,
+}
+
+pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let (bucket, prefix) = match args.bucket {
+        Some(bucket) => (bucket, args.prefix.trim_matches('/').to_owned()),
+        None => {
+            let known = OperatorSession::with(&args.home, async |session| storages(session).await).await;
+            let storage = chosen(&known?, args.name.as_deref())?;
+            (storage.bucket, storage.prefix)
+        }
+    };
+    // A wildcard in either would widen the policy.
+    if !s3::is_bucket(&bucket) || !prefix.is_empty() && !is_path(&prefix) {
+        return Err(CliError::usage(format!("{bucket:?} with the prefix {prefix:?} is not a storage's location"))
+            .hint("Give the bucket's name alone to --bucket, and a path such as home/laptops to --prefix."));
+    }
+    let policy = match &args.principal {
+        Some(principal) => s3::bucket_policy(&bucket, &prefix, principal),
+        None => s3::user_policy(&bucket, &prefix),
+    };
+    let report = Report { policy };
+    output.result(&report, || format!("{:#}", report.policy));
+    Ok(())
+}
