@@ -7,6 +7,7 @@
 pub mod access;
 pub mod alerts;
 pub mod clocks;
+pub mod cluster_health;
 pub mod commits;
 pub mod health;
 pub mod index;

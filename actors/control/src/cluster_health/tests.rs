@@ -1,18 +1,41 @@
-use actors::operator::Roster;
 use protocol::{
     crypto::sign::Signer,
-    decided::levels::Levels,
-    failure::Failure,
+    decided::{Concern, levels::Levels},
     ids::{ClusterId, Hash, SealingKey},
-    record::{Keyset, Payload, Record, Version},
-    time::UnixMillis,
-    wire::{PeerStatus, TimeAhead, Unreachable},
+    record::{Payload, Version},
+    wire::{DiskRoom, PeerStatus, Readiness, TimeAhead, Unreachable},
 };
 
 use super::*;
 
 const NOW: u64 = 1_700_000_000_000;
 const YEAR: u64 = 365 * 86_400_000;
+
+struct Roster {
+    record: Record,
+    keyset: Keyset,
+    nodes: Vec<(Orchestrator, Result<NodeStatus, Failure>)>,
+}
+
+impl Roster {
+    /// The first orchestrator that answers says who votes.
+    fn view(&self) -> ClusterView<'_> {
+        let status = self.nodes.iter().find_map(|(_, status)| status.as_ref().ok()).unwrap();
+        ClusterView::new(&self.record, &self.keyset, &self.nodes, status.voters.iter().copied().collect())
+    }
+}
+
+fn look(roster: &Roster, answers: &Answers, now: UnixMillis) -> Findings {
+    check(&roster.view(), answers, now, &Wording::PLAIN)
+}
+
+fn problems(findings: &Findings) -> Vec<String> {
+    findings.problems().map(ToString::to_string).collect()
+}
+
+fn warnings(findings: &Findings) -> Vec<String> {
+    findings.warnings().map(ToString::to_string).collect()
+}
 
 fn orchestrator(number: u8) -> Orchestrator {
     Orchestrator {
@@ -126,8 +149,11 @@ fn a_disk_that_is_about_to_be_full_is_told() {
             (disk.free, disk.total) = if place == 1 { (free, total) } else { (disk.free, disk.total) };
         })
     };
-    warns(&room(100 << 20, 40 << 30), &["o2 has 105 MB left of 42.9 GB", "/var/lib/nuthatch", "make room"]);
-    warns(&room(0, 1 << 20), &["o2 has 0 B left", "make room"]);
+    warns(
+        &room(100 << 20, 40 << 30),
+        &["o2 has 104857600 B left of 42949672960 B", "/var/lib/nuthatch", "Free some space"],
+    );
+    warns(&room(0, 1 << 20), &["o2 has 0 B left", "Free some space"]);
     assert_eq!(room(600 << 20, 400 << 30), Findings::default());
     assert_eq!(room(100 << 20, 256 << 20), Findings::default(), "a small disk that is not full");
 }
@@ -141,11 +167,11 @@ fn a_storage_that_orchestrators_do_not_reach_is_told_once() {
             }
         })
     };
-    warns(&cut_off(&[1]), &["storage main is not reached from o2 (connection refused)", "check the network there"]);
+    warns(&cut_off(&[1]), &["storage main is unreachable from o2 (connection refused)", "Check the network of o2"]);
     let all = cut_off(&[0, 1, 2]);
-    assert_eq!((all.problems.len(), all.warnings.len(), all.verdict()), (1, 0, "Not all backups work."), "{all:?}");
+    assert_eq!((problems(&all).len(), warnings(&all).len(), all.verdict(None)), (1, 0, Verdict::Failing), "{all:?}");
     let words = ["No orchestrator reaches the storage main (connection refused)", "--adopt"];
-    words.iter().for_each(|word| assert!(all.problems[0].contains(word), "{word:?}: {all:?}"));
+    words.iter().for_each(|word| assert!(problems(&all)[0].contains(word), "{word:?}: {all:?}"));
 }
 
 #[test]
@@ -193,9 +219,9 @@ fn who_holds_an_upgrade_back_is_named() {
     assert_eq!(speaking(1, [1, 1, 1]), Findings::default());
     assert_eq!(speaking(1, [2, 2, 2]), Findings::default(), "it is about to rise");
     assert_eq!(speaking(2, [2, 2, 0]), Findings::default(), "nothing waits for the silent one");
-    warns(&speaking(1, [2, 1, 2]), &["stays at level 1", "speak level 2", "o2 is not up to date"]);
-    warns(&speaking(1, [2, 2, 0]), &["stays at level 1", "o3 does not answer"]);
-    warns(&speaking(2, [2, 2, 1]), &["o3 cannot take part", "at level 2", "speaks level 1", "newer program"]);
+    warns(&speaking(1, [2, 1, 2]), &["stays at 1", "support version 2", "o2 is not up to date"]);
+    warns(&speaking(1, [2, 2, 0]), &["stays at 1", "o3 does not answer"]);
+    warns(&speaking(2, [2, 2, 1]), &["o3 cannot take part", "version is 2", "supports 1 to 1", "Upgrade"]);
 }
 
 /// What is found if one gives no status, and says this of itself; or the first, if none.
@@ -214,27 +240,29 @@ fn what_a_node_finds_wrong_with_itself_is_said() {
             (Readiness::Unfit, "its files are copies: add it again with --replace NAME".into());
     });
     warns(&unfit, &["o3 runs and does not take part", "copies", "--replace o3"]);
-    assert!(!unfit.passing);
+    assert!(!unfit.is_transient());
     warns(&inspect(&[2], |seen| seen.readiness = Readiness::Waiting), &["o3 runs", "empty disk", "--replace o3"]);
-    warns(&inspect(&[2], |seen| seen.readiness = Readiness::Removed), &["o3 believes that it was removed"]);
+    warns(&inspect(&[2], |seen| seen.readiness = Readiness::Removed), &["o3 reports that it was removed"]);
     let trouble = |seen: &mut Inspection| seen.backup.as_mut().unwrap().trouble = Some("s3: no answer".into());
     warns(
         &inspect(&[], trouble),
-        &["could not be backed up everywhere", "s3: no answer", "last backup is of 2023-11-14", "storage add --adopt"],
+        &[
+            "could not be backed up to every storage",
+            "s3: no answer",
+            "last ledger backup was at 2023-11-14",
+            "storage add --adopt",
+        ],
     );
-    warns(
-        &inspect(&[], |seen| seen.agent = "nuthatch/0".into()),
-        &["nuthatch/0 and nuthatch/1", "bring o1 up to date"],
-    );
+    warns(&inspect(&[], |seen| seen.agent = "nuthatch/0".into()), &["nuthatch/0 and nuthatch/1", "Upgrade o1,"]);
     let importing = inspect(&[], |seen| seen.importing = true);
-    assert!(importing.problems[0].contains("being rebuilt") && importing.passing, "{importing:?}");
+    assert!(problems(&importing)[0].contains("being rebuilt") && importing.is_transient(), "{importing:?}");
 }
 
 #[track_caller]
 fn warns(findings: &Findings, words: &[&str]) {
-    assert!(findings.problems.is_empty(), "{findings:?}");
-    assert_eq!(findings.warnings.len(), 1, "{findings:?}");
-    words.iter().for_each(|word| assert!(findings.warnings[0].contains(word), "{word:?}: {findings:?}"));
+    assert!(problems(findings).is_empty(), "{findings:?}");
+    assert_eq!(warnings(findings).len(), 1, "{findings:?}");
+    words.iter().for_each(|word| assert!(warnings(findings)[0].contains(word), "{word:?}: {findings:?}"));
 }
 
 #[test]
@@ -242,8 +270,8 @@ fn what_the_others_hear_is_not_to_be_replaced() {
     let mut roster = well();
     roster.nodes[1].1 = Err(Failure::retry("cannot reach it: no answer"));
     let findings = look(&roster, &answers(&roster), UnixMillis(NOW));
-    warns(&findings, &["o2 does not answer here", "the other orchestrators hear it", "check the network"]);
-    assert!(findings.passing && !findings.warnings[0].contains("--replace"), "{findings:?}");
+    warns(&findings, &["o2 does not answer this machine", "the other orchestrators reach it", "check the network"]);
+    assert!(findings.is_transient() && !warnings(&findings)[0].contains("--replace"), "{findings:?}");
     warns(&without(&[1]), &["o2 does not answer", "--replace o2"]);
 }
 
@@ -256,38 +284,35 @@ fn a_cluster_that_is_well_has_nothing_to_say() {
 fn one_that_is_silent_is_named_and_two_are_a_problem() {
     warns(&without(&[2]), &["o3 does not answer", "no answer", "--replace o3"]);
     let two = without(&[1, 2]);
-    assert_eq!((two.problems.len(), two.warnings.len(), two.passing), (1, 2, false));
-    assert!(two.problems[0].contains("1 of 3") && two.problems[0].contains("until 1 more"), "{two:?}");
+    assert_eq!((problems(&two).len(), warnings(&two).len(), two.is_transient()), (1, 2, false));
+    assert!(problems(&two)[0].contains("1 of 3") && problems(&two)[0].contains("needs 1 more"), "{two:?}");
 }
 
 #[test]
 fn without_a_leader_nothing_is_decided() {
     let none = change(|place, status| status.leader = (place == 1).then_some(1));
-    assert_eq!(none.problems.len(), 1, "{none:?}");
-    assert!(none.passing && none.problems[0].contains("who leads"));
+    assert_eq!(problems(&none).len(), 1, "{none:?}");
+    assert!(none.is_transient() && problems(&none)[0].contains("not elected a leader"));
     // One of three that is late does not matter.
     assert_eq!(change(|place, status| status.leader = (place != 1).then_some(1)), Findings::default());
 }
 
 #[test]
 fn what_differs_is_said() {
-    warns(
-        &change(|place, status| status.clock.0 += 90_000 * (place == 2) as u64),
-        &["o3's", "1 min 30 s ahead", "NTP"],
-    );
+    warns(&change(|place, status| status.clock.0 += 90_000 * (place == 2) as u64), &["o3's", "90 s ahead", "NTP"]);
     let years = |place: usize| YEAR * 10 * (place == 0) as u64;
-    warns(&change(|place, status| status.clock.0 -= years(place)), &["o1's clock is 10 years behind", "sends clients"]);
-    warns(&change(|_, status| status.clock.0 += YEAR), &["This machine's clock is 365 days behind"]);
+    warns(&change(|place, status| status.clock.0 -= years(place)), &["o1's clock is 315360000 s behind", "redirects"]);
+    warns(&change(|_, status| status.clock.0 += YEAR), &["This machine's clock is 31536000 s behind"]);
     let ahead = TimeAhead { clients: 2, snapshots: 31, leases: 0 };
     let once = change(|place, status| {
         (status.decided.0, status.time_ahead) = (NOW + 10 * YEAR, Some(ahead).filter(|_| place > 0));
         status.applied += place as u64;
     });
-    warns(&once, &["10 years ahead", "31 snapshots, 2 clients.", "set-time"]);
+    warns(&once, &["315360000 s ahead", "31 snapshots, 2 clients.", "set-time"]);
     warns(&change(|place, status| status.records.0[0] += (place == 0) as u8), &["records differ"]);
-    warns(&change(|place, status| status.applied -= 900 * (place == 1) as u64), &["o2 is 900 decisions behind"]);
-    warns(&change(|place, status| status.keyset -= (place == 1) as u64), &["o2 knows keyset 3"]);
-    warns(&change(|place, status| status.peers[2].alive = place != 0), &["o1 does not hear o3"]);
+    warns(&change(|place, status| status.applied -= 900 * (place == 1) as u64), &["o2 is 900 changes behind"]);
+    warns(&change(|place, status| status.keyset -= (place == 1) as u64), &["o2 still has keyset 3"]);
+    warns(&change(|place, status| status.peers[2].alive = place != 0), &["o1 cannot reach o3"]);
     warns(&change(|_, status| status.tokens_overused = 1), &["stolen", "token list"]);
     warns(&change(|_, status| status.leases_overdue = 2), &["2 leases"]);
     warns(&change(|_, status| status.objects_doubted = 3), &["3 objects", "verify"]);
@@ -296,5 +321,50 @@ fn what_differs_is_said() {
         &["A client is used by several machines", "nuthatch separate"],
     );
     warns(&change(|_, status| _ = status.voters.pop()), &["o3 does not vote yet"]);
-    warns(&change(|_, status| status.voters.push(orchestrator(9).id())), &["1 orchestrator", "still vote"]);
+    warns(
+        &change(|_, status| status.voters.push(orchestrator(9).id())),
+        &["voters still include 1 removed orchestrator"],
+    );
+}
+
+#[test]
+fn quorum_is_a_majority() {
+    assert_eq!([1, 2, 3, 4, 5].map(quorum::size), [1, 2, 2, 3, 3]);
+    assert_eq!([0, 1, 2, 3, 4, 5].map(quorum::tolerated_failures), [0, 0, 0, 1, 1, 2]);
+}
+
+#[test]
+fn one_may_be_stopped_only_if_an_up_to_date_quorum_remains() {
+    let may_lose_one =
+        |roster: &Roster| quorum::may_lose_one(&roster.view(), &look(roster, &answers(roster), UnixMillis(NOW)));
+    let (mut lagging, mut offline) = (well(), well());
+    lagging.nodes[2].1.as_mut().unwrap().applied -= 900;
+    silence(&mut offline, &[2]);
+    assert_eq!([&well(), &lagging, &offline].map(may_lose_one), [true, false, false]);
+}
+
+#[test]
+fn verdict_is_that_of_the_worst_finding() {
+    let mut findings = without(&[]);
+    assert_eq!(findings.verdict(None), Verdict::Healthy);
+    assert_eq!(findings.verdict(Some(Coverage { protected: 1, total: 2, with_issues: 1 })), Verdict::NeedsAttention);
+    assert_eq!(without(&[2]).verdict(None), Verdict::NeedsAttention);
+    assert_eq!(without(&[1, 2]).verdict(None), Verdict::NoQuorum);
+    assert_eq!(inspect(&[], |seen| seen.importing = true).verdict(None), Verdict::Rebuilding);
+    findings.check_has_storage(&[]);
+    assert_eq!(findings.verdict(None), Verdict::NoStorage);
+    warns(&findings, &["no storage", "nuthatch storage add"]);
+}
+
+#[test]
+fn protected_clients_have_a_snapshot_and_no_critical_issue() {
+    let mut coverage = Coverage::default();
+    let at = Some(UnixMillis(NOW));
+    for (newest, severity) in
+        [(at, Severity::Info), (at, Severity::Warning), (at, Severity::Critical), (None, Severity::Info)]
+    {
+        let concern = Concern { kind: "late".into(), severity, text: String::new(), advice: String::new() };
+        coverage.add(&Health { newest, concerns: vec![concern], ..Health::default() });
+    }
+    assert_eq!(coverage, Coverage { protected: 2, total: 4, with_issues: 2 });
 }

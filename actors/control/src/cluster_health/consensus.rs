@@ -1,0 +1,106 @@
+//! Health checks of the Raft group: membership, replication, connectivity and the cluster version.
+
+use protocol::{ids::NodeId, wire::NodeStatus};
+
+use super::{Answers, ClusterView, Findings, Kind, Wording};
+
+/// The number of log entries by which an orchestrator may trail the newest without counting as slow.
+const LAG_ENTRIES_MAX: u64 = 200;
+
+pub(super) fn is_lagging(status: &NodeStatus, newest: u64) -> bool {
+    status.applied.saturating_add(LAG_ENTRIES_MAX) < newest
+}
+
+pub(super) fn membership(view: &ClusterView<'_>, wording: &Wording, findings: &mut Findings) {
+    for (node, _) in view.statuses().filter(|(node, _)| !view.voters.contains(&node.id())) {
+        findings.warn(
+            Kind::MembershipChange,
+            format!("{} does not vote yet. It will once it has caught up.", node.name),
+            "If that takes long, read its log.",
+        );
+    }
+    let is_removed = |voter: &&NodeId| view.keyset.orchestrators.iter().all(|node| node.id() != **voter);
+    let removed = view.voters.iter().filter(is_removed).count() as u64;
+    if removed > 0 {
+        findings.warn(
+            Kind::MembershipChange,
+            format!("The voters still include {}.", (wording.counted)(removed, "removed orchestrator")),
+            "Wait for the change to finish.",
+        );
+    }
+    for (node, status) in view.statuses().filter(|(_, status)| status.keyset < view.keyset_number) {
+        findings.warn(
+            Kind::MembershipChange,
+            format!("{} still has keyset {}; the newest is {}.", node.name, status.keyset, view.keyset_number),
+            "Wait for it to catch up.",
+        );
+    }
+}
+
+pub(super) fn replication(view: &ClusterView<'_>, wording: &Wording, findings: &mut Findings) {
+    let mut digests: Vec<_> = view.statuses().map(|(_, status)| status.records).collect();
+    digests.dedup();
+    if digests.len() > 1 {
+        findings.warn(
+            Kind::Lagging,
+            "The orchestrators' records differ. They normally synchronize within seconds.",
+            "If this persists, check the network between the orchestrators.",
+        );
+    }
+    let newest = view.highest(|status| status.applied);
+    for (node, status) in view.statuses().filter(|(_, status)| is_lagging(status, newest)) {
+        findings.warn(
+            Kind::Lagging,
+            format!("{} is {} behind the others.", node.name, (wording.counted)(newest - status.applied, "change")),
+            "Unless it has just started, check whether its disk or its network is slow.",
+        );
+    }
+}
+
+/// Finds orchestrators that answer the caller but do not hear each other.
+pub(super) fn connectivity(view: &ClusterView<'_>, findings: &mut Findings) {
+    let answering = view.answering();
+    let by_id = |id: &NodeId| view.keyset.orchestrators.iter().find(|node| node.id() == *id);
+    for (node, status) in view.statuses() {
+        let unheard = status.peers.iter().filter(|peer| !peer.alive && answering.contains(&peer.node));
+        for other in unheard.filter_map(|peer| by_id(&peer.node)) {
+            findings.warn(
+                Kind::Network,
+                format!("{} cannot reach {}, although both answer this machine.", node.name, other.name),
+                format!("Check the network between them (UDP to {}).", other.address),
+            );
+        }
+    }
+}
+
+/// Finds orchestrators that are too old for the cluster version, or that hold back the next one.
+pub(super) fn cluster_version(view: &ClusterView<'_>, answers: &Answers, findings: &mut Findings) {
+    let Some(active) = answers.cluster_version() else { return };
+    let next = active.saturating_add(1);
+    let (mut obstacles, mut is_upgrading) = (Vec::new(), false);
+    for ((node, _), speech) in view.nodes.iter().zip(&answers.speeches) {
+        match speech {
+            Ok(speech) if !speech.levels.speaks(active) => findings.warn(
+                Kind::Version,
+                format!(
+                    "{} cannot take part: the cluster version is {active}, and its program supports {} to {}.",
+                    node.name, speech.levels.first, speech.levels.last
+                ),
+                "Upgrade Nuthatch on that machine.",
+            ),
+            Ok(speech) if speech.levels.speaks(next) => is_upgrading = true,
+            Ok(_) => obstacles.push(format!("{} is not up to date", node.name)),
+            Err(_) => obstacles.push(format!("{} does not answer", node.name)),
+        }
+    }
+    if is_upgrading && !obstacles.is_empty() {
+        findings.warn(
+            Kind::Version,
+            format!(
+                "The cluster version stays at {active} until all orchestrators support version {next}: {}.",
+                obstacles.join(", ")
+            ),
+            "Upgrade or start them to enable the new features.",
+        );
+    }
+}

@@ -1,0 +1,93 @@
+//! Health checks of single orchestrators: availability, disk space and program version.
+
+use protocol::{
+    record::Orchestrator,
+    wire::{DiskRoom, Readiness},
+};
+
+use super::{Answers, ClusterView, Findings, Kind, Wording};
+
+/// A disk is nearly full if it has less free space than both this and a tenth of its size.
+const FREE_BYTES_MIN: u64 = 512 << 20;
+
+/// Explains why each orchestrator that returned no status did not.
+pub(super) fn offline(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, findings: &mut Findings) {
+    for ((node, status), seen) in view.nodes.iter().zip(&answers.inspections) {
+        let Err(failure) = status else { continue };
+        let (name, error) = (&node.name, &failure.message);
+        let flag = format!("--replace {}", (wording.shell_word)(name));
+        let replace = format!("`nuthatch orchestrator add NAME=HOST:PORT#CODE {flag}`");
+        match seen {
+            Ok(seen) if seen.readiness == Readiness::Unfit => findings.warn(
+                Kind::NotParticipating,
+                format!("{name} runs and does not take part: {}.", seen.why.replace("--replace NAME", &flag)),
+                "",
+            ),
+            Ok(seen) if seen.readiness == Readiness::Waiting && !view.keyset.orchestrators.is_empty() => findings.warn(
+                Kind::Starting,
+                format!("{name} runs, but is still starting or has an empty disk."),
+                format!("If its data was lost, run {replace} with the code that it printed at startup."),
+            ),
+            Ok(seen) if seen.readiness == Readiness::Removed => findings.warn(
+                Kind::NotParticipating,
+                format!("{name} reports that it was removed, but the keyset still lists it."),
+                format!("Replace it with {replace}."),
+            ),
+            // A running orchestrator must not be replaced. Its peers notice within seconds if it has stopped.
+            _ if is_heard(view, node) => findings.warn(
+                Kind::Network,
+                format!("{name} does not answer this machine ({error}), but the other orchestrators reach it."),
+                "Unless it has just stopped, check the network and the routers between this machine and it.",
+            ),
+            _ => findings.warn(
+                Kind::Offline,
+                format!("{name} does not answer ({error})."),
+                format!("Start it, or read its log. If its disk is lost, replace it with {replace}."),
+            ),
+        }
+    }
+}
+
+fn is_heard(view: &ClusterView<'_>, node: &Orchestrator) -> bool {
+    view.statuses().flat_map(|(_, status)| &status.peers).any(|peer| peer.node == node.id() && peer.alive)
+}
+
+/// Passes on the health issues that only one orchestrator can detect.
+pub(super) fn reported(view: &ClusterView<'_>, findings: &mut Findings) {
+    for (node, status) in view.statuses() {
+        for concern in status.concerns() {
+            findings.add(Kind::Reported, concern.severity, format!("{}: {}", node.name, concern.text), concern.advice);
+        }
+    }
+}
+
+pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, findings: &mut Findings) {
+    let is_nearly_full = |disk: &&DiskRoom| disk.free < FREE_BYTES_MIN.min(disk.total / 10);
+    for ((node, _), seen) in view.nodes.iter().zip(&answers.examinations) {
+        let Some(disk) = seen.as_ref().ok().and_then(|seen| seen.disk.as_ref()).filter(is_nearly_full) else {
+            continue;
+        };
+        let (free, total) = ((wording.bytes)(disk.free), (wording.bytes)(disk.total));
+        findings.warn(
+            Kind::DiskSpace,
+            format!("{} has {free} left of {total} on the disk of its data directory ({}).", node.name, disk.place),
+            "Free some space there. An orchestrator stops taking part while its disk is full.",
+        );
+    }
+}
+
+pub(super) fn versions(view: &ClusterView<'_>, answers: &Answers, findings: &mut Findings) {
+    let mut versions: Vec<&str> = answers.inspections.iter().flatten().map(|seen| seen.agent.as_str()).collect();
+    versions.sort_unstable();
+    versions.dedup();
+    if let [oldest, .., newest] = versions[..] {
+        let nodes = view.nodes.iter().zip(&answers.inspections);
+        let outdated = nodes.filter(|(_, seen)| seen.as_ref().is_ok_and(|seen| seen.agent == oldest));
+        let names: Vec<&str> = outdated.map(|((node, _), _)| node.name.as_str()).collect();
+        findings.warn(
+            Kind::Version,
+            format!("The orchestrators run different versions, {oldest} and {newest}."),
+            format!("Upgrade {}, one orchestrator at a time.", names.join(", ")),
+        );
+    }
+}

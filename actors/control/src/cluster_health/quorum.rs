@@ -1,0 +1,51 @@
+//! Quorum arithmetic, and the check that a quorum follows one leader.
+
+use protocol::wire::NodeStatus;
+
+use super::{ClusterView, Findings, Kind, consensus::is_lagging};
+
+/// The number of orchestrators that form a quorum of `voters`.
+pub fn size(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
+/// The number of orchestrators that a cluster of `voters` can lose and keep its quorum.
+pub fn tolerated_failures(voters: usize) -> usize {
+    voters.saturating_sub(size(voters))
+}
+
+/// Whether an up-to-date quorum would remain if any one orchestrator were stopped now.
+pub fn may_lose_one(view: &ClusterView<'_>, findings: &Findings) -> bool {
+    let newest = view.highest(|status| status.applied);
+    let current =
+        view.statuses().filter(|(node, status)| view.voters.contains(&node.id()) && !is_lagging(status, newest));
+    findings.can_commit() && current.count() > size(view.voters.len())
+}
+
+pub(super) fn check(view: &ClusterView<'_>, findings: &mut Findings) {
+    let (online, needed) = (view.voters.intersection(&view.answering()).count(), size(view.voters.len()));
+    if online < needed {
+        findings.problem(
+            Kind::NoQuorum,
+            format!(
+                "The cluster has no quorum: it has {online} of {} voting orchestrators online and needs {} more. \
+                 Backups and restores are blocked, but no stored data is lost.",
+                view.voters.len(),
+                needed - online
+            ),
+            "Start the missing orchestrators. If they have moved, run `nuthatch cluster reconnect HOST:PORT`. If \
+             their disks are lost for good, stop the remaining ones and run `nuthatch cluster rebuild`.",
+        );
+        return;
+    }
+    let follows_a_voter = |status: &NodeStatus| {
+        view.statuses().any(|(node, _)| status.leader == Some(node.voter) && view.voters.contains(&node.id()))
+    };
+    if view.statuses().filter(|(_, status)| follows_a_voter(status)).count() < needed {
+        findings.problem(
+            Kind::NoLeader,
+            "The orchestrators have not elected a leader. An election takes a few seconds after a failure.",
+            "If this persists, check the network between the orchestrators (UDP).",
+        );
+    }
+}

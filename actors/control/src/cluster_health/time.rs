@@ -1,0 +1,81 @@
+//! Health checks of the orchestrators' clocks and the cluster's time.
+
+use protocol::{
+    limits,
+    time::UnixMillis,
+    wire::{NodeStatus, TimeAhead},
+};
+
+use super::{ClusterView, Findings, Kind, Wording};
+
+/// The clock skew that causes a warning, in milliseconds. Storages refuse tickets at 15 minutes.
+const SKEW_MS_MAX: u64 = 60_000;
+
+/// The median of the orchestrators' clocks. Between two, the one closer to the caller's clock `now` counts.
+pub fn reference_clock(view: &ClusterView<'_>, now: UnixMillis) -> UnixMillis {
+    let mut clocks: Vec<UnixMillis> = view.statuses().map(|(_, status)| status.clock).collect();
+    match clocks[..] {
+        [] => now,
+        [one, other] if one.0.abs_diff(now.0) < other.0.abs_diff(now.0) => one,
+        [_, other] => other,
+        _ => {
+            clocks.sort_unstable();
+            clocks[clocks.len() / 2]
+        }
+    }
+}
+
+/// The status of the most up-to-date orchestrator and the misdated entries, if the cluster's time is ahead there.
+pub fn ahead<'a>(view: &ClusterView<'a>) -> Option<(&'a NodeStatus, TimeAhead)> {
+    let (_, status) = view.statuses().max_by_key(|(_, status)| status.applied)?;
+    Some((status, status.time_ahead?))
+}
+
+/// Lists the entries with a wrong date, such as `31 snapshots, 2 clients`.
+pub fn misdated(ahead: &TimeAhead, wording: &Wording) -> String {
+    let counts = [(ahead.snapshots, "snapshot"), (ahead.clients, "client"), (ahead.leases, "open lease")];
+    let some = counts.into_iter().filter(|(count, _)| *count > 0);
+    let some: Vec<String> = some.map(|(count, noun)| (wording.counted)(count, noun)).collect();
+    if some.is_empty() { "0 snapshots, clients or leases".into() } else { some.join(", ") }
+}
+
+pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, findings: &mut Findings) {
+    let reference = reference_clock(view, now);
+    let skew = |clock: UnixMillis| clock.0.abs_diff(reference.0);
+    let offset = |one: UnixMillis, other: UnixMillis| {
+        format!("{} {}", (wording.span)(one.0.abs_diff(other.0)), if one > other { "ahead of" } else { "behind" })
+    };
+    for (node, status) in view.statuses().filter(|(_, status)| skew(status.clock) > SKEW_MS_MAX) {
+        let redirects = skew(status.clock) > limits::CLOCKS_APART_MS_MAX;
+        let effect = if redirects { " It redirects backups and restores to the other orchestrators." } else { "" };
+        findings.warn(
+            Kind::Clock,
+            format!("{}'s clock is {} the others.{effect}", node.name, offset(status.clock, reference)),
+            "Set its clock with NTP.",
+        );
+    }
+    if skew(now) > SKEW_MS_MAX {
+        let whose = if view.statuses().count() == 1 { "orchestrator's" } else { "orchestrators'" };
+        findings.warn(
+            Kind::Clock,
+            format!(
+                "This machine's clock is {} the {whose}. Storages refuse requests whose time is 15 minutes off.",
+                offset(now, reference)
+            ),
+            "Set the wrong clock with NTP.",
+        );
+    }
+    if let Some((status, ahead)) = ahead(view) {
+        findings.warn(
+            Kind::Clock,
+            format!(
+                "The cluster's time is {}, which is {} the clocks, because most of them were once wrong. New tokens \
+                 expire before they can be used. The date is wrong on {}.",
+                (wording.time)(status.decided),
+                offset(status.decided, status.clock),
+                misdated(&ahead, wording)
+            ),
+            "Once all clocks are right, run `nuthatch cluster set-time`.",
+        );
+    }
+}
