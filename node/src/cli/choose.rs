@@ -1,9 +1,9 @@
-//! What a person means by a name, or by the first digits of an id; and what happens
-//! before something is taken away.
+//! Lookup of items by name or id prefix, and the preview that a command shows unless it is given `--yes`.
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::{
     error::CliError,
@@ -13,15 +13,15 @@ use crate::{
     },
 };
 
-/// Digits that are enough to mean an id.
+/// The shortest prefix that selects an id.
 const DIGITS_MIN: usize = 4;
 /// The most ids that a message lists, and the most shared names that are reported.
 const LISTED_MAX: usize = 5;
 /// The digits of an id that a message shows.
 const DIGITS_SHOWN: usize = 12;
 
-/// The one item with this name, this id, or an id that begins so. `kind` is what a
-/// person calls it, `list` the command that shows all.
+/// Returns the one item with this name, id or id prefix. `kind` is the item's noun in messages, and `list` is the
+/// command that lists all items.
 pub fn choose<'a, T>(
     items: &'a [T],
     wanted: &str,
@@ -30,7 +30,7 @@ pub fn choose<'a, T>(
     name: impl Fn(&T) -> &str,
     id: impl Fn(&T) -> String,
 ) -> Result<&'a T, CliError> {
-    // A client says itself what it is called: that may be another's id.
+    // A client chooses its own name, which could be another client's id.
     if let Some(one) = items.iter().find(|item| id(item) == wanted) {
         return Ok(one);
     }
@@ -38,14 +38,13 @@ pub fn choose<'a, T>(
     let found: Vec<&T> = items.iter().filter(is_meant).collect();
     match found.as_slice() {
         [one] => Ok(one),
-        [] => Err(CliError::not_found(format!("there is no {kind} {wanted:?}")).hint(format!(
-            "`{list}` shows those that there are. Give a name, or {DIGITS_MIN} or more digits of an id."
-        ))),
+        [] => Err(CliError::not_found(format!("there is no {kind} {wanted:?}"))
+            .hint(format!("Run `{list}` to see them all. Give a name, or at least {DIGITS_MIN} digits of an id."))),
         several => {
             let ids: Vec<String> =
                 several.iter().take(LISTED_MAX).map(|item| id(item)[..DIGITS_SHOWN].to_owned()).collect();
-            Err(CliError::invalid(format!("{wanted:?} means {} {kind}s", several.len()))
-                .hint(format!("Say which by its id: {}.", ids.join(", "))))
+            Err(CliError::invalid(format!("{wanted:?} matches {} {kind}s", several.len()))
+                .hint(format!("Use one of these ids: {}.", ids.join(", "))))
         }
     }
 }
@@ -61,24 +60,32 @@ pub fn shared_names<'a>(kind: &str, items: impl Iterator<Item = (&'a str, String
     by_name.into_iter().filter(|(_, ids)| ids.len() > 1).take(LISTED_MAX).map(warning).collect()
 }
 
-/// Shows what would be done instead of doing it. True if it is to be done.
-pub fn decided(output: Output, yes: bool, would: &[String], mut object: Value) -> bool {
+/// The JSON of a preview. Its `acted` replaces a field of that name in `T`.
+#[derive(Serialize, JsonSchema)]
+pub struct Preview<T> {
+    #[serde(flatten)]
+    object: T,
+    acted: bool,
+    would: Vec<String>,
+}
+
+/// Returns true if `yes` is set. Otherwise prints a preview of the steps in `would`.
+pub fn decided(output: Output, yes: bool, would: &[String], object: impl Serialize) -> bool {
     if yes {
         return true;
     }
-    object["acted"] = false.into();
-    object["would"] = json!(would);
-    output.result(object, || format!("{}\nNothing was changed. Add --yes to do it.", listed(would)));
+    let preview = Preview { object, acted: false, would: would.to_vec() };
+    output.result(preview, || format!("{}\nNothing was changed. Add --yes to do it.", listed(would)));
     false
 }
 
-/// The same where beginning again would be much to type: a person at a terminal is asked.
-pub fn confirmed(output: Output, yes: bool, would: &[String], object: Value) -> bool {
+/// Like [`decided`], but asks at a terminal. This suits commands whose input is tedious to type again.
+pub fn confirmed(output: Output, yes: bool, would: &[String], object: impl Serialize) -> bool {
     if yes || !input::can_ask(output) {
         return decided(output, yes, would, object);
     }
     say(&listed(would));
-    let agrees = input::agrees("Do it?");
+    let agrees = input::agrees("Continue?");
     if !agrees {
         say("Nothing was changed.");
     }
@@ -90,7 +97,7 @@ fn listed(would: &[String]) -> String {
     format!("This would:\n{}", lines.join("\n"))
 }
 
-/// What was named by the option `--what`, or else the only one of `all`. The command `make` makes one.
+/// Returns the value of the option `--what`, or else the only name in `all`. The command `make` creates an item.
 pub async fn named_or_only(
     named: Option<&str>,
     all: impl Future<Output = Result<Vec<String>, CliError>>,
@@ -102,8 +109,8 @@ pub async fn named_or_only(
     }
     match &all.await?[..] {
         [only] => Ok(only.clone()),
-        [] => Err(CliError::not_found(format!("there is no {what} yet")).hint(format!("First: nuthatch {make}"))),
-        several => Err(CliError::usage(format!("say with --{what} which is meant: {several:?}"))),
+        [] => Err(CliError::not_found(format!("there is no {what} yet")).hint(format!("Run `nuthatch {make}` first."))),
+        several => Err(CliError::usage(format!("there are several {what}s; choose one with --{what}: {several:?}"))),
     }
 }
 
@@ -120,6 +127,12 @@ mod tests {
             ("abce", "ffff00000000"),
         ];
         choose(&ALL, wanted, "client", "nuthatch client list", |one| one.0, |one| one.1.into()).map(|one| one.1)
+    }
+
+    #[test]
+    fn a_preview_never_claims_to_have_acted() {
+        let preview = Preview { object: BTreeMap::from([("acted", true)]), acted: false, would: vec!["x".into()] };
+        assert_eq!(serde_json::to_value(preview).unwrap().to_string(), r#"{"acted":false,"would":["x"]}"#);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::{
     args::Enroll,
     escrow, key,
-    orchestrators::again,
+    session::again,
     session::{ClientSession, client_env},
 };
 use crate::{

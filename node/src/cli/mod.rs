@@ -1,29 +1,24 @@
 //! The command line: what can be asked, what is done then, and how it went.
 
-pub(crate) mod admins;
 pub(crate) mod alert;
 pub(crate) mod args;
-pub(crate) mod audit;
 pub(crate) mod backup;
 mod choose;
-pub mod clients;
-pub mod cluster;
+mod clients;
+pub mod commands;
 pub(crate) mod diff;
 mod dispatch;
 pub(crate) mod domain;
 pub(crate) mod enroll;
 pub(crate) mod escrow;
 pub(crate) mod generate;
-mod health;
 pub(crate) mod key;
-pub(crate) mod orchestrators;
+mod new_cluster;
 pub(crate) mod order;
 mod patterns;
-pub(crate) mod people;
 pub(crate) mod policy;
 mod protection;
 mod reader;
-pub(crate) mod rebuild;
 pub(crate) mod reconnect;
 pub(crate) mod recover;
 pub(crate) mod release;
@@ -40,10 +35,9 @@ pub(crate) mod snapshot;
 mod sources;
 pub(crate) mod storage;
 mod stream;
-pub(crate) mod time;
-pub(crate) mod token;
 pub(crate) mod tokens;
 pub(crate) mod trash;
+mod value_parsers;
 pub(crate) mod verify;
 
 use std::{ffi::OsString, process::ExitCode};
@@ -52,11 +46,11 @@ use clap::Parser as _;
 
 pub use self::{
     args::{Cli, Demo, DemoStorage, NodeRun, NodeVouch},
-    cluster::NewCluster,
     dispatch::run,
+    new_cluster::NewCluster,
     session::{ClientSession, OperatorSession, client_cache, client_env},
     storage::NewStorage,
-    token::NewToken,
+    tokens::NewToken,
 };
 use crate::{
     error::{CliError, Exit},

@@ -1,83 +1,54 @@
-//! Showing who is protected. Orchestrators have judged that, and nothing here does.
+//! Text for the health of clients. The orchestrators judge it; this module only formats it.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use control::health::verdict;
 use protocol::{
     decided::{Concern, Severity},
-    time::UnixMillis,
-    wire::{ClientStatus, Health},
+    wire::ClientStatus,
 };
-use serde_json::{Value, json};
 
 use crate::terminal::{human, text};
 
-/// Concerns that are told of all clients together.
-const TOLD_MAX: usize = 20;
+/// The most health issues that are listed for all clients together.
+const LISTED_MAX: usize = 20;
 
-/// What scripts are told of it.
-pub fn object(health: Option<&Health>) -> Value {
-    let report = health.and_then(|health| health.report.as_ref());
-    let concern =
-        |it: &Concern| json!({ "kind": it.kind, "severity": it.severity.name(), "text": it.text, "advice": it.advice });
-    json!({
-        "health": health.map(verdict),
-        "concerns": health.iter().flat_map(|health| &health.concerns).map(concern).collect::<Vec<_>>(),
-        "sure": health.and_then(sure),
-        "snapshots_lacking": health.map(|health| health.lacking),
-        "overdue_secs": health.and_then(|health| health.overdue_secs),
-        "next_run_ms": health.and_then(next_run).map(|at| at.0),
-        "reported_ms": report.map(|(at, _)| at.0),
-        "policy": report.map(|(_, report)| report.policy),
-        "agent": report.map(|(_, report)| &report.agent),
-    })
+/// A health issue of one client, escaped for a terminal.
+pub struct Issue {
+    /// The client's name and the issue.
+    pub text: String,
+    /// The remedy, which may be empty.
+    pub next_step: String,
 }
 
-/// How sure the newest snapshot is.
-fn sure(health: &Health) -> Option<&'static str> {
-    health.newest.map(|_| if health.is_present { "present" } else { "stored" })
-}
-
-fn next_run(health: &Health) -> Option<UnixMillis> {
-    health.report.as_ref()?.1.next_run
-}
-
-/// Verdict, newest snapshot and next run, for a table.
-pub fn cells(client: &ClientStatus, now: UnixMillis) -> [String; 3] {
-    let Some(health) = client.health() else {
-        return ["-".into(), client.newest.map_or_else(|| "-".into(), human::time), "-".into()];
-    };
-    let newest =
-        health.newest.zip(sure(&health)).map(|(at, sure)| format!("{} ago, {sure}", human::roughly(now.since(at))));
-    let next = next_run(&health)
-        .map(|at| if at > now { format!("in {}", human::roughly(at.since(now))) } else { "due".into() });
-    [Some(text::safe(verdict(&health)).into()), newest, next].map(|cell| cell.unwrap_or_else(|| "-".into()))
-}
-
-/// What is wrong, and what to do.
-pub fn told(concern: &Concern) -> String {
-    text::safe(format!("{} {}", concern.text, concern.advice).trim_end()).into()
-}
-
-/// A line for each thing that somebody should look at, the worst first.
-pub fn notes(clients: &[ClientStatus]) -> Vec<String> {
-    let mut all = Vec::new();
-    for (client, health) in clients.iter().filter_map(|client| Some((client, client.health()?))) {
-        let serious = health.concerns.iter().filter(|concern| concern.severity > Severity::Info);
-        all.extend(
-            serious.map(|concern| {
-                (concern.severity, format!("{}: {}", text::safe(&client.enrollment.name), told(concern)))
-            }),
-        );
+impl Issue {
+    /// The issue and its remedy on one line.
+    pub fn line(&self) -> String {
+        format!("{} {}", self.text, self.next_step).trim_end().into()
     }
-    all.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
-    let more = all.len().saturating_sub(TOLD_MAX);
-    let more = (more > 0)
-        .then(|| format!("And {} more: `nuthatch client show NAME` says all of one.", human::count(more as u64)));
-    all.into_iter().take(TOLD_MAX).map(|(_, line)| line).chain(more).collect()
 }
 
-/// How many clients there are of each verdict.
+/// The health issues that need attention, the worst first. If there are many, the last item counts the rest.
+pub fn issues(clients: &[ClientStatus]) -> Vec<Issue> {
+    let mut all: Vec<(&str, Concern)> = Vec::new();
+    for (client, health) in clients.iter().filter_map(|client| Some((client, client.health()?))) {
+        let serious = health.concerns.into_iter().filter(|concern| concern.severity > Severity::Info);
+        all.extend(serious.map(|concern| (client.enrollment.name.as_str(), concern)));
+    }
+    all.sort_by_key(|(_, concern)| Reverse(concern.severity));
+    let more = all.len().saturating_sub(LISTED_MAX);
+    let more = (more > 0).then(|| Issue {
+        text: format!("{} not shown.", human::counted(more as u64, "more issue")),
+        next_step: "Run `nuthatch client show NAME` to see all issues of a client.".into(),
+    });
+    let issue = |(name, concern): (&str, Concern)| Issue {
+        text: text::safe(&format!("{name}: {}", concern.text)).into(),
+        next_step: text::safe(&concern.advice).into(),
+    };
+    all.into_iter().take(LISTED_MAX).map(issue).chain(more).collect()
+}
+
+/// The number of clients with each verdict.
 pub fn counts(clients: &[ClientStatus]) -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
     for health in clients.iter().filter_map(ClientStatus::health) {
@@ -86,7 +57,7 @@ pub fn counts(clients: &[ClientStatus]) -> BTreeMap<String, u64> {
     counts
 }
 
-/// The same in a line.
+/// Those counts on one line.
 pub fn summary(counts: &BTreeMap<String, u64>) -> String {
     let each: Vec<String> =
         counts.iter().map(|(verdict, count)| format!("{} {}", human::count(*count), text::safe(verdict))).collect();

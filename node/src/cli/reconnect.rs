@@ -4,10 +4,7 @@ use actors::client::Client;
 use protocol::record::Orchestrator;
 use serde_json::{Value, json};
 
-use super::{
-    args::{ClusterReconnect, Reconnect},
-    session::OperatorSession,
-};
+use super::args::Reconnect;
 use crate::{
     error::CliError,
     terminal::{output::Output, text},
@@ -19,23 +16,6 @@ pub async fn client(args: Reconnect, output: Output) -> Result<(), CliError> {
     let found = Client::reconnect(session.env(), &args.address).await.map_err(CliError::from);
     let found = session.close(found).await?;
     output.result(found_json(&found), || format!("{} From now on this machine finds the others by it.", said(&found)));
-    Ok(())
-}
-
-/// `cluster reconnect`.
-pub async fn operator(args: ClusterReconnect, output: Output) -> Result<(), CliError> {
-    let session = OperatorSession::open(&args.home.path()?).await?;
-    let found = session.operator.reconnect(&args.addresses).await.map_err(CliError::from);
-    let found = session.close(found).await?;
-    let nodes: Vec<Value> = found.iter().map(found_json).collect();
-    output.result(json!({ "orchestrators": nodes }), || {
-        let said: Vec<String> = found.iter().map(said).collect();
-        format!(
-            "{}\nOrchestrators that moved find each other within a minute: nuthatch cluster status\nIf all of them moved at once, on each client: nuthatch reconnect {}",
-            said.join("\n"),
-            args.addresses.first().map_or("HOST:PORT", String::as_str)
-        )
-    });
     Ok(())
 }
 

@@ -18,9 +18,8 @@ use serde_json::{Value, json};
 
 use super::{
     args::{KeyRotate, Recover},
-    choose, escrow, key,
-    orchestrators::again,
-    restore,
+    choose, escrow, key, restore,
+    session::again,
     session::{ClientSession, absolute, client_env},
     snapshot::{finish, stopped},
 };

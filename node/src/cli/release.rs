@@ -24,7 +24,7 @@ use zeroize::Zeroizing;
 use super::{
     args::{HomeArgs, ReleaseCommand, ReleaseKey, ReleaseSign, ReleaseTrust},
     choose,
-    orchestrators::root_key,
+    root::root_key,
     session::OperatorSession,
 };
 use crate::{

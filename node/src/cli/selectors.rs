@@ -1,4 +1,4 @@
-//! Whom a policy or an order is for, as people write it.
+//! Selectors such as `tag:NAME`, which name the clients that a policy or an order applies to.
 
 use protocol::{
     failure::Failure,
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::error::CliError;
 
-/// The names of domains and clients, asked for when one is needed: those of clients take a majority.
+/// The names of domains and clients. They are fetched on first use, because listing clients needs a quorum.
 pub struct Names<'a> {
     session: &'a OperatorSession,
     domains: OnceCell<Vec<Domain>>,
@@ -36,7 +36,7 @@ impl<'a> Names<'a> {
         Ok(self.domains.get_or_try_init(|| domains(self.session)).await?)
     }
 
-    /// What `cluster`, `domain:NAME`, `tag:NAME` or `client:NAME` means.
+    /// Parses `cluster`, `domain:NAME`, `tag:NAME` or `client:NAME`.
     pub async fn parse(&self, text: &str) -> Result<Selector, CliError> {
         match text.split_once(':') {
             None if text == "cluster" => Ok(Selector::Cluster),
@@ -45,12 +45,12 @@ impl<'a> Names<'a> {
                 Ok(Selector::Client(clients::among(self.clients().await?, name)?.enrollment.client))
             }
             Some(("domain", name)) => Ok(Selector::Domain(domain::among(self.domains().await?, name)?.id)),
-            _ => Err(CliError::usage(format!("{text:?} does not say whom this is for"))
+            _ => Err(CliError::usage(format!("{text:?} is not a valid selector"))
                 .hint("Write cluster, domain:NAME, tag:NAME or client:NAME.")),
         }
     }
 
-    /// What `parse` reads as this: with an id, where no name means it.
+    /// Formats a selector as `parse` reads it, with an id if the name is ambiguous or unknown.
     pub async fn show(&self, selector: &Selector) -> String {
         match selector {
             Selector::Cluster => "cluster".into(),

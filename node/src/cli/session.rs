@@ -1,9 +1,10 @@
-//! What a command works with: the machine's `Env`, and the operator or client in it.
+//! Sessions: the machine's `Env`, with the operator or the client that a command acts as.
 
 use std::path::{Component, Path, PathBuf};
 
 use actors::{client::Client, net::Pace, operator::Operator};
 use env::Env;
+use protocol::failure::{Code, Failure};
 
 use super::args::{DataArgs, HomeArgs};
 use crate::{
@@ -51,10 +52,13 @@ pub fn client_cache(directory: &Path) -> CacheSettings {
 pub async fn reader_env(path: &Path) -> Result<RealEnv, CliError> {
     if !path.is_dir() {
         return Err(CliError::not_found(format!(
-            "there are no keys of a client: there is no directory {}",
+            "cannot find the client's keys: there is no directory {}",
             path.display()
         ))
-        .hint("Put a copy of the client's file `client` into a directory, and name that with --data-dir; or give its recovery kit with --kit-file."));
+        .hint(
+            "Give --data-dir a directory with a copy of the machine's file `client`, or give its recovery \
+             kit with --kit-file.",
+        ));
     }
     let cache = CacheSettings { directory: None, memory_bytes: READER_MEMORY_BYTES, disk_bytes: 0 };
     open(EnvSettings { data: path.to_path_buf(), cache }).await
@@ -65,13 +69,22 @@ async fn open(settings: EnvSettings) -> Result<RealEnv, CliError> {
     opened.map_err(|error| CliError::file("use the directory", &settings.data, &error))
 }
 
+/// Converts the failure of a resumable operation, with the advice to run the command again.
+pub fn again(failure: Failure) -> CliError {
+    let (code, error) = (failure.code, CliError::from(failure));
+    match code {
+        Code::Retry => error.hint("Run the same command again to resume."),
+        Code::Superseded => error.hint("Someone else has just made the same change."),
+        _ => error,
+    }
+}
+
 impl HomeArgs {
     /// The operator's directory.
     pub fn path(&self) -> Result<PathBuf, CliError> {
         let path = self.home.clone().or_else(home::default_path);
         let path = path.ok_or_else(|| {
-            CliError::usage("where the operator's directory is cannot be told: HOME is not set")
-                .hint("Give it with --home DIR.")
+            CliError::usage("cannot locate the operator's directory: HOME is not set").hint("Give it with --home DIR.")
         })?;
         absolute(&path)
     }
@@ -87,7 +100,7 @@ impl DataArgs {
                 let data = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
                 let data = data.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/share")));
                 data.map(|data| data.join("nuthatch")).ok_or_else(|| {
-                    CliError::usage("where the data directory is cannot be told: HOME is not set")
+                    CliError::usage("cannot locate the data directory: HOME is not set")
                         .hint("Give it with --data-dir DIR.")
                 })
             }
@@ -126,8 +139,10 @@ impl OperatorSession {
     /// Opens the operator's directory; connects when there is something to ask.
     pub async fn open(path: &Path) -> Result<Self, CliError> {
         if !path.is_dir() {
-            return Err(CliError::not_found(format!("there is no operator's directory at {}", path.display()))
-                .hint("Say with --home where the cluster's keys are: whoever made it has them. For a new cluster: nuthatch cluster init"));
+            return Err(CliError::not_found(format!("there is no operator's directory at {}", path.display())).hint(
+                "Give the directory with the cluster's keys with --home; the person who created the cluster has \
+                 it. To create a cluster, run `nuthatch setup` or `nuthatch cluster init`.",
+            ));
         }
         let real = operator_env(path).await?;
         let home = Home::of(real.env());
@@ -170,7 +185,8 @@ impl ClientSession {
         let here = path.display();
         if !path.is_dir() {
             return Err(CliError::invalid(format!("this machine is not enrolled: there is no {here}")).hint(
-                "Get a token from the operator and run `nuthatch enroll`. If it has joined already: its keys may be root's (run this with sudo), or elsewhere (--data-dir).",
+                "Get a token from an admin and run `nuthatch enroll`. If the machine is already enrolled, its keys may \
+                 belong to root (use sudo) or be in another directory (use --data-dir).",
             ));
         }
         Self::of(client_env(path).await?)

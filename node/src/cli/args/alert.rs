@@ -5,10 +5,8 @@ use std::{path::PathBuf, time::Duration};
 use clap::{ArgGroup, Args, Subcommand};
 use control::health::KINDS;
 
-use super::{
-    HomeArgs,
-    operator::{keyword, label},
-};
+use super::HomeArgs;
+use crate::cli::value_parsers::{keyword, label};
 use crate::settings::units::lifetime;
 
 /// Commands about alerts.

@@ -5,13 +5,8 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Subcommand};
 use control::policy::Change;
 
-use super::{
-    DataArgs, ReadArgs,
-    operator::{address, label},
-    reading::SnapshotDiff,
-    recover::Owner,
-    sources::SourceArgs,
-};
+use super::{DataArgs, ReadArgs, reading::SnapshotDiff, recover::Owner, sources::SourceArgs};
+use crate::cli::value_parsers::{address, label};
 use crate::settings::units::{duration, size};
 
 /// Join a cluster with this machine.

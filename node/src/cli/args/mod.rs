@@ -1,16 +1,11 @@
 //! The command line: what can be asked, and how it is explained.
 
-mod admin;
 mod alert;
 mod client;
-mod domain;
 mod escrow;
 mod generate;
 mod key;
-mod operator;
-mod orchestrator;
 mod order;
-mod person;
 mod policy;
 mod reading;
 mod recover;
@@ -27,20 +22,12 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 pub use self::{
-    admin::{AdminAdd, AdminCommand, AdminCreate, AdminRecover, AdminRemove},
     alert::{AlertAdd, AlertCommand, AlertTarget},
     client::{Enroll, Reconnect, Separate, SnapshotCommand, SnapshotCreate, SnapshotLs, SnapshotShow, StaminaArgs},
-    domain::{DomainCommand, DomainCreate, DomainNamed, DomainRemove, DomainRotate},
     escrow::{EscrowCommand, EscrowConsent, EscrowCreate, EscrowRecover, EscrowRequest, EscrowSet},
     generate::{Completions, Man},
     key::{KeyChangePassphrase, KeyCheck, KeyCommand, KeyExport, KeyRotate},
-    operator::{
-        ClientCommand, ClientRename, ClientRevoke, ClientShow, ClusterCommand, ClusterInit, ClusterRebuild,
-        ClusterReconnect, ClusterRotateRoot, ClusterSetTime, TokenCommand, TokenCreate, TokenRevoke,
-    },
-    orchestrator::{OrchestratorAdd, OrchestratorCommand, OrchestratorRemove},
     order::{OrderArgs, OrderCommand, OrderShow, ScheduleCommand},
-    person::{PersonAdd, PersonCommand, PersonRemove},
     policy::{
         AmendArgs, ClientTag, PolicyApply, PolicyCommand, PolicyDiff, PolicyEdit, PolicyExplain, PolicyExport,
         PolicyGet, PolicyRollback, PolicySet, PolicyTest,
@@ -58,6 +45,8 @@ pub use self::{
     },
     trash::{NodeEmptyTrash, NodeRestoreTrash, StorageUndelete},
 };
+
+use super::commands;
 
 const AFTER: &str = "\
 First try, with nothing to configure:
@@ -107,40 +96,24 @@ pub enum Command {
     /// Run a node in the foreground.
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Make a cluster, and look at it.
     #[command(subcommand)]
-    Cluster(ClusterCommand),
-    /// Add and remove orchestrators.
+    Cluster(commands::cluster::Command),
     #[command(subcommand)]
-    Orchestrator(OrchestratorCommand),
-    /// Say whose signatures count.
+    Orchestrator(commands::orchestrator::Command),
     #[command(subcommand)]
-    Admin(AdminCommand),
-    /// Let others look, or give orders, without changing anything.
+    Admin(commands::admin::Command),
     #[command(subcommand)]
-    Person(PersonCommand),
-    /// List who did what to the cluster, and when.
-    ///
-    /// What people decided, by whose signature, also what was replaced or revoked since,
-    /// and who voted when. The log dates it; each signature that is kept is checked here.
-    #[command(after_long_help = "\
-Example:
-  nuthatch audit
-
-JSON: entries: [number, at_ms, who, act, about, key, version, hash, verified]")]
-    Audit(HomeArgs),
+    Person(commands::person::Command),
+    Audit(commands::audit::Args),
     /// Add object storage to the cluster.
     #[command(subcommand)]
     Storage(StorageCommand),
-    /// Make domains: clients that share deduplication.
     #[command(subcommand)]
-    Domain(DomainCommand),
-    /// Make the tokens with which machines join, and end them.
+    Domain(commands::domain::Command),
     #[command(subcommand)]
-    Token(TokenCommand),
-    /// Look at the machines that have joined, and shut them out.
+    Token(commands::token::Command),
     #[command(subcommand)]
-    Client(ClientCommand),
+    Client(commands::client::Command),
     /// Say what machines back up, when, and where to.
     #[command(subcommand)]
     Policy(PolicyCommand),

@@ -5,10 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use control::policy::Change;
 
-use super::{
-    HomeArgs,
-    operator::{keyword, label, reason},
-};
+use super::HomeArgs;
+use crate::cli::value_parsers::{keyword, label, reason};
 use crate::settings::units::{size, switch};
 
 /// Commands about policies.

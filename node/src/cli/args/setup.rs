@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use clap::Args;
 use protocol::limits::TOKEN_USES_MAX;
 
-use super::{BucketArgs, HomeArgs, ProvisionArgs, RootKeyArgs, operator::label};
+use super::{BucketArgs, HomeArgs, ProvisionArgs, RootKeyArgs};
+use crate::cli::value_parsers::label;
 
 /// Make this machine a backup server, with one command.
 ///

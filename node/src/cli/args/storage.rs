@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{HomeArgs, operator::label};
+use super::HomeArgs;
+use crate::cli::value_parsers::label;
 
 /// Commands about storages.
 #[derive(Debug, Subcommand)]

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::{CredentialArgs, HomeArgs, operator::label};
+use super::{CredentialArgs, HomeArgs};
 use crate::cli::since::Since;
+use crate::cli::value_parsers::label;
 
 /// Bring back objects that were deleted from a versioned bucket.
 ///

@@ -1,4 +1,4 @@
-//! Who did what to the cluster, and when.
+//! The `audit` command: the audit log of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,42 +10,78 @@ use protocol::{
     ids::{ClusterId, NodeId},
     record::{Payload, Record, Subject},
 };
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::{args::HomeArgs, session::OperatorSession};
+use super::person;
 use crate::{
-    error::CliError,
-    terminal::{human, output::Output, text},
+    cli::{args::HomeArgs, session::OperatorSession},
+    error::{CliError, Exit},
+    terminal::{human, json_help, output::Output},
 };
 
-/// `audit`.
-pub async fn audit(home: &HomeArgs, output: Output) -> Result<(), CliError> {
-    let session = OperatorSession::open(&home.path()?).await?;
-    let cluster = ClusterId::of_root(&session.operator.trust().root);
-    let read = async {
-        let (_, keyset) = session.operator.keyset().await?;
-        Ok::<_, CliError>((keyset, session.operator.audit().await?))
-    };
-    let read = read.await;
-    let (keyset, entries) = session.close(read).await?;
+/// Show who changed what in the cluster, and when.
+///
+/// The audit log lists every signed change, including those that were later replaced or revoked, and every change of
+/// the voting orchestrators. Times come from the cluster's log. This command verifies each signature that the cluster
+/// has kept.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Example:
+  nuthatch audit"))]
+pub struct Args {
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    entries: Vec<EntryJson<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct EntryJson<'a> {
+    number: u64,
+    at_ms: u64,
+    who: &'a str,
+    act: &'static str,
+    about: &'a str,
+    #[serde(flatten)]
+    signature: Option<Signature>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Signature {
+    key: String,
+    version: String,
+    hash: String,
+    verified: Option<bool>,
+}
+
+/// Runs `audit`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let (cluster, keyset, entries) = OperatorSession::with(&args.home, async |session| {
+        let cluster = ClusterId::of_root(&session.operator.trust().root);
+        Ok((cluster, session.operator.keyset().await?.1, session.operator.audit().await?))
+    })
+    .await?;
     let names: BTreeMap<NodeId, String> =
         keyset.orchestrators.iter().map(|node| (node.id(), node.name.clone())).collect();
     let mut seen = BTreeSet::new();
-    let told: Vec<Told<'_>> = entries.iter().map(|entry| Told::of(entry, &cluster, &names, &mut seen)).collect();
-    let object = json!({ "entries": told.iter().map(Told::json).collect::<Vec<_>>() });
-    output.result(object, || {
-        if told.is_empty() {
-            return "Nothing was done yet.".into();
+    let entries: Vec<Entry<'_>> = entries.iter().map(|entry| Entry::of(entry, &cluster, &names, &mut seen)).collect();
+    output.result(Report { entries: entries.iter().map(Entry::json).collect() }, || {
+        if entries.is_empty() {
+            return "The audit log is empty.".into();
         }
-        let mut rows = vec![["WHEN", "WHO", "WHAT", "ABOUT"].map(String::from).to_vec()];
-        rows.extend(told.iter().map(Told::row));
+        let mut rows = vec![["TIME", "WHO", "ACTION", "DETAILS"].map(String::from).to_vec()];
+        rows.extend(entries.iter().map(Entry::row));
         human::columns(&rows, &[])
     });
-    Ok(())
+    Ok(Exit::Success)
 }
 
-/// One entry, as people read it.
-struct Told<'a> {
+/// An entry of the audit log with its description.
+struct Entry<'a> {
     entry: &'a AuditEntry,
     who: String,
     act: &'static str,
@@ -54,8 +90,8 @@ struct Told<'a> {
     verified: Option<bool>,
 }
 
-impl<'a> Told<'a> {
-    /// `seen`: what earlier entries were about.
+impl<'a> Entry<'a> {
+    /// `seen` holds the subjects of earlier entries.
     fn of(
         entry: &'a AuditEntry,
         cluster: &ClusterId,
@@ -129,31 +165,37 @@ impl<'a> Told<'a> {
         }
     }
 
-    fn json(&self) -> Value {
-        let mut object = json!({
-            "number": self.entry.number,
-            "at_ms": self.entry.at.0,
-            "who": self.who,
-            "act": self.act,
-            "about": self.about,
-        });
-        if let Act::Signed { author, version, hash, .. } = &self.entry.act {
-            object["key"] = author.to_string().into();
-            object["version"] = version.to_string().into();
-            object["hash"] = hash.to_string().into();
-            object["verified"] = self.verified.into();
-        }
-        object
+    fn json(&self) -> EntryJson<'_> {
+        let signature = match &self.entry.act {
+            Act::Signed { author, version, hash, .. } => Some(Signature {
+                key: author.to_string(),
+                version: version.to_string(),
+                hash: hash.to_string(),
+                verified: self.verified,
+            }),
+            _ => None,
+        };
+        let (number, at_ms) = (self.entry.number, self.entry.at.0);
+        EntryJson { number, at_ms, who: &self.who, act: self.act, about: &self.about, signature }
     }
 
+    /// The table's row. Scripts match on the JSON values, so only the text has local times and the plainer labels.
     fn row(&self) -> Vec<String> {
-        let doubt = if self.verified == Some(false) { " (the signature is false)" } else { "" };
-        vec![
-            human::time(self.entry.at),
-            text::safe(&self.who).into_owned(),
-            self.act.to_owned(),
-            format!("{}{doubt}", text::safe(&self.about)),
-        ]
+        let act = match self.act {
+            "voters are" => "voters changed",
+            "raised to" => "cluster version raised",
+            "domain made" => "domain created",
+            "token made" => "token created",
+            "secrets sealed to admins" => "secrets encrypted for admins",
+            act => act,
+        };
+        let about = match &self.entry.act {
+            Act::TimeSet { from, to } => format!("from {} to {}", human::time(*from), human::time(*to)),
+            Act::Level(version) => format!("to {version}"),
+            _ if self.verified == Some(false) => format!("{} (invalid signature)", self.about),
+            _ => self.about.clone(),
+        };
+        vec![human::time(self.entry.at), self.who.clone(), act.into(), about]
     }
 }
 
@@ -196,14 +238,14 @@ fn described(record: &Record, first: bool) -> (&'static str, String) {
         Payload::Policies(index) => ("policies changed", format!("number {}{}", index.number, because(&index.message))),
         Payload::Target(target) if target.channel.is_none() => ("target removed", target.name.clone()),
         Payload::Target(target) => ("target set", target.name.clone()),
-        Payload::Person(person) => ("role given", format!("{}: {}", person.name, super::people::role(person))),
+        Payload::Person(it) => ("role given", format!("{}: {}", it.name, person::role(it))),
         Payload::Address(_) | Payload::Policy(_) | Payload::Order(_) | Payload::Unknown(..) => {
             subject_only(&record.subject())
         }
     }
 }
 
-/// What can be said of a record that is not kept, or whose content is sealed.
+/// Describes a record that is not kept, or whose content is encrypted.
 fn subject_only(subject: &Subject) -> (&'static str, String) {
     match subject {
         Subject::Keyset => ("keyset signed", String::new()),
@@ -224,7 +266,7 @@ fn subject_only(subject: &Subject) -> (&'static str, String) {
         Subject::Person(key) => ("role given", key.short()),
         Subject::Order(id) => ("order given", id.short()),
         Subject::Unknown { kind, id } => {
-            ("signed", format!("something that only later programs know ({kind}: {id:?})"))
+            ("signed", format!("a record that only newer versions understand ({kind}: {id:?})"))
         }
     }
 }

@@ -14,7 +14,7 @@ pub use self::offline::{create, recover};
 use super::{
     args::{EscrowConsent, EscrowRequest, EscrowSet},
     choose, clients,
-    orchestrators::root_key,
+    root::root_key,
     session::OperatorSession,
 };
 use crate::{

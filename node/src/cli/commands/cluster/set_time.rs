@@ -1,81 +1,92 @@
-//! Setting the cluster's time back, after a clock was ahead.
+//! The `cluster set-time` command.
 
-use actors::operator::Roster;
-use protocol::{
-    limits,
-    time::UnixMillis,
-    wire::{NodeStatus, TimeAhead},
-};
-use serde_json::json;
+use control::cluster_health::time;
+use protocol::{limits, wire::TimeAhead};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::{args::ClusterSetTime, choose, health, orchestrators, session::OperatorSession};
+use super::{view, wording};
 use crate::{
+    cli::{
+        args::{HomeArgs, RootKeyArgs},
+        choose::{self, Preview},
+        root::root_key,
+        session::{OperatorSession, again},
+    },
     error::CliError,
-    terminal::{human, output::Output},
+    terminal::{json_help, output::Output},
 };
 
-/// `cluster set-time`.
-pub async fn set(args: ClusterSetTime, output: Output) -> Result<(), CliError> {
-    let session = OperatorSession::open(&args.home.path()?).await?;
-    let done = set_in(&session, &args, output).await;
-    session.close(done).await
+/// Set the cluster's time back after a clock was ahead.
+///
+/// The cluster's time never goes back by itself. If the clocks of most orchestrators were once ahead, it stays ahead:
+/// new tokens expire before they can be used, and snapshots get the wrong date.
+///
+/// Correct all clocks first. This command then sets the cluster's time to them and corrects the wrong dates. It needs
+/// the root key. Without --yes it only shows a preview.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
+Example:
+  nuthatch cluster set-time --yes"))]
+pub struct Args {
+    /// Make the change instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    root: RootKeyArgs,
+    #[command(flatten)]
+    home: HomeArgs,
 }
 
-async fn set_in(session: &OperatorSession, args: &ClusterSetTime, output: Output) -> Result<(), CliError> {
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    acted: bool,
+    time_ms: u64,
+    /// Absent if the time was not ahead.
+    #[serde(flatten)]
+    correction: Option<Correction>,
+}
+
+#[derive(Clone, Copy, Serialize, JsonSchema)]
+struct Correction {
+    from_ms: u64,
+    clients: u64,
+    snapshots: u64,
+    leases: u64,
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| set_time(session, &args, output).await).await
+}
+
+async fn set_time(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
     let roster = session.operator.roster().await?;
-    let now = session.env().clock.now();
-    let clock = health::reference(&roster, now);
+    let (view, wording, now) = (view(&roster), wording(output), session.env().clock.now());
+    let (clock, show) = (time::reference_clock(&view, now), wording.time);
     if clock.0.abs_diff(now.0) > limits::CLOCKS_APART_MS_MAX {
-        return Err(CliError::invalid(format!(
-            "this machine's clock shows {now}, and the orchestrators' {clock}: nobody can say which is right"
-        ))
-        .hint("Set them all by NTP, and run this again."));
+        let message = format!("this machine's clock shows {}, but the orchestrators' shows {}", show(now), show(clock));
+        return Err(CliError::invalid(message).hint("Set all clocks with NTP, then run this command again."));
     }
-    let Some((status, ahead)) = ahead(&roster) else {
-        output.result(json!({ "acted": false, "time_ms": clock.0 }), || {
-            "The cluster's time is that of the clocks: there is nothing to set back.".into()
+    let Some((status, ahead)) = time::ahead(&view) else {
+        output.result(Report { acted: false, time_ms: clock.0, correction: None }, || {
+            "The cluster's time matches the clocks. Nothing was changed.".into()
         });
         return Ok(());
     };
-    let mut object = json!({
-        "from_ms": status.decided.0,
-        "time_ms": clock.0,
-        "clients": ahead.clients,
-        "snapshots": ahead.snapshots,
-        "leases": ahead.leases,
-    });
+    let TimeAhead { clients, snapshots, leases } = ahead;
+    let correction = Some(Correction { from_ms: status.decided.0, clients, snapshots, leases });
+    let misdated = time::misdated(&ahead, &wording);
     let would = [
-        format!("set the cluster's time back from {} to {clock}", status.decided),
-        format!("date {} again", told(&ahead)),
+        format!("set the cluster's time back from {} to {}", show(status.decided), show(clock)),
+        format!("correct the dates of {misdated}"),
     ];
-    if !choose::decided(output, args.yes, &would, object.clone()) {
+    if !choose::decided(output, args.yes, &would, Report { acted: false, time_ms: clock.0, correction }) {
         return Ok(());
     }
-    let root = orchestrators::root_key(session, args.root.passphrase_file.as_deref())?;
-    let time = session.operator.set_time(&root).await.map_err(orchestrators::again)?;
-    object["acted"] = true.into();
-    object["time_ms"] = time.0.into();
-    output.result(object, || format!("The cluster's time is {time}. Dated again: {}.", told(&ahead)));
+    let root = root_key(session, args.root.passphrase_file.as_deref())?;
+    let time = session.operator.set_time(&root).await.map_err(again)?;
+    output.result(Report { acted: true, time_ms: time.0, correction }, || {
+        format!("Set the cluster's time to {}, and corrected the dates of {misdated}.", show(time))
+    });
     Ok(())
-}
-
-/// Who has seen most of the log, if the cluster's time is ahead of the clocks there, and what
-/// that has dated wrongly.
-pub fn ahead(roster: &Roster) -> Option<(&NodeStatus, TimeAhead)> {
-    let (_, status) = roster.statuses().max_by_key(|(_, status)| status.applied)?;
-    Some((status, status.time_ahead?))
-}
-
-/// What is dated wrongly, in words.
-pub fn told(ahead: &TimeAhead) -> String {
-    let counts = [(ahead.snapshots, "snapshot"), (ahead.clients, "client"), (ahead.leases, "open lease")];
-    let some: Vec<String> =
-        counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, noun)| human::counted(count, noun)).collect();
-    if some.is_empty() { "no snapshot, client or lease".into() } else { some.join(", ") }
-}
-
-/// How far one time is from another, in words.
-pub fn apart(one: UnixMillis, other: UnixMillis) -> String {
-    let span = human::span(one.0.abs_diff(other.0));
-    format!("{span} {}", if one > other { "ahead of" } else { "behind" })
 }

@@ -1,139 +1,148 @@
-//! Who can learn what in a domain, in plain words.
+//! The `domain explain` command: who can read or infer what in a domain.
 
 use protocol::{
-    format::escrow::EscrowKey,
     record::{Domain, Trust},
     wire::ClientStatus,
 };
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::trust_name;
 use crate::{
-    cli::{args::DomainNamed, session::OperatorSession},
+    cli::{args::HomeArgs, session::OperatorSession},
     error::CliError,
-    terminal::{human, output::Output, text},
+    terminal::{human, json_help, output::Output, text},
 };
 
-/// Names that are listed; the rest are counted.
+/// The most names that a sentence lists. The rest are counted.
 const NAMED_MAX: usize = 8;
 
-/// How a domain is.
-struct Facts {
-    domain: Domain,
-    admins: Vec<String>,
-    escrow: Option<EscrowKey>,
-    /// All that have ever joined it.
-    clients: Vec<ClientStatus>,
+/// Explain who can read what in a domain, and what needs attention.
+///
+/// In JSON, `behind` lists the members that lack the newest secrets, and `exposed` the revoked clients that have them.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Example:
+  nuthatch domain explain laptops"))]
+pub struct Args {
+    /// The domain's name or id prefix.
+    name: String,
+    #[command(flatten)]
+    home: HomeArgs,
 }
 
-/// `domain explain`.
-pub async fn explain(args: DomainNamed, output: Output) -> Result<(), CliError> {
-    let session = OperatorSession::open(&args.home.path()?).await?;
-    let found = async {
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    name: &'a str,
+    trust: &'static str,
+    generation: u32,
+    escrow: Option<String>,
+    admins: Vec<&'a str>,
+    members: Vec<&'a str>,
+    in_escrow: Vec<&'a str>,
+    no_kit: Vec<&'a str>,
+    behind: Vec<&'a str>,
+    exposed: Vec<&'a str>,
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let (domain, keyset, mut clients, root) = OperatorSession::with(&args.home, async |session| {
         let (domain, (_, keyset)) = (session.domain(&args.name).await?, session.operator.keyset().await?);
-        let mut clients = session.operator.clients().await?;
-        clients.retain(|client| client.enrollment.domain == domain.id);
-        clients.sort_by(|a, b| a.enrollment.name.cmp(&b.enrollment.name));
-        let (admins, root) =
-            (keyset.admins.into_iter().map(|admin| admin.name).collect(), session.operator.trust().newest_root());
-        Ok(Facts { escrow: domain.escrow(&root), domain, admins, clients })
+        Ok((domain, keyset, session.operator.clients().await?, session.operator.trust().newest_root()))
+    })
+    .await?;
+    clients.retain(|client| client.enrollment.domain == domain.id);
+    clients.sort_by(|a, b| a.enrollment.name.cmp(&b.enrollment.name));
+    let has_newest = |client: &ClientStatus| client.custody().unwrap_or_default().generation >= domain.generation;
+    let report = Report {
+        name: &domain.name,
+        trust: trust_name(domain.trust),
+        generation: domain.generation,
+        escrow: domain.escrow(&root).map(|key| key.to_string()),
+        admins: keyset.admins.iter().map(|admin| admin.name.as_str()).collect(),
+        members: names(&clients, |client| !client.revoked),
+        in_escrow: names(&clients, |client| client.custody().is_some_and(|custody| custody.escrow.is_some())),
+        no_kit: names(&clients, |it| !it.revoked && it.custody().is_none_or(|it| !it.kit_kept && it.escrow.is_none())),
+        behind: names(&clients, |client| !client.revoked && !has_newest(client)),
+        exposed: names(&clients, |client| client.revoked && has_newest(client)),
     };
-    let found = found.await;
-    let facts = session.close(found).await?;
-    let object = json!({
-        "name": facts.domain.name,
-        "trust": trust_name(facts.domain.trust),
-        "generation": facts.domain.generation,
-        "escrow": facts.escrow.map(|key| key.to_string()),
-        "admins": facts.admins,
-        "members": facts.members(),
-        "in_escrow": facts.in_escrow(),
-        "no_kit": facts.no_kit(),
-        "behind": facts.behind(),
-        "exposed": facts.exposed(),
-    });
-    output.result(object, || facts.told().join("\n\n"));
+    output.result(&report, || [access(&report, &domain), advice(&report)].concat().join("\n\n"));
     Ok(())
 }
 
-impl Facts {
-    fn names(&self, is: impl Fn(&ClientStatus) -> bool) -> Vec<&str> {
-        self.clients.iter().filter(|client| is(client)).map(|client| client.enrollment.name.as_str()).collect()
-    }
+fn names(clients: &[ClientStatus], is_wanted: impl Fn(&ClientStatus) -> bool) -> Vec<&str> {
+    clients.iter().filter(|client| is_wanted(client)).map(|client| client.enrollment.name.as_str()).collect()
+}
 
-    fn members(&self) -> Vec<&str> {
-        self.names(|client| !client.revoked)
-    }
-
-    fn in_escrow(&self) -> Vec<&str> {
-        self.names(|client| client.custody().is_some_and(|custody| custody.escrow.is_some()))
-    }
-
-    fn no_kit(&self) -> Vec<&str> {
-        self.names(|client| !client.revoked && client.custody().is_none_or(|one| !one.kit_kept && one.escrow.is_none()))
-    }
-
-    fn behind(&self) -> Vec<&str> {
-        self.names(|client| !client.revoked && client.custody().unwrap_or_default().generation < self.domain.generation)
-    }
-
-    /// Those that were revoked, and have said that they have the newest secret.
-    fn exposed(&self) -> Vec<&str> {
-        self.names(|client| client.revoked && client.custody().unwrap_or_default().generation >= self.domain.generation)
-    }
-
-    fn told(&self) -> Vec<String> {
-        let (name, word) = (text::safe(&self.domain.name), text::word(&self.domain.name));
-        let reliance = match self.domain.trust {
-            Trust::Trusting => "They rely on each other's word for what is stored.",
-            Trust::Strangers => {
-                "They rely on nobody's word for what is stored, and keep files below 64 KiB to themselves."
+/// A paragraph for each party that has some access.
+fn access(report: &Report<'_>, domain: &Domain) -> Vec<String> {
+    let (name, members) = (text::safe(report.name), human::counted(report.members.len() as u64, "member"));
+    let trust = match domain.trust {
+        Trust::Trusting => "They trust each other's claims about what is stored.",
+        Trust::Strangers => {
+            "They do not trust each other's claims about what is stored, and do not share files below 64 KiB."
+        }
+    };
+    vec![
+        format!("{name} has {members}. Its secrets are at generation {}.", report.generation),
+        "A machine's backups can be read by the machine itself and by anyone who has its recovery kit. Anyone who has \
+         a share can read the part that was shared."
+            .into(),
+        match &report.escrow {
+            Some(key) => {
+                format!("The holder of the escrow key {key} can read the backups of: {}.", listed(&report.in_escrow))
             }
-        };
-        let mut told = vec![
-            format!("{name} has {}, and is in generation {}.", human::counted(self.members().len() as u64, "member"), self.domain.generation),
-            "A machine's backups can be read by that machine, by whoever has its recovery kit, and in part by those with whom it shares.".into(),
-            match self.escrow {
-                Some(key) => format!("So can whoever has the private half of {key}, for: {}.", listed(&self.in_escrow())),
-                None => "It has no escrow key. One that it had before still opens what machines had sealed to it.".into(),
-            },
-            format!("Members cannot read each other's files. They can tell whether another has a file that they have too, or can guess. {reliance}"),
-            format!(
-                "Admins ({}) and the root key have the domain's secrets: with a storage's credential they can test guesses as members can, and read no more.",
-                text::safe(&self.admins.join(", "))
-            ),
-            "Orchestrators know who backed up when, how much, and which chunks machines have in common. Who runs the storage sees sizes and times. Neither sees a name or a content, or can test a guess.".into(),
-            "Whoever was a member or an admin can for ever test guesses of what was stored in the generations that it knew, if it can read the storage.".into(),
-        ];
-        let advice = [
-            (
-                self.exposed(),
-                format!(
-                    "Revoked, and knowing the newest secret: {{}}. `nuthatch domain rotate {word}` ends that for what is stored from then on."
-                ),
-            ),
-            (
-                self.behind(),
-                format!(
-                    "Still without the newest secret: {{}}. Those that are away get it when they are back; if one is back, and says that it has not: nuthatch domain deliver {word}"
-                ),
-            ),
-            (
-                self.no_kit(),
-                "Without kit or escrow, so that the backups are lost with the machine: {}. There: nuthatch key export"
-                    .into(),
-            ),
-        ];
-        let concerned = advice.into_iter().filter(|(names, _)| !names.is_empty());
-        told.extend(concerned.map(|(names, advice)| advice.replacen("{}", &listed(&names), 1)));
-        told
+            None => "The domain has no escrow key. An earlier one still decrypts what was encrypted for it.".into(),
+        },
+        format!(
+            "Members cannot read each other's files. They can tell whether another member has a file that they also \
+             have or can guess. {trust}"
+        ),
+        format!(
+            "The admins ({}) and the root key have the domain's secrets. With a storage credential they can test \
+             guesses as members can, but they cannot read files.",
+            text::safe(&report.admins.join(", "))
+        ),
+        "Orchestrators know who backed up when, how much, and which chunks machines have in common. The storage \
+         provider sees sizes and times. Neither sees file names or contents, or can test a guess."
+            .into(),
+        "A former member or admin who can read the storage can always test guesses about the data that was stored \
+         under the secrets that they knew."
+            .into(),
+    ]
+}
+
+/// A paragraph for each thing that needs attention.
+fn advice(report: &Report<'_>) -> Vec<String> {
+    let (word, mut advice) = (text::word(report.name), Vec::new());
+    if !report.exposed.is_empty() {
+        advice.push(format!(
+            "These revoked clients know the newest secrets: {}. Run `nuthatch domain rotate {word}` to protect new \
+             data from them.",
+            listed(&report.exposed)
+        ));
     }
+    if !report.behind.is_empty() {
+        advice.push(format!(
+            "These members lack the newest secrets: {}. Offline members receive them when they reconnect. If a \
+             connected member still lacks them, run `nuthatch domain deliver {word}`.",
+            listed(&report.behind)
+        ));
+    }
+    if !report.no_kit.is_empty() {
+        advice.push(format!(
+            "These members have no recovery kit or escrow, so their backups would be lost with the machine: {}. Run \
+             `nuthatch key export` on each.",
+            listed(&report.no_kit)
+        ));
+    }
+    advice
 }
 
 fn listed(names: &[&str]) -> String {
     let first = text::safe(&names[..names.len().min(NAMED_MAX)].join(", ")).into_owned();
     match names.len() {
-        0 => "nobody yet".into(),
+        0 => "no machine yet".into(),
         count if count > NAMED_MAX => format!("{first} and {} more", count - NAMED_MAX),
         _ => first,
     }

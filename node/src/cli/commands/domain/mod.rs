@@ -1,4 +1,4 @@
-//! Domains: made, listed, and over the years.
+//! The `domain` command: creating, listing and removing domains.
 
 mod explain;
 mod rotate;
@@ -6,166 +6,179 @@ mod rotate;
 use protocol::{
     crypto::aead::Cipher,
     ids::RepositoryId,
-    record::{Codec, Domain, Payload, Record, Trust},
-    token::Welcome,
-    wire::ClientStatus,
+    record::{Codec, Trust},
 };
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
-pub use self::{
-    explain::explain,
-    rotate::{deliver, rotate},
-};
-use super::{
-    args::{DomainCreate, DomainRemove, HomeArgs},
-    choose,
-    session::OperatorSession,
-    storage::{self, storages},
-};
 use crate::{
-    error::CliError,
-    terminal::{human, output::Output, text},
+    cli::{
+        args::HomeArgs,
+        choose::{self, Preview},
+        domain::{domains, shared_names},
+        session::OperatorSession,
+        storage::storages,
+        value_parsers,
+    },
+    error::{CliError, Exit},
+    terminal::{human, json_help, output::Output, text},
 };
 
-impl OperatorSession {
-    /// Makes a domain on a storage.
-    pub async fn create_domain(
-        &self,
-        name: &str,
-        storage: &str,
-        trust: Trust,
-        cipher: Cipher,
-    ) -> Result<Domain, CliError> {
-        let _guard = self.home.lock()?;
-        let known = storages(self).await?;
-        let storage = storage::among(&known, storage)?;
-        if domains(self).await?.iter().any(|domain| domain.name == name) {
-            return Err(CliError::invalid(format!("there is a domain {name:?} already: choose another name")));
-        }
-        Ok(self.operator.add_domain(name, storage, trust, &self.operator.make_secrets(cipher)).await?)
-    }
-
-    /// The domain of this name or id.
-    pub async fn domain(&self, name: &str) -> Result<Domain, CliError> {
-        among(&domains(self).await?, name).cloned()
-    }
-
-    /// Its members, but for those that were revoked for good.
-    pub async fn members(&self, domain: &Domain) -> Result<Vec<ClientStatus>, CliError> {
-        let all = self.operator.clients().await?.into_iter();
-        Ok(all.filter(|client| client.enrollment.domain == domain.id && !client.is_ended()).collect())
-    }
-
-    /// Its secrets. Those that an earlier program has left in this directory go to the other admins first.
-    pub async fn secrets(&self, domain: &Domain) -> Result<Welcome, CliError> {
-        if let Some(secrets) = self.operator.secrets(domain).await? {
-            return Ok(secrets);
-        }
-        let secrets = self.home.domain(&domain.name)?.ok_or_else(|| {
-            CliError::not_found(format!("the secrets of the domain {:?} are with no admin but the one who made it", domain.name))
-                .hint("Run this there once, or with a copy of that directory. If there is none any more, make another domain for new machines: the members of this one go on.")
-        })?;
-        self.operator.share_secrets(domain.id, &secrets).await?;
-        Ok(secrets)
-    }
+/// Manage domains: groups of machines that deduplicate together.
+#[derive(Debug, clap::Subcommand)]
+#[allow(missing_docs, reason = "each variant's arguments carry its help")]
+pub enum Command {
+    Create(CreateArgs),
+    List(ListArgs),
+    Explain(explain::Args),
+    Remove(RemoveArgs),
+    Rotate(rotate::RotateArgs),
+    Deliver(rotate::DeliverArgs),
 }
 
-/// The domains of the cluster.
-pub async fn domains(session: &OperatorSession) -> Result<Vec<Domain>, CliError> {
-    let records = session.operator.records(Vec::new()).await?;
-    let domain = |record: &Record| match record.payload() {
-        Payload::Domain(domain) if !domain.is_removed() => Some(domain.clone()),
-        _ => None,
-    };
-    Ok(records.iter().filter_map(domain).collect())
+/// Runs a `domain` subcommand.
+pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+    match command {
+        Command::Create(args) => create(args, output).await?,
+        Command::List(args) => list(args, output).await?,
+        Command::Explain(args) => explain::run(args, output).await?,
+        Command::Remove(args) => remove(args, output).await?,
+        Command::Rotate(args) => rotate::rotate(args, output).await?,
+        Command::Deliver(args) => rotate::deliver(args, output).await?,
+    }
+    Ok(Exit::Success)
 }
 
-/// Returns the one domain that a person means by a name or an id.
-pub fn among<'a>(domains: &'a [Domain], wanted: &str) -> Result<&'a Domain, CliError> {
-    choose::choose(domains, wanted, "domain", "nuthatch domain list", |it| &it.name, |it| it.id.to_string())
+/// Create a domain: a group of machines that deduplicate together.
+///
+/// A member of a domain can tell whether another member has a file that it also has. Put machines in one domain only if
+/// they may know that about each other.
+///
+/// The domain's secrets are generated on this machine and encrypted for the admins and the root key. Tokens carry them
+/// to the clients, so the orchestrators never see them.
+///
+/// Files are split into chunks of about 1 MiB (256 KiB to 4 MiB) and compressed with zstd at its fastest level, which
+/// keeps up with the disk and saves nearly as much as slower levels.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Created<'_>>("\
+Examples:
+  nuthatch domain create laptops --storage main
+  nuthatch domain create customers --storage main --strangers"))]
+pub struct CreateArgs {
+    /// The name of the domain.
+    #[arg(value_parser = value_parsers::label)]
+    name: String,
+    /// The storage that its members back up to. Default: the only storage.
+    #[arg(long, value_name = "NAME")]
+    storage: Option<String>,
+    /// Create a domain whose members do not trust each other.
+    #[arg(long)]
+    strangers: bool,
+    /// The cipher that encrypts the data. Choose ChaCha20 if some machines have no AES instructions, such as a
+    /// Raspberry Pi 4.
+    #[arg(long, value_enum, ignore_case = true, default_value_t = CipherArg::Aes256Gcm)]
+    cipher: CipherArg,
+    #[command(flatten)]
+    home: HomeArgs,
 }
 
-/// Returns a warning for each name that several domains have.
-pub fn shared_names(domains: &[Domain]) -> Vec<String> {
-    let named = domains.iter().map(|domain| (domain.name.as_str(), domain.id.to_string()));
-    choose::shared_names("domain", named, "Commands need the id in place of that name.")
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum CipherArg {
+    #[value(name = "aes-256-gcm")]
+    Aes256Gcm,
+    #[value(name = "chacha20-poly1305")]
+    ChaCha20Poly1305,
 }
 
-/// `domain create`.
-pub async fn create(args: DomainCreate, output: Output) -> Result<(), CliError> {
+#[derive(Serialize, JsonSchema)]
+struct Created<'a> {
+    name: &'a str,
+    domain: String,
+    storage: String,
+    trust: &'static str,
+}
+
+async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
     let trust = if args.strangers { Trust::Strangers } else { Trust::Trusting };
+    let cipher = match args.cipher {
+        CipherArg::Aes256Gcm => Cipher::Aes256Gcm,
+        CipherArg::ChaCha20Poly1305 => Cipher::ChaCha20Poly1305,
+    };
     let (domain, storage) = OperatorSession::with(&args.home, async |session| {
         let names = async { Ok(storages(session).await?.into_iter().map(|storage| storage.name).collect()) };
         let storage = choose::named_or_only(args.storage.as_deref(), names, "storage", "storage add").await?;
-        Ok((session.create_domain(&args.name, &storage, trust, args.cipher.into()).await?, storage))
+        Ok((session.create_domain(&args.name, &storage, trust, cipher).await?, storage))
     })
     .await?;
-    let object = json!({
-        "name": domain.name,
-        "domain": domain.id.to_string(),
-        "storage": storage,
-        "trust": trust_name(trust),
-    });
-    output.result(object, || {
-        format!(
-            "Made the domain {:?}. Its secrets are sealed to the admins and the root key.\nNext: nuthatch token create --domain {}",
-            domain.name,
-            text::word(&domain.name)
-        )
-    });
+    output.result(
+        Created { name: &domain.name, domain: domain.id.to_string(), storage, trust: trust_name(trust) },
+        || {
+            format!(
+                "Created the domain {:?}. Its secrets are encrypted for the admins and the root key.\n\
+             Next: nuthatch token create --domain {}",
+                domain.name,
+                text::word(&domain.name)
+            )
+        },
+    );
     Ok(())
 }
 
-/// `domain remove`.
-pub async fn remove(args: DomainRemove, output: Output) -> Result<(), CliError> {
-    OperatorSession::with(&args.named.home, async |session| {
-        let domain = session.domain(&args.named.name).await?;
-        session.operator.check_domain_unused(&domain).await?;
-        let name = domain.name.clone();
-        let object = json!({ "acted": true, "name": name, "domain": domain.id.to_string() });
-        let would = [format!("remove the domain {name:?}, and revoke its unused tokens")];
-        if choose::decided(output, args.yes, &would, object.clone()) {
-            session.operator.remove_domain(domain).await?;
-            output.result(object, || format!("Removed the domain {name:?}. `nuthatch storage prune` frees its data."));
-        }
-        Ok(())
-    })
-    .await
+/// List the domains.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Listing<'_>>("\
+Example:
+  nuthatch domain list"))]
+pub struct ListArgs {
+    #[command(flatten)]
+    home: HomeArgs,
 }
 
-/// `domain list`.
-pub async fn list(home: &HomeArgs, output: Output) -> Result<(), CliError> {
-    let session = OperatorSession::open(&home.path()?).await?;
-    let found = async { Ok((domains(&session).await?, storages(&session).await?)) }.await;
-    let (domains, storages) = session.close(found).await?;
+#[derive(Serialize, JsonSchema)]
+struct Listing<'a> {
+    domains: Vec<Listed<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Listed<'a> {
+    name: &'a str,
+    domain: String,
+    storage: String,
+    trust: &'static str,
+    chunk_bytes_min: u32,
+    chunk_bytes_average: u32,
+    chunk_bytes_max: u32,
+    codec: String,
+    generation: u32,
+}
+
+async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
+    let (domains, storages) =
+        OperatorSession::with(&args.home, async |it| Ok((domains(it).await?, storages(it).await?))).await?;
     let storage = |repository: &RepositoryId| {
-        storages
-            .iter()
-            .find(|storage| storage.repository == *repository)
-            .map_or_else(|| repository.short(), |storage| storage.name.clone())
+        let storage = storages.iter().find(|storage| storage.repository == *repository);
+        storage.map_or_else(|| repository.short(), |storage| storage.name.clone())
     };
-    let object = |domain: &Domain| {
-        json!({
-            "name": domain.name,
-            "domain": domain.id.to_string(),
-            "storage": storage(&domain.repository),
-            "trust": trust_name(domain.trust),
-            "chunk_bytes_min": domain.chunker.min,
-            "chunk_bytes_average": domain.chunker.average,
-            "chunk_bytes_max": domain.chunker.max,
-            "codec": codec_name(domain.codec),
-            "generation": domain.generation,
-        })
-    };
-    output.result(json!({ "domains": domains.iter().map(object).collect::<Vec<_>>() }), || {
+    let listed = domains.iter().map(|domain| Listed {
+        name: &domain.name,
+        domain: domain.id.to_string(),
+        storage: storage(&domain.repository),
+        trust: trust_name(domain.trust),
+        chunk_bytes_min: domain.chunker.min,
+        chunk_bytes_average: domain.chunker.average,
+        chunk_bytes_max: domain.chunker.max,
+        codec: codec_name(domain.codec),
+        generation: domain.generation,
+    });
+    output.result(Listing { domains: listed.collect() }, || {
         if domains.is_empty() {
-            return "No domain yet: nuthatch domain create".into();
+            return "There are no domains yet. Create one with `nuthatch domain create NAME`.".into();
         }
-        let mut rows = vec![["NAME", "STORAGE", "MEMBERS", "CHUNKS", "CODEC", "DOMAIN"].map(String::from).to_vec()];
+        let mut rows = vec![["NAME", "STORAGE", "TRUST", "CHUNK SIZE", "CODEC", "DOMAIN"].map(String::from).to_vec()];
         rows.extend(domains.iter().map(|domain| {
             vec![
-                text::safe(&domain.name).into_owned(),
-                text::safe(&storage(&domain.repository)).into_owned(),
+                domain.name.clone(),
+                storage(&domain.repository),
                 trust_name(domain.trust).into(),
                 format!("{} KiB", domain.chunker.average >> 10),
                 codec_name(domain.codec),
@@ -176,6 +189,47 @@ pub async fn list(home: &HomeArgs, output: Output) -> Result<(), CliError> {
     });
     shared_names(&domains).iter().for_each(|warning| output.note(warning));
     Ok(())
+}
+
+/// Remove a domain and revoke its tokens.
+///
+/// This is refused while the domain has a snapshot that is not forgotten, a member that is not revoked, or a policy.
+/// Pruning frees its data as usual. Without --yes this only shows a preview.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Removed<'_>>>("\
+Example:
+  nuthatch domain remove laptops --yes"))]
+pub struct RemoveArgs {
+    /// The domain's name or id prefix.
+    name: String,
+    /// Make the change instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Removed<'a> {
+    acted: bool,
+    name: &'a str,
+    domain: String,
+}
+
+async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| {
+        let domain = session.domain(&args.name).await?;
+        session.operator.check_domain_unused(&domain).await?;
+        let name = domain.name.clone();
+        let report = Removed { acted: true, name: &name, domain: domain.id.to_string() };
+        let would = [format!("remove the domain {name:?}, and revoke its unused tokens")];
+        if choose::decided(output, args.yes, &would, &report) {
+            session.operator.remove_domain(domain).await?;
+            output.result(report, || format!("Removed the domain {name:?}. `nuthatch storage prune` frees its data."));
+        }
+        Ok(())
+    })
+    .await
 }
 
 fn trust_name(trust: Trust) -> &'static str {

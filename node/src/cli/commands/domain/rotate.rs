@@ -1,91 +1,134 @@
-//! A domain's next secrets.
+//! The `domain rotate` and `domain deliver` commands, which send a domain's new secrets to its members.
 
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::{
     cli::{
-        args::{DomainNamed, DomainRotate},
-        choose,
-        orchestrators::again,
-        session::OperatorSession,
+        args::HomeArgs,
+        choose::{self, Preview},
+        session::{OperatorSession, again},
         tokens,
     },
     error::CliError,
-    terminal::{human, output::Output, text},
+    terminal::{human, json_help, output::Output, text},
 };
 
-/// `domain rotate`.
-pub async fn rotate(args: DomainRotate, output: Output) -> Result<(), CliError> {
-    let session = OperatorSession::open(&args.named.home.path()?).await?;
-    let done = Box::pin(rotate_in(&session, &args, output)).await;
-    session.close(done).await
+/// Replace a domain's secrets after a member or an admin has left.
+///
+/// A former member or admin can still test whether a file that they guess is stored under the secrets that they knew.
+/// Rotation prevents that for new data. Members receive the new secrets when they next connect, and existing snapshots
+/// stay readable. Tokens with uses left are revoked.
+///
+/// Without --yes this only shows a preview.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Preview<Rotated<'_>>>("\
+Example:
+  nuthatch domain rotate laptops --yes"))]
+pub struct RotateArgs {
+    /// The domain's name or id prefix.
+    name: String,
+    /// Make the change instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    home: HomeArgs,
 }
 
-async fn rotate_in(session: &OperatorSession, args: &DomainRotate, output: Output) -> Result<(), CliError> {
+#[derive(Serialize, JsonSchema)]
+struct Rotation<'a> {
+    name: &'a str,
+    generation: u32,
+    members: usize,
+    tokens_ended: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Rotated<'a> {
+    acted: bool,
+    #[serde(flatten)]
+    rotation: Rotation<'a>,
+    left_out: &'a [String],
+}
+
+pub(super) async fn rotate(args: RotateArgs, output: Output) -> Result<(), CliError> {
+    OperatorSession::with(&args.home, async |session| rotate_in(session, &args, output).await).await
+}
+
+async fn rotate_in(session: &OperatorSession, args: &RotateArgs, output: Output) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
-    let (domain, now) = (session.domain(&args.named.name).await?, session.env().clock.now());
+    let (domain, now) = (session.domain(&args.name).await?, session.env().clock.now());
     let (name, members) = (text::safe(&domain.name), session.members(&domain).await?);
-    let (older, members) = (members.iter().filter(|member| member.custody().is_none()).count(), members.len() as u64);
+    let (older, members) = (members.iter().filter(|member| member.custody().is_none()).count(), members.len());
     let mut open = session.operator.tokens().await?;
     open.retain(|token| token.domain == domain.id && tokens::left(token, now) > 0);
+    let counted = |members: usize| human::counted(members as u64, "member");
     let mut would = vec![
-        format!(
-            "give {name} new secrets, and send them to its {}: who was revoked gets none",
-            human::counted(members, "member")
-        ),
-        "keep all that is stored readable; a file that changes is stored anew once, all of it".into(),
+        format!("create new secrets for {name} and send them to its {}, but not to revoked clients", counted(members)),
+        "keep all stored data readable; the next change to a file uploads that whole file once".into(),
     ];
-    would.extend((older > 0).then(|| {
-        format!(
-            "stop the backups of {} whose program may be too old for that, until it is updated",
-            human::counted(older as u64, "member")
-        )
-    }));
-    would
-        .extend(open.iter().map(|token| format!("end the token {}, which has the old secrets", tokens::called(token))));
-    let ended: Vec<String> = open.iter().map(|token| token.token.to_string()).collect();
-    let mut object =
-        json!({ "name": domain.name, "generation": domain.generation, "members": members, "tokens_ended": ended });
-    if !choose::decided(output, args.yes, &would, object.clone()) {
+    if older > 0 {
+        would.push(format!("stop the backups of {} whose version may be too old, until upgraded", counted(older)));
+    }
+    would.extend(open.iter().map(|it| format!("revoke the token {}, which has the old secrets", tokens::called(it))));
+    let tokens_ended = open.iter().map(|token| token.token.to_string()).collect();
+    let plan = Rotation { name: &domain.name, generation: domain.generation, members, tokens_ended };
+    if !choose::decided(output, args.yes, &would, &plan) {
         return Ok(());
     }
     session.secrets(&domain).await?;
-    // The tokens first: whoever joins until then is among those who get the new secrets.
+    // Revoke the tokens first, so that every machine that enrolls until then receives the new secrets.
     for token in &open {
         session.operator.revoke_token(token.token, "its domain has new secrets").await?;
     }
     let delivered = session.operator.rotate(&domain.id).await.map_err(again)?;
-    (object["acted"], object["generation"]) = (true.into(), delivered.generation.into());
-    (object["members"], object["left_out"]) = (delivered.members.into(), json!(delivered.left_out));
-    output.result(object, || {
-        let members = human::counted(delivered.members as u64, "member");
-        format!("{name} has new secrets. They wait for {members}, however long they are away.")
+    let rotation = Rotation { generation: delivered.generation, members: delivered.members, ..plan };
+    output.result(Rotated { acted: true, rotation, left_out: &delivered.left_out }, || {
+        format!("{name} has new secrets. {} will receive them on the next connection.", counted(delivered.members))
     });
     if !delivered.left_out.is_empty() {
-        output.note(&format!("Left out: {}.", text::safe(&delivered.left_out.join(", "))));
+        output.note(&format!("These members were left out: {}.", text::safe(&delivered.left_out.join(", "))));
     }
     Ok(())
 }
 
-/// `domain deliver`.
-pub async fn deliver(args: DomainNamed, output: Output) -> Result<(), CliError> {
-    let session = OperatorSession::open(&args.home.path()?).await?;
-    let done = async {
+/// Send a domain's newest secrets to the members that lack them.
+///
+/// You need this only if a machine enrolled or got new keys while the domain was being rotated. Until it receives the
+/// newest secrets, it backs up with older ones and prints a warning.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Delivery<'_>>("\
+Example:
+  nuthatch domain deliver laptops"))]
+pub struct DeliverArgs {
+    /// The domain's name or id prefix.
+    name: String,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Delivery<'a> {
+    name: &'a str,
+    generation: u32,
+    members: usize,
+}
+
+pub(super) async fn deliver(args: DeliverArgs, output: Output) -> Result<(), CliError> {
+    let delivered = OperatorSession::with(&args.home, async |session| {
         let _guard = session.home.lock()?;
         let domain = session.domain(&args.name).await?;
         session.secrets(&domain).await?;
         session.operator.deliver(&domain.id).await.map_err(again)
-    };
-    let done = Box::pin(done).await;
-    let delivered = session.close(done).await?;
-    output.result(
-        json!({ "name": args.name, "generation": delivered.generation, "members": delivered.members }),
-        || match delivered.members {
-            0 => format!("All members have generation {}.", delivered.generation),
-            count => {
-                format!("Generation {} waits for {}.", delivered.generation, human::counted(count as u64, "member"))
-            }
-        },
-    );
+    })
+    .await?;
+    let (generation, members) = (delivered.generation, delivered.members);
+    output.result(Delivery { name: &args.name, generation, members }, || match members {
+        0 => format!("All members have the secrets of generation {generation}."),
+        count => format!(
+            "{} will receive the secrets of generation {generation} on the next connection.",
+            human::counted(count as u64, "member")
+        ),
+    });
     Ok(())
 }
