@@ -2,8 +2,9 @@
 
 use clap::Args;
 
-use super::{CredentialArgs, HomeArgs, operator::label};
+use super::{CredentialArgs, HomeArgs};
 use crate::cli::since::Since;
+use crate::cli::value_parsers::label;
 
 /// Bring back objects that were deleted from a versioned bucket.
 ///

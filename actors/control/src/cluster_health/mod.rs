@@ -1,0 +1,163 @@
+//! Cluster health: turns the orchestrators' answers into findings, each with a severity and a next step.
+//!
+//! Invariant: a problem means that some or all backups cannot be made now, or not be relied on; everything else
+//! is a warning.
+
+mod consensus;
+mod finding;
+mod ledger;
+mod orchestrators;
+pub mod quorum;
+mod storages;
+#[cfg(test)]
+mod tests;
+pub mod time;
+
+use std::collections::BTreeSet;
+
+use protocol::{
+    decided::Severity,
+    failure::Failure,
+    ids::NodeId,
+    record::{Keyset, Orchestrator, Record},
+    time::UnixMillis,
+    wire::{BackupStatus, ClientStatus, Examination, Health, Inspection, NodeStatus, Speech},
+};
+
+pub use self::finding::{Finding, Findings, Kind, Verdict};
+
+/// The orchestrators of the newest keyset, and the status that each returned.
+#[derive(Debug)]
+pub struct ClusterView<'a> {
+    keyset_number: u64,
+    keyset: &'a Keyset,
+    nodes: &'a [(Orchestrator, Result<NodeStatus, Failure>)],
+    voters: BTreeSet<NodeId>,
+}
+
+impl<'a> ClusterView<'a> {
+    /// Builds the view from a keyset, its record, the orchestrators' statuses and the Raft voters.
+    pub fn new(
+        record: &Record,
+        keyset: &'a Keyset,
+        nodes: &'a [(Orchestrator, Result<NodeStatus, Failure>)],
+        voters: BTreeSet<NodeId>,
+    ) -> Self {
+        Self { keyset_number: record.version().keyset, keyset, nodes, voters }
+    }
+
+    fn statuses(&self) -> impl Iterator<Item = (&'a Orchestrator, &'a NodeStatus)> + use<'a> {
+        self.nodes.iter().filter_map(|(node, status)| Some((node, status.as_ref().ok()?)))
+    }
+
+    fn answering(&self) -> BTreeSet<NodeId> {
+        self.statuses().map(|(node, _)| node.id()).collect()
+    }
+
+    /// The highest value of a counter on any orchestrator.
+    fn highest(&self, counter: impl Fn(&NodeStatus) -> u64) -> u64 {
+        self.statuses().map(|(_, status)| counter(status)).max().unwrap_or(0)
+    }
+}
+
+/// Each orchestrator's answers about itself, in the order of the view's nodes.
+#[derive(Debug)]
+pub struct Answers {
+    /// Its version, its readiness and the state of the ledger backup.
+    pub inspections: Vec<Result<Inspection, Failure>>,
+    /// The cluster versions that it supports.
+    pub speeches: Vec<Result<Speech, Failure>>,
+    /// Its disk space and the storages that it cannot reach. Older versions do not report these.
+    pub examinations: Vec<Result<Examination, Failure>>,
+}
+
+impl Answers {
+    /// The state of the ledger backup, as the leader reports it.
+    pub fn ledger_backup(&self) -> Option<&BackupStatus> {
+        self.inspections.iter().find_map(|seen| seen.as_ref().ok()?.backup.as_ref())
+    }
+
+    /// The highest cluster version that any orchestrator has applied.
+    pub fn cluster_version(&self) -> Option<u8> {
+        self.speeches.iter().flatten().filter_map(|speech| speech.active).max()
+    }
+}
+
+/// The parts of a finding's text that depend on the caller, such as its time zone.
+///
+/// Findings contain names and messages from other machines unescaped. The caller escapes them for its medium.
+#[derive(Debug, Clone, Copy)]
+pub struct Wording {
+    /// Formats a point in time.
+    pub time: fn(UnixMillis) -> String,
+    /// Formats a duration in milliseconds.
+    pub span: fn(u64) -> String,
+    /// Formats a size in bytes.
+    pub bytes: fn(u64) -> String,
+    /// Formats a number with a noun, which is given in the singular.
+    pub counted: fn(u64, &str) -> String,
+    /// Quotes a name as one word of a shell command.
+    pub shell_word: fn(&str) -> String,
+    /// The advice for a full storage, without a final period.
+    pub how_to_free_space: &'static str,
+}
+
+impl Wording {
+    /// UTC and unrounded numbers, for callers that act on a finding's kind and only log its text.
+    pub const PLAIN: Self = Self {
+        time: |at| at.to_string(),
+        span: |ms| format!("{} s", ms / 1000),
+        bytes: |bytes| format!("{bytes} B"),
+        counted: |number, noun| format!("{number} {noun}{}", if number == 1 { "" } else { "s" }),
+        shell_word: |name| name.to_owned(),
+        how_to_free_space: "Free space on it",
+    };
+}
+
+/// Runs every health check. `now` is the caller's clock.
+pub fn check(view: &ClusterView<'_>, answers: &Answers, now: UnixMillis, wording: &Wording) -> Findings {
+    let mut findings = Findings::default();
+    orchestrators::offline(view, answers, wording, &mut findings);
+    quorum::check(view, &mut findings);
+    consensus::membership(view, wording, &mut findings);
+    consensus::replication(view, wording, &mut findings);
+    time::check(view, now, wording, &mut findings);
+    consensus::connectivity(view, &mut findings);
+    ledger::counters(view, wording, &mut findings);
+    orchestrators::reported(view, &mut findings);
+    ledger::backup(answers, wording, &mut findings);
+    orchestrators::disks(view, answers, wording, &mut findings);
+    storages::reachability(view, answers, &mut findings);
+    orchestrators::versions(view, answers, &mut findings);
+    consensus::cluster_version(view, answers, &mut findings);
+    findings
+}
+
+/// The number of protected machines, out of those that are expected to back up.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Coverage {
+    /// The clients that have a complete snapshot and no critical health issue.
+    pub protected: u64,
+    /// The clients that are not revoked for good.
+    pub total: u64,
+    /// The clients with a health issue that needs attention.
+    pub with_issues: u64,
+}
+
+impl Coverage {
+    /// Counts the clients. Returns `None` if the orchestrator did not report the health of all of them.
+    pub fn of(clients: &[ClientStatus]) -> Option<Self> {
+        let mut coverage = Self::default();
+        for client in clients.iter().filter(|client| !client.is_ended()) {
+            coverage.add(&client.health()?);
+        }
+        Some(coverage)
+    }
+
+    fn add(&mut self, health: &Health) {
+        let worst = health.concerns.iter().map(|concern| concern.severity).max().unwrap_or(Severity::Info);
+        self.total += 1;
+        self.protected += u64::from(health.newest.is_some() && worst < Severity::Critical);
+        self.with_issues += u64::from(worst > Severity::Info);
+    }
+}

@@ -1,0 +1,59 @@
+//! Value parsers for the arguments that several commands share.
+
+use actors::operator::Candidate;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use protocol::{crypto::adoption::NotACode, limits::LABEL_BYTES_MAX, record::is_address};
+
+/// Parses a name that a person chooses.
+pub fn label(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() {
+        return Err("a name cannot be empty or consist of spaces".into());
+    }
+    if text.len() > LABEL_BYTES_MAX || text.chars().any(char::is_control) {
+        return Err(format!("a name must have 1 to {LABEL_BYTES_MAX} bytes and no control characters"));
+    }
+    Ok(text.into())
+}
+
+/// Accepts one of these lower-case keywords in any letter case. The argument must also set `ignore_case`.
+pub fn keyword<const N: usize>(words: [&'static str; N]) -> impl TypedValueParser<Value = String> {
+    PossibleValuesParser::new(words).map(|word| word.to_lowercase())
+}
+
+/// Parses the optional reason for a change.
+pub fn reason(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() { Ok(String::new()) } else { label(text) }
+}
+
+/// `[NAME=]HOST:PORT#CODE`.
+pub fn candidate(text: &str) -> Result<Candidate, String> {
+    let (rest, code) = text.split_once('#').ok_or_else(|| format!("{text:?} lacks #CODE: {NotACode}"))?;
+    let code = code.parse().map_err(|error| format!("{code:?} after # is not a valid code: {error}"))?;
+    let (name, place) = rest.split_once('=').unwrap_or((rest, rest));
+    Ok(Candidate { name: label(name)?, address: address(place)?, code })
+}
+
+/// `HOST:PORT`.
+pub fn address(text: &str) -> Result<String, String> {
+    if is_address(text) { Ok(text.into()) } else { Err(format!("{text:?} is not HOST:PORT")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn orchestrators_are_named_in_two_ways() {
+        let code = "k7qm-2xpa-nd4e-w6zt";
+        let named = |text: &str| {
+            let Candidate { name, address, code } = candidate(&format!("{text}#{code}")).unwrap();
+            (name, address, code.to_string())
+        };
+        assert_eq!(named("a=host:7300"), ("a".into(), "host:7300".into(), code.into()));
+        assert_eq!(named("[::1]:7300"), ("[::1]:7300".into(), "[::1]:7300".into(), code.into()));
+        assert!(candidate("host:7300").unwrap_err().contains("prints its code"));
+        for wrong in ["host", "host:", "host:0", ":1", "a=:1", "=host:1", "host:1#ab", "host:70000"] {
+            candidate(&format!("{wrong}#{code}")).unwrap_err();
+        }
+    }
+}
