@@ -149,7 +149,7 @@ async fn run(session: &mut ReaderSession, args: Restore, target: PathBuf, output
         };
         format!("{did} snapshot {} to {}\n{}", id.short(), safe_path(&target), text(&outcome, seconds))
     });
-    progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", super::text::safe(warning))));
+    progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", crate::terminal::text::safe(warning))));
     left(&outcome, output);
     if outcome.never_saved > 0 {
         output.note(&format!(

@@ -103,7 +103,7 @@ pub fn file_time(at: FileTime) -> String {
 
 /// Formats seconds since 1970, unless they lie beyond the year 9999.
 fn in_zone(seconds: i64, zone: &TimeZone) -> Option<String> {
-    let local = Timestamp::from_second(seconds).ok()?.to_zoned(zone.clone());
+    let local = Timestamp::from_second(seconds).ok()?.to_zoned_datetime(zone.clone());
     Some(local.strftime("%Y-%m-%d %H:%M:%S %Z").to_string())
 }
 
