@@ -1,6 +1,7 @@
 //! The commands that forget, undelete and pin snapshots, and the preview of retention.
 
 mod forget;
+#[path = "retention.rs"]
 mod preview;
 
 use actors::client::Profile;

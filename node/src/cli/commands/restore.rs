@@ -1,5 +1,6 @@
 //! Restoring.
 
+#[path = "../restore_target.rs"]
 pub mod target;
 
 use std::{
