@@ -1,0 +1,21 @@
+//! Snapshot selection and snapshot state, shared by every interface that shows snapshots.
+//!
+//! This module holds the rules that need only the ledger's records. `actors::snapshots` applies them to a reader, and
+//! adds the steps that read from the storage.
+
+mod address;
+mod forget;
+mod select;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub use self::{
+    address::{SnapshotAddress, SnapshotRef},
+    forget::{ForgetSelection, leaves_no_complete_snapshot},
+    select::{
+        NoMatch, STRICT_PREFIX_DIGITS_MIN, find_by_prefix, find_forgotten, find_reviewed, latest_candidates,
+        newest_of_other_lineages, partition_current,
+    },
+    state::{DataState, RetentionState},
+};

@@ -1,0 +1,198 @@
+//! Tests of snapshot selection and snapshot state.
+
+use std::path::PathBuf;
+
+use protocol::{
+    decided::{Attest, ClientAttest, Forgotten, ForgottenBy, Lacking, Mark, SnapshotRecord},
+    format::commit::CommitFacts,
+    ids::{ClientId, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
+    names::ObjectName,
+    time::UnixMillis,
+    wire::ReviewedSnapshot,
+};
+
+use super::*;
+
+const CLIENT: ClientId = ClientId([1; 16]);
+
+/// The complete snapshot with this sequence number. Every byte of its id is that number.
+fn snapshot(number: u8) -> SnapshotRecord {
+    let lease = LeaseId { incarnation: 1, index: number.into() };
+    SnapshotRecord {
+        id: id(number),
+        client: CLIENT,
+        repository: RepositoryId([1; 16]),
+        at: UnixMillis(number.into()),
+        epoch: 0,
+        commit: CommitFacts {
+            lease,
+            object: ObjectName { lease, hash: Sha256([number; 32]) },
+            sequence: number.into(),
+            previous: None,
+            lineage: LineageId([1; 16]),
+            complete: true,
+            segments: Vec::new(),
+            bytes_stored: 0,
+        },
+        adopted: Vec::new(),
+        more: Default::default(),
+    }
+}
+
+fn id(number: u8) -> SnapshotId {
+    SnapshotId([number; 32])
+}
+
+fn partial(number: u8) -> SnapshotRecord {
+    let mut record = snapshot(number);
+    record.commit.complete = false;
+    record
+}
+
+fn in_lineage(mut record: SnapshotRecord, lineage: u8) -> SnapshotRecord {
+    record.commit.lineage = LineageId([lineage; 16]);
+    record
+}
+
+fn forgotten(by: ForgottenBy) -> Forgotten {
+    Forgotten { at: UnixMillis(99), by, purged: None }
+}
+
+fn purged() -> Forgotten {
+    Forgotten { purged: Some(LeaseId { incarnation: 1, index: 99 }), ..forgotten(ForgottenBy::Admin) }
+}
+
+fn reviewed(record: SnapshotRecord, mark: Option<Mark>, keep: Option<&[&str]>) -> ReviewedSnapshot {
+    ReviewedSnapshot { record, mark, keep: keep.map(|reasons| reasons.iter().map(ToString::to_string).collect()) }
+}
+
+fn numbers<'a>(snapshots: impl IntoIterator<Item = &'a SnapshotRecord>) -> Vec<u64> {
+    snapshots.into_iter().map(|snapshot| snapshot.commit.sequence).collect()
+}
+
+#[test]
+fn address_splits_at_the_first_colon() {
+    let address = |path: Option<&str>| SnapshotAddress {
+        snapshot: SnapshotRef::IdPrefix("3fa9".into()),
+        path: path.map(PathBuf::from),
+    };
+    assert_eq!(SnapshotAddress::parse("3fa9"), address(None));
+    assert_eq!(SnapshotAddress::parse("3fa9:"), address(None));
+    assert_eq!(SnapshotAddress::parse("3fa9:/a:b"), address(Some("/a:b")));
+    assert_eq!(SnapshotAddress::parse("3FA9:/A"), address(Some("/A")));
+    assert_eq!(SnapshotAddress::parse("Latest"), SnapshotAddress::from(SnapshotRef::Latest));
+}
+
+#[test]
+fn latest_skips_partial_and_ineligible_snapshots() {
+    let all = [snapshot(1), snapshot(2), partial(3), snapshot(4), partial(5)];
+    assert_eq!(numbers(latest_candidates(&all, |_| true).unwrap()), [4, 2, 1]);
+    assert_eq!(numbers(latest_candidates(&all, |it| it.id != id(4)).unwrap()), [2, 1]);
+    assert_eq!(latest_candidates(&all, |it| !it.commit.complete), Err(NoMatch::OnlyPartial { newest: id(5) }));
+    assert_eq!(latest_candidates(&all, |_| false), Err(NoMatch::NoSnapshots));
+}
+
+#[test]
+fn prefix_must_match_exactly_one_id() {
+    let all = [snapshot(0xa1), partial(0xa2)];
+    assert_eq!(find_by_prefix(&all, "a2"), Ok(&all[1]));
+    assert_eq!(find_by_prefix(&all, &id(0xa1).to_string()), Ok(&all[0]));
+    assert_eq!(find_by_prefix(&all, "a"), Err(NoMatch::AmbiguousId("a".into())));
+    for unknown in ["", "b", "a1:/etc"] {
+        assert_eq!(find_by_prefix(&all[..1], unknown), Err(NoMatch::UnknownId(unknown.into())));
+    }
+}
+
+#[test]
+fn forgotten_snapshot_is_readable_only_if_a_storage_alone_reports_it() {
+    let all = [(snapshot(1), None), (snapshot(2), Some(forgotten(ForgottenBy::Admin))), (snapshot(3), Some(purged()))];
+    assert_eq!(find_forgotten(&all, "01"), Ok(&all[0].0));
+    assert_eq!(find_forgotten(&all, "02"), Err(NoMatch::Forgotten { id: id(2), client: CLIENT }));
+    assert_eq!(find_forgotten(&all, "03"), Err(NoMatch::Purged { id: id(3), at: UnixMillis(99) }));
+    assert_eq!(find_forgotten(&all, "0"), Err(NoMatch::UnknownId("0".into())));
+}
+
+#[test]
+fn changing_a_snapshot_needs_four_digits_of_its_id() {
+    let all = [reviewed(snapshot(0xab), None, None)];
+    assert_eq!(find_reviewed(&all, "ABAB"), Ok(&all[0]));
+    assert_eq!(find_reviewed(&all, "abac"), Err(NoMatch::UnknownId("abac".into())));
+    for invalid in ["aba", "latest"] {
+        assert_eq!(find_reviewed(&all, invalid), Err(NoMatch::InvalidId(invalid.into())));
+    }
+}
+
+#[test]
+fn other_lineages_are_represented_by_their_newest_complete_snapshot() {
+    let all = vec![
+        in_lineage(snapshot(1), 2),
+        in_lineage(snapshot(2), 2),
+        in_lineage(snapshot(3), 3),
+        in_lineage(partial(4), 2),
+        snapshot(5),
+    ];
+    assert_eq!(numbers(&newest_of_other_lineages(all, &snapshot(5))), [3, 2]);
+}
+
+#[test]
+fn current_snapshots_share_the_client_and_repository_of_the_newest() {
+    let separated = SnapshotRecord { client: ClientId([2; 16]), ..snapshot(1) };
+    let moved = SnapshotRecord { repository: RepositoryId([2; 16]), ..snapshot(3) };
+    let (current, rest) = partition_current(vec![separated, snapshot(2), moved, snapshot(4)]);
+    assert_eq!((numbers(&current), numbers(&rest)), (vec![2, 4], vec![1, 3]));
+}
+
+#[test]
+fn data_state_follows_the_attestation_of_the_same_client_and_repository() {
+    let lacking = vec![Lacking { snapshot: id(1), chunks: 7, never_stored: false }];
+    let attest = Attest { through: 2, lacking, ..Attest::default() };
+    let attests = [ClientAttest { client: CLIENT, repository: RepositoryId([1; 16]), attest }];
+    let states = [1, 2, 3].map(|number| DataState::of(&snapshot(number), &attests));
+    assert_eq!(states, [DataState::Missing { chunks: 7 }, DataState::Present, DataState::Unchecked]);
+    assert_eq!(states.map(DataState::name), ["lacking", "present", "stored"]);
+    assert_eq!(states.map(DataState::missing_chunks), [7, 0, 0]);
+    let moved = SnapshotRecord { repository: RepositoryId([2; 16]), ..snapshot(2) };
+    assert_eq!(DataState::of(&moved, &attests), DataState::Unchecked);
+}
+
+#[test]
+fn retention_state_combines_the_rules_and_the_mark() {
+    let hidden = Some(Mark::Forgotten(forgotten(ForgottenBy::Policy(1))));
+    let state = |mark, keep: Option<&[&str]>| RetentionState::of(&reviewed(snapshot(1), mark, keep)).name();
+    assert_eq!(state(None, None), "keep");
+    assert_eq!(state(hidden, Some(&["daily"])), "keep");
+    assert_eq!(state(None, Some(&[])), "expire");
+    assert_eq!(state(hidden, Some(&[])), "expired");
+    assert_eq!(state(hidden, None), "forgotten");
+}
+
+#[test]
+fn forgetting_a_complete_snapshot_includes_its_partial_ones() {
+    let all = [partial(1), snapshot(2), partial(3), in_lineage(partial(4), 2), partial(5), snapshot(6)]
+        .map(|record| reviewed(record, None, None));
+    let named = |index: usize| ForgetSelection { named: vec![&all[index].record], ..Default::default() }.apply(&all);
+    assert_eq!(numbers(&named(5)), [3, 5, 6]);
+    assert_eq!(numbers(&named(4)), [5]);
+    assert!(!leaves_no_complete_snapshot(&all, &named(5)));
+    assert!(leaves_no_complete_snapshot(&all, &[snapshot(2), snapshot(6)]));
+}
+
+#[test]
+fn forgetting_selects_only_snapshots_whose_mark_would_change() {
+    let hidden = |by| Some(Mark::Forgotten(forgotten(by)));
+    let all = [
+        reviewed(snapshot(1), None, Some(&["daily"])),
+        reviewed(snapshot(2), None, Some(&[])),
+        reviewed(snapshot(3), Some(Mark::Pinned), Some(&["pinned"])),
+        reviewed(snapshot(4), hidden(ForgottenBy::Policy(1)), Some(&[])),
+        reviewed(snapshot(5), hidden(ForgottenBy::Admin), None),
+        reviewed(snapshot(6), hidden(ForgottenBy::AdminNow), None),
+        reviewed(snapshot(7), Some(Mark::Forgotten(purged())), None),
+    ];
+    let selected = |selection: ForgetSelection<'_>| numbers(&selection.apply(&all));
+    assert_eq!(selected(ForgetSelection { all: true, ..Default::default() }), [1, 2, 4]);
+    assert_eq!(selected(ForgetSelection { all: true, now: true, ..Default::default() }), [1, 2, 4, 5]);
+    assert_eq!(selected(ForgetSelection { expired: true, ..Default::default() }), [2]);
+    assert_eq!(selected(ForgetSelection { expired: true, now: true, ..Default::default() }), [2, 4]);
+    assert_eq!(selected(ForgetSelection { forgotten: true, now: true, ..Default::default() }), [4, 5]);
+}
