@@ -12,6 +12,7 @@ pub mod operator;
 pub mod orchestrator;
 pub mod shared;
 pub(crate) mod small_file;
+pub mod snapshots;
 pub mod system;
 pub mod tasks;
 #[cfg(test)]

@@ -20,6 +20,7 @@ pub mod quota;
 pub mod records;
 pub mod retention;
 pub mod schedule;
+pub mod snapshots;
 pub mod units;
 pub mod upgrade;
 pub mod voting;
