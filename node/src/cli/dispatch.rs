@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use protocol::decided::MarkAction;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::EnvFilter;
 
@@ -11,12 +10,10 @@ use crate::{
         Cli, admins, alert,
         args::{
             AdminCommand, AlertCommand, ClientCommand, ClusterCommand, Command, DomainCommand, EscrowCommand,
-            KeyCommand, NodeCommand, OrchestratorCommand, PersonCommand, ShareCommand, SnapshotCommand, StorageCommand,
-            TokenCommand,
+            KeyCommand, NodeCommand, OrchestratorCommand, PersonCommand, StorageCommand, TokenCommand,
         },
-        audit, backup, clients, cluster, diff, domain, enroll, escrow, generate, key, orchestrators, order, people,
-        policy, rebuild, reconnect, recover, release, restore, retention, root, schedule, separate, share, snapshot,
-        storage, time, token, tokens, verify,
+        audit, clients, cluster, commands, domain, enroll, escrow, generate, key, orchestrators, order, people, policy,
+        rebuild, reconnect, recover, release, root, schedule, separate, storage, time, token, tokens,
     },
     demo,
     error::{CliError, Exit},
@@ -129,28 +126,12 @@ async fn execute(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Key(KeyCommand::Check(args)) => key::check(args, output).await?,
         Command::Key(KeyCommand::Rotate(args)) => recover::rotate(args, output).await?,
         Command::Key(KeyCommand::ChangePassphrase(args)) => key::change_passphrase(&args, output)?,
-        Command::Snapshot(SnapshotCommand::Create(args)) => return backup::create(args, output).await,
-        Command::Snapshot(SnapshotCommand::List(args)) if args.forgotten => {
-            retention::list_forgotten(args.read, output).await?
-        }
-        Command::Snapshot(SnapshotCommand::List(args)) => return snapshot::list(args.read, output).await,
-        Command::Snapshot(SnapshotCommand::Forget(args)) => retention::forget(args, output).await?,
-        Command::Snapshot(SnapshotCommand::Undelete(args)) => {
-            retention::mark(args, MarkAction::Undelete, output).await?
-        }
-        Command::Snapshot(SnapshotCommand::Pin(args)) => retention::mark(args, MarkAction::Pin, output).await?,
-        Command::Snapshot(SnapshotCommand::Unpin(args)) => retention::mark(args, MarkAction::Unpin, output).await?,
-        Command::Snapshot(SnapshotCommand::Retention(args)) => retention::preview(args, output).await?,
-        Command::Snapshot(SnapshotCommand::Show(args)) => snapshot::show(args, output).await?,
-        Command::Snapshot(SnapshotCommand::Ls(args)) => snapshot::ls(args, output).await?,
-        Command::Snapshot(SnapshotCommand::Diff(args)) => diff::diff(args, output).await?,
-        Command::Restore(args) => return restore::restore(args, output).await,
-        Command::Share(ShareCommand::Create(args)) => share::create(args, output).await?,
-        Command::Share(ShareCommand::List(data)) => share::list(&data, output).await?,
-        Command::Share(ShareCommand::End(args)) => share::end(args, output).await?,
+        Command::Snapshot(command) => return commands::snapshot::run(command, output).await,
+        Command::Restore(args) => return commands::restore::run(args, output).await,
+        Command::Share(command) => return commands::share::run(command, output).await,
         Command::Completions(args) => generate::completions(&args)?,
         Command::Man(args) => generate::man(&args, output)?,
-        Command::Verify(args) => return verify::verify(args, output).await,
+        Command::Verify(args) => return commands::verify::run(args, output).await,
     }
     Ok(Exit::Success)
 }

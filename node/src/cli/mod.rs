@@ -4,19 +4,18 @@ pub(crate) mod admins;
 pub(crate) mod alert;
 pub(crate) mod args;
 pub(crate) mod audit;
-#[path = "commands/snapshot/create/mod.rs"]
-pub(crate) mod backup;
 mod choose;
 pub mod clients;
 pub mod cluster;
-#[path = "commands/snapshot/diff.rs"]
-pub(crate) mod diff;
+mod commands;
 mod dispatch;
 pub(crate) mod domain;
 pub(crate) mod enroll;
 pub(crate) mod escrow;
 pub(crate) mod generate;
 mod health;
+mod job_result;
+mod json_lines;
 pub(crate) mod key;
 pub(crate) mod orchestrators;
 pub(crate) mod order;
@@ -29,31 +28,20 @@ pub(crate) mod rebuild;
 pub(crate) mod reconnect;
 pub(crate) mod recover;
 pub(crate) mod release;
-#[path = "commands/restore.rs"]
-pub(crate) mod restore;
-#[path = "commands/snapshot/marks.rs"]
-pub(crate) mod retention;
+mod restore_summary;
+mod restore_target;
 pub(crate) mod root;
 pub(crate) mod schedule;
+mod selection;
 mod selectors;
 pub(crate) mod separate;
 pub(crate) mod session;
-#[path = "commands/share.rs"]
-pub(crate) mod share;
 mod since;
-#[path = "commands/snapshot/list.rs"]
-pub(crate) mod snapshot;
-#[path = "commands/snapshot/create/sources.rs"]
-mod sources;
 pub(crate) mod storage;
-#[path = "commands/snapshot/create/stream.rs"]
-mod stream;
 pub(crate) mod time;
 pub(crate) mod token;
 pub(crate) mod tokens;
 pub(crate) mod trash;
-#[path = "commands/verify.rs"]
-pub(crate) mod verify;
 
 use std::{ffi::OsString, process::ExitCode};
 

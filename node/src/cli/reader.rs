@@ -1,87 +1,149 @@
-//! Reading a client's snapshots: as the orchestrators know them, or as a storage shows them.
+//! Read access to a client's snapshots: through the orchestrators, directly from a storage, or through a share.
 
-use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
+use std::{
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use actors::client::{Guest, Reader, RingOpener, StorageReader};
+use control::snapshots::SnapshotAddress;
 use env::Env;
 use protocol::{
     decided::SnapshotRecord,
-    ids::LineageId,
     record::{Storage, StorageCredential},
+    share::{self, ShareToken},
 };
 use repo::{Cost, Damage, Kind, RepoError};
-use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{
-    args::{BucketArgs, FromStorageArgs, ReadArgs, SnapshotAddress},
-    key, separate,
-    session::{ClientSession, reader_env},
-    share,
-    storage::location::read_source,
-};
 use crate::{
+    cli::{
+        args::{BucketArgs, CredentialArgs, DataArgs},
+        key, selection,
+        session::{ClientSession, reader_env},
+        storage::location::read_source,
+    },
     env::RealEnv,
     error::CliError,
     s3::S3Storages,
-    terminal::{human, output::Output, text::safe_path},
+    terminal::{human, input, output::Output},
+    text_file,
 };
 
-/// A client's snapshots, and who reads them.
-pub struct ReaderSession {
-    real: RealEnv,
-    /// Reads them.
-    pub reader: Box<dyn Reader>,
-    beside: Beside,
-    /// The data directory of who has none.
-    _nowhere: Option<TempDir>,
+/// The most sequence numbers of missing snapshots that JSON output lists.
+const MISSING_LISTED_MAX: usize = 1000;
+
+/// The options that select whose snapshots are read, and from where.
+#[derive(Debug, clap::Args)]
+pub struct ReadArgs {
+    /// The client's data directory.
+    #[command(flatten)]
+    pub data: DataArgs,
+    /// Read a shared snapshot. FILE holds the output of `nuthatch share create`; `-` reads it from standard input.
+    #[arg(long, value_name = "FILE", conflicts_with = "endpoint", help_heading = "Where")]
+    share_file: Option<PathBuf>,
+    #[command(flatten)]
+    storage: FromStorageArgs,
 }
 
-/// What a storage shows beside a client's snapshots. Where orchestrators are asked, they
-/// know, and there is nothing to tell.
+/// The options for reading directly from a storage.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Reading without orchestrators")]
+struct FromStorageArgs {
+    /// Read directly from this storage: an address as for `storage add`, or a directory.
+    ///
+    /// This needs the client's keys (the file `client` in its data directory, or a copy) or its recovery kit, and a
+    /// credential that can get and list objects. A directory, which is that of the built-in storage or a copy of a
+    /// bucket, needs no credential. Nothing is written to the storage.
+    #[arg(long = "from-storage", alias = "endpoint", value_name = "URL|DIR")]
+    endpoint: Option<String>,
+    /// Use a recovery kit instead of a data directory. FILE holds the kit's fifteen words, possibly among other text,
+    /// or the output of `escrow recover`. With `-`, you type the words.
+    #[arg(long, value_name = "FILE", requires = "endpoint")]
+    kit_file: Option<PathBuf>,
+    /// The bucket, if the address does not include it.
+    #[arg(long, requires = "endpoint")]
+    bucket: Option<String>,
+    /// The prefix of all object names in the bucket.
+    #[arg(long, default_value = "", hide_default_value = true, requires = "endpoint")]
+    prefix: String,
+    /// The region for signing requests. Default: the region that the server reports, or us-east-1.
+    #[arg(long, requires = "endpoint")]
+    region: Option<String>,
+    /// Allow plain HTTP to another machine.
+    #[arg(long, requires = "endpoint")]
+    allow_http: bool,
+    #[command(flatten)]
+    credential: CredentialArgs,
+    /// Put the bucket in the host name instead of the path (virtual-hosted style).
+    #[arg(long, requires = "endpoint")]
+    virtual_host: bool,
+    /// The certificate of the CA that signed the server's certificate, in PEM or DER format.
+    #[arg(long, value_name = "FILE", requires = "endpoint")]
+    ca_file: Option<PathBuf>,
+}
+
+/// An open reader of a client's snapshots.
+pub struct ReaderSession {
+    real: RealEnv,
+    /// The reader.
+    pub reader: Box<dyn Reader>,
+    gaps: ChainGaps,
+    /// An empty stand-in for the data directory, when reading with a kit or a share.
+    _scratch: Option<TempDir>,
+}
+
+/// Irregularities in a client's chain of commits. They are visible only when reading directly from a storage.
 #[derive(Debug, Default)]
-struct Beside {
-    undecided: Vec<SnapshotRecord>,
+struct ChainGaps {
+    uncommitted: Vec<SnapshotRecord>,
     missing: Vec<RangeInclusive<u64>>,
     damaged: Vec<(String, CliError)>,
 }
 
 impl ReadArgs {
-    /// Opens the client whose keys are there.
+    /// Whether the snapshots are read directly from a storage.
+    pub fn is_from_storage(&self) -> bool {
+        self.storage.endpoint.is_some()
+    }
+
+    /// Opens the reader that the options select.
     pub async fn open(&self, output: Output) -> Result<ReaderSession, CliError> {
-        let (place, share) = (self.storage.place()?, self.share_file.as_deref().map(share::read).transpose()?);
-        if place.is_none() && share.is_none() {
+        let (location, share) = (self.storage.location()?, self.share_file.as_deref().map(read_share).transpose()?);
+        if location.is_none() && share.is_none() {
             let (real, client) = ClientSession::open(&self.data.path()?).await?.into_parts();
-            return Ok(ReaderSession { real, reader: Box::new(client), beside: Beside::default(), _nowhere: None });
+            return Ok(ReaderSession { real, reader: Box::new(client), gaps: ChainGaps::default(), _scratch: None });
         }
-        let place = match place {
+        let source = match location {
             Some((address, options)) => Some(read_source(address, &options).await?),
             None => None,
         };
         let openers = self.storage.kit_file.as_deref().map(key::read_openers).transpose()?;
-        let nowhere = (openers.is_some() || share.is_some()).then(tempfile::tempdir).transpose();
-        let nowhere = nowhere.map_err(|error| CliError::file("make a directory in", &std::env::temp_dir(), &error))?;
-        let real = match &nowhere {
+        let scratch = (openers.is_some() || share.is_some()).then(tempfile::tempdir).transpose();
+        let scratch =
+            scratch.map_err(|error| CliError::file("create a directory in", &std::env::temp_dir(), &error))?;
+        let real = match &scratch {
             Some(directory) => reader_env(directory.path()).await?,
             None => reader_env(&self.data.path()?).await?,
         };
         let storages = S3Storages::new(real.env().clock.clone(), real.env().blocking.clone()).with_directories();
         let env = &Env { storages: Arc::new(storages), ..real.env().clone() };
-        let stored = |reader: StorageReader| (Beside::of(&reader), Box::new(reader) as Box<dyn Reader>);
-        let opened = match (&share, &place, &openers) {
+        let stored = |reader: StorageReader| (ChainGaps::of(&reader), Box::new(reader) as Box<dyn Reader>);
+        let opened = match (&share, &source, &openers) {
             (Some(share), ..) => {
-                Guest::open(real.env(), share).await.map(|guest| (Beside::default(), Box::new(guest) as _))
+                Guest::open(real.env(), share).await.map(|guest| (ChainGaps::default(), Box::new(guest) as _))
             }
             (_, Some((storage, credential)), Some(openers)) => {
-                by_kit(env, storage, credential, openers, output).await.map(stored)
+                open_with_kit(env, storage, credential, openers, output).await.map(stored)
             }
             (_, Some((storage, credential)), None) => StorageReader::open(env, storage, credential).await.map(stored),
             (None, None, _) => Err(RepoError::internal("there is nothing to read from")),
         };
         match opened {
-            Ok((beside, reader)) => {
-                beside.tell(output);
-                Ok(ReaderSession { real, reader, beside, _nowhere: nowhere })
+            Ok((gaps, reader)) => {
+                gaps.report(output);
+                Ok(ReaderSession { real, reader, gaps, _scratch: scratch })
             }
             Err(error) => {
                 real.close().await;
@@ -91,8 +153,15 @@ impl ReadArgs {
     }
 }
 
-/// By the first kit whose client has snapshots there: a machine that was several clients has a kit for each.
-async fn by_kit(
+/// Reads a share from a file that may hold other text too, or from standard input if the path is `-`.
+fn read_share(path: &Path) -> Result<ShareToken, CliError> {
+    let text = if path.as_os_str() == "-" { input::read_stdin("Share: ")? } else { input::read_file(path)? };
+    text_file::word(share::TEXT, &text).parse().map_err(|error| CliError::invalid(format!("{error}")))
+}
+
+/// Opens the storage with the first kit whose client has snapshots there. A machine that has separated has one kit for
+/// each client that it has been.
+async fn open_with_kit(
     env: &Env,
     storage: &Storage,
     credential: &StorageCredential,
@@ -100,19 +169,19 @@ async fn by_kit(
     output: Output,
 ) -> Result<StorageReader, RepoError> {
     let mut failed = None;
-    for (words, others) in kits.iter().zip((0..kits.len()).rev()) {
-        match StorageReader::of_rings(env, storage, credential, words).await {
+    for (kit, remaining) in kits.iter().zip((0..kits.len()).rev()) {
+        match StorageReader::of_rings(env, storage, credential, kit).await {
             Ok(reader) => {
-                if others > 0 {
+                if remaining > 0 {
                     output.note(&format!(
-                        "Note: this is what was backed up as client {}. The file has another recovery kit, for what was before: \
-                         give it in a file of its own.",
-                        words.client()
+                        "Note: these are the snapshots of client {}. The file has another recovery kit, for earlier \
+                         snapshots. To read those, put that kit in a separate file.",
+                        kit.client()
                     ));
                 }
                 return Ok(reader);
             }
-            // Nothing was backed up yet with the newest one, perhaps: the first answer is about that.
+            // The newest kit may have no snapshot yet. If no kit has any, the error is about the newest.
             Err(error) if error.kind == Kind::NotFound => failed = failed.or(Some(error)),
             Err(error) => return Err(error),
         }
@@ -121,8 +190,8 @@ async fn by_kit(
 }
 
 impl FromStorageArgs {
-    /// The storage to read from; none, if orchestrators are asked.
-    fn place(&self) -> Result<Option<(&str, BucketArgs)>, CliError> {
+    /// The address and options of the storage, or `None` if the orchestrators are used.
+    fn location(&self) -> Result<Option<(&str, BucketArgs)>, CliError> {
         let Some(endpoint) = &self.endpoint else {
             return match self.credential.is_given() {
                 false => Ok(None),
@@ -143,55 +212,46 @@ impl FromStorageArgs {
 }
 
 impl ReaderSession {
-    /// The seams.
+    /// The environment.
     pub fn env(&self) -> &Env {
         self.real.env()
     }
 
-    /// The one snapshot that a person means.
-    pub async fn choose(&self, wanted: &str) -> Result<SnapshotRecord, CliError> {
-        choose(&*self.reader, &self.beside.undecided, wanted).await
+    /// Selects the snapshot that `SNAPSHOT` or `SNAPSHOT[:PATH]` names.
+    pub async fn resolve(
+        &mut self,
+        address: impl Into<SnapshotAddress>,
+        output: Output,
+    ) -> Result<SnapshotRecord, CliError> {
+        selection::resolve(&mut *self.reader, &self.gaps.uncommitted, &address.into(), output).await
     }
 
-    /// The snapshot that `SNAPSHOT[:PATH]` means.
-    pub async fn resolve(&mut self, address: &SnapshotAddress, output: Output) -> Result<SnapshotRecord, CliError> {
-        resolve(&mut *self.reader, &self.beside.undecided, address, output).await
+    /// Commits that reached the storage and that the orchestrators never accepted.
+    pub fn uncommitted(&self) -> &[SnapshotRecord] {
+        &self.gaps.uncommitted
     }
 
-    /// The newest complete snapshots of other paths than this one has.
-    pub async fn newest_of_others(&self, chosen: &SnapshotRecord) -> Result<Vec<SnapshotRecord>, CliError> {
-        let snapshots = self.reader.snapshots().await?.into_iter();
-        let others = snapshots.filter(|other| other.commit.complete && other.commit.lineage != chosen.commit.lineage);
-        let newest: BTreeMap<LineageId, SnapshotRecord> = others.map(|other| (other.commit.lineage, other)).collect();
-        Ok(newest.into_values().collect())
+    /// The first sequence numbers of the snapshots that are missing from the storage.
+    pub fn missing(&self) -> Vec<u64> {
+        self.gaps.missing.iter().cloned().flatten().take(MISSING_LISTED_MAX).collect()
     }
 
-    /// Commits that were stored like snapshots, and never became any.
-    pub fn undecided(&self) -> &[SnapshotRecord] {
-        &self.beside.undecided
+    /// The commit objects in the storage that cannot be read, each with the reason.
+    pub fn damaged(&self) -> impl Iterator<Item = (&str, &CliError)> {
+        self.gaps.damaged.iter().map(|(object, error)| (&**object, error))
     }
 
-    /// Numbers of snapshots that a storage does not show though there were such, for scripts.
-    pub fn missing_json(&self) -> Value {
-        self.beside.missing.iter().cloned().flatten().take(MISSING_NAMED_MAX).collect()
-    }
-
-    /// Snapshots that a storage does not show, though there were such, or that cannot be read there.
+    /// The missing and the damaged snapshots, as findings of a verification.
     pub fn lost(&self) -> impl Iterator<Item = Damage> {
         let damage = |object, reason| Damage { object, reason, cost: Cost::Snapshot, files: Vec::new() };
-        // One that cannot be read does not tell its number, which is among those that are missing.
-        let missing = self.beside.missing_text().filter(|(count, _)| *count > self.beside.damaged.len() as u64);
+        // The sequence number of a damaged commit is unknown, so it also counts as missing.
+        let missing = self.gaps.missing_text().filter(|(count, _)| *count > self.gaps.damaged.len() as u64);
         let missing = missing
-            .map(|(_, numbers)| damage(format!("snapshot number {numbers}"), "the storage does not show it".into()));
-        self.damaged().map(move |(object, why)| damage(object.to_owned(), why.message.clone())).chain(missing)
+            .map(|(_, numbers)| damage(format!("snapshot number {numbers}"), "it is missing from the storage".into()));
+        self.damaged().map(move |(object, error)| damage(object.to_owned(), error.message.clone())).chain(missing)
     }
 
-    /// Snapshots of which a storage shows that they cannot be read, and why.
-    pub fn damaged(&self) -> impl Iterator<Item = (&str, &CliError)> {
-        self.beside.damaged.iter().map(|(object, why)| (&**object, why))
-    }
-
-    /// Says goodbye, and passes on how it went.
+    /// Closes the session and returns `done`. An error in `done` takes precedence over an error in closing.
     pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
         let closed = self.reader.close().await;
         self.real.close().await;
@@ -201,30 +261,27 @@ impl ReaderSession {
     }
 }
 
-/// Missing snapshots whose numbers scripts are told.
-const MISSING_NAMED_MAX: usize = 1000;
-
-impl Beside {
+impl ChainGaps {
     fn of(reader: &StorageReader) -> Self {
         let chain = reader.chain();
         let damaged = reader.damaged().iter().map(|(key, error)| (key.to_string(), CliError::from(error.clone())));
-        Self { undecided: chain.undecided.clone(), missing: chain.missing.clone(), damaged: damaged.collect() }
+        Self { uncommitted: chain.undecided.clone(), missing: chain.missing.clone(), damaged: damaged.collect() }
     }
 
-    fn tell(&self, output: Output) {
-        for (object, why) in &self.damaged {
-            output.note(&format!("Note: a snapshot cannot be read: {object}: {}", why.message));
+    fn report(&self, output: Output) {
+        for (object, error) in &self.damaged {
+            output.note(&format!("Note: a snapshot cannot be read: {object}: {}", error.message));
         }
         if let Some((count, numbers)) = self.missing_text() {
             output.note(&format!(
-                "Note: the storage does not show {} that there {}: number {numbers}.",
+                "Note: {} {} missing from the storage: number {numbers}.",
                 human::counted(count, "snapshot"),
-                if count == 1 { "was" } else { "were" },
+                if count == 1 { "is" } else { "are" },
             ));
         }
     }
 
-    /// How many snapshots are missing, if any are, and their numbers.
+    /// The count and the sequence numbers of the missing snapshots, if there are any.
     fn missing_text(&self) -> Option<(u64, String)> {
         let count: u64 = self.missing.iter().map(|range| range.end() - range.start() + 1).sum();
         let ranges = self.missing.iter().map(|range| match (range.start(), range.end()) {
@@ -232,158 +289,5 @@ impl Beside {
             (start, end) => format!("{start} to {end}"),
         });
         (count > 0).then(|| (count, ranges.collect::<Vec<_>>().join(", ")))
-    }
-}
-
-/// The one snapshot that a person means, of those that a reader has and some beside them.
-pub async fn choose(
-    reader: &dyn Reader,
-    undecided: &[SnapshotRecord],
-    wanted: &str,
-) -> Result<SnapshotRecord, CliError> {
-    pick_any(reader, &candidates(reader, wanted).await?, undecided, wanted).await
-}
-
-/// The snapshot that `SNAPSHOT[:PATH]` means. `latest:PATH` is the newest complete snapshot that contains PATH.
-pub async fn resolve(
-    reader: &mut dyn Reader,
-    undecided: &[SnapshotRecord],
-    address: &SnapshotAddress,
-    output: Output,
-) -> Result<SnapshotRecord, CliError> {
-    let mut snapshots = candidates(reader, &address.snapshot).await?;
-    let chosen = pick_any(reader, &snapshots, undecided, &address.snapshot).await?;
-    let Some(path) = address.path.as_deref().filter(|_| is_latest(&address.snapshot)) else { return Ok(chosen) };
-    snapshots.retain(|snapshot| snapshot.commit.complete);
-    snapshots.reverse();
-    let groups: Vec<_> = snapshots.chunk_by(|one, next| reader.reads_alike(one, next)).collect();
-    for group in groups {
-        let (context, segments) = (reader.reading(&group[0]).await?, reader.segments(&group[0]).await?);
-        let objects: Vec<_> = group.iter().map(|snapshot| snapshot.commit.object).collect();
-        let found = Box::pin(repo::first_containing(&context, segments, &objects, path)).await.map_err(unreadable)?;
-        let Some(found) = found.map(|position| &group[position]) else { continue };
-        if found.id != chosen.id {
-            output.note(&format!(
-                "Note: {} is not in the newest snapshot, {}. The newest snapshot that contains it is {} of {}.",
-                safe_path(path),
-                chosen.id.short(),
-                found.id.short(),
-                human::time(found.at)
-            ));
-        }
-        return Ok(found.clone());
-    }
-    Err(CliError::not_found(format!("{} is not in any complete snapshot", safe_path(path)))
-        .hint("`nuthatch snapshot list` shows the paths that were backed up."))
-}
-
-/// Adds the advice to try another snapshot if this one is damaged or missing.
-pub fn unreadable(error: RepoError) -> CliError {
-    let is_lost = matches!(error.kind, Kind::NotFound | Kind::Corrupt);
-    let trouble = CliError::from(error);
-    if !is_lost {
-        return trouble;
-    }
-    trouble.hint(
-        "Look after the storage first: is its disk mounted, and is it no older copy? Older snapshots may be whole: restore one that `nuthatch snapshot list` shows by its id.",
-    )
-}
-
-/// The snapshots among which `wanted` is looked for, oldest first.
-async fn candidates(reader: &dyn Reader, wanted: &str) -> Result<Vec<SnapshotRecord>, CliError> {
-    let mut snapshots = reader.snapshots().await?;
-    if is_latest(wanted) {
-        separate::warn(reader).await;
-        let newest = pick(&snapshots, &[], wanted).ok().cloned();
-        let newest = newest.filter(|newest| !reader.made(newest));
-        match (newest, reader.is_shared()) {
-            (Some(newest), true) => tracing::warn!(
-                "snapshot {} is newer, and another machine made it: name it to have that",
-                newest.id.short()
-            ),
-            (Some(newest), false) => tracing::warn!(
-                "this machine does not remember that it made snapshot {}: its data directory was put back since, or a copy of \
-                     it made that. `nuthatch snapshot list` shows others",
-                newest.id.short()
-            ),
-            (None, _) => {}
-        }
-        // The newest of a machine's own: one that was copied is not to get another's files.
-        snapshots.retain(|snapshot| !reader.is_shared() || reader.made(snapshot));
-    }
-    Ok(snapshots)
-}
-
-/// Picks among `snapshots` and `undecided`, or else among the forgotten ones.
-async fn pick_any(
-    reader: &dyn Reader,
-    snapshots: &[SnapshotRecord],
-    undecided: &[SnapshotRecord],
-    wanted: &str,
-) -> Result<SnapshotRecord, CliError> {
-    match pick(snapshots, undecided, wanted) {
-        Err(unknown) if unknown.code == "not_found" && !is_latest(wanted) => {
-            among_forgotten(reader, wanted, unknown).await
-        }
-        picked => picked.cloned(),
-    }
-}
-
-/// A snapshot that a storage's prune record names can still be read, because the record may be false. One that the
-/// orchestrators have forgotten has to be undeleted first.
-async fn among_forgotten(reader: &dyn Reader, wanted: &str, unknown: CliError) -> Result<SnapshotRecord, CliError> {
-    let (forgotten, details): (Vec<_>, Vec<_>) = reader.forgotten().await.unwrap_or_default().into_iter().unzip();
-    let snapshot = pick(&forgotten, &[], wanted).map_err(|_| unknown)?;
-    let id = snapshot.id.short();
-    match forgotten.iter().zip(details).find(|(it, _)| it.id == snapshot.id).and_then(|(_, details)| details) {
-        None => Ok(snapshot.clone()),
-        Some(details) if details.purged.is_some() => {
-            Err(CliError::not_found(format!("snapshot {id} was forgotten, and purged at {}", human::time(details.at))))
-        }
-        Some(_) => Err(CliError::not_found(format!("snapshot {id} is forgotten")).hint(format!(
-            "An admin can bring it back: nuthatch snapshot undelete --client {} {id}",
-            snapshot.client.short()
-        ))),
-    }
-}
-
-/// Whether a person means the newest.
-pub fn is_latest(wanted: &str) -> bool {
-    wanted.eq_ignore_ascii_case("latest")
-}
-
-fn pick<'a>(
-    snapshots: &'a [SnapshotRecord],
-    undecided: &'a [SnapshotRecord],
-    wanted: &str,
-) -> Result<&'a SnapshotRecord, CliError> {
-    if is_latest(wanted) {
-        // A partial one is where a long backup goes on from, not what a person wants back.
-        let latest = snapshots.iter().rev().find(|snapshot| snapshot.commit.complete);
-        return latest.ok_or_else(|| match snapshots.last() {
-            None => {
-                CliError::not_found("this machine has no snapshot yet").hint("Make one: nuthatch snapshot create PATH. If it was enrolled before, say where its old keys are: --data-dir")
-            }
-            Some(partial) => CliError::not_found("this machine has no complete snapshot yet").hint(format!(
-                "Run its backup again, and it goes on from where it was; or name a partial one to see what it has: {}.",
-                partial.id.short()
-            )),
-        });
-    }
-    let wanted = wanted.to_ascii_lowercase();
-    let hex = !wanted.is_empty() && wanted.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let all = snapshots.iter().chain(undecided);
-    let mut matching = all.filter(|snapshot| hex && snapshot.id.to_string().starts_with(&wanted));
-    match (matching.next(), matching.next()) {
-        (Some(one), None) => Ok(one),
-        (Some(_), Some(_)) => {
-            Err(CliError::invalid(format!("more than one snapshot starts with {wanted}: give more digits")))
-        }
-        (None, _) => Err(CliError::not_found(format!("this machine has no snapshot {wanted:?}")).hint(
-            match wanted.contains(':') {
-                true => "A path stands behind the snapshot, as a word of its own.",
-                false => "`nuthatch snapshot list` shows those that there are; `latest` is the newest.",
-            },
-        )),
     }
 }

@@ -18,11 +18,12 @@ use serde_json::{Value, json};
 
 use super::{
     args::{KeyRotate, Recover},
-    choose, escrow, key,
+    choose, escrow,
+    job_result::{finish, stopped},
+    key,
     orchestrators::again,
-    restore,
+    restore_summary, restore_target,
     session::{ClientSession, absolute, client_env},
-    snapshot::{finish, stopped},
 };
 use crate::{
     error::{CliError, Exit},
@@ -72,12 +73,12 @@ pub async fn recover(args: Recover, output: Output) -> Result<Exit, CliError> {
         let seconds = || (env.clock.monotonic() - began).as_secs_f64();
         let options = RestoreOptions {
             overwrite: args.overwrite.map_or(Overwrite::IfChanged, Into::into),
-            data_dirs: restore::target::data_dirs(&args.data),
+            data_dirs: restore_target::data_dirs(&args.data),
             trust_directories: args.trust_directories,
             ..RestoreOptions::default()
         };
         let mut files = Files { env: &env, snapshots: newest(client).await?, client, target, options, output };
-        if args.overwrite.is_none() && restore::target::is_occupied(&env, target).await {
+        if args.overwrite.is_none() && restore_target::is_occupied(&env, target).await {
             files.refuse_collisions().await?;
             files.options.overwrite = Overwrite::Never;
         }
@@ -107,7 +108,7 @@ async fn take_place(
     output: Output,
 ) -> Result<bool, CliError> {
     if let Some(target) = target {
-        restore::target::refuse_data_dir(env, &args.data, target).await?;
+        restore_target::refuse_data_dir(env, &args.data, target).await?;
     }
     Recovery::resume(env, &me()).await.map_err(again)?;
     let mut recovery = None;
@@ -277,7 +278,7 @@ impl Files<'_> {
     async fn refuse_collisions(&mut self) -> Result<(), CliError> {
         for snapshot in self.snapshots.clone() {
             let request = self.request(snapshot, Selection::default());
-            restore::target::refuse_collisions(self.env, self.client, request, self.output).await.map_err(|trouble| {
+            restore_target::refuse_collisions(self.env, self.client, request, self.output).await.map_err(|trouble| {
                 trouble.hint(
                     "This machine has taken the client's place, but no file was restored. Run this again with another --to, or add --overwrite if-changed to replace files that differ or --overwrite never to keep them.",
                 )
@@ -324,13 +325,13 @@ impl Files<'_> {
                 "Snapshot {} of {}: {}",
                 id.short(),
                 human::time(at),
-                restore::text(&outcome, seconds)
+                restore_summary::text(&outcome, seconds)
             ));
-            restore::left(&outcome, self.output);
+            restore_summary::left(&outcome, self.output);
             if finish(&outcome.problems, "could not be restored, or not completely", self.output) != Exit::Success {
                 exit = Exit::FileErrors;
             }
-            let mut object = restore::json(&outcome, seconds);
+            let mut object = json!(restore_summary::json(&outcome, seconds));
             object["snapshot"] = id.to_string().into();
             restored.push(object);
         }

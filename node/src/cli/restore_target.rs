@@ -22,6 +22,30 @@ use crate::{
 /// The number of colliding paths that a refusal names.
 const COLLISIONS_NAMED_MAX: usize = 3;
 
+/// The values of `--overwrite`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum OverwriteMode {
+    /// Replace files that differ. A file with the same size and modification time counts as unchanged.
+    IfChanged,
+    /// Replace files that differ, comparing the content of every file.
+    Always,
+    /// Replace files that differ and are older than the version in the snapshot.
+    IfNewer,
+    /// Keep everything that exists, and restore only what is missing.
+    Never,
+}
+
+impl From<OverwriteMode> for Overwrite {
+    fn from(mode: OverwriteMode) -> Self {
+        match mode {
+            OverwriteMode::IfChanged => Self::IfChanged,
+            OverwriteMode::Always => Self::Always,
+            OverwriteMode::IfNewer => Self::IfNewer,
+            OverwriteMode::Never => Self::Never,
+        }
+    }
+}
+
 /// The data directories in use: that of this command, and the default one if a client is enrolled there. They differ
 /// when a restore runs with a copy of the keys.
 pub fn data_dirs(args: &DataArgs) -> Vec<PathBuf> {
@@ -76,6 +100,7 @@ pub async fn refuse_collisions(
     }
     let more = if cancel.is_cancelled() { " and more" } else { "" };
     Err(CliError::invalid(format!("{target} is not empty, and the restore would replace {collisions}{more}")).hint(
-        "Restore to another directory, or add --overwrite if-changed to replace files that differ or --overwrite never to keep them. To resume an interrupted restore, use if-changed and name the snapshot by its id.",
+        "Restore to another directory, or add --overwrite if-changed to replace files that differ or --overwrite never \
+         to keep them. To resume an interrupted restore, use if-changed and name the snapshot by its id.",
     ))
 }

@@ -12,13 +12,10 @@ mod orchestrator;
 mod order;
 mod person;
 mod policy;
-mod reading;
 mod recover;
 mod release;
 mod retention;
 mod setup;
-mod share;
-mod sources;
 mod storage;
 mod trash;
 
@@ -29,14 +26,14 @@ use clap::{Args, Parser, Subcommand};
 pub use self::{
     admin::{AdminAdd, AdminCommand, AdminCreate, AdminRecover, AdminRemove},
     alert::{AlertAdd, AlertCommand, AlertTarget},
-    client::{Enroll, Reconnect, Separate, SnapshotCommand, SnapshotCreate, SnapshotLs, SnapshotShow, StaminaArgs},
+    client::{Enroll, Reconnect, Separate},
     domain::{DomainCommand, DomainCreate, DomainNamed, DomainRemove, DomainRotate},
     escrow::{EscrowCommand, EscrowConsent, EscrowCreate, EscrowRecover, EscrowRequest, EscrowSet},
     generate::{Completions, Man},
     key::{KeyChangePassphrase, KeyCheck, KeyCommand, KeyExport, KeyRotate},
     operator::{
         ClientCommand, ClientRename, ClientRevoke, ClientShow, ClusterCommand, ClusterInit, ClusterRebuild,
-        ClusterReconnect, ClusterRotateRoot, ClusterSetTime, TokenCommand, TokenCreate, TokenRevoke,
+        ClusterReconnect, ClusterRotateRoot, ClusterSetTime, TokenCommand, TokenCreate, TokenRevoke, label,
     },
     orchestrator::{OrchestratorAdd, OrchestratorCommand, OrchestratorRemove},
     order::{OrderArgs, OrderCommand, OrderShow, ScheduleCommand},
@@ -45,19 +42,17 @@ pub use self::{
         AmendArgs, ClientTag, PolicyApply, PolicyCommand, PolicyDiff, PolicyEdit, PolicyExplain, PolicyExport,
         PolicyGet, PolicyRollback, PolicySet, PolicyTest,
     },
-    reading::{ReadArgs, Restore, SnapshotAddress, SnapshotDiff, Verify},
     recover::Recover,
     release::{ReleaseCommand, ReleaseKey, ReleaseSign, ReleaseTrust},
-    retention::{SnapshotForget, SnapshotList, SnapshotMark, SnapshotRetention, StoragePrune, StorageUsage},
+    retention::{StoragePrune, StorageUsage},
     setup::Setup,
-    share::{ShareCommand, ShareCreate, ShareEnd},
-    sources::{RuleArgs, SourceArgs, StreamArgs},
     storage::{
-        BucketArgs, CredentialArgs, FromStorageArgs, ProvisionArgs, StorageAdd, StorageCheck, StorageCommand,
-        StoragePlaceArgs, StoragePolicy, StorageRemove,
+        BucketArgs, CredentialArgs, ProvisionArgs, StorageAdd, StorageCheck, StorageCommand, StoragePlaceArgs,
+        StoragePolicy, StorageRemove,
     },
     trash::{NodeEmptyTrash, NodeRestoreTrash, StorageUndelete},
 };
+use super::commands;
 
 const AFTER: &str = "\
 First try, with nothing to configure:
@@ -163,17 +158,15 @@ JSON: entries: [number, at_ms, who, act, about, key, version, hash, verified]")]
     /// Keep what brings this machine's backups back when it is gone; and lock its keys up.
     #[command(subcommand)]
     Key(KeyCommand),
-    /// Back up, and look at what was backed up.
     #[command(subcommand)]
-    Snapshot(SnapshotCommand),
+    Snapshot(commands::snapshot::Command),
     /// See when this machine backs up next, and pause that.
     #[command(subcommand)]
     Schedule(ScheduleCommand),
-    Restore(Restore),
-    Verify(Verify),
-    /// Let others read a snapshot, or one path of it.
+    Restore(commands::restore::Args),
+    Verify(commands::verify::Args),
     #[command(subcommand)]
-    Share(ShareCommand),
+    Share(commands::share::Command),
     Completions(Completions),
     Man(Man),
 }

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use protocol::decided::Ownership;
 
-use super::{DataArgs, operator::address, reading::OverwriteMode};
+use super::{DataArgs, operator::address};
+use crate::cli::restore_target::OverwriteMode;
 
 /// Take the place of a machine that is gone, with its recovery kit.
 ///

@@ -1,7 +1,4 @@
-//! Restoring.
-
-#[path = "../restore_target.rs"]
-pub mod target;
+//! The `restore` command.
 
 use std::{
     path::{Path, PathBuf},
@@ -9,44 +6,230 @@ use std::{
 };
 
 use actors::client::{Means, RestoreRequest};
+use control::snapshots::{SnapshotAddress, SnapshotRef, newest_of_other_lineages};
+use protocol::decided::SnapshotRecord;
 use repo::{CancellationToken, Deed, Kind, Listing, Overwrite, Progress, RestoreOptions, RestoreOutcome, Selection};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::{
-    args::Restore,
-    reader::{ReaderSession, is_latest, unreadable},
-    session::absolute,
-    snapshot::{finish, problems_json, stopped},
-};
 use crate::{
+    cli::{
+        job_result::{JobFailure, finish, stopped},
+        json_lines::json_line,
+        patterns,
+        reader::{ReadArgs, ReaderSession},
+        restore_summary::{self, RestoreStats},
+        restore_target::{self, OverwriteMode},
+        selection::{address_parser, unreadable},
+        session::absolute,
+    },
     error::{CliError, Exit},
     terminal::{
-        human,
+        human, json_help,
         output::{Output, line},
         progress::{Shown, follow},
-        text::safe_path,
+        text::{safe, safe_path},
     },
 };
 
-/// Snapshots of other paths that are named beside the newest one.
-const OTHERS_TOLD_MAX: usize = 5;
+/// The most snapshots of other source paths that a restore of `latest` mentions.
+const OTHERS_LISTED_MAX: usize = 5;
 
-/// `restore`.
-pub async fn restore(mut args: Restore, output: Output) -> Result<Exit, CliError> {
+/// Restore a snapshot, or part of one.
+///
+/// A whole snapshot is restored below DEST with its absolute paths. With SNAPSHOT:PATH, the contents of a directory go
+/// directly into DEST, and a file becomes DEST/NAME. `latest:PATH` is the newest complete snapshot that contains PATH.
+///
+/// DEST takes the owner and permissions of the restored directory if it was empty, or if its own path ends with PATH,
+/// as /mnt/home/ann does for /home/ann. DEST may contain other files, and may be a symbolic link to a directory.
+///
+/// If a file to be restored already exists, nothing is restored unless you pass --overwrite. Then only the differences
+/// are downloaded and written. Files that are not in the snapshot are never touched. To resume an interrupted restore,
+/// use --overwrite if-changed.
+///
+/// A file that can be restored only in part is named NAME.nuthatch-damaged. Owners, devices and attributes that you
+/// lack the privileges to restore are skipped and reported. The data directory in use is never written to.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = help())]
+pub struct Args {
+    /// The snapshot (an id prefix or `latest`), and optionally an absolute path in it.
+    #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = address_parser())]
+    source: SnapshotAddress,
+    /// The directory to restore into. It is created if it does not exist.
+    #[arg(value_name = "DEST")]
+    destination: PathBuf,
+    /// When to replace files that already exist in DEST.
+    #[arg(long, value_name = "WHEN", value_enum, ignore_case = true)]
+    overwrite: Option<OverwriteMode>,
+    /// Restore only this file or directory, relative to the snapshot's root or to the path after the colon. Can be
+    /// repeated.
+    #[arg(long = "path", value_name = "PATH", help_heading = "Selection")]
+    paths: Vec<PathBuf>,
+    /// Restore only files that match this gitignore pattern. Can be repeated.
+    #[arg(long, value_name = "PATTERN", help_heading = "Selection")]
+    include: Vec<String>,
+    /// Skip files that match this gitignore pattern. Can be repeated.
+    #[arg(long, value_name = "PATTERN", help_heading = "Selection")]
+    exclude: Vec<String>,
+    /// Restore owners by numeric user and group id instead of by name. Use this to restore one system from another,
+    /// such as a rescue disk.
+    #[arg(long)]
+    numeric_owners: bool,
+    /// As root, restore into directories whose owner or permissions have changed since the backup, even where another
+    /// user could have swapped them. Use it only if nobody else is working in DEST.
+    #[arg(long)]
+    trust_directories: bool,
+    /// List what would be restored, without writing anything.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+fn help() -> String {
+    let help = json_help::with_keys::<Report>(
+        "\
+Examples:
+  nuthatch restore latest /tmp/restored
+  nuthatch restore latest:/home/ann/letters /tmp/letters
+  nuthatch restore 3fa9:/etc /etc --overwrite if-changed --dry-run
+  nuthatch restore latest /tmp/some --include '/home/*/docs/' \\
+    --exclude '*.iso'
+
+Without orchestrators, using a copy of the keys or a typed recovery kit:
+  nuthatch restore latest /tmp/restored --data-dir copy-of-keys \\
+    --from-storage https://s3.example.org --bucket backups \\
+    --credentials-file ~/.aws/credentials
+  nuthatch restore latest /tmp/restored --kit-file - \\
+    --from-storage https://s3.example.org --bucket backups \\
+    --credentials-file credentials",
+    );
+    json_help::with_keys::<PlannedAction>(&format!(
+        "{help}
+
+--dry-run first prints one line for each path: + make, M replace, U adjust
+(metadata only) or = keep. With --json, each line is an object, and `deed`
+is one of these four words."
+    ))
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    snapshot: String,
+    complete: bool,
+    #[serde(flatten)]
+    stats: RestoreStats,
+    #[serde(flatten)]
+    failure: Option<JobFailure>,
+}
+
+/// One line of a dry run.
+#[derive(Serialize, JsonSchema)]
+struct PlannedAction {
+    deed: &'static str,
+    path: String,
+}
+
+/// Runs `restore`.
+pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     let target = absolute(&args.destination)?;
     if args.source.path.as_ref().is_some_and(|path| !path.is_absolute()) {
         return Err(CliError::usage("the path in the snapshot is not absolute")
             .hint("Write it as `nuthatch snapshot ls SNAPSHOT --recursive` shows it."));
     }
     let start = args.source.path.clone().unwrap_or_else(|| "/".into());
-    args.include = super::patterns::expand(&args.include, &[&target, &start])?;
-    args.exclude = super::patterns::expand(&args.exclude, &[&target, &start])?;
+    args.include = patterns::expand(&args.include, &[&target, &start])?;
+    args.exclude = patterns::expand(&args.exclude, &[&target, &start])?;
     let mut session = args.read.open(output).await?;
-    let done = run(&mut session, args, target, output).await;
+    let done = Box::pin(restore(&mut session, &args, &target, output)).await;
     session.close(done).await
 }
 
-fn options(args: &Restore, output: Output) -> RestoreOptions {
+async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output: Output) -> Result<Exit, CliError> {
+    let snapshot = session.resolve(args.source.clone(), output).await?;
+    let (id, complete) = (snapshot.id, snapshot.commit.complete);
+    if !complete {
+        output.note(&format!(
+            "Note: snapshot {} is partial. It is a checkpoint of a longer backup, and has only the files that were \
+             backed up until then.",
+            id.short()
+        ));
+    }
+    let others = match args.source.snapshot == SnapshotRef::Latest {
+        true => newest_of_other_lineages(session.reader.snapshots().await?, &snapshot),
+        false => Vec::new(),
+    };
+    output.status(&format!("Snapshot {} from {}", id.short(), human::time(snapshot.at)));
+    let (outcome, seconds, progress) = run_job(session, args, snapshot, target, output).await?;
+    let failure = failure(&outcome);
+    let has_failed = failure.is_some();
+    let report =
+        Report { snapshot: id.to_string(), complete, stats: restore_summary::json(&outcome, seconds), failure };
+    output.result(report, || {
+        let verdict = match (has_failed, args.dry_run) {
+            (true, _) => "Nothing could be restored from",
+            (false, true) => "Would restore",
+            (false, false) => "Restored",
+        };
+        let stats = restore_summary::text(&outcome, seconds);
+        format!("{verdict} snapshot {} to {}\n{stats}", id.short(), safe_path(target))
+    });
+    progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", safe(warning))));
+    restore_summary::left(&outcome, output);
+    note_absent_files(&outcome, &others, output);
+    let exit = finish(&outcome.problems, "could not be restored completely", output);
+    if outcome.no_room > 0 {
+        let option = if args.overwrite.is_none() { " with --overwrite if-changed" } else { "" };
+        // The advice names the id, because `latest` may be another snapshot by then.
+        output.note(&format!(
+            "There was not enough disk space for {}. Free some space, then restore {} again{option} to resume.",
+            human::counted(outcome.no_room, "item"),
+            id.short()
+        ));
+    }
+    Ok(if has_failed { Exit::Failed } else { exit })
+}
+
+/// Checks the target and runs the restore job. Returns its outcome, its duration in seconds and its final progress.
+async fn run_job(
+    session: &mut ReaderSession,
+    args: &Args,
+    snapshot: SnapshotRecord,
+    target: &Path,
+    output: Output,
+) -> Result<(RestoreOutcome, f64, Arc<Progress>), CliError> {
+    let (id, options, env) = (snapshot.id, options(args, output), session.env().clone());
+    // The total size is known in advance only for a whole snapshot.
+    let is_whole = args.source.path.is_none() && options.selection == Selection::default();
+    let bytes_total = match session.reader.show(&snapshot).await {
+        Ok(shown) => is_whole.then_some(shown.manifest.stats.bytes_source),
+        Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => return Err(unreadable(error)),
+        // The restore itself waits for a storage that is offline.
+        Err(_) => None,
+    };
+    let path = args.source.path.clone();
+    let mut request = RestoreRequest { snapshot, path, target: target.into(), options, means: Means::default() };
+    if args.overwrite.is_none() && restore_target::is_occupied(&env, target).await {
+        restore_target::refuse_collisions(&env, &mut *session.reader, request.clone(), output).await?;
+        request.options.overwrite = Overwrite::Never;
+    }
+    let (progress, cancel, started) = (Arc::new(Progress::default()), CancellationToken::new(), env.clock.monotonic());
+    let shown = Shown { verb: if args.dry_run { "comparing" } else { "restoring" }, moved: "fetched", bytes_total };
+    let job = Box::pin(session.reader.restore(request, progress.clone(), cancel.clone()));
+    let done = follow(output, env.clock.clone(), shown, &progress, &cancel, job).await?;
+    // The advice names the id, because `latest` may be another snapshot by then.
+    let resume = format!(
+        "The files restored so far are kept. To resume, restore {} again with --overwrite if-changed.",
+        id.short()
+    );
+    let outcome = done.map_err(|error| match error.kind {
+        Kind::Corrupt => unreadable(error),
+        _ => stopped("restore", resume)(error),
+    })?;
+    Ok((outcome, (env.clock.monotonic() - started).as_secs_f64(), progress))
+}
+
+fn options(args: &Args, output: Output) -> RestoreOptions {
     let from_root = |path: &PathBuf| path.strip_prefix("/").unwrap_or(path).to_path_buf();
     RestoreOptions {
         overwrite: args.overwrite.map(Into::into).unwrap_or_default(),
@@ -57,14 +240,14 @@ fn options(args: &Restore, output: Output) -> RestoreOptions {
             exclude: args.exclude.clone(),
         },
         numeric_owners: args.numeric_owners,
-        data_dirs: target::data_dirs(&args.read.data),
+        data_dirs: restore_target::data_dirs(&args.read.data),
         trust_directories: args.trust_directories,
-        dry_run: args.dry_run.then(|| Listing::new(move |deed, path| tell(deed, path, output))),
+        dry_run: args.dry_run.then(|| Listing::new(move |action, path| print_planned(action, path, output))),
     }
 }
 
-fn tell(deed: Deed, path: &Path, output: Output) {
-    let (name, sign) = match deed {
+fn print_planned(action: Deed, path: &Path, output: Output) {
+    let (name, sign) = match action {
         Deed::Made => ("make", '+'),
         Deed::Replaced => ("replace", 'M'),
         Deed::Adjusted => ("adjust", 'U'),
@@ -72,199 +255,35 @@ fn tell(deed: Deed, path: &Path, output: Output) {
     };
     // A failed write is reported when the command ends.
     let _ = match output.is_json() {
-        true => line(&json!({ "deed": name, "path": path.to_string_lossy() }).to_string()),
+        true => json_line(PlannedAction { deed: name, path: path.to_string_lossy().into_owned() }),
         false => line(&format!("{sign} {}", safe_path(path))),
     };
 }
 
-async fn run(session: &mut ReaderSession, args: Restore, target: PathBuf, output: Output) -> Result<Exit, CliError> {
-    let snapshot = session.resolve(&args.source, output).await?;
-    let (id, complete) = (snapshot.id, snapshot.commit.complete);
-    if !complete {
-        output.note(&format!(
-            "snapshot {} is partial: it has what a longer backup had come to by then, and lacks the rest",
-            id.short()
-        ));
-    }
-    let mut others = match is_latest(&args.source.snapshot) {
-        true => session.newest_of_others(&snapshot).await?,
-        false => Vec::new(),
+/// The failure to report if there was something to restore and none of it was restored.
+fn failure(outcome: &RestoreOutcome) -> Option<JobFailure> {
+    let has_failed = outcome.is_empty() && (outcome.problems.count > 0 || !outcome.skipped_data_dirs.is_empty());
+    let code = match (outcome.no_room, outcome.problems.count) {
+        (1.., _) => "no_room",
+        (_, 1..) => "corrupt",
+        _ => "invalid",
     };
-    others.sort_by_key(|other| std::cmp::Reverse(other.at));
-    output.status(&format!("Snapshot {} of {}", id.short(), human::time(snapshot.at)));
-    let (options, overwrite) = (options(&args, output), args.overwrite);
-    // Only a whole snapshot says in advance how much it is.
-    let is_whole = args.source.path.is_none() && options.selection == Selection::default();
-    let bytes_total = match session.reader.show(&snapshot).await {
-        Ok(shown) => is_whole.then_some(shown.manifest.stats.bytes_source),
-        Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => return Err(unreadable(error)),
-        // The restore itself waits for a storage that is away.
-        Err(_) => None,
-    };
-    let mut request =
-        RestoreRequest { snapshot, path: args.source.path, target: target.clone(), options, means: Means::default() };
-    let env = session.env().clone();
-    if overwrite.is_none() && target::is_occupied(&env, &target).await {
-        target::refuse_collisions(&env, &mut *session.reader, request.clone(), output).await?;
-        request.options.overwrite = Overwrite::Never;
-    }
-    let (clock, progress, cancel) =
-        (session.env().clock.clone(), Arc::new(Progress::default()), CancellationToken::new());
-    let started = clock.monotonic();
-    let verb = if args.dry_run { "comparing" } else { "restoring" };
-    let shown = Shown { verb, moved: "fetched", bytes_total };
-    let job = Box::pin(session.reader.restore(request, progress.clone(), cancel.clone()));
-    let done = follow(output, clock.clone(), shown, &progress, &cancel, job).await?;
-    let outcome = done.map_err(|error| match error.kind {
-        // `latest` may be another one by then.
-        Kind::Cancelled => stopped(
-            "restore",
-            format!(
-                "What was restored so far is there. Restore {} again with --overwrite if-changed, and it goes on.",
-                id.short()
-            ),
-        )(error),
-        Kind::Corrupt => unreadable(error),
-        _ => error.into(),
-    })?;
-    let seconds = (clock.monotonic() - started).as_secs_f64();
-    let is_in_vain = outcome.is_empty() && (outcome.problems.count > 0 || !outcome.skipped_data_dirs.is_empty());
-    let mut object = json(&outcome, seconds);
-    object["snapshot"] = id.to_string().into();
-    object["complete"] = complete.into();
-    if is_in_vain {
-        object["ok"] = false.into();
-        object["code"] = match (outcome.no_room, outcome.problems.count) {
-            (1.., _) => "no_room",
-            (_, 1..) => "corrupt",
-            _ => "invalid",
-        }
-        .into();
-        object["message"] = "nothing of what was asked for could be restored".into();
-    }
-    output.result(object, || {
-        let did = match (is_in_vain, args.dry_run) {
-            (true, _) => "Could restore nothing of",
-            (false, true) => "Would restore",
-            (false, false) => "Restored",
-        };
-        format!("{did} snapshot {} to {}\n{}", id.short(), safe_path(&target), text(&outcome, seconds))
-    });
-    progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", crate::terminal::text::safe(warning))));
-    left(&outcome, output);
+    has_failed.then(|| JobFailure::new(code, "none of the requested files could be restored"))
+}
+
+/// Says where to look for files that the user may expect and that this snapshot does not have.
+fn note_absent_files(outcome: &RestoreOutcome, others: &[SnapshotRecord], output: Output) {
     if outcome.never_saved > 0 {
         output.note(&format!(
-            "Note: {} could not be read when this snapshot was made, and are not in it, or not as they were; a directory counts as one, with all that was in it. Older ones may have them: `nuthatch snapshot list`.",
-            human::counted(outcome.never_saved, "name")
+            "Note: {} could not be read when this snapshot was made, and may be missing or inconsistent in it. A \
+             directory counts as one item with all its contents. `nuthatch snapshot list` shows older snapshots to \
+             try.",
+            human::counted(outcome.never_saved, "item")
         ));
     }
     if !others.is_empty() {
-        let some = others.iter().take(OTHERS_TOLD_MAX);
-        let some: Vec<_> = some.map(|other| format!("{} of {}", other.id.short(), human::time(other.at))).collect();
-        output.note(&format!("Note: other paths have snapshots of their own; the newest: {}.", some.join(", ")));
-    }
-    let exit = finish(&outcome.problems, "could not be restored, or not completely", output);
-    if outcome.no_room > 0 {
-        let how = if overwrite.is_none() { " with --overwrite if-changed" } else { "" };
-        // As above.
-        output.note(&format!(
-            "There was no room for {}. Make room, and restore {} again{how}: it goes on.",
-            human::counted(outcome.no_room, "name"),
-            id.short()
-        ));
-    }
-    Ok(if is_in_vain { Exit::Failed } else { exit })
-}
-
-pub fn json(outcome: &RestoreOutcome, seconds: f64) -> Value {
-    json!({
-        "files": outcome.files,
-        "unchanged": outcome.unchanged,
-        "kept": outcome.kept,
-        "directories": outcome.directories,
-        "others": outcome.others,
-        "copied": outcome.copied,
-        "bytes": outcome.bytes,
-        "bytes_fetched": outcome.bytes_fetched,
-        "seconds": seconds,
-        "renumbered": outcome.renumbered,
-        "mistaken": outcome.mistaken,
-        "owners_left": outcome.left.owners,
-        "set_ids_left": outcome.left.set_ids,
-        "xattrs_left": outcome.left.xattrs,
-        "locks_left": outcome.left.locks,
-        "problems": outcome.problems.count,
-        "problem_list": problems_json(&outcome.problems),
-        "no_room": outcome.no_room,
-        "never_saved": outcome.never_saved,
-        "skipped_data_dirs": outcome.skipped_data_dirs.iter().map(|path| path.to_string_lossy()).collect::<Vec<_>>(),
-    })
-}
-
-pub fn text(outcome: &RestoreOutcome, seconds: f64) -> String {
-    let mut text = human::counted(outcome.files, "file");
-    for (count, word) in [(outcome.unchanged, "unchanged"), (outcome.kept, "kept")] {
-        if count > 0 {
-            text.push_str(&format!(", {} {word}", human::count(count)));
-        }
-    }
-    format!(
-        "{text}, {} directories, {} others, {} in {} ({})",
-        human::count(outcome.directories),
-        human::count(outcome.others),
-        human::bytes(outcome.bytes),
-        human::seconds(seconds),
-        human::speed(outcome.bytes, seconds),
-    )
-}
-
-/// Says once what was skipped, and what this user had no right to put back.
-pub fn left(outcome: &RestoreOutcome, output: Output) {
-    for path in &outcome.skipped_data_dirs {
-        output.note(&format!(
-            "Note: {} was skipped, because it is the data directory in use. This machine keeps its current keys.",
-            safe_path(path)
-        ));
-    }
-    let left = &outcome.left;
-    if left.owners > 0 {
-        let also = match left.set_ids {
-            0 => String::new(),
-            count => format!(" {} came back without setuid or setgid bits.", human::counted(count, "program")),
-        };
-        output.note(&format!(
-            "{} belong to you now, and not to whom they did: only root may set owners.{also}",
-            human::counted(left.owners, "name")
-        ));
-    }
-    if outcome.renumbered > 0 {
-        output.note(&format!(
-            "Of the owners, {} have other numbers here, and got what was theirs by their names (--numeric-owners: by numbers).",
-            human::count(outcome.renumbered)
-        ));
-    }
-    if outcome.mistaken > 0 {
-        output.note(&format!(
-            "Of the owners, {} are not known here, and others have their numbers: these got what was theirs, without setuid and setgid bits.",
-            human::count(outcome.mistaken)
-        ));
-    }
-    if outcome.copied > 0 {
-        output.note(&format!(
-            "{} became copies: the target can have no such hard links.",
-            human::counted(outcome.copied, "further name")
-        ));
-    }
-    if left.xattrs > 0 {
-        output.note(&format!(
-            "{} were left out: only root may set them.",
-            human::counted(left.xattrs, "extended attribute")
-        ));
-    }
-    if left.locks > 0 {
-        output.note(&format!(
-            "{} could not be changed, and can be now: only root may set that (chattr +i, +a).",
-            human::counted(left.locks, "name")
-        ));
+        let newest = others.iter().take(OTHERS_LISTED_MAX);
+        let newest: Vec<_> = newest.map(|it| format!("{} from {}", it.id.short(), human::time(it.at))).collect();
+        output.note(&format!("Note: other paths have snapshots of their own. The newest: {}.", newest.join(", ")));
     }
 }

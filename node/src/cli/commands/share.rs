@@ -1,43 +1,137 @@
-//! Letting others read a snapshot, or a path of it.
+//! The `share` commands, which let others read a snapshot or one path in it.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::PathBuf, time::Duration};
 
 use actors::client::{Client, NewShare, OwnShare};
-use protocol::{
-    ids::SnapshotId,
-    limits::READ_TICKET_SECS,
-    share::{self, ShareToken},
-    time::UnixMillis,
-};
-use serde_json::{Value, json};
+use control::snapshots::SnapshotAddress;
+use protocol::{ids::SnapshotId, limits::READ_TICKET_SECS, time::UnixMillis};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::{
-    args::{DataArgs, ShareCreate, ShareEnd},
-    choose, reader,
-};
 use crate::{
-    error::CliError,
+    cli::{args::DataArgs, choose, selection},
+    error::{CliError, Exit},
+    settings::units,
     terminal::{
-        human, input,
+        human, json_help,
         output::{Output, line, write_new},
-        text,
+        text::safe_path,
     },
-    text_file,
 };
 
-/// `share create`.
-pub async fn create(args: ShareCreate, output: Output) -> Result<(), CliError> {
-    if let Some(there) = args.output.as_deref().filter(|path| path.exists()) {
-        return Err(CliError::invalid(format!("{} exists already: give a new name", text::safe_path(there))));
+/// Let others read a snapshot, or one path in it.
+#[derive(Debug, clap::Subcommand)]
+#[allow(missing_docs, reason = "the arguments carry the help text")]
+pub enum Command {
+    Create(CreateArgs),
+    List(ListArgs),
+    End(EndArgs),
+}
+
+/// Share a snapshot, or one path in it.
+///
+/// This prints one string. Treat it like a password: its holder needs no keys, token or credential, and passes it to
+/// `restore`, `snapshot ls` or `snapshot show` with --share-file. Outside the shared path, the holder sees only the
+/// names of its parent directories.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Created>("\
+Examples:
+  nuthatch share create latest:/home/ann/photos --output photos.share
+  nuthatch share create latest:/srv/books --follow --expires 365d
+
+In JSON, `share` is null if --output is given."))]
+pub struct CreateArgs {
+    /// The snapshot (an id prefix or `latest`), and optionally an absolute path in it.
+    #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
+    source: SnapshotAddress,
+    /// Move the share to each later backup of the same sources.
+    #[arg(long)]
+    follow: bool,
+    /// How long the share is valid, as a number with the unit s, m, h or d.
+    #[arg(long, default_value = "30d", value_name = "DURATION", value_parser = units::lifetime)]
+    expires: Duration,
+    /// Write the share to a new file that only you can read.
+    #[arg(long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    #[command(flatten)]
+    data: DataArgs,
+}
+
+/// List this machine's shares.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Listing>("Example:\n  nuthatch share list"))]
+pub struct ListArgs {
+    #[command(flatten)]
+    data: DataArgs,
+}
+
+/// End a share.
+///
+/// The holder gets no later snapshots. Data and keys that the holder has already received cannot be taken back.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<ShareInfo>("Example:\n  nuthatch share end 7c3d5e6f"))]
+pub struct EndArgs {
+    /// The shared path, or a prefix of the share's id.
+    share: String,
+    #[command(flatten)]
+    data: DataArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Created {
+    id: String,
+    snapshot: String,
+    expires_ms: u64,
+    share: Option<String>,
+    output: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Listing {
+    shares: Vec<ShareInfo>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ShareInfo {
+    id: String,
+    path: String,
+    snapshot: String,
+    follows: bool,
+    expires_ms: u64,
+}
+
+impl ShareInfo {
+    fn new(own: &OwnShare) -> Self {
+        Self {
+            id: own.token.guest().to_string(),
+            path: own.path().to_string_lossy().into_owned(),
+            snapshot: snapshot(own).to_string(),
+            follows: own.excerpt.follows,
+            expires_ms: own.share.expires.0,
+        }
+    }
+}
+
+/// Runs a `share` command.
+pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+    match command {
+        Command::Create(args) => Box::pin(create(args, output)).await?,
+        Command::List(args) => Box::pin(list(args, output)).await?,
+        Command::End(args) => Box::pin(end(args, output)).await?,
+    }
+    Ok(Exit::Success)
+}
+
+async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
+    if let Some(existing) = args.output.as_deref().filter(|path| path.exists()) {
+        return Err(CliError::invalid(format!("{} already exists: give a new file name", safe_path(existing))));
     }
     let mut session = args.data.open().await?;
-    let expires = UnixMillis(session.env().clock.now().0.saturating_add(millis(args.expires)));
+    let lifetime_ms = u64::try_from(args.expires.as_millis()).unwrap_or(u64::MAX);
+    let expires = UnixMillis(session.env().clock.now().0.saturating_add(lifetime_ms));
     let path = args.source.path.clone().unwrap_or_else(|| PathBuf::from("/"));
     let made = async {
-        let snapshot = reader::resolve(&mut session.client, &[], &args.source, output).await?;
+        let snapshot = selection::resolve(&mut session.client, &[], &args.source, output).await?;
         let new = NewShare { snapshot: snapshot.clone(), path: path.clone(), follows: args.follow, expires };
         Ok((snapshot.id, session.client.share(new).await?))
     };
@@ -49,61 +143,62 @@ pub async fn create(args: ShareCreate, output: Output) -> Result<(), CliError> {
     } else if !output.is_json() {
         line(&text);
     }
-    let token = args.output.is_none().then_some(text);
-    output.object(json!({ "id": id.to_string(), "snapshot": snapshot.to_string(), "expires_ms": expires.0, "share": token, "output": args.output }));
-    let later = if args.follow { ", and as later backups have it" } else { "" };
+    output.object(Created {
+        id: id.to_string(),
+        snapshot: snapshot.to_string(),
+        expires_ms: expires.0,
+        share: args.output.is_none().then_some(text),
+        output: args.output.map(|file| file.to_string_lossy().into_owned()),
+    });
+    let later = if args.follow { " and in later backups" } else { "" };
     output.note(&format!(
-        "Share {}: whoever has it reads {} of snapshot {}{later}, until {}.\nOn any machine that reaches the cluster: nuthatch restore latest DIRECTORY --share-file FILE",
+        "Anyone who has share {} can read {} in snapshot {}{later} until {}.\n\
+         On any machine that can reach the cluster, run: nuthatch restore latest DIRECTORY --share-file FILE",
         id.short(),
-        text::safe_path(&path),
+        safe_path(&path),
         snapshot.short(),
         human::time(expires)
     ));
     Ok(())
 }
 
-fn millis(lasts: Duration) -> u64 {
-    u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// `share list`.
-pub async fn list(data: &DataArgs, output: Output) -> Result<(), CliError> {
-    let session = data.open().await?;
+async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
+    let session = args.data.open().await?;
     let shares = session.client.shares().await.map_err(CliError::from);
     let shares = session.close(shares).await?;
-    output.result(json!({ "shares": shares.iter().map(object).collect::<Vec<_>>() }), || {
+    output.result(Listing { shares: shares.iter().map(ShareInfo::new).collect() }, || {
         if shares.is_empty() {
-            return "Nothing is shared: nuthatch share create".into();
+            return "Nothing is shared. Create a share with `nuthatch share create`.".into();
         }
         let mut rows = vec![["SHARE", "PATH", "SNAPSHOT", "EXPIRES"].map(String::from).to_vec()];
         rows.extend(shares.iter().map(|own| {
             let later = if own.excerpt.follows { " and later ones" } else { "" };
             let snapshot = format!("{}{later}", snapshot(own).short());
-            vec![own.token.guest().short(), text::safe_path(&own.path()), snapshot, human::time(own.share.expires)]
+            vec![own.token.guest().short(), safe_path(&own.path()), snapshot, human::time(own.share.expires)]
         }));
         human::columns(&rows, &[])
     });
     Ok(())
 }
 
-/// `share end`.
-pub async fn end(args: ShareEnd, output: Output) -> Result<(), CliError> {
+async fn end(args: EndArgs, output: Output) -> Result<(), CliError> {
     let session = args.data.open().await?;
-    let ended = end_in(&session.client, &args.share).await;
+    let ended = end_share(&session.client, &args.share).await;
     let ended = session.close(ended).await?;
-    output.result(object(&ended), || {
-        format!("Share {} has ended: it gets no later snapshot.", ended.token.guest().short())
+    output.result(ShareInfo::new(&ended), || {
+        format!("Share {} has ended. Its holder gets no later snapshots.", ended.token.guest().short())
     });
     output.note(&format!(
-        "What it has had cannot be taken back. Whoever opened it knows the keys of {} as it was up to snapshot {}; the storage gives them nothing more within {} minutes.",
-        text::safe_path(&ended.path()),
+        "Data that was already read cannot be taken back. Anyone who opened the share has the keys to {} up to \
+         snapshot {}. Their access to the storage ends within {} minutes.",
+        safe_path(&ended.path()),
         snapshot(&ended).short(),
         READ_TICKET_SECS / 60
     ));
     Ok(())
 }
 
-async fn end_in(client: &Client, wanted: &str) -> Result<OwnShare, CliError> {
+async fn end_share(client: &Client, wanted: &str) -> Result<OwnShare, CliError> {
     let (shares, id) = (client.shares().await?, |own: &OwnShare| own.token.guest().to_string());
     let own = choose::choose(&shares, wanted, "share", "nuthatch share list", path, id)?;
     client.end_share(&own.token).await?;
@@ -114,22 +209,6 @@ fn path(own: &OwnShare) -> &str {
     str::from_utf8(&own.excerpt.path.0).unwrap_or_default()
 }
 
-/// The share in a file, with whatever else; with `-`, from standard input.
-pub fn read(path: &Path) -> Result<ShareToken, CliError> {
-    let text = if path.as_os_str() == "-" { input::read_stdin("Share: ")? } else { input::read_file(path)? };
-    text_file::word(share::TEXT, &text).parse().map_err(|error| CliError::invalid(format!("{error}")))
-}
-
 fn snapshot(own: &OwnShare) -> SnapshotId {
     SnapshotId(own.excerpt.object.hash.0)
-}
-
-fn object(own: &OwnShare) -> Value {
-    json!({
-        "id": own.token.guest().to_string(),
-        "path": own.path().to_string_lossy(),
-        "snapshot": snapshot(own).to_string(),
-        "follows": own.excerpt.follows,
-        "expires_ms": own.share.expires.0,
-    })
 }

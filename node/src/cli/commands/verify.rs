@@ -1,153 +1,251 @@
-//! Verifying.
+//! The `verify` command.
 
 use std::sync::Arc;
 
 use actors::client::Means;
-use repo::{CancellationToken, Cost, Progress, VerifyReport};
-use serde_json::{Value, json};
+use control::snapshots::{SnapshotRef, partition_current};
+use protocol::decided::SnapshotRecord;
+use repo::{CancellationToken, Cost, Damage, Progress, ReadData, VerifyReport};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::{args::Verify, reader::ReaderSession, snapshot::stopped};
 use crate::{
+    cli::{
+        job_result::{JobFailure, stopped},
+        reader::{ReadArgs, ReaderSession},
+    },
     error::{CliError, Exit},
     terminal::{
-        human,
+        human, json_help,
         output::Output,
         progress::{Shown, follow},
         text::safe_path,
     },
 };
 
-/// Damages that are printed; the JSON has all that were named.
+/// The number of damaged objects that are printed as text.
 const DAMAGES_PRINTED_MAX: usize = 20;
-/// Packs that are named as read.
+/// The number of sampled packs that are printed as text.
 const PACKS_PRINTED_MAX: usize = 20;
 
-/// `verify`.
-pub async fn verify(args: Verify, output: Output) -> Result<Exit, CliError> {
+/// Check that snapshots can be restored.
+///
+/// By default, only the structure is checked: commits, trees, indexes, the header and table of contents of every pack,
+/// and the location of every chunk. --read-data also downloads and decrypts every chunk. --sample limits that to a
+/// random set of packs, which differs each time, so that regular checks eventually cover them all.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch verify
+  nuthatch verify latest --read-data
+  nuthatch verify --read-data --sample 5%
+
+If damage is found, the exit code is 1 and `ok` is false. In JSON, `cost` says
+what a damaged object makes unrestorable: nothing, files or snapshot."))]
+pub struct Args {
+    /// The snapshot: an id prefix or `latest`. Default: all snapshots.
+    #[arg(value_name = "SNAPSHOT")]
+    snapshot: Option<SnapshotRef>,
+    /// Also download and decrypt all data.
+    #[arg(long)]
+    read_data: bool,
+    /// Read only this fraction of the packs, chosen at random, such as `5%` or `1/20`.
+    #[arg(long, value_name = "PART", value_parser = fraction, requires = "read_data")]
+    sample: Option<f64>,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+impl Args {
+    fn data_to_read(&self) -> ReadData {
+        match self.sample {
+            _ if !self.read_data => ReadData::Nothing,
+            Some(fraction) if fraction < 1.0 => ReadData::Sample(fraction),
+            _ => ReadData::All,
+        }
+    }
+}
+
+/// Parses `5%` or `1/20` into a number above 0 and at most 1.
+fn fraction(text: &str) -> Result<f64, String> {
+    let fraction = match (text.strip_suffix('%'), text.split_once('/')) {
+        (Some(percent), _) => percent.trim().parse::<f64>().ok().map(|percent| percent / 100.0),
+        (None, Some((part, whole))) => match (part.trim().parse::<u32>(), whole.trim().parse::<u32>()) {
+            (Ok(part), Ok(whole)) if whole > 0 => Some(f64::from(part) / f64::from(whole)),
+            _ => None,
+        },
+        (None, None) => None,
+    };
+    fraction
+        .filter(|fraction| *fraction > 0.0 && *fraction <= 1.0)
+        .ok_or_else(|| format!("{text:?} is not a fraction such as 5% or 1/20, above 0% and at most 100%"))
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    snapshots: u64,
+    trees: u64,
+    entries: u64,
+    chunks: u64,
+    packs: u64,
+    packs_read: u64,
+    pack_list: Vec<String>,
+    bytes_read: u64,
+    seconds: f64,
+    damages: u64,
+    damage_list: Vec<DamagedObject>,
+    missing: Vec<u64>,
+    #[serde(flatten)]
+    failure: Option<JobFailure>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct DamagedObject {
+    object: String,
+    reason: String,
+    cost: &'static str,
+    files: Vec<String>,
+}
+
+impl Report {
+    fn new(found: &VerifyReport, seconds: f64, missing: Vec<u64>) -> Self {
+        Self {
+            snapshots: found.snapshots,
+            trees: found.trees,
+            entries: found.entries,
+            chunks: found.chunks,
+            packs: found.packs,
+            packs_read: found.packs_read,
+            pack_list: found.packs_read_named.clone(),
+            bytes_read: found.bytes_read,
+            seconds,
+            damages: found.damages_count,
+            damage_list: found.damages.iter().map(DamagedObject::new).collect(),
+            missing,
+            failure: (!found.is_sound()).then(|| JobFailure::new("corrupt", verdict(found))),
+        }
+    }
+}
+
+impl DamagedObject {
+    fn new(damage: &Damage) -> Self {
+        let cost = match damage.cost {
+            Cost::Nothing => "nothing",
+            Cost::Files => "files",
+            Cost::Snapshot => "snapshot",
+        };
+        Self { object: damage.object.clone(), reason: damage.reason.clone(), cost, files: damage.files.clone() }
+    }
+}
+
+/// Runs `verify`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let mut session = args.read.open(output).await?;
-    let done = run(&mut session, &args, output).await;
+    let done = verify(&mut session, &args, output).await;
     session.close(done).await
 }
 
-async fn run(session: &mut ReaderSession, args: &Verify, output: Output) -> Result<Exit, CliError> {
-    let (snapshots, others) = match &args.snapshot {
-        Some(wanted) => (vec![session.choose(wanted).await?], Vec::new()),
-        // What this machine made as another client, until it became one of its own, has other keys; and what it made
-        // before its policy named another storage lies elsewhere.
-        None => {
-            let all = session.reader.snapshots().await?;
-            let last = all.last().map(|newest| (newest.client, newest.repository));
-            all.into_iter().partition(|snapshot| Some((snapshot.client, snapshot.repository)) == last)
-        }
+async fn verify(session: &mut ReaderSession, args: &Args, output: Output) -> Result<Exit, CliError> {
+    let (snapshots, skipped) = match &args.snapshot {
+        Some(snapshot) => (vec![session.resolve(snapshot.clone(), output).await?], Vec::new()),
+        None => partition_current(session.reader.snapshots().await?),
     };
     let (clock, progress, cancel) =
         (session.env().clock.clone(), Arc::new(Progress::default()), CancellationToken::new());
     let started = clock.monotonic();
     let shown = Shown { verb: "verifying", moved: "fetched", bytes_total: None };
-    let (read, means, watched) = (args.read(), Means::default(), progress.clone());
-    let job = Box::pin(session.reader.verify(&snapshots, read, means, progress, cancel.clone()));
-    let done = follow(output, clock.clone(), shown, &watched, &cancel, job).await?;
-    let mut report = done.map_err(stopped("verification", "It changes nothing: run it again."))?;
+    let job =
+        session.reader.verify(&snapshots, args.data_to_read(), Means::default(), progress.clone(), cancel.clone());
+    let done = follow(output, clock.clone(), shown, &progress, &cancel, Box::pin(job)).await?;
+    let mut found = done.map_err(stopped("verification", "Nothing was changed. You can run it again at any time."))?;
     if args.snapshot.is_none() {
-        session.lost().for_each(|damage| report.add(damage));
+        session.lost().for_each(|damage| found.add(damage));
     }
     let seconds = (clock.monotonic() - started).as_secs_f64();
-    let mut object = json(&report, seconds);
-    object["missing"] = session.missing_json();
-    output.result(object, || text(&report, args.read_data, seconds));
+    output.result(Report::new(&found, seconds, session.missing()), || text(&found, args.read_data, seconds));
     if args.sample.is_some() {
-        report.packs_read_named.iter().take(PACKS_PRINTED_MAX).for_each(|pack| output.note(&format!("read {pack}")));
-        let more = report.packs_read.saturating_sub(PACKS_PRINTED_MAX as u64);
-        if more > 0 {
-            output.note(&format!("and {} more; --json names up to a thousand", human::counted(more, "pack")));
-        }
+        note_sample(&found, output);
     }
-    for damage in report.damages.iter().take(DAMAGES_PRINTED_MAX) {
+    note_findings(&found, &skipped, output);
+    Ok(if found.is_sound() { Exit::Success } else { Exit::Failed })
+}
+
+fn note_sample(found: &VerifyReport, output: Output) {
+    found.packs_read_named.iter().take(PACKS_PRINTED_MAX).for_each(|pack| output.note(&format!("read {pack}")));
+    let more = found.packs_read.saturating_sub(PACKS_PRINTED_MAX as u64);
+    if more > 0 {
+        output.note(&format!("and {}; --json lists up to 1,000", human::counted(more, "more pack")));
+    }
+}
+
+fn note_findings(found: &VerifyReport, skipped: &[SnapshotRecord], output: Output) {
+    for damage in found.damages.iter().take(DAMAGES_PRINTED_MAX) {
         output.note(&format!("{}: {}", damage.object, damage.reason));
         damage.files.iter().for_each(|file| output.note(&format!("  needed by {}", safe_path(file))));
     }
-    if let Some(newest) = others.last() {
-        let count = human::counted(others.len() as u64, "snapshot");
+    if let Some(newest) = skipped.last() {
         output.note(&format!(
-            "Not looked at: {count} that this machine made before it became a client of its own, or in another storage. The newest: nuthatch verify {}",
+            "Not checked: {} from before this machine separated, or in another storage. To check the newest, run \
+             `nuthatch verify {}`.",
+            human::counted(skipped.len() as u64, "snapshot"),
             newest.id.short()
         ));
     }
-    if let Some(consequence) = consequence(&report) {
-        output.note(&format!("\n{consequence}"));
-    }
-    Ok(if report.is_sound() { Exit::Success } else { Exit::Failed })
-}
-
-/// What follows from the damages, and what to do.
-fn consequence(report: &VerifyReport) -> Option<&'static str> {
-    Some(match report.damages.iter().map(|damage| damage.cost).max()? {
+    let Some(worst) = found.damages.iter().map(|damage| damage.cost).max() else { return };
+    output.note(match worst {
         Cost::Snapshot => {
-            "A snapshot whose commit is damaged cannot be restored. Others are not touched by that: restore from one of them, and back up again."
+            "\nA snapshot whose commit is damaged cannot be restored. This does not affect other snapshots: restore \
+             from one of them, and back up again."
         }
         Cost::Files => {
-            "The files named above cannot be restored whole from these snapshots. Keep the originals, and back up again: what is damaged is stored anew."
+            "\nThe files listed above cannot be restored completely from these snapshots. Keep the originals and back \
+             up again, which uploads the damaged data again."
         }
         Cost::Nothing => {
-            "Every file that was looked at can be restored all the same. Find out what damages the storage, and back up again."
+            "\nAll checked files can still be restored. Find out what is damaging the storage, and back up again."
         }
-    })
-}
-
-fn json(report: &VerifyReport, seconds: f64) -> Value {
-    let cost = |cost: Cost| match cost {
-        Cost::Nothing => "nothing",
-        Cost::Files => "files",
-        Cost::Snapshot => "snapshot",
-    };
-    let damage = |damage: &repo::Damage| {
-        json!({
-            "object": damage.object,
-            "reason": damage.reason,
-            "cost": cost(damage.cost),
-            "files": damage.files,
-        })
-    };
-    let mut object = json!({
-        "ok": report.is_sound(),
-        "snapshots": report.snapshots,
-        "trees": report.trees,
-        "entries": report.entries,
-        "chunks": report.chunks,
-        "packs": report.packs,
-        "packs_read": report.packs_read,
-        "pack_list": report.packs_read_named,
-        "bytes_read": report.bytes_read,
-        "seconds": seconds,
-        "damages": report.damages_count,
-        "damage_list": report.damages.iter().map(damage).collect::<Vec<_>>(),
     });
-    if !report.is_sound() {
-        object["code"] = "corrupt".into();
-        object["message"] = format!("{} found", human::counted(report.damages_count, "damage")).into();
-    }
-    object
 }
 
-fn text(report: &VerifyReport, read_data: bool, seconds: f64) -> String {
-    let verdict = match report.damages_count {
+fn verdict(found: &VerifyReport) -> String {
+    match found.damages_count {
         0 => "No damage found".into(),
-        count => format!("{} found", human::counted(count, "damage")),
-    };
+        count => format!("{} found", human::counted(count, "damaged or missing object")),
+    }
+}
+
+fn text(found: &VerifyReport, read_data: bool, seconds: f64) -> String {
     let read = match read_data {
         true => format!(
-            ", {} of data in {} read and opened",
-            human::bytes(report.bytes_read),
-            human::counted(report.packs_read, "pack")
+            "; {} read and decrypted from {}",
+            human::bytes(found.bytes_read),
+            human::counted(found.packs_read, "pack")
         ),
         false => String::new(),
     };
     format!(
-        "{verdict} in {} ({}, {} chunks in {}{read}) in {}",
-        human::counted(report.snapshots, "snapshot"),
-        human::counted(report.entries, "name"),
-        human::count(report.chunks),
-        human::counted(report.packs, "pack"),
+        "{} in {} ({}, {} in {}{read}) in {}",
+        verdict(found),
+        human::counted(found.snapshots, "snapshot"),
+        human::counted(found.entries, "item"),
+        human::counted(found.chunks, "chunk"),
+        human::counted(found.packs, "pack"),
         human::seconds(seconds),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sample_is_a_percentage_or_a_fraction() {
+        assert_eq!(
+            ["5%", "0.5%", "1/20", "100%", "3/3"].map(|text| fraction(text).unwrap()),
+            [0.05, 0.005, 0.05, 1.0, 1.0]
+        );
+        for wrong in ["5", "0%", "101%", "1/0", "2/1", "-5%", "x/y", "", "%", "NaN%", "inf%"] {
+            fraction(wrong).unwrap_err();
+        }
+    }
 }

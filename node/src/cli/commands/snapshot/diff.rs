@@ -1,46 +1,97 @@
-//! Comparing snapshots.
+//! The `snapshot diff` command.
 
+use std::path::PathBuf;
+
+use control::snapshots::SnapshotRef;
 use repo::{Change, DiffSummary, Difference};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::{
-    args::SnapshotDiff,
-    snapshot::{kind, size},
-};
+use super::describe::{kind, size};
 use crate::{
-    error::CliError,
+    cli::{json_lines::json_line, reader::ReadArgs},
+    error::{CliError, Exit},
     terminal::{
-        human,
+        human, json_help,
         output::{Output, line},
         text::safe_path,
     },
 };
 
-/// `snapshot diff`.
-pub async fn diff(args: SnapshotDiff, output: Output) -> Result<(), CliError> {
+/// Show the differences between two snapshots.
+///
+/// Each changed path is printed with a sign: + added, - removed, M content modified, U only metadata changed (mode,
+/// owner, time or extended attributes), T type changed. A change inside a directory does not count as a change of the
+/// directory. The running time depends on the number of differences, not on the size of the snapshots.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = help())]
+pub struct Args {
+    /// The first snapshot: an id prefix or `latest`.
+    #[arg(value_name = "BEFORE")]
+    before: SnapshotRef,
+    /// The second snapshot: an id prefix or `latest`.
+    #[arg(value_name = "AFTER")]
+    after: SnapshotRef,
+    /// The absolute path in the snapshots to compare.
+    #[arg(default_value = "/")]
+    path: PathBuf,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+fn help() -> String {
+    let help = json_help::with_keys::<ChangeInfo>(
+        "\
+Examples:
+  nuthatch snapshot diff 3fa9 latest
+  nuthatch snapshot diff 3fa9 latest /etc
+
+With --json, each change is one object on its own line. `change` is added,
+removed, modified, metadata or type. In `path`, bytes that are not UTF-8 are
+replaced.",
+    );
+    json_help::with_keys::<Report>(&format!("{help}\n\nThe last line has the totals:"))
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ChangeInfo {
+    change: &'static str,
+    path: String,
+    kind: Option<&'static str>,
+    size: Option<u64>,
+    size_before: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    added: u64,
+    removed: u64,
+    modified: u64,
+    metadata: u64,
+    #[serde(rename = "type")]
+    types: u64,
+    bytes_added: u64,
+    bytes_removed: u64,
+}
+
+/// Runs `snapshot diff`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let mut session = args.read.open(output).await?;
     let compared = async {
-        let before = session.choose(&args.before).await?;
-        let after = session.choose(&args.after).await?;
-        let mut visit =
-            |change: &Change<'_>| line(&if output.is_json() { change_json(change) } else { change_text(change) });
+        let before = session.resolve(args.before, output).await?;
+        let after = session.resolve(args.after, output).await?;
+        let mut visit = |change: &Change<'_>| match output.is_json() {
+            true => json_line(change_info(change)),
+            false => line(&change_text(change)),
+        };
         Ok(session.reader.diff(&before, &after, args.path, &mut visit).await?)
     }
     .await;
     let summary = session.close(compared).await?;
-    output.result(
-        json!({
-            "added": summary.added,
-            "removed": summary.removed,
-            "modified": summary.modified,
-            "metadata": summary.metadata,
-            "type": summary.types,
-            "bytes_added": summary.bytes_added,
-            "bytes_removed": summary.bytes_removed,
-        }),
-        || summary_text(&summary),
-    );
-    Ok(())
+    let DiffSummary { added, removed, modified, metadata, types, bytes_added, bytes_removed } = summary;
+    let report = Report { added, removed, modified, metadata, types, bytes_added, bytes_removed };
+    output.result(report, || summary_text(&summary));
+    Ok(Exit::Success)
 }
 
 fn signs(difference: Difference) -> (&'static str, char) {
@@ -59,24 +110,23 @@ fn change_text(change: &Change<'_>) -> String {
     format!("{} {}{slash}", signs(change.difference).1, safe_path(change.path))
 }
 
-fn change_json(change: &Change<'_>) -> String {
-    let object = json!({
-        "change": signs(change.difference).0,
-        "path": change.path.to_string_lossy(),
-        "kind": change.after.or(change.before).map(|entry| kind(&entry.what).0),
-        "size": change.after.and_then(|entry| size(&entry.what)),
-        "size_before": change.before.and_then(|entry| size(&entry.what)),
-    });
-    object.to_string()
+fn change_info(change: &Change<'_>) -> ChangeInfo {
+    ChangeInfo {
+        change: signs(change.difference).0,
+        path: change.path.to_string_lossy().into_owned(),
+        kind: change.after.or(change.before).map(|entry| kind(&entry.what).0),
+        size: change.after.and_then(|entry| size(&entry.what)),
+        size_before: change.before.and_then(|entry| size(&entry.what)),
+    }
 }
 
 fn summary_text(summary: &DiffSummary) -> String {
     let DiffSummary { added, removed, modified, metadata, types, bytes_added, bytes_removed } = *summary;
     if added + removed + modified + metadata + types == 0 {
-        return "No difference".into();
+        return "No differences".into();
     }
     format!(
-        "\n{} added, {} removed, {} modified, {} with other attributes, {} of another kind\n{} of data added, {} removed",
+        "\n{} added, {} removed, {} modified, {} changed in metadata, {} changed in type\n{} of data added, {} removed",
         human::count(added),
         human::count(removed),
         human::count(modified),

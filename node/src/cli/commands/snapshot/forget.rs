@@ -1,23 +1,83 @@
-//! `snapshot forget`.
+//! The `snapshot forget` command.
 
-use std::collections::BTreeSet;
-
+use clap::ArgGroup;
+use control::snapshots::{ForgetSelection, leaves_no_complete_snapshot};
 use protocol::{
-    decided::{Enrollment, ForgottenBy, Mark, MarkAction, SnapshotRecord},
+    decided::{Enrollment, Mark, MarkAction, SnapshotRecord},
     ids::SnapshotId,
     wire::{ReviewedSnapshot, SnapshotReview},
 };
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::{client, find};
+use super::{
+    describe::RecordInfo,
+    review::{ClientArgs, client, find},
+};
 use crate::{
-    cli::{args::SnapshotForget, session::OperatorSession},
-    error::CliError,
-    terminal::{human, output::Output},
+    cli::session::OperatorSession,
+    error::{CliError, Exit},
+    terminal::{human, json_help, output::Output},
 };
 
 /// Snapshots that the preview lists. The rest are counted.
 const LISTED_MAX: usize = 50;
+
+/// Forget snapshots, so that a prune can free their space.
+///
+/// A forgotten snapshot is hidden at once, and can be undeleted for seven days. After that, `nuthatch storage prune`
+/// deletes the data that no other snapshot needs. This command needs the key of an admin or of the machine's owner; a
+/// machine's own key cannot forget anything. Without --yes, it only shows what would be forgotten.
+#[derive(Debug, clap::Args)]
+#[command(group(ArgGroup::new("which").required(true).args(["snapshots", "expired", "forgotten", "all"])))]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch snapshot forget --client laptop 3fa9 77c0 --yes
+  nuthatch snapshot forget --client old-laptop --all --yes
+To free space today:
+  nuthatch snapshot forget --all-clients --expired --now --yes
+  nuthatch storage prune --now"))]
+pub struct Args {
+    /// The snapshots, each by an id prefix. The partial snapshots of the same backup are forgotten with each.
+    #[arg(value_name = "SNAPSHOT")]
+    snapshots: Vec<String>,
+    /// Select all snapshots that the retention policy does not keep.
+    #[arg(long)]
+    expired: bool,
+    /// Select all snapshots that are already forgotten, to end their seven-day grace period.
+    #[arg(long, requires = "now")]
+    forgotten: bool,
+    /// Select all snapshots of the client that are not pinned.
+    #[arg(long)]
+    all: bool,
+    /// Apply --expired or --forgotten to every client.
+    #[arg(long, conflicts_with_all = ["client", "snapshots", "all"])]
+    all_clients: bool,
+    /// Skip the seven-day grace period, so that the next prune deletes their data. Admins only.
+    #[arg(long)]
+    now: bool,
+    /// Forget the snapshots, instead of only listing them.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    whose: ClientArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    acted: bool,
+    now: bool,
+    warnings: Vec<String>,
+    snapshots: Vec<Item>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Item {
+    #[serde(flatten)]
+    record: RecordInfo,
+    client: String,
+    client_name: String,
+}
 
 /// The snapshots of one client that are to be forgotten.
 struct Choice {
@@ -26,8 +86,8 @@ struct Choice {
     chosen: Vec<SnapshotRecord>,
 }
 
-/// `snapshot forget`.
-pub async fn forget(args: SnapshotForget, output: Output) -> Result<(), CliError> {
+/// Runs `snapshot forget`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let choices = OperatorSession::with(&args.whose.home, async |session| {
         let clients = match args.all_clients {
             true => session.operator.clients().await?.into_iter().map(|client| client.enrollment).collect(),
@@ -53,17 +113,12 @@ pub async fn forget(args: SnapshotForget, output: Output) -> Result<(), CliError
     })
     .await?;
     show(&args, &choices, output);
-    Ok(())
+    Ok(Exit::Success)
 }
 
 /// The snapshots that the arguments select and whose mark would change, oldest first.
-fn choose(
-    args: &SnapshotForget,
-    client: &Enrollment,
-    review: &SnapshotReview,
-) -> Result<Vec<SnapshotRecord>, CliError> {
-    let all = &review.snapshots.items;
-    let mut named = BTreeSet::new();
+fn choose(args: &Args, client: &Enrollment, review: &SnapshotReview) -> Result<Vec<SnapshotRecord>, CliError> {
+    let mut named = Vec::new();
     for wanted in &args.snapshots {
         let ReviewedSnapshot { record, mark, .. } = find(review, client, wanted)?;
         if *mark == Some(Mark::Pinned) {
@@ -71,45 +126,24 @@ fn choose(
             return Err(CliError::invalid(format!("snapshot {id} is pinned"))
                 .hint(format!("Remove the pin first: nuthatch snapshot unpin --client {client} {id}")));
         }
-        named.insert(record.id);
-        let same =
-            |it: &&SnapshotRecord| (it.repository, it.commit.lineage) == (record.repository, record.commit.lineage);
-        let earlier =
-            all.iter().rev().map(|it| &it.record).filter(same).filter(|it| it.commit.sequence < record.commit.sequence);
-        named.extend(earlier.take_while(|it| record.commit.complete && !it.commit.complete).map(|it| it.id));
+        named.push(record);
     }
-    let is_chosen = |it: &&ReviewedSnapshot| {
-        let is_named = args.all || named.contains(&it.record.id);
-        let is_expired = args.expired && it.keep.as_ref().is_some_and(Vec::is_empty);
-        match it.mark {
-            None => is_named || is_expired,
-            Some(Mark::Forgotten(known)) if known.purged.is_none() && known.by != ForgottenBy::AdminNow => {
-                match args.now {
-                    true => is_named || is_expired || args.forgotten,
-                    // A change of the policy would bring an expired snapshot back.
-                    false => is_named && matches!(known.by, ForgottenBy::Policy(_)),
-                }
-            }
-            Some(_) => false,
-        }
-    };
-    Ok(all.iter().filter(is_chosen).map(|it| it.record.clone()).collect())
+    let Args { all, expired, forgotten, now, .. } = *args;
+    Ok(ForgetSelection { named, all, expired, forgotten, now }.apply(&review.snapshots.items))
 }
 
 /// The consequences that a person may not expect.
-fn warnings(args: &SnapshotForget, Choice { client, review, chosen }: &Choice) -> Vec<String> {
+fn warnings(args: &Args, Choice { client, review, chosen }: &Choice) -> Vec<String> {
     let (name, all, mut warnings) = (&client.name, &review.snapshots.items, Vec::new());
     warnings.extend(review.hold.iter().map(|hold| format!("Nothing of {name:?} expires at present: {hold}.")));
     let pinned = all.iter().filter(|it| it.mark == Some(Mark::Pinned)).count() as u64;
     if args.all && pinned > 0 {
         warnings.push(format!("{name:?} keeps {}.", human::counted(pinned, "pinned snapshot")));
     }
-    let ids: BTreeSet<SnapshotId> = chosen.iter().map(|snapshot| snapshot.id).collect();
-    if ids.is_empty() {
+    if chosen.is_empty() {
         return warnings;
     }
-    let mut visible = all.iter().filter(|it| it.mark.is_none_or(|mark| mark == Mark::Pinned));
-    if !visible.any(|it| it.record.commit.complete && !ids.contains(&it.record.id)) {
+    if leaves_no_complete_snapshot(all, chosen) {
         warnings.push(format!("No complete snapshot of {name:?} is left after this."));
     }
     if review.shares > 0 && !args.expired {
@@ -130,22 +164,17 @@ fn warnings(args: &SnapshotForget, Choice { client, review, chosen }: &Choice) -
     warnings
 }
 
-fn show(args: &SnapshotForget, choices: &[Choice], output: Output) {
+fn show(args: &Args, choices: &[Choice], output: Output) {
     let all = || choices.iter().flat_map(|choice| choice.chosen.iter().map(move |snapshot| (&choice.client, snapshot)));
     let (count, warnings): (_, Vec<String>) =
         (all().count(), choices.iter().flat_map(|it| warnings(args, it)).collect());
-    let object = |(client, snapshot): (&Enrollment, &SnapshotRecord)| {
-        json!({
-            "id": snapshot.id.to_string(),
-            "client": client.client.to_string(),
-            "client_name": client.name,
-            "at_ms": snapshot.at.0,
-            "complete": snapshot.commit.complete,
-            "bytes_stored": snapshot.commit.bytes_stored,
-        })
+    let item = |(client, snapshot): (&Enrollment, &SnapshotRecord)| Item {
+        record: RecordInfo::new(snapshot),
+        client: client.client.to_string(),
+        client_name: client.name.clone(),
     };
-    let snapshots: Value = all().map(object).collect();
-    output.result(json!({ "acted": args.yes, "now": args.now, "warnings": warnings, "snapshots": snapshots }), || {
+    let snapshots = all().map(item).collect();
+    output.result(Report { acted: args.yes, now: args.now, warnings: warnings.clone(), snapshots }, || {
         let warnings: String = warnings.iter().map(|warning| format!("Warning: {warning}\n")).collect();
         if count == 0 {
             return format!("{warnings}There is nothing left to forget.");
@@ -159,11 +188,20 @@ fn show(args: &SnapshotForget, choices: &[Choice], output: Output) {
         let counted = human::counted(count as u64, "snapshot");
         let end = match (args.yes, args.now) {
             (false, false) => format!("This would forget {counted}. Nothing was changed. Add --yes to do it."),
-            (false, true) => format!("This would forget {counted}, without the seven days to undelete. Nothing was changed. Add --yes to do it."),
-            (true, false) => format!("Forgot {counted}. `nuthatch snapshot undelete` works for seven days; after that, `nuthatch storage prune` frees the space."),
+            (false, true) => format!(
+                "This would forget {counted}, without the seven days to undelete. Nothing was changed. Add --yes to \
+                 do it."
+            ),
+            (true, false) => format!(
+                "Forgot {counted}. `nuthatch snapshot undelete` works for seven days; after that, `nuthatch storage \
+                 prune` frees the space."
+            ),
             (true, true) => format!("Forgot {counted}. `nuthatch storage prune --now` frees the space."),
         };
-        let secret = "\nForgetting alone does not erase a secret: see \"Erasing a secret\" in docs/retention.md.";
-        format!("{}{more}\n{warnings}{end}{}", human::columns(&rows, &[2]), if args.snapshots.is_empty() { "" } else { secret })
+        let secret = match args.snapshots.is_empty() {
+            true => "",
+            false => "\nForgetting alone does not erase a secret: see \"Erasing a secret\" in docs/retention.md.",
+        };
+        format!("{}{more}\n{warnings}{end}{secret}", human::columns(&rows, &[2]))
     });
 }

@@ -1,390 +1,212 @@
-//! Looking at what was backed up.
+//! The `snapshot list` command.
 
-use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, path::Path};
+use actors::snapshots::{self, ListedSnapshot};
+use control::snapshots::DataState;
+use protocol::decided::{Forgotten, Machine, SnapshotRecord};
+use repo::Snapshot;
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use protocol::{
-    codec::blob::Blob,
-    decided::{ClientAttest, Company, SnapshotRecord},
-    format::{
-        manifest::Manifest,
-        tree::{Entry, What},
-    },
-    ids::SnapshotId,
-};
-use repo::{Problems, RepoError, Snapshot};
-use serde_json::{Value, json};
-
-use super::{
-    args::{ReadArgs, SnapshotLs, SnapshotShow},
-    separate,
-};
+use super::describe::{RecordInfo, SnapshotInfo, forgotten_text, paths_text};
 use crate::{
+    cli::{reader::ReadArgs, separate},
     error::{CliError, Exit},
-    terminal::{
-        human,
-        output::{Output, line},
-        text::{safe, safe_path},
-    },
+    terminal::{human, json_help, output::Output},
 };
 
-/// Problems that are printed; the rest are counted, and all that were named stand in the JSON.
-const PROBLEMS_PRINTED_MAX: usize = 20;
+/// List this machine's snapshots, oldest first.
+///
+/// The exit code is 3 if a snapshot cannot be read, or if some of its data is missing from the storage.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = help())]
+pub struct Args {
+    /// List the forgotten snapshots instead, and until when each can be undeleted.
+    #[arg(long)]
+    forgotten: bool,
+    #[command(flatten)]
+    read: ReadArgs,
+}
 
-/// A stopped job says what remains of it.
-pub fn stopped(job: &'static str, remains: impl Into<String>) -> impl FnOnce(RepoError) -> CliError {
-    move |error| match error.kind {
-        repo::Kind::Cancelled => CliError::cancelled(format!("the {job} was stopped")).hint(remains),
-        _ => error.into(),
+fn help() -> String {
+    let help =
+        json_help::with_keys::<Report>("Examples:\n  nuthatch snapshot list\n  nuthatch snapshot list --forgotten");
+    json_help::with_keys::<ForgottenReport>(&format!(
+        "{help}
+
+`state` is the result of the orchestrators' check for missing data: stored
+(not checked yet), present, or lacking (`lacks` chunks are missing).
+`machines` lists clones that use this client's keys; `own` is false for their
+snapshots. Only --from-storage shows interrupted commits (`decided` is false)
+and fills `missing` (sequence numbers) and `damaged`.
+
+With --forgotten, the keys are different:"
+    ))
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    snapshots: Vec<Item>,
+    missing: Vec<u64>,
+    damaged: Vec<DamagedCommit>,
+    machines: Vec<OtherMachine>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Item {
+    #[serde(flatten)]
+    info: SnapshotInfo,
+    decided: bool,
+    own: bool,
+    state: &'static str,
+    lacks: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct DamagedCommit {
+    object: String,
+    reason: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct OtherMachine {
+    host: String,
+    since_ms: u64,
+    seen_ms: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ForgottenReport {
+    snapshots: Vec<ForgottenItem>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ForgottenItem {
+    #[serde(flatten)]
+    record: RecordInfo,
+    purged: bool,
+    grace_ends_ms: Option<u64>,
+}
+
+/// Runs `snapshot list`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    match args.forgotten {
+        true => Box::pin(list_forgotten(&args.read, output)).await,
+        false => Box::pin(list(&args.read, output)).await,
     }
 }
 
-/// Names the files that could not be done, and says how the program ends.
-pub fn finish(problems: &Problems, what: &str, output: Output) -> Exit {
-    if problems.count == 0 {
-        return Exit::Success;
-    }
-    output.note(&format!("\n{} {what}:", human::counted(problems.count, "file")));
-    for problem in problems.named.iter().take(PROBLEMS_PRINTED_MAX) {
-        output.note(&safe(&format!("  {}: {}", problem.path, problem.reason)));
-    }
-    if problems.count > PROBLEMS_PRINTED_MAX as u64 {
-        output.note(&format!(
-            "  and {} more; --json names up to a thousand",
-            human::count(problems.count - PROBLEMS_PRINTED_MAX as u64)
-        ));
-    }
-    Exit::FileErrors
-}
-
-/// Problems, for scripts.
-pub fn problems_json(problems: &Problems) -> Value {
-    problems.named.iter().map(|problem| json!({ "path": problem.path, "reason": problem.reason })).collect()
-}
-
-pub fn stats_json(stats: &protocol::format::manifest::Stats) -> Value {
-    json!({
-        "files": stats.files,
-        "files_unchanged": stats.files_unchanged,
-        "directories": stats.directories,
-        "others": stats.others,
-        "bytes_source": stats.bytes_source,
-        "bytes_read": stats.bytes_read,
-        "bytes_new": stats.bytes_new,
-        "bytes_stored": stats.bytes_stored,
-        "chunks_new": stats.chunks_new,
-        "packs": stats.packs,
-        "excluded": stats.excluded,
-        "vanished": stats.vanished,
-        "problems": stats.problems,
-    })
-}
-
-pub fn contents_text(stats: &protocol::format::manifest::Stats) -> String {
-    let mut text = format!(
-        "{} ({} unchanged), {} directories, {} others, {}",
-        human::counted(stats.files, "file"),
-        human::count(stats.files_unchanged),
-        human::count(stats.directories),
-        human::count(stats.others),
-        human::bytes(stats.bytes_source),
-    );
-    for (count, what) in [(stats.excluded, "excluded"), (stats.vanished, "vanished meanwhile")] {
-        if count > 0 {
-            text.push_str(&format!(", {} {what}", human::count(count)));
-        }
-    }
-    text
-}
-
-/// A snapshot, and what it says of itself.
-type Listed = (SnapshotRecord, Result<Snapshot, RepoError>);
-
-/// `snapshot list`.
-pub async fn list(args: ReadArgs, output: Output) -> Result<Exit, CliError> {
-    let is_told = args.storage.endpoint.is_none();
+async fn list(args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
     let mut session = args.open(output).await?;
-    let missing = session.missing_json();
-    let damaged: Value =
-        session.damaged().map(|(object, why)| json!({ "object": object, "reason": why.message })).collect();
-    let undecided: Vec<SnapshotId> = session.undecided().iter().map(|record| record.id).collect();
+    let (missing, uncommitted) = (session.missing(), session.uncommitted().to_vec());
+    let damaged =
+        session.damaged().map(|(object, error)| DamagedCommit { object: object.into(), reason: error.message.clone() });
+    let damaged = damaged.collect();
     let listed = async {
-        let company = separate::warn(&*session.reader).await;
-        let records = [session.reader.snapshots().await?, session.undecided().to_vec()].concat();
-        let shown = session.reader.show_all(&records).await?;
-        let others = records.iter().filter(|record| session.reader.is_shared() && !session.reader.made(record));
-        let others: Vec<SnapshotId> = others.map(|record| record.id).collect();
-        let attests = session.reader.attests().await;
-        Ok((company, others, attests, records.into_iter().zip(shown).collect::<Vec<_>>()))
+        let clones = separate::warn(&*session.reader).await.others;
+        let records = session.reader.snapshots().await?;
+        Ok((clones, snapshots::list(&mut *session.reader, &records, &uncommitted).await?))
     }
     .await;
-    let (company, others, attests, listed): (Company, Vec<SnapshotId>, Vec<ClientAttest>, Vec<Listed>) =
-        session.close(listed).await?;
-    let missing_of = |record: &SnapshotRecord| {
-        let lacking = attests.iter().flat_map(|one| &one.attest.lacking);
-        lacking.filter(|lacking| lacking.snapshot == record.id).map(|lacking| lacking.chunks).sum::<u64>()
+    let (clones, listed) = session.close(listed).await?;
+    let item = |it: &ListedSnapshot| Item {
+        info: SnapshotInfo::new(&it.record, it.contents.as_ref()),
+        decided: it.is_committed,
+        own: it.is_own,
+        state: it.data.name(),
+        lacks: it.data.missing_chunks(),
     };
-    let is_looked_at = |record: &SnapshotRecord| {
-        let of_it = |one: &&ClientAttest| one.client == record.client && one.repository == record.repository;
-        attests.iter().find(of_it).is_some_and(|one| record.commit.sequence <= one.attest.through)
+    let machine = |it: Machine| OtherMachine { host: it.host, since_ms: it.since.0, seen_ms: it.seen.0 };
+    let machines = clones.into_iter().map(machine).collect();
+    let report = Report { snapshots: listed.iter().map(item).collect(), missing, damaged, machines };
+    output.result(report, || text(&listed, args.is_from_storage()));
+    Ok(note_damage(&listed, output))
+}
+
+fn text(listed: &[ListedSnapshot], is_from_storage: bool) -> String {
+    if listed.is_empty() {
+        return "There are no snapshots yet. Create one with `nuthatch snapshot create PATH`.".into();
+    }
+    let mut rows = vec![["ID", "TIME", "FILES", "SIZE", "STORED", "PATHS"].map(String::from).to_vec()];
+    rows.extend(listed.iter().map(row));
+    let table = human::columns(&rows, &[2, 3, 4]);
+    // Only orchestrators check for missing data, and a finding gets a note of its own.
+    if is_from_storage || listed.iter().any(|it| it.data.missing_chunks() > 0) {
+        return table;
+    }
+    match listed.iter().filter(|it| it.data == DataState::Unchecked).count() as u64 {
+        0 => format!("{table}\nAll snapshots have been checked, and no data is known to be missing."),
+        1 => format!("{table}\n1 snapshot has not yet been checked for missing data."),
+        count => format!("{table}\n{} snapshots have not yet been checked for missing data.", human::count(count)),
+    }
+}
+
+fn row(listed: &ListedSnapshot) -> Vec<String> {
+    let record = &listed.record;
+    let (files, size, mut paths) = match &listed.contents {
+        Err(_) => ("?".into(), "?".into(), "cannot be read".into()),
+        Ok(Snapshot { manifest, .. }) => {
+            let (stats, mut paths) = (&manifest.stats, paths_text(manifest));
+            paths += &labels(&[
+                (!record.commit.complete, "partial"),
+                (record.is_pinned(), "pinned"),
+                (!listed.is_committed, "interrupted"),
+                (stats.problems > 0, &human::counted(stats.problems, "error")),
+            ]);
+            (human::count(stats.files), human::bytes(stats.bytes_source), paths)
+        }
     };
-    let is_decided = |record: &SnapshotRecord| !undecided.contains(&record.id);
-    let is_own = |record: &SnapshotRecord| !others.contains(&record.id);
-    let objects = listed.iter().map(|(record, shown)| {
-        let mut object = record_json(record, shown.as_ref());
-        object["decided"] = is_decided(record).into();
-        object["own"] = is_own(record).into();
-        object["lacks"] = missing_of(record).into();
-        object["state"] = match missing_of(record) {
-            0 if is_looked_at(record) => "present",
-            0 => "stored",
-            _ => "lacking",
-        }
-        .into();
-        object
-    });
-    let object = json!({
-        "snapshots": objects.collect::<Vec<_>>(),
-        "missing": missing,
-        "damaged": damaged,
-        "machines": separate::machines_json(&company.others),
-    });
-    output.result(object, || {
-        if listed.is_empty() {
-            return "No snapshot yet: nuthatch snapshot create PATH".into();
-        }
-        let mut rows = vec![["ID", "TIME", "FILES", "SIZE", "STORED", "PATHS"].map(String::from).to_vec()];
-        rows.extend(listed.iter().map(|(record, shown)| {
-            let mut row = row(record, shown, is_decided(record));
-            if let Some(paths) = row.last_mut().filter(|_| !is_own(record)) {
-                paths.push_str(" (by another machine)");
-            }
-            if let Some(paths) = row.last_mut().filter(|_| missing_of(record) > 0) {
-                paths.push_str(" (not whole)");
-            }
-            row
-        }));
-        let unknown = listed.iter().filter(|(record, _)| !is_looked_at(record)).count() as u64;
-        let told = match listed.iter().any(|(record, _)| missing_of(record) > 0) {
-            true => String::new(),
-            // Only orchestrators look.
-            false if !is_told => String::new(),
-            false if unknown == 0 => "\nNothing that they need is known to be missing.".into(),
-            false => format!("\nWhether all is there that {} of them need, is not known yet.", human::count(unknown)),
-        };
-        format!("{}{told}", human::columns(&rows, &[2, 3, 4]))
-    });
+    paths += &labels(&[(!listed.is_own, "by another machine"), (listed.data.missing_chunks() > 0, "data missing")]);
+    vec![record.id.short(), human::time(record.at), files, size, human::bytes(record.commit.bytes_stored), paths]
+}
+
+/// The labels that apply, each in parentheses.
+fn labels(labels: &[(bool, &str)]) -> String {
+    labels.iter().filter(|(applies, _)| *applies).map(|(_, label)| format!(" ({label})")).collect()
+}
+
+/// Reports the snapshots that are unreadable or have missing data, and returns the exit code.
+fn note_damage(listed: &[ListedSnapshot], output: Output) -> Exit {
     let mut exit = Exit::Success;
-    for (record, shown) in &listed {
-        if let Err(error) = shown {
+    for ListedSnapshot { record, contents, .. } in listed {
+        if let Err(error) = contents {
             output.note(&format!("{}: {}", record.id.short(), CliError::from(error.clone())));
             exit = Exit::FileErrors;
         }
     }
-    let incomplete = listed.iter().filter(|(record, _)| missing_of(record) > 0).count();
+    let incomplete = listed.iter().filter(|it| it.data.missing_chunks() > 0).count();
     if incomplete > 0 {
         output.note(&format!(
-            "{} cannot be restored whole, since the storage has lost or archived some data. Back up again: that stores again what is \
-             still here, for older snapshots, too. `nuthatch verify` says which files it is about.",
+            "{} cannot be restored completely, because the storage has lost or archived some data. Back up again to \
+             upload the data that is still on this machine, which also repairs older snapshots. `nuthatch verify` \
+             lists the affected files.",
             human::counted(incomplete as u64, "snapshot")
         ));
         exit = Exit::FileErrors;
     }
-    Ok(exit)
+    exit
 }
 
-fn row(record: &SnapshotRecord, shown: &Result<Snapshot, RepoError>, is_decided: bool) -> Vec<String> {
-    let mut row = vec![record.id.short(), human::time(record.at)];
-    match shown {
-        Err(_) => {
-            row.extend(["?".into(), "?".into(), human::bytes(record.commit.bytes_stored), "cannot be read".into()])
+async fn list_forgotten(args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
+    let session = args.open(output).await?;
+    let forgotten = session.reader.forgotten().await.map_err(CliError::from);
+    let mut forgotten = session.close(forgotten).await?;
+    // The ledger remembers every purged snapshot for ever, and nothing can be done about those.
+    forgotten.retain(|(_, details)| details.is_none_or(|it| it.purged.is_none()));
+    let item = |(record, details): &(SnapshotRecord, Option<Forgotten>)| ForgottenItem {
+        record: RecordInfo::new(record),
+        purged: details.is_none(),
+        grace_ends_ms: details.map(|it| it.grace_ends().0),
+    };
+    output.result(ForgottenReport { snapshots: forgotten.iter().map(item).collect() }, || {
+        if forgotten.is_empty() {
+            return "No snapshot is forgotten.".into();
         }
-        Ok(Snapshot { manifest, .. }) => {
-            let mut paths = paths_text(manifest);
-            if !record.commit.complete {
-                paths.push_str(" (partial)");
-            }
-            if record.is_pinned() {
-                paths.push_str(" (pinned)");
-            }
-            if !is_decided {
-                paths.push_str(" (interrupted)");
-            }
-            if manifest.stats.problems > 0 {
-                paths.push_str(&format!(" ({} not read)", human::count(manifest.stats.problems)));
-            }
-            row.extend([
-                human::count(manifest.stats.files),
-                human::bytes(manifest.stats.bytes_source),
-                human::bytes(record.commit.bytes_stored),
-                paths,
-            ]);
-        }
-    }
-    row
-}
-
-fn paths_text(manifest: &Manifest) -> String {
-    manifest.paths.iter().map(escaped).collect::<Vec<_>>().join(" ")
-}
-
-fn escaped(path: &Blob) -> String {
-    safe_path(OsStr::from_bytes(&path.0))
-}
-
-fn text(bytes: &Blob) -> String {
-    String::from_utf8_lossy(&bytes.0).into_owned()
-}
-
-fn record_json(record: &SnapshotRecord, shown: Result<&Snapshot, &RepoError>) -> Value {
-    let mut object = json!({
-        "id": record.id.to_string(),
-        "at_ms": record.at.0,
-        "complete": record.commit.complete,
-        "bytes_stored": record.commit.bytes_stored,
-        "pinned": record.is_pinned(),
-        "error": shown.as_ref().err().map(|error| error.to_string()),
+        let mut rows = vec![["ID", "TIME", "STORED", "STATE"].map(String::from).to_vec()];
+        rows.extend(forgotten.iter().map(|(record, details)| {
+            let state = details.as_ref().map_or_else(|| "purged; its data may be gone".into(), forgotten_text);
+            vec![record.id.short(), human::time(record.at), human::bytes(record.commit.bytes_stored), state]
+        }));
+        human::columns(&rows, &[2])
     });
-    if let Ok(Snapshot { manifest, .. }) = shown {
-        object["host"] = manifest.host.clone().into();
-        object["paths"] = manifest.paths.iter().map(text).collect();
-        object["description"] = manifest.description.clone().into();
-        object["tags"] = manifest.tags.clone().into();
-        object["files"] = manifest.stats.files.into();
-        object["bytes_source"] = manifest.stats.bytes_source.into();
-        object["problems"] = manifest.stats.problems.into();
-    }
-    object
-}
-
-/// `snapshot show`.
-pub async fn show(args: SnapshotShow, output: Output) -> Result<(), CliError> {
-    let mut session = args.read.open(output).await?;
-    let shown = async {
-        let record = session.choose(&args.snapshot).await?;
-        let snapshot = session.reader.show(&record).await?;
-        Ok((record, snapshot))
-    }
-    .await;
-    let (record, snapshot) = session.close(shown).await?;
-    let (manifest, commit) = (&snapshot.manifest, &snapshot.commit);
-    let mut object = stats_json(&manifest.stats);
-    if let (Value::Object(object), Value::Object(more)) = (&mut object, record_json(&record, Ok(&snapshot))) {
-        object.extend(more);
-    }
-    object["sequence"] = commit.sequence.into();
-    object["previous"] = commit.previous.map(|previous| previous.to_string()).into();
-    object["excludes"] = manifest.excludes.clone().into();
-    object["program"] = manifest.program.clone().into();
-    object["problem_list"] =
-        manifest.problems.iter().map(|problem| json!({ "path": problem.path, "reason": problem.reason })).collect();
-    object["started_ms"] = manifest.started.0.into();
-    object["finished_ms"] = manifest.finished.0.into();
-    output.result(object, || {
-        let seconds = manifest.finished.since(manifest.started) as f64 / 1000.0;
-        let mut rows = vec![
-            ("Snapshot", snapshot.id.to_string()),
-            ("Time", format!("{}, {} long", human::time(manifest.started), human::seconds(seconds))),
-            ("Machine", manifest.host.clone()),
-            ("Paths", paths_text(manifest)),
-            ("Contents", contents_text(&manifest.stats)),
-            (
-                "Stored",
-                format!(
-                    "{} for {} of new data",
-                    human::bytes(manifest.stats.bytes_stored),
-                    human::bytes(manifest.stats.bytes_new)
-                ),
-            ),
-            ("Before it", commit.previous.map_or_else(|| "nothing".into(), |previous| previous.short())),
-            ("Written by", manifest.program.clone()),
-        ];
-        if !manifest.description.is_empty() {
-            rows.insert(1, ("Description", manifest.description.clone()));
-        }
-        if !manifest.excludes.is_empty() {
-            rows.push(("Left out", manifest.excludes.join(" ")));
-        }
-        if !manifest.tags.is_empty() {
-            rows.push(("Tags", manifest.tags.join(", ")));
-        }
-        if manifest.stats.problems > 0 {
-            rows.push(("Problems", human::counted(manifest.stats.problems, "problem")));
-            let named = manifest.problems.iter().map(|problem| format!("{}: {}", problem.path, problem.reason));
-            rows.extend(named.map(|problem| ("", problem)));
-        }
-        if !record.commit.complete {
-            rows.push(("Partial", "a longer backup goes on in the next one".into()));
-        }
-        let rows: Vec<Vec<String>> = rows.into_iter().map(|(name, value)| vec![name.into(), value]).collect();
-        human::columns(&rows, &[])
-    });
-    Ok(())
-}
-
-/// `snapshot ls`.
-pub async fn ls(args: SnapshotLs, output: Output) -> Result<(), CliError> {
-    let mut session = args.read.open(output).await?;
-    let listed = async {
-        let record = session.choose(&args.snapshot).await?;
-        let mut visit = |path: &Path, entry: &Entry| {
-            line(&if output.is_json() { entry_json(path, entry).to_string() } else { entry_text(path, entry) })
-        };
-        session.reader.ls(&record, args.path, args.recursive, &mut visit).await?;
-        Ok(())
-    }
-    .await;
-    session.close(listed).await
-}
-
-/// What an entry is: its name in JSON, and its letter.
-pub fn kind(what: &What) -> (&'static str, char) {
-    match what {
-        What::File { .. } => ("file", '-'),
-        What::Directory { .. } => ("directory", 'd'),
-        What::Symlink { .. } => ("symlink", 'l'),
-        What::Fifo => ("fifo", 'p'),
-        What::Socket => ("socket", 's'),
-        What::CharDevice { .. } => ("char_device", 'c'),
-        What::BlockDevice { .. } => ("block_device", 'b'),
-        What::Other => ("other", '?'),
-    }
-}
-
-/// Length of a file.
-pub fn size(what: &What) -> Option<u64> {
-    if let What::File { len, .. } = what { Some(*len) } else { None }
-}
-
-fn entry_text(path: &Path, entry: &Entry) -> String {
-    let attributes = &entry.attributes;
-    let arrow =
-        if let What::Symlink { target } = &entry.what { format!(" -> {}", escaped(target)) } else { String::new() };
-    format!(
-        "{}{:04o} {:>5} {:>5} {:>9}  {}  {}{arrow}",
-        kind(&entry.what).1,
-        attributes.mode,
-        attributes.uid,
-        attributes.gid,
-        size(&entry.what).map_or_else(|| "-".into(), human::bytes),
-        human::file_time(attributes.mtime),
-        safe_path(path),
-    )
-}
-
-fn entry_json(path: &Path, entry: &Entry) -> Value {
-    let attributes = &entry.attributes;
-    let target = if let What::Symlink { target } = &entry.what { Some(text(target)) } else { None };
-    json!({
-        "path": path.to_string_lossy(),
-        "kind": kind(&entry.what).0,
-        "mode": attributes.mode,
-        "uid": attributes.uid,
-        "gid": attributes.gid,
-        "size": size(&entry.what),
-        "mtime_s": attributes.mtime.secs,
-        "mtime_ns": attributes.mtime.nanos,
-        "birth_s": attributes.birth.map(|birth| birth.secs),
-        "flags": entry.flags,
-        "target": target,
-    })
+    Ok(Exit::Success)
 }

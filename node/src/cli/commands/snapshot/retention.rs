@@ -1,22 +1,67 @@
-//! `snapshot retention`: every snapshot of a client, with the reason why it stays or goes.
+//! The `snapshot retention` command, which lists every snapshot of a client with the reason why it stays or goes.
 
 use std::collections::BTreeMap;
 
+use control::snapshots::RetentionState;
 use protocol::{
     decided::{Forgotten, Mark},
     wire::{ReviewedSnapshot, SnapshotReview},
 };
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::{client, forgotten_text};
+use super::{
+    describe::{RecordInfo, forgotten_text},
+    review::{ClientArgs, client},
+};
 use crate::{
-    cli::{args::SnapshotRetention, session::OperatorSession},
-    error::CliError,
-    terminal::{human, output::Output},
+    cli::session::OperatorSession,
+    error::{CliError, Exit},
+    terminal::{human, json_help, output::Output},
 };
 
-/// `snapshot retention`.
-pub async fn preview(args: SnapshotRetention, output: Output) -> Result<(), CliError> {
+/// Show which snapshots the retention policy keeps, and why.
+///
+/// With FIELD=VALUE, it shows what would happen if the policy had those values. Nothing is changed.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch snapshot retention laptop
+  nuthatch snapshot retention laptop keep_daily=7 keep_monthly=12
+
+A snapshot's state is keep, expire, expired or forgotten."))]
+pub struct Args {
+    /// The client, and then any keep_* fields or time_zone. Default: the client on this machine.
+    #[arg(value_name = "CLIENT|FIELD=VALUE")]
+    words: Vec<String>,
+    #[command(flatten)]
+    whose: ClientArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    client: String,
+    name: String,
+    rules: Vec<String>,
+    hold: Option<String>,
+    kept: u64,
+    expiring: u64,
+    snapshots: Vec<Item>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Item {
+    #[serde(flatten)]
+    record: RecordInfo,
+    lineage: String,
+    repository: String,
+    state: &'static str,
+    reasons: Vec<String>,
+    grace_ends_ms: Option<u64>,
+}
+
+/// Runs `snapshot retention`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let mut names = args.words.iter().filter(|word| !word.contains('=')).chain(&args.whose.client);
     let (name, None) = (names.next(), names.next()) else {
         return Err(CliError::usage("name one client, and write each field as FIELD=VALUE"));
@@ -32,18 +77,19 @@ pub async fn preview(args: SnapshotRetention, output: Output) -> Result<(), CliE
     .await?;
     review.snapshots.items.retain(|it| !it.mark.is_some_and(|mark| mark.is_purged()));
     let all = &review.snapshots.items;
-    let count = |states: &[&str]| all.iter().filter(|it| states.contains(&state(it))).count() as u64;
-    let (kept, expiring) = (count(&["keep"]), count(&["expire", "expired"]));
-    let object = json!({
-        "client": client.client.to_string(),
-        "name": client.name,
-        "rules": review.rules,
-        "hold": review.hold,
-        "kept": kept,
-        "expiring": expiring,
-        "snapshots": all.iter().map(object).collect::<Value>(),
-    });
-    output.result(object, || {
+    let count =
+        |states: &[RetentionState]| all.iter().filter(|it| states.contains(&RetentionState::of(it))).count() as u64;
+    let (kept, expiring) = (count(&[RetentionState::Keep]), count(&[RetentionState::Expire, RetentionState::Expired]));
+    let report = Report {
+        client: client.client.to_string(),
+        name: client.name.clone(),
+        rules: review.rules.clone(),
+        hold: review.hold.clone(),
+        kept,
+        expiring,
+        snapshots: all.iter().map(item).collect(),
+    };
+    output.result(report, || {
         let rules = match (&review.rules[..], is_trial) {
             ([], _) => format!("No retention is set for {:?}, so nothing expires.", client.name),
             (rules, false) => format!("Retention of {:?}: {}", client.name, rules.join(" ")),
@@ -57,35 +103,23 @@ pub async fn preview(args: SnapshotRetention, output: Output) -> Result<(), CliE
             tables(&review)
         )
     });
-    Ok(())
+    Ok(Exit::Success)
 }
 
 fn forgotten(snapshot: &ReviewedSnapshot) -> Option<&Forgotten> {
     snapshot.mark.as_ref().and_then(Mark::forgotten)
 }
 
-fn state(snapshot: &ReviewedSnapshot) -> &'static str {
-    match (snapshot.keep.as_deref(), forgotten(snapshot)) {
-        (Some([]), None) => "expire",
-        (Some([]), Some(_)) => "expired",
-        (None, Some(_)) => "forgotten",
-        (Some(_), _) | (None, None) => "keep",
-    }
-}
-
-fn object(snapshot: &ReviewedSnapshot) -> Value {
+fn item(snapshot: &ReviewedSnapshot) -> Item {
     let record = &snapshot.record;
-    json!({
-        "id": record.id.to_string(),
-        "at_ms": record.at.0,
-        "complete": record.commit.complete,
-        "bytes_stored": record.commit.bytes_stored,
-        "lineage": record.commit.lineage.to_string(),
-        "repository": record.repository.to_string(),
-        "state": state(snapshot),
-        "reasons": snapshot.keep.as_deref().unwrap_or_default(),
-        "grace_ends_ms": forgotten(snapshot).map(|it| it.grace_ends().0),
-    })
+    Item {
+        record: RecordInfo::new(record),
+        lineage: record.commit.lineage.to_string(),
+        repository: record.repository.to_string(),
+        state: RetentionState::of(snapshot).name(),
+        reasons: snapshot.keep.clone().unwrap_or_default(),
+        grace_ends_ms: forgotten(snapshot).map(|it| it.grace_ends().0),
+    }
 }
 
 /// One table for each set of source paths in each storage, because the rules apply to each by itself.
@@ -105,8 +139,8 @@ fn tables(review: &SnapshotReview) -> String {
         text += &format!("\n{head}{}", human::columns(&rows, &[2]));
     }
     if lineages.len() > 1 {
-        text += "\nThe rules apply to each set of source paths by itself. Snapshots of paths that are no longer backed up do \
-                 not age: forget them by hand.\n";
+        text += "\nThe rules apply to each set of source paths by itself. Snapshots of paths that are no longer \
+                 backed up do not age: forget them by hand.\n";
     }
     text
 }
@@ -123,7 +157,7 @@ fn row(snapshot: &ReviewedSnapshot) -> Vec<String> {
         record.id.short(),
         human::time(record.at),
         human::bytes(record.commit.bytes_stored),
-        state(snapshot).into(),
+        RetentionState::of(snapshot).name().into(),
         reason,
     ]
 }

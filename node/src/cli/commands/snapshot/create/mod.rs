@@ -1,6 +1,9 @@
-//! Backing up: what a person names, or what the policy does.
+//! The `snapshot create` command, which backs up the given paths or the sources of the policy.
 
-use std::sync::Arc;
+mod sources;
+mod stream;
+
+use std::{sync::Arc, time::Duration};
 
 use actors::client::{
     BackupRequest, Contention, Means, Stamina,
@@ -9,31 +12,125 @@ use actors::client::{
 use control::policy::{Change, Resolved};
 use protocol::record::{Layer, Selector};
 use repo::{CancellationToken, Outcome, Progress, Rules};
-use serde_json::Value;
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::{
-    args::{SnapshotCreate, StaminaArgs},
-    policy, separate,
-    snapshot::{contents_text, finish, problems_json, stats_json, stopped},
-    sources::sources,
-};
+use self::sources::{SourceArgs, sources};
+use super::describe::{DetailedStats, contents_text};
 use crate::{
+    cli::{
+        args::{DataArgs, label},
+        job_result::{FileError, JobFailure, finish, stopped},
+        patterns, policy, separate,
+    },
     env::host_name,
     error::{CliError, Exit},
+    settings::units::{duration, size},
     terminal::{
-        human,
+        human, json_help,
         output::Output,
         progress::{Shown, follow},
         text,
     },
 };
 
-/// `snapshot create`.
-pub async fn create(args: SnapshotCreate, output: Output) -> Result<Exit, CliError> {
+/// Back up files and directories.
+///
+/// Files that have not changed since the last snapshot are not read. A file that cannot be read is reported and does
+/// not stop the backup; the exit code is then 3.
+///
+/// Interrupting a backup does not harm existing snapshots. Run it again, and it resumes from the data that it has
+/// stored. A long backup commits checkpoints, which are listed as partial snapshots.
+///
+/// Without a PATH, the policy decides what is backed up. With a PATH, the policy's limits and the exclusions that
+/// admins have set still apply, but its sources, hooks and default exclusions do not. Options on the command line
+/// override the policy for this run.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch snapshot create
+  nuthatch snapshot create --set bandwidth=none --set before=
+  nuthatch snapshot create /home /etc
+  nuthatch snapshot create /srv --description 'before the upgrade' --tag keep
+  nuthatch snapshot create / --one-file-system --exclude-caches \\
+    --exclude '*.tmp' --exclude /var/cache --exclude '!important.tmp'
+  nuthatch snapshot create --stdin-filename db.sql \\
+    --stdin-from-command -- pg_dump db
+
+Patterns use gitignore syntax, relative to each PATH:
+  name       matches at any depth
+  /name      matches directly in PATH, and also as an absolute path
+  name/      matches directories only
+  **         matches any number of directories
+  !pattern   includes again what an earlier pattern excluded
+
+A leading ~/, $HOME/ or ./ is expanded. A PATH inside another PATH is never
+excluded, and patterns are relative to the outer one. A .nuthatchignore file
+holds patterns for its directory; --exclude takes precedence over it. The
+client's data directory is never backed up."))]
+pub struct Args {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// A description to store with the snapshot.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    description: String,
+    /// Add a tag to the snapshot. Can be repeated. Tags do not keep a snapshot from expiring; `snapshot pin` does.
+    #[arg(long = "tag", value_name = "TAG", value_parser = label)]
+    tags: Vec<String>,
+    /// Override a policy field for this run, with the syntax of `policy set`.
+    #[arg(long = "set", value_name = "FIELD=VALUE", value_parser = Change::parse)]
+    overrides: Vec<Change>,
+    #[command(flatten)]
+    retry: RetryArgs,
+    #[command(flatten)]
+    data: DataArgs,
+}
+
+/// The options for concurrent backups, outages and checkpoints.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Waiting and retrying")]
+struct RetryArgs {
+    /// Wait if another backup of this machine is running, or if no orchestrator can be reached yet.
+    #[arg(long, conflicts_with = "take_over")]
+    wait: bool,
+    /// Stop another running backup of this machine, and resume from the data that it has stored.
+    #[arg(long)]
+    take_over: bool,
+    /// How long to keep retrying when the storage or the orchestrators do not respond.
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration)]
+    retry_for: Duration,
+    /// Commit a partial snapshot after this much time.
+    #[arg(long, value_name = "DURATION", default_value = "45m", value_parser = duration, hide = true)]
+    part_after: Duration,
+    /// Commit a partial snapshot after reading this much data.
+    #[arg(long, value_name = "SIZE", value_parser = size, hide = true)]
+    part_size: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    snapshot: String,
+    files: u64,
+    bytes_source: u64,
+    bytes_stored: u64,
+    #[serde(flatten)]
+    stats: DetailedStats,
+    seconds: f64,
+    problems: u64,
+    problem_list: Vec<FileError>,
+    has_kit: bool,
+    in_escrow: bool,
+    overridden: Vec<String>,
+    #[serde(flatten)]
+    failure: Option<JobFailure>,
+}
+
+/// Runs `snapshot create`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let (overrides, mut session) = (overrides(&args)?, args.data.open().await?);
     let source = match sources(args.source, &*session.env().clock, output) {
         Ok(source) => source,
-        Err(trouble) => return session.close(Err(trouble)).await,
+        Err(error) => return session.close(Err(error)).await,
     };
     let request = BackupRequest {
         sources: source.paths,
@@ -43,7 +140,7 @@ pub async fn create(args: SnapshotCreate, output: Output) -> Result<Exit, CliErr
         description: args.description,
         tags: args.tags,
         means: Means::default(),
-        stamina: stamina(&args.stamina),
+        stamina: stamina(&args.retry),
         overrides,
     };
     let (is_by_policy, overridden) = (request.sources.is_empty(), policy::lines(&request.overrides));
@@ -51,7 +148,7 @@ pub async fn create(args: SnapshotCreate, output: Output) -> Result<Exit, CliErr
     let (has_rules, overrides) = (request.rules != Rules::default(), request.overrides.clone());
     let (clock, progress, cancel) =
         (session.env().clock.clone(), Arc::new(Progress::new(!output.is_json())), CancellationToken::new());
-    session.client.link().try_for(args.stamina.retry_for);
+    session.client.link().try_for(args.retry.retry_for);
     separate::warn(&session.client).await;
     let started = clock.monotonic();
     let shown = Shown { verb: "backing up", moved: "stored", bytes_total: None };
@@ -64,88 +161,101 @@ pub async fn create(args: SnapshotCreate, output: Output) -> Result<Exit, CliErr
         if ran.is_noted
             && let Err(failure) = session.client.tell_runs().await
         {
-            tracing::debug!(%failure, "the orchestrators have no report");
+            tracing::debug!(%failure, "the run could not be reported to the orchestrators");
         }
         finished = Some(ran.finished);
         ran.made
     });
     let done = follow(output, clock.clone(), shown, &progress, &cancel, backup).await;
     let done = done.and_then(|done| {
-        done.map_err(stopped(
-            "backup",
-            "The snapshots that there are stay as they were. Run it again: it goes on from what is stored.",
-        ))
+        done.map_err(stopped("backup", "Existing snapshots are unchanged. Run the backup again to resume it."))
     });
     if let Some(followed) = session.client.followed() {
-        tell_of_policy(&followed, &overrides, is_by_policy, has_rules, output);
+        note_policy(&followed, &overrides, is_by_policy, has_rules, output);
     }
     progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", text::safe(warning))));
     if done.as_ref().is_ok_and(|Outcome { stats, .. }| stats.files == 0 || is_stream && stats.bytes_source == 0) {
         output.note("Warning: The snapshot has no file content. Check that the sources are mounted and not excluded.");
         if !is_by_policy && let Err(failure) = session.client.report_empty_snapshot().await {
-            tracing::warn!(%failure, "the orchestrators were not told that the snapshot is empty");
+            tracing::warn!(%failure, "the empty snapshot could not be reported to the orchestrators");
         }
     }
     let has_kit = session.client.profile().present().is_kit_kept();
     let is_in_escrow = session.client.deposited().is_some_and(|custody| custody.escrow.is_some());
     let outcome = session.close(done).await?;
     let seconds = (clock.monotonic() - started).as_secs_f64();
-    let mut object = outcome_json(&outcome, seconds);
-    object["has_kit"] = has_kit.into();
-    object["in_escrow"] = is_in_escrow.into();
-    object["overridden"] = overridden.into();
-    let failed = finished.and_then(|finished| Some((finished.run.failed?, finished.details)));
-    if let Some((cause, details)) = &failed {
-        (object["ok"], object["code"]) = (false.into(), "invalid".into());
-        object["message"] = format!("a snapshot was made, but {}: {details}", control::health::words(*cause).0).into();
-    }
-    output.result(object, || outcome_text(&outcome, seconds));
+    let failed = finished.and_then(|finished| Some((control::health::words(finished.run.failed?).0, finished.details)));
+    let report = Report {
+        snapshot: outcome.snapshot.to_string(),
+        files: outcome.stats.files,
+        bytes_source: outcome.stats.bytes_source,
+        bytes_stored: outcome.stats.bytes_stored,
+        stats: DetailedStats::new(&outcome.stats),
+        seconds,
+        problems: outcome.problems.count,
+        problem_list: FileError::list(&outcome.problems.named),
+        has_kit,
+        in_escrow: is_in_escrow,
+        overridden,
+        failure: failed
+            .as_ref()
+            .map(|(cause, details)| JobFailure::new("invalid", format!("a snapshot was made, but {cause}: {details}"))),
+    };
+    output.result(report, || outcome_text(&outcome, seconds));
     if !has_kit && !is_in_escrow {
-        output.note("No recovery kit: if this machine is lost, nobody can read this. Make one: nuthatch key export");
+        output.note(
+            "No recovery kit has been saved. If this machine is lost, its backups cannot be decrypted. Save one with \
+             `nuthatch key export`.",
+        );
     }
     if let Some((cause, details)) = failed {
-        output.note(&format!("\nThe run has failed all the same, as {}:", control::health::words(cause).0));
+        output.note(&format!("\nThe snapshot was made, but the run counts as failed because {cause}:"));
         details.lines().for_each(|line| output.note(&format!("  {}", text::safe(line))));
         return Ok(Exit::Failed);
     }
     Ok(finish(&outcome.problems, "could not be backed up", output))
 }
 
-/// What a person says for one run in the place of the policy.
-fn overrides(args: &SnapshotCreate) -> Result<Layer, CliError> {
+/// The policy layer that the --set options form for this run.
+fn overrides(args: &Args) -> Result<Layer, CliError> {
     let mut layer = Layer::default();
     Change::apply_all(&args.overrides, &mut layer, None, None);
     control::policy::check(&Selector::Cluster, &layer, None).map_err(CliError::usage)?;
-    super::patterns::check_policy(&layer, None).map_err(CliError::usage)?;
+    patterns::check_policy(&layer, None).map_err(CliError::usage)?;
     match ["storage", "least_version"].into_iter().find(|field| layer.settings.contains_key(*field)) {
         Some(field) => {
-            Err(CliError::usage(format!("{field} is not this machine's to say: orchestrators go by the policy")))
+            Err(CliError::usage(format!("{field} cannot be set for one run, because the orchestrators enforce it")))
         }
         None => Ok(layer),
     }
 }
 
-/// Says where the command line has won over the policy, and where that has had a say though paths were named.
-fn tell_of_policy(followed: &Followed, overrides: &Layer, is_by_policy: bool, has_rules: bool, output: Output) {
+/// Reports where the command line overrode the policy, and which parts of the policy applied to explicit paths.
+fn note_policy(followed: &Followed, overrides: &Layer, is_by_policy: bool, has_rules: bool, output: Output) {
     let note = |line: String| output.note(&text::safe(&line));
     let (own, resolved) = (followed.layers.resolve(), followed.with(overrides).resolve());
     for field in overrides.settings.keys() {
         note(match (own.texts(field).join(" "), resolved.texts(field).join(" ")) {
             _ if resolved.unheeded.iter().skip(own.unheeded.len()).any(|it| it.field == *field) => {
-                format!("An admin has fixed {field}: it stays so.")
+                format!("An admin has fixed {field}, so --set does not change it.")
             }
             (policy, now) => format!("For this run {field} is {now:?}; the policy says {policy:?}."),
         });
     }
     let has_places = !places(&followed.layers, Resolved::without_default_exclusions).is_empty();
     match is_by_policy {
-        true if has_rules || !overrides.is_empty() => note("The options win over the policy for this run, which does not count as a scheduled one.".into()),
-        false if has_places => note("The paths take the place of the policy's sources and actions. What it leaves out is left out: `snapshot show` says what.".into()),
+        true if has_rules || !overrides.is_empty() => {
+            output.note("The options override the policy for this run, so it does not count as a scheduled backup.")
+        }
+        false if has_places => output.note(
+            "The given paths replace the policy's sources and hooks. Its exclusions still apply; `nuthatch snapshot \
+             show` lists them.",
+        ),
         _ => {}
     }
 }
 
-fn stamina(args: &StaminaArgs) -> Stamina {
+fn stamina(args: &RetryArgs) -> Stamina {
     let contention = match (args.wait, args.take_over) {
         (true, _) => Contention::Wait,
         (_, true) => Contention::TakeOver,
@@ -158,15 +268,6 @@ fn stamina(args: &StaminaArgs) -> Stamina {
         part_after: args.part_after,
         part_bytes: args.part_size.unwrap_or(u64::MAX),
     }
-}
-
-fn outcome_json(outcome: &Outcome, seconds: f64) -> Value {
-    let mut object = stats_json(&outcome.stats);
-    object["snapshot"] = outcome.snapshot.to_string().into();
-    object["seconds"] = seconds.into();
-    object["problems"] = outcome.problems.count.into();
-    object["problem_list"] = problems_json(&outcome.problems);
-    object
 }
 
 fn outcome_text(outcome: &Outcome, seconds: f64) -> String {

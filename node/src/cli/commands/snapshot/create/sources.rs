@@ -1,7 +1,7 @@
-//! What a person asks to be backed up, as the data plane takes it.
+//! The options that select the files or the stream to back up, and their conversion for the backup job.
 
 use std::{
-    ffi::OsStr,
+    ffi::{OsStr, OsString},
     io::{self, IsTerminal as _},
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
@@ -9,16 +9,13 @@ use std::{
     time::Duration,
 };
 
+use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValueParser as _};
 use env::Clock;
 use repo::{Rules, Stream};
 
-use super::{
-    args::{RuleArgs, SourceArgs, StreamArgs},
-    patterns,
-    session::absolute,
-    stream,
-};
+use super::stream;
 use crate::{
+    cli::{patterns, session::absolute},
     error::CliError,
     terminal::{
         input::read_list,
@@ -30,18 +27,73 @@ use crate::{
 /// A source whose lookup takes longer than this is named on stderr.
 const STALL_AFTER: Duration = Duration::from_secs(10);
 
-/// What is backed up.
+/// The options that select what is backed up.
+#[derive(Debug, clap::Args)]
+pub struct SourceArgs {
+    /// The files and directories to back up, or the command for --stdin-from-command. Default: the policy's sources,
+    /// with its hooks.
+    // The usual parser for paths refuses an empty word, which is a valid argument of a command.
+    #[arg(value_name = "PATH", value_parser = OsStringValueParser::new().map(PathBuf::from))]
+    paths: Vec<PathBuf>,
+    /// Make a snapshot even if the stream is empty, or if every PATH is a pipe, a device or a symbolic link.
+    #[arg(long)]
+    allow_empty: bool,
+    #[command(flatten)]
+    rules: RuleArgs,
+    #[command(flatten)]
+    stream: StreamArgs,
+}
+
+/// The options that exclude files.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Exclusions")]
+struct RuleArgs {
+    /// Exclude files that match this gitignore pattern. Can be repeated; the last matching pattern decides.
+    #[arg(long = "exclude", short = 'e', value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
+    exclude: Vec<String>,
+    /// Read exclude patterns from a file, one per line. They are applied before those of --exclude.
+    #[arg(long, value_name = "FILE")]
+    exclude_file: Vec<PathBuf>,
+    /// Exclude the contents of directories that have a CACHEDIR.TAG file.
+    #[arg(long)]
+    exclude_caches: bool,
+    /// Exclude the contents of directories that have a file with this name, except for that file.
+    #[arg(long, value_name = "NAME")]
+    exclude_if_present: Vec<OsString>,
+    /// Stay on the file system of each PATH. Mount points below it are stored as empty directories.
+    #[arg(long, short = 'x')]
+    one_file_system: bool,
+    /// Do not apply the patterns in .nuthatchignore files.
+    #[arg(long)]
+    no_ignore_files: bool,
+}
+
+/// The options that back up a stream instead of files.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Streams")]
+struct StreamArgs {
+    /// Back up standard input as one file.
+    #[arg(long, conflicts_with_all = ["paths", "stdin_from_command"])]
+    stdin: bool,
+    /// Run the command that is given instead of PATH, and back up its output. If the command fails, so does the backup.
+    #[arg(long, requires = "paths")]
+    stdin_from_command: bool,
+    /// The name of the stream's file in the root directory of the snapshot. Default: stdin.
+    #[arg(long, value_name = "NAME")]
+    stdin_filename: Option<OsString>,
+}
+
+/// The input of a backup.
 pub struct Sources {
     /// Absolute paths.
     pub paths: Vec<PathBuf>,
-    /// What is left out of them.
+    /// The exclusions.
     pub rules: Rules,
-    /// What is backed up in their place.
+    /// The stream that is backed up instead of files.
     pub stream: Option<Stream>,
 }
 
-/// Understands the arguments. Starts a command whose output is to be backed up last, when
-/// nothing else is wrong.
+/// Checks and converts the options. The command of --stdin-from-command starts only after all checks have passed.
 pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<Sources, CliError> {
     let StreamArgs { stdin, stdin_from_command, stdin_filename } = args.stream;
     if !stdin && !stdin_from_command {
@@ -72,8 +124,10 @@ pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<So
             stream::output_of(command.as_os_str(), &more, clock, args.allow_empty)?
         }
         _ if io::stdin().is_terminal() => {
-            return Err(CliError::usage("standard input is a terminal")
-                .hint("Pipe something into it; or let it run the command, and hear if that fails: nuthatch snapshot create --stdin-from-command -- pg_dump db"));
+            return Err(CliError::usage("standard input is a terminal").hint(
+                "Pipe the data into nuthatch. Or let nuthatch run the command, so that it detects a failure: \
+                 nuthatch snapshot create --stdin-from-command -- pg_dump db",
+            ));
         }
         _ => stream::stdin(clock, args.allow_empty),
     };
@@ -107,7 +161,8 @@ impl Source {
         let shown = safe_path(&path);
         let no_content = match std::fs::symlink_metadata(&path) {
             Ok(found) if found.is_symlink() => Some(format!(
-                "{shown} is a symbolic link, and a backup does not follow it. To back up its target, add a slash: {shown}/"
+                "{shown} is a symbolic link, and a backup does not follow it. To back up its target, add a \
+                 slash: {shown}/"
             )),
             Ok(found) if !found.is_file() && !found.is_dir() => Some(format!(
                 "{shown} is a pipe, a socket or a device, and a backup does not read it. To back up its content: \

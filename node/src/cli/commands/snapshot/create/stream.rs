@@ -17,7 +17,7 @@ use env::{
 
 use crate::{error::CliError, terminal::text};
 
-/// Permissions of the file that a stream becomes: who may read it was not said.
+/// The permissions of the file that a stream becomes. They are private, because a stream has none of its own.
 const MODE: u32 = 0o600;
 
 /// Where a stream comes from.
@@ -75,7 +75,7 @@ pub fn stdin(clock: &dyn Clock, allow_empty: bool) -> Box<dyn SourceFile> {
     stream(Box::new(Stdin), clock, allow_empty)
 }
 
-/// What a command prints. What it complains about goes where our own complaints go.
+/// The standard output of a command, which inherits this process's standard error.
 pub fn output_of(
     command: &OsStr,
     args: &[&OsStr],

@@ -1,0 +1,177 @@
+//! Descriptions of snapshots and their entries, in text and JSON, that several subcommands print.
+
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
+
+use protocol::{
+    codec::blob::Blob,
+    decided::{Forgotten, ForgottenBy, SnapshotRecord},
+    format::{
+        manifest::{Manifest, Stats},
+        tree::What,
+    },
+};
+use repo::{RepoError, Snapshot};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::terminal::{human, text::safe_path};
+
+/// The keys that come from the ledger's record of a snapshot.
+#[derive(Serialize, JsonSchema)]
+pub struct RecordInfo {
+    id: String,
+    at_ms: u64,
+    complete: bool,
+    bytes_stored: u64,
+}
+
+impl RecordInfo {
+    pub fn new(record: &SnapshotRecord) -> Self {
+        Self {
+            id: record.id.to_string(),
+            at_ms: record.at.0,
+            complete: record.commit.complete,
+            bytes_stored: record.commit.bytes_stored,
+        }
+    }
+}
+
+/// The keys that `list` and `show` have in common.
+#[derive(Serialize, JsonSchema)]
+pub struct SnapshotInfo {
+    #[serde(flatten)]
+    record: RecordInfo,
+    pinned: bool,
+    error: Option<String>,
+    /// Absent if the manifest cannot be read.
+    #[serde(flatten)]
+    manifest: Option<ManifestInfo>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ManifestInfo {
+    host: String,
+    paths: Vec<String>,
+    description: String,
+    tags: Vec<String>,
+    files: u64,
+    bytes_source: u64,
+    problems: u64,
+}
+
+impl SnapshotInfo {
+    pub fn new(record: &SnapshotRecord, contents: Result<&Snapshot, &RepoError>) -> Self {
+        Self {
+            record: RecordInfo::new(record),
+            pinned: record.is_pinned(),
+            error: contents.err().map(ToString::to_string),
+            manifest: contents.ok().map(|Snapshot { manifest, .. }| ManifestInfo {
+                host: manifest.host.clone(),
+                paths: manifest.paths.iter().map(lossy).collect(),
+                description: manifest.description.clone(),
+                tags: manifest.tags.clone(),
+                files: manifest.stats.files,
+                bytes_source: manifest.stats.bytes_source,
+                problems: manifest.stats.problems,
+            }),
+        }
+    }
+}
+
+/// The statistics of a backup that `create` and `show` print and that `list` does not.
+#[derive(Serialize, JsonSchema)]
+pub struct DetailedStats {
+    files_unchanged: u64,
+    directories: u64,
+    others: u64,
+    bytes_read: u64,
+    bytes_new: u64,
+    chunks_new: u64,
+    packs: u64,
+    excluded: u64,
+    vanished: u64,
+}
+
+impl DetailedStats {
+    pub fn new(stats: &Stats) -> Self {
+        Self {
+            files_unchanged: stats.files_unchanged,
+            directories: stats.directories,
+            others: stats.others,
+            bytes_read: stats.bytes_read,
+            bytes_new: stats.bytes_new,
+            chunks_new: stats.chunks_new,
+            packs: stats.packs,
+            excluded: stats.excluded,
+            vanished: stats.vanished,
+        }
+    }
+}
+
+/// The contents of a snapshot in one line.
+pub fn contents_text(stats: &Stats) -> String {
+    let mut text = format!(
+        "{} ({} unchanged), {} {}, {}, {}",
+        human::counted(stats.files, "file"),
+        human::count(stats.files_unchanged),
+        human::count(stats.directories),
+        if stats.directories == 1 { "directory" } else { "directories" },
+        human::counted(stats.others, "other item"),
+        human::bytes(stats.bytes_source),
+    );
+    for (count, what) in [(stats.excluded, "excluded"), (stats.vanished, "vanished during the backup")] {
+        if count > 0 {
+            text.push_str(&format!(", {} {what}", human::count(count)));
+        }
+    }
+    text
+}
+
+/// The source paths of a snapshot in one line.
+pub fn paths_text(manifest: &Manifest) -> String {
+    manifest.paths.iter().map(escaped).collect::<Vec<_>>().join(" ")
+}
+
+/// The state of a forgotten snapshot.
+pub fn forgotten_text(forgotten: &Forgotten) -> String {
+    let how = match forgotten.by {
+        ForgottenBy::Policy(_) => "expired",
+        ForgottenBy::Admin | ForgottenBy::AdminNow => "forgotten by an admin",
+        ForgottenBy::Owner => "forgotten by its owner",
+        ForgottenBy::Rebuild => "purged before the rebuild",
+    };
+    match (forgotten.purged, forgotten.by) {
+        (Some(_), _) => format!("{how}; purged at {}", human::time(forgotten.at)),
+        (None, ForgottenBy::AdminNow) => format!("{how}; can be undeleted until the next prune"),
+        (None, _) => format!("{how}; can be undeleted until at least {}", human::time(forgotten.grace_ends())),
+    }
+}
+
+/// A stored path, escaped for a terminal.
+pub fn escaped(path: &Blob) -> String {
+    safe_path(OsStr::from_bytes(&path.0))
+}
+
+/// A stored path for JSON, in which bytes that are not UTF-8 are replaced.
+pub fn lossy(path: &Blob) -> String {
+    String::from_utf8_lossy(&path.0).into_owned()
+}
+
+/// The type of an entry: its name in JSON, and its letter as in `ls -l`.
+pub fn kind(what: &What) -> (&'static str, char) {
+    match what {
+        What::File { .. } => ("file", '-'),
+        What::Directory { .. } => ("directory", 'd'),
+        What::Symlink { .. } => ("symlink", 'l'),
+        What::Fifo => ("fifo", 'p'),
+        What::Socket => ("socket", 's'),
+        What::CharDevice { .. } => ("char_device", 'c'),
+        What::BlockDevice { .. } => ("block_device", 'b'),
+        What::Other => ("other", '?'),
+    }
+}
+
+/// The size of an entry, if it is a regular file.
+pub fn size(what: &What) -> Option<u64> {
+    if let What::File { len, .. } = what { Some(*len) } else { None }
+}

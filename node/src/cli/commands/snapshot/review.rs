@@ -1,0 +1,70 @@
+//! Lookup of the client and the snapshots that `forget`, `undelete`, `pin`, `unpin` and `retention` act on.
+
+use actors::client::Profile;
+use control::snapshots::{NoMatch, find_reviewed};
+use protocol::{
+    decided::Enrollment,
+    ids::ClientId,
+    wire::{ReviewedSnapshot, SnapshotReview},
+};
+
+use crate::{
+    cli::{
+        args::{DataArgs, HomeArgs},
+        clients,
+        session::{OperatorSession, reader_env},
+    },
+    error::CliError,
+};
+
+/// The options that select a client, and the keys that act on it.
+#[derive(Debug, clap::Args)]
+pub struct ClientArgs {
+    /// The client, by name or id. Default: the client on this machine.
+    #[arg(long, value_name = "CLIENT")]
+    pub client: Option<String>,
+    /// The operator's directory.
+    #[command(flatten)]
+    pub home: HomeArgs,
+    /// The data directory of the client on this machine.
+    #[command(flatten)]
+    pub data: DataArgs,
+}
+
+/// The client that was named, or else the one on this machine, or else the only one.
+pub async fn client(session: &OperatorSession, named: Option<&str>, data: &DataArgs) -> Result<Enrollment, CliError> {
+    let all = session.operator.clients().await?;
+    if let Some(name) = named {
+        return Ok(clients::among(&all, name)?.enrollment.clone());
+    }
+    let local = local_client(data).await;
+    let only = all.first().filter(|_| all.len() == 1 && local.is_none());
+    let found = all.iter().find(|client| Some(client.enrollment.client) == local).or(only);
+    found.map(|client| client.enrollment.clone()).ok_or_else(|| {
+        CliError::usage("this machine is not a client of the cluster, so it is not clear whose snapshots are meant")
+            .hint("Add --client NAME. `nuthatch client list` shows the names.")
+    })
+}
+
+async fn local_client(data: &DataArgs) -> Option<ClientId> {
+    let real = reader_env(&data.path().ok()?).await.ok()?;
+    let profile = Profile::load(&*real.env().disk);
+    real.close().await;
+    Some(profile.ok()??.client())
+}
+
+/// The snapshot whose id starts with these digits.
+pub fn find<'a>(
+    review: &'a SnapshotReview,
+    client: &Enrollment,
+    wanted: &str,
+) -> Result<&'a ReviewedSnapshot, CliError> {
+    let hint = format!("`nuthatch snapshot retention {}` lists its snapshots.", client.client.short());
+    find_reviewed(&review.snapshots.items, wanted).map_err(|reason| match reason {
+        NoMatch::UnknownId(_) => {
+            CliError::not_found(format!("the client {:?} has no snapshot {wanted:?}", client.name)).hint(hint)
+        }
+        NoMatch::InvalidId(_) => CliError::from(reason).hint(hint),
+        _ => reason.into(),
+    })
+}

@@ -1,0 +1,101 @@
+//! The `snapshot show` command.
+
+use control::snapshots::SnapshotRef;
+use protocol::decided::SnapshotRecord;
+use repo::Snapshot;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::describe::{DetailedStats, SnapshotInfo, contents_text, paths_text};
+use crate::{
+    cli::{job_result::FileError, reader::ReadArgs},
+    error::{CliError, Exit},
+    terminal::{human, json_help, output::Output},
+};
+
+/// Show the details of a snapshot.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch snapshot show latest
+  nuthatch snapshot show 3fa9"))]
+pub struct Args {
+    /// The snapshot: an id prefix or `latest`.
+    #[arg(value_name = "SNAPSHOT")]
+    snapshot: SnapshotRef,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    #[serde(flatten)]
+    info: SnapshotInfo,
+    #[serde(flatten)]
+    stats: DetailedStats,
+    sequence: u64,
+    previous: Option<String>,
+    excludes: Vec<String>,
+    program: String,
+    problem_list: Vec<FileError>,
+    started_ms: u64,
+    finished_ms: u64,
+}
+
+/// Runs `snapshot show`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let mut session = args.read.open(output).await?;
+    let shown = async {
+        let record = session.resolve(args.snapshot, output).await?;
+        let snapshot = session.reader.show(&record).await?;
+        Ok((record, snapshot))
+    }
+    .await;
+    let (record, snapshot) = session.close(shown).await?;
+    let Snapshot { manifest, commit, .. } = &snapshot;
+    let report = Report {
+        info: SnapshotInfo::new(&record, Ok(&snapshot)),
+        stats: DetailedStats::new(&manifest.stats),
+        sequence: commit.sequence,
+        previous: commit.previous.map(|previous| previous.to_string()),
+        excludes: manifest.excludes.clone(),
+        program: manifest.program.clone(),
+        problem_list: FileError::list(&manifest.problems),
+        started_ms: manifest.started.0,
+        finished_ms: manifest.finished.0,
+    };
+    output.result(report, || text(&record, &snapshot));
+    Ok(Exit::Success)
+}
+
+fn text(record: &SnapshotRecord, Snapshot { id, manifest, commit, .. }: &Snapshot) -> String {
+    let (stats, seconds) = (&manifest.stats, manifest.finished.since(manifest.started) as f64 / 1000.0);
+    let mut rows = vec![
+        ("Snapshot", id.to_string()),
+        ("Time", format!("{}, took {}", human::time(manifest.started), human::seconds(seconds))),
+        ("Machine", manifest.host.clone()),
+        ("Paths", paths_text(manifest)),
+        ("Contents", contents_text(stats)),
+        ("Stored", format!("{} for {} of new data", human::bytes(stats.bytes_stored), human::bytes(stats.bytes_new))),
+        ("Previous", commit.previous.map_or_else(|| "none".into(), |previous| previous.short())),
+        ("Written by", manifest.program.clone()),
+    ];
+    if !manifest.description.is_empty() {
+        rows.insert(1, ("Description", manifest.description.clone()));
+    }
+    if !manifest.excludes.is_empty() {
+        rows.push(("Excluded", manifest.excludes.join(" ")));
+    }
+    if !manifest.tags.is_empty() {
+        rows.push(("Tags", manifest.tags.join(", ")));
+    }
+    if stats.problems > 0 {
+        rows.push(("Errors", human::count(stats.problems)));
+        rows.extend(manifest.problems.iter().map(|problem| ("", format!("{}: {}", problem.path, problem.reason))));
+    }
+    if !record.commit.complete {
+        rows.push(("Partial", "a checkpoint of a longer backup, which continues in the next snapshot".into()));
+    }
+    let rows: Vec<Vec<String>> = rows.into_iter().map(|(name, value)| vec![name.into(), value]).collect();
+    human::columns(&rows, &[])
+}

@@ -1,0 +1,115 @@
+//! Command-line parsing of snapshot addresses, and the wording for the outcome of `actors::snapshots::select`.
+
+use actors::{
+    client::Reader,
+    snapshots::{self, Notice, SelectError},
+};
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use control::snapshots::{NoMatch, STRICT_PREFIX_DIGITS_MIN, SnapshotAddress, SnapshotRef};
+use protocol::decided::SnapshotRecord;
+use repo::{Kind, RepoError};
+
+use crate::{
+    cli::separate,
+    error::CliError,
+    terminal::{human, output::Output, text::safe_path},
+};
+
+/// The parser of a `SNAPSHOT[:PATH]` argument. The path need not be UTF-8.
+pub fn address_parser() -> impl TypedValueParser<Value = SnapshotAddress> {
+    OsStringValueParser::new().map(SnapshotAddress::parse)
+}
+
+/// Selects the snapshot that an address names, and prints what the user should know about the choice.
+pub async fn resolve(
+    reader: &mut dyn Reader,
+    uncommitted: &[SnapshotRecord],
+    address: &SnapshotAddress,
+    output: Output,
+) -> Result<SnapshotRecord, CliError> {
+    let all = reader.snapshots().await?;
+    if address.snapshot == SnapshotRef::Latest {
+        separate::warn(reader).await;
+    }
+    let mut notify = |notice| report(notice, output);
+    snapshots::select(reader, &all, uncommitted, address, &mut notify).await.map_err(|error| match error {
+        SelectError::NoMatch(reason) => reason.into(),
+        SelectError::Access(error) => error.into(),
+        SelectError::Search(error) => unreadable(error),
+    })
+}
+
+fn report(notice: Notice, output: Output) {
+    match notice {
+        Notice::SkippedClone(id) => tracing::warn!(
+            "snapshot {} is newer, but was skipped because another machine made it. To use it, give its id",
+            id.short()
+        ),
+        Notice::UnknownOrigin(id) => tracing::warn!(
+            "this machine has no record of making snapshot {}: either its data directory was restored from an older \
+             copy, or a clone made the snapshot. `nuthatch snapshot list` shows the other snapshots",
+            id.short()
+        ),
+        Notice::PathOnlyInOlder { path, newest, selected, at } => output.note(&format!(
+            "Note: {} is not in the newest snapshot, {}. The newest snapshot that contains it is {} from {}.",
+            safe_path(&path),
+            newest.short(),
+            selected.short(),
+            human::time(at)
+        )),
+    }
+}
+
+/// Adds the advice to try another snapshot if this one is damaged or missing.
+pub fn unreadable(error: RepoError) -> CliError {
+    if !matches!(error.kind, Kind::NotFound | Kind::Corrupt) {
+        return error.into();
+    }
+    CliError::from(error).hint(
+        "Check that the storage's disk is mounted and is not an older copy. Older snapshots may be intact: find one \
+         with `nuthatch snapshot list`, and restore it by its id.",
+    )
+}
+
+impl From<NoMatch> for CliError {
+    fn from(reason: NoMatch) -> Self {
+        match reason {
+            NoMatch::NoSnapshots => Self::not_found("this machine has no snapshot yet").hint(
+                "Create one with `nuthatch snapshot create PATH`. If the machine was enrolled before, pass its old \
+                 data directory with --data-dir.",
+            ),
+            NoMatch::OnlyPartial { newest } => {
+                Self::not_found("this machine has no complete snapshot yet").hint(format!(
+                    "Run the backup again to resume it, or read the newest partial snapshot by its id, {}.",
+                    newest.short()
+                ))
+            }
+            NoMatch::PathNotFound(path) => {
+                Self::not_found(format!("{} is not in any complete snapshot", safe_path(&path)))
+                    .hint("`nuthatch snapshot list` shows the paths that were backed up.")
+            }
+            NoMatch::UnknownId(prefix) => {
+                Self::not_found(format!("this machine has no snapshot {prefix:?}")).hint(match prefix.contains(':') {
+                    true => "This command does not take SNAPSHOT:PATH. Give the path as a separate argument.",
+                    false => "`nuthatch snapshot list` shows all snapshots, and `latest` selects the newest.",
+                })
+            }
+            NoMatch::AmbiguousId(prefix) => {
+                Self::invalid(format!("more than one snapshot starts with {prefix}: give more digits"))
+            }
+            NoMatch::InvalidId(text) => Self::usage(format!(
+                "{text:?} is not a snapshot id: give its first {STRICT_PREFIX_DIGITS_MIN} digits or more"
+            )),
+            NoMatch::Forgotten { id, client } => {
+                Self::not_found(format!("snapshot {} is forgotten", id.short())).hint(format!(
+                    "An admin can bring it back: nuthatch snapshot undelete --client {} {}",
+                    client.short(),
+                    id.short()
+                ))
+            }
+            NoMatch::Purged { id, at } => {
+                Self::not_found(format!("snapshot {} was forgotten, and purged at {}", id.short(), human::time(at)))
+            }
+        }
+    }
+}
