@@ -1,0 +1,138 @@
+//! The `snapshot diff` command.
+
+use std::path::PathBuf;
+
+use control::snapshots::SnapshotRef;
+use repo::{Change, DiffSummary, Difference};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::describe::{kind, size};
+use crate::{
+    cli::{json_lines::json_line, reader::ReadArgs},
+    error::{CliError, Exit},
+    terminal::{
+        human, json_help,
+        output::{Output, line},
+        text::safe_path,
+    },
+};
+
+/// Show the differences between two snapshots.
+///
+/// Each changed path is printed with a sign: + added, - removed, M content modified, U only metadata changed (mode,
+/// owner, time or extended attributes), T type changed. A change inside a directory does not count as a change of the
+/// directory. The running time depends on the number of differences, not on the size of the snapshots.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = help())]
+pub struct Args {
+    /// The first snapshot: an id prefix or `latest`.
+    #[arg(value_name = "BEFORE")]
+    before: SnapshotRef,
+    /// The second snapshot: an id prefix or `latest`.
+    #[arg(value_name = "AFTER")]
+    after: SnapshotRef,
+    /// The absolute path in the snapshots to compare.
+    #[arg(default_value = "/")]
+    path: PathBuf,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+fn help() -> String {
+    let help = json_help::with_keys::<ChangeInfo>(
+        "\
+Examples:
+  nuthatch snapshot diff 3fa9 latest
+  nuthatch snapshot diff 3fa9 latest /etc
+
+With --json, each change is one object on its own line. `change` is added,
+removed, modified, metadata or type. In `path`, bytes that are not UTF-8 are
+replaced.",
+    );
+    json_help::with_keys::<Report>(&format!("{help}\n\nThe last line has the totals:"))
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ChangeInfo {
+    change: &'static str,
+    path: String,
+    kind: Option<&'static str>,
+    size: Option<u64>,
+    size_before: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    added: u64,
+    removed: u64,
+    modified: u64,
+    metadata: u64,
+    #[serde(rename = "type")]
+    types: u64,
+    bytes_added: u64,
+    bytes_removed: u64,
+}
+
+/// Runs `snapshot diff`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let mut session = args.read.open(output).await?;
+    let compared = async {
+        let before = session.resolve(args.before, output).await?;
+        let after = session.resolve(args.after, output).await?;
+        let mut visit = |change: &Change<'_>| match output.is_json() {
+            true => json_line(change_info(change)),
+            false => line(&change_text(change)),
+        };
+        Ok(session.reader.diff(&before, &after, args.path, &mut visit).await?)
+    }
+    .await;
+    let summary = session.close(compared).await?;
+    let DiffSummary { added, removed, modified, metadata, types, bytes_added, bytes_removed } = summary;
+    let report = Report { added, removed, modified, metadata, types, bytes_added, bytes_removed };
+    output.result(report, || summary_text(&summary));
+    Ok(Exit::Success)
+}
+
+fn signs(difference: Difference) -> (&'static str, char) {
+    match difference {
+        Difference::Added => ("added", '+'),
+        Difference::Removed => ("removed", '-'),
+        Difference::Modified => ("modified", 'M'),
+        Difference::Metadata => ("metadata", 'U'),
+        Difference::Type => ("type", 'T'),
+    }
+}
+
+fn change_text(change: &Change<'_>) -> String {
+    let entry = change.after.or(change.before);
+    let slash = if entry.is_some_and(|entry| kind(&entry.what).1 == 'd') { "/" } else { "" };
+    format!("{} {}{slash}", signs(change.difference).1, safe_path(change.path))
+}
+
+fn change_info(change: &Change<'_>) -> ChangeInfo {
+    ChangeInfo {
+        change: signs(change.difference).0,
+        path: change.path.to_string_lossy().into_owned(),
+        kind: change.after.or(change.before).map(|entry| kind(&entry.what).0),
+        size: change.after.and_then(|entry| size(&entry.what)),
+        size_before: change.before.and_then(|entry| size(&entry.what)),
+    }
+}
+
+fn summary_text(summary: &DiffSummary) -> String {
+    let DiffSummary { added, removed, modified, metadata, types, bytes_added, bytes_removed } = *summary;
+    if added + removed + modified + metadata + types == 0 {
+        return "No differences".into();
+    }
+    format!(
+        "\n{} added, {} removed, {} modified, {} changed in metadata, {} changed in type\n{} of data added, {} removed",
+        human::count(added),
+        human::count(removed),
+        human::count(modified),
+        human::count(metadata),
+        human::count(types),
+        human::bytes(bytes_added),
+        human::bytes(bytes_removed),
+    )
+}

@@ -1,0 +1,212 @@
+//! The `snapshot list` command.
+
+use actors::snapshots::{self, ListedSnapshot};
+use control::snapshots::DataState;
+use protocol::decided::{Forgotten, Machine, SnapshotRecord};
+use repo::Snapshot;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::describe::{RecordInfo, SnapshotInfo, forgotten_text, paths_text};
+use crate::{
+    cli::{reader::ReadArgs, separate},
+    error::{CliError, Exit},
+    terminal::{human, json_help, output::Output},
+};
+
+/// List this machine's snapshots, oldest first.
+///
+/// The exit code is 3 if a snapshot cannot be read, or if some of its data is missing from the storage.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = help())]
+pub struct Args {
+    /// List the forgotten snapshots instead, and until when each can be undeleted.
+    #[arg(long)]
+    forgotten: bool,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+fn help() -> String {
+    let help =
+        json_help::with_keys::<Report>("Examples:\n  nuthatch snapshot list\n  nuthatch snapshot list --forgotten");
+    json_help::with_keys::<ForgottenReport>(&format!(
+        "{help}
+
+`state` is the result of the orchestrators' check for missing data: stored
+(not checked yet), present, or lacking (`lacks` chunks are missing).
+`machines` lists clones that use this client's keys; `own` is false for their
+snapshots. Only --from-storage shows interrupted commits (`decided` is false)
+and fills `missing` (sequence numbers) and `damaged`.
+
+With --forgotten, the keys are different:"
+    ))
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    snapshots: Vec<Item>,
+    missing: Vec<u64>,
+    damaged: Vec<DamagedCommit>,
+    machines: Vec<OtherMachine>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Item {
+    #[serde(flatten)]
+    info: SnapshotInfo,
+    decided: bool,
+    own: bool,
+    state: &'static str,
+    lacks: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct DamagedCommit {
+    object: String,
+    reason: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct OtherMachine {
+    host: String,
+    since_ms: u64,
+    seen_ms: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ForgottenReport {
+    snapshots: Vec<ForgottenItem>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ForgottenItem {
+    #[serde(flatten)]
+    record: RecordInfo,
+    purged: bool,
+    grace_ends_ms: Option<u64>,
+}
+
+/// Runs `snapshot list`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    match args.forgotten {
+        true => Box::pin(list_forgotten(&args.read, output)).await,
+        false => Box::pin(list(&args.read, output)).await,
+    }
+}
+
+async fn list(args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
+    let mut session = args.open(output).await?;
+    let (missing, uncommitted) = (session.missing(), session.uncommitted().to_vec());
+    let damaged =
+        session.damaged().map(|(object, error)| DamagedCommit { object: object.into(), reason: error.message.clone() });
+    let damaged = damaged.collect();
+    let listed = async {
+        let clones = separate::warn(&*session.reader).await.others;
+        let records = session.reader.snapshots().await?;
+        Ok((clones, snapshots::list(&mut *session.reader, &records, &uncommitted).await?))
+    }
+    .await;
+    let (clones, listed) = session.close(listed).await?;
+    let item = |it: &ListedSnapshot| Item {
+        info: SnapshotInfo::new(&it.record, it.contents.as_ref()),
+        decided: it.is_committed,
+        own: it.is_own,
+        state: it.data.name(),
+        lacks: it.data.missing_chunks(),
+    };
+    let machine = |it: Machine| OtherMachine { host: it.host, since_ms: it.since.0, seen_ms: it.seen.0 };
+    let machines = clones.into_iter().map(machine).collect();
+    let report = Report { snapshots: listed.iter().map(item).collect(), missing, damaged, machines };
+    output.result(report, || text(&listed, args.is_from_storage()));
+    Ok(note_damage(&listed, output))
+}
+
+fn text(listed: &[ListedSnapshot], is_from_storage: bool) -> String {
+    if listed.is_empty() {
+        return "There are no snapshots yet. Create one with `nuthatch snapshot create PATH`.".into();
+    }
+    let mut rows = vec![["ID", "TIME", "FILES", "SIZE", "STORED", "PATHS"].map(String::from).to_vec()];
+    rows.extend(listed.iter().map(row));
+    let table = human::columns(&rows, &[2, 3, 4]);
+    // Only orchestrators check for missing data, and a finding gets a note of its own.
+    if is_from_storage || listed.iter().any(|it| it.data.missing_chunks() > 0) {
+        return table;
+    }
+    match listed.iter().filter(|it| it.data == DataState::Unchecked).count() as u64 {
+        0 => format!("{table}\nAll snapshots have been checked, and no data is known to be missing."),
+        1 => format!("{table}\n1 snapshot has not yet been checked for missing data."),
+        count => format!("{table}\n{} snapshots have not yet been checked for missing data.", human::count(count)),
+    }
+}
+
+fn row(listed: &ListedSnapshot) -> Vec<String> {
+    let record = &listed.record;
+    let (files, size, mut paths) = match &listed.contents {
+        Err(_) => ("?".into(), "?".into(), "cannot be read".into()),
+        Ok(Snapshot { manifest, .. }) => {
+            let (stats, mut paths) = (&manifest.stats, paths_text(manifest));
+            paths += &labels(&[
+                (!record.commit.complete, "partial"),
+                (record.is_pinned(), "pinned"),
+                (!listed.is_committed, "interrupted"),
+                (stats.problems > 0, &human::counted(stats.problems, "error")),
+            ]);
+            (human::count(stats.files), human::bytes(stats.bytes_source), paths)
+        }
+    };
+    paths += &labels(&[(!listed.is_own, "by another machine"), (listed.data.missing_chunks() > 0, "data missing")]);
+    vec![record.id.short(), human::time(record.at), files, size, human::bytes(record.commit.bytes_stored), paths]
+}
+
+/// The labels that apply, each in parentheses.
+fn labels(labels: &[(bool, &str)]) -> String {
+    labels.iter().filter(|(applies, _)| *applies).map(|(_, label)| format!(" ({label})")).collect()
+}
+
+/// Reports the snapshots that are unreadable or have missing data, and returns the exit code.
+fn note_damage(listed: &[ListedSnapshot], output: Output) -> Exit {
+    let mut exit = Exit::Success;
+    for ListedSnapshot { record, contents, .. } in listed {
+        if let Err(error) = contents {
+            output.note(&format!("{}: {}", record.id.short(), CliError::from(error.clone())));
+            exit = Exit::FileErrors;
+        }
+    }
+    let incomplete = listed.iter().filter(|it| it.data.missing_chunks() > 0).count();
+    if incomplete > 0 {
+        output.note(&format!(
+            "{} cannot be restored completely, because the storage has lost or archived some data. Back up again to \
+             upload the data that is still on this machine, which also repairs older snapshots. `nuthatch verify` \
+             lists the affected files.",
+            human::counted(incomplete as u64, "snapshot")
+        ));
+        exit = Exit::FileErrors;
+    }
+    exit
+}
+
+async fn list_forgotten(args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
+    let session = args.open(output).await?;
+    let forgotten = session.reader.forgotten().await.map_err(CliError::from);
+    let mut forgotten = session.close(forgotten).await?;
+    // The ledger remembers every purged snapshot for ever, and nothing can be done about those.
+    forgotten.retain(|(_, details)| details.is_none_or(|it| it.purged.is_none()));
+    let item = |(record, details): &(SnapshotRecord, Option<Forgotten>)| ForgottenItem {
+        record: RecordInfo::new(record),
+        purged: details.is_none(),
+        grace_ends_ms: details.map(|it| it.grace_ends().0),
+    };
+    output.result(ForgottenReport { snapshots: forgotten.iter().map(item).collect() }, || {
+        if forgotten.is_empty() {
+            return "No snapshot is forgotten.".into();
+        }
+        let mut rows = vec![["ID", "TIME", "STORED", "STATE"].map(String::from).to_vec()];
+        rows.extend(forgotten.iter().map(|(record, details)| {
+            let state = details.as_ref().map_or_else(|| "purged; its data may be gone".into(), forgotten_text);
+            vec![record.id.short(), human::time(record.at), human::bytes(record.commit.bytes_stored), state]
+        }));
+        human::columns(&rows, &[2])
+    });
+    Ok(Exit::Success)
+}
