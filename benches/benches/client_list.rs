@@ -55,7 +55,7 @@ fn client_list(criterion: &mut Criterion) {
         let clients: Vec<_> = (0..count).map(client).collect();
         group.throughput(Throughput::Elements(count));
         group.bench_function(BenchmarkId::from_parameter(count), |bencher| {
-            bencher.iter(|| node::cli::clients::list_text(black_box(&clients), NOW));
+            bencher.iter(|| node::cli::commands::client::list_text(black_box(&clients), NOW));
         });
     }
     group.finish();

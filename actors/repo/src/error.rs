@@ -187,7 +187,7 @@ mod tests {
     fn what_a_newer_program_wrote_is_not_called_damaged() {
         let newer = RepoError::decoding("a pack", DecodeError::UnknownVersion { what: "pack", found: 9, known: 2 });
         assert_eq!(newer.kind, Kind::Invalid);
-        assert!(newer.told().contains("update nuthatch"), "{}", newer.told());
+        assert!(newer.told().contains("upgrade nuthatch"), "{}", newer.told());
         let cut = RepoError::decoding("a pack", DecodeError::Trailing { what: "pack", extra: 1 });
         assert_eq!(cut.kind, Kind::Corrupt);
     }

@@ -2,27 +2,11 @@
 
 use actors::client::Reader;
 use protocol::decided::{Company, Machine};
-use schemars::JsonSchema;
-use serde::Serialize;
 
 use crate::{
     env::host_name,
     terminal::{human, text},
 };
-
-/// A machine that uses a client's keys, in JSON output.
-#[derive(Debug, Serialize, JsonSchema)]
-pub struct MachineReport {
-    host: String,
-    since_ms: u64,
-    seen_ms: u64,
-}
-
-/// Describes the machines that use one client's keys.
-pub fn machines_json(machines: &[Machine]) -> Vec<MachineReport> {
-    let report = |it: &Machine| MachineReport { host: it.host.clone(), since_ms: it.since.0, seen_ms: it.seen.0 };
-    machines.iter().map(report).collect()
-}
 
 /// Finds the other machines that use this client's keys, and logs a warning if there are any.
 pub async fn warn(reader: &dyn Reader) -> Company {

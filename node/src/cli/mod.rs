@@ -1,76 +1,94 @@
-//! The command line: what can be asked, what is done then, and how it went.
+//! The command line. `commands` has one module for each command, and the other modules are shared between commands.
 
-pub(crate) mod admins;
-pub(crate) mod alert;
-pub(crate) mod args;
-pub(crate) mod audit;
-pub(crate) mod backup;
+mod args;
 mod choose;
-pub mod clients;
+mod clients;
 mod clones;
-pub mod cluster;
-mod commands;
+pub mod commands;
 mod custody;
-pub(crate) mod diff;
-mod dispatch;
-pub(crate) mod domain;
-mod health;
+mod domain;
+mod job_result;
+mod json_lines;
 mod kit;
+mod new_cluster;
 mod new_keys;
-pub(crate) mod orchestrators;
-pub(crate) mod order;
 mod patterns;
-pub(crate) mod people;
-pub(crate) mod policy;
+mod policy_text;
+mod program;
 mod protection;
 mod reader;
-pub(crate) mod rebuild;
-pub(crate) mod reconnect;
-pub(crate) mod release;
-pub(crate) mod restore;
-pub(crate) mod retention;
-pub(crate) mod root;
-pub(crate) mod schedule;
+mod restore_summary;
+mod restore_target;
+mod root;
+mod selection;
 mod selectors;
-pub(crate) mod session;
-pub(crate) mod share;
+mod session;
 mod since;
-pub(crate) mod snapshot;
-mod sources;
-pub(crate) mod storage;
-mod stream;
-pub(crate) mod time;
-pub(crate) mod token;
-pub(crate) mod tokens;
-pub(crate) mod trash;
-pub(crate) mod verify;
+mod storage;
+mod tokens;
+mod trash;
+mod value_parsers;
 
 use std::{ffi::OsString, process::ExitCode};
 
-use clap::Parser as _;
+use clap::{FromArgMatches as _, Parser};
 
-pub use self::{
-    args::Cli,
-    cluster::NewCluster,
-    dispatch::run,
-    session::{ClientSession, OperatorSession, client_env},
-    storage::NewStorage,
-    token::NewToken,
-};
+pub use self::program::run;
 use crate::{
     error::{CliError, Exit},
     terminal::output::{self, Output, say},
 };
 
-/// Reads the command line. None if that was all: it was wrong, or asked for help.
+const AFTER_HELP: &str = "\
+Try it, with nothing to configure:
+  nuthatch demo
+Set up a server, and then enroll each machine:
+  nuthatch setup --dir /mnt/backup
+  nuthatch enroll
+
+Exit codes: 0 success, 1 failure, 2 wrong usage, 3 finished with file errors.
+With --json, a command prints one JSON object on one line: \"ok\": true and its
+result, or \"ok\": false with \"code\", \"message\" and \"hint\". The usual codes are
+retry, fenced, denied, invalid, corrupt, internal, not_found, cancelled, usage.
+
+Environment:
+  NUTHATCH_HOME      The operator's directory (default: ~/.config/nuthatch)
+  NUTHATCH_DATA_DIR  A client's data directory (default: /var/lib/nuthatch for
+                     root, ~/.local/share/nuthatch for other users)
+  NUTHATCH_PASSPHRASE_FILE, NUTHATCH_PASSPHRASE_COMMAND
+                     The source of the passphrase from `key change-passphrase`
+  NUTHATCH_ACTIONS_DIR
+                     The directory of hooks (default: /etc/nuthatch/actions)
+  HTTPS_PROXY, NO_PROXY
+                     The proxy for storages, webhooks and downloads
+  NUTHATCH_LOG       The log level on stderr: error, warn (default) or info";
+
+/// Back up a fleet of machines, encrypted, straight to object storage.
+///
+/// Each machine encrypts and uploads its own data. The orchestrators hold the policies and coordinate the machines,
+/// and have no key that decrypts a backup.
+#[derive(Debug, Parser)]
+#[command(name = "nuthatch", version, after_long_help = AFTER_HELP)]
+#[command(max_term_width = 100, disable_help_subcommand = true)]
+pub struct Cli {
+    /// Print one JSON object instead of text and progress.
+    #[arg(long, global = true, help_heading = "Output")]
+    pub json: bool,
+    /// The command to run.
+    #[command(subcommand)]
+    pub command: commands::Command,
+}
+
+/// Parses the command line. If it is wrong or asks for help, prints the answer and returns the exit code.
 pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> {
     let args: Vec<OsString> = args.into_iter().collect();
-    Cli::try_parse_from(&args).map_err(|error| {
+    let matches = commands::help::grouped().try_get_matches_from(&args);
+    matches.and_then(|matches| Cli::from_arg_matches(&matches)).map_err(|error| {
         let wrong = error.use_stderr();
         let output = Output::new(args.iter().any(|arg| arg == "--json"));
         if wrong && output.is_json() {
             let text = error.to_string();
-            // Its first paragraph: what follows is about usage in general.
+            // Only the first paragraph is about this error. The rest is the general usage.
             let lines: Vec<&str> = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
             let message = lines.join(" ");
             let message = message.trim_start_matches("error: ");
@@ -82,4 +100,30 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> 
         }
         output.finish(if wrong { Exit::Usage } else { Exit::Success }).into()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn every_command_has_help_with_an_example() {
+        fn check(command: &clap::Command, path: &str) {
+            let path = format!("{path} {}", command.get_name());
+            let mut leaves = 0;
+            for below in command.get_subcommands() {
+                check(below, &path);
+                leaves += 1;
+            }
+            if leaves == 0 {
+                let help = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();
+                assert!(help.contains("Example"), "{path} --help has no example");
+                assert!(help.lines().all(|line| line.len() <= 78), "{path} --help is too wide for 80 columns");
+            }
+        }
+        Cli::command().debug_assert();
+        Cli::command().get_subcommands().for_each(|command| check(command, "nuthatch"));
+    }
 }

@@ -42,12 +42,16 @@ fn section(name: &str, value: Toml) -> Result<Table, String> {
     value.try_into().map_err(|_| format!("{name} must be a section such as [path.\"/srv\"]"))
 }
 
+fn is_same_field(one: &str, other: &str) -> bool {
+    policy::Field::stored_name(one) == policy::Field::stored_name(other)
+}
+
 fn read_settings(mut table: Table) -> Result<Settings, String> {
     let texts = |name: &str, value: Option<Toml>| -> Result<Vec<String>, String> {
         value.map_or(Ok(Vec::new()), |value| value.try_into().map_err(|_| format!("{name} must be a list of strings")))
     };
     let fixed = BTreeSet::from_iter(texts("fixed", table.remove("fixed"))?);
-    if let Some(name) = fixed.iter().find(|name| !table.contains_key(*name)) {
+    if let Some(name) = fixed.iter().find(|name| !table.keys().any(|key| is_same_field(key, name))) {
         return Err(format!("{name} is listed in `fixed`, but is not set"));
     }
     let setting = |(name, value): (String, Toml)| {
@@ -69,7 +73,7 @@ fn read_settings(mut table: Table) -> Result<Settings, String> {
             }
             other => Value::One(other.to_string()),
         };
-        let fixed = fixed.contains(&name);
+        let fixed = fixed.iter().any(|fixed| is_same_field(fixed, &name));
         Ok((name, Setting { value, fixed }))
     };
     table.into_iter().map(setting).collect()

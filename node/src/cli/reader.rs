@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use crate::{
     cli::{
         args::{BucketArgs, CredentialArgs, DataArgs},
-        key, selection,
+        kit, selection,
         session::{ClientSession, reader_env},
         storage::location::read_source,
     },
@@ -41,7 +41,7 @@ pub struct ReadArgs {
     #[command(flatten)]
     pub data: DataArgs,
     /// Read a shared snapshot. FILE holds the output of `nuthatch share create`; `-` reads it from standard input.
-    #[arg(long, value_name = "FILE", conflicts_with = "endpoint", help_heading = "Where")]
+    #[arg(long, value_name = "FILE", conflicts_with = "endpoint", help_heading = "Location")]
     share_file: Option<PathBuf>,
     #[command(flatten)]
     storage: FromStorageArgs,
@@ -119,7 +119,7 @@ impl ReadArgs {
             Some((address, options)) => Some(read_source(address, &options).await?),
             None => None,
         };
-        let openers = self.storage.kit_file.as_deref().map(key::read_openers).transpose()?;
+        let openers = self.storage.kit_file.as_deref().map(kit::read_openers).transpose()?;
         let scratch = (openers.is_some() || share.is_some()).then(tempfile::tempdir).transpose();
         let scratch =
             scratch.map_err(|error| CliError::file("create a directory in", &std::env::temp_dir(), &error))?;

@@ -10,7 +10,7 @@ use protocol::decided::SnapshotRecord;
 use repo::{Kind, RepoError};
 
 use crate::{
-    cli::separate,
+    cli::clones,
     error::CliError,
     terminal::{human, output::Output, text::safe_path},
 };
@@ -29,7 +29,7 @@ pub async fn resolve(
 ) -> Result<SnapshotRecord, CliError> {
     let all = reader.snapshots().await?;
     if address.snapshot == SnapshotRef::Latest {
-        separate::warn(reader).await;
+        clones::warn(reader).await;
     }
     let mut notify = |notice| report(notice, output);
     snapshots::select(reader, &all, uncommitted, address, &mut notify).await.map_err(|error| match error {

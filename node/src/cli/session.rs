@@ -8,14 +8,11 @@ use protocol::failure::{Code, Failure};
 
 use super::args::{DataArgs, HomeArgs};
 use crate::{
-    env::{CacheSettings, EnvSettings, RealEnv},
+    env::{CacheSettings, EnvSettings, RealEnv, client_cache},
     error::CliError,
     home::{self, Home},
 };
 
-/// Index pages that a client keeps in memory, in bytes, and on disk.
-const CACHE_MEMORY_BYTES: usize = 32 << 20;
-const CACHE_DISK_BYTES: usize = 1 << 30;
 /// Index pages and trees that are kept in memory where nothing may be written to a disk, in bytes.
 const READER_MEMORY_BYTES: usize = 128 << 20;
 /// The smallest cache, for who reads no index pages.
@@ -40,11 +37,6 @@ pub async fn operator_env(path: &Path) -> Result<RealEnv, CliError> {
 /// The environment of a client's command.
 pub async fn client_env(path: &Path) -> Result<RealEnv, CliError> {
     open(EnvSettings { data: path.to_path_buf(), cache: client_cache(&path.join("cache")) }).await
-}
-
-/// The cache of who backs up, in this directory.
-pub fn client_cache(directory: &Path) -> CacheSettings {
-    CacheSettings { directory: Some(directory.into()), memory_bytes: CACHE_MEMORY_BYTES, disk_bytes: CACHE_DISK_BYTES }
 }
 
 /// The environment of who only reads, with keys that may be a copy: nothing is written

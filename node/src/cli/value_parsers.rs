@@ -51,7 +51,7 @@ mod tests {
         };
         assert_eq!(named("a=host:7300"), ("a".into(), "host:7300".into(), code.into()));
         assert_eq!(named("[::1]:7300"), ("[::1]:7300".into(), "[::1]:7300".into(), code.into()));
-        assert!(candidate("host:7300").unwrap_err().contains("prints its code"));
+        assert!(candidate("host:7300").unwrap_err().contains("prints at startup"));
         for wrong in ["host", "host:", "host:0", ":1", "a=:1", "=host:1", "host:1#ab", "host:70000"] {
             candidate(&format!("{wrong}#{code}")).unwrap_err();
         }

@@ -244,7 +244,7 @@ mod tests {
             ("hangs", 100, "timed out"),
             ("open", 60_000, "users other than root"),
             ("absent", 60_000, "No such file"),
-            ("../../bin/true", 60_000, "no path"),
+            ("../../bin/true", 60_000, "without a path"),
         ] {
             let why = run(name, millis).await.unwrap_err();
             assert!(why.contains(words), "{name}: {why}");

@@ -247,9 +247,6 @@ mod tests {
     fn the_storages_words_arrive_without_control_characters() {
         let error = failure_in("a", 403, body("AccessDenied").as_bytes()).to_string();
         assert!(error.starts_with("the storage refused a: AccessDenied: it's so [31m (HTTP status 403). The key may"));
-        assert_eq!(
-            failure("a", 502, None, None).to_string(),
-            "no clear answer from the storage about a: HTTP status 502"
-        );
+        assert_eq!(failure("a", 502, None, None).to_string(), "the storage request for a failed: HTTP status 502");
     }
 }

@@ -52,7 +52,7 @@ fn a_token_is_found_as_mail_delivers_it() {
     }
     assert_eq!(words(TEXT, &format!("{}\n{token}", wrapped("\n"))).len(), 2);
     assert!(TEXT.open(&word(TEXT, &token[..100])).unwrap_err().to_string().contains("garbled"));
-    assert!(TEXT.open(&word(TEXT, "hello")).unwrap_err().to_string().contains("no token"));
+    assert!(TEXT.open(&word(TEXT, "hello")).unwrap_err().to_string().contains("not a valid token"));
 }
 
 #[test]

@@ -75,5 +75,5 @@ fn an_admin_leaves_and_what_it_signed_stays() {
     assert!(entries.windows(2).all(|pair| pair[0]["at_ms"].as_u64() <= pair[1]["at_ms"].as_u64()));
     // Nobody removes the admin whose directory it is: somebody has to sign again.
     let me = fleet.operator(&["admin", "list"]).well()["admins"][0]["name"].as_str().unwrap().to_owned();
-    fleet.rooted(&["admin", "remove", &me, "--yes"]).fails(1, "invalid", &["another one"]);
+    fleet.rooted(&["admin", "remove", &me, "--yes"]).fails(1, "invalid", &["another admin"]);
 }

@@ -106,7 +106,7 @@ fn a_late_machine_is_told_of_though_the_leader_dies_telling_and_so_is_the_end_of
     add(&["wrong", "--mail", "ops", "--from", "n@example.org", "--smtp", "smtp://localhost"]).fails(
         2,
         "usage",
-        &["no mail address"],
+        &["invalid email address"],
     );
     add(&["gone", "--webhook", "http://127.0.0.1:9/hush"]).well();
     let unsent = fleet.operator(&["alert", "test", "gone"]);
@@ -124,7 +124,7 @@ fn a_late_machine_is_told_of_though_the_leader_dies_telling_and_so_is_the_end_of
     web.hangs.store(false, Relaxed);
     cluster.stop(leader["name"].as_str().unwrap());
     assert_eq!(alert_in(&web.wait_for(&["POST /hook"], 2)), first);
-    let is_told_of = |status: &Value| status["warnings"].to_string().contains("alerts do not arrive at \\\"gone");
+    let is_told_of = |status: &Value| status["warnings"].to_string().contains("Alerts cannot be delivered to \\\"gone");
     cluster.wait_status(is_told_of);
     cluster.fleet.operator(&["alert", "remove", "gone"]).well();
     cluster.wait_status(|status| !is_told_of(status));
@@ -138,7 +138,7 @@ fn a_late_machine_is_told_of_though_the_leader_dies_telling_and_so_is_the_end_of
     let fleet = &cluster.fleet;
     fleet.set("cluster", &["overdue=1h"]);
     assert_eq!(alert_in(&web.wait_for(&["POST /hook", "\"over\""], 1))["id"], id);
-    mail.wait_for(&["a: late (over)", id], 1);
+    mail.wait_for(&["a: late (resolved)", id], 1);
     assert!(web.got.lock().unwrap().iter().all(|got| !got.contains("/others")));
 }
 

@@ -99,7 +99,7 @@ fn without_any_orchestrator_everything_comes_back_from_the_storage() {
     fs::remove_file(others.iter().find(|path| path.to_string_lossy().contains(second)).unwrap()).unwrap();
     let listed = read(&fleet, "fleet", &["snapshot", "list"]).well();
     assert_eq!((ids(&listed).len(), &listed["missing"]), (2, &json!([2])), "{listed}");
-    read(&fleet, "fleet", &["verify"]).fails(1, "corrupt", &["1 damage found"]);
+    read(&fleet, "fleet", &["verify"]).fails(1, "corrupt", &["1 damaged or missing object found"]);
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn what_is_wrong_with_place_or_keys_is_said() {
     fs::create_dir(fleet.path(KEYS)).unwrap();
     read(&fleet, "fleet", &["snapshot", "list"]).fails(1, "invalid", &["keys", KEYS, "`client`"]);
     copy_keys(&fleet, "b");
-    read(&fleet, "fleet", &["snapshot", "list"]).fails(1, "not_found", &["bucket/fleet", "no snapshot of the client"]);
+    read(&fleet, "fleet", &["snapshot", "list"]).fails(1, "not_found", &["bucket/fleet", "no snapshot of client"]);
     copy_keys(&fleet, "a");
     read(&fleet, "other", &["snapshot", "list"]).fails(1, "not_found", &["bucket/other", "no repository"]);
     assert_eq!(read(&fleet, "fleet", &["snapshot", "list"]).well()["snapshots"].as_array().map(Vec::len), Some(1));

@@ -48,7 +48,7 @@ fn a_pack_that_is_gone_is_told_by_who_holds_no_key_and_mended_by_its_owner() {
     wait(&fleet, "c", |found| found[0].0 == "lacking" && found[0].1 > 0);
     assert_eq!(fleet.client("c", &["snapshot", "list"]).code, 3);
     let status = fleet.operator(&["cluster", "status"]).well();
-    assert!(status["concerns"].to_string().contains("c: Its newest snapshot cannot"), "{status}");
+    assert!(status["concerns"].to_string().contains("c: The newest snapshot cannot"), "{status}");
 
     // What is still here is stored again, and makes the older one whole as well.
     back_up(&fleet, "c", "mine");

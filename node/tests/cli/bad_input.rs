@@ -9,11 +9,11 @@ fn tokens_that_are_wrong_garbled_expired_or_spent_are_refused() {
     let fleet = Fleet::ready();
     let good = fleet.token(&[]);
 
-    fleet.enroll("c", "").fails(1, "invalid", &["no token"]);
-    fleet.enroll("c", "hello").fails(1, "invalid", &["no token"]);
+    fleet.enroll("c", "").fails(1, "invalid", &["not a valid token"]);
+    fleet.enroll("c", "hello").fails(1, "invalid", &["not a valid token"]);
     let mut garbled = good.clone();
     garbled.replace_range(40..41, if &good[40..41] == "a" { "b" } else { "a" });
-    fleet.enroll("c", &garbled).fails(1, "invalid", &["garbled", "copy it again"]);
+    fleet.enroll("c", &garbled).fails(1, "invalid", &["garbled", "copy all of it again"]);
     fleet.enroll("c", &good[..good.len() - 8]).fails(1, "invalid", &["garbled"]);
 
     let real: Token = good.parse().unwrap();
@@ -65,7 +65,7 @@ fn storages_that_cannot_be_used_are_not_added() {
 
     let added = fleet.add_storage("x", &[]).well();
     fleet.add_storage("x", &[]).fails(1, "invalid", &["already"]);
-    fleet.add_storage("y", &[]).fails(1, "invalid", &["the place of the storage", "x", "--adopt"]);
+    fleet.add_storage("y", &[]).fails(1, "invalid", &["already uses this location", "x", "--adopt"]);
     fleet.add_storage("y", &["--prefix", "none", "--adopt"]).fails(1, "invalid", &["holds no repository"]);
     let adopted = fleet.add_storage("x", &["--adopt"]).well();
     assert_eq!(adopted["repository"], added["repository"]);

@@ -50,7 +50,7 @@ fn a_clock_that_was_wrong_for_a_moment_is_undone() {
     // The machines that are there go on.
     fleet.client("early", &["snapshot", "create", &source]).well();
     // Newcomers hear why they cannot join, and what ends that.
-    fleet.enroll("late", &waiting).fails(1, "denied", &["is good until", "a clock was wrong once", "set-time"]);
+    fleet.enroll("late", &waiting).fails(1, "denied", &["is valid until", "a clock was once wrong", "set-time"]);
     fleet.operator(&["token", "create", "--domain", "laptops"]).fails(1, "invalid", &["expired", "cluster status"]);
     let status = fleet.operator(&["cluster", "status"]).well();
     let warning = status["warnings"].to_string();

@@ -172,7 +172,7 @@ fn orchestrators_come_and_go_and_nothing_is_lost() {
 
     // Now the newcomer is needed for every decision: three of the first are left, less two.
     cluster.lose("two");
-    let refused = ["three", "two", "no majority", "nothing was changed"];
+    let refused = ["three", "two", "not a quorum", "nothing was changed"];
     cluster.rooted(&["orchestrator", "remove", "three", "--yes"]).fails(1, "invalid", &refused);
     put(&cluster.fleet.path("source/file"), "second\n");
     cluster.fleet.client("c", &["snapshot", "create", &source]).well();
@@ -190,7 +190,7 @@ fn orchestrators_come_and_go_and_nothing_is_lost() {
     cluster.rooted(&["orchestrator", "remove", "three", "--yes"]).well();
     assert_eq!(cluster.voters(), ["four", "five"]);
     let log = cluster.fleet.path("three.log");
-    let heard = || std::fs::read_to_string(&log).unwrap().contains("the cluster has removed this orchestrator");
+    let heard = || std::fs::read_to_string(&log).unwrap().contains("this orchestrator was removed from the cluster");
     while !heard() {
         assert_eq!(cluster.voters(), ["four", "five"]);
     }
@@ -203,7 +203,7 @@ fn orchestrators_come_and_go_and_nothing_is_lost() {
 
     let status = cluster.fleet.operator(&["cluster", "status"]).well();
     assert_eq!((&status["keyset"], &status["problems"], &status["warnings"]), (&json!(5), &json!([]), &json!([])));
-    let refused = ["five", "add another one"];
+    let refused = ["five", "add another orchestrator"];
     cluster.rooted(&["orchestrator", "remove", "five", "--yes"]).fails(1, "invalid", &refused);
     // Who was removed may be taken back as it is.
     let three = cluster.nodes.iter().find(|(name, _)| name == "three").unwrap().1.said.clone();
@@ -245,7 +245,7 @@ fn newcomers_that_make_no_sense_are_refused() {
     cluster.rooted(&["orchestrator", "add", &wrong]).fails(1, "denied", &[bare, "printed", &two[1]]);
     cluster.rooted(&["orchestrator", "add", &format!("four=127.0.0.1:1#{code}")]).fails(1, "retry", &["127.0.0.1:1"]);
     let garbled = cluster.rooted(&["orchestrator", "add", &format!("four={bare}#{}", &code[1..])]);
-    garbled.fails(2, "usage", &["is no code", "16 letters and digits"]);
+    garbled.fails(2, "usage", &["is not a valid code", "16 letters and digits"]);
     put(&cluster.fleet.path("passphrase"), "wrong\n");
     cluster.rooted(&["orchestrator", "add", &four]).fails(1, "denied", &["passphrase"]);
     assert_eq!(cluster.voters(), ["one", "two", "three"]);

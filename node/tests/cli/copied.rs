@@ -44,11 +44,11 @@ fn a_cloned_machine_is_noticed_and_becomes_a_client_of_its_own() {
     // The first word of the copy may as well be that of a restored disk.
     assert!(!back_up(&fleet, "one", "one's\n").stderr.contains("nuthatch separate"));
     let notice = back_up(&fleet, "two", "two's\n").stderr;
-    assert!(notice.contains("earlier state") && notice.contains("all is well"), "{notice}");
+    assert!(notice.contains("earlier state") && notice.contains("no action is needed"), "{notice}");
     // Now there are two, and both are told, whatever they do.
-    assert!(back_up(&fleet, "one", "one's again\n").stderr.contains("this machine is not alone"));
+    assert!(back_up(&fleet, "one", "one's again\n").stderr.contains("keys are also in use on"));
     let listing = fleet.client("two", &["snapshot", "list"]);
-    assert!(listing.stderr.contains("this machine is not alone"), "{listing:?}");
+    assert!(listing.stderr.contains("keys are also in use on"), "{listing:?}");
     let own: Vec<bool> = listing.well()["snapshots"].as_array().unwrap().iter().map(|one| one["own"] == true).collect();
     assert_eq!(own, [true, false, true, false], "what was made before the clone is of both");
     let clients = fleet.operator(&["client", "list"]).well();
@@ -109,7 +109,7 @@ fn a_data_directory_that_was_put_back_goes_on_with_one_notice() {
     fs::remove_dir_all(fleet.path("one")).unwrap();
     fs::rename(fleet.path("aside"), fleet.path("one")).unwrap();
     let told = fleet.client("one", &["snapshot", "list"]);
-    assert!(told.stderr.contains("put back to an earlier state"), "{told:?}");
+    assert!(told.stderr.contains("restored to an earlier state"), "{told:?}");
     // What it had come to since is what it gets back.
     assert_eq!(restore(&fleet, "one", "latest").1, "newer\n");
     for _ in 0..2 {

@@ -32,7 +32,7 @@ fn the_demo_of_a_small_tree_does_all_that_it_says_and_leaves_nothing() {
 fn the_demo_refuses_to_back_itself_up() {
     let dir = tempfile::tempdir().unwrap();
     let done = run(nuthatch().args(["demo", "--json"]).arg(dir.path()).arg("--work-dir").arg(dir.path().join("work")));
-    done.fails(2, "usage", &["lie in each other", "--work-dir"]);
+    done.fails(2, "usage", &["overlaps the demo's working directory", "--work-dir"]);
     assert!(!dir.path().join("work").exists(), "the demo left its directory behind");
 }
 
@@ -51,7 +51,7 @@ fn the_demo_uses_an_s3_that_is_there_and_leaves_it_as_it_was() {
     };
     let said = demo("bucket").well();
     assert_eq!((&said["identical"], &said["orchestrator_killed"]), (&true.into(), &true.into()), "{said}");
-    demo("no-such-bucket").fails(1, "denied", &["no-such-bucket", "NoSuchBucket", "Make that bucket"]);
+    demo("no-such-bucket").fails(1, "denied", &["no-such-bucket", "NoSuchBucket", "Create that bucket"]);
     assert!(std::fs::read_dir(&scratch).unwrap().next().is_none(), "the demo left files behind");
     let mut left = vec![fleet.path("storage/objects/buckets/bucket")];
     while let Some(path) = left.pop() {

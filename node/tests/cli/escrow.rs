@@ -52,7 +52,7 @@ fn two_of_three_parts_open_the_backups_of_a_machine_and_do_nothing_in_its_name()
     let open = |parts: [&str; 2]| {
         offline(&fleet, &["recover", "request", "--part", parts[0], "--part", parts[1], "--output", "kit"])
     };
-    open(["parts/part-1", "parts/part-1"]).fails(1, "invalid", &["takes 2 different parts"]);
+    open(["parts/part-1", "parts/part-1"]).fails(1, "invalid", &["needs 2 different parts"]);
     open(["parts/part-1", "others/part-2"]).fails(1, "invalid", &["others/part-2", "another escrow key"]);
     open(["others/part-1", "others/part-2"]).fails(1, "invalid", &["another escrow key", &key]);
     assert_eq!(open(["parts/part-3", "parts/part-1"]).well()["closed"], 0);

@@ -62,7 +62,7 @@ fn rules_without_effect_are_reported() {
     let (source, target) = (fleet.file("source"), fleet.file("target"));
     let rules = ["--exclude", "/typo", "--exclude", "*.tmp", "--exclude-if-present", ".nobackup", "--exclude-caches"];
     let made = in_source(&fleet, &[&["snapshot", "create", &source], &rules[..]].concat());
-    assert_warns(&made, &["'/typo'", "shared/.nobackup is not obeyed", "cache/CACHEDIR.TAG is not obeyed"]);
+    assert_warns(&made, &["'/typo'", "shared/.nobackup is ignored", "cache/CACHEDIR.TAG is ignored"]);
     assert!(!made.stderr.contains("*.tmp"), "{made:?}");
 
     fleet.client("c", &["restore", "latest", &target, "--include", "typo"]).fails(1, "not_found", &["'typo'"]);

@@ -84,9 +84,9 @@ fn damaged_keys_are_named_and_not_replaced() {
     fleet.client("c", &["snapshot", "list"]).fails(
         1,
         "invalid",
-        &["put back your copy", fleet.path("c").to_str().unwrap()],
+        &["is missing: restore it from a copy", fleet.path("c").to_str().unwrap()],
     );
-    fleet.enroll("c", &fleet.token(&[])).fails(1, "invalid", &["put back your copy"]);
+    fleet.enroll("c", &fleet.token(&[])).fails(1, "invalid", &["is missing: restore it from a copy"]);
     fs::rename(&copy, &file).unwrap();
     fleet.client("c", &["snapshot", "list"]).well();
 }

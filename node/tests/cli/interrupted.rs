@@ -113,13 +113,13 @@ fn a_second_backup_is_refused_waits_or_takes_over() {
     let second = start(&fleet, "c", &source, &["--take-over"]);
     let first = first.wait_with_output().unwrap();
     let said = String::from_utf8_lossy(&first.stderr);
-    assert!(first.status.code() == Some(1) && said.contains("took its place"), "{said}");
+    assert!(first.status.code() == Some(1) && said.contains("another backup of this client has started"), "{said}");
 
     let holder = format!("process {}", second.id());
     wait_for(|| fs::read(fleet.path("c").join("backup-holder")).is_ok_and(|held| has(&held, holder.as_bytes())));
     let mut third = start(&fleet, "c", &source, &["--wait"]);
     let mut said = BufReader::new(third.stderr.take().unwrap());
-    read_until(&mut said, &format!("waiting: another backup of this machine is under way ({holder})"));
+    read_until(&mut said, &format!("waiting: another backup of this machine is running ({holder})"));
     fleet.storage.signal(Signal::CONT);
     let second = second.wait_with_output().unwrap();
     assert!(second.status.success(), "{}", String::from_utf8_lossy(&second.stderr));

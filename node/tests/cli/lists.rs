@@ -36,7 +36,7 @@ fn tokens_are_listed_with_what_became_of_them_and_can_be_ended() {
     assert_eq!(fleet.operator(&["token", "revoke", &id[..8]]).well()["acted"], false);
     assert_eq!(fleet.operator(&["token", "revoke", "other's", "--yes"]).well()["acted"], true);
     fleet.enroll("d", &other).fails(1, "denied", &["revoked", "new one"]);
-    fleet.operator(&["token", "revoke", &id, "--yes"]).fails(1, "invalid", &["revoked already"]);
+    fleet.operator(&["token", "revoke", &id, "--yes"]).fails(1, "invalid", &["already revoked"]);
     fleet.operator(&["token", "revoke", "nothing", "--yes"]).fails(1, "not_found", &["nothing", "token list"]);
     // Who has joined stays, and a stolen token that was ended is no news any more.
     assert_eq!(fleet.operator(&["token", "revoke", "twice", "--yes"]).well()["acted"], true);
@@ -97,7 +97,7 @@ fn a_revoked_client_is_cut_off_and_hears_why() {
     fleet.client("lost", &["restore", "latest", "/tmp/never"]).fails(1, "denied", &["was revoked"]);
     fleet.client("keeps", &["snapshot", "create", source.to_str().unwrap()]).well();
 
-    fleet.operator(&["client", "revoke", "lost", "--yes"]).fails(1, "invalid", &["revoked already"]);
+    fleet.operator(&["client", "revoke", "lost", "--yes"]).fails(1, "invalid", &["already revoked"]);
     fleet.operator(&["client", "revoke", "nobody", "--yes"]).fails(1, "not_found", &["nobody", "client list"]);
     let clients = fleet.operator(&["client", "list"]).well()["clients"].clone();
     assert_eq!((&find(&clients, "lost")["revoked"], &find(&clients, "lost")["snapshots"]), (&json!(true), &json!(1)));
@@ -119,7 +119,7 @@ fn names_cannot_act_on_a_terminal_and_hints_can_be_copied() {
     put(&path, &fleet.token(&[]));
     let done = run(token.arg("--token-file").arg(&path));
     done.well();
-    assert!(done.stderr.contains("others on this machine may read it: chmod 600"), "{done:?}");
+    assert!(done.stderr.contains("other users can read it; run: chmod 600"), "{done:?}");
     let listed = run(super::fleet::nuthatch().args(["client", "list", "--home"]).arg(fleet.path("home")));
     assert!(listed.stdout.contains("\\u{202e}evil") && !listed.stdout.contains('\u{202e}'), "{listed:?}");
 }
@@ -151,7 +151,7 @@ fn who_waits_is_told_what_for() {
         .unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
     let first = lines.next().unwrap().unwrap();
-    assert!(first.contains("none of 1 orchestrators can be reached yet; trying for another"), "{first}");
+    assert!(first.contains("none of 1 orchestrators can be reached yet; retrying for another"), "{first}");
     let last = lines.map(Result::unwrap).find(|line| line.starts_with("nuthatch: ")).unwrap();
     assert!(last.contains("cannot be reached") && last.contains(&address), "{last}");
     assert_eq!(child.wait().unwrap().code(), Some(1));

@@ -96,7 +96,7 @@ fn a_backup_that_is_interrupted_says_so_and_the_next_one_works() {
     let mut rest = String::new();
     said.read_to_string(&mut rest).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(1), "{rest}");
-    assert!(rest.contains("the backup was stopped") && rest.contains("Run it again"), "{rest}");
+    assert!(rest.contains("the backup was stopped") && rest.contains("Run the backup again"), "{rest}");
 
     fs::remove_file(source.join("huge")).unwrap();
     fleet.client("c", &["snapshot", "create", source.to_str().unwrap()]).well();

@@ -23,7 +23,8 @@ fn orders_are_carried_out_once_and_say_what_came_of_them() {
     ["a", "away"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
     let mut resident = fleet.resident("a");
     assert_eq!(order(&["verify", "client:a"]).json()["clients"][0]["why"], "there is no snapshot yet");
-    order(&["back-up", "tag:wbe"]).fails(1, "not_found", &["no machine"]);
+    order(&["back-up", "tag:wbe"]).fails(1, "not_found", &["no client matches"]);
+    order(&["backup", "tag:wbe"]).fails(1, "not_found", &["no client matches"]);
     let id =
         fleet.operator(&["order", "back-up", "tag:web", "--wait", "0s"]).well()["order"].as_str().unwrap().to_owned();
     let shown =
@@ -59,9 +60,6 @@ fn orders_are_carried_out_once_and_say_what_came_of_them() {
         file.write_all(&[0; 64]).unwrap();
     }
     let failed = order(&["test-restore", "client:a"]);
-    assert_eq!(
-        (failed.code, &failed.json()["clients"][0]["why"]),
-        (1, &json!("something that is stored is damaged or missing"))
-    );
+    assert_eq!((failed.code, &failed.json()["clients"][0]["why"]), (1, &json!("stored data is damaged or missing")));
     assert!(fleet.operator(&["client", "show", "a"]).well()["concerns"].to_string().contains("check_failed"));
 }

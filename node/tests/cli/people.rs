@@ -76,6 +76,6 @@ fn people_are_served_at_an_address_of_their_own_and_clients_where_they_were() {
     if std::net::UdpSocket::bind("[::1]:0").is_ok() {
         restart(&mut fleet, "[::1]:0");
         fleet.client("a", &["snapshot", "create"]).well();
-        fleet.operator(&["client", "list"]).fails(1, "retry", &["takes people's commands"]);
+        fleet.operator(&["client", "list"]).fails(1, "retry", &["accepts administrative commands"]);
     }
 }

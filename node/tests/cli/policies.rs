@@ -103,14 +103,14 @@ fn policies_go_through_a_directory_and_back_to_what_they_were() {
             &fleet.file("home"),
         ]))
     };
-    edit("sed -i s/schedule/shedule/").fails(1, "invalid", &["no field", "What you wrote is in"]);
+    edit("sed -i s/schedule/shedule/").fails(1, "invalid", &["no field", "Your edits are saved in"]);
     edit("sed -i s/23:00/22:00/").well();
     assert_eq!(policy(&["get", "cluster"]).well()["toml"], "schedule = \"22:00\"\n");
     assert_eq!(policy(&["rollback", "2"]).well()["number"], 5);
     assert_eq!(policy(&["list"]).well()["policies"], second["policies"]);
     assert_eq!(policy(&["history"]).well()["changes"][0]["message"], "to begin");
     for (change, words) in
-        [("storage=elsewhere", "no storage"), ("exclude+=a{b", "a{b"), ("before+=/bin/sh", "no path")]
+        [("storage=elsewhere", "no storage"), ("exclude+=a{b", "a{b"), ("before+=/bin/sh", "without a path")]
     {
         assert!(policy(&["set", "cluster", change]).json()["message"].as_str().unwrap().contains(words), "{change}");
     }
@@ -181,7 +181,7 @@ fn a_program_below_the_least_version_backs_up_nothing_and_both_sides_say_so() {
     fleet.enroll("a", &fleet.token(&[])).well();
     fleet.back_up("a").well();
     fleet.set("cluster", &["least_version=99.0.0"]);
-    fleet.back_up("a").fails(1, "denied", &["99.0.0", "update nuthatch"]);
+    fleet.back_up("a").fails(1, "denied", &["99.0.0", "upgrade nuthatch"]);
     assert_eq!(fleet.operator(&["client", "show", "a"]).well()["health"], "outdated");
     fleet.client("a", &["restore", "latest", &fleet.file("back")]).well();
 }

@@ -72,7 +72,7 @@ fn a_cluster_begins_again_when_all_its_orchestrators_are_lost() {
     let second = back_up(&cluster, "c");
 
     let at_work = rebuild(&cluster, &["x=127.0.0.1:1#k7qm-2xpa-nd4e-w6zt".into()], &["--yes"]);
-    at_work.fails(1, "invalid", &["is at work", "not lost", "--replace"]);
+    at_work.fails(1, "invalid", &["is still running", "not lost", "--replace"]);
     NAMES.iter().for_each(|name| cluster.lose(name));
     let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
 
@@ -177,7 +177,7 @@ fn damaged_backups_are_told_and_the_one_before_is_used() {
     // None is left: what is there is named, and nothing is done.
     let volumes = files_below(&cluster.fleet.path("storage/objects")).into_iter();
     volumes.filter(|path| is_in(path, "cluster/volume")).for_each(|path| damage(&path, |bytes| bytes[40] ^= 1));
-    rebuild(&cluster, &named, &["--yes"]).fails(1, "not_found", &["no backup", "can be read", &name(1)]);
+    rebuild(&cluster, &named, &["--yes"]).fails(1, "not_found", &["no readable ledger backup", &name(1)]);
     // A storage that is not there now is no reason to begin with less.
     let fleet = &cluster.fleet;
     fleet.storage.signal(Signal::KILL);
@@ -206,13 +206,13 @@ fn a_rebuild_that_is_killed_goes_on_when_it_is_run_again() {
         assert_eq!((&rebuilt["clients"], &rebuilt["snapshots"]), (&json!(1), &json!(2)), "{rebuilt}");
     } else {
         // On a machine that was very busy the kill came after the work.
-        again.fails(1, "invalid", &["is at work"]);
+        again.fails(1, "invalid", &["is still running"]);
     }
     cluster.wait_well();
     assert_eq!(restore(&cluster, &first, "then"), "first\n");
     back_up(&cluster, "c");
     // Once more is once too often.
-    rebuild(&cluster, &named, &["--yes"]).fails(1, "invalid", &["is at work", "not lost"]);
+    rebuild(&cluster, &named, &["--yes"]).fails(1, "invalid", &["is still running", "not lost"]);
 }
 
 /// The newest backups of the ledger are lost as well.

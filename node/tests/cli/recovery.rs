@@ -43,8 +43,8 @@ fn a_kit_takes_the_place_of_a_machine_and_its_thief_is_out() {
     assert_eq!((&done["client"], &done["tags"], &done["has_kit"]), (&before["client"], &json!(["desk"]), &json!(true)));
     assert!(done["first_seconds"].is_f64(), "{done}");
     fleet.assert_restored("source", "back");
-    fleet.back_up("a").fails(1, "denied", &["other keys"]);
-    fleet.client("a", &["snapshot", "list"]).fails(1, "denied", &["other keys"]);
+    fleet.back_up("a").fails(1, "denied", &["keys were replaced"]);
+    fleet.client("a", &["snapshot", "list"]).fails(1, "denied", &["keys were replaced"]);
 
     // The chain goes on, and what is stored is not stored again.
     put(&fleet.path("source/thesis/chapter"), "third\n");
@@ -86,9 +86,9 @@ fn a_kit_that_was_found_by_somebody_is_replaced() {
     // The same goes on after an interruption, with the only kit that its owner has seen.
     recover(&fleet, "a", &old, &["--new-kit", "--to", &fleet.file("again"), "--yes"]).well();
     fleet.assert_restored("source", "again");
-    fleet.typing("finder", &["key", "check"], &old).fails(1, "denied", &["other keys"]);
+    fleet.typing("finder", &["key", "check"], &old).fails(1, "denied", &["keys were replaced"]);
     recover(&fleet, "finder", &old, &["--yes"]).fails(1, "denied", &["newer recovery kit"]);
-    fleet.back_up("finder").fails(1, "denied", &["other keys"]);
+    fleet.back_up("finder").fails(1, "denied", &["keys were replaced"]);
     put(&fleet.path("source/thesis/chapter"), "second\n");
     let later = fleet.back_up("a").well();
     let later = later["snapshot"].as_str().unwrap();
@@ -113,7 +113,7 @@ fn keys_that_were_revoked_are_followed_by_others_and_a_client_is_not() {
     fleet.back_up("new").well();
     fleet.operator(&["client", "revoke", "a", "--yes"]).well();
     fleet.back_up("new").fails(1, "denied", &["revoked"]);
-    recover(&fleet, "third", &kit, &["--yes"]).fails(1, "denied", &["for good", "--from-storage"]);
+    recover(&fleet, "third", &kit, &["--yes"]).fails(1, "denied", &["permanently revoked", "--from-storage"]);
 }
 
 #[test]

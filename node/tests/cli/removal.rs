@@ -29,6 +29,9 @@ fn a_storage_and_a_domain_are_removed_only_when_nothing_needs_them() {
     admin("storage remove main --yes").well();
     assert_eq!(admin("storage list").well()["storages"], serde_json::json!([]));
 
+    let status = admin("cluster status").well();
+    assert!(status["warnings"].to_string().contains("no storage for backups"), "{status}");
+
     // Both names are free again, and the cluster goes on.
     fleet.add_storage("main", &["--prefix", "second"]).well();
     admin("domain create laptops").well();

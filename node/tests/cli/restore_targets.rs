@@ -115,7 +115,7 @@ fn a_target_may_be_a_symbolic_link_to_a_directory() {
         fs::create_dir(fleet.path("private")).unwrap();
         symlink("private", fleet.path("foreign")).unwrap();
         lchown(fleet.path("foreign"), Some(NOBODY), None).unwrap();
-        restore(&fleet, "source", "foreign", &[]).fails(1, "invalid", &["symbolic link", "others"]);
+        restore(&fleet, "source", "foreign", &[]).fails(1, "invalid", &["symbolic link", "other than root"]);
     }
 }
 

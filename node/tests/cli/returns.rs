@@ -54,9 +54,9 @@ fn a_restored_data_directory_is_not_voted_with() {
     let vouch = || run(nuthatch().args(["node", "vouch", "--json", "--config"]).arg(&config));
     vouch().well();
     cluster.again("one");
-    cluster.status_warning("one", "was put back to an earlier state");
+    cluster.status_warning("one", "was rolled back to an earlier state");
     cluster.stop("one");
-    vouch().fails(1, "denied", &["was put back to an earlier state", "empty data directory"]);
+    vouch().fails(1, "denied", &["was rolled back to an earlier state", "empty data directory"]);
 
     // It joins as a new node in the place of the old, as its message says.
     std::fs::remove_dir_all(&one).unwrap();
@@ -81,7 +81,7 @@ fn a_data_directory_that_was_only_moved_is_vouched_for() {
     cluster.status_warning("two", "only moved");
     let config = cluster.fleet.path("two.toml");
     let vouch = || run(nuthatch().args(["node", "vouch", "--json", "--config"]).arg(&config));
-    vouch().fails(1, "retry", &["another node runs"]);
+    vouch().fails(1, "retry", &["another node is using"]);
     cluster.stop("two");
     vouch().well();
     cluster.again("two");
@@ -118,5 +118,5 @@ fn other_attributes_are_no_reason_to_stand_aside() {
     cluster.stop("two");
     copy(&aside.join("."), &two);
     cluster.again("two");
-    cluster.status_warning("two", "was put back to an earlier state");
+    cluster.status_warning("two", "was rolled back to an earlier state");
 }

@@ -51,7 +51,7 @@ fn a_machine_follows_its_schedule_waits_where_it_is_to_and_makes_up_once() {
     let in_two_days = UnixMillis(number(&late, "newest_ms")).plus_secs(2 * 86_400);
     let later = control::schedule::civil(&jiff::tz::TimeZone::UTC, in_two_days);
     fleet.set("cluster", &["time_zone=UTC", &format!("windows={}", later.strftime("%a"))]);
-    let waiting = status_once(&fleet, |status| status["waits"] == "it is outside the policy's windows");
+    let waiting = status_once(&fleet, |status| status["waits"] == "the time is outside the policy's backup windows");
     assert!(number(&waiting, "next_run_ms") > number(&waiting["backup"], "at_ms") + 20 * 3_600_000, "{waiting}");
 }
 
@@ -105,7 +105,10 @@ fn a_run_that_fails_says_why_and_its_actions_are_undone_whatever_ends_it() {
     if rustix::process::geteuid().is_root() {
         std::os::unix::fs::lchown(fleet.path("unmounted"), Some(1000), None).unwrap();
         let refused = fleet.client("a", &["snapshot", "create", "--wait"]);
-        assert!(refused.code == 1 && refused.stdout.contains("is a link that is not root's"), "{refused:?}");
+        assert!(
+            refused.code == 1 && refused.stdout.contains("is a symbolic link that root does not own"),
+            "{refused:?}"
+        );
     }
 }
 

@@ -45,7 +45,7 @@ fn sealed_keys_work_with_their_passphrase_and_with_nothing_else() {
     let with = |variable: &str, value: &str, args: &[&str]| run(fleet.client_command("a", args).env(variable, value));
     let file = |name: &str| fleet.path(name).to_str().unwrap().to_owned();
     run(&mut fleet.client_command("a", &create)).fails(1, "internal", &[FILE, COMMAND]);
-    with(FILE, &file("two"), &create).fails(1, "internal", &["does not open with this passphrase"]);
+    with(FILE, &file("two"), &create).fails(1, "internal", &["wrong passphrase for client"]);
     with(COMMAND, "exit 3", &create).fails(1, "internal", &[COMMAND, "3"]);
     with(COMMAND, &format!("cat {}", file("one")), &create).well();
 
@@ -61,7 +61,7 @@ fn sealed_keys_work_with_their_passphrase_and_with_nothing_else() {
     drop(node);
 
     change(&fleet, &at, "two", Some("one")).well();
-    with(FILE, &file("one"), &create).fails(1, "internal", &["does not open with this passphrase"]);
+    with(FILE, &file("one"), &create).fails(1, "internal", &["wrong passphrase for client"]);
     with(FILE, &file("two"), &create).well();
     let target = file("target");
     assert_eq!(with(FILE, &file("two"), &["restore", "latest", &target, "--json"]).well()["problems"], 0);
@@ -90,7 +90,7 @@ fn sealed_keys_work_with_their_passphrase_and_with_nothing_else() {
     fs::copy(&admin, &before).unwrap();
     change(&fleet, &["--home", home.to_str().unwrap()], "two", Some("one")).well();
     fs::copy(&before, &admin).unwrap();
-    list("two").fails(1, "internal", &["admin.json does not open", "change-passphrase"]);
+    list("two").fails(1, "internal", &["wrong passphrase for admin.json", "change-passphrase"]);
     change(&fleet, &["--home", home.to_str().unwrap()], "two", Some("one")).well();
     list("two").well();
     change(&fleet, &["--home", fleet.path("source").to_str().unwrap()], "one", None).fails(

@@ -49,7 +49,7 @@ fn what_cannot_be_shared_or_is_no_share_says_so() {
     fleet.client("a", &["share", "create", "latest:/nowhere"]).fails(1, "not_found", &["nowhere"]);
     assert_eq!(fleet.client("a", &["share", "list"]).well()["shares"], serde_json::json!([]));
     put(&fleet.path("token"), &fleet.token(&[]));
-    guest(&fleet, "token", &["snapshot", "ls", "latest"]).fails(1, "invalid", &["no share"]);
+    guest(&fleet, "token", &["snapshot", "ls", "latest"]).fails(1, "invalid", &["not a valid share"]);
     // One file, and all of a snapshot.
     share(&fleet, "source/thesis/chapter", "file", &[]);
     assert_eq!(guest(&fleet, "file", &["restore", "latest", &fleet.file("one")]).well()["files"], 1);

@@ -31,6 +31,22 @@ fn policies_are_signed_in_the_released_form_and_mistakes_get_a_warning() {
 }
 
 #[test]
+fn field_aliases_are_listed_and_stored_under_the_released_name() {
+    let fleet = Fleet::ready();
+    let listed = run(nuthatch().args(["policy", "fields"])).stdout;
+    assert!(listed.contains("Alias: min_version") && listed.contains("Aliases: before_hook, pre_hook"), "{listed}");
+
+    put(
+        &fleet.path("policies/cluster.toml"),
+        "max_file_size = '1GB'\npre_hook.add = ['dump']\nfixed = ['largest_file']",
+    );
+    fleet.operator(&["policy", "apply", &fleet.file("policies")]).well();
+    let stored = fleet.operator(&["policy", "get", "cluster"]).well()["toml"].to_string();
+    assert!(stored.contains("fixed") && stored.contains("largest_file") && stored.contains("before"), "{stored}");
+    assert!(!stored.contains("max_file_size") && !stored.contains("pre_hook"), "{stored}");
+}
+
+#[test]
 fn a_command_may_have_an_empty_argument_but_a_path_may_not_be_empty() {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&["--expires", "1h 30m"])).well();

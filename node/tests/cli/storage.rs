@@ -50,8 +50,8 @@ fn a_storage_with_an_authority_of_its_own_serves_everyone() {
     put(&wrong_ca, &wrong.pem());
 
     let add = |more: &[&str]| fleet.add_storage("main", &[&["--endpoint", endpoint], more].concat());
-    add(&[]).fails(1, "invalid", &["does not know", "--ca-file", "Nothing was added"]);
-    add(&["--ca-file", text(&wrong_ca)]).fails(1, "invalid", &["own authority did not sign"]);
+    add(&[]).fails(1, "invalid", &["does not trust", "--ca-file", "Nothing was added"]);
+    add(&["--ca-file", text(&wrong_ca)]).fails(1, "invalid", &["storage's CA did not sign"]);
     add(&["--ca-file", text(&fleet.path("access"))]).fails(1, "invalid", &["access", "no certificate"]);
     add(&["--ca-file", text(&fleet.path("none"))]).fails(1, "not_found", &["none"]);
     add(&["--ca-file", text(&ca)]).well();
@@ -101,7 +101,8 @@ fn what_a_storage_enforces_is_said_with_what_follows() {
     command.args(["storage", "check", "main"]).args(keys).arg("--home").arg(fleet.path("home"));
     let shown = run(&mut command);
     assert_eq!(shown.code, 0, "{shown:?}");
-    for words in ["conditional writes", "If-None-Match is honoured", "Deletion is delayed", "protects them"] {
+    for words in ["conditional writes", "If-None-Match is honoured", "Deletion is delayed", "permissions protect them"]
+    {
         assert!(shown.stdout.contains(words), "{}", shown.stdout);
     }
     // A repository that is there already is found as it was.
@@ -135,7 +136,10 @@ fn a_storage_that_orchestrators_do_not_reach_stands_in_the_status() {
     let (named, problems) = unreachable(&fleet);
     assert!(named["main"].is_string(), "{named}");
     let said = problems[0].as_str().unwrap();
-    assert!(said.starts_with("No orchestrator reaches the storage main (") && said.contains("look after"), "{said}");
+    assert!(
+        said.starts_with("No orchestrator reaches the storage main (") && said.contains("Check the storage"),
+        "{said}"
+    );
     fleet.restart_storage();
     assert_eq!(unreachable(&fleet).0, json!({}));
 }

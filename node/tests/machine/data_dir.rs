@@ -57,7 +57,7 @@ fn what_is_no_file_is_not_waited_for() {
     let (directory, disk) = open();
     let path = directory.path().join("a/b/pipe");
     rustix::fs::mknodat(rustix::fs::CWD, path, rustix::fs::FileType::Fifo, rustix::fs::Mode::RUSR, 0).unwrap();
-    assert!(disk.read("pipe").unwrap_err().to_string().contains("pipe is no file"));
+    assert!(disk.read("pipe").unwrap_err().to_string().contains("pipe is not a regular file"));
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn keys_lie_sealed_on_a_disk() {
     disk.replace("client", b"the key").unwrap();
     disk.replace("presence", b"no key").unwrap();
     std::fs::hard_link(path.join("client"), path.join("copy")).unwrap();
-    assert!(disk.change_passphrase(None).unwrap_err().to_string().contains("no file of its own"));
+    assert!(disk.change_passphrase(None).unwrap_err().to_string().contains("regular file with one link"));
     std::fs::remove_file(path.join("copy")).unwrap();
     assert_eq!(disk.change_passphrase(None).unwrap(), 1);
     assert!(has("client", b"the key") && has("presence", b"no key"));

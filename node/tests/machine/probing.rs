@@ -56,7 +56,7 @@ async fn a_storage_that_cannot_be_used_is_an_error_that_says_why() {
     let wrong = StorageCredential::new(credential().access_key.clone(), "wrong");
     let unknown = StorageCredential::new("NOBODY", "wrong");
     for (storage, credential, words) in [
-        (&elsewhere, &credential(), "Make that bucket"),
+        (&elsewhere, &credential(), "Create that bucket"),
         (&running.storage, &wrong, "secret key"),
         (&running.storage, &unknown, "access key"),
     ] {
@@ -107,6 +107,6 @@ async fn a_key_that_may_not_delete_is_told_from_one_that_may() {
     let credential = StorageCredential::new(variable("S3_MINTER_ACCESS_KEY"), variable("S3_MINTER_SECRET_KEY"));
     let found = probe(&other.storage, &credential).await;
     assert_eq!(found["delete"].verdict, Verdict::Note, "{:?}", found["delete"]);
-    assert!(found["delete"].found.contains("stay below cluster/probe/"), "{:?}", found["delete"]);
-    assert!(found["versioning"].found.contains("may not ask"), "{:?}", found["versioning"]);
+    assert!(found["delete"].found.contains("remain under cluster/probe/"), "{:?}", found["delete"]);
+    assert!(found["versioning"].found.contains("may not read"), "{:?}", found["versioning"]);
 }

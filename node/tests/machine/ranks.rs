@@ -86,7 +86,7 @@ async fn a_member_stays_while_nobody_can_tell_who_it_is_and_goes_when_it_is_one_
     becomes(Some(Rank::Stranger));
     let refused = peer.call(wire::Status {}, PATIENCE).await.unwrap_err();
     assert_eq!(refused.code, Code::Denied, "{refused}");
-    assert!(refused.message.contains("a newer keyset does not name it"), "{refused}");
+    assert!(refused.message.contains("a newer keyset does not list it"), "{refused}");
 
     here.close().await;
     serving.await.unwrap();

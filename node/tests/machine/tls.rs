@@ -95,11 +95,11 @@ async fn only_the_storages_own_authority_is_believed() {
     // One of another name, and one that was made anew under the old name.
     for wrong in [&wrong, &authority()] {
         let error = failure(&believing(&running, wrong)).await;
-        assert!(error.contains("own authority did not sign") && error.contains("--adopt"), "{error}");
+        assert!(error.contains("storage's CA did not sign") && error.contains("--adopt"), "{error}");
     }
     // Without one, the machine's authorities count, and none of them signed it.
     let error = failure(&running.storage).await;
-    assert!(error.contains("does not know") && error.contains("--ca-file"), "{error}");
+    assert!(error.contains("does not trust") && error.contains("--ca-file"), "{error}");
     // One of several is enough.
     let mut both = believing(&running, &wrong);
     both.authorities.push(right.der().to_vec());
@@ -141,7 +141,7 @@ async fn an_authoritys_certificate_is_not_a_servers() {
     let files = write(directory.path(), authority.as_ref(), authority.key());
     let running = start_tls(directory.path(), files).await;
     let error = failure(&believing(&running, &authority)).await;
-    assert!(error.contains("make one for the server"), "{error}");
+    assert!(error.contains("issue a server certificate"), "{error}");
     running.stop().await;
 }
 
@@ -162,7 +162,7 @@ async fn who_does_not_speak_tls_is_told() {
     let running = start_with(arguments(directory.path(), "127.0.0.1:0")).await;
     let storage = Storage { endpoint: format!("https://{}", running.address), ..running.storage.clone() };
     let error = failure(&storage).await;
-    assert!(error.contains("does not answer in TLS"), "{error}");
+    assert!(error.contains("did not respond with TLS"), "{error}");
     running.stop().await;
 }
 
@@ -180,7 +180,7 @@ async fn files_that_cannot_be_used_are_named() {
         (with(&missing, &good.key), "missing.pem cannot be used"),
         (with(&good.key, &good.key), "no certificate"),
         (with(&good.certificate, &good.certificate), "no private key"),
-        (with(&good.certificate, &other), "does not go with the key"),
+        (with(&good.certificate, &other), "does not match the key"),
     ] {
         let mut arguments = arguments(&directory.path().join("objects"), "0.0.0.0:0");
         arguments.settings.tls = Some(files);

@@ -225,7 +225,10 @@ async fn a_body_that_does_not_go_on_is_given_up() {
         server(says, late()).await.store.get_range("a", 1..9).await.unwrap_err(),
         server(says, late()).await.store.list("").await.unwrap_err(),
     ] {
-        assert!(matches!(&error, StoreError::Unclear { reason, .. } if reason.contains("nothing moved")), "{error:?}");
+        assert!(
+            matches!(&error, StoreError::Unclear { reason, .. } if reason.contains("no data was transferred")),
+            "{error:?}"
+        );
     }
     // A refusal counts although its words never come.
     let says = Says::Part("HTTP/1.1 403 No\r\ncontent-length: 100\r\n\r\n<Err");
@@ -295,7 +298,7 @@ async fn a_storage_that_says_nothing_is_given_up() {
     let silent = server(Says::Nothing, Arc::new(Hasty(SystemClock::new()))).await;
     for (what, error) in silent.all().await {
         assert!(
-            matches!(&error, StoreError::Unclear { reason, .. } if reason.contains("nothing moved")),
+            matches!(&error, StoreError::Unclear { reason, .. } if reason.contains("no data was transferred")),
             "{what}: {error}"
         );
     }

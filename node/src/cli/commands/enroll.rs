@@ -19,11 +19,12 @@ use serde::Serialize;
 
 use crate::{
     cli::{
-        args::{DataArgs, label},
+        args::DataArgs,
         custody::{self, Owner},
         kit,
-        orchestrators::again,
-        session::{ClientSession, client_env},
+        session::again,
+        session::{ClientSession, again, client_env},
+        value_parsers::label,
     },
     env::host_name,
     error::{CliError, Exit},

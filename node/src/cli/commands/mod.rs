@@ -1,13 +1,152 @@
-//! One module for each top-level command.
+//! The commands. Each module holds a command's arguments, its handler and the type of its JSON output.
 
+pub mod admin;
+pub mod alert;
+pub mod audit;
+pub mod client;
+pub mod cluster;
 pub mod completions;
 pub mod demo;
+pub mod domain;
 pub mod enroll;
 pub mod escrow;
+pub mod help;
 pub mod key;
 pub mod man;
 pub mod node;
+pub mod orchestrator;
+pub mod order;
+pub mod person;
+pub mod policy;
 pub mod reconnect;
 pub mod recover;
+pub mod release;
+pub mod restore;
+pub mod schedule;
 pub mod separate;
 pub mod setup;
+pub mod share;
+pub mod snapshot;
+pub mod storage;
+pub mod token;
+pub mod verify;
+pub mod version;
+
+use clap::Subcommand;
+
+use crate::{
+    error::{CliError, Exit},
+    terminal::output::Output,
+};
+
+/// The top-level commands.
+#[derive(Debug, Subcommand)]
+#[allow(missing_docs, reason = "each command's help is at its arguments")]
+pub enum Command {
+    Demo(demo::Args),
+    Setup(Box<setup::Args>),
+    Enroll(enroll::Args),
+    #[command(about = "Back up now. Short for `snapshot create`")]
+    Backup(snapshot::create::Args),
+    #[command(about = "List this machine's snapshots. Short for `snapshot list`")]
+    Snapshots(snapshot::list::Args),
+    #[command(about = "List the files in a snapshot. Short for `snapshot ls`")]
+    Ls(snapshot::ls::Args),
+    Restore(restore::Args),
+    Verify(verify::Args),
+    #[command(about = "Forget snapshots. Short for `snapshot forget`")]
+    Forget(snapshot::forget::Args),
+    #[command(subcommand)]
+    Snapshot(snapshot::Command),
+    #[command(subcommand)]
+    Schedule(schedule::Command),
+    #[command(subcommand)]
+    Share(share::Command),
+    #[command(subcommand)]
+    Key(key::Command),
+    Recover(recover::Args),
+    Reconnect(reconnect::Args),
+    Separate(separate::Args),
+    #[command(about = "Show what needs attention. Short for `cluster status`")]
+    Status(cluster::status::Args),
+    #[command(subcommand)]
+    Client(client::Command),
+    #[command(subcommand)]
+    Token(token::Command),
+    #[command(subcommand)]
+    Policy(policy::Command),
+    #[command(subcommand)]
+    Order(order::Command),
+    #[command(subcommand)]
+    Alert(alert::Command),
+    #[command(subcommand)]
+    Storage(storage::Command),
+    #[command(about = "Free unneeded space. Short for `storage prune`")]
+    Prune(storage::prune::Args),
+    #[command(subcommand)]
+    Domain(domain::Command),
+    #[command(subcommand)]
+    Cluster(cluster::Command),
+    #[command(subcommand)]
+    Orchestrator(orchestrator::Command),
+    #[command(subcommand)]
+    Node(node::Command),
+    #[command(subcommand)]
+    Admin(admin::Command),
+    #[command(subcommand)]
+    Person(person::Command),
+    Audit(audit::Args),
+    #[command(subcommand)]
+    Release(release::Command),
+    #[command(subcommand)]
+    Escrow(escrow::Command),
+    Help(help::Args),
+    Version(version::Args),
+    Completions(completions::Args),
+    Man(man::Args),
+}
+
+impl Command {
+    /// Runs the command.
+    pub async fn run(self, output: Output) -> Result<Exit, CliError> {
+        match self {
+            Self::Demo(args) => Box::pin(demo::run(args, output)).await,
+            Self::Setup(args) => Box::pin(setup::run(*args, output)).await,
+            Self::Enroll(args) => Box::pin(enroll::run(args, output)).await,
+            Self::Backup(args) => Box::pin(snapshot::create::run(args, output)).await,
+            Self::Snapshots(args) => Box::pin(snapshot::list::run(args, output)).await,
+            Self::Ls(args) => Box::pin(snapshot::ls::run(args, output)).await,
+            Self::Restore(args) => Box::pin(restore::run(args, output)).await,
+            Self::Verify(args) => Box::pin(verify::run(args, output)).await,
+            Self::Forget(args) => Box::pin(snapshot::forget::run(args, output)).await,
+            Self::Snapshot(command) => Box::pin(snapshot::run(command, output)).await,
+            Self::Schedule(command) => Box::pin(schedule::run(command, output)).await,
+            Self::Share(command) => Box::pin(share::run(command, output)).await,
+            Self::Key(command) => Box::pin(key::run(command, output)).await,
+            Self::Recover(args) => Box::pin(recover::run(args, output)).await,
+            Self::Reconnect(args) => Box::pin(reconnect::run(args, output)).await,
+            Self::Separate(args) => Box::pin(separate::run(args, output)).await,
+            Self::Status(args) => Box::pin(cluster::status::run(args, output)).await,
+            Self::Client(command) => Box::pin(client::run(command, output)).await,
+            Self::Token(command) => Box::pin(token::run(command, output)).await,
+            Self::Policy(command) => Box::pin(policy::run(command, output)).await,
+            Self::Order(command) => Box::pin(order::run(command, output)).await,
+            Self::Alert(command) => Box::pin(alert::run(command, output)).await,
+            Self::Storage(command) => Box::pin(storage::run(command, output)).await,
+            Self::Prune(args) => Box::pin(storage::prune::run(args, output)).await,
+            Self::Domain(command) => Box::pin(domain::run(command, output)).await,
+            Self::Cluster(command) => Box::pin(cluster::run(command, output)).await,
+            Self::Orchestrator(command) => Box::pin(orchestrator::run(command, output)).await,
+            Self::Node(command) => Box::pin(node::run(command, output)).await,
+            Self::Admin(command) => Box::pin(admin::run(command, output)).await,
+            Self::Person(command) => Box::pin(person::run(command, output)).await,
+            Self::Audit(args) => Box::pin(audit::run(args, output)).await,
+            Self::Release(command) => Box::pin(release::run(command, output)).await,
+            Self::Escrow(command) => Box::pin(escrow::run(command, output)).await,
+            Self::Help(args) => Box::pin(help::run(args, output)).await,
+            Self::Version(args) => Box::pin(version::run(args, output)).await,
+            Self::Completions(args) => Box::pin(completions::run(args, output)).await,
+            Self::Man(args) => Box::pin(man::run(args, output)).await,
+        }
+    }
+}

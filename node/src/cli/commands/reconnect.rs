@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    cli::args::{DataArgs, address},
+    cli::{args::DataArgs, value_parsers::address},
     error::{CliError, Exit},
     terminal::{json_help, output::Output, text},
 };

@@ -5,11 +5,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    cli::{
-        args::{DataArgs, label},
-        choose,
-        new_keys::lock_holder,
-    },
+    cli::{args::DataArgs, choose, new_keys::lock_holder, value_parsers::label},
     env::host_name,
     error::{CliError, Exit},
     terminal::{human, json_help, output::Output, text},

@@ -183,7 +183,7 @@ impl Walk {
             (done.status.success(), String::from_utf8(done.stdout).unwrap())
         };
         // On a busy machine the orchestrators may be about to choose who leads.
-        let chooses = |(well, said): &(bool, String)| !well && said.contains("No majority agrees on who leads");
+        let chooses = |(well, said): &(bool, String)| !well && said.contains("have not elected a leader");
         let mut looks = std::iter::repeat_with(once).take(60);
         let (well, said) = looks.find(|look| !chooses(look)).expect("nobody ever leads");
         assert!(well, "{machine}$ {command}\n{said}");

@@ -88,7 +88,7 @@ fn each_upload_header_is_adapted_alone_and_again_when_the_bucket_changes() {
         [(Quirk::NoAcl, "no_acl"), (Quirk::ObjectLock, "checksum"), (Quirk::NoConditional, "no_if_none_match")]
     {
         proxy.set(&[quirk]);
-        fleet.operator(&check).fails(1, "denied", &["other upload headers", "--adopt"]);
+        fleet.operator(&check).fails(1, "denied", &["different upload headers", "--adopt"]);
         add(&fleet, &proxy, &["--adopt"]).well();
         assert_eq!(listed(&fleet)["flags"], json!([flag]));
     }
@@ -119,7 +119,7 @@ fn a_body_limit_and_a_quota_are_named() {
     add(&fleet, &proxy, &[]).well();
     join(&fleet);
     let refused = fleet.client("a", &["snapshot", "create", &fleet.file("source"), "--retry-for", "1s"]);
-    refused.fails(1, "denied", &["no room", "raise the quota"]);
+    refused.fails(1, "denied", &["no space", "raise the quota"]);
 }
 
 #[tokio::test]

@@ -146,7 +146,7 @@ async fn ask_in_a_loop(hand: &Hand) {
     let (number, lease) = (hand.below(ORCHESTRATORS), LeaseId { incarnation: 1, index: 1 });
     for _ in 0..LOOP_MAX {
         match hand.ask_one(number, wire::Close { lease }).await {
-            Err(failure) if failure.message.contains("asked too often") => {
+            Err(failure) if failure.message.contains("sent too many requests") => {
                 return sometimes("a client that asks in a loop has to wait");
             }
             _ => {}

@@ -85,7 +85,7 @@ impl<S> Player<S> {
     {
         loop {
             match self.persist(&mut attempt).await {
-                Err(failure) if failure.message.contains("no majority") => {
+                Err(failure) if failure.message.contains("no quorum") || failure.message.contains("not a quorum") => {
                     sometimes("a change finds no majority, and is tried again");
                     self.pause().await;
                 }

@@ -136,7 +136,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.restart(back);
     stage.wait("refusal of a newer log", |script| script.refused.is_some())?;
     let said = stage.script().refused.clone().unwrap_or_default();
-    ensure!(said.contains("at level 2, and this program speaks level 1"), "the old program said: {said}");
+    ensure!(said.contains("at cluster version 2, but this program supports version 1"), "the old program said: {said}");
     let before = stage.script().snapshots();
     stage.wait("backups without it", |script| script.snapshots() > before + 1)?;
     stage.script().newer[back.0 as usize] = true;

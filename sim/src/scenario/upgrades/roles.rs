@@ -37,7 +37,7 @@ pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
         Ok(mut system) => system.ended().await,
         Err(error) => {
             let said = format!("{error:#}");
-            if said.contains("this program speaks") {
+            if said.contains("this program supports") {
                 me.script().refused = Some(said);
                 return Ok(());
             }
@@ -168,7 +168,11 @@ async fn turn_away(me: &Player<Script>, operator: &Operator, root: &Signer) -> a
     loop {
         match operator.add_orchestrator(&newcomer, None, root).await {
             Err(failure) if failure.may_retry() => me.pause().await,
-            Err(failure) if failure.code == Code::Invalid && failure.message.contains("bring it up to date") => break,
+            Err(failure)
+                if failure.code == Code::Invalid && failure.message.contains("upgrade nuthatch on that node") =>
+            {
+                break;
+            }
             other => bail!("a newcomer with the old program was answered with {other:?}"),
         }
     }

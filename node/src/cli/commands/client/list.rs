@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::summary::{self, Summary};
 use crate::{
-    cli::{args::HomeArgs, choose, escrow, protection, session::OperatorSession},
+    cli::{args::HomeArgs, choose, custody, protection, session::OperatorSession},
     error::CliError,
     terminal::{human, json_help, output::Output},
 };
@@ -70,7 +70,7 @@ fn row(client: &ClientStatus, now: UnixMillis) -> Vec<String> {
         next,
         summary::state(client).into(),
         human::count(client.snapshots),
-        escrow::recovery(client.custody()).into(),
+        custody::recovery(client.custody()).into(),
         summary::tags(client).join(","),
     ]
 }

@@ -8,7 +8,7 @@ mod summary;
 
 pub use self::list::list_text;
 use crate::{
-    cli::{args::ClientTag, policy},
+    cli::commands::policy::tag,
     error::{CliError, Exit},
     terminal::output::Output,
 };
@@ -19,7 +19,7 @@ use crate::{
 pub enum Command {
     List(list::Args),
     Show(show::Args),
-    Tag(ClientTag),
+    Tag(tag::Args),
     Rename(rename::Args),
     Revoke(revoke::Args),
 }
@@ -29,7 +29,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
     match command {
         Command::List(args) => list::run(args, output).await?,
         Command::Show(args) => show::run(args, output).await?,
-        Command::Tag(args) => policy::tag(args, output).await?,
+        Command::Tag(args) => return tag::run(args, output).await,
         Command::Rename(args) => rename::run(args, output).await?,
         Command::Revoke(args) => revoke::run(args, output).await?,
     }

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::summary::{self, Summary};
 use crate::{
-    cli::{args::HomeArgs, clients, domain::domains, escrow, session::OperatorSession},
+    cli::{args::HomeArgs, clients, custody, domain::domains, session::OperatorSession},
     error::CliError,
     terminal::{human, json_help, output::Output},
 };
@@ -88,7 +88,7 @@ fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> Stri
         ("tags", summary::tags(client).join(", ")),
         ("enrolled", format!("{} with token {}", human::time(enrollment.at), enrollment.token.short())),
         ("owner", summary::owner(client).into()),
-        ("recovery", escrow::recovery(client.custody()).into()),
+        ("recovery", custody::recovery(client.custody()).into()),
         ("snapshots", human::count(client.snapshots)),
         ("separated from", enrollment.former.map(|former| former.client.to_string()).unwrap_or_default()),
     ]

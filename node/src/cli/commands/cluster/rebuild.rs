@@ -14,11 +14,11 @@ use serde::Serialize;
 use super::wording;
 use crate::{
     cli::{
-        args::{HomeArgs, RootKeyArgs, StoragePlaceArgs},
+        args::{HomeArgs, RootKeyArgs},
         choose::{self, Preview},
         root,
         session::operator_env,
-        storage::read_place,
+        storage::{args::StoragePlaceArgs, read_place},
         value_parsers,
     },
     env::RealEnv,

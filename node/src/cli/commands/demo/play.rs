@@ -28,7 +28,12 @@ use super::{
     stage::Stage,
 };
 use crate::{
-    cli::{NewCluster, NewStorage, NewToken, OperatorSession, client_env},
+    cli::{
+        new_cluster::NewCluster,
+        session::{OperatorSession, client_env},
+        storage::NewStorage,
+        tokens::NewToken,
+    },
     error::CliError,
     passphrase::Passphrase,
     terminal::{

@@ -7,9 +7,9 @@ use env::{Rng, Storages as _, store::StoreError};
 use protocol::record::{Storage, StorageCredential};
 
 use crate::{
-    cli::{
+    cli::storage::{
         args::{BucketArgs, CredentialArgs},
-        storage::read_place,
+        location::read_place,
     },
     env::OsRandom,
     error::CliError,

@@ -8,7 +8,7 @@ use crate::{
     cli::{
         args::{HomeArgs, RootKeyArgs},
         choose,
-        orchestrators::root_key,
+        root::root_key,
         session::OperatorSession,
     },
     error::CliError,

@@ -44,7 +44,7 @@ pub struct Args {
     #[arg(long, conflicts_with = "passphrase_file")]
     remove: bool,
     /// Change the keys in this operator's directory instead of a data directory.
-    #[arg(long, value_name = "DIR", help_heading = "Where")]
+    #[arg(long, value_name = "DIR", help_heading = "Location")]
     home: Option<PathBuf>,
     #[command(flatten)]
     data: DataArgs,

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use protocol::words::KitWords;
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::{
     cli::{
@@ -36,7 +35,7 @@ Examples:
   nuthatch key export --page kit.html
 
 In JSON, `earlier` lists the kits of the clients that this machine was before.
-`storage` is as in `storage list`, or null if no orchestrator answered."))]
+`storage` is null if no orchestrator answered."))]
 pub struct Args {
     /// Write a printable HTML page, which also has the words as a QR code.
     #[arg(long, value_name = "FILE", conflicts_with = "output")]
@@ -57,7 +56,7 @@ struct Report<'a> {
     name: &'a str,
     words: Vec<&'a str>,
     earlier: Vec<Vec<&'a str>>,
-    storage: Option<Value>,
+    storage: Option<storage::StorageJson>,
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {

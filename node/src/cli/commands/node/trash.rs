@@ -13,8 +13,8 @@ use serde::Serialize;
 
 use crate::{
     cli::{
-        args::SinceArgs,
         choose,
+        since::SinceArgs,
         trash::{amount, reindex_advice},
     },
     env::SystemClock,

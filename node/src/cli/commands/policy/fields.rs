@@ -46,6 +46,10 @@ fn describe(field: &Field) -> String {
         (false, false) => "",
     };
     let mut text = format!("{}{traits}\n    {}\n", field.name, field.about());
+    let aliases = field.aliases();
+    if !aliases.is_empty() {
+        text += &format!("    Also accepted as: {}\n", aliases.join(", "));
+    }
     if !field.default.is_empty() {
         text += &format!("    Default: {}\n", field.default.join(" "));
     }

@@ -12,12 +12,12 @@ use protocol::decided::SnapshotRecord;
 use repo::{CancellationToken, Kind, Progress, RestoreOptions, RestoreOutcome, Selection};
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::{
     cli::{
-        restore,
-        snapshot::{finish, stopped},
+        job_result::{finish, stopped},
+        restore_summary::{self, RestoreStats},
+        restore_target,
     },
     error::{CliError, Exit},
     terminal::{
@@ -33,7 +33,7 @@ use crate::{
 pub struct RestoredSnapshot {
     snapshot: String,
     #[serde(flatten)]
-    outcome: Value,
+    outcome: RestoreStats,
 }
 
 /// The newest complete snapshot of each set of sources, the oldest first.
@@ -72,7 +72,7 @@ impl Files<'_> {
     pub async fn refuse_collisions(&mut self) -> Result<(), CliError> {
         for snapshot in self.snapshots.clone() {
             let request = self.request(snapshot, Selection::default());
-            restore::target::refuse_collisions(self.env, self.client, request, self.output).await.map_err(|error| {
+            restore_target::refuse_collisions(self.env, self.client, request, self.output).await.map_err(|error| {
                 error.hint(
                     "This machine has taken over the client, but no file was restored. Run this again with another \
                      --to, or add --overwrite if-changed to replace files that differ or --overwrite never to keep \
@@ -123,13 +123,14 @@ impl Files<'_> {
                 "Snapshot {} from {}: {}",
                 id.short(),
                 human::time(at),
-                restore::text(&outcome, seconds)
+                restore_summary::text(&outcome, seconds)
             ));
-            restore::left(&outcome, self.output);
+            restore_summary::left(&outcome, self.output);
             if finish(&outcome.problems, "could not be restored completely", self.output) != Exit::Success {
                 exit = Exit::FileErrors;
             }
-            restored.push(RestoredSnapshot { snapshot: id.to_string(), outcome: restore::json(&outcome, seconds) });
+            restored
+                .push(RestoredSnapshot { snapshot: id.to_string(), outcome: restore_summary::json(&outcome, seconds) });
         }
         Ok((restored, exit))
     }

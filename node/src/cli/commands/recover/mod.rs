@@ -15,14 +15,15 @@ use serde::Serialize;
 use self::files::{Files, RestoredSnapshot, newest};
 use crate::{
     cli::{
-        args::{DataArgs, OverwriteMode, address},
+        args::DataArgs,
         choose,
         custody::Owner,
         kit,
         new_keys::{self, NewKeysReport, lock_holder},
-        orchestrators::again,
-        restore,
-        session::{ClientSession, absolute, client_env},
+        restore_target::{self, OverwriteMode},
+        session::again,
+        session::{ClientSession, absolute, again, client_env},
+        value_parsers::address,
     },
     error::{CliError, Exit},
     terminal::{
@@ -140,12 +141,12 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let seconds = || (env.clock.monotonic() - began).as_secs_f64();
         let options = RestoreOptions {
             overwrite: args.overwrite.map_or(Overwrite::IfChanged, Into::into),
-            data_dirs: restore::target::data_dirs(&args.data),
+            data_dirs: restore_target::data_dirs(&args.data),
             trust_directories: args.trust_directories,
             ..RestoreOptions::default()
         };
         let mut files = Files { env: &env, snapshots: newest(client).await?, client, target, options, output };
-        if args.overwrite.is_none() && restore::target::is_occupied(&env, target).await {
+        if args.overwrite.is_none() && restore_target::is_occupied(&env, target).await {
             files.refuse_collisions().await?;
             files.options.overwrite = Overwrite::Never;
         }
@@ -174,7 +175,7 @@ async fn take_over(
     output: Output,
 ) -> Result<bool, CliError> {
     if let Some(target) = target {
-        restore::target::refuse_data_dir(env, &args.data, target).await?;
+        restore_target::refuse_data_dir(env, &args.data, target).await?;
     }
     Recovery::resume(env, &lock_holder()).await.map_err(again)?;
     let mut recovery = None;

@@ -13,7 +13,7 @@ use crate::{
     cli::{
         args::{HomeArgs, RootKeyArgs},
         choose::{self, Preview},
-        orchestrators::root_key,
+        root::root_key,
         session::OperatorSession,
     },
     error::CliError,

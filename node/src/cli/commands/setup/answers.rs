@@ -21,7 +21,7 @@ use super::{
     storage, systemd,
 };
 use crate::{
-    cli::{policy::form, storage::location::Keys},
+    cli::{policy_text, storage::location::Keys},
     env::{DataDir, OsRandom},
     error::CliError,
     home::Home,
@@ -99,8 +99,8 @@ fn choices(args: &Args, earlier: Option<&State>, has_cluster: bool) -> Result<Ch
 
 /// The policy excludes the built-in storage, because the server may be a client too and would back up its own backups.
 fn first_policy(sources: &[String], storage: Option<&Path>) -> Result<Layer, CliError> {
-    let retention = form::PRESETS.iter().find(|(name, _)| *name == "retention").map_or("", |(_, text)| text);
-    let mut layer = form::read(retention).map_err(CliError::invalid)?;
+    let retention = policy_text::PRESETS.iter().find(|(name, _)| *name == "retention").map_or("", |(_, text)| text);
+    let mut layer = policy_text::read(retention).map_err(CliError::invalid)?;
     let texts =
         sources.iter().enumerate().map(|(at, path)| format!("sources{}={path}", if at == 0 { "" } else { "+" }));
     let escaped = |c: char| ["\\*?[]{}".contains(c).then_some('\\'), Some(c)].into_iter().flatten();

@@ -23,11 +23,13 @@ use super::{
 };
 use crate::{
     cli::{
-        NewCluster, NewStorage, NewToken, OperatorSession,
-        args::CredentialArgs,
         domain::domains,
+        new_cluster::NewCluster,
         root,
+        session::OperatorSession,
+        storage::NewStorage,
         storage::{location::Keys, probe::dangers, read_authorities, read_credential, storages},
+        tokens::NewToken,
     },
     env::{DataDir, SystemClock, host_name},
     error::CliError,

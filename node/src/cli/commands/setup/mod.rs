@@ -23,7 +23,11 @@ use self::{
     state::{Stage, State},
 };
 use crate::{
-    cli::args::{BucketArgs, HomeArgs, ProvisionArgs, RootKeyArgs, label},
+    cli::{
+        args::{HomeArgs, RootKeyArgs},
+        storage::args::{BucketArgs, ProvisionArgs},
+        value_parsers::label,
+    },
     error::{CliError, Exit},
     terminal::{human, json_help, output::Output, signals::StopSignals, text::word},
 };

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::describe::{RecordInfo, SnapshotInfo, forgotten_text, paths_text};
 use crate::{
-    cli::{reader::ReadArgs, separate},
+    cli::{clones, reader::ReadArgs},
     error::{CliError, Exit},
     terminal::{human, json_help, output::Output},
 };
@@ -102,7 +102,7 @@ async fn list(args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
         session.damaged().map(|(object, error)| DamagedCommit { object: object.into(), reason: error.message.clone() });
     let damaged = damaged.collect();
     let listed = async {
-        let clones = separate::warn(&*session.reader).await.others;
+        let clones = clones::warn(&*session.reader).await.others;
         let records = session.reader.snapshots().await?;
         Ok((clones, snapshots::list(&mut *session.reader, &records, &uncommitted).await?))
     }

@@ -67,7 +67,9 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         return Err(CliError::usage("name one client, and write each field as FIELD=VALUE"));
     };
     let fields = args.words.iter().filter_map(|word| word.split_once('='));
-    let overrides: Vec<_> = fields.map(|(field, value)| (field.replace('-', "_"), value.to_owned())).collect();
+    let overrides: Vec<_> = fields
+        .map(|(field, value)| (control::policy::Field::stored_name(field).to_owned(), value.to_owned()))
+        .collect();
     let is_trial = !overrides.is_empty();
     let (client, mut review) = OperatorSession::with(&args.whose.home, async |session| {
         let client = client(session, name.map(String::as_str), &args.whose.data).await?;

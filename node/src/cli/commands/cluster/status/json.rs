@@ -10,7 +10,6 @@ use protocol::{
 };
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::Value;
 
 use super::{Status, line, view};
 use crate::cli::{protection::Issue, storage};
@@ -31,7 +30,7 @@ pub(super) struct Report<'a> {
     concerns: Vec<String>,
     may_lose_one: bool,
     time: Time,
-    pruning: Option<Value>,
+    pruning: Option<storage::pruning::PruningJson>,
     backup: Option<LedgerBackup<'a>>,
     orchestrators: Vec<Node<'a>>,
 }
@@ -60,7 +59,7 @@ impl<'a> Report<'a> {
             concerns: status.client_issues.iter().map(Issue::line).collect(),
             may_lose_one: status.may_lose_one,
             time: Time::of(&status.roster),
-            pruning: status.pruning.as_ref().map(storage::usage::status_json),
+            pruning: status.pruning.as_ref().map(storage::pruning::status_json),
             backup: status.answers.ledger_backup().map(LedgerBackup::of),
             orchestrators: nodes(status),
         }

@@ -88,7 +88,7 @@ fn details(status: &Status, verbose: bool) -> String {
         lines.push(format!("Keyset {}, cluster version {version}.", status.roster.record.version().keyset));
         lines.extend(status.client_counts.as_ref().map(protection::summary));
     }
-    lines.extend(status.pruning.as_ref().map(storage::usage::status_text));
+    lines.extend(status.pruning.as_ref().map(storage::pruning::status_text));
     lines.join("\n")
 }
 

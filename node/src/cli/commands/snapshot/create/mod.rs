@@ -20,8 +20,9 @@ use super::describe::{DetailedStats, contents_text};
 use crate::{
     cli::{
         args::{DataArgs, label},
+        clones,
         job_result::{FileError, JobFailure, finish, stopped},
-        patterns, policy, separate,
+        patterns, policy,
     },
     env::host_name,
     error::{CliError, Exit},
@@ -149,7 +150,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let (clock, progress, cancel) =
         (session.env().clock.clone(), Arc::new(Progress::new(!output.is_json())), CancellationToken::new());
     session.client.link().try_for(args.retry.retry_for);
-    separate::warn(&session.client).await;
+    clones::warn(&session.client).await;
     let started = clock.monotonic();
     let shown = Shown { verb: "backing up", moved: "stored", bytes_total: None };
     let mut finished = None;

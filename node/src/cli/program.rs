@@ -1,0 +1,70 @@
+//! Process set-up around a command: the runtime, logging, core dumps and the exit code.
+
+use std::process::ExitCode;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tracing_subscriber::EnvFilter;
+
+use super::commands;
+use super::{
+    Cli,
+    commands::{Command, node},
+};
+use crate::{error::CliError, settings::LogLevel, terminal::output::Output};
+
+/// Runs a parsed command line.
+pub fn run(cli: Cli) -> ExitCode {
+    let output = Output::new(cli.json);
+    disable_core_dumps();
+    // A node's log follows its configuration.
+    let is_node = matches!(cli.command, Command::Node(node::Command::Run(_)));
+    if !is_node {
+        log_warnings();
+    }
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let done = match runtime {
+        Ok(runtime) => runtime.block_on(Box::pin(cli.command.run(output))),
+        Err(error) => Err(CliError::new("internal", format!("cannot start threads: {error}"))),
+    };
+    match done {
+        // A node's work is not its output, so a full log disk does not turn a clean stop into a failure.
+        Ok(exit) if is_node => exit.into(),
+        Ok(exit) => output.finish(exit).into(),
+        Err(error) => {
+            output.error(&error);
+            output.finish(error.exit()).into()
+        }
+    }
+}
+
+/// Disables core dumps, because memory holds keys.
+fn disable_core_dumps() {
+    // At exactly 1 the kernel gives nothing to a program that gathers dumps, either (core(5)).
+    let limit = Rlimit { current: Some(1), ..getrlimit(Resource::Core) };
+    // Where none at all is allowed, that stays so.
+    let _ = setrlimit(Resource::Core, limit);
+}
+
+fn log_warnings() {
+    // A cache that fails costs time and nothing else, and what foyer says of it is for
+    // those who know its insides.
+    const QUIET: &str = "quinn=error,foyer=off,foyer_memory=off,foyer_storage=off";
+    let asked = std::env::var("NUTHATCH_LOG").ok().filter(|asked| !asked.is_empty());
+    let LogLevel { directives, mut warning } = LogLevel::read(asked.as_deref().unwrap_or_default(), "warn");
+    let filter = EnvFilter::try_new(format!("{QUIET},{directives}")).unwrap_or_else(|error| {
+        warning = Some(format!("NUTHATCH_LOG cannot be used, so warn is used: {error}"));
+        EnvFilter::new(format!("{QUIET},warn"))
+    });
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr)
+        .fmt_fields(crate::terminal::text::SafeFields)
+        .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
+        // Where in the program a warning was written is of use to those who ask for more.
+        .with_target(asked.is_some())
+        .without_time()
+        // To where it cannot be written, nothing can be said of that.
+        .log_internal_errors(false)
+        .init();
+    warning.inspect(|warning| tracing::warn!("{warning}"));
+}
