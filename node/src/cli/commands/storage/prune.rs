@@ -26,8 +26,10 @@ use crate::{
     },
 };
 
-/// The time between two questions about the progress, and between two lines about the same activity.
-const POLL: Duration = Duration::from_millis(500);
+/// The first and the longest interval between two requests for the progress.
+const POLL_FIRST: Duration = Duration::from_millis(50);
+const POLL_MAX: Duration = Duration::from_millis(500);
+/// The interval between two lines about the same activity.
 const REPEAT: Duration = Duration::from_secs(10);
 
 /// Delete the data that no snapshot needs any more.
@@ -125,6 +127,7 @@ pub(super) async fn follow(
     is_busy: impl Fn(&DomainPruning) -> bool,
 ) -> Result<StoragePruning, CliError> {
     let (clock, mut said) = (&session.env().clock, BTreeMap::<DomainId, (String, Duration)>::new());
+    let mut pause = POLL_FIRST;
     loop {
         let storage = named(session, Some(&repository.to_string())).await?;
         if !storage.domains.iter().any(&is_busy) {
@@ -141,7 +144,8 @@ pub(super) async fn follow(
                 said.insert(domain.domain, (activity, now));
             }
         }
-        clock.sleep(POLL).await;
+        clock.sleep(pause).await;
+        pause = POLL_MAX.min(pause * 9 / 8);
     }
 }
 
