@@ -24,7 +24,7 @@ simulate:
 soak MINUTES="60":
     cargo run --profile sim -p sim -- soak --minutes {{MINUTES}}
 
-# Each bug that was put there on purpose, and which check finds it after how many seeds.
+# Builds a copy with the bugs of sim/faults, and reports which check finds each: `just planted --fault VoteForgotten`.
 planted *ARGS:
     cargo run --profile sim -p sim -- planted {{ARGS}}
 

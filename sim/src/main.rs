@@ -10,12 +10,11 @@ use std::{
 
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
-use probe::Plant;
 use sim::{
     campaign::{Campaign, Done},
     history,
     kernel::trace::first_difference,
-    planted,
+    planted::{self, list::Fault},
     process::{self, Report, Run},
     scenario::{self, Scenario},
     timeline,
@@ -92,6 +91,8 @@ enum Command {
     #[command(after_help = "Example: sim meta --seeds 20")]
     Meta(Seeds),
     /// Switches on one planted fault after the other, and plays seeds until each is caught.
+    ///
+    /// It first builds a copy of the workspace with the faults, in `planted/` under the target directory.
     #[command(after_help = "Example: sim planted --fault LogAppendsUnsynced --seeds-max 100")]
     Planted {
         /// Only lists them.
@@ -99,7 +100,7 @@ enum Command {
         list: bool,
         /// Looks for this one only.
         #[arg(long, value_name = "NAME", value_parser = parse_plant)]
-        fault: Option<Plant>,
+        fault: Option<&'static Fault>,
         /// Seeds of each scenario after which a fault counts as not caught.
         #[arg(long, value_name = "N", default_value_t = 2000)]
         seeds_max: u64,
@@ -129,6 +130,17 @@ enum Command {
     },
 }
 
+impl Command {
+    /// Whether a person asks for a planted fault. A child process never builds: it fails without the faults.
+    fn needs_faults(&self) -> bool {
+        match self {
+            Self::Planted { list, .. } => !list,
+            Self::Replay { variant, .. } | Self::Explain { variant, .. } => variant.plant.is_some(),
+            _ => false,
+        }
+    }
+}
+
 #[derive(Args)]
 struct Variant {
     /// Let only these faults of the plan strike, by their place in it.
@@ -137,13 +149,13 @@ struct Variant {
     /// The least important events of nodes to trace: error, warn, info, debug, trace.
     #[arg(long, value_name = "LEVEL")]
     log: Option<LevelFilter>,
-    /// Switches on this planted fault: see `sim planted --list`.
+    /// Switches on this planted fault, in the build that `sim planted` makes and `sim planted --list` describes.
     #[arg(long, value_name = "NAME", value_parser = parse_plant)]
-    plant: Option<Plant>,
+    plant: Option<&'static Fault>,
 }
 
-fn parse_plant(name: &str) -> Result<Plant, String> {
-    Plant::of_name(name).ok_or_else(|| "there is no such fault; `sim planted --list` lists them".to_owned())
+fn parse_plant(name: &str) -> Result<&'static Fault, String> {
+    planted::list::find(name).ok_or_else(|| "there is no such fault; `sim planted --list` lists them".to_owned())
 }
 
 /// Places in a plan.
@@ -243,6 +255,9 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 }
 
 fn run(command: Command) -> anyhow::Result<bool> {
+    if command.needs_faults() && !planted::IS_COPY {
+        match planted::copy::run_instead()? {}
+    }
     match command {
         Command::Run(seeds) => play(&seeds.campaign(), run_once),
         Command::Soak { minutes, from, jobs, scenario } => {

@@ -8,13 +8,13 @@
 use std::{process::Command, thread, time::Duration};
 
 use anyhow::{Context, bail};
-use probe::Plant;
 use serde::{Deserialize, Serialize};
 use tracing::level_filters::LevelFilter;
 
 use crate::{
     history,
     kernel::interpose,
+    planted::{self, list::Fault, switch},
     rare,
     scenario::{
         Scenario,
@@ -46,8 +46,8 @@ pub struct Run {
     /// The least important events of nodes that are wanted, if not those that the
     /// scenario wants. They change the trace, and nothing else.
     pub log: Option<LevelFilter>,
-    /// A fault in the product that is switched on.
-    pub plant: Option<Plant>,
+    /// The planted fault that is switched on.
+    pub plant: Option<&'static Fault>,
 }
 
 impl Run {
@@ -101,7 +101,10 @@ fn play(scenario: &Scenario, run: &Run) -> anyhow::Result<Report> {
     let mut options = (scenario.options)(seed);
     options.keep_trace = run.keep_trace;
     options.log = run.log.unwrap_or(options.log);
-    probe::plant(run.plant);
+    if let Some(fault) = run.plant {
+        planted::check_present()?;
+        switch::turn_on(fault.name);
+    }
     rare::loosen(seed);
     let mut world = World::new(seed, options)?;
     world.schedule_plan((scenario.plan)(seed), |number| run.only.as_ref().is_none_or(|only| only.contains(&number)));
@@ -131,7 +134,7 @@ fn play(scenario: &Scenario, run: &Run) -> anyhow::Result<Report> {
         time: world.now(),
         counts: world.counts(),
         names: world.names(),
-        struck: probe::struck(),
+        struck: switch::struck(),
         reached: probe::reached().into_iter().map(|(name, count)| (name.to_owned(), count)).collect(),
         trace: world.trace_bytes(),
     })
@@ -166,7 +169,7 @@ pub fn run_apart(scenario: &Scenario, run: &Run) -> anyhow::Result<Report> {
         command.arg(format!("--log={log}"));
     }
     if let Some(plant) = run.plant {
-        command.arg(format!("--plant={}", plant.name()));
+        command.arg(format!("--plant={}", plant.name));
     }
     let output = command.output().context("starting a process for a run")?;
     if !output.status.success() {

@@ -1,35 +1,62 @@
-//! The search for planted faults, as a person runs it.
+//! The planted faults: their edits apply, and a build without them does not pretend to have them.
 
-use std::process::{Command, Output};
+use std::{
+    collections::BTreeSet,
+    process::{Command, Output},
+};
+
+use sim::planted::{copy, edits, list};
 
 #[expect(clippy::expect_used, reason = "a program that does not start fails every test here")]
-fn planted(arguments: &[&str]) -> (Output, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_sim"));
-    let output = command.arg("planted").args(arguments).output().expect("the program starts");
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+fn sim(arguments: &[&str]) -> (Output, String) {
+    let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(arguments).output().expect("the program starts");
+    let said = String::from_utf8_lossy(&[&*output.stdout, &*output.stderr].concat()).into_owned();
     (output, said)
 }
 
 #[test]
+fn every_edit_applies_exactly_once() -> anyhow::Result<()> {
+    let root = copy::workspace();
+    edits::apply(&root, &edits::load(&root)?).map(drop)
+}
+
+#[test]
+fn the_edits_plant_exactly_the_listed_faults() {
+    let edits = edits::load(&copy::workspace()).unwrap();
+    let calls = edits.iter().flat_map(|edit| edit.replace.split("probe::planted(\"").skip(1));
+    let planted: BTreeSet<&str> = calls.map(|rest| rest.split_once('"').unwrap().0).collect();
+    assert_eq!(planted, list::all().map(|fault| fault.name).collect());
+}
+
+#[test]
+fn a_build_without_the_faults_refuses_to_run_one() {
+    let (output, said) = sim(&["child", "1", "--scenario", "leases", "--plant", "AttemptForgotten"]);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(said.contains("this build has no planted faults"), "{said}");
+}
+
+#[test]
+fn the_list_has_all_of_them_and_an_unknown_one_is_wrong_usage() {
+    let (output, said) = sim(&["planted", "--list"]);
+    assert_eq!(output.status.code(), Some(0));
+    assert_eq!(said.lines().count(), list::all().count());
+    let (output, _) = sim(&["planted", "--fault", "Nonsense"]);
+    assert_eq!(output.status.code(), Some(2));
+}
+
+#[test]
+#[ignore = "builds the copy of the workspace"]
 fn a_fault_is_caught_by_the_invariant_that_it_breaks() {
-    let (output, said) = planted(&["--fault", "AttemptForgotten", "--seeds-max", "4", "--from", "3"]);
+    let (output, said) = sim(&["planted", "--fault", "AttemptForgotten", "--seeds-max", "4", "--from", "3"]);
     assert_eq!(output.status.code(), Some(0), "{said}");
     assert!(said.contains("1 of 1 planted faults were caught") && said.contains("I14: "), "{said}");
 }
 
 #[test]
+#[ignore = "builds the copy of the workspace"]
 fn a_fault_that_nothing_shows_is_told_and_fails() {
     // No run at all: so it is not found.
-    let (output, said) = planted(&["--fault", "AttemptForgotten", "--seeds-max", "0"]);
+    let (output, said) = sim(&["planted", "--fault", "AttemptForgotten", "--seeds-max", "0"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("NOT CAUGHT") && said.contains("0 of 1"), "{said}");
-}
-
-#[test]
-fn the_list_has_all_of_them_and_an_unknown_one_is_wrong_usage() {
-    let (output, said) = planted(&["--list"]);
-    assert_eq!(output.status.code(), Some(0));
-    assert_eq!(said.lines().count(), probe::Plant::ALL.len());
-    let (output, _) = planted(&["--fault", "Nonsense"]);
-    assert_eq!(output.status.code(), Some(2));
 }

@@ -1,8 +1,8 @@
-//! What the probes' lists name stands in the product, and the other way round.
+//! The probes' lists and the product's source name the same paths, points and limits.
 
 use std::{collections::BTreeSet, fs, io, path::Path};
 
-use probe::{Limit, PATHS, Plant, Point};
+use probe::{Limit, PATHS, Point};
 
 /// Where the product is, from here.
 const PRODUCT: &[&str] = &["../actors/control/src", "../actors/repo/src", "../actors/src", "../node/src"];
@@ -46,12 +46,15 @@ fn every_path_is_recorded_at_one_place() {
 }
 
 #[test]
-fn every_planted_fault_and_every_rare_point_stands_in_the_product() {
+fn every_rare_point_stands_in_the_product() {
     let product = product();
-    let plants: BTreeSet<&str> = arguments(&product, "probe::planted(Plant::", ')').into_iter().collect();
-    assert_eq!(plants, Plant::ALL.iter().map(|plant| plant.name()).collect());
     let points: BTreeSet<&str> = arguments(&product, "probe::buggify(Point::", ')').into_iter().collect();
     assert_eq!(points, Point::ALL.iter().map(|point| point.name()).collect());
+}
+
+#[test]
+fn the_product_contains_no_planted_fault() {
+    assert!(!product().contains("probe::planted"), "planted faults belong in sim/faults");
 }
 
 #[test]

@@ -1,9 +1,15 @@
-//! Shows that the scenarios find bugs: switches on one planted fault after the other, and
-//! plays seeds until one of them fails.
+//! Planted faults: deliberate bugs which show that the scenarios find bugs.
+//!
+//! The product's source contains none of them. `copy` applies the `edits` to a copy of the workspace and runs the
+//! simulator that is built from it. There, `Search` switches on one fault after the other, and plays seeds until one
+//! of them fails.
 //!
 //! Invariant: a fault counts as found only if the same seed passes without it.
 
+pub mod copy;
+pub mod edits;
 pub mod list;
+pub mod switch;
 
 use std::{
     sync::{
@@ -14,7 +20,6 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use probe::Plant;
 
 use self::list::Fault;
 use crate::{
@@ -23,6 +28,9 @@ use crate::{
     scenario::Scenario,
 };
 
+/// Whether this program was built from the copy. `sim/faults/switch.toml` sets it there.
+pub const IS_COPY: bool = false;
+
 /// How much of what failed fits in a line of the table.
 const TOLD_CHARS: usize = 110;
 
@@ -30,7 +38,7 @@ const TOLD_CHARS: usize = 110;
 #[derive(Debug, Clone)]
 pub struct Search {
     /// Only this fault; none: all.
-    pub fault: Option<Plant>,
+    pub fault: Option<&'static Fault>,
     /// Seeds of each scenario after which a fault counts as not found.
     pub seeds_max: u64,
     /// The first seed.
@@ -59,11 +67,17 @@ enum End {
     },
 }
 
+/// Fails unless this program contains the faults. Without them, a run with a fault would pass.
+pub fn check_present() -> anyhow::Result<()> {
+    ensure!(IS_COPY, "this build has no planted faults: use `sim planted` or `sim replay --plant`, which build them");
+    Ok(())
+}
+
 /// Prints what is planted.
 pub fn print_list() {
     for fault in list::all() {
         let scenarios: Vec<&str> = fault.scenarios.iter().map(|scenario| scenario.name).collect();
-        println!("{:22} {:9} {}; {}", fault.plant.name(), fault.breaks, fault.wrong, scenarios.join(", "));
+        println!("{:22} {:9} {}; {}", fault.name, fault.breaks, fault.wrong, scenarios.join(", "));
     }
 }
 
@@ -71,10 +85,10 @@ impl Search {
     /// Looks for the faults, and prints how each was found. True if all were, and nothing
     /// else.
     pub fn run(&self) -> anyhow::Result<bool> {
-        ensure!(probe::LIVE, "this build has no planted faults: build `sim` with debug assertions");
+        check_present()?;
         println!("{:22} {:9} {:>5} {:22} caught by", "fault", "breaks", "runs", "scenario, seed");
         let (mut all, mut found) = (0, 0);
-        for fault in list::named(self.fault) {
+        for fault in list::all().filter(|fault| self.fault.is_none_or(|only| only.name == fault.name)) {
             all += 1;
             found += u64::from(self.look_for(fault)?);
         }
@@ -82,8 +96,8 @@ impl Search {
         Ok(found == all)
     }
 
-    fn look_for(&self, fault: &Fault) -> anyhow::Result<bool> {
-        let (name, breaks) = (fault.plant.name(), fault.breaks);
+    fn look_for(&self, fault: &'static Fault) -> anyhow::Result<bool> {
+        let (name, breaks) = (fault.name, fault.breaks);
         let (mut first, mut is_clean) = (0, true);
         loop {
             match self.search(fault, first)? {
@@ -114,7 +128,7 @@ impl Search {
     }
 
     /// Plays the fault's scenarios in turn, from this run on, until one fails.
-    fn search(&self, fault: &Fault, first: u64) -> anyhow::Result<End> {
+    fn search(&self, fault: &'static Fault, first: u64) -> anyhow::Result<End> {
         let scenarios = fault.scenarios;
         let end = self.seeds_max.checked_mul(scenarios.len() as u64).context("too many seeds")?;
         let (next, struck) = (AtomicU64::new(first), AtomicU64::new(0));
@@ -127,7 +141,7 @@ impl Search {
             }
             let turn = number % scenarios.len() as u64;
             let (scenario, seed) = (scenarios[turn as usize], self.from + number / scenarios.len() as u64);
-            let failure = match run_apart(scenario, &Run { plant: Some(fault.plant), ..Run::of(seed) }) {
+            let failure = match run_apart(scenario, &Run { plant: Some(fault), ..Run::of(seed) }) {
                 Ok(report) => {
                     struck.fetch_add(report.struck, Ordering::Relaxed);
                     report.failure

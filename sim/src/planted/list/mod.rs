@@ -1,22 +1,19 @@
-//! The planted faults: what is wrong with each, what it breaks, and where that has to show.
+//! The list of planted faults, with the invariant that each breaks and the scenarios that should catch it.
 //!
-//! Each stands in the product as `probe::planted(Plant::…)`, at the place where somebody
-//! could have made the mistake. One that is found in no scenario means that a checker, a
-//! workload or an aimed fault is missing.
+//! The edits that plant a fault are in `sim/faults/`, under the same name. A fault that no scenario catches shows that
+//! a checker, a workload or an aimed fault is missing.
 
 mod clients;
 mod orchestrators;
 mod pruning;
-
-use probe::Plant;
 
 use crate::scenario::Scenario;
 
 /// One planted fault.
 #[derive(Debug)]
 pub struct Fault {
-    /// The place of the fault.
-    pub plant: Plant,
+    /// The name that switches it on.
+    pub name: &'static str,
     /// A description of the fault, in one sentence.
     pub wrong: &'static str,
     /// The invariant that it breaks, as numbered in `ARCHITECTURE.md`.
@@ -25,23 +22,25 @@ pub struct Fault {
     pub scenarios: &'static [&'static Scenario],
 }
 
-/// All of them, in the order of `Plant`.
+/// All faults.
 pub fn all() -> impl Iterator<Item = &'static Fault> {
     [orchestrators::FAULTS, clients::FAULTS, pruning::FAULTS].into_iter().flatten()
 }
 
-/// The faults of this name, or all.
-pub fn named(name: Option<Plant>) -> impl Iterator<Item = &'static Fault> {
-    all().filter(move |fault| name.is_none_or(|name| name == fault.plant))
+/// The fault of this name.
+pub fn find(name: &str) -> Option<&'static Fault> {
+    all().find(|fault| fault.name == name)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
     fn every_planted_fault_is_listed_once_and_has_a_scenario() {
-        assert!(all().map(|fault| fault.plant).eq(Plant::ALL.iter().copied()));
+        assert_eq!(all().map(|fault| fault.name).collect::<BTreeSet<_>>().len(), all().count());
         assert!(all().all(|fault| !fault.scenarios.is_empty() && !fault.wrong.is_empty()));
     }
 }
