@@ -20,7 +20,6 @@ use std::{
 };
 
 use env::{Blocking, Disk, Env, run_blocking};
-use probe::Plant;
 use protocol::failure::Failure;
 use redb::{Database, Durability, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
 
@@ -145,9 +144,7 @@ impl What {
             if was_left {
                 probe::sometimes("a database that a crash left unmade is made");
             }
-            if !probe::planted(Plant::HalfMadeIsDamage) {
-                disk.replace(&unmade, &[]).map_err(failed)?;
-            }
+            disk.replace(&unmade, &[]).map_err(failed)?;
             file.set_len(0).map_err(failed)?;
         }
         let database = open(file).map_err(|error| self.failure(&disk.place(), &error))?;

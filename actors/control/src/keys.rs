@@ -3,7 +3,6 @@
 //! Invariant: a person's own machine seals to no key but one that somebody there has agreed to, and no machine to one
 //! that its domain does not name.
 
-use probe::Plant;
 use protocol::{decided::Ownership, format::escrow::EscrowKey};
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +18,7 @@ pub struct Consent {
 impl Consent {
     /// To which key the machine seals while its domain names this one.
     pub fn seals_to(&self, asked: Option<EscrowKey>) -> Option<EscrowKey> {
-        let follows = self.ownership == Ownership::Company || probe::planted(Plant::EscrowUnasked);
+        let follows = self.ownership == Ownership::Company;
         asked.filter(|_| follows || self.escrow == asked)
     }
 }

@@ -62,7 +62,7 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, ClusterId, DomainId, LeaseId, PublicKey, RepositoryId, TokenId},
     limits,
-    record::{Keyset, TokenTerms},
+    record::Keyset,
     time::UnixMillis,
 };
 use prune_orders::PruneOrders;
@@ -351,11 +351,6 @@ impl Ledger {
     /// uses, nobody needs its release value any more.
     pub fn welcomed(&self, token: &TokenId) -> u32 {
         self.tokens.get(token).map_or(0, |used| used.welcomed)
-    }
-
-    /// How many more clients may redeem the token of these terms.
-    pub fn uses_left(&self, terms: &TokenTerms) -> u32 {
-        terms.uses.saturating_sub(self.redeemed(&terms.token))
     }
 
     /// The tokens that were shown by more keys than they have uses: the operator

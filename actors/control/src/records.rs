@@ -21,7 +21,6 @@ use std::{
     sync::Arc,
 };
 
-use probe::Plant;
 use protocol::{
     codec::DecodeError,
     ids::{ClientId, ClusterId, DomainId, Hash, NodeId, PublicKey, RepositoryId, TokenId},
@@ -111,11 +110,6 @@ impl RecordSet {
         }
         let Some(head) = self.kept.get(&record.place()) else { return Inserted::New };
         match rank(record).cmp(&rank(head)) {
-            std::cmp::Ordering::Greater
-                if probe::planted(Plant::MergeByArrival) && record.version() == head.version() =>
-            {
-                Inserted::Superseded
-            }
             std::cmp::Ordering::Greater => Inserted::New,
             std::cmp::Ordering::Equal => Inserted::Known,
             std::cmp::Ordering::Less => Inserted::Superseded,
@@ -426,9 +420,7 @@ impl RecordSet {
 
     /// Whether a token was revoked.
     pub fn token_revoked(&self, id: &TokenId) -> bool {
-        let terms = self.winner(&Subject::Token(*id)).filter(|_| probe::planted(Plant::RevocationOutbid));
-        let is_later = |revocation: &Record| terms.is_none_or(|terms| terms.version() <= revocation.version());
-        self.winner(&Subject::TokenRevocation(*id)).is_some_and(is_later)
+        self.winner(&Subject::TokenRevocation(*id)).is_some()
     }
 }
 

@@ -1,8 +1,7 @@
-//! Where the simulator looks into the product, and where it meddles: interesting
-//! paths that were taken (`sometimes`), rare but legal behaviour (`buggify`), smaller sizes (`limit`), and
-//! faults that are there to be found (`planted`).
+//! The simulator's instrumentation of the product: coverage points (`sometimes`), rare but legal behaviour
+//! (`buggify`) and smaller sizes (`limit`).
 //!
-//! Invariant: without `debug_assertions` none of it exists: the four functions are
+//! Invariant: without `debug_assertions` none of it exists: the three functions are
 //! constants there, and what stands behind an `if` on them is not compiled in. With
 //! them, nothing happens either until somebody switches it on, which only the simulator
 //! and some tests do. The switches belong to the process, so the simulator runs one seed in each.
@@ -14,7 +13,6 @@
 mod absent;
 mod limit;
 mod names;
-mod plant;
 mod point;
 #[cfg(debug_assertions)]
 mod switches;
@@ -22,10 +20,9 @@ mod switches;
 #[cfg(not(debug_assertions))]
 use absent as switches;
 pub use limit::Limit;
-pub use plant::Plant;
 pub use point::Point;
 /// What the simulator switches, and what it reads afterwards.
-pub use switches::{buggified, loosen, plant, reached, shrink, struck};
+pub use switches::{buggified, loosen, reached, shrink};
 
 /// Whether this build has probes at all.
 pub const LIVE: bool = cfg!(debug_assertions);
@@ -98,13 +95,6 @@ pub fn buggify(point: Point) -> bool {
 #[inline(always)]
 pub fn limit(limit: Limit, usual: usize) -> usize {
     usual.min(switches::ceiling(limit))
-}
-
-/// Whether to do here what is wrong.
-#[must_use]
-#[inline(always)]
-pub fn planted(plant: Plant) -> bool {
-    switches::strikes(plant)
 }
 
 #[cfg(test)]

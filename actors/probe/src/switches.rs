@@ -7,18 +7,12 @@ use std::{
     collections::BTreeMap,
     sync::{
         Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
 
-use crate::{ALWAYS_PPM, Limit, Plant, Point};
+use crate::{ALWAYS_PPM, Limit, Point};
 
-/// Which fault is planted.
-static PLANTED: AtomicU8 = AtomicU8::new(NOTHING);
-const NOTHING: u8 = u8::MAX;
-const _: () = assert!(Plant::ALL.len() < NOTHING as usize);
-/// How often it has struck.
-static STRUCK: AtomicU64 = AtomicU64::new(0);
 /// How often each path was taken.
 static REACHED: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
 
@@ -41,14 +35,6 @@ fn lock_reached() -> MutexGuard<'static, BTreeMap<&'static str, u64>> {
 
 pub(crate) fn reach(name: &'static str) {
     *lock_reached().entry(name).or_default() += 1;
-}
-
-pub(crate) fn strikes(plant: Plant) -> bool {
-    let strikes = PLANTED.load(Relaxed) == plant as u8;
-    if strikes {
-        STRUCK.fetch_add(1, Relaxed);
-    }
-    strikes
 }
 
 pub(crate) fn draw(point: Point) -> bool {
@@ -77,11 +63,6 @@ fn mix(state: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// Plants one fault, or none, in this process.
-pub fn plant(plant: Option<Plant>) {
-    PLANTED.store(plant.map_or(NOTHING, |plant| plant as u8), Relaxed);
-}
-
 /// Switches rare behaviour on: each point by its share, in millionths, drawn from this seed.
 pub fn loosen(seed: u64, share_ppm: impl Fn(Point) -> u32) {
     for (number, point) in (1_u64..).zip(Point::ALL) {
@@ -106,9 +87,4 @@ pub fn reached() -> Vec<(&'static str, u64)> {
 /// How often each point has said yes in this process.
 pub fn buggified() -> Vec<(Point, u64)> {
     Point::ALL.iter().map(|point| (*point, DICE[*point as usize].yes.load(Relaxed))).collect()
-}
-
-/// How often the planted fault has struck in this process.
-pub fn struck() -> u64 {
-    STRUCK.load(Relaxed)
 }

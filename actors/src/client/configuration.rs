@@ -9,7 +9,6 @@ use control::{
     RecordSet, orders,
     policy::{Layers, Member, Selection},
 };
-use probe::Plant;
 use protocol::{
     codec,
     crypto::sealed::SealingSecret,
@@ -76,8 +75,7 @@ impl Configuration {
         let verified = Verified(opened.iter().map(|record| *record.hash()).collect());
         let mut records = trust.records();
         records.insert_all(opened);
-        let is_old = |number| number < trust.keyset_floor && !probe::planted(Plant::KeysetRollsBack);
-        if records.keyset().is_none_or(|(number, _)| is_old(number)) {
+        if records.keyset().is_none_or(|(number, _)| number < trust.keyset_floor) {
             return Err(Failure::denied("the orchestrator sent an outdated keyset: it is lagging or compromised"));
         }
         let domain = records.domain(domain).cloned().ok_or_else(|| forged("this client's domain"))?;

@@ -1,7 +1,6 @@
 //! Enrolls a machine in a cluster with a token.
 
 use env::{Env, disk::Guard};
-use probe::Plant;
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
@@ -50,9 +49,7 @@ pub async fn join_cluster(env: &Env, token: &Token, name: &str) -> Result<Joined
         None => {
             Profile::check_vacant(&*env.disk)?;
             let profile = Profile::create(&*env.rng, token.id(), &trust);
-            if !probe::planted(Plant::KeysSavedLate) {
-                profile.save(&*env.disk)?;
-            }
+            profile.save(&*env.disk)?;
             profile
         }
     };
@@ -127,14 +124,8 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
     }
     profile.learn(link.trust());
     // On disk before the acknowledgement: after it the release value may be gone.
-    let late = probe::planted(Plant::WelcomeSavedLate);
-    if !late {
-        profile.save(&*env.disk)?;
-    }
+    profile.save(&*env.disk)?;
     link.call(wire::Acknowledge { token: token.id() }).await?;
-    if late {
-        profile.save(&*env.disk)?;
-    }
     Ok(Joined { enrollment, is_name_in_use })
 }
 

@@ -20,7 +20,7 @@ use env::{
     Env, TicketedStore,
     store::{StoreError, Throttle},
 };
-use probe::{Plant, Point};
+use probe::Point;
 use protocol::{
     failure::{Code, Failure},
     ids::{LeaseId, RepositoryId},
@@ -94,12 +94,8 @@ impl TicketedObjects {
     async fn put_once(&self, lease: LeaseId, key: ObjectKey, body: &Bytes) -> Result<(), Attempt> {
         let objects = vec![PutRequest { key, len: body.len() as u64 }];
         let call = MintPuts { lease, repository: self.repository, objects };
-        let failovers = self.link.report().failovers;
         let tickets = self.link.call_checked(call, |tickets| self.check(&key, body.len(), tickets)).await;
         let tickets = tickets.map_err(|failure| self.failed(failure))?;
-        if self.link.report().failovers > failovers && probe::planted(Plant::FailoverIsStored) {
-            return Ok(());
-        }
         let ticket = tickets.first().ok_or_else(|| self.failed(no_ticket()))?;
         let stored = match self.writing.as_ref().and_then(|writing| writing.throttle.clone()) {
             Some(throttle) => self.ticketed.put_slowly(ticket, body.clone(), throttle).await,
@@ -107,9 +103,7 @@ impl TicketedObjects {
         };
         match stored {
             Ok(()) => Ok(()),
-            Err(StoreError::Exists { .. }) if probe::planted(Plant::ExistsIsStored) => Ok(()),
             Err(StoreError::Exists { .. }) => self.look(&key, body).await,
-            Err(StoreError::Unclear { .. }) if probe::planted(Plant::UnclearIsStored) => Ok(()),
             Err(error) => Err(Attempt::of_put(error)),
         }
     }
@@ -119,7 +113,7 @@ impl TicketedObjects {
     fn check(&self, key: &ObjectKey, len: usize, tickets: &[PutTicket]) -> Result<(), Failure> {
         let fits = |ticket: &PutTicket| is_for(ticket, self.ticketed.object_at(&ticket.path).as_deref(), key, len);
         match tickets {
-            [ticket] if fits(ticket) || probe::planted(Plant::TicketBelieved) => Ok(()),
+            [ticket] if fits(ticket) => Ok(()),
             _ => Err(elsewhere(key)),
         }
     }
@@ -413,11 +407,6 @@ impl Objects for TicketedObjects {
     }
 
     async fn gone(&self, objects: &[ExpectedObject]) -> Result<Vec<ExpectedObject>, RepoError> {
-        // A second look hides these mistakes: whoever makes one leaves that out as well.
-        let hidden = [Plant::UnclearIsStored, Plant::ExistsIsStored, Plant::TicketBelieved];
-        if hidden.into_iter().any(probe::planted) {
-            return Ok(Vec::new());
-        }
         let missing = not_found(self, objects).await?;
         if missing.is_empty() {
             return Ok(missing);

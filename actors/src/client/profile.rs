@@ -12,7 +12,6 @@ use std::{collections::BTreeMap, time::Duration};
 
 use control::keys::Consent;
 use env::{Disk, Env, Rng, disk::Guard};
-use probe::Plant;
 use protocol::{
     crypto::sign::{Signed, Signer},
     decided::{ClientKeys, Enrollment},
@@ -209,7 +208,6 @@ impl Profile {
     pub fn check_floors(&self, versions: &[(Subject, Version)]) -> Result<(), Failure> {
         let floor = |subject| self.floors.get(subject).copied().unwrap_or_default();
         match versions.iter().find(|(subject, version)| *version < floor(subject)) {
-            _ if probe::planted(Plant::PolicyRollsBack) => Ok(()),
             None => Ok(()),
             Some((subject, version)) => Err(Failure::denied(format!(
                 "the orchestrator sent version {version} of {subject:?}, but version {} is already known: it is \

@@ -14,7 +14,6 @@ use std::{
 
 use control::{health, policy::Values};
 use env::Env;
-use probe::Plant;
 use protocol::{
     crypto::{sealed, sign},
     decided::{Cause, DETAILS, OrderAnswer, Run},
@@ -87,10 +86,7 @@ impl Scheduler {
         self.note(|log| {
             for order in log.unanswered.clone() {
                 probe::sometimes("an order was interrupted by a restart");
-                match probe::planted(Plant::OrderRepeated) {
-                    true => log.give_back(&order),
-                    false => log.answer(OrderAnswer { order, run, details: None }),
-                }
+                log.answer(OrderAnswer { order, run, details: None });
             }
         })
         .await;

@@ -13,7 +13,6 @@ use std::{
 };
 
 use env::Env;
-use probe::Plant;
 use protocol::failure::Failure;
 
 use crate::{consensus::Log, small_file};
@@ -32,7 +31,7 @@ impl Began {
     pub async fn check(env: &Env, log: &Log) -> Result<Self, Failure> {
         let (disk, noted) = (&*env.disk, is_noted(env)?);
         let is_gone = log.is_lost() || noted && !log.has_begun().await;
-        if is_gone && !probe::planted(Plant::LostLogVotes) {
+        if is_gone {
             return Err(Failure::corrupt(format!(
                 "the Raft log in {} is lost, so this node can no longer vote: replace it with a node that has an \
                  empty data directory (`nuthatch orchestrator add` with --replace)",

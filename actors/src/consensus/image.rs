@@ -10,7 +10,6 @@ use std::{fmt, sync::Arc};
 
 use control::{Ledger, ledger::PartKey};
 use env::{Env, run_blocking};
-use probe::Plant;
 use protocol::{
     codec::{self, DecodeError},
     decided::levels::{self, Levels},
@@ -100,9 +99,9 @@ impl Images {
             return Ok(false);
         }
         let (before, next) = (written.take(), new.clone());
-        let unsynced = probe::planted(Plant::ImageUnsynced);
-        let durability = if unsynced { Durability::None } else { Durability::Immediate };
-        self.database.write(durability, move |transaction| write(transaction, before.as_ref(), &next)).await?;
+        self.database
+            .write(Durability::Immediate, move |transaction| write(transaction, before.as_ref(), &next))
+            .await?;
         *written = Some(new.image.clone());
         self.kept.write(|kept| *kept = Some(new));
         Ok(true)

@@ -10,7 +10,7 @@ use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
     storage::{RaftLogStorage as _, RaftStateMachine, Snapshot},
 };
-use probe::{Plant, Point};
+use probe::Point;
 use protocol::decided::Outcome;
 use tokio::sync::watch;
 
@@ -116,10 +116,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         let image = Image(Arc::new(self.ledger.read().clone()));
-        let mut last_log_id = self.applied;
-        if let Some(last) = last_log_id.as_mut().filter(|_| probe::planted(Plant::SnapshotMisnumbered)) {
-            last.index += 1;
-        }
+        let last_log_id = self.applied;
         let snapshot_id = last_log_id.map_or(0, |last| last.index).to_string();
         let meta = SnapshotMeta { last_log_id, last_membership: self.membership.clone(), snapshot_id };
         Builder { kept: Kept { meta, image }, store: self.store.clone() }

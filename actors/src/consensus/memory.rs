@@ -13,7 +13,6 @@ use std::{
 };
 
 use control::voting::promises::{Promises, is_forgotten};
-use probe::Plant;
 use protocol::{
     failure::{Code, Failure},
     ids::NodeId,
@@ -117,7 +116,7 @@ impl Memory {
         if met.contains(&node) {
             return Ok(());
         }
-        if is_forgotten(kept, remembered) && !probe::planted(Plant::OldDiskVotes) {
+        if is_forgotten(kept, remembered) {
             let Promise { term, index, .. } = remembered.unwrap_or_default();
             let why = format!(
                 "orchestrator {node} recorded that this node acknowledged log entry {index} in term {term}, but this \

@@ -31,7 +31,7 @@ use openraft::{
     Config, SnapshotPolicy,
     error::{ClientWriteError, InitializeError, RaftError},
 };
-use probe::{Plant, Point};
+use probe::Point;
 use protocol::{
     codec,
     decided::{Command, Decided, Entry, Lease, Outcome, View, levels::Levels},
@@ -338,8 +338,7 @@ impl Core {
     /// Writes one entry, if this node leads.
     async fn write(&self, commands: Vec<Command>) -> Result<wire::Decision, Failure> {
         self.check_levels(&commands)?;
-        let clock = || if probe::planted(Plant::ClockAlone) { Some(self.clocks.own()) } else { self.clocks.majority() };
-        let entry = Entry { at: clock(), commands };
+        let entry = Entry { at: self.clocks.majority(), commands };
         match self.raft.client_write(entry).await {
             Ok(written) => {
                 let outcomes = written.data.into_iter().map(without_view).collect();
@@ -384,9 +383,6 @@ impl Core {
     /// The decided index. Nothing decided before this call lies beyond it: the index is
     /// taken first, and then a majority confirms that this node still leads.
     async fn read_index(&self) -> Result<u64, Failure> {
-        if probe::planted(Plant::ReadUnconfirmed) {
-            return Ok(*self.progress.borrow());
-        }
         let read = self.raft.get_read_log_id().await;
         let (read, _) =
             read.map_err(|error| Failure::retry(format!("this orchestrator is not the leader: {error}")))?;

@@ -6,7 +6,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use probe::{Plant, Point};
+use probe::Point;
 use protocol::{
     codec,
     decided::{Command, Outcome},
@@ -147,10 +147,6 @@ impl State {
 fn answer(batch: Vec<Pending>, decision: Result<wire::Decision, Failure>) {
     match decision {
         Ok(wire::Decision { index, outcomes }) if outcomes.len() == batch.len() => {
-            let mut batch = batch;
-            if probe::planted(Plant::AnswersSwapped) {
-                batch.reverse();
-            }
             for (pending, outcome) in batch.into_iter().zip(outcomes) {
                 let _ = pending.reply.send(Ok((index, outcome)));
             }

@@ -21,7 +21,6 @@ use openraft::{
     LogState, OptionalSend, RaftLogReader, Vote,
     storage::{LogFlushed, RaftLogStorage},
 };
-use probe::Plant;
 use protocol::{
     codec,
     decided::levels::{self, Levels},
@@ -105,7 +104,6 @@ impl Store {
         let read = database.read(read).map_err(|error| database.failure(&error))?;
         let ((promised, promises), committed, purged, is_lost) = read;
         // Nobody gets an image before it has voted, or followed a vote. What this life writes must not hide that.
-        let is_lost = is_lost && !probe::planted(Plant::VoteForgotten);
         if is_lost {
             let note = |transaction: &redb::WriteTransaction| {
                 transaction.open_table(META)?.insert(LOST, codec::encode(&true).as_slice())?;
@@ -150,13 +148,12 @@ impl Store {
         self.committed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs one write transaction, durable when it returns unless `lazy`.
-    async fn write<F>(&self, lazy: bool, work: F) -> Result<(), StorageError>
+    /// Runs one write transaction, which is durable when this returns.
+    async fn write<F>(&self, work: F) -> Result<(), StorageError>
     where
         F: FnOnce(&redb::WriteTransaction) -> Io<()> + Send + 'static,
     {
-        let durability = if lazy { Durability::None } else { Durability::Immediate };
-        self.database.write(durability, work).await.map_err(|error| self.write_error(error))
+        self.database.write(Durability::Immediate, work).await.map_err(|error| self.write_error(error))
     }
 
     /// Says in the log of the program what to do: what openraft makes of it does not.
@@ -172,7 +169,7 @@ impl Store {
 
     async fn write_meta<T: Serialize>(&self, key: &'static str, value: &T) -> Result<(), StorageError> {
         let bytes = codec::encode(value);
-        self.write(false, move |transaction| {
+        self.write(move |transaction| {
             transaction.open_table(META)?.insert(key, bytes.as_slice())?;
             Ok(())
         })
@@ -260,9 +257,6 @@ impl RaftLogStorage<TypeConfig> for Store {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError> {
-        if probe::planted(Plant::VoteForgotten) {
-            return Ok(());
-        }
         self.write_meta(VOTE, vote).await
     }
 
@@ -270,8 +264,7 @@ impl RaftLogStorage<TypeConfig> for Store {
     /// answer "linearizable" reads from before acknowledged writes.
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError> {
         let vote: Option<Vote<u64>> = self.read_meta(VOTE)?;
-        let committed = probe::planted(Plant::RestartedLeaderLeads) && vote.is_some_and(|vote| vote.committed);
-        Ok(vote.map(|vote| Vote { committed, ..vote }))
+        Ok(vote.map(|vote| Vote { committed: false, ..vote }))
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
@@ -294,8 +287,7 @@ impl RaftLogStorage<TypeConfig> for Store {
             entries.iter().map(|entry| (entry.log_id.index, codec::encode(entry))).collect();
         let committed = codec::encode(&*self.committed());
         let promises = self.memory.unsaved().map(|promises| codec::encode(&promises));
-        let lazy = probe::planted(Plant::LogAppendsUnsynced);
-        self.write(lazy, move |transaction| {
+        self.write(move |transaction| {
             let mut table = transaction.open_table(ENTRIES)?;
             for (index, bytes) in &entries {
                 table.insert(index, bytes.as_slice())?;
@@ -318,7 +310,7 @@ impl RaftLogStorage<TypeConfig> for Store {
 
     async fn truncate(&mut self, from: LogId) -> Result<(), StorageError> {
         probe::sometimes("entries that were never decided are cut off the log");
-        self.write(false, move |transaction| {
+        self.write(move |transaction| {
             transaction.open_table(ENTRIES)?.retain_in(from.index.., |_, _| false)?;
             Ok(())
         })
@@ -337,7 +329,7 @@ impl RaftLogStorage<TypeConfig> for Store {
             return Err(openraft::StorageIOError::write(&failure).into());
         }
         let mark = codec::encode(&through);
-        self.write(false, move |transaction| {
+        self.write(move |transaction| {
             transaction.open_table(META)?.insert(PURGED, mark.as_slice())?;
             transaction.open_table(ENTRIES)?.retain_in(..=through.index, |_, _| false)?;
             Ok(())

@@ -6,7 +6,6 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use probe::Plant;
 use protocol::failure::Failure;
 use tokio::sync::Mutex;
 
@@ -28,8 +27,7 @@ impl Syncs {
     {
         let on_arrival = self.begun.load(Ordering::SeqCst);
         let mut succeeded = self.succeeded.lock().await;
-        if *succeeded > on_arrival || (probe::planted(Plant::LookTooOld) && *succeeded == on_arrival && on_arrival > 0)
-        {
+        if *succeeded > on_arrival {
             probe::sometimes("a look at the leader is shared");
             return Ok(());
         }

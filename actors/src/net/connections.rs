@@ -12,7 +12,6 @@ use std::{
 };
 
 use control::network::places::Places;
-use probe::Plant;
 use protocol::{ids::PublicKey, limits};
 use quinn::{Connection, VarInt};
 
@@ -209,7 +208,7 @@ impl Listing {
             Some(place) => place.instead_of,
             None => Some(own),
         };
-        let Some((key, id)) = leaves.filter(|_| !probe::planted(Plant::StrangersUnbounded)) else { return };
+        let Some((key, id)) = leaves else { return };
         let entries = self.by_key.get(&key).into_iter().flatten();
         for entry in entries.filter(|entry| entry.connection.stable_id() == id) {
             entry.connection.close(CLOSE_FULL, b"too many unauthenticated connections: try again");
@@ -231,7 +230,7 @@ impl Listing {
 
 impl Entry {
     fn take(&mut self, rank: Rank) {
-        if rank == Rank::Refused && !probe::planted(Plant::RevokedStays) {
+        if rank == Rank::Refused {
             self.connection.close(CLOSE_DENIED, REVOKED);
         } else if self.rank == Rank::Member && rank == Rank::Stranger {
             self.connection.close(CLOSE_DENIED, REMOVED);

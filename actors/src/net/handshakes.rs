@@ -17,7 +17,6 @@ use std::{
 };
 
 use control::network::places::Places;
-use probe::Plant;
 use protocol::limits;
 use quinn::Connection;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -105,11 +104,7 @@ impl Handshakes {
 
     fn take(&self, from: SocketAddr, now: Duration) -> Option<Place> {
         let (stay, lost) = oneshot::channel();
-        let mut places = self.places();
-        if places.is_full() && probe::planted(Plant::PlacesByArrival) {
-            return None;
-        }
-        let number = places.take(stay, from.ip(), now)?.number;
+        let number = self.places().take(stay, from.ip(), now)?.number;
         Some(Place { handshakes: self.clone(), number, lost })
     }
 }

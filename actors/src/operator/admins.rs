@@ -8,7 +8,6 @@ use std::{collections::BTreeSet, time::Duration};
 
 use control::RecordSet;
 use futures_util::future::join_all;
-use probe::Plant;
 use protocol::{
     crypto::sign::Signer,
     failure::Failure,
@@ -163,8 +162,7 @@ impl Operator {
     pub(super) async fn known_to_most(&self, roster: &Roster, subjects: Vec<Subject>) -> Result<Vec<Record>, Failure> {
         let call = wire::GetRecords { all: true, ..wire::GetRecords::about(subjects) };
         let known = self.ask_most(roster, |node| self.list_records(Some(node), call.clone())).await?;
-        let believed = if probe::planted(Plant::OneKnowsAll) { 1 } else { known.len() };
-        Ok(known.into_iter().take(believed).flatten().collect())
+        Ok(known.into_iter().flatten().collect())
     }
 
     /// Has most orchestrators keep records.

@@ -12,7 +12,6 @@ use std::{
 
 use control::RecordSet;
 use futures_util::future::join_all;
-use probe::Plant;
 use protocol::{
     decided::Command,
     failure::{Code, Failure},
@@ -69,9 +68,7 @@ impl Acts {
             for (record, entered) in next.iter().zip(entered) {
                 match entered {
                     // What was entered after it is entered once, though it is told again.
-                    Err(failure) if failure.code == Code::Retry && !probe::planted(Plant::ActGivenUp) => {
-                        return Err(failure);
-                    }
+                    Err(failure) if failure.code == Code::Retry => return Err(failure),
                     // Its author may have been removed since: then nobody believes it anyway.
                     Err(failure) => tracing::warn!(%failure, "cannot add an admin action to the audit trail"),
                     Ok(()) => {}

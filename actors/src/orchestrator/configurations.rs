@@ -10,7 +10,6 @@ use std::{
 };
 
 use control::{Ledger, RecordSet, orders, policy::Selection};
-use probe::Plant;
 use protocol::{
     decided::Enrollment,
     failure::Failure,
@@ -74,9 +73,6 @@ impl Configurations {
     pub fn update(&self, records: &RecordSet) {
         let mut followed = self.domains.lock().unwrap_or_else(PoisonError::into_inner);
         followed.retain(|_, sender| sender.receiver_count() > 0);
-        if probe::planted(Plant::NewsUntold) {
-            return;
-        }
         for (domain, sender) in followed.iter() {
             replace(sender, domain, records);
         }

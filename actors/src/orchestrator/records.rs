@@ -10,7 +10,6 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use control::records::{RecordSet, Sifted, reconcile::Direction};
 use env::{Blocking, Env, run_blocking};
-use probe::Plant;
 use protocol::{
     codec,
     failure::Failure,
@@ -253,8 +252,7 @@ impl State {
             }
             Ok(())
         };
-        let durability = if probe::planted(Plant::RecordsUnsynced) { Durability::None } else { Durability::Immediate };
-        let written = self.database.write(durability, write).await;
+        let written = self.database.write(Durability::Immediate, write).await;
         written.map_err(|error| self.database.failure(&error).message)?;
         self.set.write(|set| set.insert_all(fresh));
         self.change.send_modify(|count| *count += 1);

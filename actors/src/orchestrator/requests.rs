@@ -24,7 +24,6 @@ use std::{
 };
 
 use control::{Ledger, RecordSet, Standing, access::budget::Budgets, may, policy::Selection};
-use probe::Plant;
 use protocol::{
     decided::{Command, Decided, Enrollment},
     failure::Failure,
@@ -197,7 +196,7 @@ async fn permit(context: &Context, incoming: &Incoming) -> Result<Standing, Fail
         }
     }
     let permitted = match may(&standing, &incoming.request) {
-        Err(_) if standing == Standing::Stranger && !probe::planted(Plant::DeniedUnseen) => {
+        Err(_) if standing == Standing::Stranger => {
             context.log.sync().await?;
             let standing = context.standing(&incoming.caller);
             if standing != Standing::Stranger {

@@ -12,7 +12,6 @@ use std::{
 
 use bytes::Bytes;
 use env::{Env, ObjectStore, run_blocking, store::StoreError};
-use probe::Plant;
 use protocol::{
     codec::DecodeError,
     decided::Doubt,
@@ -130,9 +129,7 @@ async fn read(env: &Env, store: &dyn ObjectStore, key: &ObjectKey, others: &[Obj
             Err(StoreError::Archived { is_intended, .. }) => return Err(Failed::Archived { is_intended }),
             Err(error @ StoreError::TooLong { .. }) => return Err(Failed::TooLong(error.to_string())),
             Err(error @ StoreError::Unclear { .. }) => (error.to_string(), false),
-            Err(error @ StoreError::Refused { .. }) if !probe::planted(Plant::RefusedUnjudged) => {
-                (error.to_string(), true)
-            }
+            Err(error @ StoreError::Refused { .. }) => (error.to_string(), true),
             Err(error) => return Err(Failed::Unclear(error.to_string())),
         };
         match attempt {

@@ -7,7 +7,6 @@
 #[cfg(test)]
 mod tests;
 
-use probe::Plant;
 use protocol::{
     failure::Failure,
     ids::{ClientId, NodeId, PublicKey},
@@ -62,10 +61,10 @@ impl Standing {
                 None => Self::Stranger,
             };
         };
-        if holder.keys.tls != *key && !probe::planted(Plant::ReplacedServed) {
+        if holder.keys.tls != *key {
             return Self::Replaced;
         }
-        match records.keys_revoked(&holder.client, holder.authority) && !probe::planted(Plant::RevokedServed) {
+        match records.keys_revoked(&holder.client, holder.authority) {
             true => Self::Revoked,
             false => Self::Client(holder.client),
         }

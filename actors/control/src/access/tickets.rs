@@ -8,7 +8,6 @@
 #[cfg(test)]
 mod tests;
 
-use probe::Plant;
 use protocol::{
     decided::Enrollment,
     failure::Failure,
@@ -26,7 +25,6 @@ pub fn may_put(ledger: &Ledger, client: &ClientId, request: &MintPuts) -> Result
     let enrollment = enrollment(ledger, client)?;
     let lease = ledger
         .open_lease(&request.lease)
-        .or_else(|| ledger.leases(client).next().filter(|_| probe::planted(Plant::AnyLeaseMints)))
         .filter(|lease| lease.client == *client)
         .ok_or_else(|| ledger.ended(client, &request.lease))?;
     if lease.repository != request.repository {
@@ -78,7 +76,7 @@ fn check_put(enrollment: &Enrollment, lease: &OpenLease, object: &PutRequest) ->
     if !is_own(enrollment, key.place) {
         return Err(Failure::denied(format!("{key} belongs to another client or domain")));
     }
-    if key.name.lease != lease.id && !probe::planted(Plant::AnyLeaseMints) {
+    if key.name.lease != lease.id {
         return Err(Failure::denied(format!("{key} does not belong to lease {}", lease.id)));
     }
     let most = match key.place {
@@ -97,10 +95,8 @@ fn check_put(enrollment: &Enrollment, lease: &OpenLease, object: &PutRequest) ->
 /// Whether a place is the client's own, or its domain's.
 fn is_own(enrollment: &Enrollment, place: Place) -> bool {
     match place {
-        Place::Pack(domain) | Place::Index(domain) => {
-            domain == enrollment.domain || probe::planted(Plant::TicketOtherDomain)
-        }
-        Place::Snapshot(client) => client == enrollment.client || probe::planted(Plant::TicketOtherClient),
+        Place::Pack(domain) | Place::Index(domain) => domain == enrollment.domain,
+        Place::Snapshot(client) => client == enrollment.client,
     }
 }
 

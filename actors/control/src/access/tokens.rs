@@ -1,6 +1,5 @@
 //! Decides when a token's enrollment secret is no longer needed.
 
-use probe::Plant;
 use protocol::{ids::TokenId, record::TokenTerms};
 
 use crate::{Ledger, RecordSet};
@@ -8,9 +7,6 @@ use crate::{Ledger, RecordSet};
 /// Whether nobody needs a token's release value any more.
 pub fn is_over(records: &RecordSet, ledger: &Ledger, token: &TokenId) -> bool {
     let all_welcomed = |terms: &TokenTerms| ledger.welcomed(token) >= terms.uses;
-    if probe::planted(Plant::ReleaseKept) {
-        return false;
-    }
     records.token_revoked(token) || records.token(token).is_some_and(all_welcomed)
 }
 

@@ -11,7 +11,6 @@ mod tests;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use probe::Plant;
 use protocol::{
     decided::{Cause, ClientReport, Concern, Enrollment, ForgottenBy, Severity},
     ids::{ClientId, Hash, SnapshotId},
@@ -246,8 +245,7 @@ impl Case<'_> {
 
     fn late(&self) -> Option<Concern> {
         let overdue = self.terms.overdue?;
-        let claimed = self.report.and_then(|report| report.backup).filter(|_| probe::planted(Plant::ReportBelieved));
-        let since = claimed.map(|run| run.at).or(self.protection.newest).unwrap_or(self.joined);
+        let since = self.protection.newest.unwrap_or(self.joined);
         if self.now <= since.plus_secs(overdue.as_secs()) {
             return None;
         }

@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use probe::Plant;
 use protocol::{
     crypto::{
         sealed::SealedBox,
@@ -71,9 +70,6 @@ impl Ledger {
         holder.custody = Some(Custody { kit_kept, ..custody });
         let SealedRing { authority, ring, escrow } = ring;
         let kept = &mut holder.tenure().ring;
-        if probe::planted(Plant::RingReplaced) {
-            *kept = None;
-        }
         let boxes = &mut kept.get_or_insert(SealedRing { authority, ring, escrow: Vec::new() }).escrow;
         for sealed in escrow {
             if boxes.iter().all(|known| known.to != sealed.to) {
@@ -128,13 +124,10 @@ impl Ledger {
         if (enrollment.keys, enrollment.authority) == (succession.keys, authority.number) {
             return Ok((succession, authority, enrollment));
         }
-        if signed.author != enrollment.kit.signing && !probe::planted(Plant::AnyKitSucceeds) {
+        if signed.author != enrollment.kit.signing {
             return Err(Failure::denied("the key replacement is not signed by this client's current recovery kit"));
         }
-        if self.level() >= levels::FLEET
-            && !authority.follows(&enrollment.kit)
-            && !probe::planted(Plant::AnyKitSucceeds)
-        {
+        if self.level() >= levels::FLEET && !authority.follows(&enrollment.kit) {
             return Err(Failure::denied(
                 "the current recovery kit has not certified the new one: upgrade nuthatch on this machine",
             ));

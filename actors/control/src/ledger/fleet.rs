@@ -5,7 +5,6 @@
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
-use probe::Plant;
 use protocol::{
     codec,
     decided::{Alert, AlertChange, ClientReport},
@@ -76,7 +75,7 @@ impl Ledger {
         let last = self.fleet.amendments.values().next_back().map(Arc::as_ref);
         let follows =
             last.map(|(_, last)| last.index.hash()) == after && last.is_none_or(|last| last.0 < record.version());
-        if !follows && !probe::planted(Plant::EditOverwrites) {
+        if !follows {
             return Err(Failure::superseded("somebody else has changed the policies in the meantime"));
         }
         let entry = last.map_or(0, |(_, last)| last.entry) + 1;

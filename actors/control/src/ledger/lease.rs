@@ -11,7 +11,6 @@ use std::{
     sync::Arc,
 };
 
-use probe::Plant;
 use protocol::{
     decided::{ClientUsage, Lease, Mark, ParentSnapshot, SnapshotRecord, View, levels},
     failure::{Code, Failure},
@@ -160,7 +159,7 @@ impl Ledger {
         let hollow = holder.keeping.hollow(repository);
         let chain = holder.chains.entry(*repository).or_default();
         let reuse = self.reuse.entry((*repository, domain)).or_default();
-        if let Some(granted) = chain.granted_for(attempt).filter(|_| !probe::planted(Plant::AttemptForgotten)) {
+        if let Some(granted) = chain.granted_for(attempt) {
             probe::sometimes("a lease is asked for again, by the same attempt");
             return match &chain.lease {
                 Some(lease) if lease.id == granted && lease.lineage == *lineage => Ok(with_view(lease, chain, reuse)),
@@ -170,17 +169,14 @@ impl Ledger {
                 _ => Err(self.ended(client, &granted)),
             };
         }
-        if let Some(after) = after.filter(|after| chain.granted_last().is_some_and(|last| last > *after))
-            && !probe::planted(Plant::AfterIgnored)
-        {
+        if let Some(after) = after.filter(|after| chain.granted_last().is_some_and(|last| last > *after)) {
             probe::sometimes("a lease is refused, since another backup has begun");
             return Err(superseded(&after));
         }
         // A backup that slept through a prune may rely on chunks that it reused before, and that no snapshot holds.
         if after.is_some_and(|after| {
             Some(after) < reuse.pruning.state.fence && !chain.visible().rev().any(|it| it.commit.lease == after)
-        }) && !probe::planted(Plant::FenceIgnored)
-        {
+        }) {
             return Err(Failure::fenced(
                 "the storage was pruned while this backup was paused: start it again, and it keeps what it has uploaded",
             ));
@@ -200,7 +196,6 @@ impl Ledger {
         let newest_first = || chain.visible().rev().filter(is_whole);
         let of_lineage = || newest_first().filter(|snapshot| snapshot.commit.lineage == *lineage);
         let base = of_lineage().next().or_else(|| newest_first().next());
-        let base = if probe::planted(Plant::ForgottenParent) { newest } else { base };
         let lease = OpenLease {
             id,
             client: *client,
@@ -208,10 +203,7 @@ impl Ledger {
             domain,
             granted: self.time.decided(),
             expires: self.time.decided().plus_secs(limits::LEASE_SECS_MAX),
-            epoch: match newest {
-                Some(newest) if probe::planted(Plant::EpochStale) => newest.epoch,
-                _ => reuse.epoch,
-            },
+            epoch: reuse.epoch,
             index: place.index,
             lineage: *lineage,
             parent: base.map(parent),
@@ -242,9 +234,7 @@ impl Ledger {
             Some(lease) if lease.client == *client => lease,
             _ => return self.came_of(client, commit),
         };
-        if !probe::planted(Plant::CommitUnordered) {
-            check(lease, commit)?;
-        }
+        check(lease, commit)?;
         if self.chains(client).any(|chain| chain.snapshots.values().any(|snapshot| snapshot.id == id)) {
             return Err(Failure::invalid(format!("commit {} was made under another lease", id.short())));
         }
@@ -303,9 +293,6 @@ impl Ledger {
                 false => Err(Failure::not_found(format!("no lease {id} was ever granted"))),
             };
         };
-        if probe::planted(Plant::CloseForgotten) {
-            return Ok(());
-        }
         if holder != *client {
             return Err(Failure::denied(format!("lease {id} belongs to another client")));
         }

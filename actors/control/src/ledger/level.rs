@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 
-use probe::Plant;
 use protocol::{
     crypto::sign::Signed,
     decided::{
@@ -77,7 +76,7 @@ impl Ledger {
         let mut count = 0;
         for orchestrator in roster {
             count += 1;
-            if !speak.contains(&orchestrator.key) && !probe::planted(Plant::LevelRaisedAlone) {
+            if !speak.contains(&orchestrator.key) {
                 return Err(Failure::invalid(format!(
                     "{} has not reported that it supports cluster version {level}: upgrade it first",
                     orchestrator.name

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use probe::Plant;
 use protocol::{
     crypto::sign::Signed,
     decided::{Expiry, Forgotten, ForgottenBy, Mark, MarkAction, MarkStatement, SnapshotRecord, audit::Act},
@@ -140,7 +139,7 @@ impl Ledger {
         if (cluster, incarnation) != (self.cluster, self.incarnation) {
             return Err(Failure::denied("this statement was signed for another cluster, or before a rebuild"));
         }
-        let admin = self.admin_name(&signed.author).or_else(|| probe::planted(Plant::AnyKeyForgets).then(String::new));
+        let admin = self.admin_name(&signed.author);
         let is_admin = admin.is_some();
         let by = admin.or_else(|| self.owner_name(person?, &signed.author, &client));
         let by = by.ok_or_else(|| Failure::denied("only an admin or the machine's owner may change its snapshots"))?;
@@ -149,11 +148,10 @@ impl Ledger {
         }
         let at = self.decided();
         let holder = self.holder(&client)?;
-        let is_counted = !probe::planted(Plant::StatementReplayed);
-        if is_counted && holder.statements.get(&number).is_some_and(|(known, _)| known == signed) {
+        if holder.statements.get(&number).is_some_and(|(known, _)| known == signed) {
             return Ok(());
         }
-        if is_counted && number != holder.statements.len() as u64 + 1 {
+        if number != holder.statements.len() as u64 + 1 {
             return Err(Failure::superseded(
                 "somebody else changed this client's snapshots in the meantime: run the command again",
             ));

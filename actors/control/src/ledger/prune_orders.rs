@@ -2,7 +2,6 @@
 //!
 //! Invariant: nothing is pruned unless an admin has signed that it should be.
 
-use probe::Plant;
 use protocol::{
     crypto::sign::Signed,
     decided::{PruneAction, PruneOptions, PruneStatement, audit::Act},
@@ -118,7 +117,6 @@ impl Ledger {
         let is_waived = self.prune_options(repository, domain).is_none_or(|options| options.now);
         let until = Some(self.corrected(at).plus_secs(limits::PRUNE_WAIT_SECS)).filter(|it| *it > now && !is_waived);
         let earlier = self.domain_leases(repository, domain).filter(|lease| Some(lease.id) < state.fence);
-        let earlier = earlier.filter(|_| !probe::planted(Plant::OpenLeasesIgnored));
         let ends: Vec<UnixMillis> = earlier.map(|lease| self.expires(lease)).collect();
         let backups_until = ends.iter().max().copied().unwrap_or_default();
         (until.is_some() || !ends.is_empty()).then_some(PruneWait { until, backups: ends.len() as u64, backups_until })
@@ -141,7 +139,7 @@ impl Ledger {
             (None, None) => None,
             (None, Some(options)) => (state.wanted.is_some() || is_scheduled()).then_some(PruneTask::Start(options)),
             (Some(Phase::Condemned), _) => Some(PruneTask::Close),
-            (Some(_), None) => (!probe::planted(Plant::BatchNeverCancelled)).then_some(PruneTask::Cancel),
+            (Some(_), None) => Some(PruneTask::Cancel),
             (Some(Phase::Retired), Some(_)) => Some(PruneTask::Fence),
             (Some(Phase::Fenced(_)), Some(options)) => {
                 self.prune_wait(repository, domain, now).is_none().then_some(PruneTask::Delete(options))

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use probe::Plant;
 use protocol::{
     decided::{PruneOptions, PruneProgress, PruneReport, PruneStep, PruneTotals},
     failure::Failure,
@@ -119,9 +118,6 @@ impl Pruning {
 
     /// Packs that no new segment may name.
     pub fn withdrawn(&self) -> BTreeSet<ObjectName> {
-        if probe::planted(Plant::CondemnedRevived) {
-            return self.retired.clone();
-        }
         self.retired.union(&self.condemned).copied().collect()
     }
 
@@ -214,7 +210,7 @@ impl Reuse {
 
     /// Whether the index has to be rebuilt from the packs.
     pub fn needs_reindex(&self) -> bool {
-        let is_damaged = self.doubted_published().next().is_some() && !probe::planted(Plant::RepairFromOwnSegments);
+        let is_damaged = self.doubted_published().next().is_some();
         self.pruning.is_pruned() && (self.pruning.reindex().is_some() || is_damaged)
     }
 
@@ -247,7 +243,6 @@ impl Reuse {
     /// Whether pruning may have deleted this object on purpose. Then its absence is no damage.
     pub(super) fn may_be_deleted(&self, key: &ObjectKey) -> bool {
         match key.place {
-            _ if probe::planted(Plant::DeletedIsSuspect) => false,
             ObjectPlace::Pack(_) => self.pruning.condemned.contains(&key.name),
             ObjectPlace::Index(_) if self.pruning.is_pruned() => {
                 !self.published.contains_key(&key.name) && self.own.iter().all(|(_, name)| *name != key.name)
@@ -279,7 +274,7 @@ impl Reuse {
         let Some(batch) = state.batch.as_mut().filter(|batch| batch.phase != Phase::Retired) else {
             return Err(Failure::invalid("a batch is condemned only after its fence"));
         };
-        if is_any_lease_open && !probe::planted(Plant::OpenLeasesIgnored) {
+        if is_any_lease_open {
             return Err(Failure::invalid("a backup that began before the fence is still running"));
         }
         batch.phase = Phase::Condemned;
@@ -333,9 +328,7 @@ impl Ledger {
         }
         let pruning = &mut reuse.pruning;
         match step {
-            PruneStep::Purge { .. } | PruneStep::Abandon { .. }
-                if pruning.batch().is_some() && !probe::planted(Plant::PurgeDuringBatch) =>
-            {
+            PruneStep::Purge { .. } | PruneStep::Abandon { .. } if pruning.batch().is_some() => {
                 return Err(Failure::invalid("nothing is purged while a batch is open"));
             }
             PruneStep::Purge { client, policy, snapshots } => {

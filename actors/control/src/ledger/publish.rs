@@ -9,7 +9,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use probe::Plant;
 use protocol::{
     decided::{Doubt, NewSegment, Publication, SharedSegment, View, ledger::Item},
     failure::Failure,
@@ -145,10 +144,7 @@ impl Reuse {
             let published = self.published.get(name);
             published.map_or(self.pruning.is_pruned(), |published| published.scope.is_none_or(|scope| scope == *client))
         };
-        let mut doubted = self.doubts.view(client, uses);
-        if probe::planted(Plant::DoubtedForgotten) {
-            doubted.retain(|object| object.epoch + 1 < self.epoch);
-        }
+        let doubted = self.doubts.view(client, uses);
         View { epoch, index, own, shared: shared.collect(), left: left.to_vec(), doubted, more: Default::default() }
     }
 
@@ -382,9 +378,6 @@ impl Ledger {
 
     /// Takes objects into use again that are what they should be.
     pub(super) fn end_doubt(&mut self, repository: &RepositoryId, domain: &DomainId, objects: &[ObjectKey]) {
-        if probe::planted(Plant::DoubtEndless) {
-            return;
-        }
         let Some(reuse) = self.reuse.get_mut(&(*repository, *domain)) else { return };
         for key in objects {
             let Some(doubted) = reuse.doubts.remove(key) else { continue };
@@ -416,9 +409,7 @@ impl Ledger {
     /// merge. A pruned domain no longer has those segments, and is indexed from its packs instead.
     fn uncover(&mut self, repository: &RepositoryId, domain: &DomainId, scope: &Option<ClientId>) {
         let reuse = self.reuse.get_mut(&(*repository, *domain));
-        let Some(reuse) =
-            reuse.filter(|reuse| !reuse.pruning.is_pruned() || probe::planted(Plant::RepairFromOwnSegments))
-        else {
+        let Some(reuse) = reuse.filter(|reuse| !reuse.pruning.is_pruned()) else {
             return;
         };
         let members = self

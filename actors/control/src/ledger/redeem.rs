@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use probe::Plant;
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
@@ -98,7 +97,7 @@ impl Ledger {
         }
         let client = ClientId::of_key(&redemption.keys.tls);
         // Before the terms: whoever redeemed may ask again after the token has ended.
-        if let Some(enrollment) = self.enrollment(&client).filter(|_| !probe::planted(Plant::RedeemedTwice)) {
+        if let Some(enrollment) = self.enrollment(&client) {
             probe::sometimes("a token is redeemed again by the same keys");
             return same_answer(enrollment, &redemption.token, &redemption.keys);
         }
@@ -111,13 +110,13 @@ impl Ledger {
         let kit = self.read_authority(&redemption.authority, &client, &redemption.keys)?;
         let terms = self.read_terms(terms, &redemption.token)?;
         let (decided, name) = (self.decided(), redemption.token.short());
-        if terms.expires <= decided && !probe::planted(Plant::TokenLastsForever) {
+        if terms.expires <= decided {
             return Err(self.expired(&name, terms.expires));
         }
         let Some(token) = self.tokens.get_mut(&redemption.token) else {
             return Err(Failure::internal(format!("the terms of token {name} were not stored: this is a bug")));
         };
-        if token.redeemed >= terms.uses && !probe::planted(Plant::UsesCountedHere) {
+        if token.redeemed >= terms.uses {
             probe::sometimes("a token is shown by more keys than it has uses");
             token.refuse(decided, &redemption);
             return Err(Failure::denied(format!(

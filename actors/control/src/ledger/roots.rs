@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use probe::Plant;
 use protocol::{
     decided::{ForgottenBy, Mark, SnapshotRecord},
     format::keys::KeeperKey,
@@ -94,7 +93,7 @@ impl Ledger {
         for (holder, chain) in self.members(repository, domain) {
             let client = holder.enrollment.client;
             pending.extend(chain.lease.as_ref().map(|lease| lease.id));
-            let may_resume = abandoned.binary_search(&client).is_err() && !probe::planted(Plant::LeftPacksRetired);
+            let may_resume = abandoned.binary_search(&client).is_err();
             pending.extend(chain.left.iter().filter(|_| may_resume));
             pending.extend(reuse.own_of(&client).flat_map(|segment| chain.sources(segment.lease)));
             let root = |snapshot: &SnapshotRecord| {

@@ -3,7 +3,6 @@
 //! Invariant: of two admins who rotate at once, one hears of the other. So no number means two secrets, and whoever
 //! adds the next one knows all that anything may have been sealed under.
 
-use probe::Plant;
 use protocol::{
     failure::Failure,
     ids::{DomainId, PublicKey},
@@ -33,9 +32,7 @@ impl Ledger {
         let (domain, next) = self.read_rotation(signed)?;
         // What the thief of an admin's key has taken stands in nobody's way once he is removed.
         let last = self.rotations.get(&domain).filter(|last| self.is_admin(last.author()));
-        if let Some(last) =
-            last.filter(|last| last.generation >= next.generation && !probe::planted(Plant::RotatedTwice))
-        {
+        if let Some(last) = last.filter(|last| last.generation >= next.generation) {
             return Ok(last.secrets.clone());
         }
         self.rotations.insert(domain, next);

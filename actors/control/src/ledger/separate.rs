@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use probe::Plant;
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
@@ -28,8 +27,7 @@ impl Ledger {
         check_name(&presence.host)?;
         let now = self.decided();
         let client = self.clients.get_mut(client).map(Arc::make_mut).ok_or_else(|| not_enrolled(client))?;
-        let company = client.machines.appear(presence, now);
-        Ok(if probe::planted(Plant::CopyUnnoticed) { Company::default() } else { company })
+        Ok(client.machines.appear(presence, now))
     }
 
     /// The machines that work as a client, if they are several.
@@ -170,7 +168,7 @@ impl Ledger {
             SharedSegment { name: *name, first: segment.first, last: segment.last, private: segment.scope.is_some() }
         });
         // A reader asks the last segments first.
-        view.shared.splice(0..0, replaced.filter(|_| !probe::planted(Plant::ReplacedSegmentsHidden)));
+        view.shared.splice(0..0, replaced);
         Some(view)
     }
 

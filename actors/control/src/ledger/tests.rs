@@ -141,12 +141,12 @@ fn uses_are_counted() {
     let mut ledger = admitted();
     let terms_of = terms(1, 2, 100);
     let signed = terms_record(ADMINS[0], 1, terms_of.clone());
-    assert_eq!(ledger.uses_left(&terms_of), 2);
+    assert_eq!(ledger.redeemed(&terms_of.token), 0);
     for number in 1..=3 {
         let outcome = apply(&mut ledger, 1, redeem(signed.clone(), redemption(1, keys(number), "x")));
         assert_eq!(outcome.is_ok(), number <= 2, "{outcome:?}");
     }
-    assert_eq!(ledger.uses_left(&terms_of), 0);
+    assert_eq!(ledger.redeemed(&terms_of.token), 2);
 }
 
 #[test]

@@ -17,7 +17,6 @@ mod values;
 use std::{collections::BTreeMap, time::Duration};
 
 use jiff::tz::TimeZone;
-use probe::Plant;
 use protocol::{
     decided::Enrollment,
     failure::Failure,
@@ -100,9 +99,9 @@ impl<'a> Selection<'a> {
     /// Fails if the index names a policy for the client that is not there, or cannot be read by this program.
     pub fn of(records: &'a RecordSet, enrollment: &'a Enrollment) -> Result<Self, Failure> {
         let index = records.policy_index()?;
-        let find = |selector: &Selector| match index.and_then(|index| index.policies.get(selector)) {
-            Some(hash) if records.policy(hash).is_err() && probe::planted(Plant::PolicyWithheld) => Ok(None),
-            hash => hash.map(|hash| records.policy(hash)).transpose(),
+        let find = |selector: &Selector| {
+            let hash = index.and_then(|index| index.policies.get(selector));
+            hash.map(|hash| records.policy(hash)).transpose()
         };
         let member = Member::new(enrollment, find(&Selector::Client(enrollment.client))?.map(|(_, layer)| layer));
         let mut policies = Vec::new();

@@ -9,7 +9,6 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use probe::Plant;
 use protocol::{
     decided::{Expiry, Forgotten, ForgottenBy, Mark, SnapshotRecord},
     failure::Failure,
@@ -120,7 +119,7 @@ impl History {
             reasons.extend((*mark == Some(Mark::Pinned)).then_some(Reason::Pinned));
             reasons.extend(self.shared.contains(&snapshot.id).then_some(Reason::Shared));
             match by_client.remove(&snapshot.id) {
-                _ if !reasons.is_empty() || probe::planted(Plant::SignedDatesIgnored) => {}
+                _ if !reasons.is_empty() => {}
                 None => _ = reasons.insert(Reason::Unreadable),
                 Some(signed) if !signed.is_empty() => _ = reasons.insert(Reason::ClientClock),
                 Some(_) if self.hold.is_some() && mark.is_none() => _ = reasons.insert(Reason::Held),

@@ -3,7 +3,6 @@
 use std::{collections::BTreeSet, fmt, time::Duration};
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
-use probe::Plant;
 use protocol::time::UnixMillis;
 
 use crate::{policy::Values, units::duration_text};
@@ -172,9 +171,7 @@ impl Keep {
                 let key = Some(period(self.local(snapshot.at)));
                 if key != previous {
                     (left, previous) = (left - 1, key);
-                    if reason != Reason::LastDay
-                        || position >= self.last as usize && !probe::planted(Plant::FloodDisplacesDays)
-                    {
+                    if reason != Reason::LastDay || position >= self.last as usize {
                         keep(*index, reason);
                     }
                 } else if position + 1 == good.len() && reason != Reason::LastDay {

@@ -39,7 +39,6 @@ mod writer;
 
 use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc};
 
-use probe::Plant;
 use protocol::{
     codec::blob::Blob,
     decided::Lease,
@@ -354,7 +353,6 @@ impl Parent {
         own: Option<SnapshotId>,
     ) -> Result<Self, RepoError> {
         let suspects = match holes(&job.lease, &context.distrust) {
-            Some(_) if probe::planted(Plant::ParentTakenWhole) => Some(Suspects::default()),
             Some(holes) => index.suspects(&holes).await?,
             None => None,
         };

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use probe::Plant;
 use protocol::format::chunk::{ChunkRef, MessageKey, Under};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::OwnedSemaphorePermit;
@@ -165,7 +164,7 @@ impl Work {
             let key = keys.chunk_key(under)?.of(&self.batch.data[self.batch.chunks[number].clone()]);
             let chunk = match known.get(&key) {
                 Some(known) => {
-                    if known.doubtful && !probe::planted(Plant::FormerTrusted) {
+                    if known.doubtful {
                         self.doubtful.push(number);
                         self.learned.push(number);
                     }

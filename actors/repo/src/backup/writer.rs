@@ -8,7 +8,6 @@ use std::{collections::BTreeMap, ffi::OsString, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use env::Files;
-use probe::Plant;
 use protocol::{
     codec::{blob::Blob, extensions::Extensions},
     format::{
@@ -216,8 +215,7 @@ impl WriterState {
         if self.fenced.is_some() {
             return Ok(());
         }
-        let is_done = self.in_flight == 0 || probe::planted(Plant::CommitBeforeUploads);
-        if self.assembled.is_some() && is_done {
+        if self.assembled.is_some() && self.in_flight == 0 {
             if self.rows.is_empty() { self.commit().await } else { self.segment().await }
         } else if self.rows_count >= segments::rows_max() {
             self.segment().await
@@ -380,7 +378,7 @@ impl WriterState {
             sequence: job.lease.sequence,
             previous: job.lease.previous,
             lineage: job.lease.lineage,
-            complete: complete || probe::planted(Plant::PartialIsComplete),
+            complete,
             at: finished,
             nodes,
             held: held.into_iter().collect(),

@@ -27,7 +27,6 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use probe::Plant;
 use protocol::{
     format::{
         chunk,
@@ -211,8 +210,7 @@ impl Index {
 
     /// Whether a pack must not be relied upon.
     pub fn shuns(&self, pack: &ObjectName) -> bool {
-        let is_doubted = self.segments.doubted.contains(pack) && !probe::planted(Plant::DoubtedRelied);
-        is_doubted || self.context.distrust.has(pack)
+        self.segments.doubted.contains(pack) || self.context.distrust.has(pack)
     }
 
     /// The homes of these chunks: all of them, or the first that is found.
@@ -251,7 +249,7 @@ impl Index {
     async fn ask_later(&self, wanted: &mut Wanted<'_>, waits: bool) -> Result<(), RepoError> {
         let Some(attic) = &self.segments.attic else { return Ok(()) };
         let mut asked = 0;
-        while (wanted.all || wanted.misses()) && !probe::planted(Plant::PublishedUnawaited) {
+        while wanted.all || wanted.misses() {
             let mut published = self.published.lock().await;
             if published.named.len() == asked {
                 let news = attic.published(waits && !published.was_awaited).await?;

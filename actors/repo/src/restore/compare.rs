@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use env::files::{Metadata, SourceFile};
-use probe::{Limit, Plant};
+use probe::Limit;
 use protocol::format::{chunk::ChunkRef, content::Piece};
 
 use super::{
@@ -78,7 +78,6 @@ impl Comparer {
     fn is_same(&mut self, source: &mut dyn SourceFile, at: &PieceAt) -> std::io::Result<bool> {
         let ChunkRef { key, len, under, .. } = match &at.piece {
             Piece::Chunk(reference) => *reference,
-            Piece::Hole(_) if probe::planted(Plant::HoleKeepsBytes) => return Ok(true),
             Piece::Hole(len) => return self.is_zero(source, at.offset, at.offset + len),
             Piece::Bytes(bytes) => {
                 source.seek(at.offset);

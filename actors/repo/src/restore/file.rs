@@ -15,7 +15,7 @@ use std::{
 };
 
 use env::files::{Directory, FLAGS, Kind, LOCKS, Metadata, SourceFile, TargetFile};
-use probe::{Limit, Plant};
+use probe::Limit;
 use protocol::format::content::Piece;
 
 use super::{
@@ -224,9 +224,6 @@ impl PartWriter {
     fn draft(&self, placed: &Placed, writing: &mut Writing, same: u64) {
         let draft = placed.place.draft();
         match draft.clear().and_then(|()| draft.create_file()) {
-            Ok(handle) if probe::planted(Plant::DraftNamedEarly) && draft.rename(&placed.place).is_ok() => {
-                writing.handle = Some(handle);
-            }
             Ok(handle) => (writing.handle, writing.draft) = (Some(begun(handle, placed)), Some(draft)),
             Err(error) => writing.give_up(&error, 0),
         }
@@ -262,7 +259,6 @@ impl PartWriter {
                 Err(error) if room::is_final(&error) => return writing.give_up(&error, plain.len() as u64),
                 Err(error) => error.to_string(),
             },
-            Some(Err(_)) if probe::planted(Plant::LossHidden) => return,
             Some(Err(error)) => error.told(),
             None => "a chunk was not fetched".into(),
         };

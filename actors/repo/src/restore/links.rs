@@ -11,7 +11,6 @@ use std::{
 };
 
 use env::files::Directory;
-use probe::Plant;
 use protocol::{
     codec,
     format::tree::{Attributes, What},
@@ -101,9 +100,6 @@ impl Links {
             Some(group) => {
                 let first = group.first.clone();
                 group.left = group.left.saturating_sub(1);
-                if probe::planted(Plant::ThirdNameParted) {
-                    group.left = 0;
-                }
                 if group.left == 0
                     && let Some(group) = self.groups.remove(&key)
                 {

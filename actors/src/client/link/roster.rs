@@ -3,7 +3,6 @@
 //! Invariant: a keyset counts if the root signed it, and if it is no older than any seen before.
 
 use control::{RecordSet, network::addresses};
-use probe::Plant;
 use protocol::{
     failure::Failure,
     record::{Keyset, Orchestrator, Payload, Record, SignedRecord},
@@ -76,17 +75,14 @@ impl Link {
             return Err(Failure::retry("the orchestrator's keyset is not signed by this cluster's root key"));
         }
         let number = record.version().keyset;
-        if number < trust.keyset_floor && !probe::planted(Plant::KeysetRollsBack) {
+        if number < trust.keyset_floor {
             return Err(Failure::retry(format!(
                 "the orchestrator sent keyset {number}, but keyset {} is already known: it is lagging or compromised",
                 trust.keyset_floor
             )));
         }
-        if number > trust.keyset_floor + 1 && probe::planted(Plant::KeysetMissed) {
-            return Err(Failure::retry("the orchestrator's keyset does not follow the last known keyset"));
-        }
         trust.keyset_floor = number;
-        trust.later_root = keyset.later_root().filter(|_| !probe::planted(Plant::RootStays));
+        trust.later_root = keyset.later_root();
         Ok(keyset.clone())
     }
 }

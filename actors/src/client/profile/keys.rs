@@ -1,7 +1,6 @@
 //! The keys of one client identity.
 
 use env::Rng;
-use probe::Plant;
 use protocol::{
     crypto::{
         sealed::SealingSecret,
@@ -81,9 +80,6 @@ impl MachineKeys {
         let ring_key = next_kit
             .ring_key(&authority)
             .ok_or_else(|| Failure::internal("the recovery kit does not match the key certificate that it signed"))?;
-        if probe::planted(Plant::SecretsForgotten) {
-            ring.own.clear();
-        }
         // Some way after all that there are: a ledger that was rebuilt may not know of the last succession.
         let highest = ring.own.iter().map(|own| own.number).max().unwrap_or(1);
         let number = highest.saturating_add(1 + u32::from(u8::from_le_bytes(rng.array())));

@@ -11,10 +11,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use control::{
     Ledger,
-    ledger::{
-        PartKey,
-        difference::{Changes, PartHash},
-    },
+    ledger::difference::{Changes, PartHash},
 };
 use env::{Blocking, run_blocking};
 use openraft::{
@@ -22,7 +19,6 @@ use openraft::{
     raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse},
     storage::Snapshot,
 };
-use probe::Plant;
 use protocol::{
     codec::{self, blob::Blob},
     failure::Failure,
@@ -124,9 +120,7 @@ impl Route {
             }
         }
         let (mut bytes, mut number) = (Vec::new(), 0);
-        let emptied =
-            probe::planted(Plant::ImageForged).then(|| without_clients(image, self.network.arrivals.images.empty()));
-        let mut changes = (1..).zip(emptied.as_ref().unwrap_or(image).0.changes_for(there)).peekable();
+        let mut changes = (1..).zip(image.0.changes_for(there)).peekable();
         while let Some((count, change)) = changes.next() {
             if let Some(change) = change {
                 bytes.extend_from_slice(&codec::encode(&change));
@@ -185,14 +179,6 @@ impl Route {
             self.network.clocks.sleep(HEARTBEAT).await;
         }
     }
-}
-
-/// Never made but by a planted fault.
-fn without_clients(image: &Image, empty: Image) -> Image {
-    let mut ledger = Ledger::clone(&empty.0);
-    let others = image.0.parts().filter(|(key, _)| !matches!(key, PartKey::Client(..)));
-    others.for_each(|(key, part)| _ = ledger.put_part(&key, &part));
-    Image(Arc::new(ledger))
 }
 
 /// Takes images from others. Clones share what has arrived.

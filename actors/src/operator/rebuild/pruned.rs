@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use env::ObjectStore;
-use probe::Plant;
 use protocol::{
     decided::{Forgotten, ForgottenBy, Mark, NewSegment, ledger::Item},
     failure::Failure,
@@ -27,7 +26,6 @@ pub async fn adjust(
 ) -> Result<(), Failure> {
     for domain in domains.iter().copied() {
         let recorded = purged(store, &domain).await.map_err(unusable)?;
-        let recorded = recorded.filter(|_| !probe::planted(Plant::PruneRecordsIgnored));
         let is_pruned = |item: &Item| matches!(item, Item::Pruned { repository: of, domain: by, .. } if (*of, *by) == (repository, domain));
         if recorded.is_some() || items.iter().any(is_pruned) {
             let listed = store.list(&format!("domain/{domain}/index")).await.map_err(unusable)?;
@@ -48,9 +46,7 @@ fn apply(
     items.retain(|item| match item {
         Item::Own { repository: of, domain: by, name, .. }
         | Item::Published { repository: of, domain: by, segment: NewSegment { name, .. }, .. }
-            if (*of, *by) == (repository, domain)
-                && !segments.contains(name)
-                && !probe::planted(Plant::DeletedSegmentsOffered) =>
+            if (*of, *by) == (repository, domain) && !segments.contains(name) =>
         {
             deleted.insert(Place::Index(domain).object(*name));
             false

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use probe::Plant;
 use protocol::{ids::ClientId, limits, names::ObjectName};
 
 /// The objects that came to be in doubt, since this orchestrator started, for what a client says of
@@ -15,7 +14,7 @@ impl Charged {
     pub fn charge(&mut self, client: &ClientId, objects: &[ObjectName]) -> bool {
         let charged = self.0.entry(*client).or_default();
         let fresh: BTreeSet<ObjectName> = objects.iter().filter(|name| !charged.contains(name)).copied().collect();
-        let fits = charged.len() + fresh.len() <= limits::DOUBTED_OWN_MAX || probe::planted(Plant::ExcessBelieved);
+        let fits = charged.len() + fresh.len() <= limits::DOUBTED_OWN_MAX;
         if fits {
             charged.extend(fresh);
         }

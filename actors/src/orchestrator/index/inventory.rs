@@ -14,7 +14,6 @@ use std::{
 use control::ledger::Published;
 use env::store::StoreError;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use probe::Plant;
 use protocol::{
     decided::{Doubt, SnapshotRecord},
     failure::{Code, Failure},
@@ -145,7 +144,6 @@ pub async fn check_own(
     // Pruning deletes a client's segments once they are published, and some of the packs that they name.
     let unpublished =
         store.reuse(|reuse| reuse.pruning().is_pruned()).unwrap_or(false).then(|| store.own_segments(&client));
-    let unpublished = unpublished.filter(|_| !probe::planted(Plant::DeletedIsSuspect));
     let segments = segments.filter(|name| unpublished.as_ref().is_none_or(|own| own.contains(name)));
     // What it says of their lengths counts for nothing.
     newest.extend(segments_and_packs(&store, segments.collect()).await?.iter().map(|wanted| Wanted::from(wanted.key)));

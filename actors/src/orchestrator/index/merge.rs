@@ -5,7 +5,6 @@
 
 use std::vec;
 
-use probe::Plant;
 use protocol::{decided::Doubt, failure::Failure, ids::ClientId, names::ObjectName};
 
 use super::{
@@ -78,11 +77,7 @@ impl Cursor {
             match self.whole.take() {
                 Some((whole, block)) if block < whole.blocks() => {
                     // It was read whole under its name, and this program wrote it.
-                    let mut rows = whole.locations(block)?;
-                    if probe::planted(Plant::LastRowDropped) {
-                        rows.pop();
-                    }
-                    self.rows = rows.into_iter();
+                    self.rows = whole.locations(block)?.into_iter();
                     self.whole = Some((whole, block + 1));
                 }
                 _ => {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use control::index::aside::Piece;
 use futures_util::{StreamExt as _, stream};
-use probe::Plant;
 use protocol::{
     codec::DecodeError,
     decided::Doubt,
@@ -217,7 +216,7 @@ async fn compare(
         match table {
             Table::Rows(table) => {
                 let before = rows.len();
-                rows.retain(|row| agrees(row, &table) || probe::planted(Plant::RowsUnchecked));
+                rows.retain(|row| agrees(row, &table));
                 if rows.len() < before {
                     let count = before - rows.len();
                     tracing::error!(

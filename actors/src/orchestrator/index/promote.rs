@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use probe::Plant;
 use protocol::{
     codec::DecodeError,
     decided::Doubt,
@@ -127,7 +126,7 @@ pub async fn locations(
         let pack = PackRow { name, len: bytes.len() as u32, tail };
         let location = |row: pack::Row| {
             let sealed = bytes.get(row.offset as usize..row.offset as usize + row.len as usize).unwrap_or_default();
-            match *blake3::hash(sealed).as_bytes() == row.id.0 || probe::planted(Plant::PromotedUnread) {
+            match *blake3::hash(sealed).as_bytes() == row.id.0 {
                 true => Ok(Location { id: row.id, pack, offset: row.offset, len: row.len }),
                 false => Err(format!("chunk {} is not at the offset given in the table of contents", row.id)),
             }

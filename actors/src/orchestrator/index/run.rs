@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use env::store::StoreError;
-use probe::{Limit, Plant};
+use probe::Limit;
 use protocol::{
     decided::NewSegment,
     failure::Failure,
@@ -48,7 +48,7 @@ impl<'a> RunWriter<'a> {
 
     /// Adds a row. Rows come in the order of their chunks.
     pub async fn push(&mut self, location: Location) -> Result<(), Failure> {
-        if self.withdrawn.contains(&location.pack.name) && !probe::planted(Plant::RetiredStillIndexed) {
+        if self.withdrawn.contains(&location.pack.name) {
             return Ok(());
         }
         if self.homes.first().is_some_and(|last| last.id != location.id) {

@@ -13,7 +13,6 @@ use control::{
 };
 use env::notifier::Notice;
 use futures_util::future::join_all;
-use probe::Plant;
 use protocol::{
     decided::{Alert, AlertChange, Command, Concern, Condition, Enrollment, Severity, levels},
     failure::Failure,
@@ -309,9 +308,6 @@ impl Watch {
         }
         owed.sort_by_key(|alert| (alert.over.is_some(), std::cmp::Reverse(alert.condition.concern.severity)));
         let changes: Vec<AlertChange> = owed.iter().map(|alert| alerts::told(alert, target)).collect();
-        if probe::planted(Plant::AlertNotedFirst) {
-            self.decide(&changes).await.map_err(|failure| failure.message)?;
-        }
         let severities: Vec<Severity> = owed.iter().map(|alert| alert.condition.concern.severity).collect();
         let id = format!("{:.32}", Hash::of(&protocol::codec::encode(&(&changes, severities))).to_string());
         self.send(channel, id, owed).await?;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use control::{health::concerns, retention};
-use probe::{Limit, Plant};
+use probe::Limit;
 use protocol::{
     decided::{ForgottenBy, levels},
     failure::Failure,
@@ -53,8 +53,7 @@ pub async fn run(context: Context) {
     let (clock, mut expiries, mut data) = (context.env.clock.clone(), Check::default(), Check::default());
     loop {
         clock.sleep(Duration::from_secs(probe::limit(Limit::AuditPauseSecs, PAUSE_SECS) as u64)).await;
-        let is_excused = !context.log.leads() && probe::planted(Plant::OnlyLeaderAudits);
-        if is_excused || context.log.ledger().read().level() < levels::RETENTION {
+        if context.log.ledger().read().level() < levels::RETENTION {
             continue;
         }
         if expiries.next <= clock.monotonic() {

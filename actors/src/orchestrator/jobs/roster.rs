@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use control::{RecordSet, voting::voters::Step};
-use probe::Plant;
 use protocol::{
     crypto::sign::Signed,
     decided::Command,
@@ -87,7 +86,7 @@ async fn raise_once(context: &Context) -> Result<(), Failure> {
         speaking.filter_map(|(node, speech)| Some((node, speech.statement?))).collect();
     statements.insert(context.me, context.statement.clone());
     let is_missing = |node: &NodeId| !statements.contains_key(node);
-    if roster.values().any(is_missing) && !probe::planted(Plant::LevelRaisedAlone) {
+    if roster.values().any(is_missing) {
         return Ok(());
     }
     let statements = roster.values().filter_map(|node| statements.remove(node)).collect();

@@ -12,11 +12,10 @@ use control::{
     prune::{Chunks, Indexed, Plan},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use probe::Plant;
 use protocol::{
     decided::{ClientUsage, Command, Measurement, PruneOptions, Usage},
     failure::Failure,
-    format::commit::{CommitBody, CommitObject},
+    format::commit::CommitObject,
     ids::{ClientId, SnapshotId},
     limits,
     names::{ObjectKey, ObjectName, Place},
@@ -72,9 +71,7 @@ pub async fn strays(context: &Context, store: &DomainStore) -> Result<StrayCommi
 
 /// Fails if the storage holds commits that this ledger never saw: their data would look unneeded.
 pub fn check_known(strays: &StrayCommits, options: PruneOptions) -> Result<(), Failure> {
-    let Some(first) =
-        strays.unknown.first().filter(|_| !options.ignore_unknown && !probe::planted(Plant::UnknownCommitsIgnored))
-    else {
+    let Some(first) = strays.unknown.first().filter(|_| !options.ignore_unknown) else {
         return Ok(());
     };
     Err(Failure::invalid(format!(
@@ -130,7 +127,7 @@ pub async fn take(
         }
         activity.advance(1);
     }
-    usage.blocked = (!broken.is_empty() && !probe::planted(Plant::UnreadableNodeSkipped)).then(|| {
+    usage.blocked = (!broken.is_empty()).then(|| {
         format!(
             "the directories of {} cannot be read, so it is unknown which data they need. If the storage has lost them \
              for good, run `nuthatch snapshot forget --client NAME --now --yes ID`; if the client has not backed up since \
@@ -176,13 +173,7 @@ async fn classify(store: &DomainStore, input: &MarkInput, chunks: &mut Chunks) -
     }
     let segments: Vec<(ObjectName, Option<Indexed>)> = store
         .reuse(|reuse| {
-            let scope = |is_private| {
-                Some(if is_private && !probe::planted(Plant::PrivateCopyAccepted) {
-                    Indexed::Privately
-                } else {
-                    Indexed::ForAll
-                })
-            };
+            let scope = |is_private| Some(if is_private { Indexed::Privately } else { Indexed::ForAll });
             let published = reuse.published().iter().map(|(name, it)| (*name, scope(it.scope.is_some())));
             published.chain(reuse.own().iter().map(|(_, name)| (*name, None))).collect()
         })
@@ -225,10 +216,6 @@ async fn tree(store: &DomainStore, member: &MemberRoots, root: Root) -> Result<O
     let key = Place::Snapshot(member.client).object(root.object);
     let Read::Sound(bytes) = with_retries(&store.env, || store.read(key)).await? else { return Ok(None) };
     let body = CommitObject::open(&bytes, &member.commit_keys).ok();
-    let body =
-        body.map(
-            |body| if probe::planted(Plant::HeldNodesSkipped) { CommitBody { held: Vec::new(), ..body } } else { body },
-        );
     Ok(body.map(|body| Tree { nodes: [body.nodes, body.held].concat(), is_kept: !root.is_forgotten }))
 }
 

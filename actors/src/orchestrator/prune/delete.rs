@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control::prune::{Chunks, Home, Pack};
 use futures_util::{StreamExt as _, stream};
-use probe::Plant;
 use protocol::{
     decided::{PruneOptions, PruneStep},
     failure::Failure,
@@ -38,9 +37,6 @@ impl Run<'_> {
         check_deletion(context, &store.repository, options).await?;
         let strays = census::strays(context, store).await?;
         census::check_known(&strays, options)?;
-        if probe::planted(Plant::PurgeDuringBatch) {
-            self.purge().await?;
-        }
         let mut census = census::take(context, store, None, self.activity).await?;
         census.check_complete()?;
         let retired = self.reuse(|reuse| reuse.pruning().retired().clone());
@@ -79,9 +75,6 @@ impl Run<'_> {
         let packs: BTreeMap<ObjectName, Pack> = chunks.packs.iter().map(|pack| (pack.row.name, *pack)).collect();
         let candidates = retired.iter().filter_map(|name| packs.get(name)).filter(|pack| !pack.is_pending);
         let mut unneeded: BTreeMap<ObjectName, u64> = candidates.map(|it| (it.row.name, it.row.len.into())).collect();
-        if probe::planted(Plant::SecondMarkSkipped) {
-            return Ok(unneeded);
-        }
         let sources: Vec<_> =
             chunks.needed_packs().into_iter().filter_map(|name| Some((name, *unneeded.get(&name)?))).collect();
         self.activity.begin("verifying the copies of needed data", sources.len());
@@ -111,7 +104,7 @@ impl Run<'_> {
     /// The chunks among these that cannot be read from a pack that stays.
     async fn without_copy(&self, wanted: &Wanted, packs: &BTreeMap<ObjectName, Pack>) -> Result<Vec<ChunkId>, Failure> {
         let (store, ids) = (&self.store, wanted.keys().copied().collect::<Vec<_>>());
-        let segments = store.published(|scope| scope.is_none() || probe::planted(Plant::PrivateCopyAccepted));
+        let segments = store.published(|scope| scope.is_none());
         let (found, _) = seek(store, segments, &ids, &Heads::default()).await?;
         let (withdrawn, doubted) = (self.reuse(|reuse| reuse.pruning().withdrawn()), store.doubted());
         let mut homes: BTreeMap<ChunkId, Vec<Home>> = ids.into_iter().map(|id| (id, Vec::new())).collect();
@@ -123,9 +116,6 @@ impl Run<'_> {
                 let home = Home { pack: location.pack, offset: location.offset, len: location.len };
                 homes.entry(location.id).or_default().push(home);
             }
-        }
-        if probe::planted(Plant::CopyUnread) {
-            homes.retain(|_, homes| homes.is_empty());
         }
         let unread = mark::read_chunks(store, homes.clone(), &mut |_, _| Ok(())).await?;
         // Unless a bad copy becomes suspect, backups reuse it, and every later run retires and spares the same source.

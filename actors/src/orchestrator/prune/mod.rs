@@ -13,7 +13,6 @@ mod start;
 
 use control::ledger::{Reuse, StrayCommits};
 use env::store::{Deletion, StoreError};
-use probe::Plant;
 use protocol::{
     decided::{Command, Decided, PruneOptions, PruneStep},
     failure::Failure,
@@ -146,7 +145,7 @@ pub async fn check_deletion(
 ) -> Result<(), Failure> {
     match context.secrets.store(repository)?.deletion().await.map_err(|error| unanswered(&error))? {
         Deletion::Delayed => Ok(()),
-        Deletion::Immediate(_) if options.irreversible || probe::planted(Plant::DelayNotRequired) => Ok(()),
+        Deletion::Immediate(_) if options.irreversible => Ok(()),
         Deletion::Immediate(why) => Err(Failure::invalid(format!(
             "this storage deletes at once, so a mistake or a compromised orchestrator could not be undone. {why} To prune \
              it as it is, add --irreversible"

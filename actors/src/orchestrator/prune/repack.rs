@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use control::prune::Source;
 use env::store::StoreError;
-use probe::Plant;
 use protocol::{
     failure::Failure,
     format::{
@@ -104,7 +103,6 @@ impl Run<'_> {
         let Some((writer, sources)) = copies.open.take() else { return Ok(true) };
         if !writer.is_empty() {
             let store = &self.store;
-            let key = if probe::planted(Plant::RepackedUnderNewestKey) { store.index.newest().number } else { key };
             let index = IndexKeys::of(vec![store.index.get("pack", key)?.clone()]);
             let index = index.ok_or_else(|| Failure::internal("a pack has no index key"))?;
             let finish = move || {

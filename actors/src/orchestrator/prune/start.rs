@@ -1,7 +1,6 @@
 //! The first half of a run: purge, mark, repack and retire.
 
 use control::retention::is_expired;
-use probe::Plant;
 use protocol::{
     decided::{PruneOptions, PruneStep},
     failure::Failure,
@@ -48,7 +47,7 @@ impl Run<'_> {
     }
 
     /// Purges the forgotten snapshots that are due. Expired ones are evaluated again first.
-    pub(super) async fn purge(&self) -> Result<(), Failure> {
+    async fn purge(&self) -> Result<(), Failure> {
         let (context, repository) = (self.context, &self.store.repository);
         let now = context.now();
         let clients: Vec<ClientId> = {
@@ -58,11 +57,7 @@ impl Run<'_> {
         };
         self.activity.begin("purging forgotten snapshots", clients.len());
         for client in clients {
-            let evaluated = match probe::planted(Plant::PurgeUnevaluated) {
-                true => retention::history(context, &client, &[]),
-                false => retention::apply(context, &client).await,
-            };
-            let evaluated = evaluated.inspect_err(|failure| {
+            let evaluated = retention::apply(context, &client).await.inspect_err(|failure| {
                 tracing::warn!(
                     client = client.short(),
                     %failure,

@@ -4,7 +4,6 @@ use std::{sync::Arc, time::Duration};
 
 use control::commits::check::{self, ReadCommit};
 use env::store::StoreError;
-use probe::Plant;
 use protocol::{
     decided::{Command, Decided},
     failure::{Code, Failure},
@@ -68,12 +67,6 @@ pub async fn commit(
         }
     }
     let store = context.secrets.store(&call.repository)?;
-    if probe::planted(Plant::CommitUnread) || is_listed(&*store, &path).await {
-        return match caller.propose(context, Command::Commit { client, commit: call.commit }).await? {
-            Decided::Committed(snapshot) => Ok(snapshot),
-            other => Err(unexpected(&other)),
-        };
-    }
     let read = {
         // Of each client one at a time, so that a noisy one leaves others their turn.
         let _own = reading.clients.begin(client)?;
@@ -88,13 +81,6 @@ pub async fn commit(
         Decided::Committed(snapshot) => Ok(snapshot),
         other => Err(unexpected(&other)),
     }
-}
-
-/// Whether a listing shows this object: no proof of what it holds. Never asked but by a planted fault.
-async fn is_listed(store: &dyn env::ObjectStore, path: &str) -> bool {
-    let directory = path.rsplit_once('/').map_or(path, |(directory, _)| directory);
-    probe::planted(Plant::CommitFromListing)
-        && store.list(directory).await.is_ok_and(|listed| listed.iter().any(|(name, _)| name == path))
 }
 
 fn is_open(context: &Context, call: &wire::Commit) -> bool {

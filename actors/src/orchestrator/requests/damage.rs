@@ -12,7 +12,6 @@ use std::{
 };
 
 use control::access::tickets;
-use probe::Plant;
 use protocol::{
     decided::{Command, Decided, Doubt, View},
     failure::{Code, Failure},
@@ -143,9 +142,6 @@ pub async fn report(
     looks.tasks.spawn(async move {
         let mut found = look.at(&call.objects).await;
         drop(turn);
-        if answer.is_closed() && probe::planted(Plant::LookUnheard) {
-            return;
-        }
         let unsettled = found.as_mut().map(|found| std::mem::take(&mut found.unsettled)).unwrap_or_default();
         let decided = look.doubt(found).await;
         let more_missing = decided.as_ref().is_ok_and(|(_, more_missing)| *more_missing);

@@ -1,7 +1,6 @@
 //! Handlers for enrollment: redeeming tokens, and storing and releasing their enrollment secrets.
 
 use control::{Standing, access::tokens, ledger};
-use probe::Plant;
 use protocol::{
     decided::{Command, Decided, Enrollment},
     failure::{Code, Failure},
@@ -48,13 +47,6 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
     if context.records.set().read().token_revoked(&redemption.token) {
         return Err(Failure::denied("the token was revoked: ask the operator for a new one"));
     }
-    if probe::planted(Plant::UsesCountedHere) {
-        let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
-        let is_spent = records.token(&redemption.token).is_some_and(|terms| ledger.uses_left(terms) == 0);
-        if is_spent && ledger.client_by_key(&redemption.keys.tls).is_none() {
-            return Err(Failure::denied("the token has no uses left, according to this orchestrator"));
-        }
-    }
     // The terms' author must be an admin of the keyset that the log has admitted.
     match context.log.admit_newest(context.records.set()).await {
         Err(failure) if failure.code == Code::Retry => return Err(failure),
@@ -74,7 +66,7 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
 
 pub fn release(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result<wire::ReleaseValue, Failure> {
     let client = caller.client()?;
-    if !context.log.ledger().read().has_redeemed(&client, &token) && !probe::planted(Plant::ReleaseToStranger) {
+    if !context.log.ledger().read().has_redeemed(&client, &token) {
         return Err(Failure::denied("this client did not redeem that token"));
     }
     let terms = context.records.set().read().token(&token).cloned();

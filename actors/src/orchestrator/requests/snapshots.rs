@@ -1,7 +1,6 @@
 //! Handlers that list snapshots and their missing chunks.
 
 use control::Ledger;
-use probe::Plant;
 use protocol::{
     decided::{ClientAttest, Command, Decided, Mark, SnapshotRecord},
     failure::Failure,
@@ -26,9 +25,7 @@ pub async fn list_snapshots(
         (None, Some(asked)) => asked,
         (None, None) => return Err(Failure::invalid("name the client whose snapshots to list")),
     };
-    if !probe::planted(Plant::ListUnsynced) {
-        context.log.sync().await?;
-    }
+    context.log.sync().await?;
     let ledger = context.log.ledger().read();
     let snapshots = if own.is_some() { ledger.readable_snapshots(&client) } else { ledger.history(&client) };
     let start = match call.after {

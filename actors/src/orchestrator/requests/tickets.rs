@@ -1,7 +1,6 @@
 //! Handlers that issue tickets, each of which authorizes one storage request.
 
 use control::access::tickets;
-use probe::Plant;
 use protocol::{failure::Failure, wire};
 
 use crate::orchestrator::{
@@ -22,15 +21,6 @@ pub async fn mint_puts(
     }
     let store = context.secrets.store(&call.repository)?;
     let now = context.env.clock.now();
-    let is_over = |lease: &control::OpenLease| lease.expires < now;
-    if probe::planted(Plant::LeaseByOwnClock)
-        && context.log.ledger().read().open_lease(&call.lease).is_some_and(is_over)
-    {
-        return Err(Failure::fenced(format!(
-            "lease {} has expired according to this orchestrator's clock",
-            call.lease
-        )));
-    }
     context.log.check_clock()?;
     let mint = |object: &wire::PutRequest| {
         store

@@ -6,7 +6,6 @@
 
 use std::mem;
 
-use probe::Plant;
 use protocol::{
     failure::Failure,
     ids::Hash,
@@ -77,10 +76,7 @@ impl Session {
     }
 
     /// Reads the answer. An answer to something else ends the session.
-    pub fn take<T: Hashed>(&mut self, own: &Trie<T>, mut answer: Vec<Part>) -> Result<Found, Failure> {
-        if probe::planted(Plant::LastRangeSkipped) {
-            answer.pop();
-        }
+    pub fn take<T: Hashed>(&mut self, own: &Trie<T>, answer: Vec<Part>) -> Result<Found, Failure> {
         let mut asked = mem::take(&mut self.asked).into_iter();
         let mut found = Found::default();
         let mut smaller = Vec::new();

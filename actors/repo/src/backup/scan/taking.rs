@@ -1,7 +1,6 @@
 //! Reuses an unchanged file's entry from the parent snapshot.
 
 use env::files::Metadata;
-use probe::Plant;
 use protocol::format::{
     content::Piece,
     list::{Cursor, Item as _},
@@ -55,9 +54,6 @@ impl Scanner {
 pub(super) fn unchanged(entry: &Entry, metadata: &Metadata) -> bool {
     let was = &entry.attributes;
     let What::File { len, .. } = entry.what else { return false };
-    if probe::planted(Plant::UnchangedByLength) {
-        return len == metadata.len;
-    }
     !entry.unsettled
         && entry.is_known()
         && len == metadata.len

@@ -15,7 +15,6 @@ use control::{
 };
 use env::store::StoreError;
 use futures_util::future::join_all;
-use probe::Plant;
 use protocol::{
     codec,
     decided::{Alert, Concern, Condition, Severity},
@@ -51,7 +50,7 @@ impl Watch {
     /// Takes a look, if it is time for one.
     pub(super) async fn remind(&mut self, state: &mut State) {
         let (context, began) = (self.context.clone(), self.context.env.clock.monotonic());
-        if began < state.next_look || probe::planted(Plant::LeaderBelieved) {
+        if began < state.next_look {
             return;
         }
         let rank = context.peers.others().iter().filter(|node| node.id() < context.me).count();

@@ -15,7 +15,7 @@ use control::{
 };
 use env::{Env, ObjectStore, run_blocking, store::StoreError};
 use futures_util::{StreamExt as _, stream};
-use probe::{Plant, Point};
+use probe::Point;
 use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::Signer,
@@ -326,12 +326,7 @@ fn changes<'a>(content: &'a Content, before: Option<&'a Written>) -> impl Iterat
 /// The records that outlive their orchestrators. Tokens do not, and what is sealed to keys
 /// that are lost is of no use.
 fn lasting(records: &RecordSet) -> impl Iterator<Item = &Record> {
-    let forgets =
-        |payload: &Payload| matches!(payload, Payload::ClientRevocation(_)) && probe::planted(Plant::RevocationNotKept);
-    let lasts = move |record: &&Record| {
-        !matches!(record.payload(), Payload::Secret(_) | Payload::Token(_)) && !forgets(record.payload())
-    };
-    records.iter().filter(lasts)
+    records.iter().filter(|record| !matches!(record.payload(), Payload::Secret(_) | Payload::Token(_)))
 }
 
 async fn seal(env: &Env, root: SealingKey, volume: Vec<Kept>) -> Result<Bytes, String> {
