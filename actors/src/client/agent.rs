@@ -18,7 +18,7 @@ use repo::CancellationToken;
 use tokio::sync::watch;
 
 use super::{
-    Client, Link, Profile,
+    Client, Profile,
     policy::Followed,
     runs::RunLog,
     scheduler::{self, Scheduler},
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     metrics::{Metrics, Page},
-    net::Pace,
+    net::{Link, Pace},
     system::{Role, StartRole},
     tasks::{Tasks, start_error},
 };

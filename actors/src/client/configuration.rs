@@ -25,8 +25,8 @@ use protocol::{
     wire,
 };
 
-use super::{Trust, policy::Followed};
-use crate::net::Peer;
+use super::policy::Followed;
+use crate::net::{Peer, Trust};
 
 /// How long an orchestrator may take to show its records: it looks them up in memory.
 pub const PATIENCE: Duration = Duration::from_secs(5);

@@ -23,8 +23,8 @@ use protocol::{
 use repo::{CancellationToken, Distrust, RepoError, Segments};
 use serde::{Deserialize, Serialize};
 
-use super::{Client, link::Link};
-use crate::small_file;
+use super::Client;
+use crate::{net::link::Link, small_file};
 
 /// For how long a person waits after a job until orchestrators have looked at what it found.
 pub(super) const REPORT_PATIENCE: Duration = Duration::from_secs(60);

@@ -11,11 +11,11 @@ use protocol::{
     wire,
 };
 
-use super::{
+use super::profile::Profile;
+use crate::net::{
+    Endpoint, Pace,
     link::{Link, Remedy, Trust},
-    profile::Profile,
 };
-use crate::net::{Endpoint, Pace};
 
 /// What a person can do when all orchestrators have moved since the token was made.
 const REMEDY: Remedy =

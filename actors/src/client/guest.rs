@@ -16,15 +16,14 @@ use protocol::{
 use repo::{Context, Keys, RepoError, Segments, Snapshot};
 
 use super::{
-    Link, Reader, Trust, any_port,
+    Reader, any_port,
     configuration::{self, Configuration},
-    link::Remedy,
     objects::TicketedObjects,
     reading,
 };
 use crate::{
     identity::Identity,
-    net::{Endpoint, Pace},
+    net::{Endpoint, Link, Pace, Trust, link::Remedy},
 };
 
 /// What a guest can do when all orchestrators have moved.

@@ -10,7 +10,7 @@ use protocol::{
     limits, wire,
 };
 
-use super::Link;
+use crate::net::Link;
 
 /// All pages of a client's snapshots with their marks.
 pub(crate) async fn review(

@@ -12,7 +12,6 @@ pub mod enroll;
 mod guest;
 mod journal;
 pub mod kit;
-pub mod link;
 mod lock;
 pub(crate) mod marks;
 mod objects;
@@ -20,7 +19,6 @@ mod parts;
 pub mod policy;
 mod presence;
 pub mod profile;
-mod reach;
 mod readable;
 pub(crate) mod reading;
 mod recovery;
@@ -59,7 +57,6 @@ pub use self::{
     agent::{AgentSettings, Duty, agent, is_scheduled},
     enroll::enroll,
     guest::Guest,
-    link::{Link, LinkReport, Trust},
     lock::Contention,
     profile::Profile,
     reading::{Reader, RestoreRequest},
@@ -71,12 +68,11 @@ pub use self::{
 };
 use self::{
     configuration::Verified,
-    link::Remedy,
     objects::{TicketedObjects, Writing},
     policy::Followed,
 };
 use crate::{
-    net::{Endpoint, Pace},
+    net::{Endpoint, Link, Pace, link::Remedy},
     shared::Shared,
 };
 

@@ -29,10 +29,8 @@ use protocol::{
 };
 use repo::{ExpectedObject, Kind, Objects, Progress, RepoError, not_found};
 
-use super::{
-    link::Link,
-    readable::{Readable, out_of_order},
-};
+use super::readable::{Readable, out_of_order};
+use crate::net::link::Link;
 
 /// Attempts at one object before the storage is given up: about a minute of pauses.
 pub(super) const ATTEMPTS_MAX: u32 = 10;

@@ -24,8 +24,8 @@ use repo::Author;
 use serde::{Deserialize, Serialize};
 
 pub use self::keys::MachineKeys;
-use super::{link::Trust, presence};
-use crate::{identity::Identity, small_file};
+use super::presence;
+use crate::{identity::Identity, net::link::Trust, small_file};
 
 const FILE: &str = "client";
 const LOCK: &str = "profile";

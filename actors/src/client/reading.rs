@@ -26,7 +26,8 @@ use repo::{
     RestoreJob, RestoreOptions, RestoreOutcome, Segments, Snapshot, VerifyJob, VerifyReport,
 };
 
-use super::{Client, Link, Means, damage, marks, presence::Memory};
+use super::{Client, Means, damage, marks, presence::Memory};
+use crate::net::Link;
 
 /// What a person asks to be restored.
 #[derive(Debug, Clone)]

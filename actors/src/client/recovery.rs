@@ -18,12 +18,12 @@ use protocol::{
 };
 
 use super::{
-    Link, Profile, REDEEM_PATIENCE, REMEDY, Trust, any_port, configuration::Configuration, lock, presence::Memory,
+    Profile, REDEEM_PATIENCE, REMEDY, any_port, configuration::Configuration, lock, presence::Memory,
     profile::MachineKeys,
 };
 use crate::{
     identity::Identity,
-    net::{Endpoint, Pace},
+    net::{Endpoint, Link, Pace, Trust},
 };
 
 /// How long orchestrators are looked for, how long one may take to answer a dial, and how long to wait between rounds.

@@ -27,14 +27,17 @@ use repo::{CancellationToken, RepoError};
 use tokio::sync::{Notify, watch};
 
 use super::{
-    BackupRequest, Client, Link,
+    BackupRequest, Client,
     check::Check,
     policy::Followed,
     run::{cause, settle},
     runs::{Finished, Outlook, RunLog},
     upgrade::{self, Upgrader},
 };
-use crate::{AGENT, net::Pace};
+use crate::{
+    AGENT,
+    net::{Link, Pace},
+};
 
 /// Between two looks at the clock, the machine and the file of runs.
 const LOOK: Duration = Duration::from_secs(5);

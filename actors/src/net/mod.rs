@@ -3,6 +3,7 @@
 pub mod connections;
 pub mod endpoint;
 pub mod handshakes;
+pub mod link;
 pub mod peer;
 pub mod peers;
 pub mod server;
@@ -11,6 +12,7 @@ pub mod tls;
 pub use connections::{Connections, Rank, Ranks};
 pub use endpoint::{Endpoint, Pace};
 pub use handshakes::Handshakes;
+pub use link::{Link, LinkReport, Trust};
 pub use peer::Peer;
 pub use peers::{PASS_ON_PATIENCE, Peers, Process};
 pub use server::{Incoming, Meter, Service};

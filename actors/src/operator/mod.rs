@@ -43,9 +43,9 @@ use protocol::{
 
 use crate::{
     AGENT,
-    client::{Link, Trust, any_port, reading},
+    client::{any_port, reading},
     identity::Identity,
-    net::{Endpoint, Pace},
+    net::{Endpoint, Link, Pace, Trust},
 };
 
 pub use acts::{Expect, NewToken, mark, refuse_foreign};

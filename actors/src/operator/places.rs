@@ -9,7 +9,7 @@ use protocol::{
 };
 
 use super::{Operator, PAUSE, roster::keyset_of};
-use crate::client::link::Remedy;
+use crate::net::link::Remedy;
 
 /// What a person can do at the operator's machine when all orchestrators have moved.
 pub(super) const REMEDY: Remedy = Remedy {

@@ -33,7 +33,7 @@ use self::{
     search::Search,
 };
 use super::{Roster, acts::marked};
-use crate::client::Trust;
+use crate::net::Trust;
 
 /// Incarnations that may have begun since a backup was written. Who may only put objects could
 /// give one a name of the last incarnation that there can be.

@@ -1,4 +1,4 @@
-use actors::client::{Profile, Trust};
+use actors::{client::Profile, net::Trust};
 use protocol::{
     failure::Code,
     ids::{DomainId, PublicKey, TokenId},

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use actors::{
-    client::Trust,
+    net::Trust,
     operator::{self, Candidate},
 };
 use protocol::{

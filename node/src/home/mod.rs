@@ -32,7 +32,7 @@ use protocol::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use zeroize::{Zeroize as _, Zeroizing};
 
-use actors::client::Trust;
+use actors::net::Trust;
 
 pub use self::seal::{KeyKind, SealedKey};
 

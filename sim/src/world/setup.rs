@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use actors::client::Trust;
+use actors::net::Trust;
 
 use crate::{
     env::files::User,

@@ -13,7 +13,7 @@ use protocol::{
 use serde::Deserialize;
 
 use super::{MachineKeys, Profile, keys::Seeds};
-use crate::client::Trust;
+use crate::net::Trust;
 
 /// Seeds, own secret and recovery kit.
 type Keys = (Seeds, [u8; 32], Kit);

@@ -23,9 +23,9 @@ use protocol::{
 
 use super::{Rebuilt, Remains};
 use crate::{
-    client::{Trust, any_port},
+    client::any_port,
     identity::Identity,
-    net::{Endpoint, Pace},
+    net::{Endpoint, Pace, Trust},
     operator::{Candidate, Operator, PATIENCE, PAUSE, Roster, adopt_one, batches, meet, names_the_same},
 };
 

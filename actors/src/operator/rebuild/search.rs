@@ -13,7 +13,7 @@ use super::{
     Remains, Without, backup,
     objects::{named, unusable},
 };
-use crate::client::Trust;
+use crate::net::Trust;
 
 /// Backups of which is told why they could not be used.
 const SKIPPED_MAX: usize = 16;

@@ -126,7 +126,7 @@ fn a_domain_that_is_not_here_yet_is_waited_for_and_one_for_which_nobody_waits_is
 #[test]
 fn a_client_follows_no_policy_of_an_orchestrator_and_can_read_while_one_is_withheld() {
     let (trust, cluster) =
-        (crate::client::Trust::new(root().public(), 1, Vec::new()), ClusterId::of_root(&root().public()));
+        (crate::net::Trust::new(root().public(), 1, Vec::new()), ClusterId::of_root(&root().public()));
     let (key, node) = (admin().public(), Signer::from_seed(&[3; 32]));
     let keys = ClientKeys { tls: key, commit: key, sealing: admin().sealing().public() };
     let enrollment = Enrollment {

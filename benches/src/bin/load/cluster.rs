@@ -6,7 +6,7 @@ use std::{
 };
 
 use actors::{
-    client::Trust as Trusted,
+    net::Trust as Trusted,
     operator::{Expect, NewToken, Operator, Revision, init},
 };
 use benches::{

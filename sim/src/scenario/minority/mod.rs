@@ -12,7 +12,7 @@ mod roles;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use actors::client::Trust;
+use actors::net::Trust;
 use anyhow::{Context, ensure};
 use protocol::ids::{ClientId, SnapshotId};
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};

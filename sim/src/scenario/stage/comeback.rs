@@ -12,7 +12,8 @@ use std::{
 };
 
 use actors::{
-    client::{Means, Reader, RestoreRequest, StorageReader, Trust},
+    client::{Means, Reader, RestoreRequest, StorageReader},
+    net::Trust,
     operator::{Remains, Without},
 };
 use anyhow::{Context, bail, ensure};

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use actors::{
-    client::Trust as Trusted,
+    net::Trust as Trusted,
     operator::{Candidate, Expect, NewToken, Operator, init},
     orchestrator::Settings,
     system::{self, System},

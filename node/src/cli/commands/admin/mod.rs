@@ -5,7 +5,7 @@ mod remove;
 
 use std::path::Path;
 
-use actors::client::Trust;
+use actors::net::Trust;
 use protocol::{crypto::sign::Signer, ids::PublicKey, record::Admin};
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use actors::{
-    client::Trust,
+    net::Trust,
     operator::{self, Candidate, Remains, Without},
 };
 use env::Env;

@@ -3,9 +3,9 @@
 use protocol::failure::Failure;
 
 /// Each address that was tried, and what came of it.
-pub struct Reach(pub Vec<(String, Result<(), Failure>)>);
+pub struct Reachability(pub Vec<(String, Result<(), Failure>)>);
 
-impl Reach {
+impl Reachability {
     fn reached(&self) -> usize {
         self.0.iter().filter(|(_, reached)| reached.is_ok()).count()
     }
@@ -66,13 +66,13 @@ mod tests {
 
     const REMEDY: &str = "ask around";
 
-    fn reach(reached: usize) -> Reach {
+    fn reach(reached: usize) -> Reachability {
         let one = |number: usize| {
             let address = format!("o{number}:7300");
             let refused = Failure::retry(format!("cannot reach {address}: no answer"));
             (address, if number < reached { Ok(()) } else { Err(refused) })
         };
-        Reach((0..3).map(one).collect())
+        Reachability((0..3).map(one).collect())
     }
 
     #[test]

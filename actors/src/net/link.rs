@@ -4,6 +4,7 @@
 //! signed, no older than any seen before, names its key. Calls are made so that
 //! repeating them at another orchestrator loses and repeats nothing.
 
+mod reachability;
 mod roster;
 mod trust;
 
@@ -28,8 +29,8 @@ use protocol::{
     wire::{Call, Hello, Inspect, Page, Readiness},
 };
 
+use self::reachability::Reachability;
 pub use self::trust::Trust;
-use super::reach::Reach;
 use crate::{
     AGENT,
     net::{Endpoint, Pace, Peer, endpoint::first_of},
@@ -152,7 +153,7 @@ impl Link {
 
     /// Like `call`, where too much depends on the answer to believe one orchestrator: another has to answer as well, if
     /// there is one, and with the same tags: these select the client's policies.
-    pub(super) async fn call_twice<C: Call<Reply = Enrollment> + Sync>(&self, call: C) -> Result<Enrollment, Failure> {
+    pub(crate) async fn call_twice<C: Call<Reply = Enrollment> + Sync>(&self, call: C) -> Result<Enrollment, Failure> {
         let first = self.call(call.clone()).await?;
         self.look_elsewhere(&self.report()).await;
         let second = self.call(call).await?;
@@ -242,7 +243,7 @@ impl Link {
 
     /// One attempt, at the orchestrator in use. One that asks to try again is left, and
     /// whether to try is the caller's to say: for calls that take longer than `call` would wait.
-    pub(super) async fn once<T, F, A>(&self, attempt: F) -> Result<T, Failure>
+    pub(crate) async fn once<T, F, A>(&self, attempt: F) -> Result<T, Failure>
     where
         F: Fn(Peer) -> A,
         A: Future<Output = Result<T, Failure>>,
@@ -274,13 +275,13 @@ impl Link {
     }
 
     /// Looks which orchestrators can be reached, all at the same time.
-    async fn reach(&self) -> Reach {
+    async fn reach(&self) -> Reachability {
         let addresses: Vec<String> = lock(&self.0.candidates).addresses().map(str::to_owned).collect();
         let looks = addresses.into_iter().map(|address| async move {
             let reached = self.introduce(&address).await.map(|(peer, _)| peer.close());
             (address, reached)
         });
-        Reach(futures_util::future::join_all(looks).await)
+        Reachability(futures_util::future::join_all(looks).await)
     }
 
     /// Fetches a whole list. `call` asks for the page after an item.
@@ -360,7 +361,7 @@ impl Link {
     }
 
     /// Has the next call go to another orchestrator, unless that was so since a report of the link.
-    pub(super) async fn look_elsewhere(&self, since: &LinkReport) {
+    pub(crate) async fn look_elsewhere(&self, since: &LinkReport) {
         if self.report().failovers == since.failovers {
             let connected = self.0.current.lock().await.clone();
             if let Some(connected) = connected {
