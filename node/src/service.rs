@@ -15,8 +15,8 @@ use ::env::{Clock as _, Disk, Env, disk::Guard, run_blocking};
 use actors::{
     AGENT,
     client::{
-        self, AgentSettings, Duty,
-        upgrade::{self, Upgrader},
+        self, AgentDuties, AgentSettings,
+        agent::upgrade::{self, Upgrader},
     },
     metrics::Metrics,
     orchestrator,
@@ -198,12 +198,12 @@ async fn serve(
             }
             RoleName::Client => {
                 let duty = if is_trial {
-                    Duty::Trial(reported.clone())
+                    AgentDuties::Trial(reported.clone())
                 } else if settings.client_schedule {
                     let upgrader = |it| Upgrader { installer: Arc::new(it), allowed: allows_upgrades(settings) };
-                    Duty::Schedule(program.cloned().map(upgrader))
+                    AgentDuties::Schedule(program.cloned().map(upgrader))
                 } else {
-                    Duty::None
+                    AgentDuties::None
                 };
                 let told = AgentSettings { refresh: settings.client_refresh, duty, metrics: metrics.clone() };
                 let (id, role) = client::agent(env, told)?;

@@ -5,6 +5,11 @@
 //!
 //! Invariant: it is one of very many: what all of them do on the same occasion, each does at a random moment.
 
+pub mod run_log;
+mod scheduler;
+mod snapshot_check;
+pub mod upgrade;
+
 use std::{sync::Arc, time::Duration};
 
 use env::Env;
@@ -17,13 +22,12 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use repo::CancellationToken;
 use tokio::sync::watch;
 
-use super::{
-    Client, Profile,
-    policy::Followed,
-    runs::RunLog,
+use self::{
+    run_log::RunLog,
     scheduler::{self, Scheduler},
     upgrade::Upgrader,
 };
+use super::{Client, Profile, policy::Followed};
 use crate::{
     metrics::{Metrics, Page},
     net::{Link, Pace},
@@ -43,14 +47,14 @@ pub struct AgentSettings {
     /// How often it asks for news where nobody tells it.
     pub refresh: Duration,
     /// What it does.
-    pub duty: Duty,
+    pub duty: AgentDuties,
     /// Where it says how its runs went.
     pub metrics: Metrics,
 }
 
 /// What a resident client does beside being present and informed.
 #[derive(Clone)]
-pub enum Duty {
+pub enum AgentDuties {
     /// Nothing.
     None,
     /// It follows its schedule and orders, and upgrades if it has what that takes.
@@ -81,7 +85,7 @@ pub fn agent(env: &Env, settings: AgentSettings) -> Result<(ClientId, Role), Fai
     Ok((enrollment.client, Role { name: "client", start }))
 }
 
-type Told = watch::Sender<Option<Arc<Followed>>>;
+type PolicySender = watch::Sender<Option<Arc<Followed>>>;
 
 struct Agent;
 
@@ -109,16 +113,16 @@ impl Actor for Agent {
         let scheduler = Scheduler::new(env.clone(), link.clone(), news, stop.clone());
         let working = stopped.clone().drop_guard();
         let (is_scheduled, end, has_ended) =
-            (matches!(settings.duty, Duty::Schedule(_)), stop.clone(), stopped.clone());
+            (matches!(settings.duty, AgentDuties::Schedule(_)), stop.clone(), stopped.clone());
         match settings.duty {
-            Duty::None => {}
-            Duty::Schedule(upgrader) => {
+            AgentDuties::None => {}
+            AgentDuties::Schedule(upgrader) => {
                 tasks.spawn(async move {
                     Box::pin(scheduler.work(upgrader)).await;
                     drop(working);
                 });
             }
-            Duty::Trial(reported) => {
+            AgentDuties::Trial(reported) => {
                 tasks.spawn(async move {
                     scheduler.report_once().await;
                     reported.cancel();
@@ -152,7 +156,7 @@ impl Actor for Agent {
 
 /// Asks how things are, and then waits to be told of every change. When that ends, it
 /// asks again. Returns if this machine has got other keys.
-async fn attend(env: Env, mut client: Client, refresh: Duration, told: &Told) {
+async fn attend(env: Env, mut client: Client, refresh: Duration, told: &PolicySender) {
     let mut reached = true;
     while !client.is_replaced() {
         let refreshed = client.refresh().await;
@@ -175,7 +179,7 @@ async fn attend(env: Env, mut client: Client, refresh: Duration, told: &Told) {
 
 /// Takes up a domain's new secrets and follows its escrow, without waiting for the next backup.
 /// That asks for the configuration once more, so it may bring news, too. For which `about_keys` it is done, if it is.
-async fn deposit(client: &mut Client, told: &Told) -> Option<(u64, Option<Version>)> {
+async fn deposit(client: &mut Client, told: &PolicySender) -> Option<(u64, Option<Version>)> {
     let done = client.deposit().await;
     told.send_replace(client.followed());
     done.inspect_err(|failure| tracing::debug!(%failure, "cannot deposit the key ring with the orchestrators")).ok()?;
@@ -191,7 +195,7 @@ fn about_keys(client: &Client) -> (u64, Option<Version>) {
 /// Waits to be told of changes for as long as there is somebody who does. After which
 /// time to ask instead: soon, if the orchestrator in use is gone; if it never told
 /// anything, since it is of an older version or refuses, not sooner than before.
-async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Told) -> Duration {
+async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &PolicySender) -> Duration {
     let mut deposited = deposit(client, told).await;
     let began = env.clock.monotonic();
     loop {

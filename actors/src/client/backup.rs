@@ -7,6 +7,14 @@
 //! it. Only this process gets itself a further lease, and only while no other backup of this
 //! client has begun.
 
+pub(super) mod by_policy;
+mod journal;
+pub(super) mod lock;
+mod parts;
+pub(super) mod request;
+mod stall;
+mod throttle;
+
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use env::store::Throttle;
@@ -20,13 +28,12 @@ use protocol::{
 };
 use repo::{BackupJob, CancellationToken, Checkpoint, Distrust, Kind, Outcome, Progress, RepoError};
 
-use super::{
-    BackupRequest, Client, Configuration, Need, Stamina, damage,
+use self::{
     journal::Journal,
     lock::Contention,
-    objects::Writing,
     parts::{Parts, Standstill},
 };
+use super::{BackupRequest, Client, Configuration, Need, Stamina, damage, ticketed_objects::Writing};
 use crate::AGENT;
 
 /// How often a backup looks whether its lease is still its own: that soon it makes way

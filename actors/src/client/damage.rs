@@ -3,6 +3,8 @@
 //! Invariant: what a job found damaged, the next backups do not rely on, whether or not the
 //! orchestrators find it damaged too.
 
+pub(super) mod read_failures;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, PoisonError},

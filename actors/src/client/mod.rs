@@ -3,35 +3,14 @@
 //! Invariant: what a client works by - domain, storage - comes from records that
 //! an admin of the newest keyset signed, no older than any it has seen (I1).
 
-mod agent;
+pub mod agent;
 mod backup;
-mod check;
 mod configuration;
 mod damage;
-pub mod enroll;
-mod guest;
-mod journal;
-pub mod kit;
-mod lock;
-pub(crate) mod marks;
-mod objects;
-mod parts;
+pub mod identity;
 pub mod policy;
-mod presence;
-pub mod profile;
-mod readable;
-pub(crate) mod reading;
-mod recovery;
-mod request;
-mod run;
-pub mod runs;
-mod scheduler;
-mod separate;
-mod shares;
-mod stall;
-mod storage;
-mod throttle;
-pub mod upgrade;
+pub(crate) mod read;
+mod ticketed_objects;
 
 use std::{
     collections::BTreeMap,
@@ -54,22 +33,24 @@ use repo::{Context, Keys, RepoError};
 
 pub(crate) use self::configuration::Configuration;
 pub use self::{
-    agent::{AgentSettings, Duty, agent, is_scheduled},
-    enroll::enroll,
-    guest::Guest,
-    lock::Contention,
-    profile::Profile,
-    reading::{Reader, RestoreRequest},
-    recovery::Recovery,
-    request::{BackupRequest, Stamina},
-    run::Ran,
-    shares::{NewShare, OwnShare},
-    storage::{RingOpener, StorageReader},
+    agent::{AgentDuties, AgentSettings, agent, is_scheduled},
+    backup::{
+        by_policy::PolicyRun,
+        lock::Contention,
+        request::{BackupRequest, Stamina},
+    },
+    identity::{enroll::enroll, profile::Profile, recovery::Recovery},
+    read::{
+        Reader, RestoreRequest,
+        from_storage::{RingOpener, StorageReader},
+        guest::Guest,
+        shares::{NewShare, OwnShare},
+    },
 };
 use self::{
     configuration::Verified,
-    objects::{TicketedObjects, Writing},
     policy::Followed,
+    ticketed_objects::{TicketedObjects, Writing},
 };
 use crate::{
     net::{Endpoint, Link, Pace, link::Remedy},
@@ -108,14 +89,14 @@ pub struct Client {
 
 /// How much a job may use.
 #[derive(Debug, Clone, Copy)]
-pub struct Means {
+pub struct JobLimits {
     /// Memory for file contents on their way, in bytes.
     pub memory_bytes: usize,
     /// Requests to the storage at the same time.
     pub transfers: usize,
 }
 
-impl Default for Means {
+impl Default for JobLimits {
     fn default() -> Self {
         Self { memory_bytes: 96 << 20, transfers: 4 }
     }

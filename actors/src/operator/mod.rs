@@ -43,7 +43,7 @@ use protocol::{
 
 use crate::{
     AGENT,
-    client::{any_port, reading},
+    client::{any_port, read},
     identity::Identity,
     net::{Endpoint, Link, Pace, Trust},
 };
@@ -451,7 +451,7 @@ impl Operator {
 
     /// The clients of which a snapshot cannot be restored whole.
     pub async fn lacking(&self) -> Result<Vec<ClientAttest>, Failure> {
-        reading::attests(&self.link, true).await
+        read::attests(&self.link, true).await
     }
 
     /// Every token that was made, and what became of it.

@@ -8,7 +8,7 @@ use protocol::{
 };
 
 use super::Operator;
-use crate::client::marks::review;
+use crate::client::read::forgotten::review;
 
 /// Attempts at a statement whose number another admin has just used.
 const ATTEMPTS_MAX: usize = 5;

@@ -15,7 +15,7 @@ use protocol::{
 };
 
 use super::objects::{named, unusable};
-use crate::client::marks::purged;
+use crate::client::read::forgotten::purged;
 
 /// Reads the prune records of these domains in one repository, and adjusts the items.
 pub async fn adjust(

@@ -10,7 +10,7 @@ use std::{
 };
 
 use actors::{
-    client::{AgentSettings, Duty, Profile, agent, enroll},
+    client::{AgentDuties, AgentSettings, Profile, agent, enroll},
     system::System,
 };
 use benches::{machine::Seeded, trouble::Trouble};
@@ -152,8 +152,10 @@ impl Fleet {
                 // It fails only if the semaphore is closed, which nobody does.
                 let _turn = credit.acquire().await;
                 let before = drive.0.replaced();
-                let (_, role) =
-                    agent(&env, AgentSettings { refresh: REFRESH, duty: Duty::None, metrics: Default::default() })?;
+                let (_, role) = agent(
+                    &env,
+                    AgentSettings { refresh: REFRESH, duty: AgentDuties::None, metrics: Default::default() },
+                )?;
                 let system = System::start(&env, vec![role]).await?;
                 let began = Instant::now();
                 // It keeps the versions of the records that it is given first.

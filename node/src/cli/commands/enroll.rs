@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use actors::client::{Client, Profile, enroll::join_cluster, is_scheduled};
+use actors::client::{Client, Profile, identity::enroll::join_cluster, is_scheduled};
 use control::keys::Consent;
 use env::Env;
 use protocol::{

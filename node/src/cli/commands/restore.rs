@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use actors::client::{Means, RestoreRequest};
+use actors::client::{JobLimits, RestoreRequest};
 use control::snapshots::{SnapshotAddress, SnapshotRef, newest_of_other_lineages};
 use protocol::decided::SnapshotRecord;
 use repo::{CancellationToken, Deed, Kind, Listing, Overwrite, Progress, RestoreOptions, RestoreOutcome, Selection};
@@ -208,7 +208,7 @@ async fn run_job(
         Err(_) => None,
     };
     let path = args.source.path.clone();
-    let mut request = RestoreRequest { snapshot, path, target: target.into(), options, means: Means::default() };
+    let mut request = RestoreRequest { snapshot, path, target: target.into(), options, means: JobLimits::default() };
     if args.overwrite.is_none() && restore_target::is_occupied(&env, target).await {
         restore_target::refuse_collisions(&env, &mut *session.reader, request.clone(), output).await?;
         request.options.overwrite = Overwrite::Never;

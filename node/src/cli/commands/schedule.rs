@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use actors::client::{
+    agent::{
+        run_log::{Finished, RunLog},
+        upgrade,
+    },
     is_scheduled,
-    runs::{Finished, RunLog},
-    upgrade,
 };
 use clap::Subcommand;
 use control::health::words;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use actors::client::Means;
+use actors::client::JobLimits;
 use control::snapshots::{SnapshotRef, partition_current};
 use protocol::decided::SnapshotRecord;
 use repo::{CancellationToken, Cost, Damage, Progress, ReadData, VerifyReport};
@@ -155,7 +155,7 @@ async fn verify(session: &mut ReaderSession, args: &Args, output: Output) -> Res
     let started = clock.monotonic();
     let shown = Shown { verb: "verifying", moved: "fetched", bytes_total: None };
     let job =
-        session.reader.verify(&snapshots, args.data_to_read(), Means::default(), progress.clone(), cancel.clone());
+        session.reader.verify(&snapshots, args.data_to_read(), JobLimits::default(), progress.clone(), cancel.clone());
     let done = follow(output, clock.clone(), shown, &progress, &cancel, Box::pin(job)).await?;
     let mut found = done.map_err(stopped("verification", "Nothing was changed. You can run it again at any time."))?;
     if args.snapshot.is_none() {

@@ -6,7 +6,7 @@ mod sheet;
 
 use std::{path::Path, time::Duration};
 
-use actors::client::{Client, Profile, kit};
+use actors::client::{Client, Profile, identity::kit};
 use protocol::words::KitWords;
 
 pub use self::{

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use actors::client::{Client, profile::MachineKeys};
+use actors::client::{Client, identity::profile::MachineKeys};
 use control::network::addresses;
 use protocol::{decided::Enrollment, failure::Failure, record::Storage, words::KitWords};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actors::{
-    client::{AgentSettings, Duty, Reader as _, RestoreRequest, agent},
+    client::{AgentDuties, AgentSettings, Reader as _, RestoreRequest, agent},
     operator::{Operator, Revision},
     system::System,
 };
@@ -131,8 +131,10 @@ async fn add(me: &Player<Script>, operator: &Operator, item: String) -> anyhow::
 
 /// Starts the resident client of a machine that has joined.
 pub async fn resident(me: &Player<Script>) -> anyhow::Result<System> {
-    let (_, role) =
-        agent(&me.env, AgentSettings { refresh: REFRESH, duty: Duty::Schedule(None), metrics: Default::default() })?;
+    let (_, role) = agent(
+        &me.env,
+        AgentSettings { refresh: REFRESH, duty: AgentDuties::Schedule(None), metrics: Default::default() },
+    )?;
     Ok(System::start(&me.env, vec![role]).await?)
 }
 

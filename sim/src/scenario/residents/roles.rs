@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actors::{
-    client::{AgentSettings, Duty, Profile, agent},
+    client::{AgentDuties, AgentSettings, Profile, agent},
     system::System,
 };
 use anyhow::{Context, ensure};
@@ -49,7 +49,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 pub async fn reside(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
     person::join(&me, &token.to_text(), &format!("resident {}", me.info.node)).await?;
-    let (_, role) = agent(&me.env, AgentSettings { refresh: REFRESH, duty: Duty::None, metrics: Default::default() })?;
+    let (_, role) =
+        agent(&me.env, AgentSettings { refresh: REFRESH, duty: AgentDuties::None, metrics: Default::default() })?;
     let _system = System::start(&me.env, vec![role]).await?;
     let domain = me.told(|script| script.domain.clone()).await;
     let subject = Subject::Domain(domain.id);

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use actors::client::{Client, Means, Reader as _, RestoreRequest, Stamina};
+use actors::client::{Client, JobLimits, Reader as _, RestoreRequest, Stamina};
 use anyhow::Context;
 use env::files::{FileTime, Kind, Name};
 use protocol::decided::SnapshotRecord;
@@ -87,7 +87,7 @@ async fn restore(me: &Player<Script>, client: &mut Client, snapshot: &SnapshotRe
             path: None,
             target: PathBuf::from(TARGET),
             options: RestoreOptions { overwrite: Overwrite::Always, ..RestoreOptions::default() },
-            means: Means { memory_bytes: 32 << 20, transfers: 4 },
+            means: JobLimits { memory_bytes: 32 << 20, transfers: 4 },
         };
         match client.restore(request, Arc::new(Progress::default()), CancellationToken::new()).await {
             Err(error) if error.may_retry() => me.pause().await,

@@ -3,7 +3,10 @@
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use actors::{
-    client::{Client, Guest, NewShare, Profile, Reader, Stamina, kit, profile::MachineKeys},
+    client::{
+        Client, Guest, NewShare, Profile, Reader, Stamina,
+        identity::{kit, profile::MachineKeys},
+    },
     net::{Endpoint, Pace},
 };
 use anyhow::{Context, ensure};

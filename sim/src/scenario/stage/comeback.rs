@@ -12,7 +12,7 @@ use std::{
 };
 
 use actors::{
-    client::{Means, Reader, RestoreRequest, StorageReader},
+    client::{JobLimits, Reader, RestoreRequest, StorageReader},
     net::Trust,
     operator::{Remains, Without},
 };
@@ -209,7 +209,7 @@ pub async fn restore_one(
         path: None,
         target,
         options: RestoreOptions::default(),
-        means: Means::default(),
+        means: JobLimits::default(),
     };
     let done = reader.restore(request, Arc::new(Progress::default()), CancellationToken::new()).await?;
     ensure!(done.problems.count == 0, "{:?}", done.problems);

@@ -3,7 +3,7 @@
 use std::{ops::RangeFrom, path::PathBuf, sync::Arc, time::Duration};
 
 use actors::{
-    client::{BackupRequest, Client, Means, Profile, Reader as _, Recovery, RestoreRequest, Stamina, enroll},
+    client::{BackupRequest, Client, JobLimits, Profile, Reader as _, Recovery, RestoreRequest, Stamina, enroll},
     net::Pace,
 };
 use anyhow::{Context, ensure};
@@ -122,7 +122,7 @@ pub async fn back_up<S>(me: &Player<S>, client: &mut Client, stamina: Stamina) -
         host: "client".into(),
         description: String::new(),
         tags: Vec::new(),
-        means: Means { memory_bytes: 32 << 20, transfers: 4 },
+        means: JobLimits { memory_bytes: 32 << 20, transfers: 4 },
         stamina,
         overrides: Default::default(),
     };
@@ -177,7 +177,7 @@ pub async fn restore<S>(
     let root = PathBuf::from(format!("{target}{}", tree::SOURCE));
     let options = RestoreOptions { overwrite: repo::Overwrite::Always, ..RestoreOptions::default() };
     let (snapshot, target) = (snapshot.clone(), PathBuf::from(target));
-    let request = RestoreRequest { snapshot, path: None, target, options, means: Means::default() };
+    let request = RestoreRequest { snapshot, path: None, target, options, means: JobLimits::default() };
     let restored = client.restore(request, Arc::new(Progress::default()), CancellationToken::new()).await?;
     ensure!(restored.problems.count == 0, "restore: {:?}", restored.problems);
     if let Some(asking) = asking {
@@ -198,7 +198,7 @@ pub fn record_snapshots<S>(me: &Player<S>, from_ms: u64, client: ClientId, snaps
 /// Verifies snapshots: nothing may be wrong with them.
 pub async fn verify(client: &mut Client, snapshots: &[SnapshotRecord], read: ReadData) -> anyhow::Result<()> {
     let progress = Arc::new(Progress::default());
-    let verified = client.verify(snapshots, read, Means::default(), progress, CancellationToken::new()).await?;
+    let verified = client.verify(snapshots, read, JobLimits::default(), progress, CancellationToken::new()).await?;
     ensure!(verified.is_sound(), "verify: {:?}", verified.damages);
     Ok(())
 }
@@ -240,6 +240,6 @@ pub async fn back_up_and_restore<S>(me: &Player<S>, client: &mut Client) -> anyh
 /// Verifies all that there is, and so tells the orchestrators what is damaged. Returns that.
 pub async fn look(client: &mut Client) -> anyhow::Result<Vec<Damage>> {
     let snapshots = client.snapshots().await?;
-    let (means, progress) = (Means::default(), Arc::new(Progress::default()));
+    let (means, progress) = (JobLimits::default(), Arc::new(Progress::default()));
     Ok(client.verify(&snapshots, ReadData::All, means, progress, CancellationToken::new()).await?.damages)
 }

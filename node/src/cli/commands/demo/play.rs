@@ -8,7 +8,7 @@ use std::{
 };
 
 use actors::{
-    client::{self, BackupRequest, Client, Means, Reader as _, RestoreRequest},
+    client::{self, BackupRequest, Client, JobLimits, Reader as _, RestoreRequest},
     net::Pace,
 };
 use env::{
@@ -256,7 +256,7 @@ impl Player {
             path: None,
             target: target.into(),
             options: RestoreOptions::default(),
-            means: Means::default(),
+            means: JobLimits::default(),
         };
         let started = clock.monotonic();
         let shown = Shown { verb: "restoring", moved: "fetched", bytes_total: None };
@@ -270,7 +270,7 @@ impl Player {
         let (clock, progress) = (self.env.clock.clone(), Arc::new(Progress::default()));
         let shown = Shown { verb: "verifying", moved: "fetched", bytes_total: None };
         let job =
-            client.verify(&snapshots, ReadData::All, Means::default(), progress.clone(), CancellationToken::new());
+            client.verify(&snapshots, ReadData::All, JobLimits::default(), progress.clone(), CancellationToken::new());
         Ok(watch(self.output, clock, shown, &progress, Box::pin(job)).await?)
     }
 }
@@ -283,7 +283,7 @@ fn request(sources: &[PathBuf], description: &str) -> BackupRequest {
         host: "demo-client".into(),
         description: description.into(),
         tags: Vec::new(),
-        means: Means::default(),
+        means: JobLimits::default(),
         stamina: client::Stamina::default(),
         overrides: Default::default(),
     }

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use actors::client::{Client, Means, Reader as _, RestoreRequest};
+use actors::client::{Client, JobLimits, Reader as _, RestoreRequest};
 use env::Env;
 use protocol::decided::SnapshotRecord;
 use repo::{CancellationToken, Kind, Progress, RestoreOptions, RestoreOutcome, Selection};
@@ -65,7 +65,7 @@ pub struct Files<'a> {
 impl Files<'_> {
     fn request(&self, snapshot: SnapshotRecord, selection: Selection) -> RestoreRequest {
         let options = RestoreOptions { selection, ..self.options.clone() };
-        RestoreRequest { snapshot, path: None, target: self.target.into(), options, means: Means::default() }
+        RestoreRequest { snapshot, path: None, target: self.target.into(), options, means: JobLimits::default() }
     }
 
     /// Fails if any of the snapshots has a file that exists in the target.

@@ -6,7 +6,7 @@ mod stream;
 use std::{sync::Arc, time::Duration};
 
 use actors::client::{
-    BackupRequest, Contention, Means, Stamina,
+    BackupRequest, Contention, JobLimits, Stamina,
     policy::{Followed, places},
 };
 use control::policy::{Change, Resolved};
@@ -140,7 +140,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         host: host_name(),
         description: args.description,
         tags: args.tags,
-        means: Means::default(),
+        means: JobLimits::default(),
         stamina: stamina(&args.retry),
         overrides,
     };

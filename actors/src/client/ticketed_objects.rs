@@ -29,7 +29,7 @@ use protocol::{
 };
 use repo::{ExpectedObject, Kind, Objects, Progress, RepoError, not_found};
 
-use super::readable::{Readable, out_of_order};
+use super::damage::read_failures::{ReadFailures, out_of_order};
 use crate::net::link::Link;
 
 /// Attempts at one object before the storage is given up: about a minute of pauses.
@@ -70,7 +70,7 @@ pub struct TicketedObjects {
     /// Whether who only reads was told what it waits for.
     is_told: AtomicBool,
     read_tickets: Mutex<BTreeMap<ObjectKey, ReadTicket>>,
-    readable: Readable,
+    readable: ReadFailures,
     /// Held while an orchestrator looks at an object: it looks at one at a time for each client.
     reporting: tokio::sync::Mutex<()>,
 }
@@ -84,7 +84,7 @@ impl TicketedObjects {
         repository: RepositoryId,
         writing: Option<Writing>,
     ) -> Self {
-        let (read_tickets, readable) = (Mutex::default(), Readable::default());
+        let (read_tickets, readable) = (Mutex::default(), ReadFailures::default());
         let (reporting, is_told) = (tokio::sync::Mutex::default(), AtomicBool::new(false));
         Self { env: env.clone(), link, ticketed, repository, writing, is_told, read_tickets, readable, reporting }
     }

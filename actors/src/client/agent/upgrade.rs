@@ -22,8 +22,12 @@ use protocol::{
 };
 use semver::Version;
 
-use super::{Profile, policy::Followed, runs::RunLog};
-use crate::{AGENT, small_file};
+use super::run_log::RunLog;
+use crate::{
+    AGENT,
+    client::{Profile, policy::Followed},
+    small_file,
+};
 
 const FILE: &str = "upgrades";
 /// Bytes of what is said of one attempt.
@@ -57,7 +61,7 @@ pub fn stop(disk: &dyn Disk) {
 }
 
 /// An attempt that is due.
-pub(super) struct Attempt<'a> {
+pub(in crate::client) struct Attempt<'a> {
     env: &'a Env,
     installer: &'a dyn Installer,
     values: &'a Values,
@@ -69,7 +73,7 @@ pub(super) struct Attempt<'a> {
 
 impl Upgrader {
     /// Takes note of what the policy wants. What is due now, if anything.
-    pub(super) async fn due<'a>(
+    pub(in crate::client) async fn due<'a>(
         &'a self,
         env: &'a Env,
         followed: &Followed,

@@ -24,7 +24,7 @@ use repo::Author;
 use serde::{Deserialize, Serialize};
 
 pub use self::keys::MachineKeys;
-use super::presence;
+use super::clone_detection;
 use crate::{identity::Identity, net::link::Trust, small_file};
 
 const FILE: &str = "client";
@@ -85,7 +85,7 @@ impl Profile {
 
     /// Fails if a client has worked here whose keys are gone.
     pub fn check_vacant(disk: &dyn Disk) -> Result<(), Failure> {
-        if !disk.exists(presence::FILE).map_err(|error| small_file::failure("read", disk, &error))? {
+        if !disk.exists(clone_detection::FILE).map_err(|error| small_file::failure("read", disk, &error))? {
             return Ok(());
         }
         let place = disk.place();
@@ -102,7 +102,7 @@ impl Profile {
     }
 
     /// That of a machine which has nothing but these keys yet.
-    pub(super) fn of(keys: MachineKeys, token: TokenId, trust: Trust) -> Self {
+    pub(in crate::client) fn of(keys: MachineKeys, token: TokenId, trust: Trust) -> Self {
         let (floors, enrollment, welcome, next, former, consent) = Default::default();
         Self { keys, token, trust, floors, enrollment, welcome, next, former, consent }
     }
@@ -270,7 +270,7 @@ impl Profile {
     }
 
     /// The same, to be changed.
-    pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut MachineKeys> {
+    pub(in crate::client) fn all_mut(&mut self) -> impl Iterator<Item = &mut MachineKeys> {
         self.former.iter_mut().chain([&mut self.keys])
     }
 

@@ -19,8 +19,10 @@ use protocol::{
 use repo::{ExcerptJob, RepoError};
 use serde::{Deserialize, Serialize};
 
-use super::{Client, Profile, Reader as _};
-use crate::small_file;
+use crate::{
+    client::{Client, Profile, Reader as _},
+    small_file,
+};
 
 /// The file with the shares that follow later backups.
 const FOLLOWING: &str = "shares";
@@ -91,7 +93,7 @@ impl Client {
     }
 
     /// Has the shares that follow later backups show this one. It is a backup, whatever comes of that.
-    pub(super) async fn renew_shares(&mut self, made: &SnapshotId) {
+    pub(in crate::client) async fn renew_shares(&mut self, made: &SnapshotId) {
         if let Err(error) = self.renew_all(made).await {
             tracing::warn!(error = error.told(), "cannot update the shares; they stay unchanged until the next backup");
         }

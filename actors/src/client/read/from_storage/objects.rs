@@ -17,23 +17,23 @@ use protocol::{
 };
 use repo::{Kind, Objects, RepoError};
 
-use super::super::{
-    objects::{ATTEMPTS_MAX, PATIENCE, pause},
-    readable::{Readable, out_of_order},
+use crate::client::{
+    damage::read_failures::{ReadFailures, out_of_order},
+    ticketed_objects::{ATTEMPTS_MAX, PATIENCE, pause},
 };
 
 /// Reads objects of one repository.
 pub struct StoredObjects {
     env: Env,
     store: Arc<dyn ObjectStore>,
-    readable: Readable,
+    readable: ReadFailures,
     /// Whether it was said that the storage does not answer, and it has not since.
     is_told: AtomicBool,
 }
 
 impl StoredObjects {
     pub fn new(env: &Env, store: Arc<dyn ObjectStore>) -> Self {
-        Self { env: env.clone(), store, readable: Readable::default(), is_told: AtomicBool::new(false) }
+        Self { env: env.clone(), store, readable: ReadFailures::default(), is_told: AtomicBool::new(false) }
     }
 
     /// The store itself.

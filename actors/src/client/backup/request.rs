@@ -13,14 +13,15 @@ use protocol::{
 use repo::{CancellationToken, Distrust, Kind, Outcome, Progress, ProtectedDirs, RepoError, Rules, Stream};
 
 use super::{
-    Client, Configuration, Means,
-    backup::{PERSIST_PAUSE, Run},
-    damage,
+    PERSIST_PAUSE, Run,
     journal::Journal,
     lock::{self, Contention},
-    policy, stall, throttle,
+    stall, throttle,
 };
-use crate::AGENT;
+use crate::{
+    AGENT,
+    client::{Client, Configuration, JobLimits, damage, policy},
+};
 
 /// How often a backup begins anew since its storage has moved.
 const MOVES_MAX: u32 = 4;
@@ -41,7 +42,7 @@ pub struct BackupRequest {
     /// For people and policies.
     pub tags: Vec<String>,
     /// How much it may use.
-    pub means: Means,
+    pub means: JobLimits,
     /// How it bears what comes in its way.
     pub stamina: Stamina,
     /// What a person says for this run in the place of the policy.
@@ -97,7 +98,7 @@ impl Client {
     }
 
     /// Waits until no other backup of this client is under way, or has that one stop, or fails.
-    pub(super) async fn take_turn(
+    pub(in crate::client) async fn take_turn(
         &mut self,
         request: &BackupRequest,
         progress: &Progress,
@@ -119,7 +120,7 @@ impl Client {
         lock::take(&self.env, &request.stamina.me, progress, cancel).await
     }
 
-    pub(super) async fn back_up_in_turn(
+    pub(in crate::client) async fn back_up_in_turn(
         &mut self,
         request: BackupRequest,
         progress: Arc<Progress>,
@@ -203,7 +204,7 @@ impl Client {
 
     /// What this works by. Who waits for other backups waits for orchestrators as well: a machine
     /// may wake up before its network.
-    pub(super) async fn configure_patiently(
+    pub(in crate::client) async fn configure_patiently(
         &mut self,
         stamina: &Stamina,
         progress: &Progress,
@@ -230,7 +231,7 @@ impl Client {
     }
 
     /// The call for a lease, and its attempt: the same for all its repetitions.
-    pub(super) fn wish(
+    pub(in crate::client) fn wish(
         &self,
         configuration: &Configuration,
         request: &BackupRequest,

@@ -31,7 +31,8 @@ use repo::{Context, Keys, Kind, RepoError, Segments};
 
 pub use self::rings::RingOpener;
 use self::{index::Listing, objects::StoredObjects};
-use super::{Profile, Reader, marks, presence::Memory, reading::record};
+use super::{forgotten, record};
+use crate::client::{Profile, Reader, identity::clone_detection::Memory};
 
 /// A client's snapshots, as a storage shows them.
 pub struct StorageReader {
@@ -167,7 +168,7 @@ impl StorageReader {
     async fn without_purged(mut self) -> Self {
         let domains: BTreeSet<_> = self.contexts.values().map(|context| context.keys.domain().id).collect();
         for domain in domains {
-            match marks::purged(self.objects.store(), &domain).await {
+            match forgotten::purged(self.objects.store(), &domain).await {
                 Ok(purged) => {
                     let purged = purged.unwrap_or_default();
                     self.purged.extend(self.chain.snapshots.extract_if(.., |it| purged.contains(&it.id)));

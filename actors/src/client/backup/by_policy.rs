@@ -10,16 +10,16 @@ use env::{Env, host::Action, run_blocking};
 use protocol::{decided::Cause, failure::Failure, wire};
 use repo::{CancellationToken, Kind, Outcome, Progress, RepoError};
 
-use super::{
-    BackupRequest, Client, Configuration, lock,
+use super::{lock, stall};
+use crate::client::{
+    BackupRequest, Client, Configuration,
+    agent::run_log::{Finished, Owed, RunLog},
     policy::{self, Sources},
-    runs::{Finished, Owed, RunLog},
-    stall,
 };
 
 /// A backup by policy that was begun.
 #[derive(Debug)]
-pub struct Ran {
+pub struct PolicyRun {
     /// How it went. It may have failed and made a snapshot all the same.
     pub finished: Finished,
     /// Its snapshot, or why there is none.
@@ -36,7 +36,7 @@ fn failed(error: RepoError) -> Failed {
 }
 
 /// What an error is to orchestrators.
-pub(super) fn cause(error: &RepoError) -> Cause {
+pub(in crate::client) fn cause(error: &RepoError) -> Cause {
     match error.kind {
         Kind::Retry | Kind::Fenced => Cause::UNREACHABLE,
         Kind::Denied => Cause::REFUSED,
@@ -57,7 +57,7 @@ impl Client {
         request: BackupRequest,
         progress: Arc<Progress>,
         cancel: CancellationToken,
-    ) -> Result<Ran, RepoError> {
+    ) -> Result<PolicyRun, RepoError> {
         let _turn = self.take_turn(&request, &progress, &cancel).await?;
         let configuration = self.configure_patiently(&request.stamina, &progress, &cancel).await?;
         let (env, values) = (self.env.clone(), configuration.followed.with(&request.overrides).resolve().values());
@@ -105,7 +105,7 @@ impl Client {
                 .inspect_err(|failure| tracing::warn!(%failure, "cannot save the result of this run"))
                 .is_ok();
         }
-        Ok(Ran { finished, made: made.map_err(|(_, error)| error), is_noted })
+        Ok(PolicyRun { finished, made: made.map_err(|(_, error)| error), is_noted })
     }
 
     /// Reports that a backup of named paths has just stored no content. The orchestrators cannot see into a snapshot,
@@ -204,7 +204,7 @@ impl Client {
 }
 
 /// Runs the actions that a process owes which has died, unless a backup is under way. False if that cannot be remembered.
-pub(super) async fn settle(env: &Env) -> bool {
+pub(in crate::client) async fn settle(env: &Env) -> bool {
     if RunLog::load(env).owed.actions.is_empty() {
         return true;
     }

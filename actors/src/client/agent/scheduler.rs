@@ -27,15 +27,17 @@ use repo::{CancellationToken, RepoError};
 use tokio::sync::{Notify, watch};
 
 use super::{
-    BackupRequest, Client,
-    check::Check,
-    policy::Followed,
-    run::{cause, settle},
-    runs::{Finished, Outlook, RunLog},
+    run_log::{Finished, Outlook, RunLog},
+    snapshot_check::Check,
     upgrade::{self, Upgrader},
 };
 use crate::{
     AGENT,
+    client::{
+        BackupRequest, Client,
+        backup::by_policy::{cause, settle},
+        policy::Followed,
+    },
     net::{Link, Pace},
 };
 

@@ -15,8 +15,7 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::Client;
-use crate::small_file;
+use crate::{client::Client, small_file};
 
 /// It is there as soon as a client has worked.
 pub const FILE: &str = "presence";
@@ -117,12 +116,12 @@ impl Client {
     }
 
     /// Whether another machine was ever seen at work as this client.
-    pub(super) fn is_shared(&self) -> bool {
+    pub(in crate::client) fn is_shared(&self) -> bool {
         self.env.disk.exists(SHARED).unwrap_or(false)
     }
 
     /// Remembers a lease as this machine's.
-    pub(super) async fn remember(&self, lease: LeaseId) {
+    pub(in crate::client) async fn remember(&self, lease: LeaseId) {
         let note = |memory: &mut Memory| {
             memory.leases.push(lease);
             memory.leases.drain(..memory.leases.len().saturating_sub(LEASES_MAX));

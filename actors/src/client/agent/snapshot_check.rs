@@ -18,7 +18,8 @@ use protocol::{
 };
 use repo::{CancellationToken, ReadData, RepoError};
 
-use super::{Client, Means, Reader, RestoreRequest, run::cause, runs::Finished};
+use super::run_log::Finished;
+use crate::client::{Client, JobLimits, Reader, RestoreRequest, backup::by_policy::cause};
 
 /// Files of a test restore, and how long each may be.
 const SAMPLE_FILES: usize = 16;
@@ -65,7 +66,7 @@ impl Client {
             1..100 => ReadData::Sample(f64::from(percent) / 100.0),
             _ => ReadData::All,
         };
-        let report = self.verify(&[snapshot], read, Means::default(), Arc::default(), cancel.clone()).await?;
+        let report = self.verify(&[snapshot], read, JobLimits::default(), Arc::default(), cancel.clone()).await?;
         (finished.run.files, finished.run.problems) = (report.entries, report.damages_count);
         for damage in &report.damages {
             finished.fail(Cause::DAMAGED, &format!("{}: {} {}", damage.object, damage.reason, damage.files.join(" ")));
@@ -94,7 +95,7 @@ impl Client {
                 .await
                 .map_err(|error| RepoError::internal("cannot create a temporary directory").because(error))?;
             let copy = target.join(path.file_name().unwrap_or_default());
-            let (snapshot, options, means) = (snapshot.clone(), Default::default(), Means::default());
+            let (snapshot, options, means) = (snapshot.clone(), Default::default(), JobLimits::default());
             let request = RestoreRequest { snapshot, path: Some(path.clone()), target, options, means };
             let restored = self.restore(request, Arc::default(), cancel.clone()).await;
             let (files, original) = (env.files.clone(), path.clone());

@@ -12,7 +12,8 @@ use protocol::{
     wire,
 };
 
-use super::{Client, Profile, lock, presence::Memory, profile::MachineKeys};
+use super::{clone_detection::Memory, profile::MachineKeys};
+use crate::client::{Client, Profile, backup::lock};
 
 impl Client {
     /// Makes this machine a client of its own, under this name. `me` is who does it, for others

@@ -12,12 +12,11 @@ use env::store::StoreError;
 use protocol::names::ObjectKey;
 use repo::{Kind, RepoError};
 
-use super::objects::ATTEMPTS_MAX;
-use crate::unread::Unread;
+use crate::{client::ticketed_objects::ATTEMPTS_MAX, unread::Unread};
 
 /// What is known of objects.
 #[derive(Debug, Default)]
-pub struct Readable {
+pub struct ReadFailures {
     /// Those that were read last: where one of them has a bad sector, there is another.
     last: Mutex<[Option<ObjectKey>; 2]>,
     /// Those that could not be read, though others could.
@@ -28,7 +27,7 @@ pub struct Readable {
 /// of its parts.
 const LEFT_ALONE: Duration = Duration::from_secs(600);
 
-impl Readable {
+impl ReadFailures {
     fn with<R>(&self, look: impl FnOnce(&mut [Option<ObjectKey>; 2]) -> R) -> R {
         look(&mut self.last.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -149,7 +148,7 @@ mod tests {
             let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([number; 32]) };
             Place::Pack(DomainId([0; 16])).object(name)
         };
-        let readable = Readable::default();
+        let readable = ReadFailures::default();
         let is_alone = async |answers: bool| readable.is_alone(&key(1), |_| ready(answers), ready(!answers)).await;
         // Nothing was read yet, or nothing else.
         for _ in 0..2 {

@@ -17,8 +17,8 @@ use protocol::{
 use repo::Problems;
 use serde::{Deserialize, Serialize};
 
-use super::{policy::Followed, upgrade};
-use crate::{AGENT, small_file};
+use super::upgrade;
+use crate::{AGENT, client::policy::Followed, small_file};
 
 const FILE: &str = "runs";
 const LOCK_TRIES: u32 = 100;
@@ -36,22 +36,22 @@ pub struct Finished {
 }
 
 impl Finished {
-    pub(super) fn at(at: UnixMillis) -> Self {
+    pub(in crate::client) fn at(at: UnixMillis) -> Self {
         Self { run: Run { at, ..Run::default() }, details: String::new() }
     }
 
     /// The first failure counts.
-    pub(super) fn fail(&mut self, cause: Cause, why: &str) {
+    pub(in crate::client) fn fail(&mut self, cause: Cause, why: &str) {
         self.run.failed.get_or_insert(cause);
         self.say(why);
     }
 
-    pub(super) fn add_problems(&mut self, problems: &Problems) {
+    pub(in crate::client) fn add_problems(&mut self, problems: &Problems) {
         self.run.problems += problems.count;
         problems.named.iter().for_each(|problem| self.say(&format!("{}: {}", problem.path, problem.reason)));
     }
 
-    pub(super) fn say(&mut self, line: &str) {
+    pub(in crate::client) fn say(&mut self, line: &str) {
         // Writing into a string does not fail.
         let _ = writeln!(self.details, "{}", line.replace('\n', " "));
         self.details.truncate(self.details.floor_char_boundary(DETAILS_BYTES_MAX));
@@ -69,7 +69,7 @@ pub struct Outlook {
 
 /// Actions after a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Owed {
+pub(in crate::client) struct Owed {
     pub actions: Vec<String>,
     /// How long each may take.
     pub patience: Duration,
@@ -78,8 +78,8 @@ pub(super) struct Owed {
 /// All of it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunLog {
-    pub(super) backups: Runs,
-    pub(super) verifications: Runs,
+    pub(in crate::client) backups: Runs,
+    pub(in crate::client) verifications: Runs,
     /// The last backup by policy.
     pub backup: Option<Finished>,
     /// The last verification or test restore.
@@ -89,13 +89,13 @@ pub struct RunLog {
     /// Until when no scheduled run is under way.
     pub paused: Option<UnixMillis>,
     /// When the order was given that has last set or ended that.
-    pub(super) pause_ordered: UnixMillis,
+    pub(in crate::client) pause_ordered: UnixMillis,
     /// Actions that have to run, as those before them have.
-    pub(super) owed: Owed,
+    pub(in crate::client) owed: Owed,
     /// The orders that were begun, by when they expire.
     begun: BTreeSet<(UnixMillis, OrderId)>,
     /// Those of them that have not ended.
-    pub(super) unanswered: Vec<OrderId>,
+    pub(in crate::client) unanswered: Vec<OrderId>,
     answers: Vec<OrderAnswer>,
 }
 
@@ -131,12 +131,12 @@ impl RunLog {
         self.paused.is_some_and(|until| now < until)
     }
 
-    pub(super) fn has_begun(&self, order: &OrderId) -> bool {
+    pub(in crate::client) fn has_begun(&self, order: &OrderId) -> bool {
         self.begun.iter().any(|(_, begun)| begun == order)
     }
 
     /// Notes that an order is begun. False if it was before.
-    pub(super) fn begin(&mut self, order: &Order) -> bool {
+    pub(in crate::client) fn begin(&mut self, order: &Order) -> bool {
         let is_new = !self.has_begun(&order.id);
         if is_new {
             if self.begun.len() > limits::ORDERS_MAX {
@@ -149,12 +149,12 @@ impl RunLog {
     }
 
     /// Forgets an order of which nothing was done.
-    pub(super) fn give_back(&mut self, order: &OrderId) {
+    pub(in crate::client) fn give_back(&mut self, order: &OrderId) {
         self.begun.retain(|(_, other)| other != order);
         self.unanswered.retain(|other| other != order);
     }
 
-    pub(super) fn answer(&mut self, answer: OrderAnswer) {
+    pub(in crate::client) fn answer(&mut self, answer: OrderAnswer) {
         self.unanswered.retain(|other| *other != answer.order);
         if answer.details.is_some() {
             self.answers.iter_mut().for_each(|earlier| earlier.details = None);
@@ -164,7 +164,7 @@ impl RunLog {
     }
 
     /// What orchestrators hear of it, and of the policy that is followed.
-    pub(super) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
+    pub(in crate::client) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
         let (policy, not_understood) = followed.map_or((0, 0), |it| (it.number, it.layers.resolve().not_understood()));
         let log = Self::load(env);
         let report = ClientReport {

@@ -3,6 +3,11 @@
 //! Invariant: whoever gives a reader its objects, the same jobs read them: what restores
 //! with orchestrators restores without.
 
+pub(crate) mod forgotten;
+pub(super) mod from_storage;
+pub(super) mod guest;
+pub(super) mod shares;
+
 use std::{
     ops::Range,
     path::{Path, PathBuf},
@@ -26,7 +31,8 @@ use repo::{
     RestoreJob, RestoreOptions, RestoreOutcome, Segments, Snapshot, VerifyJob, VerifyReport,
 };
 
-use super::{Client, Means, damage, marks, presence::Memory};
+use self::forgotten;
+use super::{Client, JobLimits, damage, identity::clone_detection::Memory};
 use crate::net::Link;
 
 /// What a person asks to be restored.
@@ -41,7 +47,7 @@ pub struct RestoreRequest {
     /// How.
     pub options: RestoreOptions,
     /// How much it may use.
-    pub means: Means,
+    pub means: JobLimits,
 }
 
 /// Is shown each path with its entry, until it returns false.
@@ -187,7 +193,7 @@ pub trait Reader: Send + Sync {
         &mut self,
         snapshots: &[SnapshotRecord],
         read: ReadData,
-        means: Means,
+        means: JobLimits,
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<VerifyReport, RepoError> {
@@ -304,7 +310,7 @@ impl Reader for Client {
     }
 
     async fn forgotten(&self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
-        let all = marks::review(&self.link, self.enrollment.client, None).await?.snapshots.items;
+        let all = forgotten::review(&self.link, self.enrollment.client, None).await?.snapshots.items;
         Ok(all.into_iter().filter_map(|it| Some((it.record, Some(*it.mark?.forgotten()?)))).collect())
     }
 

@@ -17,11 +17,9 @@ use protocol::{
     words::KitWords,
 };
 
-use super::{
-    Profile, REDEEM_PATIENCE, REMEDY, any_port, configuration::Configuration, lock, presence::Memory,
-    profile::MachineKeys,
-};
+use super::{clone_detection::Memory, profile::MachineKeys};
 use crate::{
+    client::{Profile, REDEEM_PATIENCE, REMEDY, any_port, backup::lock, configuration::Configuration},
     identity::Identity,
     net::{Endpoint, Link, Pace, Trust},
 };

@@ -16,7 +16,7 @@ use protocol::{
     words::KitWords,
 };
 
-use super::{Client, Profile, configuration::Configuration};
+use crate::client::{Client, Profile, configuration::Configuration};
 
 /// Fails unless this is the kit of the client that a machine is, and says whose it is then.
 pub fn recognize(profile: &Profile, words: &KitWords) -> Result<(), Failure> {
@@ -87,7 +87,7 @@ impl Client {
         *self.deposited.read()
     }
 
-    pub(super) async fn deposit_under(&self, configuration: &Configuration) -> Result<(), Failure> {
+    pub(in crate::client) async fn deposit_under(&self, configuration: &Configuration) -> Result<(), Failure> {
         let (custody, author) = (self.custody(configuration)?, self.profile.present().author());
         let client = self.enrollment.client;
         let ring = self.keys(configuration, &client).and_then(|keys| keys.for_kit().cloned());

@@ -53,7 +53,7 @@ pub async fn join_cluster(env: &Env, token: &Token, name: &str) -> Result<Joined
             profile
         }
     };
-    let endpoint = Endpoint::bind(env, &profile.identity(), super::any_port(&trust.addresses), false)?;
+    let endpoint = Endpoint::bind(env, &profile.identity(), crate::client::any_port(&trust.addresses), false)?;
     let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
     let joined = join(&link, token, name, &mut profile, env).await;
     link.close().await;
@@ -91,7 +91,7 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
                 let redemption =
                     Redemption { cluster, token, keys, authority, name, exporter, more: Default::default() };
                 let redemption = Signed::new(signer, sign::REDEMPTION, codec::encode(&redemption));
-                peer.call(wire::Redeem { redemption }, super::REDEEM_PATIENCE).await
+                peer.call(wire::Redeem { redemption }, crate::client::REDEEM_PATIENCE).await
             }
         })
         .await
@@ -108,7 +108,7 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
 
     if profile.welcome.is_none() {
         let welcome = link.exchange(|peer| async move {
-            let released = peer.call(wire::Release { token: token.id() }, super::REDEEM_PATIENCE).await?;
+            let released = peer.call(wire::Release { token: token.id() }, crate::client::REDEEM_PATIENCE).await?;
             // One orchestrator that gives out a wrong value must not keep us out.
             // Nor one that names another domain than the token is for.
             let opened = token.open_welcome(&released.value, &enrollment.domain, &released.terms.welcome);

@@ -1,0 +1,8 @@
+//! A client's identity: its keys and profile, enrollment, the recovery kit, recovery and clones.
+
+pub(super) mod clone_detection;
+pub mod enroll;
+pub mod kit;
+pub mod profile;
+pub(super) mod recovery;
+mod separate;
