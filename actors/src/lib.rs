@@ -3,6 +3,7 @@
 
 pub mod client;
 pub mod consensus;
+mod damage;
 pub mod db;
 pub mod identity;
 pub mod metrics;
@@ -16,7 +17,6 @@ pub mod system;
 pub mod tasks;
 #[cfg(test)]
 mod testing;
-mod unread;
 
 /// This program and its version, as it introduces itself.
 pub const AGENT: &str = concat!("nuthatch/", env!("CARGO_PKG_VERSION"));

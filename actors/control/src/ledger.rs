@@ -19,7 +19,6 @@ mod caller;
 mod continuity;
 mod custody;
 pub mod difference;
-mod doubts;
 mod fleet;
 mod found;
 mod lease;

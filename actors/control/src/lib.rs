@@ -9,6 +9,7 @@ pub mod alerts;
 pub mod clocks;
 pub mod cluster_health;
 pub mod commits;
+mod damage;
 pub mod health;
 pub mod index;
 pub mod keys;

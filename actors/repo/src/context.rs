@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use env::{Blocking, Cache, Clock, Env, Files, Rng, run_blocking};
 
-use crate::{distrust::Distrust, keys::Keys, objects::Objects};
+use crate::{damage::DamagedObjects, keys::Keys, objects::Objects};
 
 /// The seams and keys of a job.
 #[derive(Clone)]
@@ -24,7 +24,7 @@ pub struct Context {
     /// The client's keys.
     pub keys: Arc<Keys>,
     /// What the job found lost, damaged or false.
-    pub distrust: Arc<Distrust>,
+    pub distrust: Arc<DamagedObjects>,
 }
 
 impl Context {

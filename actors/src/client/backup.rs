@@ -26,7 +26,7 @@ use protocol::{
     time::UnixMillis,
     wire::{self, Call},
 };
-use repo::{BackupJob, CancellationToken, Checkpoint, Distrust, Kind, Outcome, Progress, RepoError};
+use repo::{BackupJob, CancellationToken, Checkpoint, DamagedObjects, Kind, Outcome, Progress, RepoError};
 
 use self::{
     journal::Journal,
@@ -65,7 +65,7 @@ pub struct Run<'a> {
     pub progress: Arc<Progress>,
     pub started: UnixMillis,
     /// They, and what this backup found lost, damaged or false in all its parts.
-    pub distrust: Arc<Distrust>,
+    pub distrust: Arc<DamagedObjects>,
     pub cancel: CancellationToken,
 }
 

@@ -22,7 +22,7 @@ use protocol::{
     time::UnixMillis,
     wire,
 };
-use repo::{CancellationToken, Distrust, RepoError, Segments};
+use repo::{CancellationToken, DamagedObjects, RepoError, Segments};
 use serde::{Deserialize, Serialize};
 
 use super::Client;
@@ -161,7 +161,7 @@ impl Unconfirmed {
 }
 
 /// Tells a backup what earlier jobs found damaged, and nobody has confirmed.
-pub(super) fn warn_of(env: &Env, repository: RepositoryId, distrust: &Distrust) {
+pub(super) fn warn_of(env: &Env, repository: RepositoryId, distrust: &DamagedObjects) {
     for key in Unconfirmed::load(env, repository).objects.into_keys() {
         match key.place {
             place if is_shunned(place) => distrust.tell(key),

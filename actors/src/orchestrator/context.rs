@@ -19,11 +19,12 @@ use tokio::sync::watch;
 
 use crate::{
     consensus::{Forgery, Log, began::Began},
+    damage::scrub::Scrubber,
     identity::Identity,
     net::{Connections, Meter, Peers},
     orchestrator::{
         address::Address, audit::Acts, configurations::Configurations, gossip::Gossip, records::Records,
-        release_values::ReleaseValues, scrub::Scrubber, secrets::Secrets,
+        release_values::ReleaseValues, secrets::Secrets,
     },
     shared::Shared,
 };

@@ -10,10 +10,10 @@
 mod address;
 mod audit;
 mod configurations;
-mod context;
+pub(crate) mod context;
 mod gate;
 mod gossip;
-mod index;
+pub(crate) mod index;
 mod jobs;
 mod marked;
 mod metrics;
@@ -23,7 +23,6 @@ mod referral;
 mod release_values;
 mod requests;
 mod retention;
-mod scrub;
 mod secrets;
 mod startup;
 

@@ -7,7 +7,7 @@
 mod admin;
 mod commits;
 mod configuration;
-mod damage;
+mod damage_reports;
 mod fleet;
 mod joining;
 mod keys;
@@ -44,7 +44,7 @@ pub struct Requests {
     /// What it answers with.
     pub context: Context,
     commits: commits::Reading,
-    damage: damage::Looks,
+    damage: damage_reports::Looks,
     /// How often each client may have the log decide something here.
     budgets: Arc<Mutex<Budgets>>,
     /// Held from the check of a new record's name until the record is inserted.
@@ -84,10 +84,14 @@ impl Requests {
             Request::Commit(call) => commits::commit(context, &self.commits, &caller, call).await.map(Reply::Committed),
             Request::Close(call) => leases::close(context, &caller, call).await.map(Reply::Closed),
             Request::CheckStorage(call) => {
-                damage::check_storage(context, &self.damage, &caller, call.repository).await.map(Reply::CheckedStorage)
+                damage_reports::check_storage(context, &self.damage, &caller, call.repository)
+                    .await
+                    .map(Reply::CheckedStorage)
             }
-            Request::Survey(call) => damage::survey(context, &caller, &call).await.map(Reply::Surveyed),
-            Request::Report(call) => damage::report(context, &self.damage, &caller, call).await.map(Reply::Reported),
+            Request::Survey(call) => damage_reports::survey(context, &caller, &call).await.map(Reply::Surveyed),
+            Request::Report(call) => {
+                damage_reports::report(context, &self.damage, &caller, call).await.map(Reply::Reported)
+            }
             Request::Appear(call) => leases::appear(context, &caller, call).await.map(Reply::Appeared),
             Request::Separate(call) => leases::separate(context, &caller, call).await.map(Reply::Separated),
             Request::Keep(call) => snapshots::keep(context, &caller, call).await.map(Reply::Kept),

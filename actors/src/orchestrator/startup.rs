@@ -27,7 +27,6 @@ use super::{
     records::{Loaded, Records},
     release_values::ReleaseValues,
     requests::Requests,
-    scrub::Scrubber,
     secrets::Secrets,
 };
 use crate::{
@@ -36,6 +35,7 @@ use crate::{
         began::Began,
         disk::{self, Verdict},
     },
+    damage::scrub::Scrubber,
     net::Peers,
     shared::Shared,
     small_file,

@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{
     Client, Ledger,
     admit::Admitted,
-    doubts::Doubted,
     found::Import,
     lease::Chain,
     marks::Holds,
@@ -31,6 +30,7 @@ use super::{
     publish::{Claim, Published, Reuse},
     shares::Shares,
 };
+use crate::damage::Doubted;
 
 /// Snapshots in one part: a client's next one writes half of them again, on average.
 const SNAPSHOTS_PER_PART: u64 = 16;

@@ -18,12 +18,8 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Ledger, Place,
-    doubts::{Doubted, Doubts},
-    pruning::Pruning,
-    usage::Measured,
-};
+use super::{Ledger, Place, pruning::Pruning, usage::Measured};
+use crate::damage::{Doubted, Doubts};
 
 /// What the members of a domain may reuse in one repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

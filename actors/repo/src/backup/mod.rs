@@ -24,7 +24,6 @@ mod plan;
 mod protected;
 mod reader;
 mod ready;
-mod recheck;
 mod recover;
 mod root;
 mod rule_files;
@@ -73,7 +72,7 @@ pub use self::{
 use crate::{
     chunker::Cutter,
     context::Context,
-    distrust::Distrust,
+    damage::DamagedObjects,
     error::{Kind, RepoError},
     index::{Index, Segments, Suspects},
     problems::Problems,
@@ -389,14 +388,14 @@ impl Parent {
 }
 
 /// What was doubted after the parents were made, so that they may need it.
-fn holes(lease: &Lease, distrust: &Distrust) -> Option<BTreeSet<ObjectName>> {
+fn holes(lease: &Lease, distrust: &DamagedObjects) -> Option<BTreeSet<ObjectName>> {
     let parents = [lease.parent, lease.parent_complete].into_iter().flatten();
     parents.map(|parent| parent.epoch).min().map_or(Some(BTreeSet::new()), |known| holes_since(known, lease, distrust))
 }
 
 /// What was doubted after an epoch, and what this backup found itself. None if nobody can tell:
 /// an index segment is in doubt.
-fn holes_since(known: u64, lease: &Lease, distrust: &Distrust) -> Option<BTreeSet<ObjectName>> {
+fn holes_since(known: u64, lease: &Lease, distrust: &DamagedObjects) -> Option<BTreeSet<ObjectName>> {
     let holes = lease.view.doubted.iter().filter(|doubted| doubted.epoch > known);
     let found = distrust.keys().into_iter().map(|key| Some(key.name));
     holes.map(|doubted| (!doubted.is_segment).then_some(doubted.name)).chain(found).collect()

@@ -47,7 +47,7 @@ pub use self::{
 };
 use crate::{
     context::Context,
-    distrust::Distrust,
+    damage::DamagedObjects,
     error::{Kind, RepoError},
     index::{Index, Segments},
     progress::Progress,
@@ -107,7 +107,7 @@ pub async fn verify(context: Context, job: VerifyJob, progress: Arc<Progress>) -
 async fn run(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Result<VerifyReport, RepoError> {
     let found = context.distrust.clone();
     // Everything is looked at, whatever was found before.
-    let distrust = Arc::new(Distrust::telling(found.clone()));
+    let distrust = Arc::new(DamagedObjects::telling(found.clone()));
     let context = Context { cache: Arc::new(Bypass), distrust, ..context };
     let view = View::new(context.clone(), job.segments.clone());
     let mut verifier = Verifier {
@@ -159,7 +159,7 @@ struct Verifier {
     report: VerifyReport,
     damages: Damages,
     /// Damaged objects, for the caller.
-    found: Arc<Distrust>,
+    found: Arc<DamagedObjects>,
     checked: Checked,
     /// Damaged chunks, and what is to blame.
     bad: BTreeMap<ChunkId, Thing>,

@@ -10,7 +10,7 @@ use protocol::{
     record::Layer,
     wire,
 };
-use repo::{CancellationToken, Distrust, Kind, Outcome, Progress, ProtectedDirs, RepoError, Rules, Stream};
+use repo::{CancellationToken, DamagedObjects, Kind, Outcome, Progress, ProtectedDirs, RepoError, Rules, Stream};
 
 use super::{
     PERSIST_PAUSE, Run,
@@ -141,7 +141,7 @@ impl Client {
             let (request, throttle) = self.under_policy(&configuration, request.clone()).await?;
             let (progress, cancel) = (progress.clone(), cancel.clone());
             let can_begin_anew = request.stream.is_none() && moves < MOVES_MAX;
-            let distrust = Arc::<Distrust>::default();
+            let distrust = Arc::<DamagedObjects>::default();
             damage::warn_of(&env, configuration.storage.repository, &distrust);
             let run =
                 Run { client: self, configuration, request, throttle, journal, progress, started, distrust, cancel };

@@ -12,7 +12,7 @@ use env::store::StoreError;
 use protocol::names::ObjectKey;
 use repo::{Kind, RepoError};
 
-use crate::{client::ticketed_objects::ATTEMPTS_MAX, unread::Unread};
+use crate::{client::ticketed_objects::ATTEMPTS_MAX, damage::unreadable::UnreadableObjects};
 
 /// What is known of objects.
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ pub struct ReadFailures {
     /// Those that were read last: where one of them has a bad sector, there is another.
     last: Mutex<[Option<ObjectKey>; 2]>,
     /// Those that could not be read, though others could.
-    unread: Unread,
+    unread: UnreadableObjects,
 }
 
 /// For how long an object that was given up is not tried: a disk may take a minute to fail with each

@@ -14,7 +14,7 @@ use protocol::{
     names::{MARKER, ObjectName},
 };
 
-use crate::unread::UNREAD_MIN;
+use crate::damage::unreadable::UNREAD_MIN;
 
 /// How often an object is read that arrives damaged: that may have happened on its way.
 const READS_MAX: usize = 3;

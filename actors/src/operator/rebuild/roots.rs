@@ -10,7 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::objects::{self, unusable};
-use crate::unread::UNREAD_MIN;
+use crate::damage::unreadable::UNREAD_MIN;
 use env::{Clock, ObjectStore};
 use futures_util::future::join_all;
 use protocol::{

@@ -9,19 +9,16 @@
 //! same, or the pack is in doubt; and among strangers, for others than its author, only if this node read the
 //! chunk and hashed it to its id (I11).
 
-pub mod charged;
-pub mod inventory;
-mod mend;
 pub mod merge;
-pub mod needs;
 mod own;
 mod promote;
+mod read_retries;
 pub mod reindex;
+pub(crate) mod repair;
 mod run;
 pub mod seek;
 pub mod store;
 mod tables;
-mod unread;
 
 use std::{
     collections::BTreeMap,
@@ -44,12 +41,11 @@ use protocol::{
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
 use self::{
-    charged::Charged,
+    read_retries::Round,
     store::{DomainStore, Publisher},
-    unread::Round,
 };
 use super::context::Context;
-use crate::tasks::Tasks;
+use crate::{damage::client_reports::Charged, tasks::Tasks};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often it looks whether something in doubt is in the storage again. Whoever is about to
@@ -173,15 +169,16 @@ impl Work {
         if self.memory(|memory| is_due(&memory.review_at)) {
             self.memory(|memory| memory.review_at.insert(place, now + REVIEW_INTERVAL));
             let turn = (now.as_secs() / REVIEW_INTERVAL.as_secs()) as usize;
-            inventory::review(&DomainStore::open(&self.context, repository, domain)?, Some(turn)).await?;
+            crate::damage::inventory::review(&DomainStore::open(&self.context, repository, domain)?, Some(turn))
+                .await?;
         }
         if self.memory(|memory| is_due(&memory.reread_at)) {
             self.memory(|memory| memory.reread_at.insert(place, now + REREAD_INTERVAL));
-            inventory::reread(&DomainStore::open(&self.context, repository, domain)?).await?;
+            crate::damage::inventory::reread(&DomainStore::open(&self.context, repository, domain)?).await?;
         }
         if self.memory(|memory| is_due(&memory.compare_at)) || probe::buggify(Point::ComparisonEarly) {
             self.memory(|memory| memory.compare_at.insert(place, now + COMPARISON_AGAIN));
-            inventory::check_all(&self.context, repository, domain).await?;
+            crate::damage::inventory::check_all(&self.context, repository, domain).await?;
             self.memory(|memory| memory.compare_at.insert(place, now + COMPARISON_INTERVAL));
         }
         // Even if this fails, the chores merge what it has published, so that the next attempt has room.
@@ -224,7 +221,7 @@ impl Work {
                     _ => Ok(()),
                 }
             }
-            Chore::Mend { scope, lost } => mend::mend(store, scope, lost, &mut charged, round).await,
+            Chore::Mend { scope, lost } => repair::mend(store, scope, lost, &mut charged, round).await,
         };
         self.memory(|memory| memory.charged = charged);
         done

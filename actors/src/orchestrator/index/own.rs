@@ -15,13 +15,13 @@ use protocol::{
 };
 
 use super::{
-    charged::Charged,
     promote,
+    read_retries::{Attempts, Round},
     run::RunWriter,
     store::{DomainStore, Location, Publisher, READS_IN_FLIGHT, Read, Whole},
     tables::{Table, table},
-    unread::{Attempts, Round},
 };
+use crate::damage::client_reports::Charged;
 
 /// Packs of which a segment may say what is not so before nothing of it is believed: no honest client
 /// writes of one.

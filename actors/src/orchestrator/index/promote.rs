@@ -17,10 +17,10 @@ use protocol::{
 };
 
 use super::{
+    read_retries::Attempts,
     run::RunWriter,
     seek::{Heads, seek},
     store::{DomainStore, Location, Publisher, Read},
-    unread::Attempts,
 };
 
 /// Packs after which what was read is published: a gigabyte that need not be read

@@ -14,7 +14,7 @@ use protocol::{
 };
 
 use super::{
-    mend, promote,
+    promote, repair,
     run::RunWriter,
     store::{Location, Publisher, Read, unanswered, with_retries},
 };
@@ -106,7 +106,7 @@ async fn locations(
     len: u32,
 ) -> Result<Result<Vec<Location>, Doubt>, Failure> {
     match trust {
-        Trust::Trusting => mend::locations(publisher, publisher.pack(name), len).await,
+        Trust::Trusting => repair::locations(publisher, publisher.pack(name), len).await,
         Trust::Strangers => Ok(promote::locations(publisher, name).await?.map_err(|(doubt, _)| doubt)),
     }
 }

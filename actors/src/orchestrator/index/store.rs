@@ -27,10 +27,8 @@ use protocol::{
 
 use crate::{
     consensus::{Log, unexpected},
-    orchestrator::{
-        context::Context,
-        scrub::{PATIENCE, Verdict},
-    },
+    damage::scrub::{PATIENCE, Verdict},
+    orchestrator::context::Context,
 };
 
 /// Tables, heads or blocks that are read at the same time.

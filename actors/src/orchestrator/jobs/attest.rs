@@ -20,13 +20,13 @@ use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
 use crate::{
     consensus::unexpected,
+    damage::{
+        inventory,
+        missing_chunks::{Looker, Missing},
+    },
     orchestrator::{
         context::Context,
-        index::{
-            inventory,
-            needs::{Looker, Missing},
-            store::{DomainStore, unanswered},
-        },
+        index::store::{DomainStore, unanswered},
     },
     tasks::Tasks,
 };

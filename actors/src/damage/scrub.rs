@@ -21,7 +21,7 @@ use protocol::{
     names::{MARKER, ObjectKey, Place},
 };
 
-use crate::unread::Unread;
+use super::unreadable::UnreadableObjects;
 
 /// How long reading one object may take. What does not move at all ends sooner.
 pub const PATIENCE: Duration = Duration::from_secs(300);
@@ -47,7 +47,7 @@ pub enum Verdict {
 #[derive(Debug, Clone, Default)]
 pub struct Scrubber {
     /// What cannot be read for now, and is not given up yet.
-    unread: Unread,
+    unread: UnreadableObjects,
     /// The object that was last found in an archive class against the admin's will, and when, by the monotonic clock.
     archived: Arc<Mutex<Option<(ObjectKey, Duration)>>>,
 }

@@ -18,7 +18,7 @@ const UNSEEN_MAX: Duration = Duration::from_secs(2 * 3600);
 
 /// Objects that could not be read when they were tried last. Clones share what they remember.
 #[derive(Debug, Clone, Default)]
-pub struct Unread(Arc<Mutex<BTreeMap<ObjectKey, Tried>>>);
+pub struct UnreadableObjects(Arc<Mutex<BTreeMap<ObjectKey, Tried>>>);
 
 /// When an object was tried in vain, by the monotonic clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Tried {
     }
 }
 
-impl Unread {
+impl UnreadableObjects {
     fn all(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, Tried>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -76,7 +76,7 @@ mod tests {
     fn nothing_is_given_up_for_a_moment() {
         let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([1; 32]) };
         let segment = Place::Index(DomainId([0; 16])).object(name);
-        let (unread, now) = (Unread::default(), Duration::from_secs(10));
+        let (unread, now) = (UnreadableObjects::default(), Duration::from_secs(10));
         let left =
             |after: u64| unread.note(&segment, now + Duration::from_secs(after)).left().map(|left| left.as_secs());
         assert_eq!([left(0), left(30), left(120), left(600)], [Some(120), Some(90), None, None]);

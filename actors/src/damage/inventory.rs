@@ -23,11 +23,13 @@ use protocol::{
     names::{MARKER, ObjectKey, ObjectName, Place},
 };
 
-use super::{
-    mend, seek,
-    store::{DomainStore, READS_IN_FLIGHT, unanswered},
+use crate::orchestrator::{
+    context::Context,
+    index::{
+        repair, seek,
+        store::{DomainStore, READS_IN_FLIGHT, unanswered},
+    },
 };
-use crate::orchestrator::context::Context;
 
 /// Requests at the same time.
 const LOOKS_IN_FLIGHT: usize = 16;
@@ -347,7 +349,7 @@ async fn there(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Vec<ObjectKe
         let there = match store.objects.head(&key.to_string()).await {
             Ok(len) => match (key.place, u32::try_from(len)) {
                 // Reading it may have shown that it came back damaged.
-                (Place::Pack(_), Ok(len)) => match mend::locations(store, key, len).await {
+                (Place::Pack(_), Ok(len)) => match repair::locations(store, key, len).await {
                     Ok(Ok(rows)) => !rows.is_empty() && !store.is_damaged(&key),
                     Ok(Err(damaged)) => {
                         store.doubt(&[damaged]).await?;

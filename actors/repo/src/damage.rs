@@ -2,6 +2,8 @@
 //!
 //! Invariant: what stands here is not used again by the job that found it, or was told of it.
 
+pub(crate) mod recheck;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -14,12 +16,12 @@ use protocol::{
 
 /// What a job does not trust any more: at most `limits::DAMAGED_OBJECTS_MAX`.
 #[derive(Debug, Default)]
-pub struct Distrust {
+pub struct DamagedObjects {
     objects: Mutex<BTreeMap<ObjectName, Object>>,
     /// Index segments that count only as the storage gives them, and not as the cache has them.
     reread: Mutex<BTreeSet<ObjectName>>,
     /// Who hears of everything as well.
-    listener: Option<Arc<Distrust>>,
+    listener: Option<Arc<DamagedObjects>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -29,7 +31,7 @@ struct Object {
     is_found: bool,
 }
 
-impl Distrust {
+impl DamagedObjects {
     /// An empty one that tells another what comes to it.
     pub(crate) fn telling(listener: Arc<Self>) -> Self {
         Self { listener: Some(listener), ..Self::default() }

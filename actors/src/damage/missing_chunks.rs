@@ -22,7 +22,7 @@ use protocol::{
     names::ObjectName,
 };
 
-use super::{
+use crate::orchestrator::index::{
     seek::{self, Heads},
     store::{DomainStore, Location},
 };

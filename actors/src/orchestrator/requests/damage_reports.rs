@@ -23,15 +23,15 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::{
     consensus::unexpected,
+    damage::{
+        client_reports::Charged,
+        inventory::{self, Compared},
+        scrub::Verdict,
+    },
     orchestrator::{
         context::Context,
-        index::{
-            charged::Charged,
-            inventory::{self, Compared},
-            store::DomainStore,
-        },
+        index::store::DomainStore,
         requests::{Busy, Caller, check_repository, checked, not_here_yet},
-        scrub::Verdict,
     },
     tasks::Tasks,
 };

@@ -20,11 +20,11 @@ use protocol::{
 };
 
 use super::{
-    charged::Charged,
+    read_retries::{Attempts, Round},
     run::RunWriter,
     store::{DomainStore, Location, Publisher, unanswered},
-    unread::{Attempts, Round},
 };
+use crate::damage::client_reports::Charged;
 
 /// Packs' tables that are read at the same time: one may have two million rows.
 const TABLES_IN_FLIGHT: usize = 3;
