@@ -5,9 +5,9 @@ use std::hint::black_box;
 
 use criterion::{BenchmarkId, Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
 use protocol::{
-    decided::{ClientKeys, Enrollment},
     format::kit::KitKeys,
     ids::{ClientId, DomainId, PublicKey, SealingKey, TokenId},
+    replicated::{ClientKeys, Enrollment},
     time::UnixMillis,
     wire::{ClientStatus, Health},
 };

@@ -10,9 +10,9 @@ use libfuzzer_sys::fuzz_target;
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
-    decided::{Command, Entry, Redemption},
     ids::{ClusterId, Hash, TokenId},
     record::{Admin, Keyset, Payload, Record, RecordHead, SignedRecord, Subject, TokenTerms, Version},
+    replicated::{Command, Entry, Redemption},
     time::UnixMillis,
 };
 

@@ -11,14 +11,14 @@ use libfuzzer_sys::fuzz_target;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use protocol::{
     codec,
-    decided::{Decided, Entry},
     ids::ClusterId,
+    replicated::{Applied, Entry},
 };
 
 fuzz_target!(|data: &[u8]| {
     bounded(data, || {
         message::<Entry>(data);
-        message::<Decided>(data);
+        message::<Applied>(data);
         message::<RaftEntry>(data);
         message::<AppendEntriesRequest<TypeConfig>>(data);
         message::<VoteRequest<u64>>(data);

@@ -3,7 +3,14 @@
 
 use fuzz::{bounded, message, signer};
 use libfuzzer_sys::fuzz_target;
-use protocol::{codec::{self, blob::Blob}, crypto::sign::{self, Signed}, decided::Redemption, ids::{ClusterId, Hash}, record::{Record, RecordHead, SignedRecord}, release::Release};
+use protocol::{
+    codec::{self, blob::Blob},
+    crypto::sign::{self, Signed},
+    ids::{ClusterId, Hash},
+    record::{Record, RecordHead, SignedRecord},
+    release::Release,
+    replicated::Redemption,
+};
 
 fuzz_target!(|data: &[u8]| {
     bounded(data, || {

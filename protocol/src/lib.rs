@@ -7,7 +7,6 @@
 
 pub mod codec;
 pub mod crypto;
-pub mod decided;
 pub mod failure;
 pub mod format;
 pub mod ids;
@@ -15,6 +14,7 @@ pub mod limits;
 pub mod names;
 pub mod record;
 pub mod release;
+pub mod replicated;
 pub mod share;
 pub mod time;
 pub mod token;

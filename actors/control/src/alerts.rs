@@ -6,10 +6,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use protocol::{
-    decided::{Alert, AlertChange, Condition, Severity},
     ids::Hash,
     limits,
     record::{Channel, Payload, Subject, Target},
+    replicated::{Alert, AlertChange, Condition, Severity},
     time::UnixMillis,
 };
 
@@ -186,8 +186,8 @@ impl Reminders {
 #[cfg(test)]
 mod tests {
     use protocol::{
-        decided::{Command, Concern},
         record::Matcher,
+        replicated::{Command, Concern},
     };
 
     use super::*;

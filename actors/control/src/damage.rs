@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use protocol::{
-    decided::{Doubt, DoubtedObject},
     ids::{ClientId, LeaseId},
     limits,
     names::{ObjectKey, ObjectName, Place},
+    replicated::{Doubt, DoubtedObject},
 };
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 //! Invariant: a person's own machine seals to no key but one that somebody there has agreed to, and no machine to one
 //! that its domain does not name.
 
-use protocol::{decided::Ownership, format::escrow::EscrowKey};
+use protocol::{format::escrow::EscrowKey, replicated::Ownership};
 use serde::{Deserialize, Serialize};
 
 /// What was said at a machine: when it joined, or later.

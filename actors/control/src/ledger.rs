@@ -57,11 +57,11 @@ use marks::Holds;
 pub use parts::PartKey;
 use protocol::{
     codec::DecodeError,
-    decided::{Command, Custody, Decided, Enrollment, Entry, Outcome, SnapshotRecord, Tenure},
     failure::Failure,
     ids::{ClientId, ClusterId, DomainId, LeaseId, PublicKey, RepositoryId, TokenId},
     limits,
     record::Keyset,
+    replicated::{Applied, Command, Custody, Enrollment, Entry, Outcome, SnapshotRecord, Tenure},
     time::UnixMillis,
 };
 use prune_orders::PruneOrders;
@@ -219,67 +219,67 @@ impl Ledger {
             Command::Under { .. } => {
                 Err(Failure::invalid("a command cannot be wrapped in more than one key certificate"))
             }
-            Command::Admit { keyset } => self.admit(keyset).map(Decided::Admitted),
-            Command::Redeem { terms, redemption } => self.redeem(terms, redemption).map(Decided::Redeemed),
+            Command::Admit { keyset } => self.admit(keyset).map(Applied::Admitted),
+            Command::Redeem { terms, redemption } => self.redeem(terms, redemption).map(Applied::Redeemed),
             Command::Grant { client, repository, lineage, attempt, after } => {
-                self.grant(place, Wish { client, repository, lineage, attempt, after }).map(Decided::Granted)
+                self.grant(place, Wish { client, repository, lineage, attempt, after }).map(Applied::Granted)
             }
-            Command::Commit { client, commit } => self.commit(client, commit).map(Decided::Committed),
-            Command::Close { client, lease } => self.close(place, client, lease).map(|()| Decided::Closed),
-            Command::Acknowledge { client, token } => self.acknowledge(client, token).map(|()| Decided::Acknowledged),
+            Command::Commit { client, commit } => self.commit(client, commit).map(Applied::Committed),
+            Command::Close { client, lease } => self.close(place, client, lease).map(|()| Applied::Closed),
+            Command::Acknowledge { client, token } => self.acknowledge(client, token).map(|()| Applied::Acknowledged),
             Command::Claim { node, repository, domain } => {
-                self.claim(place, node, repository, domain).map(Decided::Claimed)
+                self.claim(place, node, repository, domain).map(Applied::Claimed)
             }
-            Command::Publish { publication } => self.publish(place, publication).map(|()| Decided::Published),
+            Command::Publish { publication } => self.publish(place, publication).map(|()| Applied::Published),
             Command::Doubt { repository, domain, objects } => {
-                self.doubt(repository, domain, objects).map(Decided::Doubted)
+                self.doubt(repository, domain, objects).map(Applied::Doubted)
             }
-            Command::Found { charter } => self.found(charter).map(Decided::Imported),
-            Command::Import { from, items } => self.import(*from, items).map(Decided::Imported),
-            Command::Witness { record } => self.witness(record).map(|()| Decided::Witnessed),
-            Command::Raise { level, statements } => self.raise(*level, statements).map(Decided::Raised),
+            Command::Found { charter } => self.found(charter).map(Applied::Imported),
+            Command::Import { from, items } => self.import(*from, items).map(Applied::Imported),
+            Command::Witness { record } => self.witness(record).map(|()| Applied::Witnessed),
+            Command::Raise { level, statements } => self.raise(*level, statements).map(Applied::Raised),
             Command::EndDoubt { repository, domain, objects } => {
                 self.end_doubt(repository, domain, objects);
-                Ok(Decided::DoubtEnded)
+                Ok(Applied::DoubtEnded)
             }
             Command::NoteBackup { backup } => {
                 self.note_backup(backup);
-                Ok(Decided::BackupNoted)
+                Ok(Applied::BackupNoted)
             }
-            Command::SetTime { check } => self.set_time(check).map(Decided::TimeSet),
-            Command::Appear { client, presence } => self.appear(client, presence).map(Decided::Appeared),
+            Command::SetTime { check } => self.set_time(check).map(Applied::TimeSet),
+            Command::Appear { client, presence } => self.appear(client, presence).map(Applied::Appeared),
             Command::Separate { client, separation } => {
-                self.separate(place, client, separation).map(Decided::Separated)
+                self.separate(place, client, separation).map(Applied::Separated)
             }
-            Command::Keep { client, keeper } => self.keep(client, keeper).map(|()| Decided::Kept),
+            Command::Keep { client, keeper } => self.keep(client, keeper).map(|()| Applied::Kept),
             Command::Attest { client, repository, attest } => {
-                self.attest(client, repository, attest).map(|()| Decided::Attested)
+                self.attest(client, repository, attest).map(|()| Applied::Attested)
             }
-            Command::Deposit { deposition } => self.deposit(deposition).map(|()| Decided::Deposited),
-            Command::Succeed { succession } => self.succeed(succession).map(Decided::Succeeded),
-            Command::Rotate { secrets } => self.rotate(secrets).map(Decided::Rotated),
-            Command::Offer { offer } => self.offer(offer).map(|()| Decided::Offered),
-            Command::Amend { after, index } => self.amend(*after, index).map(|()| Decided::Noted),
-            Command::Tell { client, report } => self.tell(client, report).map(|()| Decided::Noted),
-            Command::Order { order, person } => self.order(order, person.as_ref()).map(|()| Decided::Noted),
+            Command::Deposit { deposition } => self.deposit(deposition).map(|()| Applied::Deposited),
+            Command::Succeed { succession } => self.succeed(succession).map(Applied::Succeeded),
+            Command::Rotate { secrets } => self.rotate(secrets).map(Applied::Rotated),
+            Command::Offer { offer } => self.offer(offer).map(|()| Applied::Offered),
+            Command::Amend { after, index } => self.amend(*after, index).map(|()| Applied::Noted),
+            Command::Tell { client, report } => self.tell(client, report).map(|()| Applied::Noted),
+            Command::Order { order, person } => self.order(order, person.as_ref()).map(|()| Applied::Noted),
             Command::Alert { changes } => {
                 changes.iter().for_each(|change| self.alert(place.index, change));
-                Ok(Decided::Noted)
+                Ok(Applied::Noted)
             }
-            Command::Mark { statement, person } => self.mark(statement, person.as_ref()).map(|()| Decided::Noted),
-            Command::Expire { expiry } => self.expire(expiry).map(|()| Decided::Noted),
-            Command::OrderPrune { statement } => self.order_prune(place, statement).map(|()| Decided::Noted),
+            Command::Mark { statement, person } => self.mark(statement, person.as_ref()).map(|()| Applied::Noted),
+            Command::Expire { expiry } => self.expire(expiry).map(|()| Applied::Noted),
+            Command::OrderPrune { statement } => self.order_prune(place, statement).map(|()| Applied::Noted),
             Command::BeginPrune { repository, domain } => {
-                self.begin_prune(place, repository, domain).map(Decided::Claimed)
+                self.begin_prune(place, repository, domain).map(Applied::Claimed)
             }
             Command::Prune { repository, domain, run, step } => {
-                self.prune(place, (repository, domain), run, step).map(|()| Decided::Noted)
+                self.prune(place, (repository, domain), run, step).map(|()| Applied::Noted)
             }
             Command::Measure { repository, domain, measurement } => {
-                self.measure(repository, domain, measurement).map(|()| Decided::Noted)
+                self.measure(repository, domain, measurement).map(|()| Applied::Noted)
             }
             Command::Reindexed { repository, domain, claim, request, segments } => {
-                self.reindexed((repository, domain), claim, *request, segments).map(|()| Decided::Noted)
+                self.reindexed((repository, domain), claim, *request, segments).map(|()| Applied::Noted)
             }
         }
     }

@@ -4,10 +4,10 @@
 //! keep an order back, and neither make one up nor hand it to another.
 
 use protocol::{
-    decided::{Enrollment, OrderAnswer},
     ids::{OrderId, PublicKey},
     limits,
     record::{Order, Payload, Record},
+    replicated::{Enrollment, OrderAnswer},
     time::UnixMillis,
 };
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a quota only refuses new backups. Restoring, forgetting and pruning always work.
 
-use protocol::decided::Enrollment;
+use protocol::replicated::Enrollment;
 
 use crate::Ledger;
 

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use protocol::{
     codec,
     crypto::sign::{self, Signed, Signer},
-    decided::{ClientKeys, Command, Decided, Doubt, Entry, Lease, Outcome, Redemption},
     format::{commit::CommitFacts, kit::Kit},
     ids::{
         AttemptId, ClientId, ClusterId, DomainId, LeaseId, LineageId, PublicKey, RepositoryId, SealingKey, Sha256,
@@ -13,6 +12,7 @@ use protocol::{
     },
     names::{ObjectName, Place},
     record::{Admin, Keyset, Orchestrator, Payload, Record, Revocation, SignedRecord, TokenTerms, Version},
+    replicated::{Applied, ClientKeys, Command, Doubt, Entry, Lease, Outcome, Redemption},
     time::UnixMillis,
 };
 
@@ -220,7 +220,7 @@ pub fn fresh_grant(ledger: &Ledger, number: u8, repository_number: u8) -> Comman
 pub fn grant(ledger: &mut Ledger, number: u8, repository_number: u8) -> Lease {
     let command = fresh_grant(ledger, number, repository_number);
     match apply(ledger, 1, command) {
-        Ok(Decided::Granted(lease)) => lease,
+        Ok(Applied::Granted(lease)) => lease,
         other => panic!("{other:?}"),
     }
 }
@@ -275,7 +275,7 @@ pub fn policy_records(number: u64, policies: &crate::policy::Policies) -> Vec<Re
 
 /// Takes a ledger to the last level.
 pub fn raise(ledger: &mut Ledger) {
-    use protocol::decided::levels::{Levels, Statement};
+    use protocol::replicated::levels::{Levels, Statement};
     let statement = Statement { cluster: cluster(), levels: Levels::OWN, more: Default::default() };
     let statements: Vec<_> = ORCHESTRATORS.iter().map(|node| statement.sign(&signer(*node))).collect();
     for level in ledger.level() + 1..=Levels::OWN.last {

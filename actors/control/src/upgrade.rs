@@ -11,8 +11,8 @@ use std::{ops::Range, time::Duration};
 
 use protocol::{
     codec::extensions::Extensions,
-    decided::{Cause, FailedUpgrade},
     ids::{ClientId, Hash},
+    replicated::{Cause, FailedUpgrade},
     time::UnixMillis,
 };
 use semver::Version;

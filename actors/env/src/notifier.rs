@@ -1,7 +1,7 @@
 //! The interface for delivering alerts.
 
 use async_trait::async_trait;
-use protocol::{decided::Alert, record::Channel};
+use protocol::{record::Channel, replicated::Alert};
 
 /// One message.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,11 +11,11 @@ use std::{
 };
 
 use protocol::{
-    decided::{DoubtedObject, Lease},
     format::{keys::IndexKeys, node, pack},
     ids::LeaseId,
     names::ObjectKey,
     record::Chunker,
+    replicated::{DoubtedObject, Lease},
 };
 use repo::{BackupJob, Checkpoint, Kind, Outcome, RepoError, Stream};
 use support::{World, noise};

@@ -16,7 +16,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use protocol::{
     crypto::sign::Signer,
-    decided::{DoubtedObject, SharedSegment},
     format::{
         index::{self, ChunkRow, PackRow, Scope},
         keys::IndexKeys,
@@ -25,6 +24,7 @@ use protocol::{
     ids::{ChunkId, ClientId, DomainId, Hash, LeaseId, LineageId, PublicKey, RepositoryId, Sha256},
     names::{ObjectKey, ObjectName, Place},
     record::{Chunker, Trust},
+    replicated::{DoubtedObject, SharedSegment},
 };
 use repo::{BackupJob, Context, Keys, Kind, Outcome, Progress, RepoError, RestoreJob, Segments};
 use support::{World, domain, noise};
@@ -359,7 +359,7 @@ async fn own_segments_stand_in_for_a_published_one_that_is_lost() {
     let mut world = world();
     let outcome = world.backup(SOURCE).await;
     let published = publish(&world, &packs(&world));
-    let view = protocol::decided::View { shared: vec![published], ..Default::default() };
+    let view = protocol::replicated::View { shared: vec![published], ..Default::default() };
     let attic = || Arc::new(Names(outcome.facts.segments.clone()));
     restores(&world, &outcome, Segments::of_view(&view).reading(attic()), "/before").await;
     world.objects.remove(&Place::Index(DOMAIN).object(published.name).to_string());

@@ -11,8 +11,8 @@ use std::sync::{
 
 use async_trait::async_trait;
 use protocol::{
-    decided::SharedSegment,
     names::{ObjectKey, ObjectName},
+    replicated::SharedSegment,
 };
 use repo::{Attic, Cost, ListedPack, Progress, ReadData, RepoError, Segments, VerifyJob};
 use support::{World, noise};

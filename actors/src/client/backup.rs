@@ -19,10 +19,10 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use env::store::Throttle;
 use protocol::{
-    decided::Lease,
     failure::{Code, Failure},
     format::keys::KeeperKey,
     ids::{LeaseId, RepositoryId},
+    replicated::Lease,
     time::UnixMillis,
     wire::{self, Call},
 };

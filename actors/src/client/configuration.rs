@@ -12,7 +12,6 @@ use control::{
 use protocol::{
     codec,
     crypto::sealed::SealingSecret,
-    decided::Enrollment,
     failure::Failure,
     format::{
         escrow::EscrowKey,
@@ -20,6 +19,7 @@ use protocol::{
     },
     ids::{ClientId, DomainId, Hash, RepositoryId},
     record::{Committed, Domain, Payload, Record, SecretId, SignedRecord, Storage, Subject, Version},
+    replicated::Enrollment,
     time::UnixMillis,
     token::Welcome,
     wire,

@@ -14,11 +14,11 @@ use std::{
 use async_trait::async_trait;
 use env::{Clock, Env};
 use protocol::{
-    decided::{SharedSegment, SnapshotRecord, View},
     failure::Code,
     ids::{ClientId, RepositoryId},
     limits,
     names::{ObjectKey, ObjectName, Place},
+    replicated::{SharedSegment, SnapshotRecord, View},
     time::UnixMillis,
     wire,
 };

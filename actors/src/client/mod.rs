@@ -21,11 +21,11 @@ use std::{
 
 use env::Env;
 use protocol::{
-    decided::{Custody, Enrollment},
     failure::Failure,
     format::keys::IndexKeys,
     ids::{ClientId, Hash, RepositoryId},
     record::{Domain, Orchestrator, SignedRecord, Subject, Version},
+    replicated::{Custody, Enrollment},
     token::Welcome,
     wire,
 };

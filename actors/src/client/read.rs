@@ -19,11 +19,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use env::Clock;
 use protocol::{
-    decided::{ClientAttest, Company, Forgotten, SnapshotRecord},
     failure::Failure,
     format::tree::Entry,
     ids::RepositoryId,
     names::ObjectKey,
+    replicated::{ClientAttest, Company, Forgotten, SnapshotRecord},
     wire,
 };
 use repo::{

@@ -12,8 +12,8 @@ use control::{Ledger, ledger::PartKey};
 use env::{Env, run_blocking};
 use protocol::{
     codec::{self, DecodeError},
-    decided::levels::{self, Levels},
     failure::Failure,
+    replicated::levels::{self, Levels},
 };
 use redb::{Durability, ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 use serde::de::DeserializeOwned;

@@ -10,8 +10,8 @@ use std::sync::{
 
 use openraft::EntryPayload;
 use protocol::{
-    decided::{Command, levels::Levels},
     failure::Failure,
+    replicated::{Command, levels::Levels},
 };
 
 use super::types::RaftEntry;

@@ -11,7 +11,7 @@ use openraft::{
     storage::{RaftLogStorage as _, RaftStateMachine, Snapshot},
 };
 use probe::Point;
-use protocol::decided::Outcome;
+use protocol::replicated::Outcome;
 use tokio::sync::watch;
 
 use super::{

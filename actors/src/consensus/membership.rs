@@ -10,7 +10,7 @@ use control::{
     voting::voters::{Step, Voters, next_step},
 };
 use openraft::ChangeMembers;
-use protocol::{decided::Command, failure::Failure, ids::NodeId};
+use protocol::{failure::Failure, ids::NodeId, replicated::Command};
 
 use super::{ATTEMPT_PATIENCE, Core, Log, types::Member};
 use crate::shared::Shared;

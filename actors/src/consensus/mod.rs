@@ -34,10 +34,10 @@ use openraft::{
 use probe::Point;
 use protocol::{
     codec,
-    decided::{Command, Decided, Entry, Lease, Outcome, View, levels::Levels},
     failure::Failure,
     ids::{ClientId, NodeId, PublicKey},
     limits,
+    replicated::{Applied, Command, Entry, Lease, Outcome, View, levels::Levels},
     time::UnixMillis,
     wire,
 };
@@ -200,18 +200,18 @@ impl Log {
     }
 
     /// Has a command decided. One whose caller goes away may be decided or not.
-    pub async fn propose(&self, command: Command) -> Result<Decided, Failure> {
+    pub async fn propose(&self, command: Command) -> Result<Applied, Failure> {
         self.decide(command.caller(), command).await
     }
 
     /// The same on the word of the client that has this TLS key.
-    pub async fn propose_for(&self, key: &PublicKey, command: Command) -> Result<Decided, Failure> {
+    pub async fn propose_for(&self, key: &PublicKey, command: Command) -> Result<Applied, Failure> {
         let client = command.caller();
         let command = self.ledger().read().under(key, command)?;
         self.decide(client, command).await
     }
 
-    async fn decide(&self, client: Option<ClientId>, command: Command) -> Result<Decided, Failure> {
+    async fn decide(&self, client: Option<ClientId>, command: Command) -> Result<Applied, Failure> {
         check_size(std::slice::from_ref(&command))?;
         let permit = self.credit.clone().try_acquire_owned().map_err(|_| {
             Failure::retry(
@@ -225,7 +225,7 @@ impl Log {
         let (index, outcome) = decided.map_err(|_| busy())??;
         self.core.applied(index).await?;
         match (outcome?, client) {
-            (Decided::Granted(lease), Some(client)) => self.core.with_view(&client, lease).map(Decided::Granted),
+            (Applied::Granted(lease), Some(client)) => self.core.with_view(&client, lease).map(Applied::Granted),
             (decided, _) => Ok(decided),
         }
     }
@@ -241,7 +241,7 @@ impl Log {
     }
 
     /// Has another orchestrator's commands decided, if this node leads.
-    pub async fn take_proposals(&self, mut commands: Vec<Command>) -> Result<wire::Decision, Failure> {
+    pub async fn take_proposals(&self, mut commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
         if commands.len() > limits::COMMANDS_PER_ENTRY_MAX {
             return Err(Failure::invalid(format!("a proposal with {} commands exceeds the limit", commands.len())));
         }
@@ -336,13 +336,13 @@ impl Core {
     }
 
     /// Writes one entry, if this node leads.
-    async fn write(&self, commands: Vec<Command>) -> Result<wire::Decision, Failure> {
+    async fn write(&self, commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
         self.check_levels(&commands)?;
         let entry = Entry { at: self.clocks.majority(), commands };
         match self.raft.client_write(entry).await {
             Ok(written) => {
                 let outcomes = written.data.into_iter().map(without_view).collect();
-                Ok(wire::Decision { index: written.log_id.index, outcomes })
+                Ok(wire::ProposalResult { index: written.log_id.index, outcomes })
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
                 Err(Failure::retry("this orchestrator is not the leader"))
@@ -414,7 +414,7 @@ impl Core {
         self.applied(index).await
     }
 
-    async fn decide(&self, commands: Vec<Command>) -> Result<wire::Decision, Failure> {
+    async fn decide(&self, commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
         self.at_leader(
             || self.write(commands.clone()),
             |node| self.peers.call(node, wire::Propose { commands: commands.clone() }, ATTEMPT_PATIENCE),
@@ -439,16 +439,16 @@ fn check_size(commands: &[Command]) -> Result<(), Failure> {
 /// each proposer fills it in from its own ledger.
 fn without_view(outcome: Outcome) -> Outcome {
     match outcome {
-        Ok(Decided::Granted(mut lease)) => {
+        Ok(Applied::Granted(mut lease)) => {
             let View { epoch, index, .. } = lease.view;
             lease.view = View { epoch, index, ..View::default() };
-            Ok(Decided::Granted(lease))
+            Ok(Applied::Granted(lease))
         }
         other => other,
     }
 }
 
 /// The log decided something, and not what it was asked.
-pub fn unexpected(decided: &Decided) -> Failure {
+pub fn unexpected(decided: &Applied) -> Failure {
     Failure::internal(format!("the ledger returned an unexpected result: {decided:?}"))
 }

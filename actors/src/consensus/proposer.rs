@@ -9,9 +9,10 @@ use std::{collections::VecDeque, time::Duration};
 use probe::Point;
 use protocol::{
     codec,
-    decided::{Command, Outcome},
     failure::Failure,
-    limits, wire,
+    limits,
+    replicated::{Command, Outcome},
+    wire,
 };
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use tokio::sync::OwnedSemaphorePermit;
@@ -46,7 +47,7 @@ pub enum Message {
     /// Have this decided.
     Propose(Box<Pending>),
     /// What became of an entry.
-    Finished(Vec<Pending>, Result<wire::Decision, Failure>),
+    Finished(Vec<Pending>, Result<wire::ProposalResult, Failure>),
     /// Replication has ended, and why.
     Died(String),
 }
@@ -144,9 +145,9 @@ impl State {
 }
 
 /// Gives each proposer its outcome. One that has gone is of no concern.
-fn answer(batch: Vec<Pending>, decision: Result<wire::Decision, Failure>) {
+fn answer(batch: Vec<Pending>, decision: Result<wire::ProposalResult, Failure>) {
     match decision {
-        Ok(wire::Decision { index, outcomes }) if outcomes.len() == batch.len() => {
+        Ok(wire::ProposalResult { index, outcomes }) if outcomes.len() == batch.len() => {
             for (pending, outcome) in batch.into_iter().zip(outcomes) {
                 let _ = pending.reply.send(Ok((index, outcome)));
             }

@@ -23,8 +23,8 @@ use openraft::{
 };
 use protocol::{
     codec,
-    decided::levels::{self, Levels},
     failure::Failure,
+    replicated::levels::{self, Levels},
     wire::Promise,
 };
 use redb::{Durability, ReadTransaction, ReadableTable, TableDefinition};

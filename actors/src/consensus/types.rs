@@ -1,6 +1,6 @@
 //! The type configuration for openraft.
 
-use protocol::{decided, ids::NodeId};
+use protocol::{ids::NodeId, replicated};
 use serde::{Deserialize, Serialize};
 
 /// A member of the log's configuration.
@@ -20,8 +20,8 @@ impl Default for Member {
 openraft::declare_raft_types!(
     /// The log's types.
     pub TypeConfig:
-        D = decided::Entry,
-        R = Vec<decided::Outcome>,
+        D = replicated::Entry,
+        R = Vec<replicated::Outcome>,
         NodeId = u64,
         Node = Member,
         SnapshotData = super::image::Image,

@@ -15,12 +15,12 @@ use control::ledger::Published;
 use env::store::StoreError;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::{
-    decided::{Doubt, SnapshotRecord},
     failure::{Code, Failure},
     format::index::PackRow,
     ids::{ClientId, DomainId, RepositoryId},
     limits,
     names::{MARKER, ObjectKey, ObjectName, Place},
+    replicated::{Doubt, SnapshotRecord},
 };
 
 use crate::orchestrator::{

@@ -14,11 +14,11 @@ use bytes::Bytes;
 use env::{Env, ObjectStore, run_blocking, store::StoreError};
 use protocol::{
     codec::DecodeError,
-    decided::Doubt,
     format::{keys::IndexKeys, pack},
     ids::Sha256,
     limits,
     names::{MARKER, ObjectKey, Place},
+    replicated::Doubt,
 };
 
 use super::unreadable::UnreadableObjects;

@@ -21,11 +21,11 @@ use control::network::{
 use env::{Disk, Env};
 use probe::{Limit, Point};
 use protocol::{
-    decided::Enrollment,
     failure::{Code, Failure},
     ids::{ClusterId, PublicKey},
     limits,
     record::Orchestrator,
+    replicated::Enrollment,
     wire::{Call, Hello, Inspect, Page, Readiness},
 };
 

@@ -5,10 +5,10 @@ use std::{collections::BTreeSet, time::Duration};
 use futures_util::future::join_all;
 use protocol::{
     crypto::sealed::SealedBox,
-    decided::{Alert, DETAILS},
     failure::Failure,
     ids::{ClientId, OrderId},
     record::{Orchestrator, Order, Payload, Person, Record, Selector, Target, Task, Version},
+    replicated::{Alert, DETAILS},
     wire,
 };
 

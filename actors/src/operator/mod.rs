@@ -29,7 +29,6 @@ use protocol::{
         adoption::{AdoptionCode, Side},
         sign::Signer,
     },
-    decided::{ClientAttest, Enrollment, SnapshotRecord, Tenure, audit::AuditEntry, ledger::TimeCheck},
     failure::{Code, Failure},
     ids::{ClientId, ClusterId, PublicKey, TokenId},
     limits,
@@ -37,6 +36,7 @@ use protocol::{
         Admin, Committed, Keyset, Orchestrator, Payload, Record, Revocation, SecretId, SharedSecret, SignedRecord,
         Subject, Version,
     },
+    replicated::{ClientAttest, Enrollment, SnapshotRecord, Tenure, audit::AuditEntry, ledger::TimeCheck},
     time::UnixMillis,
     wire::{self, Call},
 };

@@ -19,10 +19,10 @@ use env::{Env, ObjectStore};
 use protocol::{
     codec,
     crypto::sign::Signer,
-    decided::{ledger::Item, levels},
     failure::{Code, Failure},
     names::ObjectName,
     record::{Committed, Keyset, SecretId, Storage, StorageCredential, StorageFlag},
+    replicated::{ledger::Item, levels},
     time::UnixMillis,
 };
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use protocol::{
-    decided::levels,
     failure::Failure,
     ids::DomainId,
     record::{Domain, Payload, Selector, Storage, StorageFlag, Value},
+    replicated::levels,
     wire::{self, ClientStatus},
 };
 

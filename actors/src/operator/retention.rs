@@ -1,10 +1,11 @@
 //! An operator's calls about retention, pruning and usage.
 
 use protocol::{
-    decided::{MarkAction, MarkStatement, PruneAction, PruneStatement},
     failure::{Code, Failure},
     ids::{ClientId, RepositoryId, SnapshotId},
-    limits, wire,
+    limits,
+    replicated::{MarkAction, MarkStatement, PruneAction, PruneStatement},
+    wire,
 };
 
 use super::Operator;

@@ -5,10 +5,10 @@
 
 use protocol::{
     crypto::sign::Signer,
-    decided::levels,
     failure::{Code, Failure},
     ids::{Hash, PublicKey},
     record::{Admin, Payload, Record, StorageFlag, Version},
+    replicated::levels,
     wire,
 };
 

@@ -13,10 +13,10 @@ use std::{
 use control::RecordSet;
 use futures_util::future::join_all;
 use protocol::{
-    decided::Command,
     failure::{Code, Failure},
     limits,
     record::SignedRecord,
+    replicated::Command,
 };
 
 use crate::{consensus::Log, shared::Shared};

@@ -11,10 +11,10 @@ use std::{
 
 use control::{Ledger, RecordSet, orders, policy::Selection};
 use protocol::{
-    decided::Enrollment,
     failure::Failure,
     ids::{DomainId, Hash},
     record::{SignedRecord, Subject},
+    replicated::Enrollment,
     time::UnixMillis,
     wire::Watch,
 };

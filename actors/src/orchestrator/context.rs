@@ -8,10 +8,10 @@ use control::{Ledger, Standing, health::concerns, retention::SignedDates};
 use env::Env;
 use protocol::{
     crypto::sign::Signed,
-    decided::{Concern, levels::Levels},
     failure::Failure,
     ids::{DomainId, Hash, NodeId, PublicKey, RepositoryId},
     record::SignedRecord,
+    replicated::{Concern, levels::Levels},
     time::UnixMillis,
     wire::BackupStatus,
 };

@@ -8,10 +8,10 @@ use async_trait::async_trait;
 use control::Standing;
 use protocol::{
     crypto::adoption::{AdoptionCode, Side},
-    decided::levels::Levels,
     failure::Failure,
     ids::{ClusterId, Hash, PublicKey},
     record::{Payload, Record, SignedRecord},
+    replicated::levels::Levels,
     wire::{self, Answer, Reply, Request},
 };
 use ractor::ActorRef;

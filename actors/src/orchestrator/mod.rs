@@ -31,8 +31,8 @@ use std::{sync::Arc, time::Duration};
 use control::RecordSet;
 use env::Env;
 use protocol::{
-    crypto::adoption::AdoptionCode, decided::levels::Levels, failure::Failure, ids::NodeId, limits,
-    record::SignedRecord, wire,
+    crypto::adoption::AdoptionCode, failure::Failure, ids::NodeId, limits, record::SignedRecord,
+    replicated::levels::Levels, wire,
 };
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, RpcReplyPort, SupervisionEvent};
 

@@ -25,10 +25,10 @@ use std::{
 
 use control::{Ledger, RecordSet, Standing, access::budget::Budgets, may, policy::Selection};
 use protocol::{
-    decided::{Command, Decided, Enrollment},
     failure::Failure,
     ids::{ClientId, DomainId, RepositoryId},
     record::Role,
+    replicated::{Applied, Command, Enrollment},
     wire::{self, Answer, Reply, Request},
 };
 
@@ -265,7 +265,7 @@ pub fn check_storage_of(context: &Context, client: &ClientId, repository: &Repos
 }
 
 /// Proposes a command of a later level than the first. A log that has just begun comes to the last within moments.
-pub async fn decide(context: &Context, command: Command) -> Result<Decided, Failure> {
+pub async fn decide(context: &Context, command: Command) -> Result<Applied, Failure> {
     await_level(context, command.level()).await?;
     context.log.propose(command).await
 }
@@ -336,7 +336,7 @@ impl Caller<'_> {
     }
 
     /// Has the log decide what the client asks, unless it has got other keys than the caller's by then.
-    pub async fn propose(&self, context: &Context, command: Command) -> Result<Decided, Failure> {
+    pub async fn propose(&self, context: &Context, command: Command) -> Result<Applied, Failure> {
         context.log.propose_for(&self.incoming.caller, command).await
     }
 

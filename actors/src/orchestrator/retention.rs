@@ -4,12 +4,12 @@ use control::retention::{History, SignedDates};
 use env::store::StoreError;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
-    decided::{Command, SnapshotRecord},
     failure::Failure,
     format::commit::CommitObject,
     ids::{ClientId, Sha256},
     limits,
     names::Place,
+    replicated::{Command, SnapshotRecord},
     time::UnixMillis,
 };
 

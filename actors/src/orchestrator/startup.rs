@@ -8,10 +8,10 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use control::Ledger;
 use env::Env;
 use protocol::{
-    decided::levels::Statement,
     failure::{Code, Failure},
     ids::{ClusterId, NodeId},
     record::{Payload, Record},
+    replicated::levels::Statement,
 };
 use ractor::ActorRef;
 

@@ -1,7 +1,7 @@
 //! The list of a client's snapshots, each with its manifest and state.
 
 use control::snapshots::DataState;
-use protocol::decided::SnapshotRecord;
+use protocol::replicated::SnapshotRecord;
 use repo::{RepoError, Snapshot};
 
 use crate::client::Reader;

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use control::snapshots::{NoMatch, SnapshotAddress, SnapshotRef, find_by_prefix, find_forgotten, latest_candidates};
-use protocol::{decided::SnapshotRecord, ids::SnapshotId, time::UnixMillis};
+use protocol::{ids::SnapshotId, replicated::SnapshotRecord, time::UnixMillis};
 use repo::RepoError;
 
 use crate::client::Reader;

@@ -3,11 +3,11 @@
 use async_trait::async_trait;
 use control::snapshots::{DataState, NoMatch, SnapshotAddress};
 use protocol::{
-    decided::{Attest, ClientAttest, Forgotten, ForgottenBy, SnapshotRecord},
     failure::Failure,
     format::commit::CommitFacts,
     ids::{ClientId, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
     names::ObjectName,
+    replicated::{Attest, ClientAttest, Forgotten, ForgottenBy, SnapshotRecord},
     time::UnixMillis,
 };
 use repo::{Context, RepoError, Segments, Snapshot};

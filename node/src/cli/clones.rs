@@ -1,7 +1,7 @@
 //! Warnings about clones: several machines that use the keys of one client.
 
 use actors::client::Reader;
-use protocol::decided::{Company, Machine};
+use protocol::replicated::{Company, Machine};
 
 use crate::{
     env::host_name,

@@ -2,7 +2,7 @@
 
 use actors::client::Client;
 use clap::ValueEnum;
-use protocol::decided::{Custody, Ownership};
+use protocol::replicated::{Custody, Ownership};
 
 use crate::terminal::output::Output;
 

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use control::health::verdict;
 use protocol::{
-    decided::{Concern, Severity},
+    replicated::{Concern, Severity},
     wire::ClientStatus,
 };
 

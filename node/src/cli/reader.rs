@@ -10,8 +10,8 @@ use actors::client::{Guest, Reader, RingOpener, StorageReader};
 use control::snapshots::SnapshotAddress;
 use env::Env;
 use protocol::{
-    decided::SnapshotRecord,
     record::{Storage, StorageCredential},
+    replicated::SnapshotRecord,
     share::{self, ShareToken},
 };
 use repo::{Cost, Damage, Kind, RepoError};

@@ -6,7 +6,7 @@ use actors::{
 };
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use control::snapshots::{NoMatch, STRICT_PREFIX_DIGITS_MIN, SnapshotAddress, SnapshotRef};
-use protocol::decided::SnapshotRecord;
+use protocol::replicated::SnapshotRecord;
 use repo::{Kind, RepoError};
 
 use crate::{

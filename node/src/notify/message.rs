@@ -2,7 +2,7 @@
 
 use ::env::notifier::Notice;
 use minijinja::{Environment, UndefinedBehavior, value::Serde};
-use protocol::decided::{Alert, Severity};
+use protocol::replicated::{Alert, Severity};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -141,7 +141,7 @@ pub fn render(template: &str, notice: &Notice) -> Result<String, String> {
 
 /// A notice of one alert, to try templates on.
 pub fn sample() -> Notice {
-    use protocol::decided::{Concern, Condition};
+    use protocol::replicated::{Concern, Condition};
     let concern =
         Concern { kind: "late".into(), severity: Severity::Critical, text: "It is.".into(), advice: "Look.".into() };
     let condition =

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{codec::extensions::Extensions, decided::Severity, ids::Hash};
+use crate::{codec::extensions::Extensions, ids::Hash, replicated::Severity};
 
 /// Somebody who is told of alerts. Admins and orchestrators see it, with its secrets, and nobody else.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     codec::{self, extensions::Extensions},
     crypto::sign::Signed,
-    decided::{Concern, Custody, Enrollment, Machine, ledger::Item},
     ids::{ClientId, DomainId, Hash, LeaseId, NodeId, PublicKey, TokenId},
     limits,
     record::{SignedRecord, Subject},
+    replicated::{Concern, Custody, Enrollment, Machine, ledger::Item},
     time::UnixMillis,
 };
 

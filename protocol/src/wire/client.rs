@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     crypto::sign::Signed,
-    decided::{Presence, View},
     format::{commit::CommitFacts, keys::KeeperKey},
     ids::{AttemptId, ClientId, Hash, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
     names::ObjectKey,
     record::SignedRecord,
+    replicated::{Presence, View},
     time::UnixMillis,
 };
 

@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::extensions::Extensions,
-    decided::{ClientReport, Concern, OrderAnswer},
     ids::{ClientId, Hash, OrderId},
     record::SignedRecord,
+    replicated::{ClientReport, Concern, OrderAnswer},
     time::UnixMillis,
 };
 

@@ -6,10 +6,10 @@ use super::ClientStatus;
 use crate::{
     codec::extensions::Extensions,
     crypto::sign::Signed,
-    decided::{Machine, Share},
     format::kit::SealedRing,
     ids::ClientId,
     record::SignedRecord,
+    replicated::{Machine, Share},
 };
 
 /// Leaves a key ring with the orchestrators.

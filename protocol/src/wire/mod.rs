@@ -21,12 +21,12 @@ use serde::{Deserialize, Serialize};
 pub use self::{admin::*, client::*, fleet::*, joining::*, keys::*, peer::*, retention::*};
 use crate::{
     codec,
-    decided::{Alert, ClientAttest, Company, Enrollment, Lease, SnapshotRecord, Tenure, View, audit::AuditEntry},
     failure::Failure,
     ids::SnapshotId,
     limits,
     names::ObjectKey,
     record::{SignedRecord, reconcile::Part},
+    replicated::{Alert, ClientAttest, Company, Enrollment, Lease, SnapshotRecord, Tenure, View, audit::AuditEntry},
     time::UnixMillis,
 };
 
@@ -155,7 +155,7 @@ calls! {
     /// A message of the log's replication. Between orchestrators.
     Raft => Rafted(Vec<u8>),
     /// Commands for the log's leader. Between orchestrators.
-    Propose => Proposed(Decision),
+    Propose => Proposed(ProposalResult),
     /// The index up to which the leader knows the log to be decided, now. Between orchestrators.
     ReadIndex => ReadIndexIs(u64),
     /// Fresh records, pushed at once. Between orchestrators.

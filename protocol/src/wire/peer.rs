@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     codec,
     crypto::sign::Signed,
-    decided::{Command, Outcome, levels::Levels},
     ids::Hash,
     limits,
     record::{SignedRecord, reconcile::Probe},
+    replicated::{Command, Outcome, levels::Levels},
 };
 
 /// A message of the log's replication, encoded by it.
@@ -30,7 +30,7 @@ pub struct Propose {
 
 /// What became of proposed commands.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Decision {
+pub struct ProposalResult {
     /// The log index at which they were decided: a replica that has applied it knows them.
     pub index: u64,
     /// One outcome for each command, in order.

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::Page;
 use crate::{
     crypto::sign::Signed,
-    decided::{ClientUsage, Mark, PruneOptions, PruneProgress, PruneReport, PruneTotals, SnapshotRecord, Usage},
     ids::{ClientId, DomainId, RepositoryId, SnapshotId},
+    replicated::{ClientUsage, Mark, PruneOptions, PruneProgress, PruneReport, PruneTotals, SnapshotRecord, Usage},
     time::UnixMillis,
 };
 

@@ -11,15 +11,15 @@ use protocol::{
         sealed::SealedBox,
         sign::{Signed, Signer},
     },
-    decided::{Command, Decided, Entry, Redemption},
     format::keys::{Generation, IndexKeys},
     ids::{ClientId, LeaseId},
     limits,
     names::{ObjectKey, ObjectName},
     record::{Record, RecordHead, SignedRecord},
+    replicated::{Applied, Command, Entry, Redemption},
     time::UnixMillis,
     token::{Token, Welcome},
-    wire::{Answer, Decision, Envelope, Reply, Request},
+    wire::{Answer, Envelope, ProposalResult, Reply, Request},
 };
 
 use super::samples;
@@ -81,7 +81,7 @@ fn a_length_that_lies_is_refused() {
 #[test]
 fn lists_of_short_items_are_bounded() {
     let most = limits::COMMANDS_PER_ENTRY_MAX;
-    let decision = |count| Reply::Proposed(Decision { index: 1, outcomes: vec![Ok(Decided::Closed); count] });
+    let decision = |count| Reply::Proposed(ProposalResult { index: 1, outcomes: vec![Ok(Applied::Closed); count] });
     let read = |count| codec::decode::<Answer>("answer", &codec::encode::<Answer>(&Ok(decision(count))));
     assert!(read(most).is_ok());
     let refused = read(most + 1).unwrap_err();

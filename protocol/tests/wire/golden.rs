@@ -7,9 +7,9 @@ use data_encoding::HEXLOWER;
 use protocol::{
     codec::{self, DecodeError},
     crypto::{sealed::SealedBox, sign::Signed},
-    decided::{Command, Entry, Outcome, Redemption},
     failure::Code,
     record::{Record, SignedRecord, Subject},
+    replicated::{Command, Entry, Outcome, Redemption},
     token::{Token, Welcome},
     wire::{Answer, Call, Envelope, Reply},
 };

@@ -11,12 +11,6 @@ use protocol::{
         sealed::{SealedBox, SealingSecret, seal_to},
         sign::{self, Signed, Signer},
     },
-    decided::{
-        audit::{Act, AuditEntry},
-        ledger::{self, Charter, Item, TimeCheck},
-        levels::{Levels, Statement},
-        *,
-    },
     failure::{Code, Failure},
     format::{
         commit::CommitFacts,
@@ -27,6 +21,12 @@ use protocol::{
     names::{ObjectName, Place},
     record::{
         reconcile::{Content, FANOUT, Part, Prefix, Probe, fingerprint_of_hashes, fingerprint_of_parts},
+        *,
+    },
+    replicated::{
+        audit::{Act, AuditEntry},
+        ledger::{self, Charter, Item, TimeCheck},
+        levels::{Levels, Statement},
         *,
     },
     time::UnixMillis,
@@ -391,27 +391,27 @@ fn lease() -> Lease {
 
 pub fn outcomes() -> Vec<(&'static str, Outcome)> {
     let first = vec![
-        ("Admitted", Ok(Decided::Admitted(300))),
-        ("Redeemed", Ok(Decided::Redeemed(enrollment()))),
-        ("Granted", Ok(Decided::Granted(lease()))),
-        ("Committed", Ok(Decided::Committed(SnapshotId([0x51; 32])))),
-        ("Closed", Ok(Decided::Closed)),
-        ("Acknowledged", Ok(Decided::Acknowledged)),
-        ("Claimed", Ok(Decided::Claimed(lease_id()))),
-        ("Published", Ok(Decided::Published)),
-        ("Doubted", Ok(Decided::Doubted(3))),
-        ("Imported", Ok(Decided::Imported(3))),
-        ("Witnessed", Ok(Decided::Witnessed)),
-        ("Raised", Ok(Decided::Raised(2))),
-        ("BackupNoted", Ok(Decided::BackupNoted)),
-        ("TimeSet", Ok(Decided::TimeSet(UnixMillis(1_700_000_000_000)))),
-        ("DoubtEnded", Ok(Decided::DoubtEnded)),
-        ("Appeared", Ok(Decided::Appeared(Company { others: vec![machine()], at_work: true }))),
-        ("Separated", Ok(Decided::Separated(enrollment()))),
-        ("Kept", Ok(Decided::Kept)),
-        ("Attested", Ok(Decided::Attested)),
+        ("Admitted", Ok(Applied::Admitted(300))),
+        ("Redeemed", Ok(Applied::Redeemed(enrollment()))),
+        ("Granted", Ok(Applied::Granted(lease()))),
+        ("Committed", Ok(Applied::Committed(SnapshotId([0x51; 32])))),
+        ("Closed", Ok(Applied::Closed)),
+        ("Acknowledged", Ok(Applied::Acknowledged)),
+        ("Claimed", Ok(Applied::Claimed(lease_id()))),
+        ("Published", Ok(Applied::Published)),
+        ("Doubted", Ok(Applied::Doubted(3))),
+        ("Imported", Ok(Applied::Imported(3))),
+        ("Witnessed", Ok(Applied::Witnessed)),
+        ("Raised", Ok(Applied::Raised(2))),
+        ("BackupNoted", Ok(Applied::BackupNoted)),
+        ("TimeSet", Ok(Applied::TimeSet(UnixMillis(1_700_000_000_000)))),
+        ("DoubtEnded", Ok(Applied::DoubtEnded)),
+        ("Appeared", Ok(Applied::Appeared(Company { others: vec![machine()], at_work: true }))),
+        ("Separated", Ok(Applied::Separated(enrollment()))),
+        ("Kept", Ok(Applied::Kept)),
+        ("Attested", Ok(Applied::Attested)),
     ];
-    [first, keys::outcomes(), vec![("Noted", Ok(Decided::Noted))]].concat()
+    [first, keys::outcomes(), vec![("Noted", Ok(Applied::Noted))]].concat()
 }
 
 pub fn failures() -> Vec<(&'static str, Failure)> {
@@ -545,7 +545,8 @@ pub fn calls() -> Vec<(Request, Reply)> {
         revoked: true,
         refused: Some(wire::TokenRefusals { count: 3, last_at: UnixMillis(5), last_name: "thief".into() }),
     };
-    let decision = wire::Decision { index: 258, outcomes: vec![Ok(Decided::Closed), Err(Failure::fenced("why"))] };
+    let decision =
+        wire::ProposalResult { index: 258, outcomes: vec![Ok(Applied::Closed), Err(Failure::fenced("why"))] };
     let token_id = token().id();
     let is_later = |subject: &Subject| {
         use Subject::{AdminSecrets, ClientName, MemberSecrets, Order, Person, Policies, Policy, Target};

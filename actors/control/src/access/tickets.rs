@@ -9,11 +9,11 @@
 mod tests;
 
 use protocol::{
-    decided::Enrollment,
     failure::Failure,
     ids::ClientId,
     limits,
     names::{ObjectKey, Place},
+    replicated::Enrollment,
     wire::{MintGets, MintPuts, PutRequest, Report},
 };
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use protocol::decided::Severity;
+use protocol::replicated::Severity;
 
 use super::Coverage;
 

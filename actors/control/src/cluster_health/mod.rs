@@ -16,10 +16,10 @@ pub mod time;
 use std::collections::BTreeSet;
 
 use protocol::{
-    decided::Severity,
     failure::Failure,
     ids::NodeId,
     record::{Keyset, Orchestrator, Record},
+    replicated::Severity,
     time::UnixMillis,
     wire::{BackupStatus, ClientStatus, Examination, Health, Inspection, NodeStatus, Speech},
 };

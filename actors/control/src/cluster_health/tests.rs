@@ -1,8 +1,8 @@
 use protocol::{
     crypto::sign::Signer,
-    decided::{Concern, levels::Levels},
     ids::{ClusterId, Hash, SealingKey},
     record::{Payload, Version},
+    replicated::{Concern, levels::Levels},
     wire::{DiskRoom, PeerStatus, Readiness, TimeAhead, Unreachable},
 };
 

@@ -12,7 +12,7 @@ use std::{
     ops::RangeInclusive,
 };
 
-use protocol::{decided::SnapshotRecord, format::commit::CommitFacts, ids::SnapshotId};
+use protocol::{format::commit::CommitFacts, ids::SnapshotId, replicated::SnapshotRecord};
 
 /// A client's commits, as they follow each other.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

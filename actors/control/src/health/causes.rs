@@ -1,6 +1,6 @@
 //! Descriptions and advice for the cause codes that clients report.
 
-use protocol::decided::Cause;
+use protocol::replicated::Cause;
 
 const DIAGNOSE: &str =
     "For details, run `nuthatch order diagnose CLIENT`, or `nuthatch schedule status` on the machine.";

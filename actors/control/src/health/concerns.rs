@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use protocol::{
-    decided::{Concern, Severity},
+    replicated::{Concern, Severity},
     time::UnixMillis,
 };
 

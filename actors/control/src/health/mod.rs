@@ -12,8 +12,8 @@ mod tests;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use protocol::{
-    decided::{Cause, ClientReport, Concern, Enrollment, ForgottenBy, Severity},
     ids::{ClientId, Hash, SnapshotId},
+    replicated::{Cause, ClientReport, Concern, Enrollment, ForgottenBy, Severity},
     time::UnixMillis,
     wire::Health,
 };

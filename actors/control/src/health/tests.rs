@@ -1,6 +1,6 @@
 use protocol::{
-    decided::{Cause, Command, Run},
     record::{Layer, Selector},
+    replicated::{Cause, Command, Run},
 };
 
 use super::*;

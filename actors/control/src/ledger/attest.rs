@@ -10,11 +10,11 @@ use std::{
 };
 
 use protocol::{
-    decided::{Attest, ClientAttest, Lacking, SnapshotRecord, levels},
     failure::Failure,
     format::keys::KeeperKey,
     ids::{ClientId, DomainId, RepositoryId, SnapshotId},
     limits,
+    replicated::{Attest, ClientAttest, Lacking, SnapshotRecord, levels},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};

@@ -6,11 +6,11 @@
 use std::collections::VecDeque;
 
 use protocol::{
-    decided::audit::{Act, AuditEntry},
     failure::Failure,
     ids::{Hash, NodeId},
     limits,
     record::{Payload, Record, SignedRecord},
+    replicated::audit::{Act, AuditEntry},
 };
 
 use super::{Ledger, refused};

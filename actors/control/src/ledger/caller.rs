@@ -5,9 +5,9 @@
 
 use protocol::{
     codec::{self, blob::Blob},
-    decided::{Command, levels},
     failure::Failure,
     ids::PublicKey,
+    replicated::{Command, levels},
 };
 
 use super::{Ledger, refused};

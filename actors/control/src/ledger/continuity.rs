@@ -7,9 +7,9 @@
 //! away has to leave in the ledger the signed word that allows it, and that has to be checked here.
 
 use protocol::{
-    decided::{Enrollment, SnapshotRecord, Tenure, levels},
     format::kit::Authority,
     ids::{Hash, PublicKey},
+    replicated::{Enrollment, SnapshotRecord, Tenure, levels},
 };
 
 use super::{Client, Ledger};

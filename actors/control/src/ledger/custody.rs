@@ -11,11 +11,11 @@ use protocol::{
         sealed::SealedBox,
         sign::{self, Signed},
     },
-    decided::{Custody, Deposition, Enrollment, KitProof, Succession, Tenure, audit::Act, levels},
     failure::Failure,
     format::kit::{Authority, SealedRing},
     ids::{ClientId, ClusterId, PublicKey},
     limits,
+    replicated::{Custody, Deposition, Enrollment, KitProof, Succession, Tenure, audit::Act, levels},
 };
 
 use super::{Client, Ledger, refused};

@@ -101,7 +101,7 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
-    use protocol::decided::Command;
+    use protocol::replicated::Command;
 
     use super::*;
     use crate::testing::*;

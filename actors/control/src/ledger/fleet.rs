@@ -7,11 +7,11 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use protocol::{
     codec,
-    decided::{Alert, AlertChange, ClientReport},
     failure::Failure,
     ids::{ClientId, Hash, OrderId, SnapshotId},
     limits,
     record::{Order, Payload, Record, SignedRecord, Task, Version},
+    replicated::{Alert, AlertChange, ClientReport},
     time::UnixMillis,
     wire::Amendment,
 };

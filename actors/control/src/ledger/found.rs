@@ -9,14 +9,14 @@ use std::sync::Arc;
 
 use protocol::{
     crypto::sign::Signed,
-    decided::{
+    failure::Failure,
+    ids::{Hash, LeaseId},
+    limits,
+    replicated::{
         Forgotten, ForgottenBy, Mark,
         audit::Act,
         ledger::{self, Charter, EMPTY_DIGEST, Item},
     },
-    failure::Failure,
-    ids::{Hash, LeaseId},
-    limits,
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};

@@ -12,12 +12,12 @@ use std::{
 };
 
 use protocol::{
-    decided::{ClientUsage, Lease, Mark, ParentSnapshot, SnapshotRecord, View, levels},
     failure::{Code, Failure},
     format::commit::CommitFacts,
     ids::{AttemptId, ClientId, DomainId, LeaseId, LineageId, RepositoryId, SnapshotId},
     limits,
     names::ObjectName,
+    replicated::{ClientUsage, Lease, Mark, ParentSnapshot, SnapshotRecord, View, levels},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};

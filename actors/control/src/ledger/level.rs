@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 
 use protocol::{
     crypto::sign::Signed,
-    decided::{
+    failure::Failure,
+    ids::PublicKey,
+    replicated::{
         Command, Entry, LedgerBackup, PruneStep,
         audit::Act,
         levels::{self, Statement},
     },
-    failure::Failure,
-    ids::PublicKey,
 };
 use serde::{Deserialize, Serialize};
 

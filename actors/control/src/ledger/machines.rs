@@ -5,9 +5,9 @@
 //! was copied from is heard of again, there are two; if not, the copy has taken its place.
 
 use protocol::{
-    decided::{Company, Machine, Presence},
     ids::MarkId,
     limits,
+    replicated::{Company, Machine, Presence},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     crypto::sign::Signed,
-    decided::{Expiry, Forgotten, ForgottenBy, Mark, MarkAction, MarkStatement, SnapshotRecord, audit::Act},
     failure::Failure,
     ids::{ClientId, LeaseId, LineageId, PublicKey, RepositoryId, SnapshotId},
     record::{Payload, Record, Role, SignedRecord},
+    replicated::{Expiry, Forgotten, ForgottenBy, Mark, MarkAction, MarkStatement, SnapshotRecord, audit::Act},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};

@@ -14,9 +14,9 @@ use std::{
 
 use protocol::{
     codec::{self, DecodeError},
-    decided::{Enrollment, Mark, SnapshotRecord, audit::AuditEntry, levels},
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, OrderId, RepositoryId, TokenId},
     names::ObjectName,
+    replicated::{Enrollment, Mark, SnapshotRecord, audit::AuditEntry, levels},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 

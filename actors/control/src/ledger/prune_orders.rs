@@ -4,10 +4,10 @@
 
 use protocol::{
     crypto::sign::Signed,
-    decided::{PruneAction, PruneOptions, PruneStatement, audit::Act},
     failure::Failure,
     ids::{DomainId, Hash, RepositoryId},
     limits,
+    replicated::{PruneAction, PruneOptions, PruneStatement, audit::Act},
     time::UnixMillis,
     wire::{DomainPruning, PruneWait},
 };

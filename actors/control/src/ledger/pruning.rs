@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
-    decided::{PruneOptions, PruneProgress, PruneReport, PruneStep, PruneTotals},
     failure::Failure,
     ids::{ClientId, DomainId, LeaseId, RepositoryId},
     limits,
     names::{ObjectKey, ObjectName, Place as ObjectPlace},
+    replicated::{PruneOptions, PruneProgress, PruneReport, PruneStep, PruneTotals},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};

@@ -10,11 +10,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
-    decided::{Doubt, NewSegment, Publication, SharedSegment, View, ledger::Item},
     failure::Failure,
     ids::{ClientId, DomainId, LeaseId, NodeId, RepositoryId},
     limits,
     names::{ObjectKey, ObjectName, Place as ObjectPlace},
+    replicated::{Doubt, NewSegment, Publication, SharedSegment, View, ledger::Item},
 };
 use serde::{Deserialize, Serialize};
 

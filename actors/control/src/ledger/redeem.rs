@@ -8,12 +8,12 @@ use std::sync::Arc;
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
-    decided::{ClientKeys, Enrollment, Redemption},
     failure::Failure,
     format::kit::{Authority, KitKeys},
     ids::{ClientId, ClusterId, Hash, PublicKey, TokenId},
     limits,
     record::{Payload, Record, SignedRecord, TokenTerms, Version},
+    replicated::{ClientKeys, Enrollment, Redemption},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use protocol::{
-    decided::{ForgottenBy, Mark, SnapshotRecord},
     format::keys::KeeperKey,
     ids::{ClientId, DomainId, LeaseId, PublicKey, RepositoryId, SnapshotId},
     limits,
     names::{ObjectKey, ObjectName, Place},
+    replicated::{ForgottenBy, Mark, SnapshotRecord},
     time::UnixMillis,
 };
 

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
-    decided::{
-        ClientKeys, Company, Enrollment, Former, Machine, Presence, Separation, SharedSegment, SnapshotRecord, View,
-        audit::Act,
-    },
     failure::Failure,
     ids::{ClientId, MarkId, RepositoryId},
     limits,
     names::ObjectName,
+    replicated::{
+        ClientKeys, Company, Enrollment, Former, Machine, Presence, Separation, SharedSegment, SnapshotRecord, View,
+        audit::Act,
+    },
 };
 
 use super::{Client, Ledger, Place, Published, redeem::check_name, refused};

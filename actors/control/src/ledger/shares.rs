@@ -7,10 +7,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use protocol::{
     crypto::sign::{self, Signed},
-    decided::{Offer, Share, levels},
     failure::Failure,
     ids::{ClientId, PublicKey},
     limits,
+    replicated::{Offer, Share, levels},
     time::UnixMillis,
     wire,
 };

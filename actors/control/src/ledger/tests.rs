@@ -15,7 +15,6 @@ mod time;
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
-    decided::{Doubt, Redemption},
     failure::Code,
     format::{
         commit::CommitFacts,
@@ -23,6 +22,7 @@ use protocol::{
     },
     ids::{AttemptId, LeaseId, SnapshotId},
     record::Payload,
+    replicated::{Doubt, Redemption},
 };
 
 use super::*;
@@ -39,9 +39,9 @@ fn admit(ledger: &mut Ledger, record: &protocol::record::Record) -> Outcome {
 #[test]
 fn a_keyset_replaces_a_lower_one_only() {
     let mut ledger = admitted();
-    assert_eq!(admit(&mut ledger, &keyset(1)), Ok(Decided::Admitted(1)), "the same again is the same answer");
-    assert_eq!(admit(&mut ledger, &keyset(3)), Ok(Decided::Admitted(3)));
-    assert_eq!(admit(&mut ledger, &keyset(2)), Ok(Decided::Admitted(3)), "proposed by one that had not heard of 3");
+    assert_eq!(admit(&mut ledger, &keyset(1)), Ok(Applied::Admitted(1)), "the same again is the same answer");
+    assert_eq!(admit(&mut ledger, &keyset(3)), Ok(Applied::Admitted(3)));
+    assert_eq!(admit(&mut ledger, &keyset(2)), Ok(Applied::Admitted(3)), "proposed by one that had not heard of 3");
     let other = record(ROOT, 3, Payload::Keyset(keyset_of(&ADMINS[..1], &ORCHESTRATORS)));
     assert_eq!(code(admit(&mut ledger, &other)), Code::Invalid, "one number, two keysets");
     assert_eq!(ledger.keyset().map(|(number, keyset)| (number, keyset.admins.len())), Some((3, 2)));
@@ -69,7 +69,7 @@ fn what_comes_back_damaged_is_not_taken_for_missing() {
     for is_missing in [true, false] {
         let objects = vec![Doubt { is_missing, ..doubt }];
         let command = Command::Doubt { repository: repository(1), domain: DOMAIN, objects };
-        assert_eq!(apply(&mut ledger, 1, command), Ok(Decided::Doubted(1)), "it was in doubt already");
+        assert_eq!(apply(&mut ledger, 1, command), Ok(Applied::Doubted(1)), "it was in doubt already");
         assert_eq!(ledger.reuse(&repository(1), &DOMAIN).unwrap().is_damaged(&doubt.key), !is_missing);
     }
 }
@@ -89,7 +89,7 @@ fn first_keys_win_and_the_same_keys_get_the_same_answer() {
     let mut ledger = admitted();
     let terms = terms_record(ADMINS[0], 1, terms(1, 1, 100));
     let first = apply(&mut ledger, 5, redeem(terms.clone(), redemption(1, keys(1), "one"))).unwrap();
-    let Decided::Redeemed(enrollment) = &first else { panic!("{first:?}") };
+    let Applied::Redeemed(enrollment) = &first else { panic!("{first:?}") };
     assert_eq!((enrollment.domain, enrollment.at.0, enrollment.name.as_str()), (DOMAIN, 5, "one"));
 
     let surplus = apply(&mut ledger, 6, redeem(terms.clone(), redemption(1, keys(2), "thief"))).unwrap_err();
@@ -158,14 +158,14 @@ fn welcomes_are_counted_once_for_each_client_of_a_token() {
     }
     let acknowledge = |number, of| Command::Acknowledge { client: client(number), token: token(of) };
     for _ in 0..3 {
-        assert_eq!(apply(&mut ledger, 1, acknowledge(1, 1)), Ok(Decided::Acknowledged));
+        assert_eq!(apply(&mut ledger, 1, acknowledge(1, 1)), Ok(Applied::Acknowledged));
         assert_eq!((ledger.welcomed(&token(1)), ledger.is_welcomed(&client(2))), (1, false));
     }
     // Another token's clients, and nobody's, have no say in it.
     assert_eq!(code(apply(&mut ledger, 1, acknowledge(2, 3))), Code::Denied);
     assert_eq!(code(apply(&mut ledger, 1, acknowledge(7, 1))), Code::Denied);
     assert_eq!(ledger.welcomed(&token(1)), 1);
-    assert_eq!(apply(&mut ledger, 1000, acknowledge(2, 1)), Ok(Decided::Acknowledged));
+    assert_eq!(apply(&mut ledger, 1000, acknowledge(2, 1)), Ok(Applied::Acknowledged));
     assert_eq!((ledger.welcomed(&token(1)), ledger.is_welcomed(&client(2))), (2, true));
 }
 
@@ -302,7 +302,7 @@ fn leases_of_one_entry_have_different_ids() {
     let ids: Vec<LeaseId> = outcomes
         .into_iter()
         .map(|outcome| match outcome {
-            Ok(Decided::Granted(lease)) => lease.id,
+            Ok(Applied::Granted(lease)) => lease.id,
             other => panic!("{other:?}"),
         })
         .collect();
@@ -412,7 +412,7 @@ fn each_lineage_builds_on_its_own_newest_snapshot() {
             *of = lineage;
         }
         match apply(ledger, 0, command) {
-            Ok(Decided::Granted(lease)) => lease,
+            Ok(Applied::Granted(lease)) => lease,
             other => panic!("{other:?}"),
         }
     };
@@ -424,7 +424,7 @@ fn each_lineage_builds_on_its_own_newest_snapshot() {
         snapshots.push(SnapshotId(commit.object.hash.0));
         apply(&mut ledger, 0, Command::Commit { client: client(0), commit }).unwrap();
     }
-    let parent = |lease: &protocol::decided::Lease| lease.parent.map(|parent| parent.id);
+    let parent = |lease: &protocol::replicated::Lease| lease.parent.map(|parent| parent.id);
     assert_eq!(parent(&grant(&mut ledger, etc)), Some(snapshots[1]));
     assert_eq!(parent(&grant(&mut ledger, home)), Some(snapshots[2]));
     assert_eq!(parent(&grant(&mut ledger, lineage(3))), Some(snapshots[2]), "a new lineage starts from the newest");
@@ -436,8 +436,8 @@ fn a_lease_is_closed_once_by_its_owner() {
     let lease = grant(&mut ledger, 0, 1);
     let close = |number, lease| Command::Close { client: client(number), lease };
     assert_eq!(code(apply(&mut ledger, 1, close(1, lease.id))), Code::Denied);
-    assert_eq!(apply(&mut ledger, 1, close(0, lease.id)), Ok(Decided::Closed));
-    assert_eq!(apply(&mut ledger, 1, close(0, lease.id)), Ok(Decided::Closed), "idempotent");
+    assert_eq!(apply(&mut ledger, 1, close(0, lease.id)), Ok(Applied::Closed));
+    assert_eq!(apply(&mut ledger, 1, close(0, lease.id)), Ok(Applied::Closed), "idempotent");
     assert_eq!(ledger.open_lease(&lease.id), None);
     let commit = Command::Commit { client: client(0), commit: commit_of(&lease, true) };
     let fenced = apply(&mut ledger, 1, commit).unwrap_err();
@@ -453,7 +453,7 @@ fn an_attempt_at_a_lease_has_one_answer() {
     let first = fresh_grant(&ledger, 0, 1);
     let granted = apply(&mut ledger, 1, first.clone()).unwrap();
     assert_eq!(apply(&mut ledger, 1, first.clone()), Ok(granted.clone()), "the same lease, and not another");
-    let Decided::Granted(lease) = granted else { panic!("{granted:?}") };
+    let Applied::Granted(lease) = granted else { panic!("{granted:?}") };
     let other_lineage = match first.clone() {
         Command::Grant { client, repository, attempt, after, .. } => {
             Command::Grant { client, repository, lineage: lineage(7), attempt, after }
@@ -475,7 +475,7 @@ fn an_attempt_at_a_lease_has_one_answer() {
 #[test]
 fn a_lease_that_follows_another_is_refused_once_someone_came_between() {
     let mut ledger = enrolled(1);
-    let follow = |ledger: &Ledger, lease: &protocol::decided::Lease| match fresh_grant(ledger, 0, 1) {
+    let follow = |ledger: &Ledger, lease: &protocol::replicated::Lease| match fresh_grant(ledger, 0, 1) {
         Command::Grant { client, repository, lineage, attempt, .. } => {
             Command::Grant { client, repository, lineage, attempt, after: Some(lease.id) }
         }
@@ -484,7 +484,7 @@ fn a_lease_that_follows_another_is_refused_once_someone_came_between() {
     let mine = grant(&mut ledger, 0, 1);
     apply(&mut ledger, 1, Command::Close { client: client(0), lease: mine.id }).unwrap();
     let command = follow(&ledger, &mine);
-    let Ok(Decided::Granted(mine)) = apply(&mut ledger, 1, command) else { panic!("nobody came between") };
+    let Ok(Applied::Granted(mine)) = apply(&mut ledger, 1, command) else { panic!("nobody came between") };
     let theirs = grant(&mut ledger, 0, 1);
     // Whatever became of theirs since.
     for _ in 0..2 {
@@ -530,9 +530,9 @@ fn a_view_is_bounded_and_keeps_the_newest_segments() {
     reuse.wrote(&client(1), &[object(LeaseId { incarnation: 0, index: 0 }, 1)]);
     let view = ledger.survey(&client(0), &repository(1)).unwrap();
     assert_eq!(view.own, names[1..]);
-    let shared = protocol::decided::SharedSegment { name: names[0], first: u32::MAX, last: u32::MAX, private: true };
-    let doubted = protocol::decided::DoubtedObject { name: names[0], epoch: u64::from(u32::MAX), is_segment: true };
-    let view = protocol::decided::View {
+    let shared = protocol::replicated::SharedSegment { name: names[0], first: u32::MAX, last: u32::MAX, private: true };
+    let doubted = protocol::replicated::DoubtedObject { name: names[0], epoch: u64::from(u32::MAX), is_segment: true };
+    let view = protocol::replicated::View {
         shared: vec![shared; limits::SHARED_SEGMENTS_MAX],
         doubted: vec![doubted; limits::DOUBTED_MAX + limits::DOUBTED_SEGMENTS_MAX + limits::DOUBTED_PRIVATE_MAX],
         left: vec![names[0].lease; limits::LEFT_LEASES_MAX],

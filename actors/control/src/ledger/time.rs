@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use protocol::{
     crypto::sign::Signed,
-    decided::{
+    failure::Failure,
+    limits,
+    replicated::{
         Mark,
         audit::Act,
         ledger::{Item, TimeCheck},
     },
-    failure::Failure,
-    limits,
     time::UnixMillis,
     wire::TimeAhead,
 };

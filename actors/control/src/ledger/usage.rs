@@ -1,9 +1,9 @@
 //! Measured usage, and the estimate between two measurements that quotas go by. Level 5.
 
 use protocol::{
-    decided::{ClientUsage, Measurement, Usage},
     failure::Failure,
     ids::{ClientId, DomainId, RepositoryId},
+    replicated::{ClientUsage, Measurement, Usage},
 };
 use serde::{Deserialize, Serialize};
 

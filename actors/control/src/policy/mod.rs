@@ -18,10 +18,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use jiff::tz::TimeZone;
 use protocol::{
-    decided::Enrollment,
     failure::Failure,
     ids::{ClientId, DomainId, Hash},
     record::{Layer, Payload, PolicyIndex, Record, Selector, SignedRecord, Storage, Subject},
+    replicated::Enrollment,
 };
 
 pub use self::{

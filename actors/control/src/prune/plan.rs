@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::{decided::Usage, format::index::PackRow, limits};
+use protocol::{format::index::PackRow, limits, replicated::Usage};
 
 use super::chunks::{Chunks, Indexed, Pack, Row, len_of};
 

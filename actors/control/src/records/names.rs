@@ -4,10 +4,10 @@
 //! lookup by name therefore returns every match, and its caller must not pick one.
 
 use protocol::{
-    decided::Enrollment,
     failure::Failure,
     ids::{ClientId, RepositoryId},
     record::{Payload, Record, Storage, StorageFlag, Subject},
+    replicated::Enrollment,
 };
 
 use super::RecordSet;

@@ -10,10 +10,10 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
-    decided::{Expiry, Forgotten, ForgottenBy, Mark, SnapshotRecord},
     failure::Failure,
     ids::{ClientId, RepositoryId, SnapshotId},
     limits,
+    replicated::{Expiry, Forgotten, ForgottenBy, Mark, SnapshotRecord},
     time::UnixMillis,
 };
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use protocol::{
-    decided::{ForgottenBy, Mark, SnapshotRecord},
     ids::SnapshotId,
+    replicated::{ForgottenBy, Mark, SnapshotRecord},
     wire::ReviewedSnapshot,
 };
 

@@ -3,8 +3,8 @@
 use std::{cmp::Reverse, collections::BTreeMap, path::PathBuf};
 
 use protocol::{
-    decided::{Forgotten, SnapshotRecord},
     ids::{ClientId, SnapshotId},
+    replicated::{Forgotten, SnapshotRecord},
     time::UnixMillis,
     wire::ReviewedSnapshot,
 };

@@ -1,7 +1,7 @@
 //! The state of a snapshot: the presence of its data, and its standing under the retention policy.
 
 use protocol::{
-    decided::{ClientAttest, Mark, SnapshotRecord},
+    replicated::{ClientAttest, Mark, SnapshotRecord},
     wire::ReviewedSnapshot,
 };
 

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use protocol::{
-    decided::{Attest, ClientAttest, Forgotten, ForgottenBy, Lacking, Mark, SnapshotRecord},
     format::commit::CommitFacts,
     ids::{ClientId, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
     names::ObjectName,
+    replicated::{Attest, ClientAttest, Forgotten, ForgottenBy, Lacking, Mark, SnapshotRecord},
     time::UnixMillis,
     wire::ReviewedSnapshot,
 };

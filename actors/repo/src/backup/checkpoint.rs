@@ -13,13 +13,13 @@ use std::{
 use bytes::Bytes;
 use protocol::{
     codec::blob::Blob,
-    decided::Lease,
     format::{
         node::{self, Needs},
         tree::{Directory, What},
     },
     ids::{ChunkId, SnapshotId},
     names::ObjectName,
+    replicated::Lease,
 };
 
 use crate::{

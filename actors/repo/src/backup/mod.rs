@@ -40,11 +40,11 @@ use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc};
 
 use protocol::{
     codec::blob::Blob,
-    decided::Lease,
     format::{commit::CommitFacts, manifest::Stats, tree::Directory},
     ids::SnapshotId,
     limits,
     names::ObjectName,
+    replicated::Lease,
     time::UnixMillis,
 };
 use ractor::{Actor, ActorCell};

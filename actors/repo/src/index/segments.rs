@@ -4,9 +4,9 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use async_trait::async_trait;
 use protocol::{
-    decided::{SharedSegment, SnapshotRecord, View},
     ids::{ChunkId, ClientId, RepositoryId},
     names::ObjectName,
+    replicated::{SharedSegment, SnapshotRecord, View},
 };
 
 use crate::error::RepoError;

@@ -2,9 +2,9 @@
 
 use proptest::sample::Index;
 use protocol::{
-    decided::{DoubtedObject, Lease, ParentSnapshot, View},
     ids::{ChunkId, LeaseId, SnapshotId},
     names::ObjectName,
+    replicated::{DoubtedObject, Lease, ParentSnapshot, View},
 };
 use repo::Outcome;
 

@@ -20,7 +20,6 @@ use bytes::Bytes;
 use env::{Blocking, Cache, Clock, Rng, blocking::Job, files::SourceFile};
 use protocol::{
     crypto::{aead::Cipher, sign::Signer},
-    decided::{Lease, ParentSnapshot, View},
     format::{
         keys::{Generation, IndexKeys},
         kit::{Kit, OwnSecret},
@@ -28,6 +27,7 @@ use protocol::{
     ids::{ClientId, DomainId, LeaseId, LineageId, PublicKey, RepositoryId, Sha256},
     names::{ObjectKey, Place},
     record::{Chunker, Codec, Domain, Trust},
+    replicated::{Lease, ParentSnapshot, View},
     time::UnixMillis,
 };
 use repo::{

@@ -7,11 +7,11 @@ use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
 use control::schedule::Runs;
 use env::{Env, run_blocking};
 use protocol::{
-    decided::{Cause, ClientReport, OrderAnswer, Run},
     failure::Failure,
     ids::OrderId,
     limits,
     record::Order,
+    replicated::{Cause, ClientReport, OrderAnswer, Run},
     time::UnixMillis,
 };
 use repo::Problems;

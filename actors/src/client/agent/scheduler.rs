@@ -16,10 +16,10 @@ use control::{health, policy::Values};
 use env::Env;
 use protocol::{
     crypto::{sealed, sign},
-    decided::{Cause, DETAILS, OrderAnswer, Run},
     ids::PublicKey,
     limits,
     record::{Order, Task},
+    replicated::{Cause, DETAILS, OrderAnswer, Run},
     time::UnixMillis,
     wire,
 };

@@ -12,9 +12,9 @@ use env::{
     run_blocking,
 };
 use protocol::{
-    decided::{Cause, SnapshotRecord},
     format::tree::{Entry, What},
     ids::Hash,
+    replicated::{Cause, SnapshotRecord},
 };
 use repo::{CancellationToken, ReadData, RepoError};
 

@@ -14,10 +14,10 @@ use control::{
 use env::{Disk, Env, Installer, run_blocking};
 use protocol::{
     codec,
-    decided::{Cause, Ownership},
     ids::{Hash, PublicKey},
     limits,
     release::Release,
+    replicated::{Cause, Ownership},
     time::UnixMillis,
 };
 use semver::Version;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use control::policy::{FileErrors, Layers, Values};
 use env::{Env, host::Action, run_blocking};
-use protocol::{decided::Cause, failure::Failure, wire};
+use protocol::{failure::Failure, replicated::Cause, wire};
 use repo::{CancellationToken, Kind, Outcome, Progress, RepoError};
 
 use super::{lock, stall};

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use env::Env;
 use protocol::{
-    decided::Lease,
     failure::{Code, Failure},
     format::{index::PackRow, pack::Tail},
     ids::{Hash, LeaseId, RepositoryId, Sha256},
     limits,
     names::ObjectName,
+    replicated::Lease,
 };
 use redb::{Durability, ReadableTable as _, TableDefinition};
 use repo::StoredPack;
@@ -212,8 +212,8 @@ fn pack(key: &[u8; KEY_LEN], (len, tail_len, tail_hash, trees): Kept<'_>) -> Sto
 #[cfg(test)]
 mod tests {
     use protocol::{
-        decided::View,
         ids::{DomainId, LineageId},
+        replicated::View,
         time::UnixMillis,
     };
     use repo::Journal as _;

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use env::{Env, disk::Guard};
 use protocol::{
-    decided::{Company, Presence, SnapshotRecord},
     ids::{LeaseId, MarkId},
-    limits, wire,
+    limits,
+    replicated::{Company, Presence, SnapshotRecord},
+    wire,
 };
 use serde::{Deserialize, Serialize};
 

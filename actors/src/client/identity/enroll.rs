@@ -4,9 +4,9 @@ use env::{Env, disk::Guard};
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
-    decided::{Enrollment, Redemption},
     failure::{Code, Failure},
     record::Subject,
+    replicated::{Enrollment, Redemption},
     token::{PolicyTerms, Token},
     wire,
 };

@@ -8,10 +8,10 @@ use env::Env;
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
-    decided::{Custody, Deposition},
     failure::Failure,
     format::escrow::EscrowKey,
     record::Storage,
+    replicated::{Custody, Deposition},
     wire,
     words::KitWords,
 };

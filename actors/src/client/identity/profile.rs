@@ -14,10 +14,10 @@ use control::keys::Consent;
 use env::{Disk, Env, Rng, disk::Guard};
 use protocol::{
     crypto::sign::{Signed, Signer},
-    decided::{ClientKeys, Enrollment},
     failure::Failure,
     ids::{ClientId, TokenId},
     record::{Subject, Version},
+    replicated::{ClientKeys, Enrollment},
     token::Welcome,
 };
 use repo::Author;

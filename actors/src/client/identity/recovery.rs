@@ -10,9 +10,9 @@ use control::network::addresses;
 use env::Env;
 use protocol::{
     crypto::sign,
-    decided::{Enrollment, KitProof},
     failure::{Code, Failure},
     format::kit::{Authority, Ring},
+    replicated::{Enrollment, KitProof},
     wire,
     words::KitWords,
 };

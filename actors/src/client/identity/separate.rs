@@ -7,8 +7,8 @@
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
-    decided::{Enrollment, Separation},
     failure::Failure,
+    replicated::{Enrollment, Separation},
     wire,
 };
 

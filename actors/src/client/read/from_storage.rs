@@ -19,13 +19,13 @@ use async_trait::async_trait;
 use control::commits::chain::Chain;
 use env::Env;
 use protocol::{
-    decided::{Enrollment, Forgotten, SnapshotRecord},
     failure::{Code, Failure},
     format::{commit::CommitObject, kit::Authority},
     ids::{ClientId, RepositoryId},
     limits,
     names::{MARKER, ObjectKey, ObjectName, Place},
     record::{Chunker, Codec, Domain, Storage, StorageCredential, Trust},
+    replicated::{Enrollment, Forgotten, SnapshotRecord},
 };
 use repo::{Context, Keys, Kind, RepoError, Segments};
 

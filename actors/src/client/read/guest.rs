@@ -7,9 +7,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use env::Env;
 use protocol::{
-    decided::SnapshotRecord,
     failure::{Code, Failure},
     record::Domain,
+    replicated::SnapshotRecord,
     share::ShareToken,
     wire,
 };

@@ -9,9 +9,9 @@ use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, path::PathBuf};
 use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::{self, Signed},
-    decided::{Offer, Share, SnapshotRecord},
     failure::Failure,
     ids::{LineageId, PublicKey, SnapshotId},
+    replicated::{Offer, Share, SnapshotRecord},
     share::{Excerpt, ShareToken},
     time::UnixMillis,
     wire,

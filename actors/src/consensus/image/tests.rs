@@ -1,8 +1,8 @@
 use openraft::CommittedLeaderId;
 use protocol::{
     crypto::sign::Signer,
-    decided::Entry,
     ids::{ClusterId, NodeId},
+    replicated::Entry,
     time::UnixMillis,
 };
 

@@ -9,12 +9,12 @@ use env::{Clock, ObjectStore};
 use protocol::{
     codec,
     crypto::sign::Signer,
-    decided::levels::Levels,
     failure::{Code, Failure},
     format::ledger::{Head, Kept, VOLUMES, name, open_volume},
     ids::{ClusterId, PublicKey},
     names::ObjectName,
     record::{Committed, Record, SecretId},
+    replicated::levels::Levels,
 };
 
 use super::{INCARNATIONS_LATER_MAX, Remains, objects};

@@ -7,16 +7,16 @@ use probe::Point;
 use protocol::{
     codec,
     crypto::sign::Signer,
-    decided::{
-        ledger::{Charter, EMPTY_DIGEST, Item, digest},
-        levels,
-    },
     failure::{Code, Failure},
     ids::PublicKey,
     limits,
     record::{
         Admin, Committed, Keyset, Orchestrator, Payload, PolicyIndex, Record, SecretId, SignedRecord, Storage, Subject,
         Version,
+    },
+    replicated::{
+        ledger::{Charter, EMPTY_DIGEST, Item, digest},
+        levels,
     },
     wire,
 };
@@ -280,9 +280,9 @@ pub async fn survivor(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<
 #[cfg(test)]
 mod tests {
     use protocol::{
-        decided::Doubt,
         ids::{ClientId, DomainId, LeaseId, RepositoryId, Sha256},
         names::{ObjectName, Place},
+        replicated::Doubt,
     };
 
     use super::*;

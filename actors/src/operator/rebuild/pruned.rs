@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use env::ObjectStore;
 use protocol::{
-    decided::{Forgotten, ForgottenBy, Mark, NewSegment, ledger::Item},
     failure::Failure,
     ids::{ClientId, DomainId, RepositoryId, SnapshotId},
     names::{ObjectKey, ObjectName, Place},
+    replicated::{Forgotten, ForgottenBy, Mark, NewSegment, ledger::Item},
     time::UnixMillis,
 };
 

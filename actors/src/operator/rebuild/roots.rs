@@ -14,11 +14,11 @@ use crate::damage::unreadable::UNREAD_MIN;
 use env::{Clock, ObjectStore};
 use futures_util::future::join_all;
 use protocol::{
-    decided::{Enrollment, SnapshotRecord, ledger::Item},
     failure::{Code, Failure},
     format::commit::{CommitBody, CommitFacts, CommitObject},
     ids::{ClientId, LeaseId, PublicKey, RepositoryId, SnapshotId},
     names::{ObjectKey, ObjectName, Place},
+    replicated::{Enrollment, SnapshotRecord, ledger::Item},
     time::UnixMillis,
 };
 

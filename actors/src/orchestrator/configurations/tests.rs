@@ -2,13 +2,13 @@ use control::{RecordSet, policy::Change};
 use protocol::{
     codec,
     crypto::sign::Signer,
-    decided::ClientKeys,
     format::kit::KitKeys,
     ids::{ClientId, ClusterId, DomainId, RepositoryId, TokenId},
     record::{
         Admin, Chunker, Codec, Domain, Keyset, Layer, Payload, Policy, PolicyIndex, Record, RecordHead, Revocation,
         Selector, Storage, Trust, Version,
     },
+    replicated::ClientKeys,
 };
 
 use super::*;

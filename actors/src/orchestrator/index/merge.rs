@@ -5,7 +5,7 @@
 
 use std::vec;
 
-use protocol::{decided::Doubt, failure::Failure, ids::ClientId, names::ObjectName};
+use protocol::{failure::Failure, ids::ClientId, names::ObjectName, replicated::Doubt};
 
 use super::{
     run::RunWriter,

@@ -6,12 +6,12 @@ use control::index::aside::Piece;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
     codec::DecodeError,
-    decided::Doubt,
     failure::{Code, Failure},
     format::{index::PackRow, keys::IndexKeys, pack},
     ids::ClientId,
     limits,
     names::ObjectName,
+    replicated::Doubt,
 };
 
 use super::{

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     codec::DecodeError,
-    decided::Doubt,
     failure::Failure,
     format::{index::PackRow, pack},
     ids::{ChunkId, ClientId},
     names::ObjectName,
+    replicated::Doubt,
 };
 
 use super::{

@@ -5,12 +5,12 @@
 use env::store::StoreError;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
-    decided::{Command, Doubt},
     failure::{Code, Failure},
     ids::ClientId,
     limits,
     names::ObjectName,
     record::Trust,
+    replicated::{Command, Doubt},
 };
 
 use super::{

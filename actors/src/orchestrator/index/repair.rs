@@ -8,7 +8,6 @@ use env::store::StoreError;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
     codec::DecodeError,
-    decided::Doubt,
     failure::Failure,
     format::{
         index::PackRow,
@@ -17,6 +16,7 @@ use protocol::{
     ids::{ClientId, LeaseId},
     limits,
     names::{ObjectKey, ObjectName, Place},
+    replicated::Doubt,
 };
 
 use super::{

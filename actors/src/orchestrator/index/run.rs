@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use env::store::StoreError;
 use probe::Limit;
 use protocol::{
-    decided::NewSegment,
     failure::Failure,
     format::index::{self, ChunkRow, PackRow, Scope},
     ids::Sha256,
     limits,
     names::{ObjectKey, ObjectName},
+    replicated::NewSegment,
 };
 
 use super::store::{DomainStore, Location, Publisher, unanswered};

@@ -13,7 +13,6 @@ use env::{Env, ObjectStore, run_blocking, store::StoreError};
 use protocol::{
     codec::DecodeError,
     crypto::sign::Signer,
-    decided::{Command, Decided, Doubt, Publication},
     failure::{Code, Failure},
     format::{
         index::{ChunkRow, IndexObject, PackRow},
@@ -23,6 +22,7 @@ use protocol::{
     limits,
     names::{MARKER, ObjectKey, ObjectName, Place},
     record::Trust,
+    replicated::{Applied, Command, Doubt, Publication},
 };
 
 use crate::{
@@ -311,7 +311,7 @@ impl DomainStore {
         for some in objects.chunks(limits::DOUBTS_AT_ONCE) {
             let command = Command::Doubt { repository: self.repository, domain: self.domain, objects: some.to_vec() };
             match self.log().propose(command).await? {
-                Decided::Doubted(_) => {}
+                Applied::Doubted(_) => {}
                 other => return Err(unexpected(&other)),
             }
         }
@@ -324,7 +324,7 @@ impl DomainStore {
             let command =
                 Command::EndDoubt { repository: self.repository, domain: self.domain, objects: some.to_vec() };
             match self.log().propose(command).await? {
-                Decided::DoubtEnded => {}
+                Applied::DoubtEnded => {}
                 other => return Err(unexpected(&other)),
             }
         }
@@ -339,7 +339,7 @@ impl Publisher {
         let claim = match store.reuse(Reuse::claim).flatten() {
             Some((claim, node)) if node == context.me => claim,
             _ => match context.log.propose(Command::Claim { node: context.me, repository, domain }).await? {
-                Decided::Claimed(claim) => claim,
+                Applied::Claimed(claim) => claim,
                 other => return Err(unexpected(&other)),
             },
         };
@@ -362,7 +362,7 @@ impl Publisher {
 
     pub async fn publish(&self, publication: Publication) -> Result<(), Failure> {
         match self.log().propose(Command::Publish { publication }).await? {
-            Decided::Published => Ok(()),
+            Applied::Published => Ok(()),
             other => Err(unexpected(&other)),
         }
     }

@@ -2,12 +2,12 @@
 
 use env::store::StoreError;
 use protocol::{
-    decided::Doubt,
     failure::Failure,
     format::{
         index::PackRow,
         pack::{self, Row},
     },
+    replicated::Doubt,
 };
 
 use super::store::{DomainStore, unanswered};

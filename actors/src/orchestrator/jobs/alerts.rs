@@ -14,11 +14,11 @@ use control::{
 use env::notifier::Notice;
 use futures_util::future::join_all;
 use protocol::{
-    decided::{Alert, AlertChange, Command, Concern, Condition, Enrollment, Severity, levels},
     failure::Failure,
     ids::{Hash, LeaseId, NodeId},
     limits,
     record::{Channel, Target},
+    replicated::{Alert, AlertChange, Command, Concern, Condition, Enrollment, Severity, levels},
     time::UnixMillis,
     wire::Health,
 };

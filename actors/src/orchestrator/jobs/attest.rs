@@ -9,12 +9,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use control::ledger::Unattested;
 use env::store::StoreError;
 use protocol::{
-    decided::{Command, Decided, Lacking, SnapshotRecord},
     failure::Failure,
     format::commit::CommitObject,
     ids::{ChunkId, ClientId, RepositoryId},
     limits,
     names::Place,
+    replicated::{Applied, Command, Lacking, SnapshotRecord},
 };
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
@@ -206,7 +206,7 @@ impl Work {
             found.again = (found.again || came()) && !found.lacking.is_empty();
             let attest = Command::Attest { client: *client, repository: *repository, attest: found.clone() };
             match self.context.log.propose(attest).await? {
-                Decided::Attested => {}
+                Applied::Attested => {}
                 other => return Err(unexpected(&other)),
             }
             // The log has forgotten what was published until it was decided.

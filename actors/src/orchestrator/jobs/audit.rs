@@ -8,10 +8,10 @@ use std::time::Duration;
 use control::{health::concerns, retention};
 use probe::Limit;
 use protocol::{
-    decided::{ForgottenBy, levels},
     failure::Failure,
     ids::ClientId,
     limits,
+    replicated::{ForgottenBy, levels},
 };
 
 use crate::orchestrator::{

@@ -19,10 +19,10 @@ use control::{
 };
 use protocol::{
     codec::extensions::Extensions,
-    decided::{Command, LedgerBackup, levels},
     format::ledger::{Head, sealing_key},
     ids::{Hash, RepositoryId},
     record::{Committed, SecretId},
+    replicated::{Command, LedgerBackup, levels},
     wire::BackupStatus,
 };
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};

@@ -4,10 +4,10 @@ use std::{collections::BTreeMap, convert::Infallible, mem::discriminant, time::D
 
 use control::{ledger::PruneTask, quota, retention};
 use protocol::{
-    decided::{Command, Measurement, PruneOptions, PruneProgress, PruneStep, levels},
     failure::{Code, Failure},
     ids::{DomainId, LeaseId, RepositoryId},
     limits,
+    replicated::{Command, Measurement, PruneOptions, PruneProgress, PruneStep, levels},
 };
 
 use crate::orchestrator::{

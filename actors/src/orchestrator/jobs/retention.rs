@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use control::{Ledger, retention};
 use protocol::{
-    decided::levels,
     ids::{ClientId, Hash},
     record::Subject,
+    replicated::levels,
 };
 
 use crate::orchestrator::{context::Context, retention::apply};

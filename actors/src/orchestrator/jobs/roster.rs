@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use control::{RecordSet, voting::voters::Step};
 use protocol::{
     crypto::sign::Signed,
-    decided::Command,
     failure::Failure,
     ids::{Hash, NodeId},
     record::{Keyset, Orchestrator, Payload, Record, SecretId, SharedSecret, Subject},
+    replicated::Command,
     wire,
 };
 

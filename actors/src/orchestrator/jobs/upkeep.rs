@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use protocol::{decided::Command, ids::NodeId};
+use protocol::{ids::NodeId, replicated::Command};
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
 use super::{release_values, roster};

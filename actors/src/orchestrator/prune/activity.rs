@@ -1,6 +1,6 @@
 //! The progress of a run, shared between the work and the task that reports it.
 
-use protocol::decided::PruneProgress;
+use protocol::replicated::PruneProgress;
 
 use crate::shared::Shared;
 

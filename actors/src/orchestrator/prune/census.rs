@@ -13,12 +13,12 @@ use control::{
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::{
-    decided::{ClientUsage, Command, Measurement, PruneOptions, Usage},
     failure::Failure,
     format::commit::CommitObject,
     ids::{ClientId, SnapshotId},
     limits,
     names::{ObjectKey, ObjectName, Place},
+    replicated::{ClientUsage, Command, Measurement, PruneOptions, Usage},
 };
 
 use super::{

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use control::prune::{Chunks, Home, Pack};
 use futures_util::{StreamExt as _, stream};
 use protocol::{
-    decided::{PruneOptions, PruneStep},
     failure::Failure,
     ids::ChunkId,
     names::{ObjectKey, ObjectName},
+    replicated::{PruneOptions, PruneStep},
 };
 
 use super::{Ending, Run, census, check_deletion, mark};

@@ -14,12 +14,12 @@ mod start;
 use control::ledger::{Reuse, StrayCommits};
 use env::store::{Deletion, StoreError};
 use protocol::{
-    decided::{Command, Decided, PruneOptions, PruneStep},
     failure::Failure,
     format::pruned,
     ids::{DomainId, LeaseId, RepositoryId, Sha256, SnapshotId},
     limits,
     names::ObjectName,
+    replicated::{Applied, Command, PruneOptions, PruneStep},
 };
 
 pub use self::activity::Activity;
@@ -64,7 +64,7 @@ impl<'a> Run<'a> {
         // This ends the publisher's claim, which should not happen in the middle of its work.
         let _publishing = context.publishing.lock().await;
         match context.log.propose(Command::BeginPrune { repository, domain }).await? {
-            Decided::Claimed(claim) => Ok(Self { context, store, claim, activity }),
+            Applied::Claimed(claim) => Ok(Self { context, store, claim, activity }),
             other => Err(unexpected(&other)),
         }
     }

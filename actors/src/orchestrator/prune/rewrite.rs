@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control::ledger::Published;
 use protocol::{
-    decided::PruneStep,
     failure::Failure,
     ids::{ClientId, LeaseId},
     limits,
     names::ObjectName,
+    replicated::PruneStep,
 };
 
 use super::Run;

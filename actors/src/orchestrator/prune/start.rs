@@ -2,11 +2,11 @@
 
 use control::retention::is_expired;
 use protocol::{
-    decided::{PruneOptions, PruneStep},
     failure::Failure,
     ids::{ClientId, LeaseId},
     limits,
     names::ObjectName,
+    replicated::{PruneOptions, PruneStep},
 };
 
 use super::{Ending, Run, census, check_deletion};

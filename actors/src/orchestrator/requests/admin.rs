@@ -14,10 +14,10 @@ use control::{
 use env::run_blocking;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
-    decided::{Command, Decided, Enrollment, audit::AuditEntry},
     failure::Failure,
     ids::{NodeId, PublicKey, RepositoryId, TokenId},
     record::{Payload, Record, SecretId, SignedRecord, Storage, Subject, TokenTerms},
+    replicated::{Applied, Command, Enrollment, audit::AuditEntry},
     time::UnixMillis,
     wire,
 };
@@ -260,7 +260,7 @@ fn backup_status(context: &Context, ledger: &Ledger) -> Option<wire::BackupStatu
 
 pub async fn set_time(context: &Context, call: wire::SetTime) -> Result<UnixMillis, Failure> {
     match context.log.propose(Command::SetTime { check: call.check }).await? {
-        Decided::TimeSet(decided) => Ok(decided),
+        Applied::TimeSet(decided) => Ok(decided),
         other => Err(unexpected(&other)),
     }
 }
@@ -320,7 +320,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
 /// Has the log begin a lost ledger again, or go on with it.
 pub async fn decide_import(context: &Context, command: Command) -> Result<u64, Failure> {
     match context.log.propose(command).await? {
-        Decided::Imported(count) => Ok(count),
+        Applied::Imported(count) => Ok(count),
         other => Err(unexpected(&other)),
     }
 }

@@ -5,10 +5,11 @@ use std::{sync::Arc, time::Duration};
 use control::commits::check::{self, ReadCommit};
 use env::store::StoreError;
 use protocol::{
-    decided::{Command, Decided},
     failure::{Code, Failure},
     ids::{ClientId, SnapshotId},
-    limits, wire,
+    limits,
+    replicated::{Applied, Command},
+    wire,
 };
 use tokio::sync::Semaphore;
 
@@ -78,7 +79,7 @@ pub async fn commit(
     let expected = check::Expected { client: &client, repository: &call.repository, claimed: &call.commit };
     check::agree(expected, &read)?;
     match caller.propose(context, Command::Commit { client, commit: call.commit }).await? {
-        Decided::Committed(snapshot) => Ok(snapshot),
+        Applied::Committed(snapshot) => Ok(snapshot),
         other => Err(unexpected(&other)),
     }
 }

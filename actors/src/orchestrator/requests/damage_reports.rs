@@ -13,10 +13,10 @@ use std::{
 
 use control::access::tickets;
 use protocol::{
-    decided::{Command, Decided, Doubt, View},
     failure::{Code, Failure},
     ids::{ClientId, DomainId, RepositoryId},
     names::{ObjectKey, ObjectName, Place},
+    replicated::{Applied, Command, Doubt, View},
     wire,
 };
 use tokio::sync::{Semaphore, oneshot};
@@ -224,7 +224,7 @@ impl Look {
         let (log, (repository, domain)) = (&self.context.log, self.place);
         let epoch = log.ledger().read().reuse(&repository, &domain).map_or(0, |reuse| reuse.epoch());
         match log.propose(Command::Doubt { repository, domain, objects: doubts }).await? {
-            Decided::Doubted(now) => Ok((bad, is_missing && now > epoch)),
+            Applied::Doubted(now) => Ok((bad, is_missing && now > epoch)),
             other => Err(unexpected(&other)),
         }
     }

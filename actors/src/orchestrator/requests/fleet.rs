@@ -9,9 +9,9 @@ use control::{
 };
 use env::notifier::Notice;
 use protocol::{
-    decided::{Alert, Command, Concern, Condition, Enrollment, Severity, levels},
     failure::Failure,
     record::{Channel, Selector, Subject},
+    replicated::{Alert, Command, Concern, Condition, Enrollment, Severity, levels},
     wire,
 };
 

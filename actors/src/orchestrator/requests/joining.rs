@@ -2,11 +2,11 @@
 
 use control::{Standing, access::tokens, ledger};
 use protocol::{
-    decided::{Command, Decided, Enrollment},
     failure::{Code, Failure},
     ids::TokenId,
     limits,
     record::Subject,
+    replicated::{Applied, Command, Enrollment},
     wire,
 };
 
@@ -54,7 +54,7 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
         _ => {}
     }
     match context.log.propose(Command::Redeem { terms, redemption: call.redemption }).await? {
-        Decided::Redeemed(mut enrollment) => {
+        Applied::Redeemed(mut enrollment) => {
             if context.records.set().read().shares_name(&context.log.ledger().read(), &enrollment) {
                 enrollment.more.set(Enrollment::NAME_IN_USE, &());
             }
@@ -86,7 +86,7 @@ pub fn release(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result
 pub async fn acknowledge(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result<(), Failure> {
     let client = caller.client()?;
     match context.log.propose(Command::Acknowledge { client, token }).await? {
-        Decided::Acknowledged => Ok(()),
+        Applied::Acknowledged => Ok(()),
         other => Err(unexpected(&other)),
     }
 }

@@ -2,11 +2,11 @@
 
 use protocol::{
     crypto::sign,
-    decided::{Command, Decided, Enrollment, KitProof, Tenure},
     failure::Failure,
     format::escrow::EscrowKey,
     ids::ClientId,
     record::{SecretId, SignedRecord, Subject},
+    replicated::{Applied, Command, Enrollment, KitProof, Tenure},
     wire,
 };
 
@@ -32,7 +32,7 @@ pub async fn deposit(context: &Context, caller: &Caller<'_>, call: wire::Deposit
             Err(Failure::invalid("the domain's escrow key has changed"))
         }
         Some(_) => match decide(context, Command::Deposit { deposition: call.deposition }).await? {
-            Decided::Deposited => Ok(()),
+            Applied::Deposited => Ok(()),
             other => Err(unexpected(&other)),
         },
     }
@@ -100,7 +100,7 @@ pub async fn succeed(context: &Context, caller: &Caller<'_>, call: wire::Succeed
         return Ok(enrollment);
     }
     match decide(context, Command::Succeed { succession: call.succession }).await? {
-        Decided::Succeeded(enrollment) => Ok(enrollment),
+        Applied::Succeeded(enrollment) => Ok(enrollment),
         other => Err(unexpected(&other)),
     }
 }
@@ -132,7 +132,7 @@ pub async fn rotate(context: &Context, call: wire::Rotate) -> Result<SignedRecor
     // Its author may have become an admin just now.
     context.log.admit_newest(context.records.set()).await?;
     match decide(context, Command::Rotate { secrets: call.secrets }).await? {
-        Decided::Rotated(newest) => Ok(newest),
+        Applied::Rotated(newest) => Ok(newest),
         other => Err(unexpected(&other)),
     }
 }
@@ -140,7 +140,7 @@ pub async fn rotate(context: &Context, call: wire::Rotate) -> Result<SignedRecor
 /// Begins, renews or ends a share.
 pub async fn put_share(context: &Context, call: wire::PutShare) -> Result<(), Failure> {
     match decide(context, Command::Offer { offer: call.offer }).await? {
-        Decided::Offered => Ok(()),
+        Applied::Offered => Ok(()),
         other => Err(unexpected(&other)),
     }
 }

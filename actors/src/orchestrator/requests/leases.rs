@@ -5,9 +5,9 @@ use control::{
     quota,
 };
 use protocol::{
-    decided::{Command, Company, Decided, Enrollment},
     failure::Failure,
     ids::{ClientId, RepositoryId},
+    replicated::{Applied, Command, Company, Enrollment},
     wire,
 };
 
@@ -23,14 +23,14 @@ pub async fn grant(
     context: &Context,
     caller: &Caller<'_>,
     call: wire::Grant,
-) -> Result<protocol::decided::Lease, Failure> {
+) -> Result<protocol::replicated::Lease, Failure> {
     let client = caller.client()?;
     check_storage_of(context, &client, &call.repository)?;
     checked(context, || check_version(context, &client, &call.repository)).await?;
     checked(context, || check_quota(context, &client)).await?;
     let wire::Grant { repository, lineage, attempt, after } = call;
     match caller.propose(context, Command::Grant { client, repository, lineage, attempt, after }).await? {
-        Decided::Granted(lease) => Ok(lease),
+        Applied::Granted(lease) => Ok(lease),
         other => Err(unexpected(&other)),
     }
 }
@@ -61,7 +61,7 @@ fn check_quota(context: &Context, client: &ClientId) -> Result<(), Failure> {
 pub async fn close(context: &Context, caller: &Caller<'_>, call: wire::Close) -> Result<(), Failure> {
     let client = caller.client()?;
     match context.log.propose(Command::Close { client, lease: call.lease }).await? {
-        Decided::Closed => Ok(()),
+        Applied::Closed => Ok(()),
         other => Err(unexpected(&other)),
     }
 }
@@ -69,7 +69,7 @@ pub async fn close(context: &Context, caller: &Caller<'_>, call: wire::Close) ->
 pub async fn appear(context: &Context, caller: &Caller<'_>, call: wire::Appear) -> Result<Company, Failure> {
     let client = caller.client()?;
     match caller.propose(context, Command::Appear { client, presence: call.presence }).await? {
-        Decided::Appeared(company) => Ok(company),
+        Applied::Appeared(company) => Ok(company),
         other => Err(unexpected(&other)),
     }
 }
@@ -77,7 +77,7 @@ pub async fn appear(context: &Context, caller: &Caller<'_>, call: wire::Appear) 
 pub async fn separate(context: &Context, caller: &Caller<'_>, call: wire::Separate) -> Result<Enrollment, Failure> {
     let client = caller.client()?;
     match caller.propose(context, Command::Separate { client, separation: call.separation }).await? {
-        Decided::Separated(enrollment) => Ok(enrollment),
+        Applied::Separated(enrollment) => Ok(enrollment),
         other => Err(unexpected(&other)),
     }
 }

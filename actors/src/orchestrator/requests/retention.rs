@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use control::{policy::Selection, retention};
 use protocol::{
-    decided::{Command, PruneAction, PruneOptions, PruneStatement, SnapshotRecord, levels},
     failure::Failure,
     record::Subject,
+    replicated::{Command, PruneAction, PruneOptions, PruneStatement, SnapshotRecord, levels},
     wire,
 };
 

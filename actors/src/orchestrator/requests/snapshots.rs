@@ -2,8 +2,8 @@
 
 use control::Ledger;
 use protocol::{
-    decided::{ClientAttest, Command, Decided, Mark, SnapshotRecord},
     failure::Failure,
+    replicated::{Applied, ClientAttest, Command, Mark, SnapshotRecord},
     wire,
 };
 
@@ -63,7 +63,7 @@ pub async fn keep(context: &Context, caller: &Caller<'_>, call: wire::Keep) -> R
         return Ok(());
     }
     match caller.propose(context, Command::Keep { client, keeper: call.keeper }).await? {
-        Decided::Kept => Ok(()),
+        Applied::Kept => Ok(()),
         other => Err(unexpected(&other)),
     }
 }

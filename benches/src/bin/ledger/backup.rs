@@ -12,10 +12,6 @@ use env::{Env, ObjectStore, Rng, store::StoreError};
 use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::Signer,
-    decided::{
-        ClientKeys, Command, Enrollment, Entry, SnapshotRecord,
-        ledger::{Charter, EMPTY_DIGEST, Item, digest},
-    },
     format::{
         commit::CommitFacts,
         keys::KeeperKey,
@@ -29,6 +25,10 @@ use protocol::{
     limits,
     names::{ObjectKey, ObjectName, Place},
     record::{Payload, Record},
+    replicated::{
+        ClientKeys, Command, Enrollment, Entry, SnapshotRecord,
+        ledger::{Charter, EMPTY_DIGEST, Item, digest},
+    },
 };
 
 /// How many entries of the log after the last real one the made-up backup is: more than a

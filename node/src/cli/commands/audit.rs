@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
-    decided::{
+    ids::{ClusterId, NodeId},
+    record::{Payload, Record, Subject},
+    replicated::{
         MarkAction, PruneAction,
         audit::{Act, AuditEntry},
     },
-    ids::{ClusterId, NodeId},
-    record::{Payload, Record, Subject},
 };
 use schemars::JsonSchema;
 use serde::Serialize;

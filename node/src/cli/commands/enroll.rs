@@ -11,7 +11,7 @@ use actors::client::{Client, Profile, identity::enroll::join_cluster, is_schedul
 use control::keys::Consent;
 use env::Env;
 use protocol::{
-    decided::Ownership,
+    replicated::Ownership,
     token::{self, Token},
 };
 use schemars::JsonSchema;

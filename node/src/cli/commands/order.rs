@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::Subcommand;
 use control::{health::words, policy::written_percent};
 use protocol::{
-    decided::{OrderAnswer, Run},
     record::{Order, Selector, Task},
+    replicated::{OrderAnswer, Run},
     wire::OrderStatus,
 };
 use schemars::JsonSchema;

@@ -7,7 +7,7 @@ use std::{
 
 use actors::client::{JobLimits, RestoreRequest};
 use control::snapshots::{SnapshotAddress, SnapshotRef, newest_of_other_lineages};
-use protocol::decided::SnapshotRecord;
+use protocol::replicated::SnapshotRecord;
 use repo::{CancellationToken, Deed, Kind, Listing, Overwrite, Progress, RestoreOptions, RestoreOutcome, Selection};
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use actors::client::JobLimits;
 use control::snapshots::{SnapshotRef, partition_current};
-use protocol::decided::SnapshotRecord;
+use protocol::replicated::SnapshotRecord;
 use repo::{CancellationToken, Cost, Damage, Progress, ReadData, VerifyReport};
 use schemars::JsonSchema;
 use serde::Serialize;

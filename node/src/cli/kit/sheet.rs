@@ -6,7 +6,7 @@ use std::path::Path;
 
 use actors::client::{Client, identity::profile::MachineKeys};
 use control::network::addresses;
-use protocol::{decided::Enrollment, failure::Failure, record::Storage, words::KitWords};
+use protocol::{failure::Failure, record::Storage, replicated::Enrollment, words::KitWords};
 
 use super::{ORCHESTRATOR_TIMEOUT, own_kit, rows};
 use crate::{

@@ -1,7 +1,7 @@
 //! The state of retention and pruning, as shown by `cluster status`, `storage usage` and `storage prune`.
 
 use protocol::{
-    decided::Usage,
+    replicated::Usage,
     wire::{DomainPruning, PruningStatus, StoragePruning},
 };
 use schemars::JsonSchema;

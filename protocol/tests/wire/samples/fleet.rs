@@ -3,15 +3,15 @@
 use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::Signer,
-    decided::{
-        Alert, AlertChange, Cause, ClientReport, Command, Concern, Condition, FailedUpgrade, OrderAnswer, Run, Severity,
-    },
     ids::{ClientId, Hash, OrderId, PublicKey},
     record::{
         Channel, ClientName, Keyset, Layer, Matcher, Order, Payload, Person, Policy, PolicyIndex, Role, Selector,
         Setting, SignedRecord, Target, Task, Value, Version,
     },
     release::{Release, ReleaseFile},
+    replicated::{
+        Alert, AlertChange, Cause, ClientReport, Command, Concern, Condition, FailedUpgrade, OrderAnswer, Run, Severity,
+    },
     time::UnixMillis,
     token::PolicyTerms,
     wire::{self, Page, Reply, Request},

@@ -3,17 +3,17 @@
 use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::{self, Signed},
-    decided::{
-        audit::{Act, AuditEntry},
-        ledger::Item,
-        *,
-    },
     format::{
         escrow::{self, Escrow, EscrowKey, KeyPart, OpenRing},
         kit::SealedRing,
     },
     ids::*,
     record::*,
+    replicated::{
+        audit::{Act, AuditEntry},
+        ledger::Item,
+        *,
+    },
     share::ShareToken,
     time::UnixMillis,
     wire::{self, Reply, Request},
@@ -96,10 +96,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 
 pub fn outcomes() -> Vec<(&'static str, Outcome)> {
     vec![
-        ("Deposited", Ok(Decided::Deposited)),
-        ("Succeeded", Ok(Decided::Succeeded(enrollment()))),
-        ("Rotated", Ok(Decided::Rotated(record()))),
-        ("Offered", Ok(Decided::Offered)),
+        ("Deposited", Ok(Applied::Deposited)),
+        ("Succeeded", Ok(Applied::Succeeded(enrollment()))),
+        ("Rotated", Ok(Applied::Rotated(record()))),
+        ("Offered", Ok(Applied::Offered)),
     ]
 }
 

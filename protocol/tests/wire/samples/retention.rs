@@ -3,14 +3,14 @@
 use protocol::{
     codec,
     crypto::sign::Signed,
-    decided::{
+    format::commit::CommitFacts,
+    ids::{ClientId, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
+    names::ObjectName,
+    replicated::{
         ClientUsage, Command, Expiry, Forgotten, ForgottenBy, Mark, MarkAction, MarkStatement, Measurement,
         PruneAction, PruneOptions, PruneProgress, PruneReport, PruneStatement, PruneStep, PruneTotals, SnapshotRecord,
         Usage, audit::Act, ledger::Item,
     },
-    format::commit::CommitFacts,
-    ids::{ClientId, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
-    names::ObjectName,
     time::UnixMillis,
     wire::{self, Page, Reply, Request},
 };

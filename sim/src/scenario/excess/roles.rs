@@ -5,7 +5,6 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::{
-    decided::Lease,
     format::{
         commit::CommitObject,
         index::{ChunkRow, PackRow},
@@ -13,6 +12,7 @@ use protocol::{
     },
     ids::{AttemptId, ChunkId, Hash, LineageId, SnapshotId},
     names::{ObjectName, Place},
+    replicated::Lease,
     token::Token,
     wire,
 };

@@ -10,10 +10,10 @@ use actors::{
 use anyhow::{Context, anyhow, ensure};
 use control::policy::Change;
 use protocol::{
-    decided::{ClientReport, Run},
     failure::Code,
     ids::Hash,
     record::{Channel, Layer, Matcher, Payload, Policy, PolicyIndex, Selector, Target, Task},
+    replicated::{ClientReport, Run},
     wire,
 };
 

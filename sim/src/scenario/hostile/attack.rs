@@ -8,7 +8,6 @@ use env::Env;
 use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::{self, Signed, Signer},
-    decided::Command,
     failure::Code,
     ids::{ClientId, ClusterId, Hash, LeaseId, PublicKey},
     limits,
@@ -17,6 +16,7 @@ use protocol::{
         StorageCredential, Subject, Version,
         reconcile::{Prefix, Probe},
     },
+    replicated::Command,
     wire,
 };
 

@@ -17,7 +17,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use protocol::{decided::Lease, ids::ClientId, token::Token};
+use protocol::{ids::ClientId, replicated::Lease, token::Token};
 use redb::{ReadableDatabase, TableDefinition};
 
 use super::{

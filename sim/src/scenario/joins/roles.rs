@@ -11,11 +11,11 @@ use actors::{
 use anyhow::{Context, bail, ensure};
 use protocol::{
     crypto::sign::Signer,
-    decided::Lease,
     failure::{Code, Failure},
     ids::{AttemptId, ClientId, ClusterId, LineageId, Sha256},
     names::{ObjectName, Place},
     record::{Admin, Codec, Domain, Payload, Record, Revocation, Version},
+    replicated::Lease,
     token::Token,
     wire,
 };

@@ -1,6 +1,6 @@
 //! The lease calls, made and recorded in the history.
 
-use protocol::{decided::Lease, failure::Failure, ids::SnapshotId, wire};
+use protocol::{failure::Failure, ids::SnapshotId, replicated::Lease, wire};
 
 use super::roles::Client;
 use crate::{

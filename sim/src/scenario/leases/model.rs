@@ -6,10 +6,10 @@
 
 use anyhow::{bail, ensure};
 use protocol::{
-    decided::Lease,
     failure::{Code, Failure},
     ids::{LeaseId, SnapshotId},
     names::ObjectName,
+    replicated::Lease,
     wire,
 };
 

@@ -6,12 +6,12 @@ use actors::client::enroll;
 use anyhow::{Context, bail, ensure};
 use protocol::{
     crypto::aead::Cipher,
-    decided::Lease,
     failure::{Code, Failure},
     format::commit::{CommitBody, CommitObject},
     ids::{AttemptId, LineageId, SnapshotId},
     names::{ObjectKey, ObjectName, Place},
     record::{Payload, Subject, Trust},
+    replicated::Lease,
     token::Token,
     wire,
 };

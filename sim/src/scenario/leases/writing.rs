@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use protocol::{
-    decided::Lease,
     format::{
         commit::{CommitBody, CommitObject},
         index::{ChunkRow, PackRow},
@@ -10,6 +9,7 @@ use protocol::{
     },
     ids::ChunkId,
     names::{ObjectKey, ObjectName, Place},
+    replicated::Lease,
     wire,
 };
 

@@ -9,8 +9,8 @@ use actors::{
 use anyhow::{Context, ensure};
 use env::files::{FileTime, Name};
 use protocol::{
-    decided::{PruneAction, PruneOptions},
     ids::{ClientId, SnapshotId},
+    replicated::{PruneAction, PruneOptions},
     wire,
 };
 use repo::ReadData;

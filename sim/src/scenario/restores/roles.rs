@@ -8,7 +8,7 @@ use std::{
 use actors::client::{Client, JobLimits, Reader as _, RestoreRequest, Stamina};
 use anyhow::Context;
 use env::files::{FileTime, Kind, Name};
-use protocol::decided::SnapshotRecord;
+use protocol::replicated::SnapshotRecord;
 use repo::{CancellationToken, Overwrite, Problem, Problems, Progress, RestoreOptions};
 
 use super::Script;

@@ -8,7 +8,7 @@ use actors::{
 };
 use anyhow::{Context, ensure};
 use env::files::FileTime;
-use protocol::{decided::SnapshotRecord, ids::SnapshotId};
+use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
 
 use super::{LAST_AT, RESTORER, Script, Step};
 use crate::{

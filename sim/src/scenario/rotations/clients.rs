@@ -15,9 +15,9 @@ use env::Env;
 use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::{self, Signed, Signer},
-    decided::{Custody, Deposition, Ownership},
     failure::Code,
     format::kit::{Authority, Kit, Ring, SealedRing},
+    replicated::{Custody, Deposition, Ownership},
     wire,
 };
 

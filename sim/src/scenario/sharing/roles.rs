@@ -7,9 +7,9 @@ use actors::{
 use anyhow::{Context, bail, ensure};
 use probe::Limit;
 use protocol::{
-    decided::{Enrollment, View},
     limits,
     record::Trust,
+    replicated::{Enrollment, View},
     wire,
 };
 use repo::{Outcome, ReadData};

@@ -6,10 +6,10 @@ use actors::operator::{Operator, Revision};
 use anyhow::bail;
 use control::policy::{Change, Policies};
 use protocol::{
-    decided::{MarkAction, PruneAction, PruneOptions},
     failure::Failure,
     ids::{ClientId, RepositoryId, SnapshotId},
     record::Selector,
+    replicated::{MarkAction, PruneAction, PruneOptions},
     wire::{DomainPruning, ReviewedSnapshot},
 };
 

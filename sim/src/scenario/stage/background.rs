@@ -14,10 +14,10 @@ use actors::{
 use anyhow::Context;
 use env::files::{FileTime, Kind, Name};
 use protocol::{
-    decided::{PruneAction, PruneOptions},
     ids::{ClientId, SnapshotId},
     names::Place,
     record::Selector,
+    replicated::{PruneAction, PruneOptions},
 };
 
 use super::{Player, Shared, Stage, admin, founding, needs::object_key, person, tree};

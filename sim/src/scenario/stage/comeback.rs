@@ -19,7 +19,8 @@ use actors::{
 use anyhow::{Context, bail, ensure};
 use env::Env;
 use protocol::{
-    crypto::sign::Signer, decided::SnapshotRecord, format::ledger::HEADS, ids::RepositoryId, record::StorageCredential,
+    crypto::sign::Signer, format::ledger::HEADS, ids::RepositoryId, record::StorageCredential,
+    replicated::SnapshotRecord,
 };
 use repo::{CancellationToken, Progress, RestoreOptions};
 

@@ -12,10 +12,10 @@ use anyhow::{Context, ensure};
 use env::Env;
 use protocol::{
     crypto::{adoption::AdoptionCode, aead::Cipher, sign::Signer},
-    decided::{audit::Act, levels::Levels},
     ids::{ClientId, Hash, RepositoryId, SnapshotId},
     limits,
     record::{Domain, Storage, StorageCredential, Subject, Trust, Version},
+    replicated::{audit::Act, levels::Levels},
     token::Welcome,
 };
 

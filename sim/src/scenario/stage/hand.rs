@@ -16,7 +16,6 @@ use bytes::Bytes;
 use env::{Env, TicketedStore, store::StoreError};
 use protocol::{
     codec::{self, blob::Blob},
-    decided::{Enrollment, Lease},
     failure::{Code, Failure},
     format::{
         commit::CommitBody,
@@ -26,6 +25,7 @@ use protocol::{
     limits,
     names::{ObjectKey, ObjectName, Place},
     record::{Domain, Payload, Record, Storage},
+    replicated::{Enrollment, Lease},
     token::Welcome,
     wire::{self, Call},
 };

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use protocol::{
     codec::blob::Blob,
     crypto::sign::{self, Signed},
-    decided::{Command, Lease, Presence},
     format::{
         chunk::Under,
         commit::{CommitFacts, CommitObject},
@@ -21,6 +20,7 @@ use protocol::{
     limits,
     names::{ObjectKey, ObjectName, Place},
     record::SignedRecord,
+    replicated::{Command, Lease, Presence},
     wire,
 };
 use repo::{Cutter, Sealer};

@@ -8,10 +8,10 @@ use actors::{
 };
 use anyhow::{Context, ensure};
 use protocol::{
-    decided::{Enrollment, SnapshotRecord},
     failure::{Code, Failure},
     ids::{ClientId, ClusterId, RepositoryId, SnapshotId},
     record::{Payload, Record},
+    replicated::{Enrollment, SnapshotRecord},
     token::Token,
     wire,
     words::KitWords,

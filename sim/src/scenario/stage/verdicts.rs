@@ -15,7 +15,7 @@ use actors::{
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use env::Env;
-use protocol::decided::{ClientAttest, SnapshotRecord};
+use protocol::replicated::{ClientAttest, SnapshotRecord};
 
 use super::{MayRetry as _, Player, Shared, accident, background, person};
 use crate::{

@@ -12,8 +12,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context, ensure};
 use protocol::{
-    decided::levels::{self, Levels},
     ids::{ClientId, SnapshotId},
+    replicated::levels::{self, Levels},
 };
 
 use super::{

@@ -11,10 +11,10 @@ use anyhow::{Context, bail, ensure};
 use protocol::{
     codec::{self, blob::Blob, extensions::Extensions},
     crypto::sign::Signer,
-    decided::audit::Act,
     failure::{Code, Failure},
     limits,
     record::{Domain, Payload, Subject, SubjectId},
+    replicated::audit::Act,
     wire::{self, Answer},
 };
 

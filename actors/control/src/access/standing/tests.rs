@@ -1,11 +1,11 @@
 use std::collections::BTreeSet;
 
 use protocol::{
-    decided::{Command, Presence},
     failure::Code,
     format::commit::CommitFacts,
     ids::{AttemptId, Hash, LeaseId, LineageId, MarkId, RepositoryId, TokenId},
     record::Payload,
+    replicated::{Command, Presence},
     time::UnixMillis,
     wire::*,
 };

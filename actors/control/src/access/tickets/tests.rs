@@ -61,7 +61,7 @@ fn a_lease_that_ended_gives_no_tickets() {
     let request = |lease| puts(lease, [key(Place::Pack(DOMAIN), lease)], 1);
     assert_eq!(code(may_put(&ledger, &client(0), &request(old))), Err(Code::Superseded));
     assert_eq!(code(may_put(&ledger, &client(0), &request(new.id))), Ok(()));
-    let commit = protocol::decided::Command::Commit { client: client(0), commit: commit_of(&new, true) };
+    let commit = protocol::replicated::Command::Commit { client: client(0), commit: commit_of(&new, true) };
     crate::testing::apply(&mut ledger, 1, commit).unwrap();
     assert_eq!(code(may_put(&ledger, &client(0), &request(new.id))), Err(Code::Fenced));
 }

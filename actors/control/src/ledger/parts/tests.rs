@@ -1,4 +1,4 @@
-use protocol::{decided::Command, limits};
+use protocol::{limits, replicated::Command};
 
 use super::*;
 use crate::testing::*;

@@ -1,9 +1,9 @@
 //! Tests of attestation results and their scheduling.
 
 use protocol::{
-    decided::{Attest, Lacking},
     format::keys::KeeperKey,
     names::Place,
+    replicated::{Attest, Lacking},
 };
 
 use super::*;
@@ -44,7 +44,7 @@ fn each_snapshot_is_looked_at_once_and_all_again_when_doubts_change() {
     let mut ledger = ready();
     let first = commit(&mut ledger);
     assert!(due(&ledger).is_empty(), "nobody can see what it needs");
-    assert_eq!(keep(&mut ledger), Ok(Decided::Kept));
+    assert_eq!(keep(&mut ledger), Ok(Applied::Kept));
     assert_eq!(due(&ledger), [first]);
     attest(&mut ledger, 1, 0, &[], false).unwrap();
     assert!(due(&ledger).is_empty());
@@ -56,7 +56,7 @@ fn each_snapshot_is_looked_at_once_and_all_again_when_doubts_change() {
     let lost = object(grant(&mut ledger, 0, 1).id, 9);
     let place = (repository(1), DOMAIN);
     let doubt = Command::Doubt { repository: place.0, domain: place.1, objects: vec![missing(lost)] };
-    assert_eq!(apply(&mut ledger, 1, doubt), Ok(Decided::Doubted(1)));
+    assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::Doubted(1)));
     assert_eq!(due(&ledger), [first, second]);
     attest(&mut ledger, 2, 0, &[], false).unwrap();
     assert_eq!(due(&ledger), [first, second], "what was found before counts no more");

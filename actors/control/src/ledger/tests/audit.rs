@@ -1,16 +1,16 @@
 //! The audit trail.
 
 use protocol::{
-    decided::{Command, Decided, audit::Act},
     failure::Code,
     ids::NodeId,
     limits,
     record::Record,
+    replicated::{Applied, Command, audit::Act},
 };
 
 use crate::{Ledger, testing::*};
 
-fn witness(ledger: &mut Ledger, at: u64, record: &Record) -> protocol::decided::Outcome {
+fn witness(ledger: &mut Ledger, at: u64, record: &Record) -> protocol::replicated::Outcome {
     apply(ledger, at, Command::Witness { record: record.signed().clone() })
 }
 
@@ -18,9 +18,9 @@ fn witness(ledger: &mut Ledger, at: u64, record: &Record) -> protocol::decided::
 fn acts_are_entered_once_with_who_and_when() {
     let mut ledger = admitted();
     let revocation = revocation(ADMINS[1], 3);
-    assert_eq!(witness(&mut ledger, 70, &revocation), Ok(Decided::Witnessed));
-    assert_eq!(witness(&mut ledger, 80, &revocation), Ok(Decided::Witnessed));
-    assert_eq!(witness(&mut ledger, 90, &keyset(2)), Ok(Decided::Witnessed));
+    assert_eq!(witness(&mut ledger, 70, &revocation), Ok(Applied::Witnessed));
+    assert_eq!(witness(&mut ledger, 80, &revocation), Ok(Applied::Witnessed));
+    assert_eq!(witness(&mut ledger, 90, &keyset(2)), Ok(Applied::Witnessed));
     ledger.note_voters(vec![NodeId([1; 16])]);
     ledger.note_voters(vec![NodeId([1; 16])]);
     let entries: Vec<_> = ledger.audit(0).cloned().collect();

@@ -9,12 +9,12 @@ use std::{
 use proptest::prelude::*;
 use protocol::{
     crypto::sign::Signed,
-    decided::{Command, Decided, Enrollment, Entry, Lease, Outcome, SnapshotRecord},
     format::commit::CommitFacts,
     ids::{AttemptId, ClientId, LeaseId, RepositoryId},
     limits,
     names::ObjectName,
     record::{Payload, SignedRecord},
+    replicated::{Applied, Command, Enrollment, Entry, Lease, Outcome, SnapshotRecord},
 };
 
 use crate::{Ledger, ledger::read_redemption, testing::*};
@@ -110,7 +110,7 @@ static POOL: LazyLock<Pool> = LazyLock::new(|| {
     // Joiners 0 and 1 share a TLS key; joiner 2 is new; joiner 3 is enrolled already.
     let joiner = |number: u8| match number {
         0 => keys(10),
-        1 => protocol::decided::ClientKeys { commit: keys(11).commit, ..keys(10) },
+        1 => protocol::replicated::ClientKeys { commit: keys(11).commit, ..keys(10) },
         2 => keys(12),
         _ => keys(0),
     };
@@ -200,12 +200,12 @@ impl History {
     /// Notes an answer, and checks what it must be given the answers before it.
     fn note(&mut self, command: &Command, outcome: &Outcome) {
         match (command, outcome) {
-            (Command::Redeem { redemption, .. }, Ok(Decided::Redeemed(enrollment))) => {
+            (Command::Redeem { redemption, .. }, Ok(Applied::Redeemed(enrollment))) => {
                 assert_eq!(read_redemption(redemption).unwrap().keys, enrollment.keys, "these keys did not win");
                 let first = self.enrollments.entry(enrollment.client).or_insert_with(|| enrollment.clone());
                 assert_eq!(first, enrollment, "the same keys got another answer");
             }
-            (Command::Grant { client, repository, attempt, .. }, Ok(Decided::Granted(lease)))
+            (Command::Grant { client, repository, attempt, .. }, Ok(Applied::Granted(lease)))
                 if self.granted_for(client, repository, attempt).is_some() =>
             {
                 assert_eq!(self.granted_for(client, repository, attempt), Some(lease.id), "one attempt, two leases");
@@ -221,7 +221,7 @@ impl History {
                 let between = known.is_none() && after.is_some_and(|after| last.is_some_and(|last| last > after));
                 assert!(over || between, "a lease was refused: {failure}");
             }
-            (Command::Grant { client, repository, attempt, after, .. }, Ok(Decided::Granted(lease))) => {
+            (Command::Grant { client, repository, attempt, after, .. }, Ok(Applied::Granted(lease))) => {
                 let last = self.leases_in(client, repository).last().map(|lease| lease.id);
                 assert!(after.is_none_or(|after| last.is_none_or(|last| last <= after)), "someone came between");
                 assert_eq!(lease.view.left, self.left_in(client, repository));
@@ -232,7 +232,7 @@ impl History {
                 self.ended.extend(closed);
                 self.leases.push((*client, lease.clone()));
             }
-            (Command::Commit { client, commit }, Ok(Decided::Committed(id))) => {
+            (Command::Commit { client, commit }, Ok(Applied::Committed(id))) => {
                 assert_eq!(id.0, commit.object.hash.0);
                 if !self.commits.contains(&(*client, commit.clone())) {
                     assert!(self.ended.insert(commit.lease), "a lease that had ended made a snapshot");
@@ -242,7 +242,7 @@ impl History {
             (Command::Commit { client, commit }, Err(failure)) => {
                 assert!(!self.commits.contains(&(*client, commit.clone())), "a decided commit was refused: {failure}");
             }
-            (Command::Close { lease, .. }, Ok(Decided::Closed)) => {
+            (Command::Close { lease, .. }, Ok(Applied::Closed)) => {
                 self.ended.insert(*lease);
             }
             _ => {}

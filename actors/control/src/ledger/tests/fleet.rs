@@ -1,10 +1,10 @@
 //! Changes of the policies, reports and orders.
 
 use protocol::{
-    decided::ClientReport,
     ids::OrderId,
     limits,
     record::{Order, Person, PolicyIndex, Role, Selector, SignedRecord, Task},
+    replicated::ClientReport,
 };
 
 use super::{keys::decide, *};

@@ -1,13 +1,13 @@
 //! Tests of rebuilding a lost ledger.
 
 use protocol::{
-    decided::{
-        Command, Decided, Outcome,
-        ledger::{self, Charter, EMPTY_DIGEST, Item},
-    },
     failure::Code,
     ids::{Hash, LeaseId},
     limits,
+    replicated::{
+        Applied, Command, Outcome,
+        ledger::{self, Charter, EMPTY_DIGEST, Item},
+    },
 };
 
 use crate::{Ledger, testing::*};
@@ -39,7 +39,7 @@ pub fn again(items: &[Item]) -> Ledger {
 /// Has one that is empty begin with these.
 pub fn begin(ledger: &mut Ledger, items: &[Item]) {
     found(ledger, &charter_of(items, INCARNATION + 1)).unwrap();
-    assert_eq!(import(ledger, 0, items), Ok(Decided::Imported(items.len() as u64)));
+    assert_eq!(import(ledger, 0, items), Ok(Applied::Imported(items.len() as u64)));
 }
 
 /// Two clients: one with snapshots and a lease that is open, one with a lease that ended.
@@ -64,10 +64,10 @@ fn what_was_decided_is_there_again_in_another_incarnation() {
     let items: Vec<Item> = old.items().collect();
     let mut new = admitted();
     let charter = charter_of(&items, INCARNATION + 1);
-    assert_eq!(found(&mut new, &charter), Ok(Decided::Imported(0)));
+    assert_eq!(found(&mut new, &charter), Ok(Applied::Imported(0)));
     for (place, item) in (0..).zip(&items) {
         assert!(new.is_importing());
-        assert_eq!(import(&mut new, place, std::slice::from_ref(item)), Ok(Decided::Imported(place + 1)));
+        assert_eq!(import(&mut new, place, std::slice::from_ref(item)), Ok(Applied::Imported(place + 1)));
     }
     assert!(!new.is_importing());
     assert!(new.enrollments().eq(old.enrollments()));
@@ -115,10 +115,10 @@ fn an_import_goes_on_where_it_stopped_and_is_whole_or_nothing() {
     let mut ledger = admitted();
     let charter = charter_of(&items, INCARNATION + 1);
     found(&mut ledger, &charter).unwrap();
-    assert_eq!(import(&mut ledger, 0, &items[..2]), Ok(Decided::Imported(2)));
+    assert_eq!(import(&mut ledger, 0, &items[..2]), Ok(Applied::Imported(2)));
     // The same again, and a piece more.
-    assert_eq!(import(&mut ledger, 0, &items[..3]), Ok(Decided::Imported(3)));
-    assert_eq!(found(&mut ledger, &charter), Ok(Decided::Imported(3)));
+    assert_eq!(import(&mut ledger, 0, &items[..3]), Ok(Applied::Imported(3)));
+    assert_eq!(found(&mut ledger, &charter), Ok(Applied::Imported(3)));
     assert_eq!(code(import(&mut ledger, 4, &items[4..])), Code::Invalid, "a gap");
     // Meanwhile nothing else is decided.
     let grant = fresh_grant(&ledger, 0, 1);
@@ -131,11 +131,11 @@ fn an_import_goes_on_where_it_stopped_and_is_whole_or_nothing() {
         Item::Left { client: client(0), repository: repository(9), lease: LeaseId { incarnation: 1, index: 1 } };
     assert_eq!(code(import(&mut ledger, 3, &wrong)), Code::Corrupt);
     assert!(ledger.is_importing() && ledger.enrollments().next().is_none());
-    assert_eq!(import(&mut ledger, 0, &items), Ok(Decided::Imported(items.len() as u64)));
+    assert_eq!(import(&mut ledger, 0, &items), Ok(Applied::Imported(items.len() as u64)));
     assert!(!ledger.is_importing());
     // Done is done.
-    assert_eq!(found(&mut ledger, &charter), Ok(Decided::Imported(items.len() as u64)));
-    assert_eq!(import(&mut ledger, 0, &items), Ok(Decided::Imported(items.len() as u64)));
+    assert_eq!(found(&mut ledger, &charter), Ok(Applied::Imported(items.len() as u64)));
+    assert_eq!(import(&mut ledger, 0, &items), Ok(Applied::Imported(items.len() as u64)));
     assert_eq!(code(import(&mut ledger, items.len() as u64, &items[..1])), Code::Invalid, "too many");
 }
 
@@ -146,7 +146,7 @@ fn another_backup_may_take_the_place_of_one_that_is_not_whole() {
     found(&mut ledger, &charter_of(&items, INCARNATION + 1)).unwrap();
     import(&mut ledger, 0, &items[..2]).unwrap();
     assert_eq!(code(found(&mut ledger, &charter_of(&items[..1], INCARNATION + 1))), Code::Invalid);
-    assert_eq!(found(&mut ledger, &charter_of(&items[..1], INCARNATION + 2)), Ok(Decided::Imported(0)));
+    assert_eq!(found(&mut ledger, &charter_of(&items[..1], INCARNATION + 2)), Ok(Applied::Imported(0)));
     import(&mut ledger, 0, &items[..1]).unwrap();
     assert!(!ledger.is_importing());
     assert_eq!((ledger.enrollments().len(), ledger.incarnation()), (1, INCARNATION + 2));

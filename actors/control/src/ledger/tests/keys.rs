@@ -3,11 +3,11 @@
 use protocol::{
     codec::blob::Blob,
     crypto::sealed::{SealedBox, SealedToMany},
-    decided::{ClientKeys, Custody, Deposition, KitProof, Offer, Share, Succession},
     format::{escrow::EscrowKey, keys::KeeperKey, kit::SealedRing},
     ids::SealingKey,
     limits,
     record::{AdminSecrets, Record, Revocation},
+    replicated::{ClientKeys, Custody, Deposition, KitProof, Offer, Share, Succession},
 };
 
 use super::*;
@@ -204,11 +204,11 @@ fn no_generation_means_two_secrets_but_for_those_of_a_thief() {
         |ledger: &mut Ledger, by, generation| decide(ledger, Command::Rotate { secrets: secrets(by, generation) });
     let [one, other] = ADMINS;
     assert_eq!(code(rotate(&mut ledger, ORCHESTRATORS[0], 1)), Code::Denied);
-    assert_eq!(rotate(&mut ledger, one, 1), Ok(Decided::Rotated(secrets(one, 1))));
-    assert_eq!(rotate(&mut ledger, other, 1), Ok(Decided::Rotated(secrets(one, 1))));
+    assert_eq!(rotate(&mut ledger, one, 1), Ok(Applied::Rotated(secrets(one, 1))));
+    assert_eq!(rotate(&mut ledger, other, 1), Ok(Applied::Rotated(secrets(one, 1))));
     rotate(&mut ledger, other, u32::MAX).unwrap();
     admit(&mut ledger, &record(ROOT, 2, Payload::Keyset(keyset_of(&[one], &ORCHESTRATORS)))).unwrap();
-    assert_eq!(rotate(&mut ledger, one, 2), Ok(Decided::Rotated(secrets(one, 2))));
+    assert_eq!(rotate(&mut ledger, one, 2), Ok(Applied::Rotated(secrets(one, 2))));
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn an_orchestrator_that_lags_gets_nothing_decided_for_keys_that_were_replaced() 
         assert_eq!(code(decide(&mut ledger, taken)), Code::Retry);
         ledger.under(&keys(old).tls, keep.clone()).unwrap_err();
         let taken = ledger.under(&keys(new).tls, keep.clone()).unwrap();
-        assert_eq!(decide(&mut ledger, taken), Ok(Decided::Kept));
+        assert_eq!(decide(&mut ledger, taken), Ok(Applied::Kept));
     }
     let within = |command: &Command| Command::Under { authority: 3, command: Blob(codec::encode(command)) };
     assert_eq!(code(decide(&mut ledger, within(&within(&keep)))), Code::Invalid);

@@ -1,12 +1,12 @@
 //! Tests of the cluster version.
 
 use protocol::{
-    decided::{
+    ids::ClusterId,
+    replicated::{
         LedgerBackup,
         audit::Act,
         levels::{Levels, Statement},
     },
-    ids::ClusterId,
 };
 
 use super::*;
@@ -51,8 +51,8 @@ fn the_level_rises_when_all_of_the_roster_speak_the_next() {
     assert_eq!(code(raise(&mut ledger, 2, elsewhere)), Code::Denied);
     assert_eq!(ledger.level(), 1);
 
-    assert_eq!(raise(&mut ledger, 2, all(2)), Ok(Decided::Raised(2)));
-    assert_eq!(raise(&mut ledger, 2, Vec::new()), Ok(Decided::Raised(2)), "it is there");
+    assert_eq!(raise(&mut ledger, 2, all(2)), Ok(Applied::Raised(2)));
+    assert_eq!(raise(&mut ledger, 2, Vec::new()), Ok(Applied::Raised(2)), "it is there");
     for level in [0, 1, 4, u8::MAX] {
         assert_eq!(code(raise(&mut ledger, level, all(u8::MAX))), Code::Invalid, "one at a time, and never down");
     }
@@ -67,7 +67,7 @@ fn who_joins_the_roster_has_to_say_so_as_well() {
     admit(&mut ledger, &record(ROOT, 2, Payload::Keyset(keyset_of(&ADMINS, &four)))).unwrap();
     assert_eq!(code(raise(&mut ledger, 2, all(2))), Code::Invalid);
     let statements = four.iter().map(|node| statement(*node, 2)).collect();
-    assert_eq!(raise(&mut ledger, 2, statements), Ok(Decided::Raised(2)));
+    assert_eq!(raise(&mut ledger, 2, statements), Ok(Applied::Raised(2)));
     let mut nobody = Ledger::new(cluster(), key(ROOT), INCARNATION);
     assert_eq!(code(raise(&mut nobody, 2, all(2))), Code::Invalid);
 }
@@ -80,7 +80,7 @@ fn what_a_level_brings_waits_for_it() {
     assert_eq!(ledger.backup(), None);
     raise(&mut ledger, 2, all(2)).unwrap();
     let raised = ledger.applied();
-    assert_eq!(apply(&mut ledger, 60, note(2)), Ok(Decided::BackupNoted));
+    assert_eq!(apply(&mut ledger, 60, note(2)), Ok(Applied::BackupNoted));
     assert_eq!(ledger.backup().map(|backup| (backup.at.0, backup.applied)), Some((70, 2)));
     assert_eq!(ledger.changed(), raised, "a note is no reason for another backup");
     assert!(ledger.applied() > raised);

@@ -2,14 +2,14 @@
 
 use protocol::{
     crypto::sign::Signed,
-    decided::{
-        Command, Decided, Expiry, Mark, MarkAction, MarkStatement, NewSegment, Outcome, PruneAction, PruneOptions,
-        PruneStatement, PruneStep, Publication,
-    },
     failure::Code,
     ids::{LeaseId, NodeId, SnapshotId},
     limits,
     record::{Payload, Person, Role, SignedRecord},
+    replicated::{
+        Applied, Command, Expiry, Mark, MarkAction, MarkStatement, NewSegment, Outcome, PruneAction, PruneOptions,
+        PruneStatement, PruneStep, Publication,
+    },
     time::UnixMillis,
 };
 
@@ -94,7 +94,7 @@ fn begin(ledger: &mut Ledger) -> Outcome {
 fn run(ledger: &mut Ledger, options: PruneOptions) -> LeaseId {
     order(ledger, ADMIN, PruneAction::Run(options)).unwrap();
     match begin(ledger) {
-        Ok(Decided::Claimed(claim)) => claim,
+        Ok(Applied::Claimed(claim)) => claim,
         other => panic!("{other:?}"),
     }
 }
@@ -231,7 +231,7 @@ fn a_scheduled_run_waits_a_day_before_deleting_and_a_week_before_the_next() {
     let ((mut ledger, _), options) = (with_snapshots(), PruneOptions::default());
     order(&mut ledger, ADMIN, PruneAction::Enable(options)).unwrap();
     assert_eq!(task(&ledger, 1), Some(PruneTask::Start(options)));
-    let Ok(Decided::Claimed(run)) = begin(&mut ledger) else { panic!() };
+    let Ok(Applied::Claimed(run)) = begin(&mut ledger) else { panic!() };
     step(&mut ledger, 1, run, retire(run)).unwrap();
     step(&mut ledger, 1, run, PruneStep::Fence).unwrap();
     let (day, week) = (limits::PRUNE_WAIT_SECS * 1000 + 1, limits::PRUNE_INTERVAL_SECS * 1000);
@@ -276,7 +276,7 @@ fn a_deposed_leader_takes_no_more_steps() {
     let (mut ledger, _) = with_snapshots();
     let run = run(&mut ledger, NOW);
     step(&mut ledger, 1, run, retire(run)).unwrap();
-    let Ok(Decided::Claimed(next)) = begin(&mut ledger) else { panic!() };
+    let Ok(Applied::Claimed(next)) = begin(&mut ledger) else { panic!() };
     assert_eq!(code(step(&mut ledger, 1, run, PruneStep::Fence)), Code::Fenced);
     step(&mut ledger, 1, next, PruneStep::Fence).unwrap();
 }
@@ -303,7 +303,7 @@ fn a_segment_that_returns_after_the_index_was_rebuilt_has_it_rebuilt_again() {
     let (repository, domain) = (repository(1), DOMAIN);
     run(&mut ledger, NOW);
     let claimed = decide(&mut ledger, 1, Command::Claim { node: NodeId([1; 16]), repository, domain });
-    let Ok(Decided::Claimed(claim)) = claimed else { panic!("{claimed:?}") };
+    let Ok(Applied::Claimed(claim)) = claimed else { panic!("{claimed:?}") };
     let name = object(claim, 1);
     let segments = vec![NewSegment { name, rows: 1, first: 0, last: 0 }];
     let (covers_own, covers, mends) = Default::default();

@@ -4,11 +4,11 @@ use proptest::prelude::*;
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
-    decided::{Command, Company, Decided, Former, Outcome, Presence, Separation},
     failure::Code,
     ids::MarkId,
     limits,
     names::Place,
+    replicated::{Applied, Command, Company, Former, Outcome, Presence, Separation},
     time::UnixMillis,
     wire::MintGets,
 };
@@ -167,7 +167,7 @@ fn appear(ledger: &mut Ledger, disk: &mut Disk, marks: &mut Marks, number: u8) -
     let presence = disk.presence(marks);
     disk.answered();
     match apply(ledger, 1, Command::Appear { client: client(number), presence }) {
-        Ok(Decided::Appeared(company)) => company,
+        Ok(Applied::Appeared(company)) => company,
         other => panic!("{other:?}"),
     }
 }
@@ -190,14 +190,14 @@ fn one_of_two_becomes_a_client_of_its_own_and_keeps_what_it_could_read() {
 
     let wish = separation(0, 5, disks[1].last);
     let made = apply(&mut ledger, 1, wish.clone()).unwrap();
-    let Decided::Separated(enrollment) = made else { panic!("{made:?}") };
+    let Applied::Separated(enrollment) = made else { panic!("{made:?}") };
     assert!(matches!(enrollment.former, Some(Former { client: old, .. }) if old == client(0)));
     assert_eq!((enrollment.domain, enrollment.name.as_str()), (DOMAIN, "new 5"));
     assert!(ledger.is_welcomed(&client(5)) && ledger.client_by_key(&keys(5).tls).is_some());
     // Its power went before it heard that, and it went on as it was.
     let missed = snapshot(&mut ledger, 0);
     let again = apply(&mut ledger, 1, wish.clone()).unwrap();
-    assert!(matches!(&again, Decided::Separated(again) if again.keys == enrollment.keys), "{again:?}");
+    assert!(matches!(&again, Applied::Separated(again) if again.keys == enrollment.keys), "{again:?}");
     assert_eq!((ledger.machines(&client(0)).len(), ledger.shared_clients().count()), (0, 0));
     assert!(!appear(&mut ledger, &mut disks[0], &mut marks, 0).at_work);
 

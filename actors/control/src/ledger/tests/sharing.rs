@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use protocol::{
-    decided::{Command, Decided, Doubt, NewSegment, Outcome, Publication},
     failure::Code,
     format::commit::CommitFacts,
     ids::{ClientId, LeaseId, NodeId},
     limits,
     names::{ObjectKey, ObjectName, Place},
+    replicated::{Applied, Command, Doubt, NewSegment, Outcome, Publication},
 };
 
 use crate::{Ledger, testing::*};
@@ -156,8 +156,8 @@ impl Model {
             (Command::Commit { client, commit }, Ok(_)) => {
                 self.committed.extend(commit.segments.iter().map(|segment| (*client, *segment)));
             }
-            (Command::Claim { .. }, Ok(Decided::Claimed(claim))) => self.claims.push(*claim),
-            (Command::Publish { publication }, Ok(Decided::Published)) => {
+            (Command::Claim { .. }, Ok(Applied::Claimed(claim))) => self.claims.push(*claim),
+            (Command::Publish { publication }, Ok(Applied::Published)) => {
                 assert_eq!(self.claims.last(), Some(&publication.claim), "an old claim published");
                 let reuse = reuse.unwrap();
                 let repeated = !publication.segments.is_empty()
@@ -190,12 +190,12 @@ impl Model {
                 assert_eq!(failure.code, Code::Invalid, "{failure}");
             }
             (Command::Publish { .. }, Err(failure)) => assert_eq!(failure.code, Code::Fenced, "{failure}"),
-            (Command::Doubt { objects, .. }, Ok(Decided::Doubted(epoch))) => {
+            (Command::Doubt { objects, .. }, Ok(Applied::Doubted(epoch))) => {
                 let is_new = |doubt: &Doubt| !reuse.is_some_and(|reuse| reuse.is_doubted(&doubt.key));
                 self.epoch += u64::from(objects.iter().any(is_new));
                 assert_eq!(*epoch, self.epoch);
             }
-            (Command::EndDoubt { .. }, Ok(Decided::DoubtEnded)) => {}
+            (Command::EndDoubt { .. }, Ok(Applied::DoubtEnded)) => {}
             (command, outcome) => panic!("{command:?}: {outcome:?}"),
         }
     }
@@ -238,7 +238,7 @@ impl Model {
         let objects = reuse.doubted().map(|doubt| doubt.key).collect();
         let mut ledger = ledger.clone();
         let end = Command::EndDoubt { repository: repository(1), domain: DOMAIN, objects };
-        assert_eq!(apply(&mut ledger, 1, end), Ok(Decided::DoubtEnded));
+        assert_eq!(apply(&mut ledger, 1, end), Ok(Applied::DoubtEnded));
         self.check(&ledger, Some(AllIsBack));
     }
 }
@@ -279,12 +279,12 @@ fn a_snapshot_knows_what_was_doubted_before_it() {
         let objects = vec![missing(lost(salt))];
         apply(ledger, 1, Command::Doubt { repository: repository(1), domain: DOMAIN, objects })
     };
-    assert_eq!(doubt(&mut ledger, 1), Ok(Decided::Doubted(1)));
+    assert_eq!(doubt(&mut ledger, 1), Ok(Applied::Doubted(1)));
     let lease = grant(&mut ledger, 0, 1);
     assert_eq!((lease.view.epoch, lease.view.doubted.len()), (1, 1));
     // It is in doubt while the lease is open: the lease's snapshot may need it.
-    assert_eq!(doubt(&mut ledger, 2), Ok(Decided::Doubted(2)));
-    assert_eq!(doubt(&mut ledger, 2), Ok(Decided::Doubted(2)), "doubted once");
+    assert_eq!(doubt(&mut ledger, 2), Ok(Applied::Doubted(2)));
+    assert_eq!(doubt(&mut ledger, 2), Ok(Applied::Doubted(2)), "doubted once");
     let commit = commit_of(&lease, true);
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
     let next = grant(&mut ledger, 0, 1);
@@ -293,9 +293,9 @@ fn a_snapshot_knows_what_was_doubted_before_it() {
     // It is there again, and then it is not: that is another loss.
     let objects = [1, 2, 3].map(|salt| missing(lost(salt)).key).to_vec();
     let end = Command::EndDoubt { repository: repository(1), domain: DOMAIN, objects };
-    assert_eq!(apply(&mut ledger, 1, end), Ok(Decided::DoubtEnded));
+    assert_eq!(apply(&mut ledger, 1, end), Ok(Applied::DoubtEnded));
     assert_eq!(grant(&mut ledger, 0, 1).view.doubted, []);
-    assert_eq!(doubt(&mut ledger, 1), Ok(Decided::Doubted(3)));
+    assert_eq!(doubt(&mut ledger, 1), Ok(Applied::Doubted(3)));
 }
 
 /// A storage is yesterday's: a segment is gone, the one that it was published in, and the packs.
@@ -307,13 +307,13 @@ fn what_was_made_up_for_from_nothing_is_found_when_it_comes_back() {
     let commit = CommitFacts { segments: vec![own], ..commit_of(&lease, true) };
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
     let claim = Command::Claim { node: NodeId([1; 16]), repository: repository(1), domain: DOMAIN };
-    let Ok(Decided::Claimed(claim)) = apply(&mut ledger, 1, claim) else { panic!("no claim") };
+    let Ok(Applied::Claimed(claim)) = apply(&mut ledger, 1, claim) else { panic!("no claim") };
     let published = NewSegment { name: object(claim, 8), rows: 1, first: 0, last: 1 };
     let publish = |ledger: &mut Ledger, segments, covers_own, mends| {
         let (repository, domain) = (repository(1), DOMAIN);
         let publication =
             Publication { claim, repository, domain, scope: None, segments, covers_own, covers: vec![], mends };
-        assert_eq!(apply(ledger, 1, Command::Publish { publication }), Ok(Decided::Published));
+        assert_eq!(apply(ledger, 1, Command::Publish { publication }), Ok(Applied::Published));
     };
     publish(&mut ledger, vec![published], vec![(client(0), own)], vec![]);
     let objects = vec![own, published.name];
@@ -350,10 +350,10 @@ fn what_is_in_doubt_stays_within_the_bound() {
         let command = Command::Doubt { repository: repository(1), domain: DOMAIN, objects: objects.to_vec() };
         apply(&mut ledger, 1, command).map_err(|failure| failure.code)
     };
-    assert_eq!(doubt(&objects), Ok(Decided::Doubted(1)));
+    assert_eq!(doubt(&objects), Ok(Applied::Doubted(1)));
     objects.push(doubted(limits::DOUBTED_MAX as u64));
     assert_eq!(doubt(&objects), Err(Code::Invalid));
-    assert_eq!(doubt(&objects[..2]), Ok(Decided::Doubted(1)), "what is known takes no more room");
+    assert_eq!(doubt(&objects[..2]), Ok(Applied::Doubted(1)), "what is known takes no more room");
 }
 
 /// A fleet's storage is empty: it had a segment and a commit of each backup that there ever was.
@@ -367,12 +367,12 @@ fn what_one_client_relies_upon_takes_no_room_and_only_it_is_told() {
     let mut doubt = |objects: Vec<Doubt>| {
         apply(&mut ledger, 1, Command::Doubt { repository: repository(1), domain: DOMAIN, objects })
     };
-    assert_eq!(doubt(names.iter().copied().map(missing_segment).collect()), Ok(Decided::Doubted(1)));
+    assert_eq!(doubt(names.iter().copied().map(missing_segment).collect()), Ok(Applied::Doubted(1)));
     // Nor does what it alone reads.
     let alone = |place: Place, hash| names.iter().map(move |name| place.object(object(name.lease, hash)));
     let keys = alone(Place::Snapshot(client(0)), 2).chain(alone(Place::Snapshot(client(0)), 3));
-    assert_eq!(doubt(keys.map(|key| Doubt { key, is_missing: true }).collect()), Ok(Decided::Doubted(2)));
-    assert_eq!(doubt(vec![missing(names[0])]), Ok(Decided::Doubted(3)));
+    assert_eq!(doubt(keys.map(|key| Doubt { key, is_missing: true }).collect()), Ok(Applied::Doubted(2)));
+    assert_eq!(doubt(vec![missing(names[0])]), Ok(Applied::Doubted(3)));
     let told = |number| ledger.survey(&client(number), &repository(1)).unwrap().doubted;
     assert_eq!(told(1).len(), 1);
     assert_eq!(told(0).len(), limits::DOUBTED_SEGMENTS_MAX + limits::DOUBTED_PRIVATE_MAX + 1);
@@ -411,7 +411,7 @@ fn a_pack_that_could_not_be_read_when_its_lease_was_made_up_for_is_indexed_when_
     let commit = CommitFacts { segments: vec![segment.name], ..commit_of(&lease, true) };
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
     let (repository, domain) = (repository(1), DOMAIN);
-    let Ok(Decided::Claimed(claim)) =
+    let Ok(Applied::Claimed(claim)) =
         apply(&mut ledger, 1, Command::Claim { node: NodeId([1; 16]), repository, domain })
     else {
         panic!("no claim")

@@ -1,8 +1,8 @@
 //! The packs that a client's own index segments may name.
 
 use protocol::{
-    decided::{Command, ledger::Item},
     ids::LeaseId,
+    replicated::{Command, ledger::Item},
 };
 
 use super::founding::again;

@@ -2,13 +2,13 @@
 
 use proptest::prelude::*;
 use protocol::{
-    decided::{
-        Command, Decided, Entry, Outcome,
+    failure::Code,
+    limits,
+    replicated::{
+        Applied, Command, Entry, Outcome,
         audit::Act,
         ledger::{Item, TimeCheck},
     },
-    failure::Code,
-    limits,
     time::UnixMillis,
     wire::TimeAhead,
 };
@@ -31,7 +31,7 @@ fn join(ledger: &mut Ledger, at: u64, number: u8, expires: u64) -> Outcome {
 
 fn snapshot(ledger: &mut Ledger, at: u64, number: u8) {
     let wish = fresh_grant(ledger, number, 1);
-    let Ok(Decided::Granted(lease)) = apply(ledger, at, wish) else { panic!("no lease") };
+    let Ok(Applied::Granted(lease)) = apply(ledger, at, wish) else { panic!("no lease") };
     apply(ledger, at, Command::Commit { client: client(number), commit: commit_of(&lease, true) }).unwrap();
 }
 
@@ -76,7 +76,7 @@ fn a_clock_that_was_wrong_is_undone_by_the_root() {
     assert_eq!(set_time(&mut ledger, now, now - HOUR).unwrap_err().code, Code::Invalid);
     assert!(ledger.decided().0 > NOW + YEARS);
 
-    assert_eq!(set_time(&mut ledger, now, now + 1000), Ok(Decided::TimeSet(UnixMillis(now))));
+    assert_eq!(set_time(&mut ledger, now, now + 1000), Ok(Applied::TimeSet(UnixMillis(now))));
     let dates: Vec<u64> = ledger.snapshots(&client(1)).iter().map(|snapshot| snapshot.at.0 - NOW).collect();
     // What the wrong clock had dated is as late as it can have been: ten seconds too late.
     let expected = [1000, 10_000, 20_000, 20_000 + HOUR, 20_000 + 2 * HOUR];
@@ -92,7 +92,7 @@ fn a_clock_that_was_wrong_is_undone_by_the_root() {
 
     join(&mut ledger, now, 2, now + HOUR).unwrap();
     // The same again changes nothing.
-    assert_eq!(set_time(&mut ledger, now + 5, now + 1000), Ok(Decided::TimeSet(UnixMillis(now + 5))));
+    assert_eq!(set_time(&mut ledger, now + 5, now + 1000), Ok(Applied::TimeSet(UnixMillis(now + 5))));
 }
 
 #[test]

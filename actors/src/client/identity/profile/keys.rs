@@ -6,10 +6,10 @@ use protocol::{
         sealed::SealingSecret,
         sign::{self, Signed, Signer},
     },
-    decided::{ClientKeys, Succession},
     failure::Failure,
     format::kit::{Authority, Kit, OwnSecret, Ring, RingKey, SealedRing},
     ids::{ClientId, ClusterId, PublicKey},
+    replicated::{ClientKeys, Succession},
     words::KitWords,
 };
 use repo::Author;

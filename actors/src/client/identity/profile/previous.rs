@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use protocol::{
-    decided::Enrollment,
     format::kit::Kit,
     ids::{PublicKey, TokenId},
     record::{Subject, Version},
+    replicated::Enrollment,
     token::Welcome,
 };
 use serde::Deserialize;

@@ -14,9 +14,9 @@ use std::{
 
 use async_trait::async_trait;
 use protocol::{
-    decided::SharedSegment,
     ids::DomainId,
     names::{ObjectKey, ObjectName},
+    replicated::SharedSegment,
 };
 use repo::{Attic, ListedPack, RepoError};
 

@@ -12,10 +12,10 @@ use env::store::StoreError;
 use protocol::{
     codec::blob::Blob,
     crypto::sign::Signer,
-    decided::ClientKeys,
     format::kit::Kit,
     ids::{DomainId, LeaseId, LineageId, PublicKey, SealingKey, Sha256, TokenId},
     names::MARKER,
+    replicated::ClientKeys,
     time::UnixMillis,
     wire::{PutTicket, ReadTicket},
 };

@@ -17,10 +17,10 @@ use env::store::StoreError;
 use futures_util::future::join_all;
 use protocol::{
     codec,
-    decided::{Alert, Concern, Condition, Severity},
     ids::{ClientId, Hash},
     limits,
     names::Place,
+    replicated::{Alert, Concern, Condition, Severity},
     time::UnixMillis,
 };
 

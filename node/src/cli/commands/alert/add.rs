@@ -5,8 +5,8 @@ use std::{path::PathBuf, time::Duration};
 use clap::ArgGroup;
 use control::health::KINDS;
 use protocol::{
-    decided::Severity,
     record::{Channel, Matcher, Payload, Target},
+    replicated::Severity,
 };
 
 use super::targets::TargetReport;

@@ -1,6 +1,6 @@
 //! The `client show` command.
 
-use protocol::{decided::SnapshotRecord, time::UnixMillis, wire::ClientStatus};
+use protocol::{replicated::SnapshotRecord, time::UnixMillis, wire::ClientStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use control::health::verdict;
 use protocol::{
-    decided::{Concern, Machine, Ownership},
+    replicated::{Concern, Machine, Ownership},
     time::UnixMillis,
     wire::{ClientStatus, Health},
 };

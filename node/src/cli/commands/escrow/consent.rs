@@ -2,7 +2,7 @@
 
 use actors::client::Client;
 use control::keys::Consent;
-use protocol::decided::Ownership;
+use protocol::replicated::Ownership;
 use schemars::JsonSchema;
 use serde::Serialize;
 

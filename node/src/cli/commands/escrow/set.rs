@@ -1,6 +1,6 @@
 //! `nuthatch escrow set`: sets or removes a domain's escrow key.
 
-use protocol::{decided::Ownership, format::escrow::EscrowKey};
+use protocol::{format::escrow::EscrowKey, replicated::Ownership};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -8,7 +8,7 @@ use std::{
 
 use actors::client::{Client, JobLimits, Reader as _, RestoreRequest};
 use env::Env;
-use protocol::decided::SnapshotRecord;
+use protocol::replicated::SnapshotRecord;
 use repo::{CancellationToken, Kind, Progress, RestoreOptions, RestoreOutcome, Selection};
 use schemars::JsonSchema;
 use serde::Serialize;

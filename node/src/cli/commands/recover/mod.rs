@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use actors::client::Recovery;
 use control::keys::Consent;
 use env::Env;
-use protocol::{decided::Ownership, words::KitWords};
+use protocol::{replicated::Ownership, words::KitWords};
 use repo::{Overwrite, RestoreOptions};
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -5,7 +5,7 @@ use control::{
     policy::{Layers, Policies, version_of},
 };
 use protocol::{
-    decided::{Cause, ClientReport},
+    replicated::{Cause, ClientReport},
     wire::ClientStatus,
 };
 use schemars::JsonSchema;

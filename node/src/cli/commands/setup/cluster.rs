@@ -10,9 +10,9 @@ use control::policy::Policies;
 use env::Clock as _;
 use protocol::{
     crypto::aead::Cipher,
-    decided::{PruneAction, PruneOptions},
     failure::Code,
     record::{Layer, Selector, Storage, StorageCredential, StorageFlag, Trust},
+    replicated::{PruneAction, PruneOptions},
 };
 
 use super::{

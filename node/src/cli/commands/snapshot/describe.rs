@@ -4,11 +4,11 @@ use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
 
 use protocol::{
     codec::blob::Blob,
-    decided::{Forgotten, ForgottenBy, SnapshotRecord},
     format::{
         manifest::{Manifest, Stats},
         tree::What,
     },
+    replicated::{Forgotten, ForgottenBy, SnapshotRecord},
 };
 use repo::{RepoError, Snapshot};
 use schemars::JsonSchema;

@@ -3,8 +3,8 @@
 use clap::ArgGroup;
 use control::snapshots::{ForgetSelection, leaves_no_complete_snapshot};
 use protocol::{
-    decided::{Enrollment, Mark, MarkAction, SnapshotRecord},
     ids::SnapshotId,
+    replicated::{Enrollment, Mark, MarkAction, SnapshotRecord},
     wire::{ReviewedSnapshot, SnapshotReview},
 };
 use schemars::JsonSchema;

@@ -2,7 +2,7 @@
 
 use actors::snapshots::{self, ListedSnapshot};
 use control::snapshots::DataState;
-use protocol::decided::{Forgotten, Machine, SnapshotRecord};
+use protocol::replicated::{Forgotten, Machine, SnapshotRecord};
 use repo::Snapshot;
 use schemars::JsonSchema;
 use serde::Serialize;

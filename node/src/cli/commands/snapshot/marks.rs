@@ -1,8 +1,8 @@
 //! The `snapshot undelete`, `snapshot pin` and `snapshot unpin` commands.
 
 use protocol::{
-    decided::{Mark, MarkAction},
     ids::SnapshotId,
+    replicated::{Mark, MarkAction},
     wire::ReviewedSnapshot,
 };
 use schemars::JsonSchema;

@@ -11,7 +11,7 @@ mod retention;
 mod review;
 mod show;
 
-use protocol::decided::MarkAction;
+use protocol::replicated::MarkAction;
 
 use crate::{
     error::{CliError, Exit},

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use control::snapshots::RetentionState;
 use protocol::{
-    decided::{Forgotten, Mark},
+    replicated::{Forgotten, Mark},
     wire::{ReviewedSnapshot, SnapshotReview},
 };
 use schemars::JsonSchema;

@@ -3,8 +3,8 @@
 use actors::client::Profile;
 use control::snapshots::{NoMatch, find_reviewed};
 use protocol::{
-    decided::Enrollment,
     ids::ClientId,
+    replicated::Enrollment,
     wire::{ReviewedSnapshot, SnapshotReview},
 };
 

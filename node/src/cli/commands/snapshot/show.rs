@@ -1,7 +1,7 @@
 //! The `snapshot show` command.
 
 use control::snapshots::SnapshotRef;
-use protocol::decided::SnapshotRecord;
+use protocol::replicated::SnapshotRecord;
 use repo::Snapshot;
 use schemars::JsonSchema;
 use serde::Serialize;

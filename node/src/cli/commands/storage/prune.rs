@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use control::policy::percent;
 use protocol::{
-    decided::{PruneAction, PruneOptions, PruneTotals},
     ids::{DomainId, RepositoryId},
+    replicated::{PruneAction, PruneOptions, PruneTotals},
     wire::{DomainPruning, StoragePruning},
 };
 use schemars::JsonSchema;

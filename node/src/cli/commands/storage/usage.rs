@@ -1,8 +1,8 @@
 //! `storage usage`, which shows the space that each domain and client uses.
 
 use protocol::{
-    decided::{PruneAction, PruneOptions, Usage},
     failure::Code,
+    replicated::{PruneAction, PruneOptions, Usage},
     wire::{DomainPruning, NamedUsage, StoragePruning},
 };
 use schemars::JsonSchema;

@@ -6,10 +6,10 @@ use actors::operator::Operator;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use protocol::{
-    decided::{MarkAction, PruneAction, PruneOptions},
     ids::SnapshotId,
     names::{ObjectKey, Place},
     record::Selector,
+    replicated::{MarkAction, PruneAction, PruneOptions},
     wire::{DomainPruning, SnapshotReview},
 };
 

@@ -18,12 +18,12 @@ use async_trait::async_trait;
 use env::{Notifier, notifier::Notice};
 use probe::Limit;
 use protocol::{
-    decided::{Command, Decided, Expiry, MarkAction, MarkStatement, Outcome, PruneAction, PruneOptions},
     failure::Code,
     format::commit::CommitFacts,
     ids::{AttemptId, ClusterId, Sha256, SnapshotId},
     names::{ObjectName, Place},
     record::{Channel, Matcher, Payload, Selector, Target},
+    replicated::{Applied, Command, Expiry, MarkAction, MarkStatement, Outcome, PruneAction, PruneOptions},
     wire,
 };
 
@@ -184,7 +184,7 @@ fn expire_without_a_policy(director: &mut Director<'_>, member: Member, made: &M
 fn displace_by_an_invented_commit(director: &mut Director<'_>, member: Member, real: &Made) -> anyhow::Result<()> {
     let (client, repository, lineage) = (member.id, director.domain.repository, real.facts.lineage);
     let grant = Command::Grant { client, repository, lineage, attempt: AttemptId([6; 16]), after: None };
-    let Decided::Granted(lease) = forge(director, Forgery::Command(Box::new(grant)))?? else {
+    let Applied::Granted(lease) = forge(director, Forgery::Command(Box::new(grant)))?? else {
         bail!("a forged request for a lease is not granted")
     };
     let commit = CommitFacts {

@@ -9,10 +9,10 @@ use actors::{
 use anyhow::{Context, ensure};
 use env::{Env, Files as _, files::Name};
 use protocol::{
-    decided::Lease,
     format::commit::CommitFacts,
     ids::{AttemptId, ClientId, LeaseId, LineageId, RepositoryId, SnapshotId},
     names::ObjectName,
+    replicated::Lease,
     wire,
 };
 use repo::ReadData;

@@ -3,7 +3,7 @@
 //! Invariant: every backup that reports success has all its data (I13), and restores at once (I15).
 
 use anyhow::ensure;
-use protocol::{decided::PruneAction, format::commit::CommitBody, ids::SnapshotId, names::Place};
+use protocol::{format::commit::CommitBody, ids::SnapshotId, names::Place, replicated::PruneAction};
 
 use super::{
     director::{Director, Episode},

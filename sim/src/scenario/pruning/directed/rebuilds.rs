@@ -6,9 +6,9 @@
 
 use anyhow::ensure;
 use protocol::{
-    decided::{MarkAction, PruneOptions},
     format::ledger::HEADS,
     ids::SnapshotId,
+    replicated::{MarkAction, PruneOptions},
 };
 
 use super::{

@@ -6,9 +6,9 @@
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use protocol::{
-    decided::PruneAction,
     names::{ObjectKey, Place},
     record::Trust,
+    replicated::PruneAction,
 };
 
 use super::{

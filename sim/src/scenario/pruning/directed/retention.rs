@@ -8,10 +8,10 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use anyhow::{Context, bail, ensure};
 use protocol::{
-    decided::{Mark, MarkAction, PruneAction, PruneOptions},
     format::commit::CommitBody,
     ids::SnapshotId,
     record::Selector,
+    replicated::{Mark, MarkAction, PruneAction, PruneOptions},
     wire::ReviewedSnapshot,
 };
 

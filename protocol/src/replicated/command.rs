@@ -334,11 +334,11 @@ impl Command {
 }
 
 /// What a command came to, in the order of the entry's commands.
-pub type Outcome = Result<Decided, Failure>;
+pub type Outcome = Result<Applied, Failure>;
 
 /// What was decided.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Decided {
+pub enum Applied {
     /// The keyset of this number is in force.
     Admitted(u64),
     /// The token was redeemed by this client, now or earlier by the same keys.

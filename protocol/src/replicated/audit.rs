@@ -6,9 +6,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    decided::{MarkAction, PruneAction},
     ids::{ClientId, Hash, NodeId, PublicKey, RepositoryId},
     record::{SignedRecord, Subject, Version},
+    replicated::{MarkAction, PruneAction},
     time::UnixMillis,
 };
 

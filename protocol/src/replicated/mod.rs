@@ -25,7 +25,7 @@ pub use self::{
     alert::{Alert, AlertChange, Concern, Condition, Severity},
     attest::{Attest, ClientAttest, Lacking},
     client::{ClientKeys, Company, Enrollment, Former, Machine, Presence, Redemption, Separation},
-    command::{Command, Decided, Entry, Outcome},
+    command::{Applied, Command, Entry, Outcome},
     custody::{Custody, Deposition, KitProof, Ownership, Succession, Tenure},
     index::{Doubt, NewSegment, Publication},
     lease::{DoubtedObject, Lease, ParentSnapshot, SharedSegment, View},

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     codec::{self, DecodeError, extensions::Extensions},
     crypto::sign::{self, Context, Signed, Signer},
-    decided::{Custody, Doubt, Enrollment, Mark, NewSegment, SnapshotRecord, Tenure},
     format::keys::KeeperKey,
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, PublicKey, RepositoryId},
     names::ObjectName,
+    replicated::{Custody, Doubt, Enrollment, Mark, NewSegment, SnapshotRecord, Tenure},
     time::UnixMillis,
 };
 
