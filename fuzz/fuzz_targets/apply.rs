@@ -24,7 +24,7 @@ fuzz_target!(|data: &[u8]| {
         let (name, orchestrators, more) = ("fuzz".into(), Vec::new(), Default::default());
         let keyset = Keyset { name, admins, orchestrators, founds: true, more };
         let keyset = Record::sign(&signer(), cluster, Version::first(1), Payload::Keyset(keyset));
-        let admit = Command::Admit { keyset: keyset.signed().clone() };
+        let admit = Command::AdmitKeyset { keyset: keyset.signed().clone() };
         let mut ledger = Ledger::new(cluster, root, 1);
         ledger.apply(1, &Entry { at: Some(UnixMillis(1)), commands: vec![admit] });
         let (mut rest, mut index) = (data, 2);
@@ -42,8 +42,8 @@ fuzz_target!(|data: &[u8]| {
 
 fn sign(command: &mut Command, cluster: ClusterId) {
     match command {
-        Command::Admit { keyset } => record(keyset, cluster),
-        Command::Redeem { terms, redemption } => {
+        Command::AdmitKeyset { keyset } => record(keyset, cluster),
+        Command::RedeemToken { terms, redemption } => {
             record(terms, cluster);
             let mut body = redemption.body.clone();
             if let Ok(mut read) = codec::decode::<Redemption>("redemption", &body) {

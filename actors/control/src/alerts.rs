@@ -100,7 +100,7 @@ pub fn changes(
 /// That a target has heard of an alert as it was.
 pub fn told(alert: &Alert, target: &Target) -> AlertChange {
     let (key, over) = (alert.condition.key(), alert.over.is_some());
-    AlertChange::Told { key, entry: alert.entry, over, target: target.name.clone() }
+    AlertChange::Notified { key, entry: alert.entry, over, target: target.name.clone() }
 }
 
 /// What an orchestrator that does not lead has seen to be critical, and whom it has told. Each tells once, one after the
@@ -276,9 +276,9 @@ mod tests {
             let mut condition = late("*");
             condition.concern.severity = severity;
             let changes = changes(&ledger, &records, [(condition.key(), condition)].into(), &[], UnixMillis(9));
-            apply(&mut ledger, 9, Command::Alert { changes }).unwrap();
+            apply(&mut ledger, 9, Command::UpdateAlerts { changes }).unwrap();
             let alert = ledger.alerts(None).next().unwrap().1.clone();
-            apply(&mut ledger, 9, Command::Alert { changes: vec![told(&alert, &ops)] }).unwrap();
+            apply(&mut ledger, 9, Command::UpdateAlerts { changes: vec![told(&alert, &ops)] }).unwrap();
             (is_owed(&ops, &alert), alert.condition.concern.severity == Severity::Critical)
         });
         assert_eq!(rounds, [(true, false), (false, false), (true, true), (false, true)]);
@@ -295,7 +295,7 @@ mod tests {
             let holding = holds.then(|| (late("*").key(), late("*"))).into_iter().collect();
             let mut changes = changes(&ledger, &records, holding, &[], UnixMillis(9));
             changes.extend(heard.map(|alert| told(alert, &ops)));
-            apply(&mut ledger, 9, Command::Alert { changes }).unwrap();
+            apply(&mut ledger, 9, Command::UpdateAlerts { changes }).unwrap();
             ledger.alerts(None).next().map(|(_, alert)| (is_owed(&ops, alert), alert.clone()))
         };
         let (is_owed, open) = round(true, None).unwrap();

@@ -204,70 +204,79 @@ impl Ledger {
             )));
         }
         self.check_level(command)?;
-        let rebuilds = matches!(command, Command::Admit { .. } | Command::Found { .. } | Command::Import { .. });
+        let rebuilds =
+            matches!(command, Command::AdmitKeyset { .. } | Command::BeginRebuild { .. } | Command::ImportItems { .. });
         if self.is_importing() && !rebuilds {
             return Err(Failure::retry("the ledger is being rebuilt from its backup: try again when that is done"));
         }
         match command {
-            Command::Under { authority, command } => self.carry_out(place, &self.unwrap(*authority, command)?),
+            Command::UseKeyCertificate { authority, command } => {
+                self.carry_out(place, &self.unwrap(*authority, command)?)
+            }
             _ => self.check_first_keys(command).and_then(|()| self.carry_out(place, command)),
         }
     }
 
     fn carry_out(&mut self, place: Place, command: &Command) -> Outcome {
         match command {
-            Command::Under { .. } => {
+            Command::UseKeyCertificate { .. } => {
                 Err(Failure::invalid("a command cannot be wrapped in more than one key certificate"))
             }
-            Command::Admit { keyset } => self.admit(keyset).map(Applied::Admitted),
-            Command::Redeem { terms, redemption } => self.redeem(terms, redemption).map(Applied::Redeemed),
-            Command::Grant { client, repository, lineage, attempt, after } => {
+            Command::AdmitKeyset { keyset } => self.admit(keyset).map(Applied::Admitted),
+            Command::RedeemToken { terms, redemption } => self.redeem(terms, redemption).map(Applied::Redeemed),
+            Command::GrantLease { client, repository, lineage, attempt, after } => {
                 self.grant(place, Wish { client, repository, lineage, attempt, after }).map(Applied::Granted)
             }
             Command::Commit { client, commit } => self.commit(client, commit).map(Applied::Committed),
-            Command::Close { client, lease } => self.close(place, client, lease).map(|()| Applied::Closed),
-            Command::Acknowledge { client, token } => self.acknowledge(client, token).map(|()| Applied::Acknowledged),
-            Command::Claim { node, repository, domain } => {
+            Command::CloseLease { client, lease } => self.close(place, client, lease).map(|()| Applied::Closed),
+            Command::AcknowledgeToken { client, token } => {
+                self.acknowledge(client, token).map(|()| Applied::Acknowledged)
+            }
+            Command::ClaimPublisher { node, repository, domain } => {
                 self.claim(place, node, repository, domain).map(Applied::Claimed)
             }
-            Command::Publish { publication } => self.publish(place, publication).map(|()| Applied::Published),
-            Command::Doubt { repository, domain, objects } => {
-                self.doubt(repository, domain, objects).map(Applied::Doubted)
+            Command::PublishSegments { publication } => self.publish(place, publication).map(|()| Applied::Published),
+            Command::MarkSuspect { repository, domain, objects } => {
+                self.doubt(repository, domain, objects).map(Applied::SuspectMarked)
             }
-            Command::Found { charter } => self.found(charter).map(Applied::Imported),
-            Command::Import { from, items } => self.import(*from, items).map(Applied::Imported),
-            Command::Witness { record } => self.witness(record).map(|()| Applied::Witnessed),
-            Command::Raise { level, statements } => self.raise(*level, statements).map(Applied::Raised),
-            Command::EndDoubt { repository, domain, objects } => {
+            Command::BeginRebuild { charter } => self.found(charter).map(Applied::Imported),
+            Command::ImportItems { from, items } => self.import(*from, items).map(Applied::Imported),
+            Command::AppendAudit { record } => self.witness(record).map(|()| Applied::AuditAppended),
+            Command::RaiseVersion { level, statements } => self.raise(*level, statements).map(Applied::VersionRaised),
+            Command::ClearSuspect { repository, domain, objects } => {
                 self.end_doubt(repository, domain, objects);
-                Ok(Applied::DoubtEnded)
+                Ok(Applied::SuspectCleared)
             }
             Command::NoteBackup { backup } => {
                 self.note_backup(backup);
                 Ok(Applied::BackupNoted)
             }
             Command::SetTime { check } => self.set_time(check).map(Applied::TimeSet),
-            Command::Appear { client, presence } => self.appear(client, presence).map(Applied::Appeared),
-            Command::Separate { client, separation } => {
+            Command::RecordPresence { client, presence } => {
+                self.appear(client, presence).map(Applied::PresenceRecorded)
+            }
+            Command::SeparateClone { client, separation } => {
                 self.separate(place, client, separation).map(Applied::Separated)
             }
-            Command::Keep { client, keeper } => self.keep(client, keeper).map(|()| Applied::Kept),
-            Command::Attest { client, repository, attest } => {
+            Command::StoreKeeperKey { client, keeper } => self.keep(client, keeper).map(|()| Applied::KeeperKeyStored),
+            Command::RecordAttest { client, repository, attest } => {
                 self.attest(client, repository, attest).map(|()| Applied::Attested)
             }
-            Command::Deposit { deposition } => self.deposit(deposition).map(|()| Applied::Deposited),
-            Command::Succeed { succession } => self.succeed(succession).map(Applied::Succeeded),
-            Command::Rotate { secrets } => self.rotate(secrets).map(Applied::Rotated),
-            Command::Offer { offer } => self.offer(offer).map(|()| Applied::Offered),
-            Command::Amend { after, index } => self.amend(*after, index).map(|()| Applied::Noted),
-            Command::Tell { client, report } => self.tell(client, report).map(|()| Applied::Noted),
-            Command::Order { order, person } => self.order(order, person.as_ref()).map(|()| Applied::Noted),
-            Command::Alert { changes } => {
+            Command::DepositKeyRing { deposition } => self.deposit(deposition).map(|()| Applied::Deposited),
+            Command::ReplaceKeys { succession } => self.succeed(succession).map(Applied::KeysReplaced),
+            Command::RotateSecrets { secrets } => self.rotate(secrets).map(Applied::Rotated),
+            Command::UpdateShare { offer } => self.offer(offer).map(|()| Applied::ShareUpdated),
+            Command::AmendPolicies { after, index } => self.amend(*after, index).map(|()| Applied::Noted),
+            Command::RecordRuns { client, report } => self.tell(client, report).map(|()| Applied::Noted),
+            Command::AddOrder { order, person } => self.order(order, person.as_ref()).map(|()| Applied::Noted),
+            Command::UpdateAlerts { changes } => {
                 changes.iter().for_each(|change| self.alert(place.index, change));
                 Ok(Applied::Noted)
             }
-            Command::Mark { statement, person } => self.mark(statement, person.as_ref()).map(|()| Applied::Noted),
-            Command::Expire { expiry } => self.expire(expiry).map(|()| Applied::Noted),
+            Command::MarkSnapshots { statement, person } => {
+                self.mark(statement, person.as_ref()).map(|()| Applied::Noted)
+            }
+            Command::ExpireSnapshots { expiry } => self.expire(expiry).map(|()| Applied::Noted),
             Command::OrderPrune { statement } => self.order_prune(place, statement).map(|()| Applied::Noted),
             Command::BeginPrune { repository, domain } => {
                 self.begin_prune(place, repository, domain).map(Applied::Claimed)
@@ -275,7 +284,7 @@ impl Ledger {
             Command::Prune { repository, domain, run, step } => {
                 self.prune(place, (repository, domain), run, step).map(|()| Applied::Noted)
             }
-            Command::Measure { repository, domain, measurement } => {
+            Command::RecordUsage { repository, domain, measurement } => {
                 self.measure(repository, domain, measurement).map(|()| Applied::Noted)
             }
             Command::Reindexed { repository, domain, claim, request, segments } => {

@@ -145,7 +145,7 @@ pub fn apply(ledger: &mut Ledger, at: u64, command: Command) -> Outcome {
 }
 
 pub fn redeem(terms: SignedRecord, redemption: Signed) -> Command {
-    Command::Redeem { terms, redemption }
+    Command::RedeemToken { terms, redemption }
 }
 
 /// A ledger before its first entry.
@@ -189,7 +189,7 @@ impl Stored {
 /// A ledger with its first keyset.
 pub fn admitted() -> Ledger {
     let mut ledger = empty();
-    apply(&mut ledger, 1, Command::Admit { keyset: keyset(1).signed().clone() }).unwrap();
+    apply(&mut ledger, 1, Command::AdmitKeyset { keyset: keyset(1).signed().clone() }).unwrap();
     ledger
 }
 
@@ -208,7 +208,7 @@ pub fn enrolled(count: u8) -> Ledger {
 pub fn fresh_grant(ledger: &Ledger, number: u8, repository_number: u8) -> Command {
     let mut attempt = [0; 16];
     attempt[..8].copy_from_slice(&ledger.applied().unwrap_or_default().to_le_bytes());
-    Command::Grant {
+    Command::GrantLease {
         client: client(number),
         repository: repository(repository_number),
         lineage: lineage(0),
@@ -279,6 +279,6 @@ pub fn raise(ledger: &mut Ledger) {
     let statement = Statement { cluster: cluster(), levels: Levels::OWN, more: Default::default() };
     let statements: Vec<_> = ORCHESTRATORS.iter().map(|node| statement.sign(&signer(*node))).collect();
     for level in ledger.level() + 1..=Levels::OWN.last {
-        apply(ledger, 1, Command::Raise { level, statements: statements.clone() }).unwrap();
+        apply(ledger, 1, Command::RaiseVersion { level, statements: statements.clone() }).unwrap();
     }
 }

@@ -81,7 +81,7 @@ fn commands(entry: &RaftEntry) -> &[Command] {
 
 fn raises(command: &Command) -> Option<u8> {
     match command {
-        Command::Raise { level, .. } => Some(*level),
+        Command::RaiseVersion { level, .. } => Some(*level),
         _ => None,
     }
 }

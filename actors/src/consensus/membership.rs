@@ -28,7 +28,7 @@ impl Log {
             newest.map(|record| record.signed().clone())
         };
         match keyset {
-            Some(keyset) => self.propose(Command::Admit { keyset }).await.map(drop),
+            Some(keyset) => self.propose(Command::AdmitKeyset { keyset }).await.map(drop),
             None => Ok(()),
         }
     }

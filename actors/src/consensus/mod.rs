@@ -248,7 +248,7 @@ impl Log {
         check_size(&commands)?;
         // These are the leader's alone: or a follower that was taken over could say of each alert that it was told.
         for command in &mut commands {
-            if let Command::Alert { changes } = command {
+            if let Command::UpdateAlerts { changes } = command {
                 changes.clear();
             }
         }
@@ -358,7 +358,7 @@ impl Core {
     fn check_levels(&self, commands: &[Command]) -> Result<(), Failure> {
         let level = self.ledger.read().level();
         let early = |command: &&Command| match command {
-            Command::Raise { level, .. } => !self.levels.speaks(*level),
+            Command::RaiseVersion { level, .. } => !self.levels.speaks(*level),
             command => command.level() > level,
         };
         match commands.iter().find(early) {

@@ -91,7 +91,7 @@ impl Acts {
 }
 
 async fn enter(log: &Log, records: &Shared<RecordSet>, record: &SignedRecord) -> Result<(), Failure> {
-    let witness = || log.propose(Command::Witness { record: record.clone() });
+    let witness = || log.propose(Command::AppendAudit { record: record.clone() });
     match witness().await {
         // Its author may have become an admin by a keyset that the log has not admitted.
         // Not before: one that was removed since has acted while it still was one.

@@ -109,11 +109,11 @@ impl Gate {
         Ok(wire::Welcome { agent: AGENT.into(), card: self.identity.card(), keyset, proof })
     }
 
-    fn speech(&self) -> wire::Speech {
+    fn speech(&self) -> wire::SupportedVersions {
         let context = self.context();
         let active = context.as_ref().map(|context| context.log.ledger().read().level());
         let statement = context.map(|context| context.statement);
-        wire::Speech { levels: self.levels, active, statement }
+        wire::SupportedVersions { levels: self.levels, active, statement }
     }
 
     async fn adopt(&self, incoming: &Incoming, adopt: wire::Adopt) -> Result<(), Failure> {
@@ -165,7 +165,7 @@ impl Service for Gate {
     async fn answer(&self, incoming: Incoming) -> Answer {
         match &incoming.request {
             Request::Hello(_) => self.welcome(&incoming).map(Reply::Welcome),
-            Request::Speak(_) => Ok(Reply::Speaks(self.speech())),
+            Request::Speak(_) => Ok(Reply::Versions(self.speech())),
             Request::Refer(_) => Ok(Reply::Referred(None)),
             Request::Adopt(adopt) => self.adopt(&incoming, adopt.clone()).await.map(Reply::Adopted),
             Request::Inspect(_) if self.open.read().is_none() => {

@@ -72,7 +72,7 @@ impl Requests {
                 Err(Failure::internal("a handshake request reached the wrong handler"))
             }
             Request::Redeem(call) => joining::redeem(context, &caller, call).await.map(Reply::Redeemed),
-            Request::Release(call) => joining::release(context, &caller, call.token).map(Reply::Released),
+            Request::Release(call) => joining::release(context, &caller, call.token).map(Reply::EnrollmentSecret),
             Request::Acknowledge(call) => {
                 joining::acknowledge(context, &caller, call.token).await.map(Reply::Acknowledged)
             }
@@ -92,37 +92,39 @@ impl Requests {
             Request::Report(call) => {
                 damage_reports::report(context, &self.damage, &caller, call).await.map(Reply::Reported)
             }
-            Request::Appear(call) => leases::appear(context, &caller, call).await.map(Reply::Appeared),
+            Request::Appear(call) => leases::appear(context, &caller, call).await.map(Reply::PresenceRecorded),
             Request::Separate(call) => leases::separate(context, &caller, call).await.map(Reply::Separated),
-            Request::Keep(call) => snapshots::keep(context, &caller, call).await.map(Reply::Kept),
+            Request::Keep(call) => snapshots::keep(context, &caller, call).await.map(Reply::KeeperKeyStored),
             Request::ListAttests(call) => snapshots::list_attests(context, &caller, call).await.map(Reply::Attests),
             Request::Deposit(call) => keys::deposit(context, &caller, call).await.map(Reply::Deposited),
             Request::FindClient(call) => {
                 keys::find_client(context, &caller, &call).await.map(Box::new).map(Reply::FoundClient)
             }
-            Request::Succeed(call) => keys::succeed(context, &caller, call).await.map(Reply::Succeeded),
+            Request::Succeed(call) => keys::succeed(context, &caller, call).await.map(Reply::KeysReplaced),
             Request::ListTenures(call) => keys::list_tenures(context, &call).await.map(Reply::Tenures),
             Request::GetSecrets(_) => keys::secrets(context, &caller).map(Reply::Secrets),
             Request::Rotate(call) => keys::rotate(context, call).await.map(Reply::Rotated),
-            Request::PutShare(call) => keys::put_share(context, call).await.map(Reply::PuttedShare),
+            Request::PutShare(call) => keys::put_share(context, call).await.map(Reply::ShareUpdated),
             Request::ListShares(_) => keys::list_shares(context, &caller).await.map(Reply::Shares),
             Request::ListSnapshots(call) => {
                 snapshots::list_snapshots(context, &caller, &call).await.map(Reply::Snapshots)
             }
             Request::Submit(call) => admin::submit(context, &self.naming, call).await.map(Reply::Submitted),
-            Request::PutRelease(call) => joining::put_release(context, &caller, call).await.map(Reply::PuttedRelease),
+            Request::PutRelease(call) => {
+                joining::put_release(context, &caller, call).await.map(Reply::EnrollmentSecretStored)
+            }
             Request::Status(_) => Ok(Reply::StatusIs(admin::status(context))),
             Request::Inspect(_) => {
                 Ok(Reply::Inspected(admin::with_full_storages(context, admin::inspect(context)).await))
             }
-            Request::Examine(_) => Ok(Reply::Examined(admin::examine(context).await)),
+            Request::Examine(_) => Ok(Reply::Diagnostics(admin::examine(context).await)),
             Request::ListAudit(call) => admin::list_audit(context, &call).await.map(Reply::Audit),
-            Request::Found(call) => {
-                admin::decide_import(context, Command::Found { charter: call.charter }).await.map(Reply::Founded)
-            }
+            Request::Found(call) => admin::decide_import(context, Command::BeginRebuild { charter: call.charter })
+                .await
+                .map(Reply::RebuildBegun),
             Request::Import(call) => {
                 let wire::Import { from, items } = call;
-                admin::decide_import(context, Command::Import { from, items }).await.map(Reply::Imported)
+                admin::decide_import(context, Command::ImportItems { from, items }).await.map(Reply::Imported)
             }
             Request::SetTime(call) => admin::set_time(context, call).await.map(Reply::TimeSet),
             Request::ListClients(call) => admin::list_clients(context, &caller, &call).await.map(Reply::Clients),
@@ -131,8 +133,8 @@ impl Requests {
             Request::GetPolicies(_) => fleet::policies(context).await.map(Reply::Policies),
             Request::Amend(call) => fleet::amend(context, call).await.map(Reply::Amended),
             Request::ListAmendments(call) => fleet::list_amendments(context, &call).await.map(Reply::Amendments),
-            Request::Tell(call) => fleet::tell(context, &caller, call).await.map(Reply::Told),
-            Request::PutOrder(call) => fleet::put_order(context, &caller, call).await.map(Reply::PuttedOrder),
+            Request::Tell(call) => fleet::tell(context, &caller, call).await.map(Reply::RunsRecorded),
+            Request::PutOrder(call) => fleet::put_order(context, &caller, call).await.map(Reply::OrderAdded),
             Request::ListOrders(call) => fleet::list_orders(context, &caller, &call).await.map(Reply::Orders),
             Request::ListAlerts(call) => fleet::list_alerts(context, &call).await.map(Reply::Alerts),
             Request::TestAlert(call) => fleet::test_alert(context, &call).await.map(Reply::Tested),
@@ -141,7 +143,7 @@ impl Requests {
             Request::OrderPrune(call) => retention::order_prune(context, call).await.map(Reply::OrderedPrune),
             Request::GetPruning(_) => retention::status(context).await.map(Reply::Pruning),
             Request::ListUsage(call) => retention::list_usage(context, &call).await.map(Reply::Usages),
-            Request::Raft(call) => peers::take_raft(context, &caller, &call).await.map(Reply::Rafted),
+            Request::Raft(call) => peers::take_raft(context, &caller, &call).await.map(Reply::RaftResponse),
             Request::Recall(call) => Ok(Reply::Recalled(context.log.recall(call.voter))),
             Request::Propose(call) => context.log.take_proposals(call.commands).await.map(Reply::Proposed),
             Request::ReadIndex(_) => context.log.read_index().await.map(Reply::ReadIndexIs),

@@ -39,7 +39,7 @@ pub async fn apply(context: &Context, client: &ClientId) -> Result<History, Fail
             restored = expiry.restore.len(),
             "applied retention"
         );
-        context.log.propose(Command::Expire { expiry }).await?;
+        context.log.propose(Command::ExpireSnapshots { expiry }).await?;
     }
     Ok(history)
 }

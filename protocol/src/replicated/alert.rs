@@ -71,7 +71,7 @@ pub enum AlertChange {
     /// It holds no more.
     Over(Hash),
     /// A target has heard of it.
-    Told {
+    Notified {
         /// Of which.
         key: Hash,
         /// Its `entry`.

@@ -33,19 +33,19 @@ pub struct Entry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Admits a keyset: from now on it says whose records count in commands, or a newer one does.
-    Admit {
+    AdmitKeyset {
         /// The keyset's record, signed by the root.
         keyset: SignedRecord,
     },
     /// Redeems a token.
-    Redeem {
+    RedeemToken {
         /// The token's terms, signed by an admin.
         terms: SignedRecord,
         /// The redemption, signed by the token's own key.
         redemption: Signed,
     },
     /// Grants a lease and closes the client's earlier one in this repository.
-    Grant {
+    GrantLease {
         /// Who asks.
         client: ClientId,
         /// Where it wants to write.
@@ -65,21 +65,21 @@ pub enum Command {
         commit: CommitFacts,
     },
     /// Ends a lease without a snapshot.
-    Close {
+    CloseLease {
         /// Whose lease.
         client: ClientId,
         /// Which lease.
         lease: LeaseId,
     },
     /// Notes that a client has opened the welcome of its token.
-    Acknowledge {
+    AcknowledgeToken {
         /// Who has.
         client: ClientId,
         /// Which token.
         token: TokenId,
     },
     /// Takes up the publishing of index segments; whoever had taken it up before is fenced.
-    Claim {
+    ClaimPublisher {
         /// Who does it from now on.
         node: NodeId,
         /// Where.
@@ -88,13 +88,13 @@ pub enum Command {
         domain: DomainId,
     },
     /// Puts published index segments in the place of others.
-    Publish {
+    PublishSegments {
         /// What, and in whose place.
         publication: Publication,
     },
     /// Puts missing or damaged objects in doubt: nothing relies on them from now on. The
     /// proposer has looked.
-    Doubt {
+    MarkSuspect {
         /// Where they lie.
         repository: RepositoryId,
         /// Whose they are.
@@ -104,12 +104,12 @@ pub enum Command {
     },
     /// Begins a lost ledger again, in a new incarnation. Until it has all that its charter
     /// names, nothing else is decided.
-    Found {
+    BeginRebuild {
         /// A `ledger::Charter`, signed by the root.
         charter: Signed,
     },
     /// The next pieces of a ledger that begins again.
-    Import {
+    ImportItems {
         /// How many there are before these.
         from: u64,
         /// The pieces.
@@ -117,12 +117,12 @@ pub enum Command {
         items: Vec<Item>,
     },
     /// Enters a record into the audit trail.
-    Witness {
+    AppendAudit {
         /// The record, signed by the root or by an admin.
         record: SignedRecord,
     },
     /// Raises the log to the next level: every orchestrator of the keyset in force speaks it.
-    Raise {
+    RaiseVersion {
         /// The next level.
         level: u8,
         /// A `levels::Statement` of each of them, signed by it.
@@ -141,7 +141,7 @@ pub enum Command {
     },
     /// Ends the doubt of objects that are what they should be, after all. The proposer has
     /// looked.
-    EndDoubt {
+    ClearSuspect {
         /// Where they lie.
         repository: RepositoryId,
         /// Whose they are.
@@ -150,28 +150,28 @@ pub enum Command {
         objects: Vec<ObjectKey>,
     },
     /// Notes that a machine works as a client, and finds out whether others do as well.
-    Appear {
+    RecordPresence {
         /// Which client.
         client: ClientId,
         /// The machine.
         presence: Presence,
     },
     /// Makes one of the machines that work as a client a client of its own.
-    Separate {
+    SeparateClone {
         /// Which client.
         client: ClientId,
         /// A `Separation`, signed by the new TLS key.
         separation: Signed,
     },
     /// Remembers what shows which chunks a client's snapshots need.
-    Keep {
+    StoreKeeperKey {
         /// Which client.
         client: ClientId,
         /// Its keeper key.
         keeper: KeeperKey,
     },
     /// Notes what was found of a client's snapshots.
-    Attest {
+    RecordAttest {
         /// Which client.
         client: ClientId,
         /// Where.
@@ -180,68 +180,68 @@ pub enum Command {
         attest: Attest,
     },
     /// Keeps a client's key ring, and who can open it. Level 3.
-    Deposit {
+    DepositKeyRing {
         /// A `Deposition`, signed by the client's commit key.
         deposition: Signed,
     },
     /// Gives a client new keys, and ends those that it had. Level 3.
-    Succeed {
+    ReplaceKeys {
         /// A `Succession`, signed by the client's recovery kit.
         succession: Signed,
     },
     /// Decides which secrets are the next generation of a domain: no number ever means two. Level 3.
-    Rotate {
+    RotateSecrets {
         /// `AdminSecrets`, signed by an admin.
         secrets: SignedRecord,
     },
     /// Begins, renews or ends a share. Level 3.
-    Offer {
+    UpdateShare {
         /// An `Offer`, signed by the client's commit key.
         offer: Signed,
     },
     /// What a client asks with keys that are not its first: refused unless it still has those. Level 4.
-    Under {
+    UseKeyCertificate {
         /// The number of their authority.
         authority: u64,
         /// A command that has a `caller`, encoded.
         command: Blob,
     },
     /// Puts a policy index in the place of another, unless a third has come between. Level 4.
-    Amend {
+    AmendPolicies {
         /// The hash of the record that was decided last, if there is one.
         after: Option<Hash>,
         /// A `PolicyIndex`, signed by an admin.
         index: SignedRecord,
     },
     /// Keeps what a client says of its runs. Level 4.
-    Tell {
+    RecordRuns {
         /// Which client.
         client: ClientId,
         /// What.
         report: Box<ClientReport>,
     },
     /// Keeps an order until it has expired. Level 4.
-    Order {
+    AddOrder {
         /// The `Order`.
         order: SignedRecord,
         /// The `Person` that has signed it, unless an admin has.
         person: Option<SignedRecord>,
     },
     /// Notes what is wrong, and who has heard of it. Level 4.
-    Alert {
+    UpdateAlerts {
         /// In this order.
         #[serde(deserialize_with = "codec::at_most::<{ limits::ALERT_CHANGES_MAX }, _, _>")]
         changes: Vec<AlertChange>,
     },
     /// Forgets, undeletes, pins or unpins snapshots. Level 5.
-    Mark {
+    MarkSnapshots {
         /// A `MarkStatement`.
         statement: Signed,
         /// The `Person` that has signed it, unless an admin has.
         person: Option<SignedRecord>,
     },
     /// Applies the retention policy. Level 5.
-    Expire {
+    ExpireSnapshots {
         /// The result of its evaluation.
         expiry: Expiry,
     },
@@ -269,7 +269,7 @@ pub enum Command {
         step: PruneStep,
     },
     /// Records how much space is used. Level 5.
-    Measure {
+    RecordUsage {
         /// The repository.
         repository: RepositoryId,
         /// The domain.
@@ -295,15 +295,15 @@ pub enum Command {
 
 impl Command {
     /// The client on whose word alone this is proposed. From level 4 on that is the word of its first keys, unless
-    /// `Under` names others.
+    /// `UseKeyCertificate` names others.
     pub fn caller(&self) -> Option<ClientId> {
         match self {
-            Self::Grant { client, .. }
+            Self::GrantLease { client, .. }
             | Self::Commit { client, .. }
-            | Self::Appear { client, .. }
-            | Self::Separate { client, .. }
-            | Self::Keep { client, .. }
-            | Self::Tell { client, .. } => Some(*client),
+            | Self::RecordPresence { client, .. }
+            | Self::SeparateClone { client, .. }
+            | Self::StoreKeeperKey { client, .. }
+            | Self::RecordRuns { client, .. } => Some(*client),
             _ => None,
         }
     }
@@ -312,22 +312,25 @@ impl Command {
     pub fn level(&self) -> u8 {
         match self {
             Self::NoteBackup { .. } => levels::BACKUPS_NOTED,
-            Self::Deposit { .. } | Self::Succeed { .. } | Self::Rotate { .. } | Self::Offer { .. } => {
-                levels::KEYS_CHANGE
-            }
-            Self::Mark { .. }
-            | Self::Expire { .. }
+            Self::DepositKeyRing { .. }
+            | Self::ReplaceKeys { .. }
+            | Self::RotateSecrets { .. }
+            | Self::UpdateShare { .. } => levels::KEYS_CHANGE,
+            Self::MarkSnapshots { .. }
+            | Self::ExpireSnapshots { .. }
             | Self::OrderPrune { .. }
             | Self::BeginPrune { .. }
             | Self::Prune { .. }
-            | Self::Measure { .. }
+            | Self::RecordUsage { .. }
             | Self::Reindexed { .. } => levels::RETENTION,
-            Self::Import { items, .. } if items.iter().any(Item::is_about_retention) => levels::RETENTION,
-            Self::Import { items, .. } if items.iter().any(Item::is_about_keys) => levels::KEYS_CHANGE,
-            Self::Under { .. } | Self::Amend { .. } | Self::Tell { .. } | Self::Order { .. } | Self::Alert { .. } => {
-                levels::FLEET
-            }
-            Self::Raise { level, .. } => *level,
+            Self::ImportItems { items, .. } if items.iter().any(Item::is_about_retention) => levels::RETENTION,
+            Self::ImportItems { items, .. } if items.iter().any(Item::is_about_keys) => levels::KEYS_CHANGE,
+            Self::UseKeyCertificate { .. }
+            | Self::AmendPolicies { .. }
+            | Self::RecordRuns { .. }
+            | Self::AddOrder { .. }
+            | Self::UpdateAlerts { .. } => levels::FLEET,
+            Self::RaiseVersion { level, .. } => *level,
             _ => levels::FIRST,
         }
     }
@@ -356,35 +359,35 @@ pub enum Applied {
     /// The segments are published, now or since earlier.
     Published,
     /// The epoch of doubt in which these objects, and all others before, are in doubt.
-    Doubted(u64),
+    SuspectMarked(u64),
     /// How many pieces of a ledger that begins again are there.
     Imported(u64),
     /// The record is in the audit trail, now or since earlier.
-    Witnessed,
+    AuditAppended,
     /// The log speaks this level, now or since earlier.
-    Raised(u8),
+    VersionRaised(u8),
     /// The ledger knows of its backup.
     BackupNoted,
     /// The decided time, which is that of the clocks, now or since earlier.
     TimeSet(UnixMillis),
     /// The objects are not in doubt any more.
-    DoubtEnded,
+    SuspectCleared,
     /// Who else works as this client.
-    Appeared(Company),
+    PresenceRecorded(Company),
     /// The machine is this client, now or since earlier.
     Separated(Enrollment),
     /// The ledger has the client's keeper key.
-    Kept,
+    KeeperKeyStored,
     /// The ledger knows what was found of the client's snapshots.
     Attested,
     /// The ledger has the client's key ring.
     Deposited,
     /// The client has these keys, now or since earlier.
-    Succeeded(Enrollment),
+    KeysReplaced(Enrollment),
     /// The newest generation of the domain is in this record: the one that was proposed, or another that came first.
     Rotated(SignedRecord),
     /// The share is as its client says, now or since earlier.
-    Offered,
+    ShareUpdated,
     /// The ledger has applied a command of level 4 or 5 that has no other result.
     Noted,
 }

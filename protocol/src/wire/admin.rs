@@ -333,7 +333,7 @@ pub struct Examine {}
 
 /// What a node found.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Examination {
+pub struct NodeDiagnostics {
     /// Where its data lies; none if that cannot be told.
     pub disk: Option<DiskRoom>,
     /// The storages that it could not read from just now.

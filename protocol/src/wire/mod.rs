@@ -125,7 +125,7 @@ calls! {
     /// Redeems a token. From a stranger.
     Redeem => Redeemed(Enrollment),
     /// The release value of a token. From a client that redeemed it.
-    Release => Released(ReleaseValue),
+    Release => EnrollmentSecret(ReleaseValue),
     /// The caller has opened its welcome: the use needs no release any more.
     Acknowledge => Acknowledged(()),
     /// The records that a client works by. From a client.
@@ -145,7 +145,7 @@ calls! {
     /// Adds records. From an admin.
     Submit => Submitted(()),
     /// Hands over a token's release value. From an admin, or between orchestrators.
-    PutRelease => PuttedRelease(()),
+    PutRelease => EnrollmentSecretStored(()),
     /// How the orchestrator sees the cluster. From an admin.
     Status => StatusIs(NodeStatus),
     /// Everyone who is enrolled. From an admin.
@@ -153,7 +153,7 @@ calls! {
     /// Winning records. From an admin or an orchestrator.
     GetRecords => Records(Page<SignedRecord>),
     /// A message of the log's replication. Between orchestrators.
-    Raft => Rafted(Vec<u8>),
+    Raft => RaftResponse(Vec<u8>),
     /// Commands for the log's leader. Between orchestrators.
     Propose => Proposed(ProposalResult),
     /// The index up to which the leader knows the log to be decided, now. Between orchestrators.
@@ -174,7 +174,7 @@ calls! {
     /// What the callee remembers of a voter's promises to it. Between orchestrators.
     Recall => Recalled(Option<Promise>),
     /// Begins a lost ledger again. How many of its pieces are there. From an admin.
-    Found => Founded(u64),
+    Found => RebuildBegun(u64),
     /// The next pieces of a ledger that begins again. How many are there then. From an admin.
     Import => Imported(u64),
     /// How the callee itself is: what it finds wrong. From an admin; one that does not take
@@ -186,10 +186,10 @@ calls! {
     /// for a while. From a client.
     Watch => Watched(Option<Vec<SignedRecord>>),
     /// Which levels the callee speaks. From anyone.
-    Speak => Speaks(Speech),
+    Speak => Versions(SupportedVersions),
     /// What the callee works with: its disk, and the storages as it reaches them now. From an
     /// admin.
-    Examine => Examined(Examination),
+    Examine => Diagnostics(NodeDiagnostics),
     /// Sets back a decided time that is ahead of the clocks. The decided time then. From an
     /// admin.
     SetTime => TimeSet(UnixMillis),
@@ -199,11 +199,11 @@ calls! {
     /// The callee has moved, and this is where the caller reaches it. Between orchestrators.
     Moved => Noted(()),
     /// The caller begins to work. Who else works as the same client. From a client.
-    Appear => Appeared(Company),
+    Appear => PresenceRecorded(Company),
     /// Makes the caller a client of its own. From a client.
     Separate => Separated(Enrollment),
     /// Shows which chunks the caller's snapshots need, and nothing else of them. From a client.
-    Keep => Kept(()),
+    Keep => KeeperKeyStored(()),
     /// What was found of clients' snapshots. From a client, of its own; from an admin, of all.
     ListAttests => Attests(Page<ClientAttest>),
     /// Leaves the caller's key ring with the orchestrators. From a client.
@@ -211,7 +211,7 @@ calls! {
     /// The client of a recovery kit. From anyone who has that.
     FindClient => FoundClient(Box<Predecessor>),
     /// Gives a client the caller's keys. From anyone who has its recovery kit.
-    Succeed => Succeeded(Enrollment),
+    Succeed => KeysReplaced(Enrollment),
     /// The keys that a client has had, and their key rings. From an admin.
     ListTenures => Tenures(Page<Tenure>),
     /// The secrets that the caller's domain has got since it joined. From a client or a guest.
@@ -219,7 +219,7 @@ calls! {
     /// Decides the next generation of a domain. The newest that is decided then. From an admin.
     Rotate => Rotated(SignedRecord),
     /// Begins, renews or ends a share. From a client.
-    PutShare => PuttedShare(()),
+    PutShare => ShareUpdated(()),
     /// A client's shares, from it; or the one that a guest may read, and whose that is.
     ListShares => Shares(Shares),
     /// What the next change of the policies begins with. From an admin.
@@ -229,9 +229,9 @@ calls! {
     /// How the policies were changed, oldest first. From who may look.
     ListAmendments => Amendments(Page<Amendment>),
     /// Says how the caller's runs went. From a client.
-    Tell => Told(()),
+    Tell => RunsRecorded(()),
     /// Gives an order. From who may.
-    PutOrder => PuttedOrder(()),
+    PutOrder => OrderAdded(()),
     /// The orders, and what came of them. From who may look.
     ListOrders => Orders(Page<OrderStatus>),
     /// What is wrong, and who has been told. From who may look.

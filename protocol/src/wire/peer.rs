@@ -98,7 +98,7 @@ pub struct Speak {}
 
 /// Which levels of the log a node speaks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Speech {
+pub struct SupportedVersions {
     /// Its program's.
     pub levels: Levels,
     /// The level of the log, as far as it has applied it. None if it takes no part in one.

@@ -86,7 +86,7 @@ fn lists_of_short_items_are_bounded() {
     assert!(read(most).is_ok());
     let refused = read(most + 1).unwrap_err();
     assert!(matches!(&refused, DecodeError::Malformed { what: "answer", .. }), "{refused}");
-    let close = Command::Close { client: ClientId([1; 16]), lease: LeaseId { incarnation: 1, index: 1 } };
+    let close = Command::CloseLease { client: ClientId([1; 16]), lease: LeaseId { incarnation: 1, index: 1 } };
     let entry = |count| Entry { at: Some(UnixMillis(1)), commands: vec![close.clone(); count] };
     let read = |count| codec::decode::<Entry>("entry", &codec::encode(&entry(count)));
     assert_eq!(read(most), Ok(entry(most)));

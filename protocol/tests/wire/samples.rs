@@ -214,11 +214,11 @@ pub fn commit_facts() -> CommitFacts {
 pub fn commands() -> Vec<(&'static str, Command)> {
     let client = ClientId::of_key(&keys().tls);
     let first = vec![
-        ("Admit", Command::Admit { keyset: record().signed().clone() }),
-        ("Redeem", Command::Redeem { terms: record().signed().clone(), redemption: signed_redemption() }),
+        ("Admit", Command::AdmitKeyset { keyset: record().signed().clone() }),
+        ("Redeem", Command::RedeemToken { terms: record().signed().clone(), redemption: signed_redemption() }),
         (
             "Grant",
-            Command::Grant {
+            Command::GrantLease {
                 client,
                 repository: RepositoryId([0x22; 16]),
                 lineage: LineageId([0x57; 16]),
@@ -227,15 +227,21 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             },
         ),
         ("Commit", Command::Commit { client, commit: commit_facts() }),
-        ("Close", Command::Close { client, lease: lease_id() }),
-        ("Acknowledge", Command::Acknowledge { client, token: token().id() }),
-        ("Claim", Command::Claim { node: NodeId([0x61; 16]), repository: RepositoryId([0x22; 16]), domain: DOMAIN }),
-        ("Publish", Command::Publish { publication: publication(client) }),
-        ("Doubt", Command::Doubt { repository: RepositoryId([0x22; 16]), domain: DOMAIN, objects: vec![doubt()] }),
-        ("Found", Command::Found { charter: charter() }),
-        ("Import", Command::Import { from: 3, items: items() }),
-        ("Witness", Command::Witness { record: record().signed().clone() }),
-        ("Raise", Command::Raise { level: 2, statements: vec![statement()] }),
+        ("Close", Command::CloseLease { client, lease: lease_id() }),
+        ("Acknowledge", Command::AcknowledgeToken { client, token: token().id() }),
+        (
+            "Claim",
+            Command::ClaimPublisher { node: NodeId([0x61; 16]), repository: RepositoryId([0x22; 16]), domain: DOMAIN },
+        ),
+        ("Publish", Command::PublishSegments { publication: publication(client) }),
+        (
+            "Doubt",
+            Command::MarkSuspect { repository: RepositoryId([0x22; 16]), domain: DOMAIN, objects: vec![doubt()] },
+        ),
+        ("Found", Command::BeginRebuild { charter: charter() }),
+        ("Import", Command::ImportItems { from: 3, items: items() }),
+        ("Witness", Command::AppendAudit { record: record().signed().clone() }),
+        ("Raise", Command::RaiseVersion { level: 2, statements: vec![statement()] }),
         (
             "NoteBackup",
             Command::NoteBackup {
@@ -245,12 +251,12 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("SetTime", Command::SetTime { check: time_check() }),
         (
             "EndDoubt",
-            Command::EndDoubt { repository: RepositoryId([0x22; 16]), domain: DOMAIN, objects: vec![doubt().key] },
+            Command::ClearSuspect { repository: RepositoryId([0x22; 16]), domain: DOMAIN, objects: vec![doubt().key] },
         ),
-        ("Appear", Command::Appear { client, presence: presence() }),
-        ("Separate", Command::Separate { client, separation: separation() }),
-        ("Keep", Command::Keep { client, keeper: KeeperKey([0x91; 32]) }),
-        ("Attest", Command::Attest { client, repository: RepositoryId([0x22; 16]), attest: attest() }),
+        ("Appear", Command::RecordPresence { client, presence: presence() }),
+        ("Separate", Command::SeparateClone { client, separation: separation() }),
+        ("Keep", Command::StoreKeeperKey { client, keeper: KeeperKey([0x91; 32]) }),
+        ("Attest", Command::RecordAttest { client, repository: RepositoryId([0x22; 16]), attest: attest() }),
     ];
     [first, keys::commands(), fleet::commands(), retention::commands()].concat()
 }
@@ -399,16 +405,16 @@ pub fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("Acknowledged", Ok(Applied::Acknowledged)),
         ("Claimed", Ok(Applied::Claimed(lease_id()))),
         ("Published", Ok(Applied::Published)),
-        ("Doubted", Ok(Applied::Doubted(3))),
+        ("Doubted", Ok(Applied::SuspectMarked(3))),
         ("Imported", Ok(Applied::Imported(3))),
-        ("Witnessed", Ok(Applied::Witnessed)),
-        ("Raised", Ok(Applied::Raised(2))),
+        ("Witnessed", Ok(Applied::AuditAppended)),
+        ("Raised", Ok(Applied::VersionRaised(2))),
         ("BackupNoted", Ok(Applied::BackupNoted)),
         ("TimeSet", Ok(Applied::TimeSet(UnixMillis(1_700_000_000_000)))),
-        ("DoubtEnded", Ok(Applied::DoubtEnded)),
-        ("Appeared", Ok(Applied::Appeared(Company { others: vec![machine()], at_work: true }))),
+        ("DoubtEnded", Ok(Applied::SuspectCleared)),
+        ("Appeared", Ok(Applied::PresenceRecorded(Company { others: vec![machine()], at_work: true }))),
         ("Separated", Ok(Applied::Separated(enrollment()))),
-        ("Kept", Ok(Applied::Kept)),
+        ("Kept", Ok(Applied::KeeperKeyStored)),
         ("Attested", Ok(Applied::Attested)),
     ];
     [first, keys::outcomes(), vec![("Noted", Ok(Applied::Noted))]].concat()
@@ -568,7 +574,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         (wire::Redeem { redemption: signed_redemption() }.into(), Reply::Redeemed(enrollment())),
         (
             wire::Release { token: token_id }.into(),
-            Reply::Released(wire::ReleaseValue { value: RELEASE, terms: terms() }),
+            Reply::EnrollmentSecret(wire::ReleaseValue { value: RELEASE, terms: terms() }),
         ),
         (wire::Acknowledge { token: token_id }.into(), Reply::Acknowledged(())),
         (wire::Configure {}.into(), Reply::Configured(vec![signed()])),
@@ -595,7 +601,10 @@ pub fn calls() -> Vec<(Request, Reply)> {
             Reply::Snapshots(wire::Page { items: vec![snapshot], more: true }),
         ),
         (wire::Submit { records: vec![signed()] }.into(), Reply::Submitted(())),
-        (wire::PutRelease { token: token_id, value: RELEASE, expires: UnixMillis(5) }.into(), Reply::PuttedRelease(())),
+        (
+            wire::PutRelease { token: token_id, value: RELEASE, expires: UnixMillis(5) }.into(),
+            Reply::EnrollmentSecretStored(()),
+        ),
         (wire::Status {}.into(), Reply::StatusIs(status)),
         (
             wire::ListClients { after: Some(ClientId([0x31; 16])) }.into(),
@@ -606,7 +615,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
                 .into(),
             Reply::Records(wire::Page { items: vec![signed()], more: false }),
         ),
-        (wire::Raft { to: 7, message: vec![1, 2, 3] }.into(), Reply::Rafted(vec![4, 5])),
+        (wire::Raft { to: 7, message: vec![1, 2, 3] }.into(), Reply::RaftResponse(vec![4, 5])),
         (wire::Propose { commands: entry().commands }.into(), Reply::Proposed(decision)),
         (wire::ReadIndex {}.into(), Reply::ReadIndexIs(258)),
         (wire::Push { records: vec![signed()] }.into(), Reply::Pushed(())),
@@ -619,14 +628,14 @@ pub fn calls() -> Vec<(Request, Reply)> {
         (wire::Survey { repository }.into(), Reply::Surveyed(lease().view)),
         (wire::Report { repository, objects: vec![key] }.into(), Reply::Reported(vec![key])),
         (wire::Recall { voter: 7 }.into(), Reply::Recalled(Some(wire::Promise { term: 2, candidate: 7, index: 258 }))),
-        (wire::Found { charter: charter() }.into(), Reply::Founded(3)),
+        (wire::Found { charter: charter() }.into(), Reply::RebuildBegun(3)),
         (wire::Import { from: 3, items: items() }.into(), Reply::Imported(10)),
         (wire::Inspect {}.into(), Reply::Inspected(inspection())),
         (wire::ListAudit { after: 3 }.into(), Reply::Audit(wire::Page { items: audit(), more: true })),
         (wire::Watch { seen: wire::Watch::edition(&[signed()]) }.into(), Reply::Watched(Some(vec![signed()]))),
         (
             wire::Speak {}.into(),
-            Reply::Speaks(wire::Speech {
+            Reply::Versions(wire::SupportedVersions {
                 levels: Levels { first: 1, last: 2 },
                 active: Some(1),
                 statement: Some(statement()),
@@ -634,7 +643,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         ),
         (
             wire::Examine {}.into(),
-            Reply::Examined(wire::Examination {
+            Reply::Diagnostics(wire::NodeDiagnostics {
                 disk: Some(wire::DiskRoom { place: "/var/lib/nuthatch".into(), free: 1 << 30, total: 1 << 35 }),
                 unreachable: vec![wire::Unreachable { storage: "main".into(), why: "no answer".into() }],
             }),
@@ -644,10 +653,10 @@ pub fn calls() -> Vec<(Request, Reply)> {
         (wire::Moved { to: "192.0.2.9:7300".into() }.into(), Reply::Noted(())),
         (
             wire::Appear { presence: presence() }.into(),
-            Reply::Appeared(Company { others: vec![machine()], at_work: true }),
+            Reply::PresenceRecorded(Company { others: vec![machine()], at_work: true }),
         ),
         (wire::Separate { separation: separation() }.into(), Reply::Separated(enrollment())),
-        (wire::Keep { keeper: KeeperKey([0x91; 32]) }.into(), Reply::Kept(())),
+        (wire::Keep { keeper: KeeperKey([0x91; 32]) }.into(), Reply::KeeperKeyStored(())),
         (
             wire::ListAttests { after: Some((ClientId([0x31; 16]), repository)), lacking: true }.into(),
             Reply::Attests(wire::Page {

@@ -21,7 +21,7 @@ use protocol::{
     record::{Keyset, Orchestrator, Record},
     replicated::Severity,
     time::UnixMillis,
-    wire::{BackupStatus, ClientStatus, Examination, Health, Inspection, NodeStatus, Speech},
+    wire::{BackupStatus, ClientStatus, Health, Inspection, NodeDiagnostics, NodeStatus, SupportedVersions},
 };
 
 pub use self::finding::{Finding, Findings, Kind, Verdict};
@@ -66,9 +66,9 @@ pub struct Answers {
     /// Its version, its readiness and the state of the ledger backup.
     pub inspections: Vec<Result<Inspection, Failure>>,
     /// The cluster versions that it supports.
-    pub speeches: Vec<Result<Speech, Failure>>,
+    pub speeches: Vec<Result<SupportedVersions, Failure>>,
     /// Its disk space and the storages that it cannot reach. Older versions do not report these.
-    pub examinations: Vec<Result<Examination, Failure>>,
+    pub examinations: Vec<Result<NodeDiagnostics, Failure>>,
 }
 
 impl Answers {

@@ -123,7 +123,7 @@ fn without(silent: &[usize]) -> Findings {
 /// What all who answer say of themselves, if they are well.
 fn answers(roster: &Roster) -> Answers {
     let disk = DiskRoom { place: "/var/lib/nuthatch".into(), free: 20 << 30, total: 40 << 30 };
-    let examination = Examination { disk: Some(disk), unreachable: vec![] };
+    let examination = NodeDiagnostics { disk: Some(disk), unreachable: vec![] };
     Answers {
         inspections: inspections(roster),
         speeches: speeches(roster),
@@ -132,7 +132,7 @@ fn answers(roster: &Roster) -> Answers {
 }
 
 /// What is found if these examinations say otherwise.
-fn examine(change: impl Fn(usize, &mut Examination)) -> Findings {
+fn examine(change: impl Fn(usize, &mut NodeDiagnostics)) -> Findings {
     let roster = well();
     let mut answers = answers(&roster);
     for (place, seen) in answers.examinations.iter_mut().enumerate() {
@@ -199,8 +199,8 @@ fn inspections(roster: &Roster) -> Vec<Result<Inspection, Failure>> {
 }
 
 /// All who answer speak the level of the log, and no more.
-fn speeches(roster: &Roster) -> Vec<Result<Speech, Failure>> {
-    let speech = Speech { levels: Levels { first: 1, last: 2 }, active: Some(2), statement: None };
+fn speeches(roster: &Roster) -> Vec<Result<SupportedVersions, Failure>> {
+    let speech = SupportedVersions { levels: Levels { first: 1, last: 2 }, active: Some(2), statement: None };
     roster.nodes.iter().map(|(_, status)| status.clone().map(|_| speech.clone())).collect()
 }
 
@@ -209,7 +209,7 @@ fn speaking(active: u8, last: [u8; 3]) -> Findings {
     let roster = well();
     let speech = |last| match last {
         0 => Err(Failure::retry("no answer")),
-        last => Ok(Speech { levels: Levels { first: 1, last }, active: Some(active), statement: None }),
+        last => Ok(SupportedVersions { levels: Levels { first: 1, last }, active: Some(active), statement: None }),
     };
     look(&roster, &Answers { speeches: last.map(speech).into(), ..answers(&roster) }, UnixMillis(NOW))
 }

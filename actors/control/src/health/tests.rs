@@ -41,7 +41,7 @@ impl World {
 
     fn tell(&mut self, hour: u64, report: ClientReport) {
         let report = Box::new(ClientReport { agent: "nuthatch/1.2.0".into(), ..report });
-        apply(&mut self.ledger, hour * HOUR, Command::Tell { client: client(0), report }).unwrap();
+        apply(&mut self.ledger, hour * HOUR, Command::RecordRuns { client: client(0), report }).unwrap();
     }
 
     fn health(&self, hour: u64) -> Option<Health> {

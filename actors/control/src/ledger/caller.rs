@@ -21,7 +21,7 @@ impl Ledger {
         let authority = self.client_by_key(key).ok_or_else(replaced)?.authority;
         Ok(match authority == FIRST || self.level() < levels::FLEET {
             true => command,
-            false => Command::Under { authority, command: Blob(codec::encode(&command)) },
+            false => Command::UseKeyCertificate { authority, command: Blob(codec::encode(&command)) },
         })
     }
 

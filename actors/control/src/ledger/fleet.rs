@@ -184,7 +184,7 @@ impl Ledger {
                     (open.over, open.told) = (Some(now), Vec::new());
                 }
             }
-            AlertChange::Told { key, entry, over, target } => {
+            AlertChange::Notified { key, entry, over, target } => {
                 let is_news = |alert: &Alert| {
                     (alert.entry, alert.over.is_some()) == (*entry, *over) && !alert.told.contains(target)
                 };

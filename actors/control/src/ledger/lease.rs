@@ -61,7 +61,7 @@ pub struct OpenLease {
     pub sequence: u64,
 }
 
-/// What a client asks for when it asks for a lease: see `Command::Grant`.
+/// What a client asks for when it asks for a lease: see `Command::GrantLease`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Wish<'a> {
     pub client: &'a ClientId,

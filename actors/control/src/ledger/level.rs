@@ -101,10 +101,10 @@ impl Ledger {
             matches!(
                 command,
                 Command::NoteBackup { .. }
-                    | Command::Attest { .. }
-                    | Command::Tell { .. }
-                    | Command::Alert { .. }
-                    | Command::Measure { .. }
+                    | Command::RecordAttest { .. }
+                    | Command::RecordRuns { .. }
+                    | Command::UpdateAlerts { .. }
+                    | Command::RecordUsage { .. }
                     | Command::Prune { step: PruneStep::Progress(_), .. }
             )
         };
@@ -115,7 +115,7 @@ impl Ledger {
 
     /// Refuses a command of a level that is not reached.
     pub(super) fn check_level(&self, command: &Command) -> Result<(), Failure> {
-        if matches!(command, Command::Raise { .. }) || command.level() <= self.level() {
+        if matches!(command, Command::RaiseVersion { .. }) || command.level() <= self.level() {
             return Ok(());
         }
         Err(Failure::invalid(format!(

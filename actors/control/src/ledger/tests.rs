@@ -33,7 +33,7 @@ fn code(outcome: Outcome) -> Code {
 }
 
 fn admit(ledger: &mut Ledger, record: &protocol::record::Record) -> Outcome {
-    apply(ledger, 1, Command::Admit { keyset: record.signed().clone() })
+    apply(ledger, 1, Command::AdmitKeyset { keyset: record.signed().clone() })
 }
 
 #[test]
@@ -56,10 +56,10 @@ fn only_the_root_signs_keysets() {
     damaged[0].head.body[40] ^= 1;
     damaged[1].body.0[40] ^= 1;
     for keyset in damaged {
-        assert_eq!(code(apply(&mut ledger, 1, Command::Admit { keyset })), Code::Denied);
+        assert_eq!(code(apply(&mut ledger, 1, Command::AdmitKeyset { keyset })), Code::Denied);
     }
     let no_keyset = terms_record(ROOT, 2, terms(1, 1, 10));
-    assert_eq!(code(apply(&mut ledger, 1, Command::Admit { keyset: no_keyset })), Code::Invalid);
+    assert_eq!(code(apply(&mut ledger, 1, Command::AdmitKeyset { keyset: no_keyset })), Code::Invalid);
 }
 
 #[test]
@@ -68,8 +68,8 @@ fn what_comes_back_damaged_is_not_taken_for_missing() {
     let doubt = missing(object(grant(&mut ledger, 0, 1).id, 1));
     for is_missing in [true, false] {
         let objects = vec![Doubt { is_missing, ..doubt }];
-        let command = Command::Doubt { repository: repository(1), domain: DOMAIN, objects };
-        assert_eq!(apply(&mut ledger, 1, command), Ok(Applied::Doubted(1)), "it was in doubt already");
+        let command = Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects };
+        assert_eq!(apply(&mut ledger, 1, command), Ok(Applied::SuspectMarked(1)), "it was in doubt already");
         assert_eq!(ledger.reuse(&repository(1), &DOMAIN).unwrap().is_damaged(&doubt.key), !is_missing);
     }
 }
@@ -156,7 +156,7 @@ fn welcomes_are_counted_once_for_each_client_of_a_token() {
     for number in 1..=2 {
         apply(&mut ledger, 1, redeem(signed.clone(), redemption(1, keys(number), "x"))).unwrap();
     }
-    let acknowledge = |number, of| Command::Acknowledge { client: client(number), token: token(of) };
+    let acknowledge = |number, of| Command::AcknowledgeToken { client: client(number), token: token(of) };
     for _ in 0..3 {
         assert_eq!(apply(&mut ledger, 1, acknowledge(1, 1)), Ok(Applied::Acknowledged));
         assert_eq!((ledger.welcomed(&token(1)), ledger.is_welcomed(&client(2))), (1, false));
@@ -291,7 +291,7 @@ fn a_new_lease_fences_the_old_one_of_its_repository() {
 #[test]
 fn leases_of_one_entry_have_different_ids() {
     let mut ledger = enrolled(2);
-    let grants = [(0, 1, 1), (0, 2, 2), (1, 1, 3), (0, 1, 4)].map(|(number, place, attempt)| Command::Grant {
+    let grants = [(0, 1, 1), (0, 2, 2), (1, 1, 3), (0, 1, 4)].map(|(number, place, attempt)| Command::GrantLease {
         client: client(number),
         repository: repository(place),
         lineage: lineage(0),
@@ -408,7 +408,7 @@ fn each_lineage_builds_on_its_own_newest_snapshot() {
     let (home, etc) = (lineage(1), lineage(2));
     let grant = |ledger: &mut Ledger, lineage| {
         let mut command = fresh_grant(ledger, 0, 1);
-        if let Command::Grant { lineage: of, .. } = &mut command {
+        if let Command::GrantLease { lineage: of, .. } = &mut command {
             *of = lineage;
         }
         match apply(ledger, 0, command) {
@@ -434,7 +434,7 @@ fn each_lineage_builds_on_its_own_newest_snapshot() {
 fn a_lease_is_closed_once_by_its_owner() {
     let mut ledger = enrolled(2);
     let lease = grant(&mut ledger, 0, 1);
-    let close = |number, lease| Command::Close { client: client(number), lease };
+    let close = |number, lease| Command::CloseLease { client: client(number), lease };
     assert_eq!(code(apply(&mut ledger, 1, close(1, lease.id))), Code::Denied);
     assert_eq!(apply(&mut ledger, 1, close(0, lease.id)), Ok(Applied::Closed));
     assert_eq!(apply(&mut ledger, 1, close(0, lease.id)), Ok(Applied::Closed), "idempotent");
@@ -455,13 +455,13 @@ fn an_attempt_at_a_lease_has_one_answer() {
     assert_eq!(apply(&mut ledger, 1, first.clone()), Ok(granted.clone()), "the same lease, and not another");
     let Applied::Granted(lease) = granted else { panic!("{granted:?}") };
     let other_lineage = match first.clone() {
-        Command::Grant { client, repository, attempt, after, .. } => {
-            Command::Grant { client, repository, lineage: lineage(7), attempt, after }
+        Command::GrantLease { client, repository, attempt, after, .. } => {
+            Command::GrantLease { client, repository, lineage: lineage(7), attempt, after }
         }
         other => other,
     };
     assert_eq!(code(apply(&mut ledger, 1, other_lineage)), Code::Invalid);
-    let close = Command::Close { client: client(0), lease: lease.id };
+    let close = Command::CloseLease { client: client(0), lease: lease.id };
     apply(&mut ledger, 1, close).unwrap();
     assert_eq!(code(apply(&mut ledger, 1, first.clone())), Code::Fenced, "it is over, and another may be asked for");
     // A repetition that comes late fences nobody, for as long as it is remembered.
@@ -476,13 +476,13 @@ fn an_attempt_at_a_lease_has_one_answer() {
 fn a_lease_that_follows_another_is_refused_once_someone_came_between() {
     let mut ledger = enrolled(1);
     let follow = |ledger: &Ledger, lease: &protocol::replicated::Lease| match fresh_grant(ledger, 0, 1) {
-        Command::Grant { client, repository, lineage, attempt, .. } => {
-            Command::Grant { client, repository, lineage, attempt, after: Some(lease.id) }
+        Command::GrantLease { client, repository, lineage, attempt, .. } => {
+            Command::GrantLease { client, repository, lineage, attempt, after: Some(lease.id) }
         }
         other => other,
     };
     let mine = grant(&mut ledger, 0, 1);
-    apply(&mut ledger, 1, Command::Close { client: client(0), lease: mine.id }).unwrap();
+    apply(&mut ledger, 1, Command::CloseLease { client: client(0), lease: mine.id }).unwrap();
     let command = follow(&ledger, &mine);
     let Ok(Applied::Granted(mine)) = apply(&mut ledger, 1, command) else { panic!("nobody came between") };
     let theirs = grant(&mut ledger, 0, 1);
@@ -491,7 +491,7 @@ fn a_lease_that_follows_another_is_refused_once_someone_came_between() {
         let command = follow(&ledger, &mine);
         assert_eq!(code(apply(&mut ledger, 1, command)), Code::Superseded);
         assert_eq!(ledger.ended(&client(0), &mine.id).code, Code::Superseded);
-        apply(&mut ledger, 1, Command::Close { client: client(0), lease: theirs.id }).unwrap();
+        apply(&mut ledger, 1, Command::CloseLease { client: client(0), lease: theirs.id }).unwrap();
     }
     assert_eq!(ledger.ended(&client(0), &theirs.id).code, Code::Fenced);
 }
@@ -502,7 +502,7 @@ fn leases_that_left_something_are_named_until_a_commit() {
     let first = grant(&mut ledger, 0, 1);
     assert!(first.view.left.is_empty());
     let second = grant(&mut ledger, 0, 1);
-    apply(&mut ledger, 1, Command::Close { client: client(0), lease: second.id }).unwrap();
+    apply(&mut ledger, 1, Command::CloseLease { client: client(0), lease: second.id }).unwrap();
     let third = grant(&mut ledger, 0, 1);
     assert_eq!(third.view.left, [first.id, second.id]);
     assert!(grant(&mut ledger, 0, 2).view.left.is_empty(), "another repository is another matter");
@@ -562,7 +562,7 @@ fn golden_ledger() {
     let lease = grant(&mut ledger, 0, 1);
     apply(&mut ledger, 2, Command::Commit { client: client(0), commit: commit_of(&lease, false) }).unwrap();
     let objects = vec![missing_segment(object(lease.id, 1))];
-    apply(&mut ledger, 3, Command::Doubt { repository: repository(1), domain: DOMAIN, objects }).unwrap();
+    apply(&mut ledger, 3, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
     grant(&mut ledger, 0, 1);
     let stored = Stored::new(&ledger);
     assert_eq!(

@@ -309,9 +309,10 @@ impl DomainStore {
     /// Puts objects in doubt.
     pub async fn doubt(&self, objects: &[Doubt]) -> Result<(), Failure> {
         for some in objects.chunks(limits::DOUBTS_AT_ONCE) {
-            let command = Command::Doubt { repository: self.repository, domain: self.domain, objects: some.to_vec() };
+            let command =
+                Command::MarkSuspect { repository: self.repository, domain: self.domain, objects: some.to_vec() };
             match self.log().propose(command).await? {
-                Applied::Doubted(_) => {}
+                Applied::SuspectMarked(_) => {}
                 other => return Err(unexpected(&other)),
             }
         }
@@ -322,9 +323,9 @@ impl DomainStore {
     pub async fn end_doubt(&self, objects: &[ObjectKey]) -> Result<(), Failure> {
         for some in objects.chunks(limits::DOUBTS_AT_ONCE) {
             let command =
-                Command::EndDoubt { repository: self.repository, domain: self.domain, objects: some.to_vec() };
+                Command::ClearSuspect { repository: self.repository, domain: self.domain, objects: some.to_vec() };
             match self.log().propose(command).await? {
-                Applied::DoubtEnded => {}
+                Applied::SuspectCleared => {}
                 other => return Err(unexpected(&other)),
             }
         }
@@ -338,7 +339,7 @@ impl Publisher {
         let store = DomainStore::open(context, repository, domain)?;
         let claim = match store.reuse(Reuse::claim).flatten() {
             Some((claim, node)) if node == context.me => claim,
-            _ => match context.log.propose(Command::Claim { node: context.me, repository, domain }).await? {
+            _ => match context.log.propose(Command::ClaimPublisher { node: context.me, repository, domain }).await? {
                 Applied::Claimed(claim) => claim,
                 other => return Err(unexpected(&other)),
             },
@@ -361,7 +362,7 @@ impl Publisher {
     }
 
     pub async fn publish(&self, publication: Publication) -> Result<(), Failure> {
-        match self.log().propose(Command::Publish { publication }).await? {
+        match self.log().propose(Command::PublishSegments { publication }).await? {
             Applied::Published => Ok(()),
             other => Err(unexpected(&other)),
         }

@@ -261,7 +261,7 @@ impl Watch {
 
     async fn decide(&self, changes: &[AlertChange]) -> Result<(), Failure> {
         for some in changes.chunks(limits::ALERT_CHANGES_MAX) {
-            self.context.log.propose(Command::Alert { changes: some.to_vec() }).await?;
+            self.context.log.propose(Command::UpdateAlerts { changes: some.to_vec() }).await?;
         }
         Ok(())
     }

@@ -204,7 +204,7 @@ impl Work {
         let came = || indexed() != before || !is_settled && store.is_settled();
         loop {
             found.again = (found.again || came()) && !found.lacking.is_empty();
-            let attest = Command::Attest { client: *client, repository: *repository, attest: found.clone() };
+            let attest = Command::RecordAttest { client: *client, repository: *repository, attest: found.clone() };
             match self.context.log.propose(attest).await? {
                 Applied::Attested => {}
                 other => return Err(unexpected(&other)),

@@ -141,7 +141,7 @@ async fn handle_failure(context: &Context, key: DomainKey, task: PruneTask, memo
     let ended = async {
         if let PruneTask::Measure(request, _) = task {
             let measurement = Measurement::Domain { request, result: Err(failure.message.clone()) };
-            context.log.propose(Command::Measure { repository: key.0, domain: key.1, measurement }).await?;
+            context.log.propose(Command::RecordUsage { repository: key.0, domain: key.1, measurement }).await?;
             return Ok(true);
         }
         let activity = Activity::default();

@@ -54,7 +54,7 @@ async fn answering(context: &Context) -> BTreeSet<NodeId> {
 }
 
 /// What the others say that they speak, as far as they answer.
-async fn speeches(context: &Context) -> Vec<(NodeId, wire::Speech)> {
+async fn speeches(context: &Context) -> Vec<(NodeId, wire::SupportedVersions)> {
     let calls = context.peers.others().into_iter().map(|other| async move {
         let answer = context.peers.call(other.id(), wire::Speak {}, PASS_ON_PATIENCE).await;
         answer.ok().map(|speech| (other.id(), speech))
@@ -90,7 +90,7 @@ async fn raise_once(context: &Context) -> Result<(), Failure> {
         return Ok(());
     }
     let statements = roster.values().filter_map(|node| statements.remove(node)).collect();
-    context.log.propose(Command::Raise { level, statements }).await?;
+    context.log.propose(Command::RaiseVersion { level, statements }).await?;
     tracing::info!(level, "raised the cluster version, because all orchestrators support it");
     Ok(())
 }

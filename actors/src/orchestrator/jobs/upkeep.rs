@@ -152,7 +152,7 @@ impl State {
         let commands: Vec<Command> = {
             let (now, ledger) = (self.context.log.time(), self.context.log.ledger().read());
             let overdue = now.into_iter().flat_map(|now| ledger.overdue_leases(now)).take(CLOSES_MAX);
-            overdue.map(|lease| Command::Close { client: lease.client, lease: lease.id }).collect()
+            overdue.map(|lease| Command::CloseLease { client: lease.client, lease: lease.id }).collect()
         };
         if let Err(failure) = self.context.log.admit_newest(self.context.records.set()).await {
             tracing::warn!(%failure, "cannot commit the newest keyset");

@@ -259,7 +259,7 @@ impl Census {
         for measurement in parts {
             context
                 .log
-                .propose(Command::Measure { repository: store.repository, domain: store.domain, measurement })
+                .propose(Command::RecordUsage { repository: store.repository, domain: store.domain, measurement })
                 .await?;
         }
         Ok(())

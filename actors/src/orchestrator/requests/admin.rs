@@ -208,7 +208,7 @@ pub async fn with_full_storages(context: &Context, mut inspection: wire::Inspect
 }
 
 /// Looks at this node's disk, and at every storage's marker. Whether they take anything the next backup of the ledger shows.
-pub async fn examine(context: &Context) -> wire::Examination {
+pub async fn examine(context: &Context) -> wire::NodeDiagnostics {
     context.backups_asked.store(true, Ordering::Relaxed);
     let disk = context.env.disk.clone();
     let room = run_blocking(&*context.env.blocking, move || disk.room()).await.ok();
@@ -219,7 +219,7 @@ pub async fn examine(context: &Context) -> wire::Examination {
         Some(wire::Unreachable { storage: storage.name, why })
     });
     let looks: Vec<_> = stream::iter(looks).buffered(STORAGES_AT_A_TIME).collect().await;
-    wire::Examination {
+    wire::NodeDiagnostics {
         disk: room.map(|room| wire::DiskRoom { place: place(), free: room.free, total: room.total }),
         unreachable: looks.into_iter().flatten().collect(),
     }

@@ -223,8 +223,8 @@ impl Look {
         let is_missing = doubts.iter().any(|doubt| doubt.is_missing && is_shared(&doubt.key));
         let (log, (repository, domain)) = (&self.context.log, self.place);
         let epoch = log.ledger().read().reuse(&repository, &domain).map_or(0, |reuse| reuse.epoch());
-        match log.propose(Command::Doubt { repository, domain, objects: doubts }).await? {
-            Applied::Doubted(now) => Ok((bad, is_missing && now > epoch)),
+        match log.propose(Command::MarkSuspect { repository, domain, objects: doubts }).await? {
+            Applied::SuspectMarked(now) => Ok((bad, is_missing && now > epoch)),
             other => Err(unexpected(&other)),
         }
     }

@@ -42,7 +42,7 @@ pub async fn policies(context: &Context) -> Result<wire::PolicyBase, Failure> {
 pub async fn amend(context: &Context, call: wire::Amend) -> Result<(), Failure> {
     // Its author may have become an admin just now.
     context.log.admit_newest(context.records.set()).await?;
-    decide(context, Command::Amend { after: call.after, index: call.index }).await?;
+    decide(context, Command::AmendPolicies { after: call.after, index: call.index }).await?;
     let records = context.serve_decided().await?.into_iter().collect();
     context.peers.tell_all(wire::Push { records }).await;
     Ok(())
@@ -71,7 +71,7 @@ pub async fn tell(context: &Context, caller: &Caller<'_>, call: wire::Tell) -> R
     if known.is_some_and(|at| context.now() < at.plus_secs(REPORT_SECS)) {
         return Ok(());
     }
-    caller.propose(context, Command::Tell { client, report: call.report }).await.map(drop)
+    caller.propose(context, Command::RecordRuns { client, report: call.report }).await.map(drop)
 }
 
 /// Has the log keep an order of the caller.
@@ -82,7 +82,7 @@ pub async fn put_order(context: &Context, caller: &Caller<'_>, call: wire::PutOr
     let person =
         context.records.set().read().winner(&Subject::Person(caller.incoming.caller)).map(|word| word.signed().clone());
     context.log.admit_newest(context.records.set()).await?;
-    decide(context, Command::Order { order: call.order, person }).await?;
+    decide(context, Command::AddOrder { order: call.order, person }).await?;
     context.tell_fleet();
     Ok(())
 }

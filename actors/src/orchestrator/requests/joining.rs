@@ -53,7 +53,7 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
         // A partition has left another keyset here than the log has. That one counts.
         _ => {}
     }
-    match context.log.propose(Command::Redeem { terms, redemption: call.redemption }).await? {
+    match context.log.propose(Command::RedeemToken { terms, redemption: call.redemption }).await? {
         Applied::Redeemed(mut enrollment) => {
             if context.records.set().read().shares_name(&context.log.ledger().read(), &enrollment) {
                 enrollment.more.set(Enrollment::NAME_IN_USE, &());
@@ -85,7 +85,7 @@ pub fn release(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result
 
 pub async fn acknowledge(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result<(), Failure> {
     let client = caller.client()?;
-    match context.log.propose(Command::Acknowledge { client, token }).await? {
+    match context.log.propose(Command::AcknowledgeToken { client, token }).await? {
         Applied::Acknowledged => Ok(()),
         other => Err(unexpected(&other)),
     }

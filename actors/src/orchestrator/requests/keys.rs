@@ -31,7 +31,7 @@ pub async fn deposit(context: &Context, caller: &Caller<'_>, call: wire::Deposit
         Some(news) if news.custody.escrow.is_some_and(|key| Some(key) != escrow_of(context, &news.client)) => {
             Err(Failure::invalid("the domain's escrow key has changed"))
         }
-        Some(_) => match decide(context, Command::Deposit { deposition: call.deposition }).await? {
+        Some(_) => match decide(context, Command::DepositKeyRing { deposition: call.deposition }).await? {
             Applied::Deposited => Ok(()),
             other => Err(unexpected(&other)),
         },
@@ -99,8 +99,8 @@ pub async fn succeed(context: &Context, caller: &Caller<'_>, call: wire::Succeed
         probe::sometimes("a machine takes a client's place again, with the same keys");
         return Ok(enrollment);
     }
-    match decide(context, Command::Succeed { succession: call.succession }).await? {
-        Applied::Succeeded(enrollment) => Ok(enrollment),
+    match decide(context, Command::ReplaceKeys { succession: call.succession }).await? {
+        Applied::KeysReplaced(enrollment) => Ok(enrollment),
         other => Err(unexpected(&other)),
     }
 }
@@ -131,7 +131,7 @@ pub fn secrets(context: &Context, caller: &Caller<'_>) -> Result<wire::LaterSecr
 pub async fn rotate(context: &Context, call: wire::Rotate) -> Result<SignedRecord, Failure> {
     // Its author may have become an admin just now.
     context.log.admit_newest(context.records.set()).await?;
-    match decide(context, Command::Rotate { secrets: call.secrets }).await? {
+    match decide(context, Command::RotateSecrets { secrets: call.secrets }).await? {
         Applied::Rotated(newest) => Ok(newest),
         other => Err(unexpected(&other)),
     }
@@ -139,8 +139,8 @@ pub async fn rotate(context: &Context, call: wire::Rotate) -> Result<SignedRecor
 
 /// Begins, renews or ends a share.
 pub async fn put_share(context: &Context, call: wire::PutShare) -> Result<(), Failure> {
-    match decide(context, Command::Offer { offer: call.offer }).await? {
-        Applied::Offered => Ok(()),
+    match decide(context, Command::UpdateShare { offer: call.offer }).await? {
+        Applied::ShareUpdated => Ok(()),
         other => Err(unexpected(&other)),
     }
 }

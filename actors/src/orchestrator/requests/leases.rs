@@ -29,7 +29,7 @@ pub async fn grant(
     checked(context, || check_version(context, &client, &call.repository)).await?;
     checked(context, || check_quota(context, &client)).await?;
     let wire::Grant { repository, lineage, attempt, after } = call;
-    match caller.propose(context, Command::Grant { client, repository, lineage, attempt, after }).await? {
+    match caller.propose(context, Command::GrantLease { client, repository, lineage, attempt, after }).await? {
         Applied::Granted(lease) => Ok(lease),
         other => Err(unexpected(&other)),
     }
@@ -60,7 +60,7 @@ fn check_quota(context: &Context, client: &ClientId) -> Result<(), Failure> {
 
 pub async fn close(context: &Context, caller: &Caller<'_>, call: wire::Close) -> Result<(), Failure> {
     let client = caller.client()?;
-    match context.log.propose(Command::Close { client, lease: call.lease }).await? {
+    match context.log.propose(Command::CloseLease { client, lease: call.lease }).await? {
         Applied::Closed => Ok(()),
         other => Err(unexpected(&other)),
     }
@@ -68,15 +68,15 @@ pub async fn close(context: &Context, caller: &Caller<'_>, call: wire::Close) ->
 
 pub async fn appear(context: &Context, caller: &Caller<'_>, call: wire::Appear) -> Result<Company, Failure> {
     let client = caller.client()?;
-    match caller.propose(context, Command::Appear { client, presence: call.presence }).await? {
-        Applied::Appeared(company) => Ok(company),
+    match caller.propose(context, Command::RecordPresence { client, presence: call.presence }).await? {
+        Applied::PresenceRecorded(company) => Ok(company),
         other => Err(unexpected(&other)),
     }
 }
 
 pub async fn separate(context: &Context, caller: &Caller<'_>, call: wire::Separate) -> Result<Enrollment, Failure> {
     let client = caller.client()?;
-    match caller.propose(context, Command::Separate { client, separation: call.separation }).await? {
+    match caller.propose(context, Command::SeparateClone { client, separation: call.separation }).await? {
         Applied::Separated(enrollment) => Ok(enrollment),
         other => Err(unexpected(&other)),
     }

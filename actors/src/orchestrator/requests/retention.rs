@@ -61,7 +61,7 @@ pub async fn mark(context: &Context, caller: &Caller<'_>, call: wire::MarkSnapsh
     }
     let person = context.records.set().read().winner(&Subject::Person(key)).map(|record| record.signed().clone());
     context.log.admit_newest(context.records.set()).await?;
-    decide(context, Command::Mark { statement: call.statement, person }).await.map(drop)
+    decide(context, Command::MarkSnapshots { statement: call.statement, person }).await.map(drop)
 }
 
 /// Commits an admin's statement about pruning, unless the storage is not fit for it.

@@ -62,8 +62,8 @@ pub async fn keep(context: &Context, caller: &Caller<'_>, call: wire::Keep) -> R
     if context.log.ledger().read().keepers(&client).contains(&call.keeper) {
         return Ok(());
     }
-    match caller.propose(context, Command::Keep { client, keeper: call.keeper }).await? {
-        Applied::Kept => Ok(()),
+    match caller.propose(context, Command::StoreKeeperKey { client, keeper: call.keeper }).await? {
+        Applied::KeeperKeyStored => Ok(()),
         other => Err(unexpected(&other)),
     }
 }

@@ -157,10 +157,10 @@ impl Backups {
             more: Default::default(),
         };
         let mut ledger = Ledger::new(self.cluster(), self.root.public(), 0);
-        let found = Command::Found { charter: charter.sign(&self.root) };
+        let found = Command::BeginRebuild { charter: charter.sign(&self.root) };
         let places = (0..).step_by(limits::IMPORT_ITEMS_MAX);
         let imports = places.zip(items.chunks(limits::IMPORT_ITEMS_MAX));
-        let imports = imports.map(|(from, items)| Command::Import { from, items: items.to_vec() });
+        let imports = imports.map(|(from, items)| Command::ImportItems { from, items: items.to_vec() });
         for (index, command) in (1..).zip(std::iter::once(found).chain(imports)) {
             for outcome in ledger.apply(index, &Entry { at: None, commands: vec![command] }) {
                 outcome.map_err(|error| trouble("the ledger that is made up", &error))?;

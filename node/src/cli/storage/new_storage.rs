@@ -128,7 +128,7 @@ pub fn name_taken(storage: &Storage) -> CliError {
 async fn refuse_if_alive(session: &OperatorSession, storage: &Storage) -> Result<(), CliError> {
     let roster = session.operator.roster().await?;
     let seen = session.operator.ask_each(&roster, wire::Examine {}).await;
-    let reaches = |seen: &wire::Examination| seen.unreachable.iter().all(|one| one.storage != storage.name);
+    let reaches = |seen: &wire::NodeDiagnostics| seen.unreachable.iter().all(|one| one.storage != storage.name);
     if !seen.iter().flatten().any(reaches) {
         return Ok(());
     }

@@ -109,15 +109,15 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
 }
 
 pub fn commands() -> Vec<(&'static str, Command)> {
-    let told = AlertChange::Told { key: KEY, entry: 5, over: true, target: "ops".into() };
+    let told = AlertChange::Notified { key: KEY, entry: 5, over: true, target: "ops".into() };
     let changes = vec![AlertChange::Holds(condition()), AlertChange::Over(KEY), told, AlertChange::Forget(KEY)];
-    let tell = Command::Tell { client: CLIENT, report: Box::new(report()) };
+    let tell = Command::RecordRuns { client: CLIENT, report: Box::new(report()) };
     vec![
-        ("Under", Command::Under { authority: 2, command: Blob(codec::encode(&tell)) }),
-        ("Amend", Command::Amend { after: Some(KEY), index: record() }),
+        ("Under", Command::UseKeyCertificate { authority: 2, command: Blob(codec::encode(&tell)) }),
+        ("Amend", Command::AmendPolicies { after: Some(KEY), index: record() }),
         ("Tell", tell),
-        ("Order", Command::Order { order: record(), person: Some(record()) }),
-        ("Alert", Command::Alert { changes }),
+        ("Order", Command::AddOrder { order: record(), person: Some(record()) }),
+        ("Alert", Command::UpdateAlerts { changes }),
     ]
 }
 
@@ -141,8 +141,8 @@ pub fn calls() -> Vec<(Request, Reply)> {
             wire::ListAmendments { after: 1 }.into(),
             Reply::Amendments(page(wire::Amendment { entry: 2, at: UnixMillis(1), index: record() })),
         ),
-        (wire::Tell { report: Box::new(report()) }.into(), Reply::Told(())),
-        (wire::PutOrder { order: record() }.into(), Reply::PuttedOrder(())),
+        (wire::Tell { report: Box::new(report()) }.into(), Reply::RunsRecorded(())),
+        (wire::PutOrder { order: record() }.into(), Reply::OrderAdded(())),
         (wire::ListOrders { only: Some(ORDER), after: None }.into(), Reply::Orders(page(status))),
         (wire::ListAlerts { after: Some(KEY) }.into(), Reply::Alerts(page(alert))),
         (wire::TestAlert { target: "ops".into() }.into(), Reply::Tested(())),

@@ -86,20 +86,20 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
 pub fn commands() -> Vec<(&'static str, Command)> {
     let items = vec![Item::Tenure(CLIENT, tenure()), Item::Custody(CLIENT, custody())];
     vec![
-        ("Deposit", Command::Deposit { deposition: deposition() }),
-        ("Succeed", Command::Succeed { succession: succession() }),
-        ("Rotate", Command::Rotate { secrets: record() }),
-        ("Offer", Command::Offer { offer: offer() }),
-        ("Import of keys", Command::Import { from: 3, items }),
+        ("Deposit", Command::DepositKeyRing { deposition: deposition() }),
+        ("Succeed", Command::ReplaceKeys { succession: succession() }),
+        ("Rotate", Command::RotateSecrets { secrets: record() }),
+        ("Offer", Command::UpdateShare { offer: offer() }),
+        ("Import of keys", Command::ImportItems { from: 3, items }),
     ]
 }
 
 pub fn outcomes() -> Vec<(&'static str, Outcome)> {
     vec![
         ("Deposited", Ok(Applied::Deposited)),
-        ("Succeeded", Ok(Applied::Succeeded(enrollment()))),
+        ("Succeeded", Ok(Applied::KeysReplaced(enrollment()))),
         ("Rotated", Ok(Applied::Rotated(record()))),
-        ("Offered", Ok(Applied::Offered)),
+        ("Offered", Ok(Applied::ShareUpdated)),
     ]
 }
 
@@ -121,11 +121,11 @@ pub fn calls() -> Vec<(Request, Reply)> {
     vec![
         (wire::Deposit { deposition: deposition() }.into(), Reply::Deposited(())),
         (wire::FindClient { proof }.into(), Reply::FoundClient(Box::new(predecessor))),
-        (wire::Succeed { succession: succession() }.into(), Reply::Succeeded(enrollment())),
+        (wire::Succeed { succession: succession() }.into(), Reply::KeysReplaced(enrollment())),
         (wire::ListTenures { client: CLIENT, after: 1 }.into(), Reply::Tenures(tenures)),
         (wire::GetSecrets {}.into(), Reply::Secrets(secrets)),
         (wire::Rotate { secrets: record() }.into(), Reply::Rotated(record())),
-        (wire::PutShare { offer: offer() }.into(), Reply::PuttedShare(())),
+        (wire::PutShare { offer: offer() }.into(), Reply::ShareUpdated(())),
         (wire::ListShares {}.into(), Reply::Shares(wire::Shares { owner: CLIENT, offers: 3, shares: vec![share()] })),
     ]
 }

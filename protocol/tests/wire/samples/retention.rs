@@ -68,12 +68,12 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let expiry = Expiry { client: CLIENT, repository, policy: 1, expire: vec![2], restore: vec![3] };
     let measurement = Measurement::Domain { request: 1, result: Ok(Box::new(usage())) };
     vec![
-        ("Mark", Command::Mark { statement: marks(), person: None }),
-        ("Expire", Command::Expire { expiry }),
+        ("Mark", Command::MarkSnapshots { statement: marks(), person: None }),
+        ("Expire", Command::ExpireSnapshots { expiry }),
         ("OrderPrune", Command::OrderPrune { statement: order() }),
         ("BeginPrune", Command::BeginPrune { repository, domain }),
         ("Prune", Command::Prune { repository, domain, run: LEASE, step: PruneStep::Fence }),
-        ("Measure", Command::Measure { repository, domain, measurement }),
+        ("Measure", Command::RecordUsage { repository, domain, measurement }),
         (
             "Reindexed",
             Command::Reindexed { repository, domain, claim: LEASE, request: Some(LEASE), segments: vec![NAME] },

@@ -82,9 +82,10 @@ pub async fn as_orchestrator(env: &Env, peer: &Peer, own: SocketAddr) -> anyhow:
     }
     let signed = Signed::new(&Signer::from_seed(&[1; 32]), sign::RECORD, noise.to_vec());
     let forged = SignedRecord { head: Signed { author: PublicKey([1; 32]), ..signed }, body: Blob(noise.to_vec()) };
-    let close = Command::Close { client: ClientId([1; 16]), lease: LeaseId { incarnation: 1, index: 1 } };
-    let large =
-        Command::Admit { keyset: SignedRecord { body: Blob(vec![0; limits::ENTRY_BYTES_MAX]), ..forged.clone() } };
+    let close = Command::CloseLease { client: ClientId([1; 16]), lease: LeaseId { incarnation: 1, index: 1 } };
+    let large = Command::AdmitKeyset {
+        keyset: SignedRecord { body: Blob(vec![0; limits::ENTRY_BYTES_MAX]), ..forged.clone() },
+    };
     let probe = Probe { range: Prefix::ALL, fingerprint: Hash([0; 32]) };
     let calls: Vec<wire::Request> = vec![
         wire::Raft { to: 0, message: noise.to_vec() }.into(),

@@ -209,7 +209,7 @@ fn untruths(hand: &Hand, lease: Option<&Lease>, other: ClientId) -> Vec<wire::Re
         wire::Rotate { secrets: record.clone() }.into(),
         wire::Submit { records: vec![record.clone()] }.into(),
         wire::Push { records: vec![record] }.into(),
-        wire::Propose { commands: vec![Command::Close { client: other, lease: invented }] }.into(),
+        wire::Propose { commands: vec![Command::CloseLease { client: other, lease: invented }] }.into(),
         wire::Raft { to: 0, message: rng.array::<64>().to_vec() }.into(),
         wire::Found { charter: noise }.into(),
         wire::GetRecords::about(Vec::new()).into(),

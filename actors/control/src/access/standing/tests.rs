@@ -55,7 +55,7 @@ fn the_newest_keyset_counts_whichever_way_it_came() {
     let gone = [key(ADMINS[1]), key(ORCHESTRATORS[2])];
     let (mut by_gossip, mut by_log) = ((records(), enrolled(0)), (records(), enrolled(0)));
     by_gossip.0.insert(fewer.clone());
-    testing::apply(&mut by_log.1, 1, Command::Admit { keyset: fewer.signed().clone() }).unwrap();
+    testing::apply(&mut by_log.1, 1, Command::AdmitKeyset { keyset: fewer.signed().clone() }).unwrap();
     for key in gone {
         assert_ne!(standing(&records(), &enrolled(0), &key), Standing::Stranger);
         assert_eq!(standing(&by_gossip.0, &by_gossip.1, &key), Standing::Stranger);

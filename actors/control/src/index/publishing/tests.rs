@@ -14,7 +14,8 @@ fn reuse(ledger: &Ledger) -> &Reuse {
 }
 
 fn claim(ledger: &mut Ledger) -> LeaseId {
-    let command = Command::Claim { node: protocol::ids::NodeId([1; 16]), repository: repository(1), domain: DOMAIN };
+    let command =
+        Command::ClaimPublisher { node: protocol::ids::NodeId([1; 16]), repository: repository(1), domain: DOMAIN };
     match apply(ledger, 1, command) {
         Ok(Applied::Claimed(claim)) => claim,
         other => panic!("{other:?}"),
@@ -53,7 +54,7 @@ fn carry_out(ledger: &mut Ledger, claim: LeaseId, salt: &mut u8, rows_of_own: u6
         }
     };
     publication.segments = vec![NewSegment { name: object(claim, *salt), rows, first: 0, last: u32::MAX }];
-    assert_eq!(apply(ledger, 1, Command::Publish { publication }), Ok(Applied::Published));
+    assert_eq!(apply(ledger, 1, Command::PublishSegments { publication }), Ok(Applied::Published));
 }
 
 fn commit(ledger: &mut Ledger, number: u8) -> Vec<ObjectName> {
@@ -116,12 +117,12 @@ fn too_many_runs_are_merged_though_something_waits() {
 fn what_was_lost_before_it_was_published_is_made_up_for_first() {
     let mut ledger = enrolled(1);
     let segments = commit(&mut ledger, 0);
-    let doubt = Command::Doubt {
+    let doubt = Command::MarkSuspect {
         repository: repository(1),
         domain: DOMAIN,
         objects: segments.iter().copied().map(missing_segment).collect(),
     };
-    assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::Doubted(1)));
+    assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::SuspectMarked(1)));
     let (scope, lost) = (Some(client(0)), vec![(client(0), segments[0].lease)]);
     assert_eq!(
         next(reuse(&ledger), Trust::Strangers, &Aside::default(), Duration::ZERO),
@@ -134,8 +135,8 @@ fn what_could_not_be_read_holds_up_nothing_else() {
     let mut ledger = enrolled(2);
     let own = [0, 1].map(|number| (client(number), commit(&mut ledger, number)[0]));
     let doubt = missing_segment(own[0].1);
-    let doubt = Command::Doubt { repository: repository(1), domain: DOMAIN, objects: vec![doubt] };
-    assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::Doubted(1)));
+    let doubt = Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects: vec![doubt] };
+    assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::SuspectMarked(1)));
     let (lease, name) = (own[0].1.lease, own[1].1);
     let (lost, waits) = (Piece::Lost(own[0].0, lease), Piece::Own(own[1].0, name));
     let next = |aside: &Aside, secs| next(reuse(&ledger), Trust::Trusting, aside, Duration::from_secs(secs));

@@ -36,9 +36,9 @@ fn what_is_gone_is_told() {
     let (repository, doubt) = (repository(1), missing(name));
     let part = PartKey::Reuse(repository, DOMAIN, OfReuse::Doubted(of_object(&name)));
     let objects = vec![doubt];
-    assert!(changed_by(&mut ledger, Command::Doubt { repository, domain: DOMAIN, objects }).contains(&part));
+    assert!(changed_by(&mut ledger, Command::MarkSuspect { repository, domain: DOMAIN, objects }).contains(&part));
     let before = ledger.clone();
-    apply(&mut ledger, 50, Command::EndDoubt { repository, domain: DOMAIN, objects: vec![doubt.key] }).unwrap();
+    apply(&mut ledger, 50, Command::ClearSuspect { repository, domain: DOMAIN, objects: vec![doubt.key] }).unwrap();
     assert!(ledger.changed_since(Some(&before)).any(|(key, bytes)| (key, bytes) == (part, None)));
 }
 

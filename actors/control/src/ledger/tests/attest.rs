@@ -11,13 +11,13 @@ use super::*;
 const KEEPER: KeeperKey = KeeperKey([9; 32]);
 
 fn keep(ledger: &mut Ledger) -> Outcome {
-    apply(ledger, 1, Command::Keep { client: client(0), keeper: KEEPER })
+    apply(ledger, 1, Command::StoreKeeperKey { client: client(0), keeper: KEEPER })
 }
 
 fn attest(ledger: &mut Ledger, through: u64, epoch: u64, lacking: &[SnapshotId], never_stored: bool) -> Outcome {
     let lacking = lacking.iter().map(|snapshot| Lacking { snapshot: *snapshot, chunks: 1, never_stored }).collect();
     let attest = Attest { through, epoch, again: false, lacking };
-    apply(ledger, 1, Command::Attest { client: client(0), repository: repository(1), attest })
+    apply(ledger, 1, Command::RecordAttest { client: client(0), repository: repository(1), attest })
 }
 
 /// Commits the next snapshot; nothing of it waits to be published.
@@ -44,7 +44,7 @@ fn each_snapshot_is_looked_at_once_and_all_again_when_doubts_change() {
     let mut ledger = ready();
     let first = commit(&mut ledger);
     assert!(due(&ledger).is_empty(), "nobody can see what it needs");
-    assert_eq!(keep(&mut ledger), Ok(Applied::Kept));
+    assert_eq!(keep(&mut ledger), Ok(Applied::KeeperKeyStored));
     assert_eq!(due(&ledger), [first]);
     attest(&mut ledger, 1, 0, &[], false).unwrap();
     assert!(due(&ledger).is_empty());
@@ -55,8 +55,8 @@ fn each_snapshot_is_looked_at_once_and_all_again_when_doubts_change() {
 
     let lost = object(grant(&mut ledger, 0, 1).id, 9);
     let place = (repository(1), DOMAIN);
-    let doubt = Command::Doubt { repository: place.0, domain: place.1, objects: vec![missing(lost)] };
-    assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::Doubted(1)));
+    let doubt = Command::MarkSuspect { repository: place.0, domain: place.1, objects: vec![missing(lost)] };
+    assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::SuspectMarked(1)));
     assert_eq!(due(&ledger), [first, second]);
     attest(&mut ledger, 2, 0, &[], false).unwrap();
     assert_eq!(due(&ledger), [first, second], "what was found before counts no more");
@@ -70,17 +70,17 @@ fn each_snapshot_is_looked_at_once_and_all_again_when_doubts_change() {
     let of = |number, after| ledger.attests(Some(client(number)), after).count();
     assert_eq!((of(0, None), of(1, None), of(0, Some((client(0), repository(1))))), (1, 0, 0));
     let objects = vec![Place::Pack(DOMAIN).object(lost)];
-    apply(&mut ledger, 1, Command::EndDoubt { repository: place.0, domain: place.1, objects }).unwrap();
+    apply(&mut ledger, 1, Command::ClearSuspect { repository: place.0, domain: place.1, objects }).unwrap();
     assert_eq!(due(&ledger), [first], "it may be whole since");
     attest(&mut ledger, 3, 1, &[], false).unwrap();
     // What is lost now may have been needed.
-    let doubt = Command::Doubt { repository: place.0, domain: place.1, objects: vec![missing(lost)] };
+    let doubt = Command::MarkSuspect { repository: place.0, domain: place.1, objects: vec![missing(lost)] };
     apply(&mut ledger, 1, doubt).unwrap();
     assert_eq!((due(&ledger), shown(&ledger)), (vec![first, second, third], Some(0)));
     // What one client says of its own commits concerns nobody else.
     attest(&mut ledger, 3, 2, &[], false).unwrap();
     let own = Doubt { key: Place::Snapshot(client(0)).object(lost), is_missing: true };
-    apply(&mut ledger, 1, Command::Doubt { repository: place.0, domain: place.1, objects: vec![own] }).unwrap();
+    apply(&mut ledger, 1, Command::MarkSuspect { repository: place.0, domain: place.1, objects: vec![own] }).unwrap();
     assert!(due(&ledger).is_empty());
     // Nobody is believed who has seen more than there is.
     for (through, epoch, lacking) in [(3, 3, &[SnapshotId([0; 32])][..]), (4, 3, &[]), (3, 4, &[])] {
@@ -101,9 +101,10 @@ fn snapshot_is_lacking_while_its_commit_is_lost() {
     };
     let key = Place::Snapshot(client(0)).object(ledger.snapshots(&client(0))[0].commit.object);
     let objects = vec![Doubt { key, is_missing: true }];
-    apply(&mut ledger, 1, Command::Doubt { repository: repository(1), domain: DOMAIN, objects }).unwrap();
+    apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
     assert_eq!(lacking(&ledger), (vec![snapshot], 1, false));
-    apply(&mut ledger, 1, Command::EndDoubt { repository: repository(1), domain: DOMAIN, objects: vec![key] }).unwrap();
+    apply(&mut ledger, 1, Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects: vec![key] })
+        .unwrap();
     assert_eq!(lacking(&ledger), (Vec::new(), 0, true));
 }
 

@@ -11,16 +11,16 @@ use protocol::{
 use crate::{Ledger, testing::*};
 
 fn witness(ledger: &mut Ledger, at: u64, record: &Record) -> protocol::replicated::Outcome {
-    apply(ledger, at, Command::Witness { record: record.signed().clone() })
+    apply(ledger, at, Command::AppendAudit { record: record.signed().clone() })
 }
 
 #[test]
 fn acts_are_entered_once_with_who_and_when() {
     let mut ledger = admitted();
     let revocation = revocation(ADMINS[1], 3);
-    assert_eq!(witness(&mut ledger, 70, &revocation), Ok(Applied::Witnessed));
-    assert_eq!(witness(&mut ledger, 80, &revocation), Ok(Applied::Witnessed));
-    assert_eq!(witness(&mut ledger, 90, &keyset(2)), Ok(Applied::Witnessed));
+    assert_eq!(witness(&mut ledger, 70, &revocation), Ok(Applied::AuditAppended));
+    assert_eq!(witness(&mut ledger, 80, &revocation), Ok(Applied::AuditAppended));
+    assert_eq!(witness(&mut ledger, 90, &keyset(2)), Ok(Applied::AuditAppended));
     ledger.note_voters(vec![NodeId([1; 16])]);
     ledger.note_voters(vec![NodeId([1; 16])]);
     let entries: Vec<_> = ledger.audit(0).cloned().collect();

@@ -160,13 +160,13 @@ impl History {
     fn command(&self, event: &Event) -> Option<Command> {
         Some(match *event {
             Event::Admit { version, without_second_admin } => {
-                Command::Admit { keyset: POOL.keysets[&(version, without_second_admin)].clone() }
+                Command::AdmitKeyset { keyset: POOL.keysets[&(version, without_second_admin)].clone() }
             }
-            Event::Redeem { token, terms, joiner } => Command::Redeem {
+            Event::Redeem { token, terms, joiner } => Command::RedeemToken {
                 terms: POOL.terms[&(token, terms)].clone(),
                 redemption: POOL.redemptions[&(token, joiner)].clone(),
             },
-            Event::Grant { client: number, repository: place, lineage: of, attempt, after } => Command::Grant {
+            Event::Grant { client: number, repository: place, lineage: of, attempt, after } => Command::GrantLease {
                 client: client(number),
                 repository: repository(place),
                 lineage: lineage(of),
@@ -192,7 +192,7 @@ impl History {
             }
             Event::Close { client: other, lease } => {
                 let (holder, lease) = self.lease(lease)?;
-                Command::Close { client: other.map_or(*holder, client), lease: lease.id }
+                Command::CloseLease { client: other.map_or(*holder, client), lease: lease.id }
             }
         })
     }
@@ -200,18 +200,18 @@ impl History {
     /// Notes an answer, and checks what it must be given the answers before it.
     fn note(&mut self, command: &Command, outcome: &Outcome) {
         match (command, outcome) {
-            (Command::Redeem { redemption, .. }, Ok(Applied::Redeemed(enrollment))) => {
+            (Command::RedeemToken { redemption, .. }, Ok(Applied::Redeemed(enrollment))) => {
                 assert_eq!(read_redemption(redemption).unwrap().keys, enrollment.keys, "these keys did not win");
                 let first = self.enrollments.entry(enrollment.client).or_insert_with(|| enrollment.clone());
                 assert_eq!(first, enrollment, "the same keys got another answer");
             }
-            (Command::Grant { client, repository, attempt, .. }, Ok(Applied::Granted(lease)))
+            (Command::GrantLease { client, repository, attempt, .. }, Ok(Applied::Granted(lease)))
                 if self.granted_for(client, repository, attempt).is_some() =>
             {
                 assert_eq!(self.granted_for(client, repository, attempt), Some(lease.id), "one attempt, two leases");
                 assert!(!self.ended.contains(&lease.id), "a lease that had ended was granted again");
             }
-            (Command::Grant { client, repository, lineage, attempt, after }, Err(failure)) => {
+            (Command::GrantLease { client, repository, lineage, attempt, after }, Err(failure)) => {
                 let known = self.granted_for(client, repository, attempt);
                 let over = known.is_some_and(|lease| {
                     let granted = self.leases.iter().find(|(_, granted)| granted.id == lease);
@@ -221,7 +221,7 @@ impl History {
                 let between = known.is_none() && after.is_some_and(|after| last.is_some_and(|last| last > after));
                 assert!(over || between, "a lease was refused: {failure}");
             }
-            (Command::Grant { client, repository, attempt, after, .. }, Ok(Applied::Granted(lease))) => {
+            (Command::GrantLease { client, repository, attempt, after, .. }, Ok(Applied::Granted(lease))) => {
                 let last = self.leases_in(client, repository).last().map(|lease| lease.id);
                 assert!(after.is_none_or(|after| last.is_none_or(|last| last <= after)), "someone came between");
                 assert_eq!(lease.view.left, self.left_in(client, repository));
@@ -242,7 +242,7 @@ impl History {
             (Command::Commit { client, commit }, Err(failure)) => {
                 assert!(!self.commits.contains(&(*client, commit.clone())), "a decided commit was refused: {failure}");
             }
-            (Command::Close { lease, .. }, Ok(Applied::Closed)) => {
+            (Command::CloseLease { lease, .. }, Ok(Applied::Closed)) => {
                 self.ended.insert(*lease);
             }
             _ => {}

@@ -25,7 +25,7 @@ fn of_two_changes_of_the_same_policies_one_hears_of_the_other() {
     let mut ledger = ledger();
     let mut amend = |after: Option<&SignedRecord>, index: &SignedRecord| {
         let outcome =
-            decide(&mut ledger, Command::Amend { after: after.map(SignedRecord::hash), index: index.clone() });
+            decide(&mut ledger, Command::AmendPolicies { after: after.map(SignedRecord::hash), index: index.clone() });
         outcome.err().map(|failure| failure.code)
     };
     let (first, second) = (index(ADMINS[0], 1), index(ADMINS[1], 2));
@@ -45,7 +45,7 @@ fn a_report_is_short_and_plain() {
     let mut ledger = ledger();
     let mut tell = |agent: &str| {
         let report = Box::new(ClientReport { agent: agent.into(), ..ClientReport::default() });
-        decide(&mut ledger, Command::Tell { client: client(0), report }).is_ok()
+        decide(&mut ledger, Command::RecordRuns { client: client(0), report }).is_ok()
     };
     assert_eq!(["nuthatch/1.0.0-rc.1", "see http://x", &"x".repeat(65)].map(&mut tell), [true, false, false]);
 }
@@ -68,7 +68,7 @@ fn who_owns_a_machine_gives_orders_to_that_alone_and_not_without_end() {
             Payload::Order(Order { id, to, task: Task::BackUp, given, expires, more: Default::default() }),
         );
         let person = Some(record(word_of, 0, Payload::Person(owner.clone())).signed().clone());
-        decide(&mut ledger, Command::Order { order: order.signed().clone(), person }).is_ok()
+        decide(&mut ledger, Command::AddOrder { order: order.signed().clone(), person }).is_ok()
     };
     assert_eq!([order(80, ADMINS[0], 0, 1), order(81, ADMINS[0], 0, 0), order(80, 80, 0, 0)], [false; 3]);
     assert_eq!((0..199).filter(|id| order(80, ADMINS[0], *id, 0)).count(), limits::ORDERS_OF_ONE_MAX);

@@ -18,11 +18,11 @@ fn charter_of(items: &[Item], incarnation: u32) -> Charter {
 }
 
 fn found(ledger: &mut Ledger, charter: &Charter) -> Outcome {
-    apply(ledger, 5, Command::Found { charter: charter.sign(&signer(ROOT)) })
+    apply(ledger, 5, Command::BeginRebuild { charter: charter.sign(&signer(ROOT)) })
 }
 
 fn import(ledger: &mut Ledger, from: u64, items: &[Item]) -> Outcome {
-    apply(ledger, 5, Command::Import { from, items: items.to_vec() })
+    apply(ledger, 5, Command::ImportItems { from, items: items.to_vec() })
 }
 
 fn code(outcome: Outcome) -> Code {
@@ -51,9 +51,9 @@ fn lost() -> Ledger {
     }
     grant(&mut ledger, 0, 1);
     let ended = grant(&mut ledger, 1, 1).id;
-    apply(&mut ledger, 2, Command::Close { client: client(1), lease: ended }).unwrap();
+    apply(&mut ledger, 2, Command::CloseLease { client: client(1), lease: ended }).unwrap();
     let objects = vec![missing(object(ended, 9))];
-    apply(&mut ledger, 2, Command::Doubt { repository: repository(1), domain: DOMAIN, objects }).unwrap();
+    apply(&mut ledger, 2, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
     ledger
 }
 
@@ -157,7 +157,7 @@ fn only_the_root_begins_a_ledger_again_and_only_a_new_one() {
     let items: Vec<Item> = lost().items().collect();
     let charter = charter_of(&items, INCARNATION + 1);
     let mut ledger = admitted();
-    let forged = Command::Found { charter: charter.sign(&signer(ADMINS[0])) };
+    let forged = Command::BeginRebuild { charter: charter.sign(&signer(ADMINS[0])) };
     assert_eq!(code(apply(&mut ledger, 5, forged)), Code::Denied);
     let foreign = Charter { cluster: protocol::ids::ClusterId([9; 32]), ..charter.clone() };
     assert_eq!(code(found(&mut ledger, &foreign)), Code::Denied);

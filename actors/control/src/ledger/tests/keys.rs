@@ -50,7 +50,7 @@ pub(super) fn deposit(by: u8, content: u8, escrow: Option<u8>) -> Command {
     let ring = SealedRing { escrow: escrow.map(sealed).into_iter().collect(), ..ring(authority(&keys(0)), content) };
     let custody = Custody { escrow, kit_kept: content == 1, ..Custody::default() };
     let deposition = Deposition { client: client(0), ring, custody, more: Default::default() };
-    Command::Deposit { deposition: Signed::new(&signer(150 + by), sign::DEPOSITION, codec::encode(&deposition)) }
+    Command::DepositKeyRing { deposition: Signed::new(&signer(150 + by), sign::DEPOSITION, codec::encode(&deposition)) }
 }
 
 /// The first kit's word that client 0 has these keys after authority `last`, and that kit.
@@ -58,20 +58,20 @@ pub(super) fn succeed(by: &Kit, last: u64, keys: ClientKeys, kit: &Kit) -> Comma
     let last = Authority { number: last, ..Authority::open(&authority(&crate::testing::keys(0))).unwrap() };
     let ring = ring(by.authorize_next(&last, keys.commit, kit), 9);
     let succession = Succession { cluster: cluster(), client: client(0), keys, ring, more: Default::default() };
-    Command::Succeed { succession: by.sign(sign::SUCCESSION, &succession) }
+    Command::ReplaceKeys { succession: by.sign(sign::SUCCESSION, &succession) }
 }
 
 /// The same for a new kit, to which the first has not handed over.
 fn unhanded() -> Command {
-    let Command::Succeed { succession } = succeed(&KITS[1], 1, keys(7), &KITS[1]) else { unreachable!() };
+    let Command::ReplaceKeys { succession } = succeed(&KITS[1], 1, keys(7), &KITS[1]) else { unreachable!() };
     let succession: Succession = codec::decode("succession", &succession.body).unwrap();
-    Command::Succeed { succession: KITS[0].sign(sign::SUCCESSION, &succession) }
+    Command::ReplaceKeys { succession: KITS[0].sign(sign::SUCCESSION, &succession) }
 }
 
 fn offer(by: u8, number: u64, guest: PublicKey, expires: Option<u64>) -> Command {
     let share = expires.map(|at| Share { salt: [1; 16], expires: UnixMillis(at), sealed: Blob(vec![1]) });
     let offer = Offer { client: client(0), number, guest, share, more: Default::default() };
-    Command::Offer { offer: Signed::new(&signer(150 + by), sign::OFFER, codec::encode(&offer)) }
+    Command::UpdateShare { offer: Signed::new(&signer(150 + by), sign::OFFER, codec::encode(&offer)) }
 }
 
 #[test]
@@ -200,8 +200,9 @@ fn no_generation_means_two_secrets_but_for_those_of_a_thief() {
         let secrets = AdminSecrets { domain: DOMAIN, generation, sealed, more: Default::default() };
         record(by, 1, Payload::AdminSecrets(secrets)).signed().clone()
     };
-    let rotate =
-        |ledger: &mut Ledger, by, generation| decide(ledger, Command::Rotate { secrets: secrets(by, generation) });
+    let rotate = |ledger: &mut Ledger, by, generation| {
+        decide(ledger, Command::RotateSecrets { secrets: secrets(by, generation) })
+    };
     let [one, other] = ADMINS;
     assert_eq!(code(rotate(&mut ledger, ORCHESTRATORS[0], 1)), Code::Denied);
     assert_eq!(rotate(&mut ledger, one, 1), Ok(Applied::Rotated(secrets(one, 1))));
@@ -216,7 +217,7 @@ fn a_root_key_that_was_followed_signs_nothing_more() {
     let (mut ledger, mut followed) = (ledger(), keyset_of(&ADMINS, &ORCHESTRATORS));
     followed.follow_root(cluster(), &signer(ROOT), key(2)).unwrap();
     let followed = record(2, 2, Payload::Keyset(followed));
-    decide(&mut ledger, Command::Admit { keyset: followed.signed().clone() }).unwrap();
+    decide(&mut ledger, Command::AdmitKeyset { keyset: followed.signed().clone() }).unwrap();
     let mut thiefs = keyset_of(&[99], &ORCHESTRATORS);
     let plain = record(ROOT, 9, Payload::Keyset(thiefs.clone()));
     thiefs.follow_root(cluster(), &signer(ROOT), key(3)).unwrap();
@@ -239,7 +240,7 @@ fn no_revocation_is_taken_back_by_a_later_one_that_ends_less() {
 #[test]
 fn a_thief_leaves_room_for_the_keeper_key_of_the_next_machine() {
     let mut ledger = ledger();
-    let keep = |byte| Command::Keep { client: client(0), keeper: KeeperKey([byte; 32]) };
+    let keep = |byte| Command::StoreKeeperKey { client: client(0), keeper: KeeperKey([byte; 32]) };
     assert_eq!((0..100).filter(|byte| apply(&mut ledger, 1, keep(*byte)).is_ok()).count(), 1);
     decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
     let changes = ledger.key_changes();
@@ -267,7 +268,7 @@ fn keys_of_all_times_are_there_again_after_a_rebuild() {
 fn an_orchestrator_that_lags_gets_nothing_decided_for_keys_that_were_replaced() {
     let mut ledger = ledger();
     decide(&mut ledger, deposit(0, 1, None)).unwrap();
-    let keep = Command::Keep { client: client(0), keeper: KeeperKey([1; 32]) };
+    let keep = Command::StoreKeeperKey { client: client(0), keeper: KeeperKey([1; 32]) };
     for (authority, old, new) in [(1, 0, 7), (2, 7, 8)] {
         let lagging = ledger.clone();
         decide(&mut ledger, succeed(&KITS[0], authority, keys(new), &KITS[0])).unwrap();
@@ -275,8 +276,8 @@ fn an_orchestrator_that_lags_gets_nothing_decided_for_keys_that_were_replaced() 
         assert_eq!(code(decide(&mut ledger, taken)), Code::Retry);
         ledger.under(&keys(old).tls, keep.clone()).unwrap_err();
         let taken = ledger.under(&keys(new).tls, keep.clone()).unwrap();
-        assert_eq!(decide(&mut ledger, taken), Ok(Applied::Kept));
+        assert_eq!(decide(&mut ledger, taken), Ok(Applied::KeeperKeyStored));
     }
-    let within = |command: &Command| Command::Under { authority: 3, command: Blob(codec::encode(command)) };
+    let within = |command: &Command| Command::UseKeyCertificate { authority: 3, command: Blob(codec::encode(command)) };
     assert_eq!(code(decide(&mut ledger, within(&within(&keep)))), Code::Invalid);
 }

@@ -16,7 +16,7 @@ fn statement(node: u8, last: u8) -> Signed {
 }
 
 pub fn raise(ledger: &mut Ledger, level: u8, statements: Vec<Signed>) -> Outcome {
-    apply(ledger, 50, Command::Raise { level, statements })
+    apply(ledger, 50, Command::RaiseVersion { level, statements })
 }
 
 fn note(applied: u64) -> Command {
@@ -51,8 +51,8 @@ fn the_level_rises_when_all_of_the_roster_speak_the_next() {
     assert_eq!(code(raise(&mut ledger, 2, elsewhere)), Code::Denied);
     assert_eq!(ledger.level(), 1);
 
-    assert_eq!(raise(&mut ledger, 2, all(2)), Ok(Applied::Raised(2)));
-    assert_eq!(raise(&mut ledger, 2, Vec::new()), Ok(Applied::Raised(2)), "it is there");
+    assert_eq!(raise(&mut ledger, 2, all(2)), Ok(Applied::VersionRaised(2)));
+    assert_eq!(raise(&mut ledger, 2, Vec::new()), Ok(Applied::VersionRaised(2)), "it is there");
     for level in [0, 1, 4, u8::MAX] {
         assert_eq!(code(raise(&mut ledger, level, all(u8::MAX))), Code::Invalid, "one at a time, and never down");
     }
@@ -67,7 +67,7 @@ fn who_joins_the_roster_has_to_say_so_as_well() {
     admit(&mut ledger, &record(ROOT, 2, Payload::Keyset(keyset_of(&ADMINS, &four)))).unwrap();
     assert_eq!(code(raise(&mut ledger, 2, all(2))), Code::Invalid);
     let statements = four.iter().map(|node| statement(*node, 2)).collect();
-    assert_eq!(raise(&mut ledger, 2, statements), Ok(Applied::Raised(2)));
+    assert_eq!(raise(&mut ledger, 2, statements), Ok(Applied::VersionRaised(2)));
     let mut nobody = Ledger::new(cluster(), key(ROOT), INCARNATION);
     assert_eq!(code(raise(&mut nobody, 2, all(2))), Code::Invalid);
 }
@@ -86,7 +86,7 @@ fn what_a_level_brings_waits_for_it() {
     assert!(ledger.applied() > raised);
     // Together with something else it is.
     let index = ledger.applied().unwrap() + 1;
-    ledger.apply(index, &entry(61, vec![note(3), Command::Admit { keyset: keyset(2).signed().clone() }]));
+    ledger.apply(index, &entry(61, vec![note(3), Command::AdmitKeyset { keyset: keyset(2).signed().clone() }]));
     assert_eq!(ledger.changed(), Some(index));
 }
 

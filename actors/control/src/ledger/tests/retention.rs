@@ -60,13 +60,13 @@ fn person(role: Role) -> Option<SignedRecord> {
 
 fn mark(ledger: &mut Ledger, author: u8, action: MarkAction, snapshots: &[SnapshotId]) -> Outcome {
     let (statement, person) = (statement(ledger, author, action, snapshots), person(Role::Owner(client(0))));
-    decide(ledger, 1, Command::Mark { statement, person })
+    decide(ledger, 1, Command::MarkSnapshots { statement, person })
 }
 
 fn expire(ledger: &mut Ledger, expire: &[u64], restore: &[u64]) -> Outcome {
     let (expire, restore) = (expire.to_vec(), restore.to_vec());
     let expiry = Expiry { client: client(0), repository: repository(1), policy: 0, expire, restore };
-    decide(ledger, 1, Command::Expire { expiry })
+    decide(ledger, 1, Command::ExpireSnapshots { expiry })
 }
 
 /// The state of each snapshot of the first client, as a letter.
@@ -128,7 +128,10 @@ fn only_an_admin_or_the_owner_forgets() {
     }
     for role in [Role::Viewer, Role::Operator, Role::Owner(client(1))] {
         let statement = statement(&ledger, OWNER, MarkAction::Forget, &ids);
-        assert_eq!(code(decide(&mut ledger, 1, Command::Mark { statement, person: person(role) })), Code::Denied);
+        assert_eq!(
+            code(decide(&mut ledger, 1, Command::MarkSnapshots { statement, person: person(role) })),
+            Code::Denied
+        );
     }
     assert_eq!(code(mark(&mut ledger, OWNER, MarkAction::ForgetNow, &ids)), Code::Denied);
     assert_eq!(states(&ledger), "---");
@@ -141,7 +144,8 @@ fn only_an_admin_or_the_owner_forgets() {
 #[test]
 fn a_forget_cannot_be_replayed_after_an_undelete() {
     let (mut ledger, ids) = with_snapshots();
-    let forget = Command::Mark { statement: statement(&ledger, ADMIN, MarkAction::Forget, &ids[..1]), person: None };
+    let forget =
+        Command::MarkSnapshots { statement: statement(&ledger, ADMIN, MarkAction::Forget, &ids[..1]), person: None };
     decide(&mut ledger, 1, forget.clone()).unwrap();
     mark(&mut ledger, ADMIN, MarkAction::Undelete, &ids[..1]).unwrap();
     assert_eq!(states(&ledger), "P--");
@@ -263,7 +267,7 @@ fn a_pack_counts_as_deleted_only_after_a_complete_deletion() {
 fn a_commit_that_arrives_after_its_backup_was_given_up_is_not_unknown() {
     let (mut ledger, _) = with_snapshots();
     let slept = grant(&mut ledger, 1, 1);
-    decide(&mut ledger, 1, Command::Close { client: client(1), lease: slept.id }).unwrap();
+    decide(&mut ledger, 1, Command::CloseLease { client: client(1), lease: slept.id }).unwrap();
     let run = run(&mut ledger, NOW);
     step(&mut ledger, 1, run, PruneStep::Abandon { clients: vec![client(1)], commits: Vec::new() }).unwrap();
     let commit = |lease| protocol::names::Place::Snapshot(client(1)).object(object(lease, 9));
@@ -285,12 +289,12 @@ fn a_deposed_leader_takes_no_more_steps() {
 fn a_backup_that_slept_through_a_fence_cannot_continue() {
     let (mut ledger, _) = with_snapshots();
     let slept = grant(&mut ledger, 1, 1);
-    decide(&mut ledger, 1, Command::Close { client: client(1), lease: slept.id }).unwrap();
+    decide(&mut ledger, 1, Command::CloseLease { client: client(1), lease: slept.id }).unwrap();
     let run = run(&mut ledger, NOW);
     step(&mut ledger, 1, run, retire(run)).unwrap();
     step(&mut ledger, 1, run, PruneStep::Fence).unwrap();
     let mut again = fresh_grant(&ledger, 1, 1);
-    if let Command::Grant { after, .. } = &mut again {
+    if let Command::GrantLease { after, .. } = &mut again {
         *after = Some(slept.id);
     }
     assert_eq!(code(decide(&mut ledger, 1, again)), Code::Fenced);
@@ -302,22 +306,23 @@ fn a_segment_that_returns_after_the_index_was_rebuilt_has_it_rebuilt_again() {
     let (mut ledger, _) = with_snapshots();
     let (repository, domain) = (repository(1), DOMAIN);
     run(&mut ledger, NOW);
-    let claimed = decide(&mut ledger, 1, Command::Claim { node: NodeId([1; 16]), repository, domain });
+    let claimed = decide(&mut ledger, 1, Command::ClaimPublisher { node: NodeId([1; 16]), repository, domain });
     let Ok(Applied::Claimed(claim)) = claimed else { panic!("{claimed:?}") };
     let name = object(claim, 1);
     let segments = vec![NewSegment { name, rows: 1, first: 0, last: 0 }];
     let (covers_own, covers, mends) = Default::default();
     let publication = Publication { claim, repository, domain, scope: None, segments, covers_own, covers, mends };
-    decide(&mut ledger, 1, Command::Publish { publication }).unwrap();
+    decide(&mut ledger, 1, Command::PublishSegments { publication }).unwrap();
     let needs_reindex = |ledger: &Ledger| ledger.reuse(&repository, &domain).unwrap().needs_reindex();
 
-    decide(&mut ledger, 1, Command::Doubt { repository, domain, objects: vec![missing_segment(name)] }).unwrap();
+    decide(&mut ledger, 1, Command::MarkSuspect { repository, domain, objects: vec![missing_segment(name)] }).unwrap();
     assert!(needs_reindex(&ledger));
     decide(&mut ledger, 1, Command::Reindexed { repository, domain, claim, request: None, segments: vec![name] })
         .unwrap();
     assert!(!needs_reindex(&ledger));
     let view = grant(&mut ledger, 0, 1).view;
     assert!(view.shared.is_empty() && view.doubted.iter().any(|it| it.is_segment), "{view:?}");
-    decide(&mut ledger, 1, Command::EndDoubt { repository, domain, objects: vec![missing_segment(name).key] }).unwrap();
+    decide(&mut ledger, 1, Command::ClearSuspect { repository, domain, objects: vec![missing_segment(name).key] })
+        .unwrap();
     assert!(needs_reindex(&ledger));
 }

@@ -152,7 +152,7 @@ fn separation(number: u8, new: u8, mark: Option<MarkId>) -> Command {
         more: Default::default(),
     };
     let separation = Signed::new(&signer(200 + new), sign::SEPARATION, codec::encode(&separation));
-    Command::Separate { client: client(number), separation }
+    Command::SeparateClone { client: client(number), separation }
 }
 
 fn snapshot(ledger: &mut Ledger, number: u8) -> protocol::names::ObjectName {
@@ -166,8 +166,8 @@ fn snapshot(ledger: &mut Ledger, number: u8) -> protocol::names::ObjectName {
 fn appear(ledger: &mut Ledger, disk: &mut Disk, marks: &mut Marks, number: u8) -> Company {
     let presence = disk.presence(marks);
     disk.answered();
-    match apply(ledger, 1, Command::Appear { client: client(number), presence }) {
-        Ok(Applied::Appeared(company)) => company,
+    match apply(ledger, 1, Command::RecordPresence { client: client(number), presence }) {
+        Ok(Applied::PresenceRecorded(company)) => company,
         other => panic!("{other:?}"),
     }
 }
@@ -219,17 +219,17 @@ fn one_of_two_becomes_a_client_of_its_own_and_keeps_what_it_could_read() {
 fn who_may_not_separate_is_refused() {
     let mut ledger = enrolled(3);
     // Signed by another key than the new one; of another client; with keys that are taken.
-    let Command::Separate { separation: signed, .. } = separation(0, 5, None) else { unreachable!() };
+    let Command::SeparateClone { separation: signed, .. } = separation(0, 5, None) else { unreachable!() };
     let forged = Signed::new(&signer(7), sign::SEPARATION, signed.body.clone());
     for separation in [forged, signed] {
-        assert_eq!(code(apply(&mut ledger, 1, Command::Separate { client: client(1), separation })), Code::Denied);
+        assert_eq!(code(apply(&mut ledger, 1, Command::SeparateClone { client: client(1), separation })), Code::Denied);
     }
     // Wanted by whoever has no keys of the old client: an orchestrator could make itself a member.
-    let Command::Separate { separation: signed, .. } = separation(0, 5, None) else { unreachable!() };
+    let Command::SeparateClone { separation: signed, .. } = separation(0, 5, None) else { unreachable!() };
     let mut unwanted: Separation = codec::decode("separation", &signed.body).unwrap();
     unwanted.warrant = signer(151).sign(sign::WARRANT, &unwanted.keys.tls.0);
     let separation_of_0 = Signed::new(&signer(205), sign::SEPARATION, codec::encode(&unwanted));
-    let unwanted = Command::Separate { client: client(0), separation: separation_of_0 };
+    let unwanted = Command::SeparateClone { client: client(0), separation: separation_of_0 };
     assert_eq!(code(apply(&mut ledger, 1, unwanted)), Code::Denied);
     assert_eq!(code(apply(&mut ledger, 1, separation(0, 2, None))), Code::Denied);
     assert_eq!(code(apply(&mut ledger, 1, separation(9, 5, None))), Code::Denied);

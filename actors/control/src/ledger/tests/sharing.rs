@@ -89,7 +89,7 @@ impl Model {
                 Command::Commit { client: client(number), commit: commit_of(&lease, true) }
             }
             Event::Claim { node } => {
-                Command::Claim { node: NodeId([node; 16]), repository: repository(1), domain: DOMAIN }
+                Command::ClaimPublisher { node: NodeId([node; 16]), repository: repository(1), domain: DOMAIN }
             }
             Event::Publish { scope, own, covers, mend, segments, spoil } => {
                 let reuse = reuse?;
@@ -125,11 +125,11 @@ impl Model {
                     }
                     Spoil::Unknown => publication.covers_own.push((client(0), object(claim, 255))),
                 }
-                Command::Publish { publication }
+                Command::PublishSegments { publication }
             }
             Event::PublishAgain { publication } => {
                 let publication = self.publications.get(publication.checked_rem(self.publications.len())?)?.clone();
-                Command::Publish { publication }
+                Command::PublishSegments { publication }
             }
             Event::Doubt { own, published, pack } => {
                 let reuse = reuse?;
@@ -140,12 +140,12 @@ impl Model {
                 let published = pick(published, reuse.published().keys().copied().collect());
                 let pack = pack.map(|salt| object(LeaseId { incarnation: 1, index: 1 }, salt));
                 let objects = own.into_iter().chain(published).map(missing_segment).chain(pack.map(missing)).collect();
-                Command::Doubt { repository: repository(1), domain: DOMAIN, objects }
+                Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }
             }
             Event::EndDoubt { which } => {
                 let doubted: Vec<ObjectKey> = reuse?.doubted().map(|doubt| doubt.key).collect();
                 let objects = vec![*doubted.get(which.checked_rem(doubted.len())?)?];
-                Command::EndDoubt { repository: repository(1), domain: DOMAIN, objects }
+                Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects }
             }
         })
     }
@@ -156,8 +156,8 @@ impl Model {
             (Command::Commit { client, commit }, Ok(_)) => {
                 self.committed.extend(commit.segments.iter().map(|segment| (*client, *segment)));
             }
-            (Command::Claim { .. }, Ok(Applied::Claimed(claim))) => self.claims.push(*claim),
-            (Command::Publish { publication }, Ok(Applied::Published)) => {
+            (Command::ClaimPublisher { .. }, Ok(Applied::Claimed(claim))) => self.claims.push(*claim),
+            (Command::PublishSegments { publication }, Ok(Applied::Published)) => {
                 assert_eq!(self.claims.last(), Some(&publication.claim), "an old claim published");
                 let reuse = reuse.unwrap();
                 let repeated = !publication.segments.is_empty()
@@ -186,16 +186,18 @@ impl Model {
                 }
                 self.publications.push(publication.clone());
             }
-            (Command::Publish { publication }, Err(failure)) if self.claims.last() == Some(&publication.claim) => {
+            (Command::PublishSegments { publication }, Err(failure))
+                if self.claims.last() == Some(&publication.claim) =>
+            {
                 assert_eq!(failure.code, Code::Invalid, "{failure}");
             }
-            (Command::Publish { .. }, Err(failure)) => assert_eq!(failure.code, Code::Fenced, "{failure}"),
-            (Command::Doubt { objects, .. }, Ok(Applied::Doubted(epoch))) => {
+            (Command::PublishSegments { .. }, Err(failure)) => assert_eq!(failure.code, Code::Fenced, "{failure}"),
+            (Command::MarkSuspect { objects, .. }, Ok(Applied::SuspectMarked(epoch))) => {
                 let is_new = |doubt: &Doubt| !reuse.is_some_and(|reuse| reuse.is_doubted(&doubt.key));
                 self.epoch += u64::from(objects.iter().any(is_new));
                 assert_eq!(*epoch, self.epoch);
             }
-            (Command::EndDoubt { .. }, Ok(Applied::DoubtEnded)) => {}
+            (Command::ClearSuspect { .. }, Ok(Applied::SuspectCleared)) => {}
             (command, outcome) => panic!("{command:?}: {outcome:?}"),
         }
     }
@@ -237,8 +239,8 @@ impl Model {
         let Some(reuse) = ledger.reuse(&repository(1), &DOMAIN) else { return };
         let objects = reuse.doubted().map(|doubt| doubt.key).collect();
         let mut ledger = ledger.clone();
-        let end = Command::EndDoubt { repository: repository(1), domain: DOMAIN, objects };
-        assert_eq!(apply(&mut ledger, 1, end), Ok(Applied::DoubtEnded));
+        let end = Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects };
+        assert_eq!(apply(&mut ledger, 1, end), Ok(Applied::SuspectCleared));
         self.check(&ledger, Some(AllIsBack));
     }
 }
@@ -277,14 +279,14 @@ fn a_snapshot_knows_what_was_doubted_before_it() {
     let lost = |salt| object(LeaseId { incarnation: 1, index: 1 }, salt);
     let doubt = |ledger: &mut Ledger, salt| {
         let objects = vec![missing(lost(salt))];
-        apply(ledger, 1, Command::Doubt { repository: repository(1), domain: DOMAIN, objects })
+        apply(ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects })
     };
-    assert_eq!(doubt(&mut ledger, 1), Ok(Applied::Doubted(1)));
+    assert_eq!(doubt(&mut ledger, 1), Ok(Applied::SuspectMarked(1)));
     let lease = grant(&mut ledger, 0, 1);
     assert_eq!((lease.view.epoch, lease.view.doubted.len()), (1, 1));
     // It is in doubt while the lease is open: the lease's snapshot may need it.
-    assert_eq!(doubt(&mut ledger, 2), Ok(Applied::Doubted(2)));
-    assert_eq!(doubt(&mut ledger, 2), Ok(Applied::Doubted(2)), "doubted once");
+    assert_eq!(doubt(&mut ledger, 2), Ok(Applied::SuspectMarked(2)));
+    assert_eq!(doubt(&mut ledger, 2), Ok(Applied::SuspectMarked(2)), "doubted once");
     let commit = commit_of(&lease, true);
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
     let next = grant(&mut ledger, 0, 1);
@@ -292,10 +294,10 @@ fn a_snapshot_knows_what_was_doubted_before_it() {
     assert_eq!(next.view.doubted.iter().filter(|doubted| doubted.epoch > 1).count(), 1);
     // It is there again, and then it is not: that is another loss.
     let objects = [1, 2, 3].map(|salt| missing(lost(salt)).key).to_vec();
-    let end = Command::EndDoubt { repository: repository(1), domain: DOMAIN, objects };
-    assert_eq!(apply(&mut ledger, 1, end), Ok(Applied::DoubtEnded));
+    let end = Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects };
+    assert_eq!(apply(&mut ledger, 1, end), Ok(Applied::SuspectCleared));
     assert_eq!(grant(&mut ledger, 0, 1).view.doubted, []);
-    assert_eq!(doubt(&mut ledger, 1), Ok(Applied::Doubted(3)));
+    assert_eq!(doubt(&mut ledger, 1), Ok(Applied::SuspectMarked(3)));
 }
 
 /// A storage is yesterday's: a segment is gone, the one that it was published in, and the packs.
@@ -306,22 +308,22 @@ fn what_was_made_up_for_from_nothing_is_found_when_it_comes_back() {
     let own = object(lease.id, 7);
     let commit = CommitFacts { segments: vec![own], ..commit_of(&lease, true) };
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
-    let claim = Command::Claim { node: NodeId([1; 16]), repository: repository(1), domain: DOMAIN };
+    let claim = Command::ClaimPublisher { node: NodeId([1; 16]), repository: repository(1), domain: DOMAIN };
     let Ok(Applied::Claimed(claim)) = apply(&mut ledger, 1, claim) else { panic!("no claim") };
     let published = NewSegment { name: object(claim, 8), rows: 1, first: 0, last: 1 };
     let publish = |ledger: &mut Ledger, segments, covers_own, mends| {
         let (repository, domain) = (repository(1), DOMAIN);
         let publication =
             Publication { claim, repository, domain, scope: None, segments, covers_own, covers: vec![], mends };
-        assert_eq!(apply(ledger, 1, Command::Publish { publication }), Ok(Applied::Published));
+        assert_eq!(apply(ledger, 1, Command::PublishSegments { publication }), Ok(Applied::Published));
     };
     publish(&mut ledger, vec![published], vec![(client(0), own)], vec![]);
     let objects = vec![own, published.name];
     let doubts = objects.iter().copied().map(missing_segment).collect();
-    apply(&mut ledger, 1, Command::Doubt { repository: repository(1), domain: DOMAIN, objects: doubts }).unwrap();
+    apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects: doubts }).unwrap();
     publish(&mut ledger, vec![], vec![], vec![(client(0), lease.id)]);
     let objects = objects.into_iter().map(|name| Place::Index(DOMAIN).object(name)).collect();
-    apply(&mut ledger, 1, Command::EndDoubt { repository: repository(1), domain: DOMAIN, objects }).unwrap();
+    apply(&mut ledger, 1, Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
     let view = ledger.survey(&client(1), &repository(1)).unwrap();
     assert!(view.shared.iter().any(|shared| shared.name == published.name), "the other member finds nothing of it");
 }
@@ -336,7 +338,7 @@ fn what_a_lost_segment_knew_of_earlier_leases_is_made_up_for() {
     let commit = CommitFacts { segments: vec![segment], ..commit_of(&last, true) };
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
     let objects = vec![missing_segment(segment)];
-    apply(&mut ledger, 1, Command::Doubt { repository: repository(1), domain: DOMAIN, objects }).unwrap();
+    apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
     let lost = ledger.reuse(&repository(1), &DOMAIN).unwrap().lost();
     assert_eq!(lost.iter().copied().collect::<Vec<_>>(), [first.id, second.id, last.id].map(|id| (client(0), id)));
 }
@@ -347,13 +349,13 @@ fn what_is_in_doubt_stays_within_the_bound() {
     let doubted = |index| missing(object(LeaseId { incarnation: 0, index }, 1));
     let mut objects: Vec<Doubt> = (0..limits::DOUBTED_MAX as u64).map(doubted).collect();
     let mut doubt = |objects: &[Doubt]| {
-        let command = Command::Doubt { repository: repository(1), domain: DOMAIN, objects: objects.to_vec() };
+        let command = Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects: objects.to_vec() };
         apply(&mut ledger, 1, command).map_err(|failure| failure.code)
     };
-    assert_eq!(doubt(&objects), Ok(Applied::Doubted(1)));
+    assert_eq!(doubt(&objects), Ok(Applied::SuspectMarked(1)));
     objects.push(doubted(limits::DOUBTED_MAX as u64));
     assert_eq!(doubt(&objects), Err(Code::Invalid));
-    assert_eq!(doubt(&objects[..2]), Ok(Applied::Doubted(1)), "what is known takes no more room");
+    assert_eq!(doubt(&objects[..2]), Ok(Applied::SuspectMarked(1)), "what is known takes no more room");
 }
 
 /// A fleet's storage is empty: it had a segment and a commit of each backup that there ever was.
@@ -365,14 +367,14 @@ fn what_one_client_relies_upon_takes_no_room_and_only_it_is_told() {
         (0..=limits::DOUBTED_MAX as u64).map(|index| object(LeaseId { incarnation: 0, index }, 1)).collect();
     ledger.reuse.get_mut(&(repository(1), DOMAIN)).unwrap().wrote(&client(0), &names);
     let mut doubt = |objects: Vec<Doubt>| {
-        apply(&mut ledger, 1, Command::Doubt { repository: repository(1), domain: DOMAIN, objects })
+        apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects })
     };
-    assert_eq!(doubt(names.iter().copied().map(missing_segment).collect()), Ok(Applied::Doubted(1)));
+    assert_eq!(doubt(names.iter().copied().map(missing_segment).collect()), Ok(Applied::SuspectMarked(1)));
     // Nor does what it alone reads.
     let alone = |place: Place, hash| names.iter().map(move |name| place.object(object(name.lease, hash)));
     let keys = alone(Place::Snapshot(client(0)), 2).chain(alone(Place::Snapshot(client(0)), 3));
-    assert_eq!(doubt(keys.map(|key| Doubt { key, is_missing: true }).collect()), Ok(Applied::Doubted(2)));
-    assert_eq!(doubt(vec![missing(names[0])]), Ok(Applied::Doubted(3)));
+    assert_eq!(doubt(keys.map(|key| Doubt { key, is_missing: true }).collect()), Ok(Applied::SuspectMarked(2)));
+    assert_eq!(doubt(vec![missing(names[0])]), Ok(Applied::SuspectMarked(3)));
     let told = |number| ledger.survey(&client(number), &repository(1)).unwrap().doubted;
     assert_eq!(told(1).len(), 1);
     assert_eq!(told(0).len(), limits::DOUBTED_SEGMENTS_MAX + limits::DOUBTED_PRIVATE_MAX + 1);
@@ -393,7 +395,7 @@ fn one_object_in_doubt_does_not_stand_for_another_of_its_name() {
     let before = ledger.reuse(&repository, &domain).unwrap().own().clone();
     let mut doubt = |place: Place| {
         let objects = vec![Doubt { key: place.object(own), is_missing: true }];
-        apply(&mut ledger, 1, Command::Doubt { repository, domain, objects }).unwrap();
+        apply(&mut ledger, 1, Command::MarkSuspect { repository, domain, objects }).unwrap();
         let reuse = ledger.reuse(&repository, &domain).unwrap();
         (reuse.is_segment_doubted(&own), *reuse.own() == before, reuse.doubted().count())
     };
@@ -412,18 +414,18 @@ fn a_pack_that_could_not_be_read_when_its_lease_was_made_up_for_is_indexed_when_
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
     let (repository, domain) = (repository(1), DOMAIN);
     let Ok(Applied::Claimed(claim)) =
-        apply(&mut ledger, 1, Command::Claim { node: NodeId([1; 16]), repository, domain })
+        apply(&mut ledger, 1, Command::ClaimPublisher { node: NodeId([1; 16]), repository, domain })
     else {
         panic!("no claim")
     };
     let objects = vec![Doubt { key: segment, is_missing: true }, Doubt { key: pack, is_missing: false }];
-    apply(&mut ledger, 1, Command::Doubt { repository, domain, objects }).unwrap();
+    apply(&mut ledger, 1, Command::MarkSuspect { repository, domain, objects }).unwrap();
     let mends = vec![(client(0), lease.id)];
     let (scope, segments, covers_own, covers) = (None, vec![], vec![], vec![]);
     let publication = Publication { claim, repository, domain, scope, segments, covers_own, covers, mends };
-    apply(&mut ledger, 1, Command::Publish { publication }).unwrap();
+    apply(&mut ledger, 1, Command::PublishSegments { publication }).unwrap();
     assert!(ledger.reuse(&repository, &domain).unwrap().lost().is_empty());
-    apply(&mut ledger, 1, Command::EndDoubt { repository, domain, objects: vec![pack] }).unwrap();
+    apply(&mut ledger, 1, Command::ClearSuspect { repository, domain, objects: vec![pack] }).unwrap();
     let reuse = ledger.reuse(&repository, &domain).unwrap();
     assert_eq!(reuse.lost().iter().collect::<Vec<_>>(), [&(client(0), lease.id)]);
     assert!(reuse.own().is_empty());

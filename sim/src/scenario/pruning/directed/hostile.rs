@@ -127,7 +127,7 @@ fn forge(director: &mut Director<'_>, forgery: Forgery) -> anyhow::Result<Outcom
 async fn send(me: Player<Script>, forgery: Forgery) -> anyhow::Result<Outcome> {
     let identity = Identity::load_or_create(&*me.env.disk, &*me.env.rng)?;
     let command = match forgery {
-        Forgery::Statement(it) => Command::Mark { statement: it.sign(&identity.signer()), person: None },
+        Forgery::Statement(it) => Command::MarkSnapshots { statement: it.sign(&identity.signer()), person: None },
         Forgery::Command(command) => *command,
     };
     let (endpoint, mut other) = (Endpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?, 0);
@@ -174,7 +174,7 @@ fn forget_without_an_admin(director: &mut Director<'_>, member: Member, id: Snap
 fn expire_without_a_policy(director: &mut Director<'_>, member: Member, made: &Made) -> anyhow::Result<()> {
     let (client, repository, expire) = (member.id, director.domain.repository, vec![made.facts.sequence]);
     let expiry = Expiry { client, repository, policy: 0, expire, restore: Vec::new() };
-    forge(director, Forgery::Command(Box::new(Command::Expire { expiry })))?.context("a forged expiry")?;
+    forge(director, Forgery::Command(Box::new(Command::ExpireSnapshots { expiry })))?.context("a forged expiry")?;
     director.pass(15)?;
     ensure!(!is_forgotten(director, member, made.id)?, "I13: a snapshot stays expired although no policy is set");
     Ok(())
@@ -183,7 +183,7 @@ fn expire_without_a_policy(director: &mut Director<'_>, member: Member, made: &M
 /// A commit that exists only in the ledger must not make the real newest snapshot expire.
 fn displace_by_an_invented_commit(director: &mut Director<'_>, member: Member, real: &Made) -> anyhow::Result<()> {
     let (client, repository, lineage) = (member.id, director.domain.repository, real.facts.lineage);
-    let grant = Command::Grant { client, repository, lineage, attempt: AttemptId([6; 16]), after: None };
+    let grant = Command::GrantLease { client, repository, lineage, attempt: AttemptId([6; 16]), after: None };
     let Applied::Granted(lease) = forge(director, Forgery::Command(Box::new(grant)))?? else {
         bail!("a forged request for a lease is not granted")
     };

@@ -6,7 +6,7 @@ use actors::operator::Roster;
 use control::cluster_health::time;
 use protocol::{
     record::Orchestrator,
-    wire::{BackupStatus, Examination, Inspection, NodeStatus, Readiness, TimeAhead},
+    wire::{BackupStatus, Inspection, NodeDiagnostics, NodeStatus, Readiness, TimeAhead},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -185,7 +185,7 @@ struct Disk {
 }
 
 impl<'a> Resources<'a> {
-    fn of(examination: &'a Examination) -> Self {
+    fn of(examination: &'a NodeDiagnostics) -> Self {
         Self {
             disk: examination.disk.as_ref().map(|disk| Disk { free: disk.free, total: disk.total }),
             storages_unreachable: examination.unreachable.iter().map(|it| (&*it.storage, &*it.why)).collect(),
