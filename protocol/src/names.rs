@@ -40,7 +40,7 @@ impl FromStr for ObjectName {
 
 /// Which part of a repository an object belongs to, before it has a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Place {
+pub enum ObjectPrefix {
     /// Sealed chunks of a domain.
     Pack(DomainId),
     /// Where a domain's chunks are.
@@ -53,7 +53,7 @@ pub enum Place {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ObjectKey {
     /// Which part of the repository.
-    pub place: Place,
+    pub place: ObjectPrefix,
     /// Which object there.
     pub name: ObjectName,
 }
@@ -68,7 +68,7 @@ pub fn is_path(path: &str) -> bool {
         && path.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._~/".contains(&b))
 }
 
-impl Place {
+impl ObjectPrefix {
     /// The object of this name at this place.
     pub const fn object(self, name: ObjectName) -> ObjectKey {
         ObjectKey { place: self, name }
@@ -81,9 +81,9 @@ impl fmt::Display for ObjectKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = &self.name;
         match self.place {
-            Place::Pack(domain) => write!(f, "domain/{domain}/pack/{:02x}/{name}", name.hash.0[0]),
-            Place::Index(domain) => write!(f, "domain/{domain}/index/{name}"),
-            Place::Snapshot(client) => write!(f, "client/{client}/snapshot/{name}"),
+            ObjectPrefix::Pack(domain) => write!(f, "domain/{domain}/pack/{:02x}/{name}", name.hash.0[0]),
+            ObjectPrefix::Index(domain) => write!(f, "domain/{domain}/index/{name}"),
+            ObjectPrefix::Snapshot(client) => write!(f, "client/{client}/snapshot/{name}"),
         }
     }
 }
@@ -94,9 +94,9 @@ impl FromStr for ObjectKey {
         let fail = || ParseIdError { kind: "object key", text: text.into(), digits: 24 + 64 };
         let parts: Vec<&str> = text.split('/').collect();
         let key = match parts[..] {
-            ["domain", domain, "pack", _, name] => Place::Pack(domain.parse()?).object(name.parse()?),
-            ["domain", domain, "index", name] => Place::Index(domain.parse()?).object(name.parse()?),
-            ["client", client, "snapshot", name] => Place::Snapshot(client.parse()?).object(name.parse()?),
+            ["domain", domain, "pack", _, name] => ObjectPrefix::Pack(domain.parse()?).object(name.parse()?),
+            ["domain", domain, "index", name] => ObjectPrefix::Index(domain.parse()?).object(name.parse()?),
+            ["client", client, "snapshot", name] => ObjectPrefix::Snapshot(client.parse()?).object(name.parse()?),
             _ => return Err(fail()),
         };
         // One object, one spelling.

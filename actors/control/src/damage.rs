@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use protocol::{
     ids::{ClientId, LeaseId},
     limits,
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::{Doubt, DoubtedObject},
 };
 use serde::{Deserialize, Serialize};
@@ -43,18 +43,18 @@ impl Doubts {
     /// What is known of this object.
     pub fn get(&self, key: &ObjectKey) -> Option<&Doubted> {
         match key.place {
-            Place::Pack(_) => self.packs.get(&key.name),
-            Place::Index(_) => self.segments.get(&key.name),
-            Place::Snapshot(client) => self.private.get(&client)?.get(key),
+            ObjectPrefix::Pack(_) => self.packs.get(&key.name),
+            ObjectPrefix::Index(_) => self.segments.get(&key.name),
+            ObjectPrefix::Snapshot(client) => self.private.get(&client)?.get(key),
         }
     }
 
     /// An object that was missing is there again, and damaged.
     pub fn came_back_damaged(&mut self, key: &ObjectKey) {
         let doubted = match key.place {
-            Place::Pack(_) => self.packs.get_mut(&key.name),
-            Place::Index(_) => self.segments.get_mut(&key.name),
-            Place::Snapshot(client) => self.private.get_mut(&client).and_then(|private| private.get_mut(key)),
+            ObjectPrefix::Pack(_) => self.packs.get_mut(&key.name),
+            ObjectPrefix::Index(_) => self.segments.get_mut(&key.name),
+            ObjectPrefix::Snapshot(client) => self.private.get_mut(&client).and_then(|private| private.get_mut(key)),
         };
         doubted.into_iter().for_each(|doubted| doubted.doubt.is_missing = false);
     }
@@ -90,9 +90,9 @@ impl Doubts {
     pub fn insert(&mut self, doubted: Doubted) {
         let key = doubted.doubt.key;
         match key.place {
-            Place::Pack(_) => _ = self.packs.insert(key.name, doubted),
-            Place::Index(_) => _ = self.segments.insert(key.name, doubted),
-            Place::Snapshot(client) => {
+            ObjectPrefix::Pack(_) => _ = self.packs.insert(key.name, doubted),
+            ObjectPrefix::Index(_) => _ = self.segments.insert(key.name, doubted),
+            ObjectPrefix::Snapshot(client) => {
                 let private = self.private.entry(client).or_default();
                 private.insert(key, doubted);
                 // `view` says that there was more.
@@ -107,9 +107,9 @@ impl Doubts {
 
     pub fn remove(&mut self, key: &ObjectKey) -> Option<Doubted> {
         match key.place {
-            Place::Pack(_) => self.packs.remove(&key.name),
-            Place::Index(_) => self.segments.remove(&key.name),
-            Place::Snapshot(client) => {
+            ObjectPrefix::Pack(_) => self.packs.remove(&key.name),
+            ObjectPrefix::Index(_) => self.segments.remove(&key.name),
+            ObjectPrefix::Snapshot(client) => {
                 let private = self.private.get_mut(&client)?;
                 let removed = private.remove(key);
                 if private.is_empty() {

@@ -150,7 +150,7 @@ impl Client {
 
 /// Where in the log a command stands: what makes lease ids unique.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct LogPosition {
     index: u64,
     position: usize,
 }
@@ -192,11 +192,11 @@ impl Ledger {
         self.applied = Some(index);
         self.time.follow(entry.at);
         self.note_changed(index, entry);
-        let places = (0..).map(|position| Place { index, position });
+        let places = (0..).map(|position| LogPosition { index, position });
         places.zip(&entry.commands).map(|(place, command)| self.decide(place, command)).collect()
     }
 
-    fn decide(&mut self, place: Place, command: &Command) -> Outcome {
+    fn decide(&mut self, place: LogPosition, command: &Command) -> Outcome {
         if place.position >= limits::COMMANDS_PER_ENTRY_MAX {
             return Err(Failure::invalid(format!(
                 "a log entry holds at most {} commands: propose the rest in another entry",
@@ -217,7 +217,7 @@ impl Ledger {
         }
     }
 
-    fn carry_out(&mut self, place: Place, command: &Command) -> Outcome {
+    fn carry_out(&mut self, place: LogPosition, command: &Command) -> Outcome {
         match command {
             Command::UseKeyCertificate { .. } => {
                 Err(Failure::invalid("a command cannot be wrapped in more than one key certificate"))

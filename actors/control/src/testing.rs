@@ -10,7 +10,7 @@ use protocol::{
         AttemptId, ClientId, ClusterId, DomainId, LeaseId, LineageId, PublicKey, RepositoryId, SealingKey, Sha256,
         TokenId,
     },
-    names::{ObjectName, Place},
+    names::{ObjectName, ObjectPrefix},
     record::{Admin, Keyset, Orchestrator, Payload, Record, Revocation, SignedRecord, TokenTerms, Version},
     replicated::{Applied, ClientKeys, Command, Doubt, Entry, Lease, Outcome, Redemption},
     time::UnixMillis,
@@ -233,12 +233,12 @@ pub fn object(lease: LeaseId, salt: u8) -> ObjectName {
 
 /// An index segment that was not in the storage.
 pub fn missing_segment(name: ObjectName) -> Doubt {
-    Doubt { key: Place::Index(DOMAIN).object(name), is_missing: true }
+    Doubt { key: ObjectPrefix::Index(DOMAIN).object(name), is_missing: true }
 }
 
 /// A pack that was not there.
 pub fn missing(name: ObjectName) -> Doubt {
-    Doubt { key: Place::Pack(DOMAIN).object(name), is_missing: true }
+    Doubt { key: ObjectPrefix::Pack(DOMAIN).object(name), is_missing: true }
 }
 
 /// A lineage of a client.

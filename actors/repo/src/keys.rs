@@ -15,7 +15,7 @@ use protocol::{
     },
     ids::{ClientId, LineageId, PublicKey, RepositoryId},
     limits,
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     record::{Domain, Trust},
     share::Excerpt,
 };
@@ -241,15 +241,15 @@ impl Keys {
     }
 
     pub(crate) fn pack(&self, name: ObjectName) -> ObjectKey {
-        Place::Pack(self.domain.id).object(name)
+        ObjectPrefix::Pack(self.domain.id).object(name)
     }
 
     pub(crate) fn segment(&self, name: ObjectName) -> ObjectKey {
-        Place::Index(self.domain.id).object(name)
+        ObjectPrefix::Index(self.domain.id).object(name)
     }
 
     pub(crate) fn commit(&self, name: ObjectName) -> ObjectKey {
-        Place::Snapshot(self.client).object(name)
+        ObjectPrefix::Snapshot(self.client).object(name)
     }
 
     /// The name of something in the local cache, which other repositories, clients

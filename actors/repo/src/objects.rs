@@ -66,7 +66,7 @@ pub async fn not_found<O: Objects + ?Sized>(
 mod tests {
     use protocol::{
         ids::{DomainId, LeaseId, Sha256},
-        names::{ObjectName, Place},
+        names::{ObjectName, ObjectPrefix},
     };
 
     use super::*;
@@ -93,7 +93,7 @@ mod tests {
 
     async fn is_gone(index: u64, len: Option<u64>) -> Result<bool, Kind> {
         let name = ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([0; 32]) };
-        let object = ExpectedObject { key: Place::Pack(DomainId([1; 16])).object(name), len };
+        let object = ExpectedObject { key: ObjectPrefix::Pack(DomainId([1; 16])).object(name), len };
         Numbered.gone(&[object]).await.map(|gone| gone == [object]).map_err(|error| error.kind)
     }
 

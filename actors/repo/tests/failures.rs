@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use protocol::{
     limits,
-    names::{ObjectKey, Place},
+    names::{ObjectKey, ObjectPrefix},
     record::Chunker,
 };
 use repo::{Kind, Objects, Progress, RepoError};
@@ -42,17 +42,17 @@ async fn nothing_is_committed_that_the_store_has_lost_meanwhile() {
     let mut world = World::new();
     sample(&world);
     world.context.objects =
-        Arc::new(Exchanged(world.objects.clone(), |place| matches!(place, Place::Index(_)), |_| false));
+        Arc::new(Exchanged(world.objects.clone(), |place| matches!(place, ObjectPrefix::Index(_)), |_| false));
     let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
     assert_eq!(error.kind, Kind::Poisoned, "{error:?}");
     assert!(world.objects.paths("/snapshot/").is_empty());
     let distrusted = world.context.distrust.keys();
-    assert!(distrusted.iter().any(|key| matches!(key.place, Place::Pack(_))));
-    assert!(distrusted.iter().all(|key| matches!(key.place, Place::Pack(_))));
+    assert!(distrusted.iter().any(|key| matches!(key.place, ObjectPrefix::Pack(_))));
+    assert!(distrusted.iter().all(|key| matches!(key.place, ObjectPrefix::Pack(_))));
 }
 
 /// A store that acknowledges every object, and drops the last byte of those of one kind.
-struct Truncating(Arc<dyn Objects>, fn(&Place) -> bool);
+struct Truncating(Arc<dyn Objects>, fn(&ObjectPrefix) -> bool);
 
 #[async_trait]
 impl Objects for Truncating {
@@ -69,7 +69,8 @@ impl Objects for Truncating {
 
 #[tokio::test]
 async fn nothing_is_committed_that_the_store_has_truncated() {
-    let kinds: [fn(&Place) -> bool; 2] = [|it| matches!(it, Place::Pack(_)), |it| matches!(it, Place::Index(_))];
+    let kinds: [fn(&ObjectPrefix) -> bool; 2] =
+        [|it| matches!(it, ObjectPrefix::Pack(_)), |it| matches!(it, ObjectPrefix::Index(_))];
     for is_truncated in kinds {
         let mut world = World::new();
         sample(&world);
@@ -88,7 +89,7 @@ async fn a_commit_that_comes_to_another_disk_than_its_packs_is_none() {
     for stays in [|_: &str| false, |path: &str| !path.contains("/index/")] {
         let mut world = World::with_chunker(Chunker { min: 64, average: 256, max: 1024 });
         sample(&world);
-        let is_commit = |place: &Place| matches!(place, Place::Snapshot(_));
+        let is_commit = |place: &ObjectPrefix| matches!(place, ObjectPrefix::Snapshot(_));
         world.context.objects = Arc::new(Exchanged(world.objects.clone(), is_commit, stays));
         let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
         assert_eq!(error.kind, Kind::Poisoned, "{error:?}");
@@ -97,7 +98,7 @@ async fn a_commit_that_comes_to_another_disk_than_its_packs_is_none() {
     let mut world = World::with_chunker(Chunker { min: 64, average: 256, max: 1024 });
     sample(&world);
     world.backup(&["/src"]).await;
-    let is_commit = |place: &Place| matches!(place, Place::Snapshot(_));
+    let is_commit = |place: &ObjectPrefix| matches!(place, ObjectPrefix::Snapshot(_));
     let stays = |path: &str| !path.contains("/snapshot/");
     world.context.objects = Arc::new(Exchanged(world.objects.clone(), is_commit, stays));
     let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();

@@ -6,7 +6,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use protocol::{
     format::tree::{Entry, What},
-    names::{ObjectKey, Place},
+    names::{ObjectKey, ObjectPrefix},
     record::{Chunker, Codec, Domain},
 };
 use support::{START_MS, World, files::Happening, noise};
@@ -88,7 +88,7 @@ async fn what_only_the_cache_has_of_the_index_is_not_built_upon() {
     world.backup(&["/src"]).await;
     for path in world.objects.paths("/domain/") {
         world.objects.remove(&path);
-        if let Ok(ObjectKey { place: Place::Index(_), name }) = path.parse() {
+        if let Ok(ObjectKey { place: ObjectPrefix::Index(_), name }) = path.parse() {
             world.context.distrust.reread(name);
         }
     }

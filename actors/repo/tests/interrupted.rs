@@ -7,7 +7,7 @@ mod support;
 
 use std::sync::{Arc, Mutex};
 
-use protocol::{ids::LeaseId, limits, names::Place, record::Chunker};
+use protocol::{ids::LeaseId, limits, names::ObjectPrefix, record::Chunker};
 use repo::{BackupJob, Journal, Kind, Outcome, RepoError, StoredPack};
 use support::{Exchanged, World, noise};
 
@@ -175,7 +175,7 @@ async fn a_store_that_does_not_answer_for_what_is_left_ends_the_backup() {
 async fn what_was_adopted_and_is_lost_meanwhile_is_not_committed() {
     let mut world = world();
     let left = interrupt(&world, 1, 3).await;
-    let is_index = |place: &Place| matches!(place, Place::Index(_));
+    let is_index = |place: &ObjectPrefix| matches!(place, ObjectPrefix::Index(_));
     world.context.objects = Arc::new(Exchanged(world.objects.clone(), is_index, |_| false));
     let mut job = job_under(&world, 2, &[1]);
     job.left = left;

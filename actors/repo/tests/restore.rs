@@ -18,7 +18,7 @@ use bytes::Bytes;
 use env::files::{BEGUN, BEGUN_DIRECTORY, FileTime, Kind};
 use protocol::{
     format::commit::CommitBody,
-    names::{ObjectKey, Place},
+    names::{ObjectKey, ObjectPrefix},
     record::Chunker,
 };
 use repo::{
@@ -1028,7 +1028,7 @@ async fn a_kit_and_the_storage_restore_everything() {
     world.files.write("/src/short", "some words");
     let outcome = world.backup(&["/src"]).await;
     let client = world.context.keys.client();
-    let commit = Place::Snapshot(client).object(outcome.facts.object);
+    let commit = ObjectPrefix::Snapshot(client).object(outcome.facts.object);
     let bytes = world.objects.get(&commit, None).await.unwrap();
     let (commit, authority) = CommitBody::with_authority(&bytes, &client).unwrap();
     let ring = authority.open_ring(&support::KIT.ring_key(&authority).unwrap(), &commit.ring.0).unwrap();

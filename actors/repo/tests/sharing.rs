@@ -22,7 +22,7 @@ use protocol::{
         pack::{self, PackWriter, Tail},
     },
     ids::{ChunkId, ClientId, DomainId, Hash, LeaseId, LineageId, PublicKey, RepositoryId, Sha256},
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     record::{Chunker, Trust},
     replicated::{DoubtedObject, SharedSegment},
 };
@@ -99,7 +99,7 @@ fn put_segment(world: &World, table: &[PackRow], rows: &[ChunkRow]) -> SharedSeg
     let bytes = index::segment(scope, rows, table, &index_keys(), &Signer::from_seed(&[55; 32]));
     let hash = Sha256::of(&bytes);
     let name = ObjectName { lease: LeaseId { incarnation: 1, index: 9_000 }, hash };
-    world.objects.objects.lock().unwrap().insert(Place::Index(DOMAIN).object(name).to_string(), bytes.into());
+    world.objects.objects.lock().unwrap().insert(ObjectPrefix::Index(DOMAIN).object(name).to_string(), bytes.into());
     let leading = |id: &ChunkId| u32::from_be_bytes(id.0[..4].try_into().unwrap());
     SharedSegment { name, first: leading(&rows[0].id), last: leading(&rows[rows.len() - 1].id), private: false }
 }
@@ -166,7 +166,7 @@ async fn a_member_that_lies_is_noticed_before_the_commit() {
     let lie = writer.finish(&index_keys());
     let name = ObjectName { lease: LeaseId { incarnation: 1, index: 666 }, hash: Sha256::of(&lie.bytes) };
     let row = PackRow { name, len: lie.bytes.len() as u32, tail: lie.tail };
-    let key = Place::Pack(DOMAIN).object(name);
+    let key = ObjectPrefix::Pack(DOMAIN).object(name);
     honest.objects.objects.lock().unwrap().insert(key.to_string(), lie.bytes.into());
     let shared = [publish(&honest, &[(row, lie.rows)])];
 
@@ -195,7 +195,7 @@ async fn a_chunk_is_read_from_whatever_home_is_left() {
     let whole = publish(&first, &both);
     let reading = |shared: &[SharedSegment]| Segments { shared: shared.to_vec(), ..Segments::default() };
     for (pack, _) in &one {
-        first.objects.remove(&Place::Pack(DOMAIN).object(pack.name).to_string());
+        first.objects.remove(&ObjectPrefix::Pack(DOMAIN).object(pack.name).to_string());
     }
     restores(&second, &outcome, reading(&[whole]), "/whole").await;
     let (older, newer) = (publish(&first, &one), publish(&first, &both[..]));
@@ -224,7 +224,7 @@ async fn what_was_lost_since_is_stored_again_though_no_file_changed() {
     let unchanged = world.backup(SOURCE).await;
     assert_eq!(unchanged.stats.bytes_read, 0, "taken over: {:?}", unchanged.stats);
     let largest = packs(&world).into_iter().max_by_key(|(pack, _)| pack.len).unwrap().0;
-    world.objects.remove(&Place::Pack(DOMAIN).object(largest.name).to_string());
+    world.objects.remove(&ObjectPrefix::Pack(DOMAIN).object(largest.name).to_string());
     let doubted = |epoch| vec![DoubtedObject { name: largest.name, epoch, is_segment: false }];
 
     // A snapshot that was made when the loss was known does not need it.
@@ -362,10 +362,10 @@ async fn own_segments_stand_in_for_a_published_one_that_is_lost() {
     let view = protocol::replicated::View { shared: vec![published], ..Default::default() };
     let attic = || Arc::new(Names(outcome.facts.segments.clone()));
     restores(&world, &outcome, Segments::of_view(&view).reading(attic()), "/before").await;
-    world.objects.remove(&Place::Index(DOMAIN).object(published.name).to_string());
+    world.objects.remove(&ObjectPrefix::Index(DOMAIN).object(published.name).to_string());
     world.cache.pages.lock().unwrap().clear();
     restores(&world, &outcome, Segments::of_view(&view).reading(attic()), "/after").await;
-    assert_eq!(world.context.distrust.keys(), [Place::Index(DOMAIN).object(published.name)], "it is told of");
+    assert_eq!(world.context.distrust.keys(), [ObjectPrefix::Index(DOMAIN).object(published.name)], "it is told of");
 }
 
 /// What the store is asked for during a job: how often, and for how many bytes.

@@ -17,7 +17,7 @@ use protocol::{
     failure::Code,
     ids::{ClientId, RepositoryId},
     limits,
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::{SharedSegment, SnapshotRecord, View},
     time::UnixMillis,
     wire,
@@ -78,7 +78,7 @@ impl Finding {
     }
 
     /// Whether this is to be remembered still.
-    fn is_of_use(&self, place: Place, now: UnixMillis) -> bool {
+    fn is_of_use(&self, place: ObjectPrefix, now: UnixMillis) -> bool {
         self.asked < ASKED_MAX || is_shunned(place) && now.0.saturating_sub(self.found.0) < SHUNNED_MS
     }
 }
@@ -86,8 +86,8 @@ impl Finding {
 /// Whether backups do without an object though nobody has confirmed that it is damaged. An orchestrator
 /// sees whether one has the bytes of its name, but not whether what is in a pack was sealed rightly; and
 /// packs are relied upon without being read.
-fn is_shunned(place: Place) -> bool {
-    matches!(place, Place::Pack(_))
+fn is_shunned(place: ObjectPrefix) -> bool {
+    matches!(place, ObjectPrefix::Pack(_))
 }
 
 impl Unconfirmed {
@@ -166,7 +166,7 @@ pub(super) fn warn_of(env: &Env, repository: RepositoryId, distrust: &DamagedObj
         match key.place {
             place if is_shunned(place) => distrust.tell(key),
             // This machine may have in its cache what nobody else can read: then nobody misses the packs in it.
-            Place::Index(_) => distrust.reread(key.name),
+            ObjectPrefix::Index(_) => distrust.reread(key.name),
             _ => {}
         }
     }
@@ -182,9 +182,9 @@ impl Client {
     /// confirm is doubted, so that nobody's backup relies on it any more.
     pub(super) async fn report(&self, repository: RepositoryId, found: &[ObjectKey], patience: Duration) {
         let own = found.iter().copied().filter(|key| match key.place {
-            Place::Pack(_) | Place::Index(_) => true,
+            ObjectPrefix::Pack(_) | ObjectPrefix::Index(_) => true,
             // What this machine stored as the client that it was is nobody's any more.
-            Place::Snapshot(client) => client == self.enrollment.client,
+            ObjectPrefix::Snapshot(client) => client == self.enrollment.client,
         });
         let now = self.env.clock.now();
         // First of all: the rest may take long, and be ended.
@@ -313,7 +313,7 @@ mod tests {
 
     fn key(n: u8) -> ObjectKey {
         let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([n; 32]) };
-        Place::Pack(DomainId([0; 16])).object(name)
+        ObjectPrefix::Pack(DomainId([0; 16])).object(name)
     }
 
     #[test]
@@ -348,7 +348,7 @@ mod tests {
 
     #[test]
     fn only_what_is_not_read_is_done_without_on_nobodys_word() {
-        let (pack, segment) = (key(1).place, Place::Index(DomainId([0; 16])));
+        let (pack, segment) = (key(1).place, ObjectPrefix::Index(DomainId([0; 16])));
         let (found, last) = (UnixMillis(5), UnixMillis(0));
         let is_of_use = |place, now, asked| Finding { found, asked, last }.is_of_use(place, UnixMillis(now));
         assert!(is_of_use(pack, 4 + SHUNNED_MS, ASKED_MAX) && !is_of_use(pack, 5 + SHUNNED_MS, ASKED_MAX));

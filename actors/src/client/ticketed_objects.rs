@@ -425,7 +425,7 @@ fn is_for(ticket: &PutTicket, to: Option<&str>, key: &ObjectKey, len: usize) -> 
 mod tests {
     use protocol::{
         ids::{DomainId, LeaseId, Sha256},
-        names::{ObjectName, Place},
+        names::{ObjectName, ObjectPrefix},
         time::UnixMillis,
     };
 
@@ -456,8 +456,8 @@ mod tests {
     #[test]
     fn a_ticket_for_something_else_is_not_used() {
         let name = |hash| ObjectName { lease: LeaseId { incarnation: 1, index: 2 }, hash: Sha256([hash; 32]) };
-        let key = Place::Pack(DomainId([3; 16])).object(name(4));
-        let (own, other) = (key.to_string(), Place::Pack(DomainId([3; 16])).object(name(5)).to_string());
+        let key = ObjectPrefix::Pack(DomainId([3; 16])).object(name(4));
+        let (own, other) = (key.to_string(), ObjectPrefix::Pack(DomainId([3; 16])).object(name(5)).to_string());
         let ticket =
             PutTicket { path: own.clone(), len: 10, hash: key.name.hash, headers: Vec::new(), expires: UnixMillis(0) };
         assert!(is_for(&ticket, Some(&own), &key, 10));

@@ -32,7 +32,7 @@ const DATABASE: db::What = db::What { name: "ledger", remedy: super::store::REME
 const PARTS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("parts");
 pub(super) const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const LEVEL: &str = "level";
-const PLACE: &str = "place";
+const POSITION: &str = "place";
 
 /// The state of the ledger that an image has. Clones share it.
 #[derive(Clone)]
@@ -138,13 +138,13 @@ fn write(transaction: &WriteTransaction, before: Option<&Image>, Kept { meta, im
     }
     let mut table = transaction.open_table(META)?;
     table.insert(LEVEL, codec::encode(&image.0.level()).as_slice())?;
-    table.insert(PLACE, codec::encode(meta).as_slice())?;
+    table.insert(POSITION, codec::encode(meta).as_slice())?;
     Ok(())
 }
 
 /// Reads the image that is there, if any, into an empty ledger.
 fn read(transaction: &ReadTransaction, mut ledger: Ledger) -> Io<Option<Kept>> {
-    let Some(meta) = meta(transaction, PLACE)? else { return Ok(None) };
+    let Some(meta) = meta(transaction, POSITION)? else { return Ok(None) };
     for part in transaction.open_table(PARTS)?.iter()? {
         let (key, bytes) = part?;
         let key: PartKey = decode("key of a part", key.value())?;

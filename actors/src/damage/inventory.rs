@@ -19,7 +19,7 @@ use protocol::{
     format::index::PackRow,
     ids::{ClientId, DomainId, RepositoryId},
     limits,
-    names::{MARKER, ObjectKey, ObjectName, Place},
+    names::{MARKER, ObjectKey, ObjectName, ObjectPrefix},
     replicated::{Doubt, SnapshotRecord},
 };
 
@@ -118,7 +118,7 @@ pub async fn check(
     let mut newest: Vec<Wanted> = {
         let ledger = context.log.ledger().read();
         let newest = ledger.newest(&repository, &domain, SNAPSHOTS).into_iter();
-        newest.map(|snapshot| Place::Snapshot(snapshot.client).object(snapshot.commit.object).into()).collect()
+        newest.map(|snapshot| ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object).into()).collect()
     };
     newest.extend(newest_published(&store, None).await?);
     let published = || names(store.published(Option::is_none));
@@ -149,7 +149,7 @@ pub async fn check_own(
     let segments = segments.filter(|name| unpublished.as_ref().is_none_or(|own| own.contains(name)));
     // What it says of their lengths counts for nothing.
     newest.extend(segments_and_packs(&store, segments.collect()).await?.iter().map(|wanted| Wanted::from(wanted.key)));
-    let commits = snapshots.iter().map(|snapshot| Place::Snapshot(client).object(snapshot.commit.object));
+    let commits = snapshots.iter().map(|snapshot| ObjectPrefix::Snapshot(client).object(snapshot.commit.object));
     newest.extend(commits.map(Wanted::from));
     let private = || {
         let published = store.published(|scope| *scope == Some(client));
@@ -268,7 +268,7 @@ pub async fn known(
 ) -> Result<Vec<Doubt>, Failure> {
     let store = DomainStore::open(context, repository, domain)?;
     let segments = store.segments(client);
-    let is_pack = |doubt: &&Doubt| matches!(doubt.key.place, Place::Pack(_));
+    let is_pack = |doubt: &&Doubt| matches!(doubt.key.place, ObjectPrefix::Pack(_));
     let packs: Vec<ObjectName> = doubts.iter().filter(is_pack).map(|doubt| doubt.key.name).collect();
     let published: BTreeSet<ObjectName> = store.published(|_| true).into_iter().map(|(name, _)| name).collect();
     let (mut named, mut all_read) = (BTreeMap::new(), true);
@@ -291,11 +291,11 @@ pub async fn known(
     }
     // What stands in a client's own segments only itself can tell.
     let is_known = |doubt: &Doubt| match doubt.key.place {
-        Place::Pack(_) => match named.get(&doubt.key.name) {
+        ObjectPrefix::Pack(_) => match named.get(&doubt.key.name) {
             Some(is_own) => !is_own || charge(doubt.key.name),
             None => !all_read && charge(doubt.key.name),
         },
-        Place::Index(_) => segments.contains(&doubt.key.name),
+        ObjectPrefix::Index(_) => segments.contains(&doubt.key.name),
         _ => charge(doubt.key.name),
     };
     Ok(doubts.into_iter().filter(is_known).collect())
@@ -349,7 +349,7 @@ async fn there(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Vec<ObjectKe
         let there = match store.objects.head(&key.to_string()).await {
             Ok(len) => match (key.place, u32::try_from(len)) {
                 // Reading it may have shown that it came back damaged.
-                (Place::Pack(_), Ok(len)) => match repair::locations(store, key, len).await {
+                (ObjectPrefix::Pack(_), Ok(len)) => match repair::locations(store, key, len).await {
                     Ok(Ok(rows)) => !rows.is_empty() && !store.is_damaged(&key),
                     Ok(Err(damaged)) => {
                         store.doubt(&[damaged]).await?;

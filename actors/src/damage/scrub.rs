@@ -17,7 +17,7 @@ use protocol::{
     format::{keys::IndexKeys, pack},
     ids::Sha256,
     limits,
-    names::{MARKER, ObjectKey, Place},
+    names::{MARKER, ObjectKey, ObjectPrefix},
     replicated::Doubt,
 };
 
@@ -165,7 +165,7 @@ fn judge_bytes(key: &ObjectKey, bytes: &[u8], index: &IndexKeys) -> Verdict {
         return bad("its content does not match the hash in its name".into());
     }
     match key.place {
-        Place::Pack(_) => match false_chunks(bytes, index) {
+        ObjectPrefix::Pack(_) => match false_chunks(bytes, index) {
             Ok(0) => Verdict::Sound,
             Ok(count) => bad(format!("{count} chunks listed in its table of contents are not in it")),
             // Its bytes are those of its name, and another program may read them.

@@ -67,7 +67,7 @@ impl UnreadableObjects {
 mod tests {
     use protocol::{
         ids::{DomainId, LeaseId, Sha256},
-        names::{ObjectName, Place},
+        names::{ObjectName, ObjectPrefix},
     };
 
     use super::*;
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn nothing_is_given_up_for_a_moment() {
         let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([1; 32]) };
-        let segment = Place::Index(DomainId([0; 16])).object(name);
+        let segment = ObjectPrefix::Index(DomainId([0; 16])).object(name);
         let (unread, now) = (UnreadableObjects::default(), Duration::from_secs(10));
         let left =
             |after: u64| unread.note(&segment, now + Duration::from_secs(after)).left().map(|left| left.as_secs());

@@ -2,7 +2,7 @@
 //!
 //! Invariant: what strangers hold open is bounded, whoever they say they are, never
 //! takes the place of someone who is known here, and keeps out no stranger from
-//! elsewhere (`control::network::places`).
+//! elsewhere (`control::network::slots`).
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use control::network::places::Places;
+use control::network::slots::Slots;
 use protocol::{ids::PublicKey, limits};
 use quinn::{Connection, VarInt};
 
@@ -85,12 +85,12 @@ struct Listing {
     by_key: BTreeMap<PublicKey, Vec<Entry>>,
     count: usize,
     /// Those that were strangers when they came.
-    strangers: Places<(PublicKey, usize)>,
+    strangers: Slots<(PublicKey, usize)>,
 }
 
 impl Default for Listing {
     fn default() -> Self {
-        Self { by_key: BTreeMap::new(), count: 0, strangers: Places::new(limits::STRANGERS_MAX) }
+        Self { by_key: BTreeMap::new(), count: 0, strangers: Slots::new(limits::STRANGERS_MAX) }
     }
 }
 
@@ -100,13 +100,13 @@ struct Entry {
 }
 
 /// A place in the list, given back when it is dropped.
-pub(super) struct Place {
+pub(super) struct ConnectionSlot {
     connections: Connections,
     key: PublicKey,
     id: usize,
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.connections.with(|listing| listing.remove(&self.key, self.id));
     }
@@ -124,7 +124,7 @@ impl Connections {
         connection: &Connection,
         ranks: &dyn Ranks,
         now: Duration,
-    ) -> Option<Place> {
+    ) -> Option<ConnectionSlot> {
         let id = connection.stable_id();
         let full = self.with(|listing| {
             let full = listing.count >= limits::CONNECTIONS_MAX;
@@ -137,7 +137,7 @@ impl Connections {
             connection.close(CLOSE_FULL, b"this orchestrator has reached its connection limit");
             return None;
         }
-        let place = Place { connections: self.clone(), key, id };
+        let place = ConnectionSlot { connections: self.clone(), key, id };
         // Asked after it was listed: a revocation that comes now finds it in the list.
         let rank = ranks.rank(&key).unwrap_or(Rank::Stranger);
         self.with(|listing| listing.rank(&key, id, rank));

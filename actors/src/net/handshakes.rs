@@ -4,7 +4,7 @@
 //! an honest one may take. So places are what is fought for, and they are given fairly.
 //!
 //! Invariant: beyond a few, only who has shown that it receives at its address takes one;
-//! nobody keeps out who comes from elsewhere (`control::network::places`); and orchestrators have
+//! nobody keeps out who comes from elsewhere (`control::network::slots`); and orchestrators have
 //! places of their own, which nobody takes who is not where they are.
 //!
 //! What is left to an attacker: to hold up those who share his address, strangers and clients
@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use control::network::places::Places;
+use control::network::slots::Slots;
 use protocol::limits;
 use quinn::Connection;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -31,7 +31,7 @@ pub struct Handshakes {
     /// invented addresses then takes no place.
     trusting: usize,
     /// Whoever loses a place hears of it by the end of what is kept there.
-    places: Arc<Mutex<Places<oneshot::Sender<()>>>>,
+    places: Arc<Mutex<Slots<oneshot::Sender<()>>>>,
     of_peers: Arc<Semaphore>,
 }
 
@@ -43,18 +43,18 @@ pub(super) struct Handshake {
 
 enum Right {
     /// One of the places that all callers share.
-    Place(Place),
+    Shared(HandshakeSlot),
     /// One of those for orchestrators.
     Peer(#[expect(dead_code, reason = "given back when it is dropped")] OwnedSemaphorePermit),
 }
 
-struct Place {
+struct HandshakeSlot {
     handshakes: Handshakes,
     number: u64,
     lost: oneshot::Receiver<()>,
 }
 
-impl Drop for Place {
+impl Drop for HandshakeSlot {
     fn drop(&mut self) {
         self.handshakes.places().give_back(self.number);
     }
@@ -65,12 +65,12 @@ impl Handshakes {
     pub fn new(places: usize) -> Self {
         Self {
             trusting: places / 4,
-            places: Arc::new(Mutex::new(Places::new(places))),
+            places: Arc::new(Mutex::new(Slots::new(places))),
             of_peers: Arc::new(Semaphore::new(limits::HANDSHAKES_OF_PEERS_MAX)),
         }
     }
 
-    fn places(&self) -> MutexGuard<'_, Places<oneshot::Sender<()>>> {
+    fn places(&self) -> MutexGuard<'_, Slots<oneshot::Sender<()>>> {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -99,13 +99,13 @@ impl Handshakes {
             incoming.refuse();
             return None;
         };
-        Some(Handshake { incoming, right: Right::Place(place) })
+        Some(Handshake { incoming, right: Right::Shared(place) })
     }
 
-    fn take(&self, from: SocketAddr, now: Duration) -> Option<Place> {
+    fn take(&self, from: SocketAddr, now: Duration) -> Option<HandshakeSlot> {
         let (stay, lost) = oneshot::channel();
         let number = self.places().take(stay, from.ip(), now)?.number;
-        Some(Place { handshakes: self.clone(), number, lost })
+        Some(HandshakeSlot { handshakes: self.clone(), number, lost })
     }
 }
 
@@ -116,7 +116,7 @@ impl Handshake {
         let lost = async {
             match &mut self.right {
                 // Nothing is ever sent.
-                Right::Place(place) => drop((&mut place.lost).await),
+                Right::Shared(place) => drop((&mut place.lost).await),
                 Right::Peer(_) => std::future::pending().await,
             }
         };

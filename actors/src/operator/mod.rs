@@ -4,12 +4,12 @@
 //! credential to the orchestrators' keys, the domain's to a token.
 
 mod acts;
+mod addresses;
 mod admins;
 mod domains;
 mod durable;
 mod fleet;
 mod names;
-mod places;
 mod policies;
 mod rebuild;
 mod removal;
@@ -262,7 +262,7 @@ impl Operator {
         let identity = Identity::of_operator(admin_seed);
         let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?.of_person();
         let cluster = trust.cluster();
-        let link = Link::new(env, endpoint.clone(), trust, Pace::Busy, places::REMEDY);
+        let link = Link::new(env, endpoint.clone(), trust, Pace::Busy, addresses::REMEDY);
         Ok(Self { env: env.clone(), signer: Signer::from_seed(&admin_seed), cluster, endpoint, link })
     }
 

@@ -6,8 +6,8 @@
 
 mod backup;
 mod founding;
+mod location;
 mod objects;
-mod place;
 mod pruned;
 mod roots;
 mod search;
@@ -28,8 +28,8 @@ use protocol::{
 
 pub use self::founding::survivor;
 use self::{
+    location::Found,
     objects::{named, unusable},
-    place::Found,
     search::Search,
 };
 use super::{Roster, acts::marked};
@@ -43,7 +43,7 @@ const MARKER_READS: usize = 5;
 const MARKER_PAUSE: Duration = Duration::from_secs(3);
 
 /// A storage, and the secret of its credential.
-type Place = (Storage, Option<Committed>);
+type StorageAccess = (Storage, Option<Committed>);
 
 /// What a storage has of a lost cluster.
 pub struct Remains {
@@ -138,20 +138,20 @@ impl Remains {
             Ok(repository) if all.iter().any(|known| known.repository == repository) => repository,
             unread => {
                 remains.is_unmarked = true;
-                let same = all.iter().find(|known| place::is_same(known, storage));
-                let alike = same.or_else(|| all.iter().find(|known| place::is_alike(known, storage)));
+                let same = all.iter().find(|known| location::is_same(known, storage));
+                let alike = same.or_else(|| all.iter().find(|known| location::is_alike(known, storage)));
                 let unknown =
                     || Failure::invalid("the storage's marker names a repository that is not in the ledger backup");
                 alike.ok_or_else(|| unread.err().unwrap_or_else(unknown))?.repository
             }
         };
         let left_out: Vec<_> =
-            without.storages.iter().map(|name| place::named(&all, name)).collect::<Result<_, _>>()?;
+            without.storages.iter().map(|name| location::named(&all, name)).collect::<Result<_, _>>()?;
         let is_left_out = |other: &Storage| left_out.contains(&other.repository);
         // The one that was named may have been away, or put back: others may know who was revoked since, and where the
         // others are by now.
-        let (mut looked, mut away): (Vec<Place>, Vec<(Place, Failure)>) = Default::default();
-        let is_other = |place: &Place| place.0.repository != repository && !is_left_out(&place.0);
+        let (mut looked, mut away): (Vec<StorageAccess>, Vec<(StorageAccess, Failure)>) = Default::default();
+        let is_other = |place: &StorageAccess| place.0.repository != repository && !is_left_out(&place.0);
         while let Some(place) = remains.places().into_iter().find(|place| is_other(place) && !looked.contains(place)) {
             looked.push(place.clone());
             let search = async { Search::of(env, &*remains.store(env, &place.0)?, root, without, known).await };
@@ -230,9 +230,9 @@ impl Remains {
         self.same_credential = lost.as_ref().is_some_and(|lost| lost.secret() == codec::encode(credential));
         let lost = lost.and_then(|lost| codec::decode::<StorageCredential>("storage credential", lost.secret()).ok());
         let committed = |credential| Committed::new(env.rng.array(), codec::encode(credential));
-        if !place::is_same(known, named) {
+        if !location::is_same(known, named) {
             let credentials: Vec<&StorageCredential> = [credential].into_iter().chain(&lost).collect();
-            match place::look(env, known, named, &credentials, !self.is_unmarked).await {
+            match location::look(env, known, named, &credentials, !self.is_unmarked).await {
                 Found::There(store, credential) => {
                     self.secrets.insert(secret, committed(&credential));
                     return Some(store);
@@ -257,7 +257,7 @@ impl Remains {
     }
 
     /// Where they are, and what opens them.
-    fn places(&self) -> Vec<Place> {
+    fn places(&self) -> Vec<StorageAccess> {
         let secret = |storage: &Storage| self.secrets.get(&SecretId::StorageMinting(storage.repository)).cloned();
         self.records.storages().map(|storage| (storage.clone(), secret(storage))).collect()
     }

@@ -8,7 +8,7 @@ use protocol::{
     format::commit::CommitObject,
     ids::{ClientId, Sha256},
     limits,
-    names::Place,
+    names::ObjectPrefix,
     replicated::{Command, SnapshotRecord},
     time::UnixMillis,
 };
@@ -78,7 +78,7 @@ pub async fn signed_dates(context: &Context, snapshots: Vec<SnapshotRecord>) -> 
 
 /// None if the commit is lost, damaged, or not the one that the ledger describes.
 async fn read_date(context: &Context, snapshot: &SnapshotRecord) -> Result<Option<UnixMillis>, Failure> {
-    let path = Place::Snapshot(snapshot.client).object(snapshot.commit.object).to_string();
+    let path = ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object).to_string();
     let bytes = match context.secrets.store(&snapshot.repository)?.get(&path, limits::COMMIT_BYTES_MAX).await {
         Ok(bytes) if Sha256::of(&bytes) == snapshot.commit.object.hash => bytes,
         Ok(_) | Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => return Ok(None),

@@ -24,7 +24,7 @@ use protocol::{
 };
 use rustix::fs::{Mode, OFlags};
 
-use super::{Bucket, place::invalid};
+use super::{Bucket, location::invalid};
 
 /// The start of the endpoint of a directory.
 pub const SCHEME: &str = "file://";

@@ -4,10 +4,10 @@ use std::{error::Error, io};
 
 use rustls::CertificateError;
 
-use super::place::Place;
+use super::location::BucketLocation;
 
 /// The reason, if an error's cause is that the server could not prove its name.
-pub fn reason(place: &Place, error: &(dyn Error + 'static)) -> Option<String> {
+pub fn reason(place: &BucketLocation, error: &(dyn Error + 'static)) -> Option<String> {
     let endpoint = &place.origin;
     let own = !place.authorities.is_empty();
     Some(match tls_error(error)? {

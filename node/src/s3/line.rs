@@ -25,7 +25,7 @@ use reqx::{
 use super::{
     answer::unclear,
     distrust,
-    place::{Place, invalid},
+    location::{BucketLocation, invalid},
 };
 use crate::proxy::Proxy;
 
@@ -44,7 +44,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
 /// The way to one storage.
 pub struct Line {
     /// Where it is.
-    pub place: Arc<Place>,
+    pub place: Arc<BucketLocation>,
     /// What requests are made of.
     pub http: Client,
     clock: Arc<dyn Clock>,
@@ -54,7 +54,7 @@ pub struct Line {
 
 impl Line {
     /// Connects when there is something to send.
-    pub fn new(place: Arc<Place>, clock: Arc<dyn Clock>) -> Result<Self, StoreError> {
+    pub fn new(place: Arc<BucketLocation>, clock: Arc<dyn Clock>) -> Result<Self, StoreError> {
         let proxy = Proxy::for_origin(&place.origin);
         let client = |place, roots| client(place, roots, &proxy);
         let http = match place.tls && place.authorities.is_empty() {
@@ -143,7 +143,7 @@ pub fn silent(what: &str) -> StoreError {
     StoreError::Unclear { what: what.to_string(), reason }
 }
 
-fn client(place: &Place, roots: TlsRootStore, proxy: &Proxy) -> reqx::Result<Client> {
+fn client(place: &BucketLocation, roots: TlsRootStore, proxy: &Proxy) -> reqx::Result<Client> {
     let builder = proxy
         .apply(Client::builder(&place.origin))
         .client_name("nuthatch")

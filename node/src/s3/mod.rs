@@ -14,8 +14,8 @@ mod distrust;
 mod form;
 mod line;
 mod listing;
+mod location;
 mod object_store;
-mod place;
 mod policy;
 mod probe;
 mod provision;
@@ -37,7 +37,7 @@ pub use self::{
     address::{Address, Bucket},
     authority::certificates,
     directory_store::directory_storage,
-    place::{PLAIN_HTTP_RISK, is_remote_http},
+    location::{PLAIN_HTTP_RISK, is_remote_http},
     policy::{bucket_policy, user_policy},
     probe::{Finding, Verdict},
     provision::Provisioned,
@@ -45,10 +45,10 @@ pub use self::{
 };
 #[cfg(fuzzing)]
 pub use self::{answer::failure_in, listing::page as listing_page};
-pub(crate) use self::{deletion::PROBES, place::is_bucket};
+pub(crate) use self::{deletion::PROBES, location::is_bucket};
 use self::{
-    directory_store::DirectoryStore, form::UploadForm, line::Line, object_store::S3ObjectStore, place::Place,
-    ticketed_store::S3TicketedStore,
+    directory_store::DirectoryStore, form::UploadForm, line::Line, location::BucketLocation,
+    object_store::S3ObjectStore, ticketed_store::S3TicketedStore,
 };
 
 /// Connects to storages over HTTP.
@@ -78,8 +78,8 @@ impl S3Storages {
 
     /// The same for a command that has no `Env`.
     pub fn standalone() -> Result<Self, StoreError> {
-        let pool =
-            crate::env::ThreadPool::new().or_else(|error| place::invalid(format!("cannot start threads: {error}")))?;
+        let pool = crate::env::ThreadPool::new()
+            .or_else(|error| location::invalid(format!("cannot start threads: {error}")))?;
         Ok(Self::new(Arc::new(crate::env::SystemClock::new()), Arc::new(pool)))
     }
 
@@ -146,13 +146,18 @@ impl S3Storages {
     }
 
     fn s3_store(&self, storage: &Storage, credential: &StorageCredential) -> Result<S3ObjectStore, StoreError> {
-        S3ObjectStore::new(Arc::new(Place::of(storage)?), credential, self.clock.clone(), self.blocking.clone())
+        S3ObjectStore::new(
+            Arc::new(BucketLocation::of(storage)?),
+            credential,
+            self.clock.clone(),
+            self.blocking.clone(),
+        )
     }
 }
 
 impl Storages for S3Storages {
     fn ticketed(&self, storage: &Storage) -> Result<Arc<dyn TicketedStore>, StoreError> {
-        Ok(Arc::new(S3TicketedStore(Arc::new(Line::new(Arc::new(Place::of(storage)?), self.clock.clone())?))))
+        Ok(Arc::new(S3TicketedStore(Arc::new(Line::new(Arc::new(BucketLocation::of(storage)?), self.clock.clone())?))))
     }
 
     fn store(&self, storage: &Storage, credential: &StorageCredential) -> Result<Arc<dyn ObjectStore>, StoreError> {

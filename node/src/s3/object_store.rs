@@ -37,7 +37,7 @@ use super::{
     built_in, deletion,
     line::Line,
     listing::{Page, is_archive_class, page},
-    place::{Place, invalid},
+    location::{BucketLocation, invalid},
     ticket_signer::TicketSigner,
     ticketed_store::S3TicketedStore,
 };
@@ -69,7 +69,7 @@ pub struct S3ObjectStore {
 impl S3ObjectStore {
     /// Connects when there is something to ask.
     pub fn new(
-        place: Arc<Place>,
+        place: Arc<BucketLocation>,
         credential: &StorageCredential,
         clock: Arc<dyn Clock>,
         blocking: Arc<dyn Blocking>,
@@ -140,7 +140,7 @@ impl S3ObjectStore {
     /// Writes over an object, if the credential may; whether it may.
     pub(super) async fn overwrite(&self, path: &str, body: Bytes) -> Result<bool, StoreError> {
         // A bucket that demands a checksum would refuse a pre-signed upload for that reason alone.
-        let mut place = Place::clone(&self.line.place);
+        let mut place = BucketLocation::clone(&self.line.place);
         place.form.conditional = false;
         let ticket =
             self.signer.at(Arc::new(place)).put(path, body.len() as u64, &Sha256::of(&body), self.clock.now())?;
@@ -227,7 +227,7 @@ impl S3ObjectStore {
 }
 
 /// What signs requests for this storage.
-fn signer(place: &Place, credential: &StorageCredential) -> Result<s3::Client, StoreError> {
+fn signer(place: &BucketLocation, credential: &StorageCredential) -> Result<s3::Client, StoreError> {
     let unusable = |error: s3::Error| failure_of(&place.endpoint, &error);
     let style = if place.virtual_host { s3::AddressingStyle::VirtualHosted } else { s3::AddressingStyle::Path };
     let mut key = s3::Credentials::new(&*credential.access_key, &*credential.secret_key).map_err(unusable)?;

@@ -30,12 +30,12 @@ use protocol::{
     wire::{PutTicket, ReadTicket},
 };
 
-use super::place::{Place, invalid};
+use super::location::{BucketLocation, invalid};
 
 /// Holds the credential, and signs with it. Debug output of `Identity` hides it.
 #[derive(Debug, Clone)]
 pub struct TicketSigner {
-    place: Arc<Place>,
+    place: Arc<BucketLocation>,
     identity: Identity,
     in_headers: SigningSettings,
     in_query: SigningSettings,
@@ -43,7 +43,7 @@ pub struct TicketSigner {
 
 impl TicketSigner {
     /// A signer for one repository.
-    pub fn new(place: Arc<Place>, credential: &StorageCredential) -> Result<Self, StoreError> {
+    pub fn new(place: Arc<BucketLocation>, credential: &StorageCredential) -> Result<Self, StoreError> {
         let token = credential.session_token.clone();
         if token.as_ref().is_some_and(|token| token.len() > SESSION_TOKEN_BYTES_MAX) {
             return invalid(format!("the session token is longer than {SESSION_TOKEN_BYTES_MAX} bytes"));
@@ -62,7 +62,7 @@ impl TicketSigner {
     }
 
     /// A signer with the same credential for other settings.
-    pub fn at(&self, place: Arc<Place>) -> Self {
+    pub fn at(&self, place: Arc<BucketLocation>) -> Self {
         Self { place, ..self.clone() }
     }
 

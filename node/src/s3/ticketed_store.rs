@@ -25,7 +25,7 @@ use super::{
     answer::{failure_in, unclear},
     body::{body_of, cut, error_of, part_of, slices},
     line::{Line, silent, time_for},
-    place::invalid,
+    location::invalid,
 };
 
 /// The client's half of one storage.

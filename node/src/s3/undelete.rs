@@ -13,8 +13,8 @@ use super::{
     answer::{element, failure_in},
     body::body_of,
     built_in::TRASH_HEADER,
+    location::invalid,
     object_store::{EMPTY_PAGES_MAX, PAGE_KEYS, S3ObjectStore, endless},
-    place::invalid,
     probe::bucket::setting,
     versions::{self, Version, VersionPage},
 };

@@ -1,7 +1,7 @@
 //! The built-in storage's connection limits: `STORAGE_CONNECTIONS_MAX`, and a few for unauthenticated peers.
 //!
 //! Invariant: who has no request under way, and was not allowed what he asked for last, holds few of them,
-//! shared fairly among networks (`control::network::places`): so nobody without a credential or ticket keeps
+//! shared fairly among networks (`control::network::slots`): so nobody without a credential or ticket keeps
 //! others out.
 
 use std::{
@@ -10,7 +10,7 @@ use std::{
 };
 
 use ::env::Clock;
-use control::network::places::Places;
+use control::network::slots::Slots;
 use protocol::limits::STORAGE_CONNECTIONS_MAX;
 use repo::CancellationToken;
 use tokio::sync::watch;
@@ -21,7 +21,7 @@ const STRANGERS_MAX: usize = STORAGE_CONNECTIONS_MAX / 4;
 /// All connections that are open.
 pub struct Connections {
     clock: Arc<dyn Clock>,
-    strangers: Mutex<Places<CancellationToken>>,
+    strangers: Mutex<Slots<CancellationToken>>,
     /// How many others there are.
     others: watch::Sender<usize>,
 }
@@ -45,7 +45,7 @@ struct State {
 impl Connections {
     /// None is open.
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
-        let (strangers, others) = (Mutex::new(Places::new(STRANGERS_MAX)), watch::Sender::new(0));
+        let (strangers, others) = (Mutex::new(Slots::new(STRANGERS_MAX)), watch::Sender::new(0));
         Arc::new(Self { clock, strangers, others })
     }
 

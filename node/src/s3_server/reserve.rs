@@ -9,7 +9,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use protocol::names::{ObjectKey, Place};
+use protocol::names::{ObjectKey, ObjectPrefix};
 
 use super::directory::Key;
 
@@ -67,7 +67,7 @@ fn is_backup_data(key: &str) -> bool {
     let starts = std::iter::once(0).chain(key.match_indices('/').map(|(slash, _)| slash + 1));
     starts
         .filter_map(|start| key[start..].parse::<ObjectKey>().ok())
-        .any(|object| !(matches!(object.place, Place::Index(_)) && object.name.lease.is_claim()))
+        .any(|object| !(matches!(object.place, ObjectPrefix::Index(_)) && object.name.lease.is_claim()))
 }
 
 #[cfg(test)]
@@ -90,11 +90,11 @@ mod tests {
         let own = ObjectName { lease, hash: Sha256([2; 32]) };
         let claimed = ObjectName { lease: lease.of_claim(), ..own };
         for (path, expected) in [
-            (Place::Pack(domain).object(own).to_string(), true),
-            (Place::Pack(domain).object(claimed).to_string(), true),
-            (Place::Index(domain).object(own).to_string(), true),
-            (Place::Snapshot(ClientId([3; 16])).object(own).to_string(), true),
-            (Place::Index(domain).object(claimed).to_string(), false),
+            (ObjectPrefix::Pack(domain).object(own).to_string(), true),
+            (ObjectPrefix::Pack(domain).object(claimed).to_string(), true),
+            (ObjectPrefix::Index(domain).object(own).to_string(), true),
+            (ObjectPrefix::Snapshot(ClientId([3; 16])).object(own).to_string(), true),
+            (ObjectPrefix::Index(domain).object(claimed).to_string(), false),
             (format!("domain/{domain}/pruned/{own}"), false),
             (format!("cluster/ledger/{own}"), false),
             ("cluster/probe/0".into(), false),

@@ -26,7 +26,7 @@ use protocol::{
         kit::{Authority, Kit, OwnSecret},
     },
     ids::{LeaseId, RepositoryId, Sha256},
-    names::{ObjectName, Place},
+    names::{ObjectName, ObjectPrefix},
     record::{Storage, StorageCredential},
 };
 
@@ -247,7 +247,7 @@ async fn who_writes_to_the_storage_gives_a_kit_neither_other_files_nor_other_key
             let name = ObjectName { lease: LeaseId { index, ..own.lease }, hash: Sha256::of(bytes) };
             bucket
                 .store
-                .put_new(&Place::Snapshot(client).object(name).to_string(), bytes.clone().into())
+                .put_new(&ObjectPrefix::Snapshot(client).object(name).to_string(), bytes.clone().into())
                 .await
                 .unwrap();
         }
@@ -283,7 +283,7 @@ async fn who_had_a_machine_spoils_no_later_snapshot_by_a_key_ring_of_his_own() {
         &thief.signer,
     );
     let name = ObjectName { lease: commit.lease, hash: Sha256::of(&bytes) };
-    bucket.store.put_new(&Place::Snapshot(client).object(name).to_string(), bytes.into()).await.unwrap();
+    bucket.store.put_new(&ObjectPrefix::Snapshot(client).object(name).to_string(), bytes.into()).await.unwrap();
 
     recover(&fleet, "new", &kit, &["--yes"]).well();
     fleet.operator(&["domain", "rotate", "office", "--yes"]).well();

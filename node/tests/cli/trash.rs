@@ -18,7 +18,7 @@ use node::{
 };
 use protocol::{
     ids::{DomainId, LeaseId, RepositoryId, Sha256},
-    names::{ObjectName, Place},
+    names::{ObjectName, ObjectPrefix},
     record::{Storage, StorageCredential},
 };
 use rustix::process::Signal;
@@ -198,7 +198,7 @@ async fn full_storage_refuses_backups_but_accepts_the_writes_of_pruning() {
     let store = built_in(&fleet);
     let name = ObjectName { lease: LeaseId { incarnation: 0, index: 0 }, hash: Sha256([0; 32]) };
     let domain = DomainId([1; 16]);
-    let too_large = store.put_new(&Place::Pack(domain).object(name).to_string(), vec![1; 39 * MIB].into()).await;
+    let too_large = store.put_new(&ObjectPrefix::Pack(domain).object(name).to_string(), vec![1; 39 * MIB].into()).await;
     assert!(matches!(too_large, Err(StoreError::Full { .. })), "{too_large:?}");
     assert_eq!(store.is_full().await, Ok(true));
     store.put_new("filler", vec![1; 39 * MIB].into()).await.unwrap();
@@ -214,7 +214,7 @@ async fn full_storage_refuses_backups_but_accepts_the_writes_of_pruning() {
         assert!(done.code == 1 && ways_out.iter().all(|command| done.stdout.contains(command)), "{done:?}");
     }
     let claimed = ObjectName { lease: name.lease.of_claim(), ..name };
-    for path in [Place::Index(domain).object(claimed).to_string(), format!("domain/{domain}/pruned/{claimed}")] {
+    for path in [ObjectPrefix::Index(domain).object(claimed).to_string(), format!("domain/{domain}/pruned/{claimed}")] {
         store.put_new(&path, "x".into()).await.unwrap();
     }
     assert_eq!(store.deletion().await, Ok(Deletion::Delayed));

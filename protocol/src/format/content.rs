@@ -12,7 +12,7 @@ use crate::{
     format::{
         chunk::ChunkRef,
         list::{self, Item},
-        node::{Finder, Kind, Node, Placed, Places, malformed},
+        node::{ChunkPositions, Finder, Kind, Node, PositionedRef, malformed},
     },
     limits,
 };
@@ -85,15 +85,15 @@ impl Item for Piece {
     }
 
     fn node(items: &[Self]) -> Node {
-        let mut places = Places::default();
-        let placed: Vec<Piece<Placed>> = items.iter().cloned().map(|piece| place(piece, &mut places)).collect();
+        let mut places = ChunkPositions::default();
+        let placed: Vec<Piece<PositionedRef>> = items.iter().cloned().map(|piece| place(piece, &mut places)).collect();
         let mut body = vec![Kind::Pieces as u8];
         body.extend_from_slice(&codec::encode(&placed));
         Node { needs: places.finish(), body }
     }
 }
 
-fn place(piece: Piece, places: &mut Places) -> Piece<Placed> {
+fn place(piece: Piece, places: &mut ChunkPositions) -> Piece<PositionedRef> {
     let Ok(placed) = piece.map(&mut |reference, is_node| Ok::<_, Infallible>(places.place(reference, is_node)));
     placed
 }
@@ -116,7 +116,7 @@ pub(super) fn check(pieces: &[Piece]) -> Result<(), DecodeError> {
 /// Reads the node of a list.
 pub fn decode(node: &Node, list: &PieceList) -> Result<Vec<Piece>, DecodeError> {
     let (Kind::Pieces, body) = node.read()? else { return Err(malformed("it has no pieces of a file")) };
-    let placed: Vec<Piece<Placed>> = codec::decode("list of pieces", body)?;
+    let placed: Vec<Piece<PositionedRef>> = codec::decode("list of pieces", body)?;
     let mut finder = Finder::new(&node.needs);
     let pieces = placed.into_iter().map(|piece| piece.map(&mut |placed, is_node| finder.find(placed, is_node)));
     let pieces: Vec<Piece> = pieces.collect::<Result<_, _>>()?;

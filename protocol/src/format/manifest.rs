@@ -13,7 +13,7 @@ use crate::{
     format::{
         chunk::PayloadCodec,
         keys,
-        node::{Finder, Needs, Placed, Places},
+        node::{ChunkPositions, Finder, Needs, PositionedRef},
         tree::{Directory, Entry, What},
     },
     ids::{ChunkId, LeaseId},
@@ -111,7 +111,7 @@ pub struct Stats {
 impl Manifest {
     /// Its bytes, and the nodes of its root, which the commit names.
     pub fn encode(&self) -> (Vec<u8>, Vec<ChunkId>) {
-        let mut places = Places::default();
+        let mut places = ChunkPositions::default();
         let mut place = |reference, is_node| Ok::<_, Infallible>(places.place(reference, is_node));
         let Ok(root) = self.root.clone().map(&mut place);
         (codec::encode(&(self, root)), places.finish().nodes)
@@ -119,7 +119,7 @@ impl Manifest {
 
     /// Reads that of a commit which names these nodes.
     pub fn decode(bytes: &[u8], nodes: &[ChunkId]) -> Result<Self, DecodeError> {
-        let (manifest, root): (Self, Entry<Placed>) = codec::decode(WHAT, bytes)?;
+        let (manifest, root): (Self, Entry<PositionedRef>) = codec::decode(WHAT, bytes)?;
         let needs = Needs { nodes: nodes.to_vec(), chunks: Vec::new() };
         let mut finder = Finder::new(&needs);
         let root = root.map(&mut |placed, is_node| finder.find(placed, is_node))?;

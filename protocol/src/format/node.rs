@@ -56,7 +56,7 @@ pub struct Needs {
 impl Needs {
     /// All of these, each with whether it is a node.
     pub fn of<'a>(references: impl Iterator<Item = (&'a ChunkRef, bool)>) -> Self {
-        let mut places = Places::default();
+        let mut places = ChunkPositions::default();
         references.for_each(|(reference, is_node)| _ = places.place(*reference, is_node));
         places.finish()
     }
@@ -96,7 +96,7 @@ impl Needs {
 
 /// A reference as it stands in a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Placed {
+pub struct PositionedRef {
     /// The chunk's place among the node's needs: among the nodes, or among the chunks.
     pub place: u32,
     /// What opens it.
@@ -109,21 +109,21 @@ pub struct Placed {
 
 /// Gives chunks their places.
 #[derive(Debug, Clone, Default)]
-pub struct Places {
+pub struct ChunkPositions {
     needs: Needs,
     known: BTreeMap<(bool, ChunkId), u32>,
 }
 
-impl Places {
+impl ChunkPositions {
     /// The reference as it stands in the node.
-    pub fn place(&mut self, reference: ChunkRef, is_node: bool) -> Placed {
+    pub fn place(&mut self, reference: ChunkRef, is_node: bool) -> PositionedRef {
         let ChunkRef { id, key, len, under } = reference;
         let list = if is_node { &mut self.needs.nodes } else { &mut self.needs.chunks };
         let place = *self.known.entry((is_node, id)).or_insert_with(|| {
             list.push(id);
             list.len() as u32 - 1
         });
-        Placed { place, key, len, under }
+        PositionedRef { place, key, len, under }
     }
 
     /// What was given places so far.
@@ -150,8 +150,8 @@ impl<'a> Finder<'a> {
     }
 
     /// The reference that stands in the node like this.
-    pub fn find(&mut self, placed: Placed, is_node: bool) -> Result<ChunkRef, DecodeError> {
-        let Placed { place, key, len, under } = placed;
+    pub fn find(&mut self, placed: PositionedRef, is_node: bool) -> Result<ChunkRef, DecodeError> {
+        let PositionedRef { place, key, len, under } = placed;
         let place = place as usize;
         let list = if is_node { &self.needs.nodes } else { &self.needs.chunks };
         let met = &mut self.met[usize::from(is_node)];

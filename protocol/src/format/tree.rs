@@ -19,7 +19,7 @@ use crate::{
         chunk::ChunkRef,
         content::{self, Content},
         list::{self, Item},
-        node::{Finder, Kind, Needs, Node, Placed, Places, WHAT, malformed},
+        node::{ChunkPositions, Finder, Kind, Needs, Node, PositionedRef, WHAT, malformed},
     },
     limits,
     time::FileTime,
@@ -61,13 +61,13 @@ impl Item for Branch {
     }
 
     fn node(items: &[Self]) -> Node {
-        let mut places = Places::default();
+        let mut places = ChunkPositions::default();
         let mut place = |reference, is_node| Ok::<_, Infallible>(places.place(reference, is_node));
         let placed = items.iter().cloned().map(|branch| {
             let Ok(placed) = branch.map(&mut place);
             placed
         });
-        let placed: Vec<Branch<Placed>> = placed.collect();
+        let placed: Vec<Branch<PositionedRef>> = placed.collect();
         let mut body = vec![Kind::Branches as u8];
         body.extend_from_slice(&codec::encode(&placed));
         Node { needs: places.finish(), body }
@@ -305,7 +305,7 @@ pub fn check_name(name: &[u8]) -> Result<(), DecodeError> {
 #[derive(Debug, Clone, Default)]
 pub struct NodeBuilder {
     first: Blob,
-    places: Places,
+    places: ChunkPositions,
     body: Vec<u8>,
 }
 
@@ -370,7 +370,7 @@ pub fn decode(node: &Node, branch: &Branch) -> Result<Names, DecodeError> {
 }
 
 fn decode_branches(node: &Node, body: &[u8]) -> Result<Vec<Branch>, DecodeError> {
-    let placed: Vec<Branch<Placed>> = codec::decode(WHAT, body)?;
+    let placed: Vec<Branch<PositionedRef>> = codec::decode(WHAT, body)?;
     let mut finder = Finder::new(&node.needs);
     let branches = placed.into_iter().map(|branch| branch.map(&mut |placed, is_node| finder.find(placed, is_node)));
     let branches: Vec<Branch> = branches.collect::<Result<_, _>>()?;
@@ -384,7 +384,7 @@ fn decode_entries(node: &Node, mut rest: &[u8]) -> Result<Vec<Entry>, DecodeErro
     let mut finder = Finder::new(&node.needs);
     let mut entries: Vec<Entry> = Vec::new();
     while !rest.is_empty() {
-        let (entry, after): (Entry<Placed>, _) =
+        let (entry, after): (Entry<PositionedRef>, _) =
             postcard::take_from_bytes(rest).map_err(|error| malformed(&error.to_string()))?;
         let entry = entry.map(&mut |placed, is_node| finder.find(placed, is_node))?;
         check_name(&entry.name.0)?;

@@ -18,7 +18,7 @@ use protocol::{
         kit::Kit,
     },
     ids::*,
-    names::{ObjectName, Place},
+    names::{ObjectName, ObjectPrefix},
     record::{
         reconcile::{Content, FANOUT, Part, Prefix, Probe, fingerprint_of_hashes, fingerprint_of_parts},
         *,
@@ -262,7 +262,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 fn doubt() -> Doubt {
-    Doubt { key: Place::Pack(DOMAIN).object(object()), is_missing: true }
+    Doubt { key: ObjectPrefix::Pack(DOMAIN).object(object()), is_missing: true }
 }
 
 /// An orchestrator's word for what it speaks.
@@ -505,7 +505,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         Part { range, content: Content::Hashes(vec![Hash([0x71; 32])]) },
     ];
     let repository = RepositoryId([0x22; 16]);
-    let key = Place::Pack(DOMAIN).object(object());
+    let key = ObjectPrefix::Pack(DOMAIN).object(object());
     let card = wire::NodeCard { sealing: SealingKey([0x12; 32]), voter: 7 };
     let snapshot = snapshot();
     let put_ticket = wire::PutTicket {

@@ -12,7 +12,7 @@ use protocol::{
     failure::Failure,
     ids::ClientId,
     limits,
-    names::{ObjectKey, Place},
+    names::{ObjectKey, ObjectPrefix},
     replicated::Enrollment,
     wire::{MintGets, MintPuts, PutRequest, Report},
 };
@@ -38,7 +38,7 @@ pub fn may_get(ledger: &Ledger, client: &ClientId, request: &MintGets) -> Result
     check_count(request.objects.len())?;
     let enrollment = enrollment(ledger, client)?;
     let was_own = |key: &ObjectKey| match key.place {
-        Place::Snapshot(whose) => ledger.was_once(client, &whose, &key.name),
+        ObjectPrefix::Snapshot(whose) => ledger.was_once(client, &whose, &key.name),
         _ => false,
     };
     match request.objects.iter().find(|key| !is_own(enrollment, key.place) && !was_own(key)) {
@@ -50,7 +50,7 @@ pub fn may_get(ledger: &Ledger, client: &ClientId, request: &MintGets) -> Result
 /// Whether somebody with whom this client shares may be given all these rights to read: none is for a commit, which
 /// has the client's key ring.
 pub fn guest_may_get(ledger: &Ledger, owner: &ClientId, request: &MintGets) -> Result<(), Failure> {
-    match request.objects.iter().find(|key| matches!(key.place, Place::Snapshot(_))) {
+    match request.objects.iter().find(|key| matches!(key.place, ObjectPrefix::Snapshot(_))) {
         None => may_get(ledger, owner, request),
         Some(key) => Err(Failure::denied(format!("{key} is not shared"))),
     }
@@ -80,7 +80,7 @@ fn check_put(enrollment: &Enrollment, lease: &OpenLease, object: &PutRequest) ->
         return Err(Failure::denied(format!("{key} does not belong to lease {}", lease.id)));
     }
     let most = match key.place {
-        Place::Snapshot(_) => limits::COMMIT_BYTES_MAX,
+        ObjectPrefix::Snapshot(_) => limits::COMMIT_BYTES_MAX,
         _ => limits::OBJECT_BYTES_MAX,
     };
     // A ticket of length 0 would let some storages honour headers that were not signed.
@@ -93,10 +93,10 @@ fn check_put(enrollment: &Enrollment, lease: &OpenLease, object: &PutRequest) ->
 }
 
 /// Whether a place is the client's own, or its domain's.
-fn is_own(enrollment: &Enrollment, place: Place) -> bool {
+fn is_own(enrollment: &Enrollment, place: ObjectPrefix) -> bool {
     match place {
-        Place::Pack(domain) | Place::Index(domain) => domain == enrollment.domain,
-        Place::Snapshot(client) => client == enrollment.client,
+        ObjectPrefix::Pack(domain) | ObjectPrefix::Index(domain) => domain == enrollment.domain,
+        ObjectPrefix::Snapshot(client) => client == enrollment.client,
     }
 }
 

@@ -22,7 +22,7 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Ledger, Place, publish::Reuse};
+use super::{Ledger, LogPosition, publish::Reuse};
 
 /// Bits of a lease id's `index` that number the commands within one entry.
 const POSITION_BITS: u32 = 16;
@@ -149,7 +149,7 @@ fn parent(snapshot: &SnapshotRecord) -> ParentSnapshot {
 impl Ledger {
     /// Grants a lease and closes the client's earlier one in this repository, unless
     /// this attempt was answered before or comes after its time.
-    pub(super) fn grant(&mut self, place: Place, wish: Wish<'_>) -> Result<Lease, Failure> {
+    pub(super) fn grant(&mut self, place: LogPosition, wish: Wish<'_>) -> Result<Lease, Failure> {
         let Wish { client, repository, lineage, attempt, after } = wish;
         let id = self.lease_id(place)?;
         let Some(holder) = self.clients.get_mut(client).map(Arc::make_mut) else {
@@ -286,7 +286,7 @@ impl Ledger {
     }
 
     /// Ends a lease without a snapshot. Ending it again is no failure.
-    pub(super) fn close(&mut self, place: Place, client: &ClientId, id: &LeaseId) -> Result<(), Failure> {
+    pub(super) fn close(&mut self, place: LogPosition, client: &ClientId, id: &LeaseId) -> Result<(), Failure> {
         let Some((holder, repository)) = self.open.get(id).copied() else {
             return match *id < self.lease_id(place)? {
                 true => Ok(()),
@@ -345,7 +345,7 @@ impl Ledger {
     }
 
     /// The id of a lease granted here. Ids grow with the log.
-    pub(super) fn lease_id(&self, place: Place) -> Result<LeaseId, Failure> {
+    pub(super) fn lease_id(&self, place: LogPosition) -> Result<LeaseId, Failure> {
         if place.index >> (u64::BITS - POSITION_BITS) != 0 {
             return Err(Failure::internal("the log has run out of lease numbers: rebuild the ledger"));
         }

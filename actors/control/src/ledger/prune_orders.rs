@@ -13,7 +13,7 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Ledger, Place, pruning::Phase, refused};
+use super::{Ledger, LogPosition, pruning::Phase, refused};
 
 /// The time after which a scheduled run that stopped early is tried again, in seconds.
 const RETRY_SECS: u64 = 86_400;
@@ -48,7 +48,7 @@ pub enum PruneTask {
 
 impl Ledger {
     /// Applies an admin's statement about a storage.
-    pub(super) fn order_prune(&mut self, place: Place, signed: &Signed) -> Result<(), Failure> {
+    pub(super) fn order_prune(&mut self, place: LogPosition, signed: &Signed) -> Result<(), Failure> {
         let PruneStatement { cluster, incarnation, repository, number, action, .. } =
             PruneStatement::open(signed).map_err(refused)?;
         let by = self.admin_name(&signed.author).filter(|_| (cluster, incarnation) == (self.cluster, self.incarnation));

@@ -10,14 +10,14 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, DomainId, LeaseId, RepositoryId},
     limits,
-    names::{ObjectKey, ObjectName, Place as ObjectPlace},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::{PruneOptions, PruneProgress, PruneReport, PruneStep, PruneTotals},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ledger, OpenLease, Place,
+    Ledger, LogPosition, OpenLease,
     publish::{Published, Reuse},
 };
 
@@ -243,11 +243,11 @@ impl Reuse {
     /// Whether pruning may have deleted this object on purpose. Then its absence is no damage.
     pub(super) fn may_be_deleted(&self, key: &ObjectKey) -> bool {
         match key.place {
-            ObjectPlace::Pack(_) => self.pruning.condemned.contains(&key.name),
-            ObjectPlace::Index(_) if self.pruning.is_pruned() => {
+            ObjectPrefix::Pack(_) => self.pruning.condemned.contains(&key.name),
+            ObjectPrefix::Index(_) if self.pruning.is_pruned() => {
                 !self.published.contains_key(&key.name) && self.own.iter().all(|(_, name)| *name != key.name)
             }
-            ObjectPlace::Index(_) | ObjectPlace::Snapshot(_) => false,
+            ObjectPrefix::Index(_) | ObjectPrefix::Snapshot(_) => false,
         }
     }
 
@@ -278,7 +278,7 @@ impl Reuse {
             return Err(Failure::invalid("a backup that began before the fence is still running"));
         }
         batch.phase = Phase::Condemned;
-        retired.iter().for_each(|name| _ = self.doubts.remove(&ObjectPlace::Pack(domain).object(*name)));
+        retired.iter().for_each(|name| _ = self.doubts.remove(&ObjectPrefix::Pack(domain).object(*name)));
         condemned.append(retired);
         replaced.clear();
         Ok(())
@@ -289,7 +289,7 @@ impl Ledger {
     /// Begins a run, or takes over the open batch. Returns the run's claim.
     pub(super) fn begin_prune(
         &mut self,
-        place: Place,
+        place: LogPosition,
         repository: &RepositoryId,
         domain: &DomainId,
     ) -> Result<LeaseId, Failure> {
@@ -311,7 +311,7 @@ impl Ledger {
     /// Takes one step of a run.
     pub(super) fn prune(
         &mut self,
-        place: Place,
+        place: LogPosition,
         (repository, domain): (&RepositoryId, &DomainId),
         run: &LeaseId,
         step: &PruneStep,

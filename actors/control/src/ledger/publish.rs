@@ -13,12 +13,12 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, DomainId, LeaseId, NodeId, RepositoryId},
     limits,
-    names::{ObjectKey, ObjectName, Place as ObjectPlace},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::{Doubt, NewSegment, Publication, SharedSegment, View, ledger::Item},
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Ledger, Place, pruning::Pruning, usage::Measured};
+use super::{Ledger, LogPosition, pruning::Pruning, usage::Measured};
 use crate::damage::{Doubted, Doubts};
 
 /// What the members of a domain may reuse in one repository.
@@ -277,7 +277,7 @@ impl Ledger {
 
     pub(super) fn claim(
         &mut self,
-        place: Place,
+        place: LogPosition,
         node: &NodeId,
         repository: &RepositoryId,
         domain: &DomainId,
@@ -287,7 +287,7 @@ impl Ledger {
         Ok(id)
     }
 
-    pub(super) fn publish(&mut self, place: Place, publication: &Publication) -> Result<(), Failure> {
+    pub(super) fn publish(&mut self, place: LogPosition, publication: &Publication) -> Result<(), Failure> {
         let Publication { claim, repository, domain, scope, segments, covers_own, covers, mends } = publication;
         let run = self.lease_id(place)?;
         let reuse = self.reuse.entry((*repository, *domain)).or_default();
@@ -328,7 +328,7 @@ impl Ledger {
         let reuse = self.reuse.entry((*repository, *domain)).or_default();
         // Clients are told names alone: what is a segment cannot be a pack as well.
         let is_segment =
-            |key: &ObjectKey| matches!(key.place, ObjectPlace::Pack(_)) && reuse.published.contains_key(&key.name);
+            |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_)) && reuse.published.contains_key(&key.name);
         let damaged = objects.iter().filter(|doubt| !doubt.is_missing);
         damaged.for_each(|doubt| reuse.doubts.came_back_damaged(&doubt.key));
         let fresh = objects.iter().filter(|doubt| !reuse.is_doubted(&doubt.key) && !is_segment(&doubt.key));
@@ -337,12 +337,12 @@ impl Ledger {
         if fresh.is_empty() {
             return Ok(reuse.epoch);
         }
-        let is_fresh = |name: &ObjectName| fresh.contains_key(&ObjectPlace::Index(*domain).object(*name));
+        let is_fresh = |name: &ObjectName| fresh.contains_key(&ObjectPrefix::Index(*domain).object(*name));
         let lost: BTreeSet<(ClientId, ObjectName)> =
             reuse.own.iter().filter(|(_, name)| is_fresh(name)).copied().collect();
         // A storage that lost everything has lost as many own segments and commits as there were
         // backups: these take no room in others' views.
-        let shared = fresh.keys().filter(|key| matches!(key.place, ObjectPlace::Pack(_) | ObjectPlace::Index(_)));
+        let shared = fresh.keys().filter(|key| matches!(key.place, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_)));
         // After a rebuild, two clients that do not tell the truth may have named the same.
         let own = lost.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().len();
         if reuse.doubts.shared() + shared.count() - own > limits::DOUBTED_MAX {
@@ -380,7 +380,7 @@ impl Ledger {
             probe::sometimes("an object is in use again that was in doubt");
             // What it knows may stand nowhere else.
             match (doubted.own, key.place) {
-                (Some(client), ObjectPlace::Pack(_)) => _ = reuse.lost.insert((client, key.name.lease)),
+                (Some(client), ObjectPrefix::Pack(_)) => _ = reuse.lost.insert((client, key.name.lease)),
                 // Its packs may have been deleted since, so those that are left are indexed instead.
                 (Some(client), _) if reuse.pruning.is_pruned() => {
                     let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
@@ -388,7 +388,7 @@ impl Ledger {
                     reuse.lost.extend(sources.map(|lease| (client, lease)));
                 }
                 // The index was rebuilt without it, and the packs that it names may have come back as well.
-                (None, ObjectPlace::Index(_))
+                (None, ObjectPrefix::Index(_))
                     if reuse.pruning.is_pruned() && !reuse.published.contains_key(&key.name) =>
                 {
                     reuse.pruning.state.reindex = Some(key.name.lease);

@@ -6,7 +6,7 @@ use protocol::{
     format::keys::KeeperKey,
     ids::{ClientId, DomainId, LeaseId, PublicKey, RepositoryId, SnapshotId},
     limits,
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::{ForgottenBy, Mark, SnapshotRecord},
     time::UnixMillis,
 };
@@ -112,7 +112,7 @@ impl Ledger {
                 roots: chain.snapshots.values().filter_map(root).collect(),
             });
         }
-        let next = super::Place { index: self.applied.unwrap_or_default() + 1, position: 0 };
+        let next = super::LogPosition { index: self.applied.unwrap_or_default() + 1, position: 0 };
         Some(MarkInput { members, horizon: self.lease_id(next).ok()?, pending, committed: reuse.measured.committed })
     }
 
@@ -155,7 +155,7 @@ impl Ledger {
         }
         let mut strays = StrayCommits::default();
         for key in listed.iter().filter(|key| !snapshots.contains(&key.name) && !known.contains(&key.name.lease)) {
-            let Place::Snapshot(client) = key.place else { continue };
+            let ObjectPrefix::Snapshot(client) = key.place else { continue };
             // The domain of an unknown client is unknown too.
             if self.enrollment(&client).is_some_and(|enrollment| enrollment.domain != *domain) {
                 continue;

@@ -19,7 +19,7 @@ use protocol::{
     },
 };
 
-use super::{Client, Ledger, Place, Published, redeem::check_name, refused};
+use super::{Client, Ledger, LogPosition, Published, redeem::check_name, refused};
 
 impl Ledger {
     /// Notes that a machine works as a client. Who else does.
@@ -54,7 +54,12 @@ impl Ledger {
     }
 
     /// Makes a machine a client of its own.
-    pub(super) fn separate(&mut self, place: Place, client: &ClientId, signed: &Signed) -> Result<Enrollment, Failure> {
+    pub(super) fn separate(
+        &mut self,
+        place: LogPosition,
+        client: &ClientId,
+        signed: &Signed,
+    ) -> Result<Enrollment, Failure> {
         const WHAT: &str = "separation";
         signed.verify(WHAT, sign::SEPARATION).map_err(refused)?;
         let separation: Separation = codec::decode(WHAT, &signed.body).map_err(refused)?;
@@ -110,7 +115,7 @@ impl Ledger {
     /// may read what it made.
     fn separate_again(
         &mut self,
-        place: Place,
+        place: LogPosition,
         from: &ClientId,
         (id, keys): (&ClientId, ClientKeys),
         mark: Option<MarkId>,

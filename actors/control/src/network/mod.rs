@@ -2,4 +2,4 @@
 
 pub mod addresses;
 pub mod failover;
-pub mod places;
+pub mod slots;

@@ -50,25 +50,25 @@ impl Heads {
 }
 
 /// A segment, the kind of a table in it, and the number of a block there.
-pub(super) type BlockPlace = (ObjectName, u32, usize);
+pub(super) type BlockKey = (ObjectName, u32, usize);
 
 /// The blocks that were used last.
 #[derive(Default)]
 pub(super) struct Blocks {
     uses: u64,
     /// With their rows, whose type follows from the kind of table.
-    by_place: BTreeMap<BlockPlace, (u64, Arc<dyn Any + Send + Sync>)>,
+    by_place: BTreeMap<BlockKey, (u64, Arc<dyn Any + Send + Sync>)>,
 }
 
 impl Blocks {
-    pub fn get<R: Row>(&mut self, place: &BlockPlace) -> Option<Arc<Vec<R>>> {
+    pub fn get<R: Row>(&mut self, place: &BlockKey) -> Option<Arc<Vec<R>>> {
         self.uses += 1;
         let (used, rows) = self.by_place.get_mut(place)?;
         *used = self.uses;
         rows.clone().downcast().ok()
     }
 
-    pub fn insert<R: Row>(&mut self, place: BlockPlace, rows: Arc<Vec<R>>) {
+    pub fn insert<R: Row>(&mut self, place: BlockKey, rows: Arc<Vec<R>>) {
         self.uses += 1;
         if self.by_place.len() >= probe::limit(Limit::OpenIndexBlocks, limits::INDEX_BLOCKS_OPEN_MAX) {
             let oldest = self.by_place.iter().min_by_key(|(_, (used, _))| *used).map(|(place, _)| *place);

@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, stream};
 use protocol::{
     ids::ChunkId,
     limits,
-    names::{ObjectKey, Place},
+    names::{ObjectKey, ObjectPrefix},
 };
 
 use super::{Home, Index, READS_IN_FLIGHT, lock};
@@ -77,7 +77,8 @@ impl Index {
     /// Fails if a pack turned out to be missing or damaged while the job was under way: what
     /// was decided before may rely on it.
     pub fn check_trust(&self) -> Result<(), RepoError> {
-        let is_news = |key: &ObjectKey| matches!(key.place, Place::Pack(_)) && !self.shunned_first.contains(&key.name);
+        let is_news =
+            |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_)) && !self.shunned_first.contains(&key.name);
         match self.context.distrust.keys().into_iter().find(is_news) {
             None => Ok(()),
             Some(pack) => Err(RepoError::new(

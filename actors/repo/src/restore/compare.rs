@@ -11,8 +11,8 @@ use probe::Limit;
 use protocol::format::{chunk::ChunkRef, content::Piece};
 
 use super::{
-    place::{self, Place},
-    steps::{Fate, PieceAt, Placed},
+    destination::{self, Destination},
+    steps::{Fate, PieceAt, PlannedPart},
 };
 use crate::{context::Context, error::RepoError, keys::Keys};
 
@@ -20,7 +20,7 @@ use crate::{context::Context, error::RepoError, keys::Keys};
 const ZEROS_BYTES: usize = 256 << 10;
 
 /// Marks the pieces that are there already, on all cores.
-pub async fn compare(context: &Context, parts: Vec<Placed>) -> Result<Vec<Placed>, RepoError> {
+pub async fn compare(context: &Context, parts: Vec<PlannedPart>) -> Result<Vec<PlannedPart>, RepoError> {
     if !parts.iter().any(|part| matches!(part.fate, Fate::Amend(_))) {
         return Ok(parts);
     }
@@ -32,17 +32,17 @@ pub async fn compare(context: &Context, parts: Vec<Placed>) -> Result<Vec<Placed
             Ok(parts)
         })
     });
-    let compared: Result<Vec<Vec<Placed>>, RepoError> =
+    let compared: Result<Vec<Vec<PlannedPart>>, RepoError> =
         futures_util::future::join_all(jobs).await.into_iter().collect();
     Ok(compared?.into_iter().flatten().collect())
 }
 
 /// Splits parts into runs of about the same work, in order.
-pub fn share(parts: Vec<Placed>, cores: usize) -> Vec<Vec<Placed>> {
+pub fn share(parts: Vec<PlannedPart>, cores: usize) -> Vec<Vec<PlannedPart>> {
     const FILE_COST: u64 = 64 << 10;
-    let cost = |placed: &Placed| FILE_COST + placed.part.pieces.iter().map(|at| at.piece.len()).sum::<u64>();
+    let cost = |placed: &PlannedPart| FILE_COST + placed.part.pieces.iter().map(|at| at.piece.len()).sum::<u64>();
     let fair = parts.iter().map(cost).sum::<u64>() / cores as u64 + 1;
-    let mut shares: Vec<Vec<Placed>> = Vec::new();
+    let mut shares: Vec<Vec<PlannedPart>> = Vec::new();
     let mut full = fair;
     for part in parts {
         if full >= fair {
@@ -63,9 +63,9 @@ struct Comparer {
 }
 
 impl Comparer {
-    fn part(&mut self, placed: &mut Placed) {
+    fn part(&mut self, placed: &mut PlannedPart) {
         let Fate::Amend(found) = &placed.fate else { return };
-        if place::is_foreign(found, &placed.part.attributes) {
+        if destination::is_foreign(found, &placed.part.attributes) {
             return;
         }
         let Some(mut source) = open_as_found(&placed.place, found) else { return };
@@ -111,7 +111,7 @@ impl Comparer {
 }
 
 /// Opens the file that was found at a place. None if it cannot be read, or is another by now.
-pub fn open_as_found(place: &Place, found: &Metadata) -> Option<Box<dyn SourceFile>> {
+pub fn open_as_found(place: &Destination, found: &Metadata) -> Option<Box<dyn SourceFile>> {
     let source = place.open().ok()?;
     source.metadata().is_ok_and(|now| is_unchanged(&now, found)).then_some(source)
 }

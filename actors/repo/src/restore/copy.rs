@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 
 use env::files::{Attributes, Kind, Metadata, SourceFile, TargetFile};
 
-use super::place::{Identity, Place};
+use super::destination::{Destination, Identity};
 
 /// What is read at a time.
 const PIECE_BYTES: usize = 1 << 20;
@@ -21,7 +21,7 @@ pub fn has_to_copy(error: &io::Error) -> bool {
 }
 
 /// Makes at `to`, where nothing is, what is at `from`, if that is still the same thing.
-pub fn copy(from: &Place, identity: Identity, to: &Place, attributes: &Attributes) -> io::Result<Identity> {
+pub fn copy(from: &Destination, identity: Identity, to: &Destination, attributes: &Attributes) -> io::Result<Identity> {
     let found = from.hold(identity)?.metadata()?;
     let made = match found.kind {
         Kind::File => return copy_file(from, identity, to, attributes),
@@ -32,7 +32,12 @@ pub fn copy(from: &Place, identity: Identity, to: &Place, attributes: &Attribute
     Ok(Identity::of(&made.metadata()?))
 }
 
-fn copy_file(from: &Place, identity: Identity, to: &Place, attributes: &Attributes) -> io::Result<Identity> {
+fn copy_file(
+    from: &Destination,
+    identity: Identity,
+    to: &Destination,
+    attributes: &Attributes,
+) -> io::Result<Identity> {
     let mut source = from.open()?;
     let found: Metadata = source.metadata()?;
     if Identity::of(&found) != identity {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use env::{Files, files::Metadata};
 
-use super::place::Identity;
+use super::destination::Identity;
 use crate::error::RepoError;
 
 /// More directories than any path that the kernel accepts can lead through.

@@ -20,10 +20,10 @@ use protocol::format::content::Piece;
 
 use super::{
     RestoreOutcome, compare,
-    place::{self, Identity, Place},
+    destination::{self, Destination, Identity},
     rights::Rights,
     room::{self, Lack, Room},
-    steps::{Fate, PieceAt, Placed},
+    steps::{Fate, PieceAt, PlannedPart},
 };
 use crate::{progress::Progress, view::fetch::Fetched};
 
@@ -40,7 +40,7 @@ pub struct PartWriter {
     pub outcome: RestoreOutcome,
     pub room: Arc<Room>,
     /// Files that had no room while others were written, to be tried again when those are done.
-    pub crowded: Vec<(Placed, Writing)>,
+    pub crowded: Vec<(PlannedPart, Writing)>,
     /// Files that nobody is to change.
     pub locks: Vec<Lock>,
     /// Whether those are written again now.
@@ -75,18 +75,18 @@ pub enum Locked {
     /// A directory.
     Directory(Arc<dyn Directory>),
     /// A file, and what it was made as.
-    File(Place, Identity),
+    File(Destination, Identity),
 }
 
 /// A file being restored.
 pub struct Writing {
-    place: Place,
+    place: Destination,
     /// Whether nothing has its name.
     is_new: bool,
     /// None: nothing had to be written so far, or nothing can be.
     handle: Option<Box<dyn TargetFile>>,
     /// Where it is made, if that is not its path.
-    draft: Option<Place>,
+    draft: Option<Destination>,
     /// The file that is there, once something was copied from it.
     source: Option<Box<dyn SourceFile>>,
     /// Why nothing is made of it.
@@ -104,7 +104,7 @@ struct Failure {
 }
 
 impl Writing {
-    fn new(placed: &Placed) -> Self {
+    fn new(placed: &PlannedPart) -> Self {
         Self {
             place: placed.place.clone(),
             is_new: matches!(placed.fate, Fate::New),
@@ -140,7 +140,7 @@ impl Writing {
 }
 
 /// A file that was just created, before anything is written.
-fn begun(mut handle: Box<dyn TargetFile>, placed: &Placed) -> Box<dyn TargetFile> {
+fn begun(mut handle: Box<dyn TargetFile>, placed: &PlannedPart) -> Box<dyn TargetFile> {
     let flags = placed.part.attributes.flags & FLAGS;
     if flags != 0 {
         handle.begin(flags);
@@ -156,7 +156,7 @@ pub fn nothing_made(is_new: bool, reason: &str) -> String {
 
 impl PartWriter {
     /// Writes a part, in order.
-    pub fn part(&mut self, placed: Placed) {
+    pub fn part(&mut self, placed: PlannedPart) {
         let mut writing = match self.open.take_if(|_| !placed.part.first) {
             Some(open) => open,
             None => self.begin(&placed),
@@ -206,7 +206,7 @@ impl PartWriter {
         }
     }
 
-    fn begin(&self, placed: &Placed) -> Writing {
+    fn begin(&self, placed: &PlannedPart) -> Writing {
         let mut writing = Writing::new(placed);
         match placed.fate {
             Fate::New if placed.part.last && self.rights.modes => match placed.place.create_file() {
@@ -221,7 +221,7 @@ impl PartWriter {
     }
 
     /// Starts a draft whose first bytes are those of the file that is there.
-    fn draft(&self, placed: &Placed, writing: &mut Writing, same: u64) {
+    fn draft(&self, placed: &PlannedPart, writing: &mut Writing, same: u64) {
         let draft = placed.place.draft();
         match draft.clear().and_then(|()| draft.create_file()) {
             Ok(handle) => (writing.handle, writing.draft) = (Some(begun(handle, placed)), Some(draft)),
@@ -232,7 +232,7 @@ impl PartWriter {
         }
     }
 
-    fn piece(&self, placed: &Placed, writing: &mut Writing, at: &PieceAt) {
+    fn piece(&self, placed: &PlannedPart, writing: &mut Writing, at: &PieceAt) {
         let PieceAt { offset, ref piece, same } = *at;
         if writing.handle.is_none() {
             if same {
@@ -267,7 +267,7 @@ impl PartWriter {
     }
 
     /// Copies from the file that is there, and leaves its holes out.
-    fn copy(&self, placed: &Placed, writing: &mut Writing, from: u64, to: u64) {
+    fn copy(&self, placed: &PlannedPart, writing: &mut Writing, from: u64, to: u64) {
         let copied = self.try_copy(placed, writing, from, to);
         if let Err(error) = copied {
             if room::is_final(&error) {
@@ -278,7 +278,7 @@ impl PartWriter {
         }
     }
 
-    fn try_copy(&self, placed: &Placed, writing: &mut Writing, mut at: u64, to: u64) -> io::Result<()> {
+    fn try_copy(&self, placed: &PlannedPart, writing: &mut Writing, mut at: u64, to: u64) -> io::Result<()> {
         let Fate::Amend(found) = &placed.fate else { return Ok(()) };
         if writing.source.is_none() {
             writing.source = compare::open_as_found(&placed.place, found);
@@ -304,7 +304,7 @@ impl PartWriter {
         Ok(())
     }
 
-    fn finish(&mut self, placed: &Placed, writing: &mut Writing) {
+    fn finish(&mut self, placed: &PlannedPart, writing: &mut Writing) {
         if let (None, Fate::Amend(found)) = (&writing.handle, &placed.fate) {
             if let Some(reason) = writing.reason.take() {
                 return self.damaged(placed, writing, &reason);
@@ -342,7 +342,7 @@ impl PartWriter {
     }
 
     /// Lets nobody change a file any more, if nobody could: at once, if it has no further names to come.
-    fn lock(&mut self, placed: &Placed, made: Identity) {
+    fn lock(&mut self, placed: &PlannedPart, made: Identity) {
         let flags = placed.part.attributes.flags & LOCKS;
         if flags == 0 {
             return;
@@ -352,15 +352,15 @@ impl PartWriter {
     }
 
     /// A file in which nothing differs gets its attributes. False: it must be made anew.
-    fn settle(&mut self, placed: &Placed, found: &Metadata) -> io::Result<bool> {
+    fn settle(&mut self, placed: &PlannedPart, found: &Metadata) -> io::Result<bool> {
         if found.len != placed.part.len {
             return Ok(false);
         }
         let (held, wanted) = (placed.place.hold_found(found)?, &placed.part.attributes);
-        let adjusted = match place::has_attributes(&*held, &self.rights, found, wanted)? {
+        let adjusted = match destination::has_attributes(&*held, &self.rights, found, wanted)? {
             true => Ok(()),
             // What other names share, or is another's, is not changed, but made anew.
-            false if place::is_others(found, wanted, placed.part.links) => return Ok(false),
+            false if destination::is_others(found, wanted, placed.part.links) => return Ok(false),
             false => held.set_attributes(wanted),
         };
         let settled = Identity::of(&held.metadata()?);
@@ -371,7 +371,7 @@ impl PartWriter {
         adjusted.map(|()| true)
     }
 
-    fn whole(&mut self, placed: &Placed, writing: &Writing, made: io::Result<Metadata>, dressed: io::Result<()>) {
+    fn whole(&mut self, placed: &PlannedPart, writing: &Writing, made: io::Result<Metadata>, dressed: io::Result<()>) {
         let made = made.map(|made| Identity::of(&made));
         if let Some(draft) = &writing.draft {
             // Another restore to the same place makes its drafts anew.
@@ -401,9 +401,9 @@ impl PartWriter {
         }
     }
 
-    fn rename(&self, draft: &Place, placed: &Placed) -> io::Result<()> {
+    fn rename(&self, draft: &Destination, placed: &PlannedPart) -> io::Result<()> {
         if let Fate::Replace(Kind::Directory) = placed.fate {
-            placed.place.remove().map_err(place::in_the_way)?;
+            placed.place.remove().map_err(destination::in_the_way)?;
         }
         match placed.fate {
             Fate::New => draft.rename_new(&placed.place),
@@ -412,7 +412,7 @@ impl PartWriter {
     }
 
     /// What there is of a file is kept under another name, unless something whole is there.
-    fn damaged(&mut self, placed: &Placed, writing: &Writing, reason: &str) {
+    fn damaged(&mut self, placed: &PlannedPart, writing: &Writing, reason: &str) {
         let at = match &writing.draft {
             Some(draft) => draft,
             None if writing.is_new => &placed.place,

@@ -11,7 +11,7 @@ use std::{
 
 use env::files::{Metadata, Name, Names};
 
-use super::place::{Identity, Place};
+use super::destination::{Destination, Identity};
 
 /// Why something cannot have its name.
 pub const SAME: &str = "the file system is case-insensitive, and a name that differs only in case already exists";
@@ -30,7 +30,7 @@ pub enum Letters {
 
 impl Letters {
     /// Fails if what was found in the directory has another name.
-    pub fn check(&mut self, place: &Place, found: &Metadata) -> io::Result<()> {
+    pub fn check(&mut self, place: &Destination, found: &Metadata) -> io::Result<()> {
         let name = place.name()?.as_os();
         if matches!(self, Self::Unknown) {
             let other = swapped(name);

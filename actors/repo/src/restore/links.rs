@@ -17,7 +17,7 @@ use protocol::{
     limits,
 };
 
-use super::place::{Identity, Place};
+use super::destination::{Destination, Identity};
 
 /// The first name of something that has several, for those that follow.
 pub struct First(Mutex<Known>);
@@ -43,15 +43,15 @@ impl First {
     }
 
     /// This is what further names are to be names of.
-    pub fn is(&self, place: &Place, identity: Identity) {
+    pub fn is(&self, place: &Destination, identity: Identity) {
         *self.known() = Known { path: place.path.clone(), there: Some((place.directory.clone(), identity)) };
     }
 
     /// Where it is, and what.
-    pub fn there(&self) -> Option<(Place, Identity)> {
+    pub fn there(&self) -> Option<(Destination, Identity)> {
         let known = self.known();
         let (directory, identity) = known.there.as_ref()?;
-        Some((Place { directory: directory.clone(), path: known.path.clone() }, *identity))
+        Some((Destination { directory: directory.clone(), path: known.path.clone() }, *identity))
     }
 }
 

@@ -10,12 +10,12 @@
 mod compare;
 mod copy;
 mod data_dirs;
+mod destination;
 mod file;
 mod letters;
 mod links;
 mod movers;
 mod owners;
-mod place;
 mod plan;
 mod prepare;
 mod read_only;

@@ -22,7 +22,7 @@ use env::{
 };
 use protocol::codec::blob::Blob;
 
-use super::{Overwrite, place, rights::Rights};
+use super::{Overwrite, destination, rights::Rights};
 
 /// The reason why a directory does not get the snapshot's owner and permissions.
 const RENAMED: &str = "its content was restored, but it keeps its owner and permissions, because another user could \
@@ -111,7 +111,7 @@ impl Movers {
         let is_his_own = self == Self::One(found.uid) && owner == found.uid;
         let as_old = Metadata { mtime: wanted.mtime, ..found.clone() };
         if is_his_own
-            || place::has_attributes(held, rights, &as_old, wanted)?
+            || destination::has_attributes(held, rights, &as_old, wanted)?
             || super::is_begun(&found) && found.uid == rights.own.0 && is_begun_at(held, path)?
         {
             return if stays { kept(None) } else { Ok(None) };
@@ -136,7 +136,7 @@ impl Movers {
 /// all is done.
 pub fn give(held: &dyn Directory, rights: &Rights, wanted: &Attributes) {
     if let (true, Ok(found)) = (rights.all, held.metadata()) {
-        let _ = place::adjust(held, rights, &found, &Attributes { mtime: found.mtime, ..wanted.clone() });
+        let _ = destination::adjust(held, rights, &found, &Attributes { mtime: found.mtime, ..wanted.clone() });
     }
 }
 
@@ -146,7 +146,7 @@ pub fn give(held: &dyn Directory, rights: &Rights, wanted: &Attributes) {
 pub fn close(held: &dyn Directory, rights: &Rights, wanted: &Attributes, path: &Path) {
     let (Some((uid, gid)), Ok(found)) = (wanted.owner.filter(|_| rights.all), held.metadata()) else { return };
     let as_old = Metadata { mtime: wanted.mtime, ..found.clone() };
-    if place::has_attributes(held, rights, &as_old, wanted).unwrap_or(false) {
+    if destination::has_attributes(held, rights, &as_old, wanted).unwrap_or(false) {
         return;
     }
     let Ok(mut had) = attributes(held, &found, rights) else { return };
@@ -202,7 +202,7 @@ pub fn attributes(held: &dyn Directory, found: &Metadata, rights: &Rights) -> io
 
 /// What a path is known by, however it was written.
 fn mark(path: &Path) -> String {
-    place::short_hash(&path.components().collect::<PathBuf>())
+    destination::short_hash(&path.components().collect::<PathBuf>())
 }
 
 /// Where a directory is told to be that was begun where others may exchange it. Only who owns it can

@@ -21,7 +21,7 @@ use super::{
     rights::{Left, Rights},
     room::Room,
     select::Chooser,
-    steps::{Fate, Loaded, Placed, Wave},
+    steps::{Fate, Loaded, PlannedPart, Wave},
     survey::Survey,
     wave::{Start, WaveReader},
     write::{self, Target},
@@ -270,7 +270,7 @@ impl Planner {
 impl Dry {
     /// Tells what would be written, and leaves nothing to be written.
     fn tell(&mut self, wave: &mut Wave) {
-        for Placed { place, fate, part } in std::mem::take(&mut wave.parts) {
+        for PlannedPart { place, fate, part } in std::mem::take(&mut wave.parts) {
             if part.first {
                 self.told = false;
             }

@@ -14,8 +14,8 @@ use env::{
 use super::{
     Deed, Overwrite, RestoreOptions,
     data_dirs::DataDirGuard,
+    destination::Destination,
     movers::{self, Kept, Movers, Way, Within},
-    place::Place,
     read_only::Unlocked,
     rights::Rights,
 };
@@ -271,7 +271,7 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
 fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) -> io::Result<Rights> {
     // Who owns what is made here, and whether the file system knows owners, is seen by making
     // something.
-    let probe = Place { directory: directory.clone(), path: target.join("probe") }.draft();
+    let probe = Destination { directory: directory.clone(), path: target.join("probe") }.draft();
     probe.clear()?;
     let mut file = probe.create_file()?;
     let made = file.metadata();

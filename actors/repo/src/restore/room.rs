@@ -15,9 +15,9 @@ use std::{
 use env::files::Metadata;
 
 use super::{
+    destination::Destination,
     file::nothing_made,
-    place::Place,
-    steps::{Fate, Part, Placed, Wave},
+    steps::{Fate, Part, PlannedPart, Wave},
 };
 
 /// What writing has found out.
@@ -85,7 +85,7 @@ impl Room {
     }
 
     /// Something was refused at a place.
-    pub fn lacked(&self, place: &Place, lack: Lack) {
+    pub fn lacked(&self, place: &Destination, lack: Lack) {
         // What cannot be looked at any more says so itself when it is written to.
         let Ok(found) = place.directory.metadata() else { return };
         let mut known = self.known();
@@ -119,7 +119,7 @@ impl Room {
     /// would come, is among that.
     pub fn leave_out(&self, wave: &mut Wave) -> bool {
         let (outcome, mut rest_left) = (&mut wave.outcome, false);
-        wave.parts.retain(|Placed { place, fate, part }| {
+        wave.parts.retain(|PlannedPart { place, fate, part }| {
             let needed = if part.first { needed(part) } else { 0 };
             let refused = if needed > 0 { self.refuses(place, needed) } else { None };
             if let Some(reason) = refused {
@@ -132,7 +132,7 @@ impl Room {
     }
 
     /// Why so much cannot be written to a place, as far as is known.
-    fn refuses(&self, place: &Place, needed: u64) -> Option<io::ErrorKind> {
+    fn refuses(&self, place: &Destination, needed: u64) -> Option<io::ErrorKind> {
         // What cannot be looked at says so itself when it is written to.
         let found = place.directory.metadata().ok()?;
         let lacks = [None, Some(found.inode)].map(|within| self.known().lacks.get(&(found.device, within)).copied());

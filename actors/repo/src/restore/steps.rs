@@ -6,7 +6,7 @@ use std::{path::PathBuf, sync::Arc};
 use env::files::{Attributes, Directory, Kind, Metadata};
 use protocol::format::{chunk::ChunkRef, content::Piece, tree::What};
 
-use super::{RestoreOutcome, links::First, place::Place};
+use super::{RestoreOutcome, destination::Destination, links::First};
 use crate::{error::RepoError, view::fetch::Fetched};
 
 /// One step of restoring, in the order of the walk.
@@ -52,9 +52,9 @@ pub struct Part {
 }
 
 /// A part that is to be written.
-pub struct Placed {
+pub struct PlannedPart {
     /// Where.
-    pub place: Place,
+    pub place: Destination,
     /// What is there.
     pub fate: Fate,
     /// What.
@@ -64,7 +64,7 @@ pub struct Placed {
 /// What is done when the files of a wave are written.
 pub enum After {
     /// Give something a further name.
-    HardLink(Place, HardLink),
+    HardLink(Destination, HardLink),
     /// Set a directory's attributes: everything in it is done. The path is for people.
     Leave(Arc<dyn Directory>, PathBuf, Attributes),
 }
@@ -113,7 +113,7 @@ pub struct Walked {
 #[derive(Default)]
 pub struct Wave {
     /// Files. Only the first can have begun before, only the last can go on after.
-    pub parts: Vec<Placed>,
+    pub parts: Vec<PlannedPart>,
     /// When they are written: further names, and directories' attributes.
     pub after: Vec<After>,
     /// The chunks that must be fetched for them.

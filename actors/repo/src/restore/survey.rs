@@ -18,14 +18,14 @@ use protocol::format::tree::What;
 use super::{
     Deed, Listing, Overwrite, RestoreOutcome,
     data_dirs::DataDirGuard,
+    destination::{self, Destination, Identity},
     letters::Letters,
     links::First,
     movers::{self, Kept, Movers, Within},
-    place::{self, Identity, Place},
     prepare::Prepared,
     read_only::OWNER_BITS,
     rights::Rights,
-    steps::{After, Fate, HardLink, Part, Placed, Step, Walked, Wave},
+    steps::{After, Fate, HardLink, Part, PlannedPart, Step, Walked, Wave},
 };
 use crate::{paths, progress::Progress};
 
@@ -43,7 +43,7 @@ pub struct Survey {
     /// The directories on the way, the target first.
     levels: Vec<Level>,
     /// Where the file goes on in the next wave, and what is there.
-    going_on: Option<(Place, Fate)>,
+    going_on: Option<(Destination, Fate)>,
     /// Whether nothing more is wanted of the file that the last wave did not finish.
     pub rest_skipped: bool,
     outcome: RestoreOutcome,
@@ -147,9 +147,9 @@ enum Spot {
     /// Nothing is restored there.
     Blocked,
     /// Nothing. None: the directory is not there either, in a dry run.
-    Free(Option<Place>),
+    Free(Option<Destination>),
     /// This.
-    Taken(Place, Metadata),
+    Taken(Destination, Metadata),
 }
 
 impl Survey {
@@ -168,7 +168,7 @@ impl Survey {
     }
 
     fn look(&mut self, path: &Path, first: Option<&First>) -> io::Result<Spot> {
-        let place = |directory: &Arc<dyn Directory>| Place { directory: directory.clone(), path: path.into() };
+        let place = |directory: &Arc<dyn Directory>| Destination { directory: directory.clone(), path: path.into() };
         let place = match self.levels.last().map(|level| &level.way) {
             None | Some(Way::Blocked) => return Ok(Spot::Blocked),
             Some(Way::Absent) => return Ok(Spot::Free(None)),
@@ -254,7 +254,7 @@ impl Survey {
         }
     }
 
-    fn found(&mut self, place: &Place, wanted: &Attributes) -> io::Result<(Way, Option<Kept>, Within)> {
+    fn found(&mut self, place: &Destination, wanted: &Attributes) -> io::Result<(Way, Option<Kept>, Within)> {
         let path = &place.path;
         let mut directory = place.directory.directory(place.name()?)?;
         let found = directory.metadata()?;
@@ -292,7 +292,7 @@ impl Survey {
     fn link(&mut self, path: PathBuf, link: HardLink) -> Option<After> {
         let spot = match self.levels.last().map(|level| &level.way) {
             Some(Way::Made(directory) | Way::Found(directory)) if self.dry.is_none() => {
-                return Some(After::HardLink(Place { directory: directory.clone(), path }, link));
+                return Some(After::HardLink(Destination { directory: directory.clone(), path }, link));
             }
             _ => self.look(&path, None),
         };
@@ -339,7 +339,7 @@ impl Survey {
         self.outcome.others += 1;
         let deed = if found.is_some() { Deed::Replaced } else { Deed::Made };
         let Some(place) = place.filter(|_| !self.tell(deed, path)) else { return Ok(()) };
-        let made = place::replace(&place, found, |place| {
+        let made = destination::replace(&place, found, |place| {
             let (directory, name) = (&place.directory, place.name()?);
             let made = match what {
                 What::Symlink { target } => directory.symlink(name, &paths::os(target))?,
@@ -362,9 +362,15 @@ impl Survey {
     }
 
     /// Has what is there get its attributes, and its further names be names of it.
-    fn adjust(&self, place: &Place, found: &Metadata, wanted: &Attributes, first: Option<&First>) -> io::Result<()> {
+    fn adjust(
+        &self,
+        place: &Destination,
+        found: &Metadata,
+        wanted: &Attributes,
+        first: Option<&First>,
+    ) -> io::Result<()> {
         let held = place.hold_found(found)?;
-        let settled = place::has_attributes(&*held, &self.rights, found, wanted)?;
+        let settled = destination::has_attributes(&*held, &self.rights, found, wanted)?;
         let adjusted =
             if settled || self.tell(Deed::Adjusted, &place.path) { Ok(()) } else { held.set_attributes(wanted) };
         if let Some(first) = first {
@@ -374,7 +380,7 @@ impl Survey {
     }
 
     /// A part of a file that may have to be written.
-    fn part(&mut self, path: PathBuf, part: Part) -> Option<Placed> {
+    fn part(&mut self, path: PathBuf, part: Part) -> Option<PlannedPart> {
         if part.first {
             self.going_on = self.fate(&path, &part).unwrap_or_else(|error| {
                 self.outcome.problems.add(&path, error.to_string());
@@ -383,11 +389,11 @@ impl Survey {
             self.rest_skipped = self.going_on.is_none() && !part.last;
         }
         let (place, fate) = if part.last { self.going_on.take()? } else { self.going_on.clone()? };
-        Some(Placed { place, fate, part })
+        Some(PlannedPart { place, fate, part })
     }
 
     /// Where a file goes, and what is there. None: there is nothing to be written.
-    fn fate(&mut self, path: &Path, part: &Part) -> io::Result<Option<(Place, Fate)>> {
+    fn fate(&mut self, path: &Path, part: &Part) -> io::Result<Option<(Destination, Fate)>> {
         match self.look(path, part.first_name.as_deref())? {
             Spot::Blocked => Ok(None),
             Spot::Taken(place, found) => {
@@ -411,7 +417,7 @@ impl Survey {
         }
     }
 
-    fn fate_of(&mut self, place: &Place, part: &Part, found: Metadata) -> io::Result<Option<Fate>> {
+    fn fate_of(&mut self, place: &Destination, part: &Part, found: Metadata) -> io::Result<Option<Fate>> {
         let wanted = &part.attributes;
         // After a loss of power, a file that was restored may have its time, and not all of its bytes.
         let is_cut = found.kind == Kind::File
@@ -424,14 +430,14 @@ impl Survey {
         }
         if found.kind != Kind::File {
             if found.kind == Kind::Directory && !place.is_empty_directory()? {
-                return Err(place::in_the_way(io::ErrorKind::DirectoryNotEmpty.into()));
+                return Err(destination::in_the_way(io::ErrorKind::DirectoryNotEmpty.into()));
             }
             return Ok(Some(Fate::Replace(found.kind)));
         }
         // Whether nobody may change it is seen to when it was compared.
         let seems_same = found.len == part.len && found.mtime == wanted.mtime && wanted.flags & LOCKS == 0;
         // What other names share, or is another's, is not changed, but made anew.
-        let others_share = place::is_others(&found, wanted, part.links);
+        let others_share = destination::is_others(&found, wanted, part.links);
         if self.overwrite == Overwrite::IfChanged
             && seems_same
             && (!others_share || place.has_attributes(&self.rights, &found, wanted)?)
@@ -446,19 +452,19 @@ impl Survey {
 }
 
 /// Removes what a restore left that was killed: this one may need no draft, or the room that it takes.
-fn clear_draft(place: &Place) {
+fn clear_draft(place: &Destination) {
     // That it stays if it cannot be removed harms nobody.
     let _ = place.draft().remove();
 }
 
-fn is_same(place: &Place, found: &Metadata, what: &What, wanted: &Attributes) -> io::Result<bool> {
+fn is_same(place: &Destination, found: &Metadata, what: &What, wanted: &Attributes) -> io::Result<bool> {
     Ok(match (what, found.kind) {
         (What::Symlink { target }, Kind::Symlink) => place.directory.read_link(place.name()?)? == paths::os(target),
         (What::CharDevice { rdev }, Kind::CharDevice) | (What::BlockDevice { rdev }, Kind::BlockDevice) => {
             found.rdev == *rdev
         }
         // Whoever made it may listen there still.
-        (What::Fifo, Kind::Fifo) | (What::Socket, Kind::Socket) => !place::is_foreign(found, wanted),
+        (What::Fifo, Kind::Fifo) | (What::Socket, Kind::Socket) => !destination::is_foreign(found, wanted),
         _ => false,
     })
 }

@@ -13,10 +13,9 @@ use protocol::format::{
 };
 
 use super::{
-    Overwrite,
+    Overwrite, destination,
     links::{First, Links, Relation},
     owners::Owners,
-    place,
     rights::{Left, Rights},
     select::{Chooser, Verdict},
     steps::{HardLink, Part, PieceAt, Step, Walked},
@@ -246,7 +245,7 @@ impl WaveReader {
         }
         let Some(target) = self.directory.clone() else { return false };
         let below = path.strip_prefix(&self.target).unwrap_or(path).to_path_buf();
-        let found = self.context.run(move || place::look_below(target, &below)).await;
+        let found = self.context.run(move || destination::look_below(target, &below)).await;
         found.is_ok_and(|found| self.overwrite.keeps(&found, attributes))
     }
 

@@ -6,13 +6,13 @@ use env::files::{Directory, Kind, LOCKS};
 
 use super::{
     Overwrite, RestoreOutcome, compare, copy,
+    destination::{self, Destination, Identity},
     file::{Lock, Locked, PartWriter, Writing},
     letters::Letters,
-    place::{self, Identity, Place},
     prepare::Prepared,
     rights::Rights,
     room::Room,
-    steps::{After, HardLink, Loaded, Placed, Wave},
+    steps::{After, HardLink, Loaded, PlannedPart, Wave},
 };
 use crate::{context::Context, error::RepoError, progress::Progress};
 
@@ -61,9 +61,9 @@ impl Target {
     fn rest(
         &mut self,
         mut writer: PartWriter,
-        mut crowded: Vec<(Placed, Writing)>,
+        mut crowded: Vec<(PlannedPart, Writing)>,
         after: Vec<After>,
-        begins: Option<Placed>,
+        begins: Option<PlannedPart>,
     ) {
         // The smallest first: what fits is kept.
         crowded.sort_by_key(|(placed, _)| placed.part.len);
@@ -96,7 +96,7 @@ impl Target {
                 if let Ok(found) = &found {
                     self.disks.entry(found.device).or_insert_with(|| directory.clone());
                 }
-                let done = found.and_then(|found| place::adjust(&*directory, &self.rights, &found, &attributes));
+                let done = found.and_then(|found| destination::adjust(&*directory, &self.rights, &found, &attributes));
                 let lock = |flags| Lock { what: Locked::Directory(directory), path: path.clone(), flags };
                 self.locks.extend(Some(attributes.flags & LOCKS).filter(|flags| *flags != 0).map(lock));
                 (path, done)
@@ -108,7 +108,7 @@ impl Target {
     }
 
     /// Gives something a further name.
-    fn link(&mut self, place: &Place, link: &HardLink) -> io::Result<()> {
+    fn link(&mut self, place: &Destination, link: &HardLink) -> io::Result<()> {
         let found = place.look()?;
         if found.as_ref().is_some_and(|found| self.overwrite.keeps(found, &link.attributes)) {
             self.outcome.kept += 1;
@@ -118,14 +118,14 @@ impl Target {
         match found {
             Some(found) if Identity::of(&found) == identity => {}
             Some(found) if found.kind == Kind::Directory && !place.is_empty_directory()? => {
-                return Err(place::in_the_way(io::ErrorKind::DirectoryNotEmpty.into()));
+                return Err(destination::in_the_way(io::ErrorKind::DirectoryNotEmpty.into()));
             }
             found => {
                 if let Some(found) = &found {
                     Letters::default().check(place, found)?;
                 }
                 let existing = first.hold(identity)?;
-                let made = place::replace(place, found.map(|found| found.kind), |place| {
+                let made = destination::replace(place, found.map(|found| found.kind), |place| {
                     match place.directory.hard_link(place.name()?, &*existing) {
                         Err(error) if copy::has_to_copy(&error) => {
                             copy::copy(&first, identity, place, &link.attributes).map(Some)

@@ -11,7 +11,7 @@ use protocol::{
         node, pack,
     },
     ids::{ChunkId, Sha256},
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
 };
 
 use crate::{cluster::Cluster, support::World};
@@ -87,7 +87,7 @@ pub fn prune(world: &World, cluster: &mut Cluster) -> usize {
 
 /// Replaces a segment by one without the dead packs. Returns None if no row is left.
 fn rewrite(world: &World, cluster: &mut Cluster, name: ObjectName, dead: &BTreeSet<ObjectName>) -> Option<ObjectName> {
-    let path = |name| Place::Index(world.context.keys.domain().id).object(name).to_string();
+    let path = |name| ObjectPrefix::Index(world.context.keys.domain().id).object(name).to_string();
     let bytes = world.objects.whole(&path(name));
     let segment = IndexObject::open(&bytes, &index_keys()).unwrap();
     let (packs, rows): (Vec<PackRow>, Vec<ChunkRow>) = (table(&segment, &bytes), table(&segment, &bytes));

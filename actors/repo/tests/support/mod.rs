@@ -25,7 +25,7 @@ use protocol::{
         kit::{Kit, OwnSecret},
     },
     ids::{ClientId, DomainId, LeaseId, LineageId, PublicKey, RepositoryId, Sha256},
-    names::{ObjectKey, Place},
+    names::{ObjectKey, ObjectPrefix},
     record::{Chunker, Codec, Domain, Trust},
     replicated::{Lease, ParentSnapshot, View},
     time::UnixMillis,
@@ -158,7 +158,7 @@ impl Objects for MemoryObjects {
 }
 
 /// A store whose disk is exchanged just before a segment, or a commit, comes.
-pub struct Exchanged(pub Arc<MemoryObjects>, pub fn(&Place) -> bool, pub fn(&str) -> bool);
+pub struct Exchanged(pub Arc<MemoryObjects>, pub fn(&ObjectPrefix) -> bool, pub fn(&str) -> bool);
 
 #[async_trait]
 impl Objects for Exchanged {

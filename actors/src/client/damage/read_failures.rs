@@ -137,7 +137,7 @@ mod tests {
 
     use protocol::{
         ids::{DomainId, LeaseId, Sha256},
-        names::{ObjectName, Place},
+        names::{ObjectName, ObjectPrefix},
     };
 
     use super::*;
@@ -146,7 +146,7 @@ mod tests {
     async fn another_object_shows_whose_trouble_it_is() {
         let key = |number| {
             let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([number; 32]) };
-            Place::Pack(DomainId([0; 16])).object(name)
+            ObjectPrefix::Pack(DomainId([0; 16])).object(name)
         };
         let readable = ReadFailures::default();
         let is_alone = async |answers: bool| readable.is_alone(&key(1), |_| ready(answers), ready(!answers)).await;

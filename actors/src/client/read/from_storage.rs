@@ -23,7 +23,7 @@ use protocol::{
     format::{commit::CommitObject, kit::Authority},
     ids::{ClientId, RepositoryId},
     limits,
-    names::{MARKER, ObjectKey, ObjectName, Place},
+    names::{MARKER, ObjectKey, ObjectName, ObjectPrefix},
     record::{Chunker, Codec, Domain, Storage, StorageCredential, Trust},
     replicated::{Enrollment, Forgotten, SnapshotRecord},
 };
@@ -71,7 +71,7 @@ impl StorageReader {
         let keys = listed.iter().filter_map(|(path, _)| path.parse::<ObjectKey>().ok());
         let mut clients: BTreeMap<ClientId, Vec<ObjectName>> = BTreeMap::new();
         for key in keys {
-            if let Place::Snapshot(client) = key.place {
+            if let ObjectPrefix::Snapshot(client) = key.place {
                 clients.entry(client).or_default().push(key.name);
             }
         }
@@ -191,7 +191,7 @@ impl StorageReader {
             match shown {
                 Ok(snapshot) => found.push(record(snapshot)),
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
-                    self.damaged.push((Place::Snapshot(client).object(*object), error));
+                    self.damaged.push((ObjectPrefix::Snapshot(client).object(*object), error));
                 }
                 Err(error) => return Err(error),
             }
@@ -289,7 +289,7 @@ async fn from_newest<T, E: std::error::Error + Send + Sync + 'static>(
     let mut failed = RepoError::from(Failure::new(Code::NotFound, "there is no commit"));
     let mut refused = 0;
     for name in commits.iter().rev() {
-        let key = Place::Snapshot(client).object(*name);
+        let key = ObjectPrefix::Snapshot(client).object(*name);
         match repo::Objects::get(objects, &key, None).await {
             Ok(bytes) => match open(&bytes) {
                 Ok(found) => return Ok(found),

@@ -9,7 +9,7 @@ use env::ObjectStore;
 use protocol::{
     failure::Failure,
     ids::{ClientId, DomainId, RepositoryId, SnapshotId},
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::{Forgotten, ForgottenBy, Mark, NewSegment, ledger::Item},
     time::UnixMillis,
 };
@@ -48,7 +48,7 @@ fn apply(
         | Item::Published { repository: of, domain: by, segment: NewSegment { name, .. }, .. }
             if (*of, *by) == (repository, domain) && !segments.contains(name) =>
         {
-            deleted.insert(Place::Index(domain).object(*name));
+            deleted.insert(ObjectPrefix::Index(domain).object(*name));
             false
         }
         _ => true,

@@ -17,7 +17,7 @@ use protocol::{
     failure::{Code, Failure},
     format::commit::{CommitBody, CommitFacts, CommitObject},
     ids::{ClientId, LeaseId, PublicKey, RepositoryId, SnapshotId},
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::{Enrollment, SnapshotRecord, ledger::Item},
     time::UnixMillis,
 };
@@ -87,7 +87,7 @@ pub async fn find(
             Item::Tenure(client, tenure) => earlier.entry(*client).or_default().push(tenure.keys.commit),
             Item::Client { enrollment, .. } => _ = clients.insert(enrollment.client, enrollment),
             Item::Snapshot(snapshot) if snapshot.repository == repository => {
-                known.insert(Place::Snapshot(snapshot.client).object(snapshot.commit.object));
+                known.insert(ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object));
                 let CommitFacts { lease, sequence, .. } = snapshot.commit;
                 let tip = Tip { lease: Some(lease), sequence, id: Some(snapshot.id), at: snapshot.at };
                 tips.insert(snapshot.client, tip);
@@ -107,7 +107,7 @@ pub async fn find(
             continue;
         };
         roots.incarnation = roots.incarnation.max(key.name.lease.incarnation);
-        let Place::Snapshot(client) = key.place else { continue };
+        let ObjectPrefix::Snapshot(client) = key.place else { continue };
         let Some(enrollment) = clients.get(&client) else {
             roots.unknown.insert(client);
             continue;
@@ -135,7 +135,7 @@ pub async fn find(
                     }
                     Err(failure) => return Err(failure),
                 };
-                known.insert(Place::Snapshot(enrollment.client).object(*name));
+                known.insert(ObjectPrefix::Snapshot(enrollment.client).object(*name));
                 // What its client has not signed is no snapshot.
                 let keys = earlier
                     .get(&enrollment.client)

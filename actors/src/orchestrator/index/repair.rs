@@ -15,7 +15,7 @@ use protocol::{
     },
     ids::{ClientId, LeaseId},
     limits,
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::Doubt,
 };
 
@@ -46,7 +46,7 @@ pub async fn mend(
     for (path, len) in listed {
         let len = u32::try_from(len).ok().filter(|len| *len as usize <= limits::OBJECT_BYTES_MAX);
         if let (Ok(key), Some(len)) = (path.parse::<ObjectKey>(), len)
-            && key.place == Place::Pack(publisher.domain)
+            && key.place == ObjectPrefix::Pack(publisher.domain)
             && let Some(packs) = packs.get_mut(&key.name.lease)
         {
             packs.push((key, len));

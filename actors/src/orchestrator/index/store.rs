@@ -20,7 +20,7 @@ use protocol::{
     },
     ids::{ChunkId, ClientId, DomainId, LeaseId, PublicKey, RepositoryId, Sha256},
     limits,
-    names::{MARKER, ObjectKey, ObjectName, Place},
+    names::{MARKER, ObjectKey, ObjectName, ObjectPrefix},
     record::Trust,
     replicated::{Applied, Command, Doubt, Publication},
 };
@@ -212,11 +212,11 @@ impl DomainStore {
     }
 
     pub fn pack(&self, name: ObjectName) -> ObjectKey {
-        Place::Pack(self.domain).object(name)
+        ObjectPrefix::Pack(self.domain).object(name)
     }
 
     pub fn segment(&self, name: ObjectName) -> ObjectKey {
-        Place::Index(self.domain).object(name)
+        ObjectPrefix::Index(self.domain).object(name)
     }
 
     /// Reads an object whole, and checks that its bytes are those of its name.

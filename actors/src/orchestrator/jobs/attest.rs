@@ -13,7 +13,7 @@ use protocol::{
     format::commit::CommitObject,
     ids::{ChunkId, ClientId, RepositoryId},
     limits,
-    names::Place,
+    names::ObjectPrefix,
     replicated::{Applied, Command, Lacking, SnapshotRecord},
 };
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
@@ -233,7 +233,7 @@ impl Work {
 
     /// The nodes of a snapshot's root directory. None if its commit is not there, or damaged.
     async fn nodes(&self, store: &DomainStore, snapshot: &SnapshotRecord) -> Result<Option<Vec<ChunkId>>, Failure> {
-        let key = Place::Snapshot(snapshot.client).object(snapshot.commit.object);
+        let key = ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object);
         // One unreadable commit must not keep the client's other snapshots from being attested.
         if store.is_damaged(&key) {
             return Ok(None);

@@ -94,9 +94,9 @@ struct Work {
     context: Context,
     report: watch::Sender<Option<BackupStatus>>,
     /// The storages at which nothing is done now.
-    places: BTreeMap<RepositoryId, Place>,
+    places: BTreeMap<RepositoryId, BackupTarget>,
     /// What is done at the others, and which these are.
-    at_work: JoinSet<(Place, Done)>,
+    at_work: JoinSet<(BackupTarget, Done)>,
     busy: BTreeMap<task::Id, RepositoryId>,
     /// The newest backup in each storage, and the digest of its records.
     newest: BTreeMap<RepositoryId, (LedgerBackup, Hash)>,
@@ -109,7 +109,7 @@ struct Work {
 
 /// A storage, as far as this node has written backups into it while it led.
 #[derive(Default)]
-struct Place {
+struct BackupTarget {
     last: Option<Newest>,
     /// Until when it is left alone, by the monotonic clock.
     rests_until: Duration,
@@ -131,7 +131,7 @@ enum Done {
     Tidied,
 }
 
-impl Place {
+impl BackupTarget {
     fn last(&self, now: Duration) -> Option<Last> {
         let Newest { of, began, written } = self.last.as_ref()?;
         Some(Last { of: *of, age: now.saturating_sub(*began), bytes: written.bytes_awaited() })
@@ -200,7 +200,7 @@ impl Work {
             let Some(storage) = self.busy.remove(&id) else { continue };
             match done {
                 Ok((_, (place, done))) => self.take_back(storage, place, done),
-                Err(error) => self.take_back(storage, Place::default(), Done::Failed(error.to_string().into())),
+                Err(error) => self.take_back(storage, BackupTarget::default(), Done::Failed(error.to_string().into())),
             }
         }
     }
@@ -236,7 +236,7 @@ impl Work {
     }
 
     /// Something was done at a storage.
-    fn take_back(&mut self, storage: RepositoryId, mut place: Place, done: Done) {
+    fn take_back(&mut self, storage: RepositoryId, mut place: BackupTarget, done: Done) {
         let now = self.context.env.clock.monotonic();
         match done {
             Done::Tidied => {}

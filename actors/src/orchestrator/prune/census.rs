@@ -17,7 +17,7 @@ use protocol::{
     format::commit::CommitObject,
     ids::{ClientId, SnapshotId},
     limits,
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::{ClientUsage, Command, Measurement, PruneOptions, Usage},
 };
 
@@ -213,7 +213,7 @@ async fn walk(
 
 /// None if the commit is lost or damaged.
 async fn tree(store: &DomainStore, member: &MemberRoots, root: Root) -> Result<Option<Tree>, Failure> {
-    let key = Place::Snapshot(member.client).object(root.object);
+    let key = ObjectPrefix::Snapshot(member.client).object(root.object);
     let Read::Sound(bytes) = with_retries(&store.env, || store.read(key)).await? else { return Ok(None) };
     let body = CommitObject::open(&bytes, &member.commit_keys).ok();
     Ok(body.map(|body| Tree { nodes: [body.nodes, body.held].concat(), is_kept: !root.is_forgotten }))

@@ -55,7 +55,7 @@ pub async fn commit(
     };
     context.log.check_clock()?;
     checked(context, || check_lease(context, &client, &call)).await?;
-    let path = protocol::names::Place::Snapshot(client).object(call.commit.object).to_string();
+    let path = protocol::names::ObjectPrefix::Snapshot(client).object(call.commit.object).to_string();
     if !is_open(context, &call) {
         context.log.sync().await?;
         if !is_open(context, &call) {

@@ -15,7 +15,7 @@ use control::access::tickets;
 use protocol::{
     failure::{Code, Failure},
     ids::{ClientId, DomainId, RepositoryId},
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::{Applied, Command, Doubt, View},
     wire,
 };
@@ -219,7 +219,7 @@ impl Look {
         if doubts.is_empty() {
             return Ok((bad, false));
         }
-        let is_shared = |key: &ObjectKey| matches!(key.place, Place::Pack(_) | Place::Index(_));
+        let is_shared = |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_));
         let is_missing = doubts.iter().any(|doubt| doubt.is_missing && is_shared(&doubt.key));
         let (log, (repository, domain)) = (&self.context.log, self.place);
         let epoch = log.ledger().read().reuse(&repository, &domain).map_or(0, |reuse| reuse.epoch());

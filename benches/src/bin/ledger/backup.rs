@@ -23,7 +23,7 @@ use protocol::{
         TokenId,
     },
     limits,
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     record::{Payload, Record},
     replicated::{
         ClientKeys, Command, Enrollment, Entry, SnapshotRecord,
@@ -145,7 +145,7 @@ impl Backups {
         let items: Vec<Item> = (0..fleet.clients).flat_map(|number| fleet.client(rng, number)).collect();
         for item in &items {
             if let Item::Snapshot(SnapshotRecord { client, commit, .. }) = item {
-                stored(&ObjectKey { place: Place::Snapshot(*client), name: commit.object })?;
+                stored(&ObjectKey { place: ObjectPrefix::Snapshot(*client), name: commit.object })?;
             }
         }
         let digest = items.iter().fold(EMPTY_DIGEST, |before, item| digest(&before, item));

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::Admin;
-use crate::{env::OsRandom, s3::place::invalid};
+use crate::{env::OsRandom, s3::location::invalid};
 
 /// A path that only MinIO answers without a credential.
 pub const HEALTH: &str = "/minio/health/live";

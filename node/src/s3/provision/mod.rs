@@ -20,8 +20,8 @@ use super::{
     S3Storages,
     answer::{element, failure_in},
     body::error_of,
+    location::invalid,
     object_store::S3ObjectStore,
-    place::invalid,
     policy::user_policy,
     region,
 };

@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::Context;
 
-use protocol::names::{ObjectKey, ObjectName, Place};
+use protocol::names::{ObjectKey, ObjectName, ObjectPrefix};
 
 use super::{
     Scenario,
@@ -107,5 +107,5 @@ fn bad_packs(stage: &Stage<'_, Script>) -> BTreeSet<ObjectName> {
         target.is_none_or(|target| store.disk(|disk| disk.unreadable(target, None).is_some()))
     };
     let found = stage.script().found.clone();
-    found.iter().filter(|key| matches!(key.place, Place::Pack(_))).filter(is_bad).map(|key| key.name).collect()
+    found.iter().filter(|key| matches!(key.place, ObjectPrefix::Pack(_))).filter(is_bad).map(|key| key.name).collect()
 }

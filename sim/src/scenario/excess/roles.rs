@@ -11,7 +11,7 @@ use protocol::{
         pack::{TRAILER_LEN, Tail},
     },
     ids::{AttemptId, ChunkId, Hash, LineageId, SnapshotId},
-    names::{ObjectName, Place},
+    names::{ObjectName, ObjectPrefix},
     replicated::Lease,
     token::Token,
     wire,
@@ -61,7 +61,7 @@ async fn name(hand: &Hand, lease: &Lease) -> anyhow::Result<Vec<ObjectName>> {
     let mut segments = Vec::new();
     for _ in 0..SEGMENTS {
         let segment = segment(hand, lease, PACKS / SEGMENTS);
-        let key = hand.name(lease, Place::Index(lease.domain), &segment);
+        let key = hand.name(lease, ObjectPrefix::Index(lease.domain), &segment);
         hand.put(lease, key, &Bytes::from(segment)).await.context("a segment")?;
         segments.push(key.name);
     }
@@ -72,7 +72,7 @@ async fn name(hand: &Hand, lease: &Lease) -> anyhow::Result<Vec<ObjectName>> {
 fn segment(hand: &Hand, lease: &Lease, count: usize) -> Vec<u8> {
     let rng = &hand.env.rng;
     let pack = |_| PackRow {
-        name: hand.name(lease, Place::Pack(lease.domain), &rng.array::<8>()).name,
+        name: hand.name(lease, ObjectPrefix::Pack(lease.domain), &rng.array::<8>()).name,
         len: 4096,
         tail: Tail { len: 512, hash: Hash(rng.array()) },
     };
@@ -86,17 +86,17 @@ fn segment(hand: &Hand, lease: &Lease, count: usize) -> Vec<u8> {
 async fn store(hand: &Hand, lease: &Lease) -> anyhow::Result<Vec<ObjectName>> {
     let put = |_| async {
         let noise = Bytes::copy_from_slice(&hand.env.rng.array::<PACK_BYTES>());
-        hand.put(lease, hand.name(lease, Place::Pack(lease.domain), &noise), &noise).await
+        hand.put(lease, hand.name(lease, ObjectPrefix::Pack(lease.domain), &noise), &noise).await
     };
     stream::iter(0..PACKS).map(put).buffer_unordered(AT_ONCE).try_collect::<()>().await.context("a pack")?;
-    Ok(vec![hand.name(lease, Place::Index(lease.domain), b"lost").name])
+    Ok(vec![hand.name(lease, ObjectPrefix::Index(lease.domain), b"lost").name])
 }
 
 async fn commit(hand: &Hand, lease: &Lease, segments: Vec<ObjectName>) -> anyhow::Result<SnapshotId> {
     let mut body = hand.body(lease);
     body.segments = segments;
     let commit = CommitObject::seal(&body, &hand.profile.commit_signer());
-    let key = hand.name(lease, Place::Snapshot(body.client), &commit);
+    let key = hand.name(lease, ObjectPrefix::Snapshot(body.client), &commit);
     hand.put(lease, key, &Bytes::from(commit)).await.context("a commit")?;
     let call = wire::Commit { repository: lease.repository, commit: body.facts(key.name) };
     hand.ask(call).await.context("commit")

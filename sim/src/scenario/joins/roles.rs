@@ -13,7 +13,7 @@ use protocol::{
     crypto::sign::Signer,
     failure::{Code, Failure},
     ids::{AttemptId, ClientId, ClusterId, LineageId, Sha256},
-    names::{ObjectName, Place},
+    names::{ObjectName, ObjectPrefix},
     record::{Admin, Codec, Domain, Payload, Record, Revocation, Version},
     replicated::Lease,
     token::Token,
@@ -174,7 +174,7 @@ async fn use_lease(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
         me.script().leased = Some(lease.clone());
         me.until(|script| script.blackout_over).await;
     }
-    let key = Place::Pack(lease.domain).object(ObjectName { lease: lease.id, hash: Sha256([1; 32]) });
+    let key = ObjectPrefix::Pack(lease.domain).object(ObjectName { lease: lease.id, hash: Sha256([1; 32]) });
     let objects = vec![wire::PutRequest { key, len: 1 }];
     let mint = wire::MintPuts { lease: lease.id, repository, objects };
     me.persist(|| client.link().call(mint.clone())).await.context("I3: using the lease")?;

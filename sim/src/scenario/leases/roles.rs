@@ -9,7 +9,7 @@ use protocol::{
     failure::{Code, Failure},
     format::commit::{CommitBody, CommitObject},
     ids::{AttemptId, LineageId, SnapshotId},
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     record::{Payload, Subject, Trust},
     replicated::Lease,
     token::Token,
@@ -208,7 +208,7 @@ impl Client {
         if synced.is_err() {
             return Ok(());
         }
-        let place = Place::Pack(old.lease.domain);
+        let place = ObjectPrefix::Pack(old.lease.domain);
         let key = self.hand.name(&old.lease, place, b"late");
         let objects = vec![wire::PutRequest { key, len: 4 }];
         let mint = wire::MintPuts { lease: old.lease.id, repository: old.lease.repository, objects };
@@ -223,8 +223,8 @@ impl Client {
             let client = script.clients.iter().map(|(client, _)| *client).find(|client| *client != mine.client);
             (domain.context("another domain")?, client.context("another client")?)
         };
-        let name = ObjectName { lease: lease.id, ..self.hand.name(lease, Place::Pack(domain), b"theirs").name };
-        for place in [Place::Pack(domain), Place::Index(domain), Place::Snapshot(client)] {
+        let name = ObjectName { lease: lease.id, ..self.hand.name(lease, ObjectPrefix::Pack(domain), b"theirs").name };
+        for place in [ObjectPrefix::Pack(domain), ObjectPrefix::Index(domain), ObjectPrefix::Snapshot(client)] {
             let key = place.object(name);
             let get = wire::MintGets { repository: lease.repository, objects: vec![key] };
             invariant_refused(&format!("I10: a ticket to read {key}"), self.hand.ask(get).await)?;
@@ -259,7 +259,7 @@ impl Client {
     /// which nobody has ever heard is not.
     async fn report(&mut self, lease: &Lease) -> anyhow::Result<()> {
         let salt: [u8; 8] = self.hand.env.rng.array();
-        let invented = self.hand.name(lease, Place::Pack(lease.domain), &salt);
+        let invented = self.hand.name(lease, ObjectPrefix::Pack(lease.domain), &salt);
         let objects = self.missing.iter().copied().chain([invented]).collect();
         let report = wire::Report { repository: lease.repository, objects };
         let bad = self.hand.ask(report).await.context("report")?;
@@ -276,7 +276,7 @@ impl Client {
             0 => {
                 let body = self.hand.body(lease);
                 let bytes = CommitObject::seal(&body, &self.hand.profile.commit_signer());
-                let key = self.hand.name(lease, Place::Snapshot(body.client), &bytes);
+                let key = self.hand.name(lease, ObjectPrefix::Snapshot(body.client), &bytes);
                 let call = wire::Commit { repository: lease.repository, commit: body.facts(key.name) };
                 let number = self.hand.below(ORCHESTRATORS);
                 let answer = self.hand.ask_one(number, call).await;
@@ -298,7 +298,7 @@ impl Client {
 
     /// A ticket under the open lease.
     async fn mint(&mut self, lease: &Lease) -> anyhow::Result<()> {
-        let key = self.hand.name(lease, Place::Pack(lease.domain), b"mine");
+        let key = self.hand.name(lease, ObjectPrefix::Pack(lease.domain), b"mine");
         let objects = vec![wire::PutRequest { key, len: 4 }];
         let mint = wire::MintPuts { lease: lease.id, repository: lease.repository, objects };
         match self.hand.ask(mint).await {

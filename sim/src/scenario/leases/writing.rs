@@ -8,7 +8,7 @@ use protocol::{
         pack::PackWriter,
     },
     ids::ChunkId,
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::Lease,
     wire,
 };
@@ -26,7 +26,7 @@ impl Client {
         let mut body = self.hand.body(lease);
         change(&mut body);
         let bytes = CommitObject::seal(&body, &self.hand.profile.commit_signer());
-        let key = self.hand.name(lease, Place::Snapshot(body.client), &bytes);
+        let key = self.hand.name(lease, ObjectPrefix::Snapshot(body.client), &bytes);
         if !self.store(lease, key, bytes).await? {
             return Ok(None);
         }
@@ -45,7 +45,7 @@ impl Client {
         let mut pack = PackWriter::new(chunk.len());
         pack.push(id, &chunk);
         let pack = pack.finish(&self.hand.welcome.index);
-        let pack_key = self.hand.name(lease, Place::Pack(lease.domain), &pack.bytes);
+        let pack_key = self.hand.name(lease, ObjectPrefix::Pack(lease.domain), &pack.bytes);
         let row = PackRow { name: pack_key.name, len: pack.bytes.len() as u32, tail: pack.tail };
         let (offset, len) = (pack.rows[0].offset, pack.rows[0].len);
         if has_pack && !self.store(lease, pack_key, pack.bytes).await? {
@@ -54,7 +54,7 @@ impl Client {
         let popular = ChunkId(self.hand.env.rng.array());
         let rows = [id, popular].map(|id| ChunkRow { id, pack: 0, offset, len });
         let bytes = self.hand.segment(lease, &[row], rows.into());
-        let key = self.hand.name(lease, Place::Index(lease.domain), &bytes);
+        let key = self.hand.name(lease, ObjectPrefix::Index(lease.domain), &bytes);
         Ok(self.store(lease, key, bytes).await?.then_some((key.name, pack_key)))
     }
 

@@ -12,7 +12,7 @@ use protocol::{
     crypto::sign::Signer,
     failure::{Code, Failure},
     ids::{AttemptId, ClientId, ClusterId, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
-    names::{ObjectName, Place},
+    names::{ObjectName, ObjectPrefix},
     record::{Admin, Domain, Payload, Record, Subject, Version},
     wire,
 };
@@ -194,7 +194,7 @@ async fn ask_alone(me: &Player<Script>, repository: RepositoryId, client: &Clien
     let policy = records.iter().filter(|record| !is_optional(record)).count();
     ensure!(policy == 3, "a minority serves {policy} records");
     let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([1; 32]) };
-    let objects = vec![Place::Snapshot(client.enrollment().client).object(name)];
+    let objects = vec![ObjectPrefix::Snapshot(client.enrollment().client).object(name)];
     let rights = peer.call(wire::MintGets { repository, objects }, PATIENCE).await.context("rights of a minority")?;
     ensure!(rights.len() == 1, "a minority gives {} rights", rights.len());
     me.script().served += 1;

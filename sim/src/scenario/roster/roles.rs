@@ -12,7 +12,7 @@ use protocol::{
     crypto::sign::Signer,
     failure::{Code, Failure},
     ids::{ClientId, Hash, LeaseId, Sha256},
-    names::{ObjectName, Place},
+    names::{ObjectName, ObjectPrefix},
     wire,
 };
 
@@ -151,7 +151,7 @@ async fn use_each(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let endpoint = Endpoint::bind(&me.env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let repository = person::repository(me, client).await?;
     let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([1; 32]) };
-    let objects = vec![Place::Pack(enrollment.domain).object(name)];
+    let objects = vec![ObjectPrefix::Pack(enrollment.domain).object(name)];
     for node in [LOST, Node(MACHINES - 1)] {
         let address = candidate(node.0).address;
         let get = || async {

@@ -23,7 +23,7 @@ use protocol::{
     },
     ids::{ClusterId, Sha256},
     limits,
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     record::{Domain, Payload, Record, Storage},
     replicated::{Enrollment, Lease},
     token::Welcome,
@@ -115,7 +115,7 @@ impl Hand {
     }
 
     /// An address under a lease, for these bytes.
-    pub fn name(&self, lease: &Lease, place: Place, bytes: &[u8]) -> ObjectKey {
+    pub fn name(&self, lease: &Lease, place: ObjectPrefix, bytes: &[u8]) -> ObjectKey {
         place.object(ObjectName { lease: lease.id, hash: Sha256::of(bytes) })
     }
 

@@ -18,7 +18,7 @@ use protocol::{
     },
     ids::{AttemptId, ChunkId, ClientId, Hash, LeaseId, LineageId, MarkId, RepositoryId, Sha256, SnapshotId, TokenId},
     limits,
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     record::SignedRecord,
     replicated::{Command, Lease, Presence},
     wire,
@@ -52,7 +52,7 @@ pub async fn lie<S>(me: &Player<S>, token: &str, contents: &[Vec<u8>]) -> anyhow
         pack.push(id, &vec![0; len]);
     }
     let pack = pack.finish(&hand.welcome.index);
-    let key = hand.name(&lease, Place::Pack(lease.domain), &pack.bytes);
+    let key = hand.name(&lease, ObjectPrefix::Pack(lease.domain), &pack.bytes);
     let row = PackRow { name: key.name, len: pack.bytes.len() as u32, tail: pack.tail };
     hand.put(&lease, key, &Bytes::from(pack.bytes)).await.context("a false pack")?;
 
@@ -60,14 +60,14 @@ pub async fn lie<S>(me: &Player<S>, token: &str, contents: &[Vec<u8>]) -> anyhow
     let foreign = ChunkRow { id: ChunkId(me.env.rng.array()), pack: 0, offset: 0, len: 100 };
     let packs = [PackRow { name: FOREIGN_PACK, ..row }, row];
     let segment = hand.segment(&lease, &packs, rows.chain([foreign]).collect());
-    let key = hand.name(&lease, Place::Index(lease.domain), &segment);
+    let key = hand.name(&lease, ObjectPrefix::Index(lease.domain), &segment);
     hand.put(&lease, key, &Bytes::from(segment)).await.context("a segment of it")?;
 
     let mut body = hand.body(&lease);
     body.segments.push(key.name);
     body.nodes.push(ChunkId(me.env.rng.array()));
     let commit = CommitObject::seal(&body, &hand.profile.commit_signer());
-    let key = hand.name(&lease, Place::Snapshot(body.client), &commit);
+    let key = hand.name(&lease, ObjectPrefix::Snapshot(body.client), &commit);
     hand.put(&lease, key, &Bytes::from(commit)).await.context("a commit")?;
     hand.ask(wire::Commit { repository, commit: body.facts(key.name) }).await.context("commit")?;
     Ok(hand)
@@ -161,10 +161,11 @@ fn untruths(hand: &Hand, lease: Option<&Lease>, other: ClientId) -> Vec<wire::Re
     let id = lease.map_or(invented, |lease| lease.id);
     let name = || ObjectName { lease: id, hash: Sha256(rng.array()) };
     let shared = lease.iter().flat_map(|lease| &lease.view.shared);
-    let shared = shared.map(|segment| Place::Index(domain).object(segment.name)).take(limits::REPORT_OBJECTS_MAX / 2);
+    let shared =
+        shared.map(|segment| ObjectPrefix::Index(domain).object(segment.name)).take(limits::REPORT_OBJECTS_MAX / 2);
     let mut lost: Vec<ObjectKey> = shared.collect();
-    lost.resize_with(limits::REPORT_OBJECTS_MAX, || Place::Pack(domain).object(name()));
-    let places = [Place::Pack(domain), Place::Index(domain), Place::Snapshot(other)];
+    lost.resize_with(limits::REPORT_OBJECTS_MAX, || ObjectPrefix::Pack(domain).object(name()));
+    let places = [ObjectPrefix::Pack(domain), ObjectPrefix::Index(domain), ObjectPrefix::Snapshot(other)];
     let huge = places.map(|place| wire::PutRequest { key: place.object(name()), len: limits::OBJECT_BYTES_MAX as u64 });
     let facts = CommitFacts {
         lease: id,

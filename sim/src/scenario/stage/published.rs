@@ -7,7 +7,7 @@ use protocol::{
         keys::IndexKeys,
     },
     ids::DomainId,
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     record::Storage,
 };
 
@@ -22,14 +22,15 @@ pub fn invariant_published_rows_are_true(
 ) -> anyhow::Result<()> {
     let object = |key: ObjectKey| world.store().object(&address(storage, &key.to_string()));
     // A prune replaces segments. The check of I13 has already judged that deletion.
-    let target = address(storage, &Place::Index(domain).object(name).to_string());
+    let target = address(storage, &ObjectPrefix::Index(domain).object(name).to_string());
     if world.store().disk(|disk| disk.deleted().contains(&target)) {
         return Ok(());
     }
-    let bytes = object(Place::Index(domain).object(name)).with_context(|| format!("{name} is published and gone"))?;
+    let bytes =
+        object(ObjectPrefix::Index(domain).object(name)).with_context(|| format!("{name} is published and gone"))?;
     for (pack, row) in rows(&bytes, index)? {
         // What is not there at all is in doubt, and its rows stay.
-        let Some(pack) = object(Place::Pack(domain).object(pack.name)) else { continue };
+        let Some(pack) = object(ObjectPrefix::Pack(domain).object(pack.name)) else { continue };
         let range = row.offset as usize..row.offset as usize + row.len as usize;
         let is_there = pack.get(range).is_some_and(|sealed| *blake3::hash(sealed).as_bytes() == row.id.0);
         ensure!(is_there, "I11: published segment {name} says where chunk {} is, and it is not there", row.id);
@@ -41,7 +42,8 @@ pub fn invariant_published_rows_are_true(
 pub fn invariant_pack_is_never_published(world: &World, index: &IndexKeys, pack: ObjectName) -> anyhow::Result<()> {
     for target in world.store().objects().into_keys() {
         let key = target.find("domain/").and_then(|start| target[start..].parse::<ObjectKey>().ok());
-        let Some(ObjectKey { place: Place::Index(_), name }) = key.filter(|key| key.name.lease.is_claim()) else {
+        let Some(ObjectKey { place: ObjectPrefix::Index(_), name }) = key.filter(|key| key.name.lease.is_claim())
+        else {
             continue;
         };
         let bytes = world.store().object(&target).context("a listed object")?;

@@ -7,17 +7,17 @@ use protocol::{
 use super::*;
 use crate::testing::{DOMAIN, client, commit_of, enrolled, grant, object, repository};
 
-fn key(place: Place, lease: LeaseId) -> ObjectKey {
+fn key(place: ObjectPrefix, lease: LeaseId) -> ObjectKey {
     place.object(object(lease, 1))
 }
 
-fn own_places() -> [Place; 3] {
-    [Place::Pack(DOMAIN), Place::Index(DOMAIN), Place::Snapshot(client(0))]
+fn own_places() -> [ObjectPrefix; 3] {
+    [ObjectPrefix::Pack(DOMAIN), ObjectPrefix::Index(DOMAIN), ObjectPrefix::Snapshot(client(0))]
 }
 
-fn foreign_places() -> [Place; 3] {
+fn foreign_places() -> [ObjectPrefix; 3] {
     let domain = DomainId([8; 16]);
-    [Place::Pack(domain), Place::Index(domain), Place::Snapshot(client(1))]
+    [ObjectPrefix::Pack(domain), ObjectPrefix::Index(domain), ObjectPrefix::Snapshot(client(1))]
 }
 
 fn puts(lease: LeaseId, keys: impl IntoIterator<Item = ObjectKey>, len: u64) -> MintPuts {
@@ -43,8 +43,8 @@ fn a_client_writes_its_own_places_under_its_own_lease() {
         );
     }
     let earlier = LeaseId { index: lease.index - 1, ..lease };
-    assert_eq!(put(&puts(lease, [key(Place::Pack(DOMAIN), earlier)], 1)), Err(Code::Denied));
-    assert_eq!(put(&puts(earlier, [key(Place::Pack(DOMAIN), earlier)], 1)), Err(Code::Superseded));
+    assert_eq!(put(&puts(lease, [key(ObjectPrefix::Pack(DOMAIN), earlier)], 1)), Err(Code::Denied));
+    assert_eq!(put(&puts(earlier, [key(ObjectPrefix::Pack(DOMAIN), earlier)], 1)), Err(Code::Superseded));
     let mut elsewhere = puts(lease, [], 1);
     elsewhere.repository = repository(2);
     assert_eq!(put(&elsewhere), Err(Code::Invalid));
@@ -58,7 +58,7 @@ fn a_lease_that_ended_gives_no_tickets() {
     let mut ledger = enrolled(1);
     let old = grant(&mut ledger, 0, 1).id;
     let new = grant(&mut ledger, 0, 1);
-    let request = |lease| puts(lease, [key(Place::Pack(DOMAIN), lease)], 1);
+    let request = |lease| puts(lease, [key(ObjectPrefix::Pack(DOMAIN), lease)], 1);
     assert_eq!(code(may_put(&ledger, &client(0), &request(old))), Err(Code::Superseded));
     assert_eq!(code(may_put(&ledger, &client(0), &request(new.id))), Ok(()));
     let commit = protocol::replicated::Command::Commit { client: client(0), commit: commit_of(&new, true) };
@@ -70,12 +70,12 @@ fn a_lease_that_ended_gives_no_tickets() {
 fn lengths_and_counts_are_bounded() {
     let mut ledger = enrolled(1);
     let lease = grant(&mut ledger, 0, 1).id;
-    let pack = key(Place::Pack(DOMAIN), lease);
+    let pack = key(ObjectPrefix::Pack(DOMAIN), lease);
     let put = |keys: Vec<ObjectKey>, len| code(may_put(&ledger, &client(0), &puts(lease, keys, len)));
     let most = limits::OBJECT_BYTES_MAX as u64;
     assert_eq!((put(vec![pack], 1), put(vec![pack], most)), (Ok(()), Ok(())));
     assert_eq!((put(vec![pack], 0), put(vec![pack], most + 1)), (Err(Code::Invalid), Err(Code::Invalid)));
-    let (commit, most) = (key(Place::Snapshot(client(0)), lease), limits::COMMIT_BYTES_MAX as u64);
+    let (commit, most) = (key(ObjectPrefix::Snapshot(client(0)), lease), limits::COMMIT_BYTES_MAX as u64);
     assert_eq!((put(vec![commit], most), put(vec![commit], most + 1)), (Ok(()), Err(Code::Invalid)));
     let get = |count| {
         let request = MintGets { repository: repository(1), objects: vec![pack; count] };
@@ -95,7 +95,7 @@ fn a_client_reports_a_few_packs_and_segments_that_it_could_use() {
     let lease = LeaseId { incarnation: 0, index: 0 };
     let report =
         |objects: Vec<ObjectKey>| code(may_report(&ledger, &client(0), &Report { repository: repository(1), objects }));
-    let pack = key(Place::Pack(DOMAIN), lease);
+    let pack = key(ObjectPrefix::Pack(DOMAIN), lease);
     for (count, expected) in
         [(0, Ok(())), (limits::REPORT_OBJECTS_MAX, Ok(())), (limits::REPORT_OBJECTS_MAX + 1, Err(Code::Invalid))]
     {
@@ -110,7 +110,7 @@ fn a_client_reports_a_few_packs_and_segments_that_it_could_use() {
 fn a_client_reads_its_domain_and_its_own_snapshots() {
     let ledger = enrolled(2);
     let lease = LeaseId { incarnation: 0, index: 0 };
-    let get = |places: &[Place]| {
+    let get = |places: &[ObjectPrefix]| {
         let objects = places.iter().map(|place| key(*place, lease)).collect();
         code(may_get(&ledger, &client(0), &MintGets { repository: repository(1), objects }))
     };

@@ -2,7 +2,7 @@
 
 use protocol::{
     format::keys::KeeperKey,
-    names::Place,
+    names::ObjectPrefix,
     replicated::{Attest, Lacking},
 };
 
@@ -69,7 +69,7 @@ fn each_snapshot_is_looked_at_once_and_all_again_when_doubts_change() {
     assert_eq!((due(&ledger), shown(&ledger)), (Vec::new(), Some(3)));
     let of = |number, after| ledger.attests(Some(client(number)), after).count();
     assert_eq!((of(0, None), of(1, None), of(0, Some((client(0), repository(1))))), (1, 0, 0));
-    let objects = vec![Place::Pack(DOMAIN).object(lost)];
+    let objects = vec![ObjectPrefix::Pack(DOMAIN).object(lost)];
     apply(&mut ledger, 1, Command::ClearSuspect { repository: place.0, domain: place.1, objects }).unwrap();
     assert_eq!(due(&ledger), [first], "it may be whole since");
     attest(&mut ledger, 3, 1, &[], false).unwrap();
@@ -79,7 +79,7 @@ fn each_snapshot_is_looked_at_once_and_all_again_when_doubts_change() {
     assert_eq!((due(&ledger), shown(&ledger)), (vec![first, second, third], Some(0)));
     // What one client says of its own commits concerns nobody else.
     attest(&mut ledger, 3, 2, &[], false).unwrap();
-    let own = Doubt { key: Place::Snapshot(client(0)).object(lost), is_missing: true };
+    let own = Doubt { key: ObjectPrefix::Snapshot(client(0)).object(lost), is_missing: true };
     apply(&mut ledger, 1, Command::MarkSuspect { repository: place.0, domain: place.1, objects: vec![own] }).unwrap();
     assert!(due(&ledger).is_empty());
     // Nobody is believed who has seen more than there is.
@@ -99,7 +99,7 @@ fn snapshot_is_lacking_while_its_commit_is_lost() {
         let protection = ledger.protection(&client(0));
         (listed.collect::<Vec<_>>(), protection.lacking, protection.is_present)
     };
-    let key = Place::Snapshot(client(0)).object(ledger.snapshots(&client(0))[0].commit.object);
+    let key = ObjectPrefix::Snapshot(client(0)).object(ledger.snapshots(&client(0))[0].commit.object);
     let objects = vec![Doubt { key, is_missing: true }];
     apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
     assert_eq!(lacking(&ledger), (vec![snapshot], 1, false));

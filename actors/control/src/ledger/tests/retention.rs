@@ -270,7 +270,7 @@ fn a_commit_that_arrives_after_its_backup_was_given_up_is_not_unknown() {
     decide(&mut ledger, 1, Command::CloseLease { client: client(1), lease: slept.id }).unwrap();
     let run = run(&mut ledger, NOW);
     step(&mut ledger, 1, run, PruneStep::Abandon { clients: vec![client(1)], commits: Vec::new() }).unwrap();
-    let commit = |lease| protocol::names::Place::Snapshot(client(1)).object(object(lease, 9));
+    let commit = |lease| protocol::names::ObjectPrefix::Snapshot(client(1)).object(object(lease, 9));
     let strays = ledger.stray_commits(&repository(1), &DOMAIN, &[commit(slept.id), commit(run)]);
     assert_eq!((strays.interrupted, strays.unknown), (vec![commit(slept.id)], vec![commit(run)]));
 }

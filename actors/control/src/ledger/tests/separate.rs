@@ -7,7 +7,7 @@ use protocol::{
     failure::Code,
     ids::MarkId,
     limits,
-    names::Place,
+    names::ObjectPrefix,
     replicated::{Applied, Command, Company, Former, Outcome, Presence, Separation},
     time::UnixMillis,
     wire::MintGets,
@@ -208,7 +208,7 @@ fn one_of_two_becomes_a_client_of_its_own_and_keeps_what_it_could_read() {
     assert_eq!(read, [before, missed, own]);
     assert_eq!(ledger.snapshots(&client(0)).len(), 3, "the other has them all");
     let may = |ledger: &Ledger, number: u8, whose: u8, object| {
-        let objects = vec![Place::Snapshot(client(whose)).object(object)];
+        let objects = vec![ObjectPrefix::Snapshot(client(whose)).object(object)];
         tickets::may_get(ledger, &client(number), &MintGets { repository: repository(1), objects }).is_ok()
     };
     assert!(may(&ledger, 5, 0, before) && may(&ledger, 5, 5, own));

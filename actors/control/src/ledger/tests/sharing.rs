@@ -9,7 +9,7 @@ use protocol::{
     format::commit::CommitFacts,
     ids::{ClientId, LeaseId, NodeId},
     limits,
-    names::{ObjectKey, ObjectName, Place},
+    names::{ObjectKey, ObjectName, ObjectPrefix},
     replicated::{Applied, Command, Doubt, NewSegment, Outcome, Publication},
 };
 
@@ -322,7 +322,7 @@ fn what_was_made_up_for_from_nothing_is_found_when_it_comes_back() {
     let doubts = objects.iter().copied().map(missing_segment).collect();
     apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects: doubts }).unwrap();
     publish(&mut ledger, vec![], vec![], vec![(client(0), lease.id)]);
-    let objects = objects.into_iter().map(|name| Place::Index(DOMAIN).object(name)).collect();
+    let objects = objects.into_iter().map(|name| ObjectPrefix::Index(DOMAIN).object(name)).collect();
     apply(&mut ledger, 1, Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
     let view = ledger.survey(&client(1), &repository(1)).unwrap();
     assert!(view.shared.iter().any(|shared| shared.name == published.name), "the other member finds nothing of it");
@@ -371,8 +371,8 @@ fn what_one_client_relies_upon_takes_no_room_and_only_it_is_told() {
     };
     assert_eq!(doubt(names.iter().copied().map(missing_segment).collect()), Ok(Applied::SuspectMarked(1)));
     // Nor does what it alone reads.
-    let alone = |place: Place, hash| names.iter().map(move |name| place.object(object(name.lease, hash)));
-    let keys = alone(Place::Snapshot(client(0)), 2).chain(alone(Place::Snapshot(client(0)), 3));
+    let alone = |place: ObjectPrefix, hash| names.iter().map(move |name| place.object(object(name.lease, hash)));
+    let keys = alone(ObjectPrefix::Snapshot(client(0)), 2).chain(alone(ObjectPrefix::Snapshot(client(0)), 3));
     assert_eq!(doubt(keys.map(|key| Doubt { key, is_missing: true }).collect()), Ok(Applied::SuspectMarked(2)));
     assert_eq!(doubt(vec![missing(names[0])]), Ok(Applied::SuspectMarked(3)));
     let told = |number| ledger.survey(&client(number), &repository(1)).unwrap().doubted;
@@ -393,23 +393,23 @@ fn one_object_in_doubt_does_not_stand_for_another_of_its_name() {
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
     let (repository, domain) = (repository(1), DOMAIN);
     let before = ledger.reuse(&repository, &domain).unwrap().own().clone();
-    let mut doubt = |place: Place| {
+    let mut doubt = |place: ObjectPrefix| {
         let objects = vec![Doubt { key: place.object(own), is_missing: true }];
         apply(&mut ledger, 1, Command::MarkSuspect { repository, domain, objects }).unwrap();
         let reuse = ledger.reuse(&repository, &domain).unwrap();
         (reuse.is_segment_doubted(&own), *reuse.own() == before, reuse.doubted().count())
     };
-    assert_eq!(doubt(Place::Snapshot(client(1))), (false, true, 1));
-    assert_eq!(doubt(Place::Pack(DOMAIN)), (false, true, 2));
-    assert_eq!(doubt(Place::Index(DOMAIN)), (true, false, 3));
+    assert_eq!(doubt(ObjectPrefix::Snapshot(client(1))), (false, true, 1));
+    assert_eq!(doubt(ObjectPrefix::Pack(DOMAIN)), (false, true, 2));
+    assert_eq!(doubt(ObjectPrefix::Index(DOMAIN)), (true, false, 3));
 }
 
 #[test]
 fn a_pack_that_could_not_be_read_when_its_lease_was_made_up_for_is_indexed_when_it_can() {
     let mut ledger = enrolled(1);
     let lease = grant(&mut ledger, 0, 1);
-    let segment = Place::Index(DOMAIN).object(object(lease.id, 7));
-    let pack = Place::Pack(DOMAIN).object(object(lease.id, 8));
+    let segment = ObjectPrefix::Index(DOMAIN).object(object(lease.id, 7));
+    let pack = ObjectPrefix::Pack(DOMAIN).object(object(lease.id, 8));
     let commit = CommitFacts { segments: vec![segment.name], ..commit_of(&lease, true) };
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
     let (repository, domain) = (repository(1), DOMAIN);

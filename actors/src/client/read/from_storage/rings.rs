@@ -13,7 +13,7 @@ use protocol::{
         kit::{Authority, Ring, RingKey},
     },
     ids::{ClientId, PublicKey},
-    names::{ObjectName, Place},
+    names::{ObjectName, ObjectPrefix},
     words::KitWords,
 };
 use repo::{Keys, Kind, Objects as _, RepoError};
@@ -102,8 +102,9 @@ impl RingOpener {
         self.opened()
             .filter(|(authority, _)| authority.client == client)
             .for_each(|ring| gathered.add(None, Some(ring)));
-        let get =
-            |name: ObjectName| async move { (name, objects.get(&Place::Snapshot(client).object(name), None).await) };
+        let get = |name: ObjectName| async move {
+            (name, objects.get(&ObjectPrefix::Snapshot(client).object(name), None).await)
+        };
         let mut commits = stream::iter(commits.to_vec()).map(get).buffered(IN_FLIGHT);
         while let Some((name, commit)) = commits.next().await {
             match commit {

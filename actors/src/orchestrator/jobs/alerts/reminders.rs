@@ -19,7 +19,7 @@ use protocol::{
     codec,
     ids::{ClientId, Hash},
     limits,
-    names::Place,
+    names::ObjectPrefix,
     replicated::{Alert, Concern, Condition, Severity},
     time::UnixMillis,
 };
@@ -174,7 +174,7 @@ impl Watch {
             return Some(unfounded);
         }
         let store = self.context.secrets.store(&snapshot.repository).ok()?;
-        let path = Place::Snapshot(*client).object(snapshot.commit.object).to_string();
+        let path = ObjectPrefix::Snapshot(*client).object(snapshot.commit.object).to_string();
         let bytes = match tokio::time::timeout(PATIENCE, store.get(&path, limits::COMMIT_BYTES_MAX)).await.ok()? {
             Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => return Some(unfounded),
             bytes => bytes.ok()?,

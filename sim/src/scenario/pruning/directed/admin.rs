@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use protocol::{
     ids::SnapshotId,
-    names::{ObjectKey, Place},
+    names::{ObjectKey, ObjectPrefix},
     record::Selector,
     replicated::{MarkAction, PruneAction, PruneOptions},
     wire::{DomainPruning, SnapshotReview},
@@ -178,7 +178,7 @@ impl Director<'_> {
 
     /// Lets the storage lose all published index segments for good.
     pub fn lose_published_segments(&self) -> anyhow::Result<()> {
-        self.take_away(|key, _| matches!(key.place, Place::Index(_)) && key.name.lease.is_claim()).map(drop)
+        self.take_away(|key, _| matches!(key.place, ObjectPrefix::Index(_)) && key.name.lease.is_claim()).map(drop)
     }
 
     /// Puts objects back into the storage.

@@ -21,7 +21,7 @@ use protocol::{
     failure::Code,
     format::commit::CommitFacts,
     ids::{AttemptId, ClusterId, Sha256, SnapshotId},
-    names::{ObjectName, Place},
+    names::{ObjectName, ObjectPrefix},
     record::{Channel, Matcher, Payload, Selector, Target},
     replicated::{Applied, Command, Expiry, MarkAction, MarkStatement, Outcome, PruneAction, PruneOptions},
     wire,
@@ -226,7 +226,7 @@ fn delete_packs(director: &mut Director<'_>, member: Member) -> anyhow::Result<(
     director.admin("alert target add", move |it| async move {
         Ok(it.me.decide(|| it.operator.submit(vec![target.clone()])).await?)
     })?;
-    let trash = director.take_away(|key, len| matches!(key.place, Place::Pack(_)) && len >= FILE_BYTES)?;
+    let trash = director.take_away(|key, len| matches!(key.place, ObjectPrefix::Pack(_)) && len >= FILE_BYTES)?;
     // The audit runs soon after each start, and then weekly.
     probe::shrink(|limit| {
         Some(if limit == Limit::AuditPauseSecs { AUDIT_PAUSE_SECS } else { probe::limit(limit, usize::MAX) })

@@ -3,7 +3,7 @@
 //! Invariant: every backup that reports success has all its data (I13), and restores at once (I15).
 
 use anyhow::ensure;
-use protocol::{format::commit::CommitBody, ids::SnapshotId, names::Place, replicated::PruneAction};
+use protocol::{format::commit::CommitBody, ids::SnapshotId, names::ObjectPrefix, replicated::PruneAction};
 
 use super::{
     director::{Director, Episode},
@@ -140,7 +140,7 @@ fn only_partial_snapshots_stay(director: &mut Director<'_>, member: Member) -> a
     director.back_up_in_parts(member, &[large | LARGE], 1 << 20)?;
     let records = director.review(member)?.snapshots.items.into_iter().map(|it| it.record);
     let parts: Vec<SnapshotId> = records.filter(|it| !it.commit.complete).map(|it| it.id).collect();
-    let commits = director.objects(|key, _| key.place == Place::Snapshot(member.id));
+    let commits = director.objects(|key, _| key.place == ObjectPrefix::Snapshot(member.id));
     let commits = commits.iter().filter_map(|target| director.stage.world.store().object(target));
     if commits.filter_map(|it| CommitBody::with_authority(&it, &member.id).ok()).any(|it| !it.0.held.is_empty()) {
         sometimes("prune-races: a partial snapshot holds a part of a file");

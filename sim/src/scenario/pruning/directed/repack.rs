@@ -6,7 +6,7 @@
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use protocol::{
-    names::{ObjectKey, Place},
+    names::{ObjectKey, ObjectPrefix},
     record::Trust,
     replicated::PruneAction,
 };
@@ -56,7 +56,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
 }
 
 fn is_pack(key: &ObjectKey) -> bool {
-    matches!(key.place, Place::Pack(_))
+    matches!(key.place, ObjectPrefix::Pack(_))
 }
 
 /// The directories of a kept snapshot are missing for a while. Its file would look unneeded, so the run has to stop.

@@ -24,7 +24,7 @@ use protocol::{
         pack::{self, End},
     },
     ids::{ChunkId, ClientId, DomainId, SnapshotId},
-    names::{ObjectKey, Place},
+    names::{ObjectKey, ObjectPrefix},
 };
 
 use self::keys::Keys;
@@ -92,12 +92,15 @@ impl Needs {
                 Change::Damaged => self.damaged_at = self.position,
                 Change::PacksListed(node) => _ = self.listed_at.insert(node, self.position),
                 Change::Stored { target, bytes } => match object_key(&target).map(|key| (key.place, key.name)) {
-                    Some((Place::Pack(domain), _)) => self.add_pack(domain, target, &bytes),
-                    Some((Place::Snapshot(client), name)) => self.add_commit(client, SnapshotId(name.hash.0), &bytes),
+                    Some((ObjectPrefix::Pack(domain), _)) => self.add_pack(domain, target, &bytes),
+                    Some((ObjectPrefix::Snapshot(client), name)) => {
+                        self.add_commit(client, SnapshotId(name.hash.0), &bytes)
+                    }
                     _ => {}
                 },
                 Change::Deleted { node, target, bytes } => {
-                    let is_commit = object_key(&target).is_some_and(|key| matches!(key.place, Place::Snapshot(_)));
+                    let is_commit =
+                        object_key(&target).is_some_and(|key| matches!(key.place, ObjectPrefix::Snapshot(_)));
                     ensure!(!is_commit, "I13: {node} has deleted the commit {target}");
                     self.delete_pack(world, node, (&target, &bytes), &released);
                 }

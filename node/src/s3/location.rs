@@ -18,7 +18,7 @@ use super::form::UploadForm;
 
 /// A repository's address.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct BucketLocation {
     /// `scheme://host[:port]` of the server, as configured.
     pub endpoint: String,
     /// `scheme://host[:port]` that requests go to: with the bucket, if it stands in the host name.
@@ -44,7 +44,7 @@ pub struct Place {
     pub allows_archive: bool,
 }
 
-impl Place {
+impl BucketLocation {
     /// Checks a storage's record.
     pub fn of(storage: &Storage) -> Result<Self, StoreError> {
         let (tls, authority) = server(&storage.endpoint, storage.has(StorageFlag::PlainHttp))?;
@@ -232,18 +232,18 @@ mod tests {
     #[test]
     fn plain_http_leads_to_this_machine_only() {
         for endpoint in ["http://127.0.0.1:9000", "http://[::1]:9000", "http://localhost:9000", "http://127.8.9.1"] {
-            Place::of(&storage(endpoint, "", false)).unwrap();
+            BucketLocation::of(&storage(endpoint, "", false)).unwrap();
         }
         for endpoint in
             ["http://10.0.0.1:9000", "http://example.org", "http://localhost.example.org", "http://127.0.0.1.nip.io"]
         {
-            let error = Place::of(&storage(endpoint, "", false)).unwrap_err().to_string();
+            let error = BucketLocation::of(&storage(endpoint, "", false)).unwrap_err().to_string();
             assert!(error.contains("use https"), "{error}");
         }
-        Place::of(&storage("https://example.org", "", false)).unwrap();
+        BucketLocation::of(&storage("https://example.org", "", false)).unwrap();
         let mut allowed = storage("http://10.0.0.1:9000", "", false);
         allowed.set(StorageFlag::PlainHttp, true);
-        assert!(!Place::of(&allowed).unwrap().tls);
+        assert!(!BucketLocation::of(&allowed).unwrap().tls);
     }
 
     #[test]
@@ -257,17 +257,17 @@ mod tests {
             "https://example.org/x",
             "https://example.org?x=1",
         ] {
-            Place::of(&storage(endpoint, "", false)).unwrap_err();
+            BucketLocation::of(&storage(endpoint, "", false)).unwrap_err();
         }
         for prefix in ["/a", "a/", "a//b", "a/../b", "a b", "ä", "a?b", "a%2e"] {
-            Place::of(&storage("https://example.org", prefix, false)).unwrap_err();
+            BucketLocation::of(&storage("https://example.org", prefix, false)).unwrap_err();
         }
     }
 
     #[test]
     fn authorities_are_certificates_for_tls() {
         let with = |endpoint: &str, authorities: Vec<Vec<u8>>| {
-            Place::of(&Storage { authorities, ..storage(endpoint, "", false) })
+            BucketLocation::of(&Storage { authorities, ..storage(endpoint, "", false) })
         };
         let key = rcgen::KeyPair::generate().unwrap();
         let made = rcgen::CertificateParams::new(vec!["x".into()]).unwrap().self_signed(&key).unwrap();
@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn both_styles_put_the_bucket_where_they_say() {
-        let place = Place::of(&storage("https://Example.org:443/", "fleet/one", false)).unwrap();
+        let place = BucketLocation::of(&storage("https://Example.org:443/", "fleet/one", false)).unwrap();
         assert_eq!(place.origin, "https://example.org");
         assert_eq!(place.request_path(&place.key("a/b").unwrap()), "/backups/fleet/one/a/b");
         assert_eq!(place.path_of("/backups/fleet/one/a/b"), Some("a/b"));
@@ -294,9 +294,9 @@ mod tests {
         {
             assert_eq!(place.path_of(foreign), None);
         }
-        let place = Place::of(&storage("https://example.org:8443", "", true)).unwrap();
+        let place = BucketLocation::of(&storage("https://example.org:8443", "", true)).unwrap();
         assert_eq!(place.host, "backups.example.org:8443");
         assert_eq!(place.request_path(&place.key("a/b").unwrap()), "/a/b");
-        Place::of(&storage("https://192.0.2.1", "", true)).unwrap_err();
+        BucketLocation::of(&storage("https://192.0.2.1", "", true)).unwrap_err();
     }
 }

@@ -11,8 +11,8 @@ fn v4(network: u8, host: u8) -> IpAddr {
 }
 
 /// All places, taken by these addresses in turn, just now.
-fn full(max: usize, addresses: &[IpAddr]) -> Places<usize> {
-    let mut places = Places::new(max);
+fn full(max: usize, addresses: &[IpAddr]) -> Slots<usize> {
+    let mut places = Slots::new(max);
     for (number, address) in addresses.iter().cycle().take(max).enumerate() {
         assert_eq!(places.take(number, *address, NOW).unwrap().instead_of, None);
     }
@@ -61,7 +61,7 @@ proptest! {
         crowd in prop::collection::vec((0..5_u8, 0..4_u8, 0..300_u64), 0..200),
         max in 8..20_usize,
     ) {
-        let (mut places, mut now, mut there) = (Places::new(max), NOW, Vec::new());
+        let (mut places, mut now, mut there) = (Slots::new(max), NOW, Vec::new());
         for (number, (network, host, after_ms)) in crowd.into_iter().enumerate() {
             now += Duration::from_millis(after_ms);
             if let Some(place) = places.take(number, v4(network, host), now) {

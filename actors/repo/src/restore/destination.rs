@@ -26,14 +26,14 @@ const GROUP_WRITES: u32 = 0o020;
 
 /// A name in a directory that is held. The path is for people, and may lead elsewhere by now.
 #[derive(Clone)]
-pub struct Place {
+pub struct Destination {
     /// The directory.
     pub directory: Arc<dyn Directory>,
     /// Its path and the name.
     pub path: PathBuf,
 }
 
-impl Place {
+impl Destination {
     /// The name.
     pub fn name(&self) -> io::Result<Name<'_>> {
         Name::last_of(&self.path)
@@ -171,7 +171,11 @@ pub fn short_hash(path: &Path) -> String {
 }
 
 /// Makes something at a place by `make`, instead of what is `found` there.
-pub fn replace<T>(place: &Place, found: Option<Kind>, make: impl FnOnce(&Place) -> io::Result<T>) -> io::Result<T> {
+pub fn replace<T>(
+    place: &Destination,
+    found: Option<Kind>,
+    make: impl FnOnce(&Destination) -> io::Result<T>,
+) -> io::Result<T> {
     match found {
         None => make(place),
         Some(Kind::Directory) => {

@@ -21,7 +21,7 @@ pub const TERM: Duration = Duration::from_secs(1);
 
 /// A number of places, and who has them. Times are of a clock that never goes back.
 #[derive(Debug)]
-pub struct Places<T> {
+pub struct Slots<T> {
     max: usize,
     taken: BTreeMap<u64, Taken<T>>,
     next: u64,
@@ -36,7 +36,7 @@ struct Taken<T> {
 
 /// A place that was given.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Place<T> {
+pub struct Slot<T> {
     /// Its number, never given again.
     pub number: u64,
     /// Whose place it was until now, if there was no other.
@@ -67,7 +67,7 @@ impl Origin {
     }
 }
 
-impl<T> Places<T> {
+impl<T> Slots<T> {
     /// So many places, all free.
     pub fn new(max: usize) -> Self {
         Self { max, taken: BTreeMap::new(), next: 0 }
@@ -84,13 +84,13 @@ impl<T> Places<T> {
     }
 
     /// Gives a place to somebody from this address. None if nobody has to make room.
-    pub fn take(&mut self, by: T, address: IpAddr, now: Duration) -> Option<Place<T>> {
+    pub fn take(&mut self, by: T, address: IpAddr, now: Duration) -> Option<Slot<T>> {
         let from = Origin::of(address);
         let instead_of = if self.is_full() { self.give_back(self.greediest(from, now)?) } else { None };
         let number = self.next;
         self.next += 1;
         self.taken.insert(number, Taken { by, from, since: now });
-        Some(Place { number, instead_of })
+        Some(Slot { number, instead_of })
     }
 
     /// A place is free again. Whose it was, if it was taken.
