@@ -127,10 +127,10 @@ pub const READ_TICKET_SECS: u64 = 3600;
 /// Longest path of an object with its prefix, in bytes: S3's own bound.
 pub const OBJECT_PATH_BYTES_MAX: usize = 1024;
 /// Own index segments in doubt of which their client is told: the last of them say as much as all.
-pub const DOUBTED_SEGMENTS_MAX: usize = 1024;
+pub const SUSPECT_SEGMENTS_MAX: usize = 1024;
 /// Commits of one client that are kept as being in doubt: before the first of so many,
 /// anything may be lost.
-pub const DOUBTED_PRIVATE_MAX: usize = 1024;
+pub const SUSPECTS_PRIVATE_MAX: usize = 1024;
 /// Longest pause without any byte from or to a storage, in seconds: some write
 /// to slow disks before they answer.
 pub const STORE_STALL_SECS_MAX: u64 = 60;
@@ -206,12 +206,12 @@ pub const SHARED_SEGMENTS_MAX: usize = 16_384;
 /// Objects that may be doubted in one domain and repository, but for what only one client relies upon: at 50 bytes each they
 /// take 0.8 MiB of a lease's frame, and are 250 GiB of packs. A storage that loses more is
 /// not to be relied upon.
-pub const DOUBTED_MAX: usize = 16_384;
+pub const SUSPECT_OBJECTS_MAX: usize = 16_384;
 /// Snapshots of a client that are named as lacking something: the newest.
 pub const LACKING_MAX: usize = 1000;
 /// Objects that come to be in doubt at once, or are taken into use again. Where there is no room for so many,
 /// some may be missing that are not in doubt.
-pub const DOUBTS_AT_ONCE: usize = 1024;
+pub const SUSPECTS_AT_ONCE: usize = 1024;
 /// Objects in one report of damage: each is read whole by the orchestrator that is told.
 pub const REPORT_OBJECTS_MAX: usize = 16;
 /// Own segments that one publication replaces: with the names of what it publishes, it
@@ -222,7 +222,7 @@ pub const MARKER_BYTES_MAX: usize = 4096;
 /// Objects that may come to be in doubt by what one client alone says of itself, for each
 /// orchestrator that hears it, and once more for the one that leads. What is beyond that is not
 /// believed: it would take everybody's room.
-pub const DOUBTED_OWN_MAX: usize = DOUBTED_MAX / 8;
+pub const SUSPECTS_OWN_MAX: usize = SUSPECT_OBJECTS_MAX / 8;
 /// Runs (sorted rows of published segments) of one size class; more are merged into one.
 pub const RUNS_PER_CLASS_MAX: usize = 8;
 /// Homes of one chunk that a published run keeps. More would only matter if all of

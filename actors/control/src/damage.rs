@@ -9,14 +9,14 @@ use protocol::{
     ids::{ClientId, LeaseId},
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{Doubt, DoubtedObject},
+    replicated::{Suspect, SuspectObject},
 };
 use serde::{Deserialize, Serialize};
 
 /// What is known of an object in doubt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Doubted {
-    pub doubt: Doubt,
+pub struct SuspectEntry {
+    pub doubt: Suspect,
     /// Since which epoch.
     pub epoch: u64,
     /// Whose it is, if what it knows may stand nowhere else: an own segment, or a pack without
@@ -26,22 +26,22 @@ pub struct Doubted {
 
 /// What is in doubt in one repository and domain.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Doubts {
-    packs: BTreeMap<ObjectName, Doubted>,
-    segments: BTreeMap<ObjectName, Doubted>,
+pub struct SuspectSet {
+    packs: BTreeMap<ObjectName, SuspectEntry>,
+    segments: BTreeMap<ObjectName, SuspectEntry>,
     /// Commits, by the only client that reads them.
-    private: BTreeMap<ClientId, BTreeMap<ObjectKey, Doubted>>,
+    private: BTreeMap<ClientId, BTreeMap<ObjectKey, SuspectEntry>>,
 }
 
-impl Doubts {
+impl SuspectSet {
     /// All of them.
-    pub fn all(&self) -> impl Iterator<Item = &Doubted> {
+    pub fn all(&self) -> impl Iterator<Item = &SuspectEntry> {
         let private = self.private.values().flat_map(BTreeMap::values);
         self.packs.values().chain(self.segments.values()).chain(private)
     }
 
     /// What is known of this object.
-    pub fn get(&self, key: &ObjectKey) -> Option<&Doubted> {
+    pub fn get(&self, key: &ObjectKey) -> Option<&SuspectEntry> {
         match key.place {
             ObjectPrefix::Pack(_) => self.packs.get(&key.name),
             ObjectPrefix::Index(_) => self.segments.get(&key.name),
@@ -73,7 +73,7 @@ impl Doubts {
         self.segments.contains_key(name)
     }
 
-    pub fn segment_mut(&mut self, name: &ObjectName) -> Option<&mut Doubted> {
+    pub fn segment_mut(&mut self, name: &ObjectName) -> Option<&mut SuspectEntry> {
         self.segments.get_mut(name)
     }
 
@@ -87,7 +87,7 @@ impl Doubts {
         self.packs.len() + self.segments.values().filter(|segment| segment.own.is_none()).count()
     }
 
-    pub fn insert(&mut self, doubted: Doubted) {
+    pub fn insert(&mut self, doubted: SuspectEntry) {
         let key = doubted.doubt.key;
         match key.place {
             ObjectPrefix::Pack(_) => _ = self.packs.insert(key.name, doubted),
@@ -96,7 +96,7 @@ impl Doubts {
                 let private = self.private.entry(client).or_default();
                 private.insert(key, doubted);
                 // `view` says that there was more.
-                if private.len() > limits::DOUBTED_PRIVATE_MAX
+                if private.len() > limits::SUSPECTS_PRIVATE_MAX
                     && let Some(first) = private.iter().min_by_key(|(_, doubted)| doubted.epoch).map(|(key, _)| *key)
                 {
                     private.remove(&first);
@@ -105,7 +105,7 @@ impl Doubts {
         }
     }
 
-    pub fn remove(&mut self, key: &ObjectKey) -> Option<Doubted> {
+    pub fn remove(&mut self, key: &ObjectKey) -> Option<SuspectEntry> {
         match key.place {
             ObjectPrefix::Pack(_) => self.packs.remove(&key.name),
             ObjectPrefix::Index(_) => self.segments.remove(&key.name),
@@ -137,25 +137,25 @@ impl Doubts {
     }
 
     /// What a client is told, who may use the published segments that `uses` names.
-    pub fn view(&self, client: &ClientId, uses: impl Fn(&ObjectName) -> bool) -> Vec<DoubtedObject> {
-        let object = |doubted: &Doubted, is_segment| DoubtedObject {
+    pub fn view(&self, client: &ClientId, uses: impl Fn(&ObjectName) -> bool) -> Vec<SuspectObject> {
+        let object = |doubted: &SuspectEntry, is_segment| SuspectObject {
             name: doubted.doubt.key.name,
             epoch: doubted.epoch,
             is_segment,
         };
-        let mut told: Vec<DoubtedObject> = self.packs.values().map(|pack| object(pack, false)).collect();
+        let mut told: Vec<SuspectObject> = self.packs.values().map(|pack| object(pack, false)).collect();
         let shared = self.segments.iter().filter(|(_, segment)| segment.own.is_none());
         told.extend(shared.map(|(name, segment)| object(segment, uses(name))));
         // What somebody else's segment knew, this client could not have relied upon.
         let own = self.segments.values().filter(|segment| segment.own == Some(*client));
-        let mut own: Vec<DoubtedObject> = own.map(|segment| object(segment, true)).collect();
+        let mut own: Vec<SuspectObject> = own.map(|segment| object(segment, true)).collect();
         // Of very many, those that were lost last: each of them says as much.
         own.sort_by_key(|segment| segment.epoch);
-        told.extend(own.split_off(own.len().saturating_sub(limits::DOUBTED_SEGMENTS_MAX)));
+        told.extend(own.split_off(own.len().saturating_sub(limits::SUSPECT_SEGMENTS_MAX)));
         let private = self.private.get(client).into_iter().flat_map(BTreeMap::values);
-        let mut private: Vec<DoubtedObject> = private.map(|doubted| object(doubted, false)).collect();
+        let mut private: Vec<SuspectObject> = private.map(|doubted| object(doubted, false)).collect();
         // Before the first of so many others may have been, of which nobody knows any more.
-        if private.len() >= limits::DOUBTED_PRIVATE_MAX
+        if private.len() >= limits::SUSPECTS_PRIVATE_MAX
             && let Some(first) = private.iter_mut().min_by_key(|object| object.epoch)
         {
             first.is_segment = true;

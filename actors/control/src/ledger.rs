@@ -244,7 +244,7 @@ impl Ledger {
             Command::AppendAudit { record } => self.witness(record).map(|()| Applied::AuditAppended),
             Command::RaiseVersion { level, statements } => self.raise(*level, statements).map(Applied::VersionRaised),
             Command::ClearSuspect { repository, domain, objects } => {
-                self.end_doubt(repository, domain, objects);
+                self.clear_suspect(repository, domain, objects);
                 Ok(Applied::SuspectCleared)
             }
             Command::NoteBackup { backup } => {

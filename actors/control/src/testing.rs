@@ -12,7 +12,7 @@ use protocol::{
     },
     names::{ObjectName, ObjectPrefix},
     record::{Admin, Keyset, Orchestrator, Payload, Record, Revocation, SignedRecord, TokenTerms, Version},
-    replicated::{Applied, ClientKeys, Command, Doubt, Entry, Lease, Outcome, Redemption},
+    replicated::{Applied, ClientKeys, Command, Entry, Lease, Outcome, Redemption, Suspect},
     time::UnixMillis,
 };
 
@@ -232,13 +232,13 @@ pub fn object(lease: LeaseId, salt: u8) -> ObjectName {
 }
 
 /// An index segment that was not in the storage.
-pub fn missing_segment(name: ObjectName) -> Doubt {
-    Doubt { key: ObjectPrefix::Index(DOMAIN).object(name), is_missing: true }
+pub fn missing_segment(name: ObjectName) -> Suspect {
+    Suspect { key: ObjectPrefix::Index(DOMAIN).object(name), is_missing: true }
 }
 
 /// A pack that was not there.
-pub fn missing(name: ObjectName) -> Doubt {
-    Doubt { key: ObjectPrefix::Pack(DOMAIN).object(name), is_missing: true }
+pub fn missing(name: ObjectName) -> Suspect {
+    Suspect { key: ObjectPrefix::Pack(DOMAIN).object(name), is_missing: true }
 }
 
 /// A lineage of a client.

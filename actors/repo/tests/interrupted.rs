@@ -129,7 +129,7 @@ async fn only_leases_of_the_view_are_gone_on_from() {
     let mut job = job_under(&world, 3, &[1]);
     job.lease.view.doubted = left
         .iter()
-        .map(|left| protocol::replicated::DoubtedObject { name: left.pack.name, epoch: 1, is_segment: false })
+        .map(|left| protocol::replicated::SuspectObject { name: left.pack.name, epoch: 1, is_segment: false })
         .collect();
     job.left = left;
     let outcome = world.try_backup(job).await.unwrap();

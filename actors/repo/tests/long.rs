@@ -15,7 +15,7 @@ use protocol::{
     ids::LeaseId,
     names::ObjectKey,
     record::Chunker,
-    replicated::{DoubtedObject, Lease},
+    replicated::{Lease, SuspectObject},
 };
 use repo::{BackupJob, Checkpoint, Kind, Outcome, RepoError, Stream};
 use support::{World, noise};
@@ -269,7 +269,7 @@ async fn what_is_in_doubt_matters_to_who_needs_it() {
         let mut next = world.job(SOURCE);
         next.lease.view.epoch = 1;
         next.lease.view.doubted =
-            vec![DoubtedObject { name: lost.parse::<ObjectKey>().unwrap().name, epoch: 1, is_segment: false }];
+            vec![SuspectObject { name: lost.parse::<ObjectKey>().unwrap().name, epoch: 1, is_segment: false }];
         if trees_are_gone {
             // Without them nobody can say what it needs.
             world.objects.remove(&ours[0]);
@@ -304,7 +304,7 @@ async fn a_list_of_chunks_that_was_lost_is_made_again_by_a_backup_in_parts() {
     let trees = world.objects.paths("/pack/").into_iter().min_by_key(|path| world.objects.bytes(path)).unwrap();
     // The cache still has what is in it.
     world.objects.remove(&trees);
-    let doubted = DoubtedObject { name: trees.parse::<ObjectKey>().unwrap().name, epoch: 1, is_segment: false };
+    let doubted = SuspectObject { name: trees.parse::<ObjectKey>().unwrap().name, epoch: 1, is_segment: false };
     let (mut checkpoint, mut parts) = (None, 0);
     while parts == 0 || !world.history.last().unwrap().facts.complete {
         let mut next = BackupJob { part_bytes: 1, ..world.job(SOURCE) };

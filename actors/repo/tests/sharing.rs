@@ -24,7 +24,7 @@ use protocol::{
     ids::{ChunkId, ClientId, DomainId, Hash, LeaseId, LineageId, PublicKey, RepositoryId, Sha256},
     names::{ObjectKey, ObjectName, ObjectPrefix},
     record::{Chunker, Trust},
-    replicated::{DoubtedObject, SharedSegment},
+    replicated::{SharedSegment, SuspectObject},
 };
 use repo::{BackupJob, Context, Keys, Kind, Outcome, Progress, RepoError, RestoreJob, Segments};
 use support::{World, domain, noise};
@@ -225,7 +225,7 @@ async fn what_was_lost_since_is_stored_again_though_no_file_changed() {
     assert_eq!(unchanged.stats.bytes_read, 0, "taken over: {:?}", unchanged.stats);
     let largest = packs(&world).into_iter().max_by_key(|(pack, _)| pack.len).unwrap().0;
     world.objects.remove(&ObjectPrefix::Pack(DOMAIN).object(largest.name).to_string());
-    let doubted = |epoch| vec![DoubtedObject { name: largest.name, epoch, is_segment: false }];
+    let doubted = |epoch| vec![SuspectObject { name: largest.name, epoch, is_segment: false }];
 
     // A snapshot that was made when the loss was known does not need it.
     let mut known = world.job(SOURCE);

@@ -174,7 +174,7 @@ impl Run<'_> {
                 () = self.cancel.cancelled() => Err(RepoError::cancelled()),
             };
             match checked {
-                Ok(doubts) if doubts == wire::Doubts::of(&lease.view) => return Ok(lease),
+                Ok(doubts) if doubts == wire::SuspectSummary::of(&lease.view) => return Ok(lease),
                 Ok(_) => {}
                 Err(error) if error.kind == Kind::Fenced => {
                     self.bears(standstill)?;
@@ -378,7 +378,7 @@ impl Run<'_> {
     }
 
     /// Has the orchestrators look whether the storage has what it should have.
-    async fn check_storage(&self, repository: RepositoryId) -> Result<wire::Doubts, RepoError> {
+    async fn check_storage(&self, repository: RepositoryId) -> Result<wire::SuspectSummary, RepoError> {
         self.persist_with(|| self.client.link.call_to_look(wire::CheckStorage { repository })).await
     }
 

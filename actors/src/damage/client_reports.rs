@@ -14,7 +14,7 @@ impl Charged {
     pub fn charge(&mut self, client: &ClientId, objects: &[ObjectName]) -> bool {
         let charged = self.0.entry(*client).or_default();
         let fresh: BTreeSet<ObjectName> = objects.iter().filter(|name| !charged.contains(name)).copied().collect();
-        let fits = charged.len() + fresh.len() <= limits::DOUBTED_OWN_MAX;
+        let fits = charged.len() + fresh.len() <= limits::SUSPECTS_OWN_MAX;
         if fits {
             charged.extend(fresh);
         }
@@ -32,7 +32,7 @@ mod tests {
     fn nobody_takes_the_room_of_others() {
         let (mut charged, [one, other]) = (Charged::default(), [ClientId([1; 16]), ClientId([2; 16])]);
         let name = |index| ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([0; 32]) };
-        let all: Vec<ObjectName> = (0..=limits::DOUBTED_OWN_MAX as u64).map(name).collect();
+        let all: Vec<ObjectName> = (0..=limits::SUSPECTS_OWN_MAX as u64).map(name).collect();
         assert!(charged.charge(&one, &all[2..]));
         assert!(!charged.charge(&one, &all[..2]));
         assert!(charged.charge(&one, &all[1..]) && !charged.charge(&one, &all) && charged.charge(&one, &[]));

@@ -20,7 +20,7 @@ use protocol::{
     ids::{ClientId, DomainId, RepositoryId},
     limits,
     names::{MARKER, ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{Doubt, SnapshotRecord},
+    replicated::{SnapshotRecord, Suspect},
 };
 
 use crate::orchestrator::{
@@ -47,7 +47,7 @@ const REREAD_PATIENCE: Duration = Duration::from_secs(600);
 /// Packs of each that are looked at.
 const PACKS: usize = 8;
 /// Objects in doubt that are looked at, at least: if one of them is back, others may be.
-const DOUBTED: usize = 4;
+const SUSPECTS_CHECKED: usize = 4;
 /// In so many turns all of them are looked at. A member who names much that was never there hides what comes back.
 const TURNS: usize = 16;
 
@@ -70,7 +70,7 @@ pub struct Compared {
 impl Compared {
     /// Whether all was compared since one of these objects was found missing.
     fn covers(&self, store: &DomainStore, newest: &[Wanted]) -> bool {
-        let since = newest.iter().filter_map(|wanted| store.doubted_since(&wanted.key)).max();
+        let since = newest.iter().filter_map(|wanted| store.suspects_since(&wanted.key)).max();
         since.is_none() || since <= self.epoch
     }
 }
@@ -226,16 +226,16 @@ async fn check_newest(
     // What is left stands in no segment that counts. It comes last: who finds it in doubt takes it
     // that all was compared.
     let doubted = store.doubted();
-    let left: Vec<Doubt> = bad.into_iter().filter(|doubt| !doubted.contains(&doubt.key)).collect();
-    put_in_doubt(store, &left, word, |_| true).await?;
+    let left: Vec<Suspect> = bad.into_iter().filter(|doubt| !doubted.contains(&doubt.key)).collect();
+    mark_suspect(store, &left, word, |_| true).await?;
     compared.epoch = Some(store.epoch());
     unclear.map_or(Ok(()), Err)
 }
 
 /// Puts objects in doubt, if a client is believed of which it alone says that they were there.
-async fn put_in_doubt(
+async fn mark_suspect(
     store: &DomainStore,
-    bad: &[Doubt],
+    bad: &[Suspect],
     word: Option<Word<'_>>,
     is_by_word: impl Fn(&ObjectName) -> bool,
 ) -> Result<(), Failure> {
@@ -263,12 +263,12 @@ pub async fn known(
     context: &Context,
     (repository, domain): (RepositoryId, DomainId),
     client: &ClientId,
-    doubts: Vec<Doubt>,
+    doubts: Vec<Suspect>,
     charge: impl Fn(ObjectName) -> bool,
-) -> Result<Vec<Doubt>, Failure> {
+) -> Result<Vec<Suspect>, Failure> {
     let store = DomainStore::open(context, repository, domain)?;
     let segments = store.segments(client);
-    let is_pack = |doubt: &&Doubt| matches!(doubt.key.place, ObjectPrefix::Pack(_));
+    let is_pack = |doubt: &&Suspect| matches!(doubt.key.place, ObjectPrefix::Pack(_));
     let packs: Vec<ObjectName> = doubts.iter().filter(is_pack).map(|doubt| doubt.key.name).collect();
     let published: BTreeSet<ObjectName> = store.published(|_| true).into_iter().map(|(name, _)| name).collect();
     let (mut named, mut all_read) = (BTreeMap::new(), true);
@@ -290,7 +290,7 @@ pub async fn known(
         }
     }
     // What stands in a client's own segments only itself can tell.
-    let is_known = |doubt: &Doubt| match doubt.key.place {
+    let is_known = |doubt: &Suspect| match doubt.key.place {
         ObjectPrefix::Pack(_) => match named.get(&doubt.key.name) {
             Some(is_own) => !is_own || charge(doubt.key.name),
             None => !all_read && charge(doubt.key.name),
@@ -308,17 +308,17 @@ pub async fn review(store: &DomainStore, turn: Option<usize>) -> Result<(), Fail
         store.doubts().into_iter().filter(|doubt| doubt.is_missing).map(|doubt| doubt.key).collect();
     let (start, count) = match turn {
         Some(turn) => {
-            let count = DOUBTED.max(missing.len().div_ceil(TURNS));
+            let count = SUSPECTS_CHECKED.max(missing.len().div_ceil(TURNS));
             (turn.wrapping_mul(count), count)
         }
-        None => (usize::from_le_bytes(store.env.rng.array()), DOUBTED),
+        None => (usize::from_le_bytes(store.env.rng.array()), SUSPECTS_CHECKED),
     };
     let Some(start) = start.checked_rem(missing.len()) else { return Ok(()) };
     let some = missing.iter().cycle().skip(start).take(count.min(missing.len())).copied().collect();
     if there(store, some).await?.is_empty() {
         return Ok(());
     }
-    store.end_doubt(&there(store, missing).await?).await
+    store.clear_suspect(&there(store, missing).await?).await
 }
 
 /// Takes into use again what was damaged, or could not be read, and is as it should be. If one is,
@@ -339,7 +339,7 @@ pub async fn reread(store: &DomainStore) -> Result<(), Failure> {
             Ok(Some(_)) | Err(_) => {}
         }
     }
-    store.end_doubt(&sound).await
+    store.clear_suspect(&sound).await
 }
 
 /// Which of these are in the storage, and what they should be as far as can be told without
@@ -376,13 +376,13 @@ async fn there(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Vec<ObjectKe
 /// What came of looking at objects.
 struct Looked {
     /// Which are not there, or of another length, or cannot be read.
-    bad: Vec<Doubt>,
+    bad: Vec<Suspect>,
     /// Why it could not be told of one yet.
     unclear: Option<Failure>,
 }
 
 /// Judges an object by its bytes. Fails if that cannot be told yet.
-async fn judge(store: &DomainStore, key: ObjectKey) -> Result<Option<Doubt>, Failure> {
+async fn judge(store: &DomainStore, key: ObjectKey) -> Result<Option<Suspect>, Failure> {
     store.judge(key).await.map(|judged| judged.map(|(doubt, _)| doubt))
 }
 
@@ -394,7 +394,7 @@ async fn look(store: &DomainStore, wanted: Vec<Wanted>) -> Result<Looked, Failur
             Ok(len) if wanted.may_be(len) => Ok(Ok(None)),
             // Its own bytes decide, not who says how many they are.
             Ok(_) => Ok(judge(store, key).await),
-            Err(StoreError::NotFound { .. }) => Ok(Ok(Some(Doubt { key, is_missing: true }))),
+            Err(StoreError::NotFound { .. }) => Ok(Ok(Some(Suspect { key, is_missing: true }))),
             // One object of which the storage says nothing keeps nobody waiting for ever.
             Err(error) => match store.objects.head(MARKER).await {
                 Ok(_) => Ok(judge(store, key).await),
@@ -402,7 +402,7 @@ async fn look(store: &DomainStore, wanted: Vec<Wanted>) -> Result<Looked, Failur
             },
         }
     });
-    let found: Vec<Result<Option<Doubt>, Failure>> = looks.buffer_unordered(LOOKS_IN_FLIGHT).try_collect().await?;
+    let found: Vec<Result<Option<Suspect>, Failure>> = looks.buffer_unordered(LOOKS_IN_FLIGHT).try_collect().await?;
     let mut looked = Looked { bad: Vec::new(), unclear: None };
     for found in found {
         match found {
@@ -440,7 +440,7 @@ async fn compare(
                     *only &= by_word;
                 }
                 // One more than it is believed of: the rest need not be held in mind.
-                Entry::Vacant(_) if by_word && by_word_alone > limits::DOUBTED_OWN_MAX => {}
+                Entry::Vacant(_) if by_word && by_word_alone > limits::SUSPECTS_OWN_MAX => {}
                 Entry::Vacant(entry) => {
                     by_word_alone += usize::from(by_word);
                     entry.insert((wanted, by_word));
@@ -478,7 +478,7 @@ async fn compare(
                 domain = %store.domain,
                 "objects are missing from the storage or have the wrong size; marking them as suspect"
             );
-            put_in_doubt(store, &bad, word, |name| unlisted.get(name).is_some_and(|(_, only)| *only)).await?;
+            mark_suspect(store, &bad, word, |name| unlisted.get(name).is_some_and(|(_, only)| *only)).await?;
         }
         // Where a published segment is in doubt, those that it had replaced count again.
         if store.epoch() == epoch {

@@ -18,7 +18,7 @@ use protocol::{
     ids::Sha256,
     limits,
     names::{MARKER, ObjectKey, ObjectPrefix},
-    replicated::Doubt,
+    replicated::Suspect,
 };
 
 use super::unreadable::UnreadableObjects;
@@ -38,7 +38,7 @@ pub enum Verdict {
     /// It is what its name says.
     Sound,
     /// It is not, or is not there: why.
-    Bad { doubt: Doubt, reason: String },
+    Bad { doubt: Suspect, reason: String },
     /// Nothing was found out: why. Some if whoever looked is to look again, after that long.
     Unknown { reason: String, again: Option<Duration> },
 }
@@ -64,7 +64,7 @@ impl Scrubber {
         index: &IndexKeys,
         others: &[ObjectKey],
     ) -> Verdict {
-        let bad = |is_missing, reason| Verdict::Bad { doubt: Doubt { key: *key, is_missing }, reason };
+        let bad = |is_missing, reason| Verdict::Bad { doubt: Suspect { key: *key, is_missing }, reason };
         match read(env, store, key, others).await {
             Ok(bytes) => {
                 self.was_read(key);
@@ -160,7 +160,7 @@ async fn gives_any(store: &dyn ObjectStore, others: &[ObjectKey]) -> Result<(), 
 }
 
 fn judge_bytes(key: &ObjectKey, bytes: &[u8], index: &IndexKeys) -> Verdict {
-    let bad = |reason| Verdict::Bad { doubt: Doubt { key: *key, is_missing: false }, reason };
+    let bad = |reason| Verdict::Bad { doubt: Suspect { key: *key, is_missing: false }, reason };
     if Sha256::of(bytes) != key.name.hash {
         return bad("its content does not match the hash in its name".into());
     }

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlertChange, Attest, ClientReport, Company, Doubt, Enrollment, Expiry, Lease, LedgerBackup, Measurement, Presence,
-    PruneStep, Publication, ledger::Item, levels,
+    AlertChange, Attest, ClientReport, Company, Enrollment, Expiry, Lease, LedgerBackup, Measurement, Presence,
+    PruneStep, Publication, Suspect, ledger::Item, levels,
 };
 use crate::{
     codec::{self, blob::Blob},
@@ -100,7 +100,7 @@ pub enum Command {
         /// Whose they are.
         domain: DomainId,
         /// Packs, index segments and commits.
-        objects: Vec<Doubt>,
+        objects: Vec<Suspect>,
     },
     /// Begins a lost ledger again, in a new incarnation. Until it has all that its charter
     /// names, nothing else is decided.

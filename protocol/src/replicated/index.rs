@@ -9,7 +9,7 @@ use crate::{
 
 /// An object that nothing is to rely on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Doubt {
+pub struct Suspect {
     /// Which.
     pub key: ObjectKey,
     /// Whether it was not in the storage: then it is enough that it is there again. What is

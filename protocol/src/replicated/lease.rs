@@ -55,7 +55,7 @@ pub struct View {
     pub left: Vec<LeaseId>,
     /// Objects that are missing or damaged: not to be reused, whatever names them. Who reads
     /// tries them all the same.
-    pub doubted: Vec<DoubtedObject>,
+    pub doubted: Vec<SuspectObject>,
     /// What later programs add.
     pub more: Extensions,
 }
@@ -75,7 +75,7 @@ pub struct SharedSegment {
 
 /// An object that was doubted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct DoubtedObject {
+pub struct SuspectObject {
     /// Its name.
     pub name: ObjectName,
     /// The epoch that began with it. A snapshot made under a lease of this epoch or a

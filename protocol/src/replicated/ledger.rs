@@ -12,7 +12,7 @@ use crate::{
     format::keys::KeeperKey,
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, PublicKey, RepositoryId},
     names::ObjectName,
-    replicated::{Custody, Doubt, Enrollment, Mark, NewSegment, SnapshotRecord, Tenure},
+    replicated::{Custody, Enrollment, Mark, NewSegment, SnapshotRecord, Suspect, Tenure},
     time::UnixMillis,
 };
 
@@ -64,13 +64,13 @@ pub enum Item {
         segment: NewSegment,
     },
     /// Something that is in doubt.
-    Doubted {
+    Suspect {
         /// Where it lies.
         repository: RepositoryId,
         /// In whose domain.
         domain: DomainId,
         /// What, and why.
-        doubt: Doubt,
+        doubt: Suspect,
         /// Since which epoch.
         epoch: u64,
         /// Whose own index segment it is, if it waited to be published.

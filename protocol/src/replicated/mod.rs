@@ -27,8 +27,8 @@ pub use self::{
     client::{ClientKeys, Company, Enrollment, Former, Machine, Presence, Redemption, Separation},
     command::{Applied, Command, Entry, Outcome},
     custody::{Custody, Deposition, KitProof, Ownership, Succession, Tenure},
-    index::{Doubt, NewSegment, Publication},
-    lease::{DoubtedObject, Lease, ParentSnapshot, SharedSegment, View},
+    index::{NewSegment, Publication, Suspect},
+    lease::{Lease, ParentSnapshot, SharedSegment, SuspectObject, View},
     ledger::LedgerBackup,
     prune::{
         ClientUsage, Measurement, PruneAction, PruneOptions, PruneProgress, PruneReport, PruneStatement, PruneStep,

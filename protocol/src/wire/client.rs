@@ -138,14 +138,14 @@ pub struct CheckStorage {
 
 /// What is in doubt, as far as it takes to tell whether a view names all of it and no more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Doubts {
+pub struct SuspectSummary {
     /// Since which epoch of doubt the last of them is in it.
     pub epoch: u64,
     /// How many objects there are: fewer when one is in use again.
     pub objects: u64,
 }
 
-impl Doubts {
+impl SuspectSummary {
     /// What a view says.
     pub fn of(view: &View) -> Self {
         // What others are told of has nobody else begin anew.

@@ -195,7 +195,7 @@ calls! {
     SetTime => TimeSet(UnixMillis),
     /// The callee looks whether the storage has what the next backup will rely on, and puts
     /// what is missing in doubt. From a client.
-    CheckStorage => CheckedStorage(Doubts),
+    CheckStorage => CheckedStorage(SuspectSummary),
     /// The callee has moved, and this is where the caller reaches it. Between orchestrators.
     Moved => Noted(()),
     /// The caller begins to work. Who else works as the same client. From a client.

@@ -261,8 +261,8 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     [first, keys::commands(), fleet::commands(), retention::commands()].concat()
 }
 
-fn doubt() -> Doubt {
-    Doubt { key: ObjectPrefix::Pack(DOMAIN).object(object()), is_missing: true }
+fn doubt() -> Suspect {
+    Suspect { key: ObjectPrefix::Pack(DOMAIN).object(object()), is_missing: true }
 }
 
 /// An orchestrator's word for what it speaks.
@@ -311,7 +311,7 @@ pub fn items() -> Vec<Item> {
         Item::Left { client, repository, lease: lease_id() },
         Item::Own { repository, domain, client, name: object() },
         Item::Published { repository, domain, scope: Some(client), run: lease_id(), segment },
-        Item::Doubted { repository, domain, doubt: doubt(), epoch: 3, own: Some(client) },
+        Item::Suspect { repository, domain, doubt: doubt(), epoch: 3, own: Some(client) },
         Item::Lost { repository, domain, client, lease: lease_id() },
         Item::Leap { from: UnixMillis(1_700_000_000_000), to: UnixMillis(2_000_000_000_000) },
         Item::Reading { decided: UnixMillis(2_000_000_000_001), clock: UnixMillis(1_700_000_000_000) },
@@ -384,7 +384,7 @@ fn lease() -> Lease {
             own: vec![object()],
             shared: vec![SharedSegment { name: object(), first: 1, last: u32::MAX, private: true }],
             left: vec![lease_id()],
-            doubted: vec![DoubtedObject { name: object(), epoch: 3, is_segment: true }],
+            doubted: vec![SuspectObject { name: object(), epoch: 3, is_segment: true }],
             more: Default::default(),
         },
         parent: Some(parent),
@@ -649,7 +649,10 @@ pub fn calls() -> Vec<(Request, Reply)> {
             }),
         ),
         (wire::SetTime { check: time_check() }.into(), Reply::TimeSet(UnixMillis(1_700_000_000_000))),
-        (wire::CheckStorage { repository }.into(), Reply::CheckedStorage(wire::Doubts { epoch: 3, objects: 258 })),
+        (
+            wire::CheckStorage { repository }.into(),
+            Reply::CheckedStorage(wire::SuspectSummary { epoch: 3, objects: 258 }),
+        ),
         (wire::Moved { to: "192.0.2.9:7300".into() }.into(), Reply::Noted(())),
         (
             wire::Appear { presence: presence() }.into(),

@@ -115,7 +115,7 @@ type Scope = Option<ClientId>;
 fn merge(reuse: &Reuse, most: usize, may: impl Fn(&[Vec<ObjectName>]) -> bool) -> Option<Chore> {
     let mut runs: BTreeMap<(Scope, LeaseId), Vec<(ObjectName, Published)>> = BTreeMap::new();
     // What is in doubt stays as it is: who reads may find in it what was merged nowhere.
-    for (name, segment) in reuse.published().iter().filter(|(name, _)| !reuse.is_segment_doubted(name)) {
+    for (name, segment) in reuse.published().iter().filter(|(name, _)| !reuse.is_segment_suspect(name)) {
         runs.entry((segment.scope, segment.run)).or_default().push((*name, *segment));
     }
     let mut classes: BTreeMap<(Scope, u32), Vec<Vec<ObjectName>>> = BTreeMap::new();

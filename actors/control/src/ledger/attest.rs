@@ -319,6 +319,6 @@ impl Reuse {
 
     /// Whether all that is lost is known to be.
     fn has_room(&self) -> bool {
-        self.doubts.shared() + limits::DOUBTS_AT_ONCE <= limits::DOUBTED_MAX
+        self.doubts.shared() + limits::SUSPECTS_AT_ONCE <= limits::SUSPECT_OBJECTS_MAX
     }
 }

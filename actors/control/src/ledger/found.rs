@@ -161,7 +161,7 @@ impl Ledger {
             }
             Item::Own { repository, domain, .. }
             | Item::Published { repository, domain, .. }
-            | Item::Doubted { repository, domain, .. }
+            | Item::Suspect { repository, domain, .. }
             | Item::Lost { repository, domain, .. } => {
                 self.reuse.entry((*repository, *domain)).or_default().put(item);
             }

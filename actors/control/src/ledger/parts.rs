@@ -30,7 +30,7 @@ use super::{
     publish::{Claim, Published, Reuse},
     shares::Shares,
 };
-use crate::damage::Doubted;
+use crate::damage::SuspectEntry;
 
 /// Snapshots in one part: a client's next one writes half of them again, on average.
 const SNAPSHOTS_PER_PART: u64 = 16;
@@ -110,7 +110,7 @@ pub enum OfReuse {
     /// Published segments.
     Published(u8),
     /// Objects in doubt.
-    Doubted(u8),
+    Suspect(u8),
     /// Leases whose packs are to be indexed again.
     Lost(u8),
     /// The state of pruning. Level 5.
@@ -318,7 +318,7 @@ impl Reuse {
         let published = self.published.iter().map(|published| (of_object(published.0), published));
         parts.extend(encoded(gathered(published), |number| key(OfReuse::Published(number))));
         let doubted = self.doubts.all().map(|doubted| (of_object(&doubted.doubt.key.name), doubted));
-        parts.extend(encoded(gathered(doubted), |number| key(OfReuse::Doubted(number))));
+        parts.extend(encoded(gathered(doubted), |number| key(OfReuse::Suspect(number))));
         let lost = self.lost.iter().map(|lost| (lost.0.0[0], lost));
         parts.extend(encoded(gathered(lost), |number| key(OfReuse::Lost(number))));
         let Pruning { state, retired, spared, condemned, replaced, in_use, ignored } = &self.pruning;
@@ -345,8 +345,8 @@ impl Reuse {
             OfReuse::Claim => (self.epoch, self.claim) = read::<(u64, Option<Claim>)>(bytes)?,
             OfReuse::Own(_) => self.own.extend(read::<BTreeSet<(ClientId, ObjectName)>>(bytes)?),
             OfReuse::Published(_) => self.published.extend(read::<Vec<(ObjectName, Published)>>(bytes)?),
-            OfReuse::Doubted(_) => {
-                read::<Vec<Doubted>>(bytes)?.into_iter().for_each(|doubted| self.doubts.insert(doubted));
+            OfReuse::Suspect(_) => {
+                read::<Vec<SuspectEntry>>(bytes)?.into_iter().for_each(|doubted| self.doubts.insert(doubted));
             }
             OfReuse::Lost(_) => self.lost.extend(read::<BTreeSet<(ClientId, LeaseId)>>(bytes)?),
             OfReuse::Pruning => self.pruning.state = read(bytes)?,

@@ -210,12 +210,12 @@ impl Reuse {
 
     /// Whether the index has to be rebuilt from the packs.
     pub fn needs_reindex(&self) -> bool {
-        let is_damaged = self.doubted_published().next().is_some();
+        let is_damaged = self.suspect_published().next().is_some();
         self.pruning.is_pruned() && (self.pruning.reindex().is_some() || is_damaged)
     }
 
     /// The published segments that are missing or damaged.
-    pub fn doubted_published(&self) -> impl Iterator<Item = ObjectName> {
+    pub fn suspect_published(&self) -> impl Iterator<Item = ObjectName> {
         self.doubts.segments().filter(|name| self.published.contains_key(name))
     }
 

@@ -14,12 +14,12 @@ use protocol::{
     ids::{ClientId, DomainId, LeaseId, NodeId, RepositoryId},
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{Doubt, NewSegment, Publication, SharedSegment, View, ledger::Item},
+    replicated::{NewSegment, Publication, SharedSegment, Suspect, View, ledger::Item},
 };
 use serde::{Deserialize, Serialize};
 
 use super::{Ledger, LogPosition, pruning::Pruning, usage::Measured};
-use crate::damage::{Doubted, Doubts};
+use crate::damage::{SuspectEntry, SuspectSet};
 
 /// What the members of a domain may reuse in one repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct Reuse {
     /// Published segments. One in doubt stays, for those who read, until all that it may
     /// know stands in others.
     pub(super) published: BTreeMap<ObjectName, Published>,
-    pub(super) doubts: Doubts,
+    pub(super) doubts: SuspectSet,
     /// Leases of which an own segment was lost before it was published: what they
     /// stored is to be indexed again, from the packs' tables of contents.
     pub(super) lost: BTreeSet<(ClientId, LeaseId)>,
@@ -84,7 +84,7 @@ impl Reuse {
     }
 
     /// What is missing or damaged.
-    pub fn doubted(&self) -> impl Iterator<Item = &Doubt> {
+    pub fn doubted(&self) -> impl Iterator<Item = &Suspect> {
         self.doubts.all().map(|doubted| &doubted.doubt)
     }
 
@@ -94,12 +94,12 @@ impl Reuse {
     }
 
     /// Whether nothing may rely on an object.
-    pub fn is_doubted(&self, key: &ObjectKey) -> bool {
+    pub fn is_suspect(&self, key: &ObjectKey) -> bool {
         self.doubts.get(key).is_some()
     }
 
     /// Whether nothing may rely on a segment.
-    pub fn is_segment_doubted(&self, name: &ObjectName) -> bool {
+    pub fn is_segment_suspect(&self, name: &ObjectName) -> bool {
         self.doubts.has_segment(name)
     }
 
@@ -109,7 +109,7 @@ impl Reuse {
     }
 
     /// Since which epoch an object is in doubt.
-    pub fn doubted_since(&self, key: &ObjectKey) -> Option<u64> {
+    pub fn suspects_since(&self, key: &ObjectKey) -> Option<u64> {
         self.doubts.get(key).map(|doubted| doubted.epoch)
     }
 
@@ -147,8 +147,8 @@ impl Reuse {
     /// All of it, piece by piece.
     pub(super) fn items(&self, repository: RepositoryId, domain: DomainId) -> impl Iterator<Item = Item> {
         let doubted = self.doubts.all().map(move |doubted| {
-            let Doubted { doubt, epoch, own } = *doubted;
-            Item::Doubted { repository, domain, doubt, epoch, own }
+            let SuspectEntry { doubt, epoch, own } = *doubted;
+            Item::Suspect { repository, domain, doubt, epoch, own }
         });
         let own =
             self.own.iter().map(move |(client, name)| Item::Own { repository, domain, client: *client, name: *name });
@@ -177,9 +177,9 @@ impl Reuse {
                 let NewSegment { name, rows, first, last } = *segment;
                 self.published.insert(name, Published { scope: *scope, run: *run, rows, first, last });
             }
-            Item::Doubted { doubt, epoch, own, .. } => {
+            Item::Suspect { doubt, epoch, own, .. } => {
                 self.epoch = self.epoch.max(*epoch);
-                self.doubts.insert(Doubted { doubt: *doubt, epoch: *epoch, own: *own });
+                self.doubts.insert(SuspectEntry { doubt: *doubt, epoch: *epoch, own: *own });
             }
             Item::Lost { client, lease, .. } => _ = self.lost.insert((*client, *lease)),
             Item::Client { .. }
@@ -323,7 +323,7 @@ impl Ledger {
         &mut self,
         repository: &RepositoryId,
         domain: &DomainId,
-        objects: &[Doubt],
+        objects: &[Suspect],
     ) -> Result<u64, Failure> {
         let reuse = self.reuse.entry((*repository, *domain)).or_default();
         // Clients are told names alone: what is a segment cannot be a pack as well.
@@ -331,9 +331,9 @@ impl Ledger {
             |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_)) && reuse.published.contains_key(&key.name);
         let damaged = objects.iter().filter(|doubt| !doubt.is_missing);
         damaged.for_each(|doubt| reuse.doubts.came_back_damaged(&doubt.key));
-        let fresh = objects.iter().filter(|doubt| !reuse.is_doubted(&doubt.key) && !is_segment(&doubt.key));
+        let fresh = objects.iter().filter(|doubt| !reuse.is_suspect(&doubt.key) && !is_segment(&doubt.key));
         let fresh = fresh.filter(|doubt| !reuse.may_be_deleted(&doubt.key));
-        let fresh: BTreeMap<ObjectKey, Doubt> = fresh.map(|doubt| (doubt.key, *doubt)).collect();
+        let fresh: BTreeMap<ObjectKey, Suspect> = fresh.map(|doubt| (doubt.key, *doubt)).collect();
         if fresh.is_empty() {
             return Ok(reuse.epoch);
         }
@@ -345,12 +345,12 @@ impl Ledger {
         let shared = fresh.keys().filter(|key| matches!(key.place, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_)));
         // After a rebuild, two clients that do not tell the truth may have named the same.
         let own = lost.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().len();
-        if reuse.doubts.shared() + shared.count() - own > limits::DOUBTED_MAX {
+        if reuse.doubts.shared() + shared.count() - own > limits::SUSPECT_OBJECTS_MAX {
             return Err(Failure::invalid(format!(
                 "more than {} objects of this domain are missing or damaged. If the storage cannot recover them, \
                  create a new domain and enroll the clients in it with new data directories. Keep the old data \
                  directories: their keys decrypt everything that can still be restored",
-                limits::DOUBTED_MAX
+                limits::SUSPECT_OBJECTS_MAX
             )));
         }
         probe::sometimes("an object is in doubt");
@@ -358,7 +358,7 @@ impl Ledger {
         let epoch = reuse.epoch;
         let published = reuse.published.iter().filter(|(name, _)| is_fresh(name));
         let scopes: BTreeSet<Option<ClientId>> = published.map(|(_, published)| published.scope).collect();
-        fresh.into_values().for_each(|doubt| reuse.doubts.insert(Doubted { doubt, epoch, own: None }));
+        fresh.into_values().for_each(|doubt| reuse.doubts.insert(SuspectEntry { doubt, epoch, own: None }));
         for (client, name) in lost {
             reuse.own.remove(&(client, name));
             let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
@@ -373,7 +373,7 @@ impl Ledger {
     }
 
     /// Takes objects into use again that are what they should be.
-    pub(super) fn end_doubt(&mut self, repository: &RepositoryId, domain: &DomainId, objects: &[ObjectKey]) {
+    pub(super) fn clear_suspect(&mut self, repository: &RepositoryId, domain: &DomainId, objects: &[ObjectKey]) {
         let Some(reuse) = self.reuse.get_mut(&(*repository, *domain)) else { return };
         for key in objects {
             let Some(doubted) = reuse.doubts.remove(key) else { continue };

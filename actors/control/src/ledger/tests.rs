@@ -22,7 +22,7 @@ use protocol::{
     },
     ids::{AttemptId, LeaseId, SnapshotId},
     record::Payload,
-    replicated::{Doubt, Redemption},
+    replicated::{Redemption, Suspect},
 };
 
 use super::*;
@@ -67,7 +67,7 @@ fn what_comes_back_damaged_is_not_taken_for_missing() {
     let mut ledger = enrolled(1);
     let doubt = missing(object(grant(&mut ledger, 0, 1).id, 1));
     for is_missing in [true, false] {
-        let objects = vec![Doubt { is_missing, ..doubt }];
+        let objects = vec![Suspect { is_missing, ..doubt }];
         let command = Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects };
         assert_eq!(apply(&mut ledger, 1, command), Ok(Applied::SuspectMarked(1)), "it was in doubt already");
         assert_eq!(ledger.reuse(&repository(1), &DOMAIN).unwrap().is_damaged(&doubt.key), !is_missing);
@@ -531,10 +531,13 @@ fn a_view_is_bounded_and_keeps_the_newest_segments() {
     let view = ledger.survey(&client(0), &repository(1)).unwrap();
     assert_eq!(view.own, names[1..]);
     let shared = protocol::replicated::SharedSegment { name: names[0], first: u32::MAX, last: u32::MAX, private: true };
-    let doubted = protocol::replicated::DoubtedObject { name: names[0], epoch: u64::from(u32::MAX), is_segment: true };
+    let doubted = protocol::replicated::SuspectObject { name: names[0], epoch: u64::from(u32::MAX), is_segment: true };
     let view = protocol::replicated::View {
         shared: vec![shared; limits::SHARED_SEGMENTS_MAX],
-        doubted: vec![doubted; limits::DOUBTED_MAX + limits::DOUBTED_SEGMENTS_MAX + limits::DOUBTED_PRIVATE_MAX],
+        doubted: vec![
+            doubted;
+            limits::SUSPECT_OBJECTS_MAX + limits::SUSPECT_SEGMENTS_MAX + limits::SUSPECTS_PRIVATE_MAX
+        ],
         left: vec![names[0].lease; limits::LEFT_LEASES_MAX],
         ..view
     };

@@ -42,7 +42,7 @@ pub struct Pack {
     /// Whether a running or interrupted backup may use it, or it awaits publication.
     pub is_pending: bool,
     /// Whether it was found damaged.
-    pub is_doubted: bool,
+    pub is_suspect: bool,
     /// Whether it has just been deleted.
     pub is_deleted: bool,
 }
@@ -126,7 +126,7 @@ impl Chunks {
             table.iter().map(|it| Row { prefix: prefix(&it.id), pack, offset: it.offset, len: it.len, state: 0 });
         self.rows.extend(rows);
         let indexed = Indexed::No;
-        self.packs.push(Pack { row, key, indexed, is_pending: false, is_doubted: false, is_deleted: false });
+        self.packs.push(Pack { row, key, indexed, is_pending: false, is_suspect: false, is_deleted: false });
         Ok(())
     }
 
@@ -146,7 +146,7 @@ impl Chunks {
     /// The places that may hold a chunk, with damaged packs last.
     pub fn homes(&self, id: &ChunkId) -> Vec<Home> {
         let mut rows = self.rows[self.range(id)].to_vec();
-        rows.sort_by_key(|row| self.packs[row.pack as usize].is_doubted);
+        rows.sort_by_key(|row| self.packs[row.pack as usize].is_suspect);
         rows.iter()
             .map(|row| Home { pack: self.packs[row.pack as usize].row, offset: row.offset, len: row.len })
             .collect()

@@ -59,13 +59,13 @@ impl Chunks {
         let is_known = |pack: &Pack| pack.indexed != Indexed::No || pack.is_pending;
         for group in self.groups().filter(|copies| copies[0].is_needed()) {
             let copies = || group.iter().filter(|row| !pack(row).is_deleted);
-            let for_all = copies().filter(|row| pack(row).indexed == Indexed::ForAll && !pack(row).is_doubted);
+            let for_all = copies().filter(|row| pack(row).indexed == Indexed::ForAll && !pack(row).is_suspect);
             match for_all.min_by_key(|row| (pack(row).key, pack(row).row.name)) {
                 // The kit of a machine that was lost before a key rotation opens only tables under older keys.
                 Some(best) => copies()
                     .filter(|row| *row == best || pack(row).key < pack(best).key)
                     .for_each(|row| visit(row, false)),
-                None if copies().any(|row| is_known(pack(row)) && !pack(row).is_doubted) => {
+                None if copies().any(|row| is_known(pack(row)) && !pack(row).is_suspect) => {
                     copies().filter(|row| is_known(pack(row))).for_each(|row| visit(row, false));
                 }
                 None => copies().for_each(|row| visit(row, true)),
@@ -99,7 +99,7 @@ impl Chunks {
                 plan.dead.push(pack.row);
             } else {
                 usage.unused += tally.unused();
-                partial.extend((!pack.is_doubted && (tally.unused() > 0 || tally.is_unindexed)).then_some(number));
+                partial.extend((!pack.is_suspect && (tally.unused() > 0 || tally.is_unindexed)).then_some(number));
             }
         }
         plan.more = plan.dead.len() > limits::PRUNE_BATCH_MAX;

@@ -76,7 +76,7 @@ fn a_duplicate_goes_only_if_everybody_can_read_the_other_copy() {
         dead(&chunks.plan(0))
     };
     assert_eq!(twice(|_| {}), [1]);
-    assert_eq!(twice(|pack| pack.is_doubted = true), [0]);
+    assert_eq!(twice(|pack| pack.is_suspect = true), [0]);
     assert_eq!(twice(|pack| pack.indexed = Indexed::Privately), [0]);
     assert_eq!(twice(|pack| pack.key = 2), [0], "older recovery kits do not open the newer key");
     assert_eq!(twice(|pack| (pack.key, pack.indexed) = (0, Indexed::Privately)), [0; 0]);
@@ -112,7 +112,7 @@ proptest! {
         let mut chunks = stored(&packs.iter().map(|pack| &pack.0).collect::<Vec<_>>());
         for (pack, (_, indexed, key, state)) in chunks.packs.iter_mut().zip(&packs) {
             pack.indexed = [Indexed::No, Indexed::Privately, Indexed::ForAll][usize::from(*indexed)];
-            (pack.key, pack.is_pending, pack.is_doubted) = (*key, *state == 0, *state == 1);
+            (pack.key, pack.is_pending, pack.is_suspect) = (*key, *state == 0, *state == 1);
         }
         let needed: BTreeSet<u8> = needed.into_iter().filter(|it| chunks.mark(&id(*it), KEPT).is_some()).collect();
         let plan = chunks.plan(max_unused);

@@ -336,7 +336,7 @@ impl WriterState {
     async fn commit(&mut self) -> Result<(), RepoError> {
         let Some(assembled) = self.assembled.take() else { return Ok(()) };
         let Assembled { root, mut stats, volumes, owners, held, mut problems, complete, .. } = assembled;
-        if self.job.lease.view.doubted.len() + limits::DOUBTS_AT_ONCE > limits::DOUBTED_MAX {
+        if self.job.lease.view.doubted.len() + limits::SUSPECTS_AT_ONCE > limits::SUSPECT_OBJECTS_MAX {
             problems.add(Path::new("/"), LOST_MORE);
             stats.problems += 1;
         }

@@ -4,7 +4,7 @@ use proptest::sample::Index;
 use protocol::{
     ids::{ChunkId, LeaseId, SnapshotId},
     names::ObjectName,
-    replicated::{DoubtedObject, Lease, ParentSnapshot, View},
+    replicated::{Lease, ParentSnapshot, SuspectObject, View},
 };
 use repo::Outcome;
 
@@ -31,7 +31,7 @@ pub struct Cluster {
     pub segments: Vec<ObjectName>,
     /// Leases that ended without a commit since the last one.
     pub left: Vec<LeaseId>,
-    doubted: Vec<DoubtedObject>,
+    doubted: Vec<SuspectObject>,
     /// The newest snapshot, forgotten or not, and its sequence number.
     newest: Option<(SnapshotId, u64)>,
     leases: u64,
@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     pub fn doubt(&mut self, name: ObjectName) {
-        self.doubted.push(DoubtedObject { name, epoch: self.doubted.len() as u64 + 1, is_segment: false });
+        self.doubted.push(SuspectObject { name, epoch: self.doubted.len() as u64 + 1, is_segment: false });
     }
 
     pub fn forget(&mut self, which: Index) {

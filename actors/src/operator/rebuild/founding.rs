@@ -282,7 +282,7 @@ mod tests {
     use protocol::{
         ids::{ClientId, DomainId, LeaseId, RepositoryId, Sha256},
         names::{ObjectName, ObjectPrefix},
-        replicated::Doubt,
+        replicated::Suspect,
     };
 
     use super::*;
@@ -291,8 +291,8 @@ mod tests {
     fn what_is_handed_over_at_once_fits_a_command() {
         let (repository, domain) = (RepositoryId([1; 16]), DomainId([2; 16]));
         let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([3; 32]) };
-        let doubt = Doubt { key: ObjectPrefix::Pack(domain).object(name), is_missing: true };
-        let item = Item::Doubted { repository, domain, doubt, epoch: 1, own: Some(ClientId([4; 16])) };
+        let doubt = Suspect { key: ObjectPrefix::Pack(domain).object(name), is_missing: true };
+        let item = Item::Suspect { repository, domain, doubt, epoch: 1, own: Some(ClientId([4; 16])) };
         let one = codec::encode(&item).len();
         let items = vec![item; 2 * IMPORT_BYTES / one];
         assert_eq!(fitting(&items, usize::MAX).len(), IMPORT_BYTES / one);

@@ -54,7 +54,7 @@ fn apply(
         _ => true,
     });
     let is_deleted = |key: &ObjectKey| deleted.contains(key);
-    items.retain(|item| !matches!(item, Item::Doubted { repository: of, doubt, .. } if *of == repository && is_deleted(&doubt.key)));
+    items.retain(|item| !matches!(item, Item::Suspect { repository: of, doubt, .. } if *of == repository && is_deleted(&doubt.key)));
     // A record may be false, so its snapshots get a new grace period, and a mark in the backup wins over it.
     let mut unmarked: BTreeMap<(ClientId, u64), UnixMillis> = BTreeMap::new();
     for item in items.iter() {

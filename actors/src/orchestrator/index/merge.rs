@@ -5,7 +5,7 @@
 
 use std::vec;
 
-use protocol::{failure::Failure, ids::ClientId, names::ObjectName, replicated::Doubt};
+use protocol::{failure::Failure, ids::ClientId, names::ObjectName, replicated::Suspect};
 
 use super::{
     run::RunWriter,
@@ -58,14 +58,14 @@ struct Cursor {
 }
 
 impl Cursor {
-    async fn begin(store: &DomainStore, run: Vec<ObjectName>, lost: &mut Vec<Doubt>) -> Result<Self, Failure> {
+    async fn begin(store: &DomainStore, run: Vec<ObjectName>, lost: &mut Vec<Suspect>) -> Result<Self, Failure> {
         let mut cursor = Self { names: run.into_iter(), whole: None, rows: Vec::new().into_iter(), location: None };
         cursor.advance(store, lost).await?;
         Ok(cursor)
     }
 
     /// Goes to the next row. A segment that cannot be read is added to `lost`.
-    async fn advance(&mut self, store: &DomainStore, lost: &mut Vec<Doubt>) -> Result<(), Failure> {
+    async fn advance(&mut self, store: &DomainStore, lost: &mut Vec<Suspect>) -> Result<(), Failure> {
         loop {
             if let Some(location) = self.rows.next() {
                 if self.location.is_some_and(|last| last.id > location.id) {

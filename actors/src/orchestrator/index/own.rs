@@ -11,7 +11,7 @@ use protocol::{
     ids::ClientId,
     limits,
     names::ObjectName,
-    replicated::Doubt,
+    replicated::Suspect,
 };
 
 use super::{
@@ -32,7 +32,7 @@ enum Own {
     /// These of its rows are true, or name packs that are lost.
     Rows(Vec<Location>),
     /// It is missing or damaged.
-    Bad(Doubt),
+    Bad(Suspect),
     /// It is not one, and never will be.
     False,
     /// It was written by a newer program.
@@ -124,7 +124,7 @@ async fn read(
     store: &DomainStore,
     client: &ClientId,
     name: ObjectName,
-    lost: &mut BTreeMap<ObjectName, Doubt>,
+    lost: &mut BTreeMap<ObjectName, Suspect>,
 ) -> Result<Own, Failure> {
     let key = store.segment(name);
     let bytes = match store.read(key).await? {
@@ -191,7 +191,7 @@ async fn compare(
     store: &DomainStore,
     client: &ClientId,
     rows: Vec<Location>,
-    lost: &mut BTreeMap<ObjectName, Doubt>,
+    lost: &mut BTreeMap<ObjectName, Suspect>,
 ) -> Result<Option<Vec<Location>>, Failure> {
     let mut by_pack: BTreeMap<PackRow, Vec<Location>> = BTreeMap::new();
     for row in rows {
@@ -203,7 +203,7 @@ async fn compare(
             let known = doubted.contains(&store.pack(pack.name));
             async move {
                 // The rows of what is in doubt stay: who reads tries it, and it may come back.
-                let table = if known { Table::Doubted } else { table(store, &pack).await? };
+                let table = if known { Table::Suspect } else { table(store, &pack).await? };
                 Ok::<_, Failure>((pack, rows, table))
             }
         })
@@ -227,12 +227,12 @@ async fn compare(
                     );
                 }
             }
-            Table::Doubted => {}
+            Table::Suspect => {}
             Table::Bad { doubt, reason } => {
                 tracing::warn!(%key, %client, reason, "a pack is suspect");
                 lost.insert(pack.name, doubt);
                 // More than it is believed of: the rest need not be looked for.
-                if lost.len() > limits::DOUBTED_OWN_MAX {
+                if lost.len() > limits::SUSPECTS_OWN_MAX {
                     return Ok(Some(Vec::new()));
                 }
             }

@@ -13,7 +13,7 @@ use protocol::{
     format::{index::PackRow, pack},
     ids::{ChunkId, ClientId},
     names::ObjectName,
-    replicated::Doubt,
+    replicated::Suspect,
 };
 
 use super::{
@@ -115,7 +115,7 @@ async fn publish(publisher: &Publisher, packs: &[PackRow], attempts: &mut Attemp
 pub async fn locations(
     store: &DomainStore,
     name: ObjectName,
-) -> Result<Result<Vec<Location>, (Doubt, String)>, Failure> {
+) -> Result<Result<Vec<Location>, (Suspect, String)>, Failure> {
     let bytes = match store.read(store.pack(name)).await? {
         Read::Sound(bytes) => bytes,
         Read::Bad { doubt, reason } => return Ok(Err((doubt, reason))),
@@ -134,7 +134,7 @@ pub async fn locations(
         Ok(rows.into_iter().map(location).collect())
     };
     let key = store.pack(name);
-    let bad = |reason| (Doubt { key, is_missing: false }, reason);
+    let bad = |reason| (Suspect { key, is_missing: false }, reason);
     let checked: Result<Result<Vec<Location>, String>, DecodeError> = store.run(check).await;
     match checked {
         Ok(checked) => Ok(checked.map_err(bad)),

@@ -10,7 +10,7 @@ use protocol::{
     limits,
     names::ObjectName,
     record::Trust,
-    replicated::{Command, Doubt},
+    replicated::{Command, Suspect},
 };
 
 use super::{
@@ -27,7 +27,7 @@ const PACKS_IN_FLIGHT: usize = 4;
 pub async fn reindex(context: &Context, publisher: &Publisher) -> Result<(), Failure> {
     let (repository, domain) = (publisher.repository, publisher.domain);
     let state = publisher.reuse(|reuse| {
-        (reuse.pruning().reindex(), reuse.doubted_published().take(limits::MARKS_AT_ONCE).collect::<Vec<_>>())
+        (reuse.pruning().reindex(), reuse.suspect_published().take(limits::MARKS_AT_ONCE).collect::<Vec<_>>())
     });
     let (request, segments) = state.unwrap_or_default();
     let mut packs = publisher.list("pack").await?;
@@ -83,7 +83,7 @@ pub async fn index_packs(publisher: &Publisher, mut packs: Vec<(ObjectName, u64)
         match read {
             Ok(Ok(more)) => rows.extend(more),
             // Anybody can store junk, so it takes only a part of the room that there is for suspect objects.
-            Ok(Err(doubt)) => damaged.extend((damaged.len() < limits::DOUBTED_OWN_MAX).then_some(doubt)),
+            Ok(Err(doubt)) => damaged.extend((damaged.len() < limits::SUSPECTS_OWN_MAX).then_some(doubt)),
             Err(failure) if failure.code == Code::Invalid => {
                 tracing::warn!(%failure, "leaving a pack out of the index")
             }
@@ -104,7 +104,7 @@ async fn locations(
     trust: Trust,
     name: ObjectName,
     len: u32,
-) -> Result<Result<Vec<Location>, Doubt>, Failure> {
+) -> Result<Result<Vec<Location>, Suspect>, Failure> {
     match trust {
         Trust::Trusting => repair::locations(publisher, publisher.pack(name), len).await,
         Trust::Strangers => Ok(promote::locations(publisher, name).await?.map_err(|(doubt, _)| doubt)),

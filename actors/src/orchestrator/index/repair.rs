@@ -16,7 +16,7 @@ use protocol::{
     ids::{ClientId, LeaseId},
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::Doubt,
+    replicated::Suspect,
 };
 
 use super::{
@@ -102,7 +102,7 @@ async fn index(
     publisher: &Publisher,
     scope: Option<ClientId>,
     packs: Vec<(ObjectKey, u32)>,
-) -> Result<(Vec<Location>, Vec<Doubt>), Failure> {
+) -> Result<(Vec<Location>, Vec<Suspect>), Failure> {
     let mut tables = stream::iter(packs).map(|(key, len)| locations(publisher, key, len)).buffered(TABLES_IN_FLIGHT);
     let (mut rows, mut damaged, mut attempts) = (Vec::new(), Vec::new(), Attempts::new(&publisher.env));
     let mut published = 0;
@@ -110,7 +110,7 @@ async fn index(
         match attempts.take(read)? {
             Some(Ok(more)) => rows.extend(more),
             // One more than a client is believed of is enough to know.
-            Some(Err(doubt)) if damaged.len() <= limits::DOUBTED_OWN_MAX => damaged.push(doubt),
+            Some(Err(doubt)) if damaged.len() <= limits::SUSPECTS_OWN_MAX => damaged.push(doubt),
             Some(Err(_)) | None => {}
         }
         if rows.len() >= limits::SEGMENT_ROWS_MAX {
@@ -130,7 +130,7 @@ async fn unsaid(
     store: &DomainStore,
     key: ObjectKey,
     error: &DecodeError,
-) -> Result<Result<Vec<Location>, Doubt>, Failure> {
+) -> Result<Result<Vec<Location>, Suspect>, Failure> {
     if store.is_damaged(&key) {
         return Ok(Ok(Vec::new()));
     }
@@ -149,7 +149,7 @@ pub async fn locations(
     store: &DomainStore,
     key: ObjectKey,
     mut len: u32,
-) -> Result<Result<Vec<Location>, Doubt>, Failure> {
+) -> Result<Result<Vec<Location>, Suspect>, Failure> {
     if len == 0 {
         // A loss of power left nothing of it; or the storage could not look at it when it listed it.
         len = match store.objects.head(&key.to_string()).await {

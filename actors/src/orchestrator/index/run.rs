@@ -59,8 +59,8 @@ impl<'a> RunWriter<'a> {
         }
         // Whoever lies about one chunk a million times is not believed the second time. Homes that are lost do not
         // take the place of one that is there.
-        let is_doubted = self.doubted.contains(&self.publisher.pack(location.pack.name));
-        let doubted = if is_doubted { &mut self.homes_doubted } else { &mut self.homes_sound };
+        let is_suspect = self.doubted.contains(&self.publisher.pack(location.pack.name));
+        let doubted = if is_suspect { &mut self.homes_doubted } else { &mut self.homes_sound };
         if *doubted < 4 * limits::CHUNK_HOMES_MAX {
             *doubted += 1;
             self.homes.push(location);

@@ -22,7 +22,7 @@ use protocol::{
     limits,
     names::{MARKER, ObjectKey, ObjectName, ObjectPrefix},
     record::Trust,
-    replicated::{Applied, Command, Doubt, Publication},
+    replicated::{Applied, Command, Publication, Suspect},
 };
 
 use crate::{
@@ -85,7 +85,7 @@ pub enum Read {
     /// Its bytes are those of its name.
     Sound(Bytes),
     /// It is missing, or damaged.
-    Bad { doubt: Doubt, reason: String },
+    Bad { doubt: Suspect, reason: String },
 }
 
 impl DomainStore {
@@ -134,7 +134,7 @@ impl DomainStore {
     /// The error for a published segment that could not be read. If it is damaged, it is suspect from now on.
     pub async fn unreadable_segment(&self, name: ObjectName) -> Failure {
         let judged = async {
-            let doubts: Vec<Doubt> =
+            let doubts: Vec<Suspect> =
                 self.judge(self.segment(name)).await?.into_iter().map(|(doubt, _)| doubt).collect();
             self.doubt(&doubts).await
         };
@@ -157,7 +157,7 @@ impl DomainStore {
     }
 
     /// What is in doubt now, and why.
-    pub fn doubts(&self) -> Vec<Doubt> {
+    pub fn doubts(&self) -> Vec<Suspect> {
         let ledger = self.log().ledger().read();
         let reuse = ledger.reuse(&self.repository, &self.domain);
         reuse.map(|reuse| reuse.doubted().copied().collect()).unwrap_or_default()
@@ -185,8 +185,8 @@ impl DomainStore {
     }
 
     /// Since which epoch an object is in doubt.
-    pub fn doubted_since(&self, key: &ObjectKey) -> Option<u64> {
-        self.log().ledger().read().reuse(&self.repository, &self.domain)?.doubted_since(key)
+    pub fn suspects_since(&self, key: &ObjectKey) -> Option<u64> {
+        self.log().ledger().read().reuse(&self.repository, &self.domain)?.suspects_since(key)
     }
 
     /// A client's own segments that wait to be published.
@@ -229,7 +229,7 @@ impl DomainStore {
                 bytes
             }
             Err(StoreError::NotFound { .. }) => {
-                let doubt = Doubt { key, is_missing: true };
+                let doubt = Suspect { key, is_missing: true };
                 return Ok(Read::Bad { doubt, reason: "it is not in the storage".into() });
             }
             // If it never can be read, that is told.
@@ -244,7 +244,7 @@ impl DomainStore {
         match hash == key.name.hash {
             true => Ok(Read::Sound(bytes)),
             false => Ok(Read::Bad {
-                doubt: Doubt { key, is_missing: false },
+                doubt: Suspect { key, is_missing: false },
                 reason: "its content does not match the hash in its name".into(),
             }),
         }
@@ -298,7 +298,7 @@ impl DomainStore {
     }
 
     /// Judges an object that was not what it should be. Some if it is bad.
-    pub async fn judge(&self, key: ObjectKey) -> Result<Option<(Doubt, String)>, Failure> {
+    pub async fn judge(&self, key: ObjectKey) -> Result<Option<(Suspect, String)>, Failure> {
         match self.look(key).await {
             Verdict::Sound => Ok(None),
             Verdict::Bad { doubt, reason } => Ok(Some((doubt, reason))),
@@ -307,8 +307,8 @@ impl DomainStore {
     }
 
     /// Puts objects in doubt.
-    pub async fn doubt(&self, objects: &[Doubt]) -> Result<(), Failure> {
-        for some in objects.chunks(limits::DOUBTS_AT_ONCE) {
+    pub async fn doubt(&self, objects: &[Suspect]) -> Result<(), Failure> {
+        for some in objects.chunks(limits::SUSPECTS_AT_ONCE) {
             let command =
                 Command::MarkSuspect { repository: self.repository, domain: self.domain, objects: some.to_vec() };
             match self.log().propose(command).await? {
@@ -320,8 +320,8 @@ impl DomainStore {
     }
 
     /// Takes objects into use again.
-    pub async fn end_doubt(&self, objects: &[ObjectKey]) -> Result<(), Failure> {
-        for some in objects.chunks(limits::DOUBTS_AT_ONCE) {
+    pub async fn clear_suspect(&self, objects: &[ObjectKey]) -> Result<(), Failure> {
+        for some in objects.chunks(limits::SUSPECTS_AT_ONCE) {
             let command =
                 Command::ClearSuspect { repository: self.repository, domain: self.domain, objects: some.to_vec() };
             match self.log().propose(command).await? {

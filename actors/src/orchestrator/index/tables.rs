@@ -7,7 +7,7 @@ use protocol::{
         index::PackRow,
         pack::{self, Row},
     },
-    replicated::Doubt,
+    replicated::Suspect,
 };
 
 use super::store::{DomainStore, unanswered};
@@ -17,9 +17,9 @@ pub enum Table {
     /// These are its chunks, by their offset.
     Rows(Vec<Row>),
     /// The pack is missing, damaged or false: this node has seen it.
-    Bad { doubt: Doubt, reason: String },
+    Bad { doubt: Suspect, reason: String },
     /// That was seen before.
-    Doubted,
+    Suspect,
     /// The pack is sound, but it is not what the segment says of it.
     Other,
 }

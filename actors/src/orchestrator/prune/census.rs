@@ -169,7 +169,7 @@ async fn classify(store: &DomainStore, input: &MarkInput, chunks: &mut Chunks) -
     let (doubted, withdrawn) = (store.doubted(), store.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default());
     for pack in &mut chunks.packs {
         pack.is_pending = pack.row.name.lease >= input.horizon || input.pending.contains(&pack.row.name.lease);
-        pack.is_doubted = doubted.contains(&store.pack(pack.row.name));
+        pack.is_suspect = doubted.contains(&store.pack(pack.row.name));
     }
     let segments: Vec<(ObjectName, Option<Indexed>)> = store
         .reuse(|reuse| {

@@ -16,7 +16,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::{ClientId, DomainId, RepositoryId},
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{Applied, Command, Doubt, View},
+    replicated::{Applied, Command, Suspect, View},
     wire,
 };
 use tokio::sync::{Semaphore, oneshot};
@@ -72,7 +72,7 @@ pub async fn check_storage(
     looks: &Looks,
     caller: &Caller<'_>,
     repository: RepositoryId,
-) -> Result<wire::Doubts, Failure> {
+) -> Result<wire::SuspectSummary, Failure> {
     let client = caller.client()?;
     check_repository(context, &client, &repository)?;
     inventory::in_order(context, &repository).await?;
@@ -105,7 +105,7 @@ pub async fn check_storage(
     });
     answered.await.map_err(|_| Failure::retry("this orchestrator is shutting down"))??;
     let view = context.log.ledger().read().survey(&client, &repository);
-    view.map(|view| wire::Doubts::of(&view)).ok_or_else(not_here_yet)
+    view.map(|view| wire::SuspectSummary::of(&view)).ok_or_else(not_here_yet)
 }
 
 /// What a client reads by.
@@ -171,7 +171,7 @@ struct Look {
 #[derive(Default)]
 struct Found {
     /// What is bad.
-    doubts: Vec<Doubt>,
+    doubts: Vec<Suspect>,
     /// What was in doubt already.
     known: Vec<ObjectKey>,
     /// What is to be looked at again, and after how long.

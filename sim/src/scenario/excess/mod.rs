@@ -34,7 +34,7 @@ const DEADLINE: Duration = Duration::from_secs(600);
 /// On how many of a million seeds it stores packs that are none.
 const STORED_PPM: u32 = 300_000;
 /// Two orchestrators may lead, one after the other, and each believes it so much.
-const BELIEVED_MAX: usize = 2 * limits::DOUBTED_OWN_MAX;
+const BELIEVED_MAX: usize = 2 * limits::SUSPECTS_OWN_MAX;
 /// Packs that it names or stores.
 const PACKS: usize = BELIEVED_MAX + 200;
 

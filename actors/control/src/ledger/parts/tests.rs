@@ -34,7 +34,7 @@ fn what_is_gone_is_told() {
     let mut ledger = enrolled(1);
     let name = object(grant(&mut ledger, 0, 1).id, 1);
     let (repository, doubt) = (repository(1), missing(name));
-    let part = PartKey::Reuse(repository, DOMAIN, OfReuse::Doubted(of_object(&name)));
+    let part = PartKey::Reuse(repository, DOMAIN, OfReuse::Suspect(of_object(&name)));
     let objects = vec![doubt];
     assert!(changed_by(&mut ledger, Command::MarkSuspect { repository, domain: DOMAIN, objects }).contains(&part));
     let before = ledger.clone();

@@ -79,7 +79,7 @@ fn each_snapshot_is_looked_at_once_and_all_again_when_doubts_change() {
     assert_eq!((due(&ledger), shown(&ledger)), (vec![first, second, third], Some(0)));
     // What one client says of its own commits concerns nobody else.
     attest(&mut ledger, 3, 2, &[], false).unwrap();
-    let own = Doubt { key: ObjectPrefix::Snapshot(client(0)).object(lost), is_missing: true };
+    let own = Suspect { key: ObjectPrefix::Snapshot(client(0)).object(lost), is_missing: true };
     apply(&mut ledger, 1, Command::MarkSuspect { repository: place.0, domain: place.1, objects: vec![own] }).unwrap();
     assert!(due(&ledger).is_empty());
     // Nobody is believed who has seen more than there is.
@@ -100,7 +100,7 @@ fn snapshot_is_lacking_while_its_commit_is_lost() {
         (listed.collect::<Vec<_>>(), protection.lacking, protection.is_present)
     };
     let key = ObjectPrefix::Snapshot(client(0)).object(ledger.snapshots(&client(0))[0].commit.object);
-    let objects = vec![Doubt { key, is_missing: true }];
+    let objects = vec![Suspect { key, is_missing: true }];
     apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
     assert_eq!(lacking(&ledger), (vec![snapshot], 1, false));
     apply(&mut ledger, 1, Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects: vec![key] })

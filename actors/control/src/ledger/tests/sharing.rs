@@ -10,7 +10,7 @@ use protocol::{
     ids::{ClientId, LeaseId, NodeId},
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{Applied, Command, Doubt, NewSegment, Outcome, Publication},
+    replicated::{Applied, Command, NewSegment, Outcome, Publication, Suspect},
 };
 
 use crate::{Ledger, testing::*};
@@ -193,7 +193,7 @@ impl Model {
             }
             (Command::PublishSegments { .. }, Err(failure)) => assert_eq!(failure.code, Code::Fenced, "{failure}"),
             (Command::MarkSuspect { objects, .. }, Ok(Applied::SuspectMarked(epoch))) => {
-                let is_new = |doubt: &Doubt| !reuse.is_some_and(|reuse| reuse.is_doubted(&doubt.key));
+                let is_new = |doubt: &Suspect| !reuse.is_some_and(|reuse| reuse.is_suspect(&doubt.key));
                 self.epoch += u64::from(objects.iter().any(is_new));
                 assert_eq!(*epoch, self.epoch);
             }
@@ -211,7 +211,7 @@ impl Model {
             assert!(own.is_subset(&self.committed), "a view names what was never committed");
             assert!(view.own.is_sorted(), "own segments are named the oldest first");
             let mut found = own;
-            for shared in view.shared.iter().filter(|shared| !reuse.is_segment_doubted(&shared.name)) {
+            for shared in view.shared.iter().filter(|shared| !reuse.is_segment_suspect(&shared.name)) {
                 let published = reuse.published()[&shared.name];
                 assert_eq!(published.scope.is_some(), shared.private);
                 assert!(published.scope.is_none_or(|scope| scope == client), "a view names another's private segment");
@@ -220,7 +220,7 @@ impl Model {
             for own in self.committed.iter().filter(|(holder, _)| *holder == client) {
                 let excused = self.refuted.contains(own)
                     || all_is_back.is_none()
-                        && (reuse.lost().contains(&(own.0, own.1.lease)) || reuse.is_segment_doubted(&own.1));
+                        && (reuse.lost().contains(&(own.0, own.1.lease)) || reuse.is_segment_suspect(&own.1));
                 assert!(excused || found.contains(own), "{} cannot be found any more", own.1);
             }
             let doubted: BTreeSet<_> = view.doubted.iter().map(|object| object.name).collect();
@@ -347,13 +347,13 @@ fn what_a_lost_segment_knew_of_earlier_leases_is_made_up_for() {
 fn what_is_in_doubt_stays_within_the_bound() {
     let mut ledger = enrolled(1);
     let doubted = |index| missing(object(LeaseId { incarnation: 0, index }, 1));
-    let mut objects: Vec<Doubt> = (0..limits::DOUBTED_MAX as u64).map(doubted).collect();
-    let mut doubt = |objects: &[Doubt]| {
+    let mut objects: Vec<Suspect> = (0..limits::SUSPECT_OBJECTS_MAX as u64).map(doubted).collect();
+    let mut doubt = |objects: &[Suspect]| {
         let command = Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects: objects.to_vec() };
         apply(&mut ledger, 1, command).map_err(|failure| failure.code)
     };
     assert_eq!(doubt(&objects), Ok(Applied::SuspectMarked(1)));
-    objects.push(doubted(limits::DOUBTED_MAX as u64));
+    objects.push(doubted(limits::SUSPECT_OBJECTS_MAX as u64));
     assert_eq!(doubt(&objects), Err(Code::Invalid));
     assert_eq!(doubt(&objects[..2]), Ok(Applied::SuspectMarked(1)), "what is known takes no more room");
 }
@@ -364,20 +364,20 @@ fn what_one_client_relies_upon_takes_no_room_and_only_it_is_told() {
     let mut ledger = enrolled(2);
     grant(&mut ledger, 0, 1);
     let names: Vec<ObjectName> =
-        (0..=limits::DOUBTED_MAX as u64).map(|index| object(LeaseId { incarnation: 0, index }, 1)).collect();
+        (0..=limits::SUSPECT_OBJECTS_MAX as u64).map(|index| object(LeaseId { incarnation: 0, index }, 1)).collect();
     ledger.reuse.get_mut(&(repository(1), DOMAIN)).unwrap().wrote(&client(0), &names);
-    let mut doubt = |objects: Vec<Doubt>| {
+    let mut doubt = |objects: Vec<Suspect>| {
         apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects })
     };
     assert_eq!(doubt(names.iter().copied().map(missing_segment).collect()), Ok(Applied::SuspectMarked(1)));
     // Nor does what it alone reads.
     let alone = |place: ObjectPrefix, hash| names.iter().map(move |name| place.object(object(name.lease, hash)));
     let keys = alone(ObjectPrefix::Snapshot(client(0)), 2).chain(alone(ObjectPrefix::Snapshot(client(0)), 3));
-    assert_eq!(doubt(keys.map(|key| Doubt { key, is_missing: true }).collect()), Ok(Applied::SuspectMarked(2)));
+    assert_eq!(doubt(keys.map(|key| Suspect { key, is_missing: true }).collect()), Ok(Applied::SuspectMarked(2)));
     assert_eq!(doubt(vec![missing(names[0])]), Ok(Applied::SuspectMarked(3)));
     let told = |number| ledger.survey(&client(number), &repository(1)).unwrap().doubted;
     assert_eq!(told(1).len(), 1);
-    assert_eq!(told(0).len(), limits::DOUBTED_SEGMENTS_MAX + limits::DOUBTED_PRIVATE_MAX + 1);
+    assert_eq!(told(0).len(), limits::SUSPECT_SEGMENTS_MAX + limits::SUSPECTS_PRIVATE_MAX + 1);
     // Some are not told, so nobody can tell what is lost.
     assert_eq!(told(0).iter().filter(|doubted| doubted.epoch == 2 && doubted.is_segment).count(), 1);
 }
@@ -394,10 +394,10 @@ fn one_object_in_doubt_does_not_stand_for_another_of_its_name() {
     let (repository, domain) = (repository(1), DOMAIN);
     let before = ledger.reuse(&repository, &domain).unwrap().own().clone();
     let mut doubt = |place: ObjectPrefix| {
-        let objects = vec![Doubt { key: place.object(own), is_missing: true }];
+        let objects = vec![Suspect { key: place.object(own), is_missing: true }];
         apply(&mut ledger, 1, Command::MarkSuspect { repository, domain, objects }).unwrap();
         let reuse = ledger.reuse(&repository, &domain).unwrap();
-        (reuse.is_segment_doubted(&own), *reuse.own() == before, reuse.doubted().count())
+        (reuse.is_segment_suspect(&own), *reuse.own() == before, reuse.doubted().count())
     };
     assert_eq!(doubt(ObjectPrefix::Snapshot(client(1))), (false, true, 1));
     assert_eq!(doubt(ObjectPrefix::Pack(DOMAIN)), (false, true, 2));
@@ -418,7 +418,7 @@ fn a_pack_that_could_not_be_read_when_its_lease_was_made_up_for_is_indexed_when_
     else {
         panic!("no claim")
     };
-    let objects = vec![Doubt { key: segment, is_missing: true }, Doubt { key: pack, is_missing: false }];
+    let objects = vec![Suspect { key: segment, is_missing: true }, Suspect { key: pack, is_missing: false }];
     apply(&mut ledger, 1, Command::MarkSuspect { repository, domain, objects }).unwrap();
     let mends = vec![(client(0), lease.id)];
     let (scope, segments, covers_own, covers) = (None, vec![], vec![], vec![]);
