@@ -17,7 +17,7 @@ use tokio::{
 use crate::{error::CliError, terminal::input::read_file};
 
 /// How long a node may take from its start to its first words.
-const START_PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lines of a failed node's log that are shown.
 const LOG_LINES: usize = 5;
 
@@ -75,7 +75,7 @@ impl Process {
             }
             true
         };
-        match timeout(START_PATIENCE, reading).await {
+        match timeout(START_TIMEOUT, reading).await {
             Ok(true) => Ok(found.map(Option::unwrap_or_default)),
             Ok(false) => Err(failed("exited during startup")),
             Err(_) => Err(failed("did not start in time")),

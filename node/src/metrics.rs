@@ -14,7 +14,7 @@ use hyper_util::rt::TokioIo;
 use tokio::{net::TcpListener, sync::Mutex, time::timeout};
 
 const CONNECTIONS_MAX: usize = 32;
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 const FRESH: Duration = Duration::from_secs(1);
 
 /// Answers until it is dropped.
@@ -47,7 +47,7 @@ pub async fn serve(env: &Env, listener: &TcpListener, metrics: &Metrics) {
             let connection =
                 http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service_fn(&answer));
             // Whoever has asked notices.
-            let _ = timeout(PATIENCE, connection).await;
+            let _ = timeout(TIMEOUT, connection).await;
         }
         Err(_) => env.clock.sleep(FRESH).await,
     });

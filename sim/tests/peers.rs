@@ -23,7 +23,7 @@ use protocol::{
 use sim::world::{Machine, Options, World};
 
 const PORT: u16 = 7000;
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn keyset(root: &Signer, number: u64, orchestrators: &[Orchestrator]) -> Record {
     let keyset = Keyset {
@@ -54,7 +54,7 @@ fn only_an_address_at_which_an_orchestrator_was_reached_is_one() {
     world.add_node(Machine::new("caller", [10, 0, 0, 2].into()), move |env, _| {
         let callee = callee.clone();
         async move {
-            env.clock.sleep(PATIENCE).await;
+            env.clock.sleep(TIMEOUT).await;
             let (key, at) = callee.lock().unwrap().expect("it has started");
             let (name, sealing, address) = ("callee".into(), SealingKey([0; 32]), at.to_string());
             let other = Orchestrator { name, key, sealing, voter: 1, address, more: Default::default() };
@@ -66,7 +66,7 @@ fn only_an_address_at_which_an_orchestrator_was_reached_is_one() {
             let endpoint = Endpoint::bind(&env, &identity, ([0, 0, 0, 0], PORT).into(), false)?;
             let peers = Peers::new(endpoint, Shared::new(records), identity.node(), Connections::default());
             assert!(!peers.is_at(at), "nobody was reached yet");
-            peers.call(other.id(), wire::Hello { agent: "test".into() }, PATIENCE).await?;
+            peers.call(other.id(), wire::Hello { agent: "test".into() }, TIMEOUT).await?;
             assert!(peers.is_at(at));
             assert!(!peers.is_at(SocketAddr::new([10, 0, 0, 3].into(), PORT)), "nobody is there");
             Ok(())

@@ -34,5 +34,5 @@ pub struct Action<'a> {
     /// What it reads.
     pub input: &'a [u8],
     /// When it is ended, with all that it has started.
-    pub patience: Duration,
+    pub timeout: Duration,
 }

@@ -24,7 +24,7 @@ pub trait Candidate: Send {
     async fn fetch(&mut self, address: &str, len: u64) -> Result<Hash, String>;
     /// Runs it as the resident client, beside this one and without changing the data directory, until it has
     /// reported to the orchestrators. As which program it did.
-    async fn try_out(&mut self, patience: Duration) -> Result<String, String>;
+    async fn try_out(&mut self, timeout: Duration) -> Result<String, String>;
     /// Puts it in the place of this program, whole or not at all. Then the node is stopped, and begins again as that.
     async fn install(&mut self) -> Result<(), String>;
 }

@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// How long the actions after a backup may take when the node is to stop.
-const STOP_PATIENCE: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Over which time a fleet spreads what it does after one event: a change that all hear of,
 /// an orchestrator that all lose.
 const SPREAD: Duration = Duration::from_secs(2);
@@ -147,7 +147,7 @@ impl Actor for Agent {
 
     async fn post_stop(&self, _: ActorRef<()>, state: &mut State) -> Result<(), ActorProcessingErr> {
         state.stop.cancel();
-        let _ = tokio::time::timeout(STOP_PATIENCE, state.stopped.cancelled()).await;
+        let _ = tokio::time::timeout(STOP_TIMEOUT, state.stopped.cancelled()).await;
         state.tasks.abort_all();
         state.link.close().await;
         Ok(())

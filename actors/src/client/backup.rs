@@ -33,7 +33,7 @@ use self::{
     lock::Contention,
     parts::{Parts, Standstill},
 };
-use super::{BackupRequest, Client, Configuration, Need, Stamina, damage, ticketed_objects::Writing};
+use super::{BackupRequest, Client, Configuration, Need, RetryPolicy, damage, ticketed_objects::Writing};
 use crate::AGENT;
 
 /// How often a backup looks whether its lease is still its own: that soon it makes way
@@ -50,7 +50,7 @@ const PROMPT: Duration = Duration::from_secs(1);
 /// Between two calls of which the first came to nothing.
 pub const PERSIST_PAUSE: Duration = Duration::from_secs(1);
 /// How long it tries to give a lease back.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(3);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A shorter backup is over before anybody wonders how long it takes.
 const COUNT_AFTER: Duration = Duration::from_secs(5);
@@ -72,7 +72,7 @@ pub struct Run<'a> {
 impl Run<'_> {
     /// Goes on from lease to lease until all is committed.
     pub async fn whole(&self) -> Result<Outcome, RepoError> {
-        let Stamina { part_after, part_bytes, .. } = self.request.stamina;
+        let RetryPolicy { part_after, part_bytes, .. } = self.request.stamina;
         let mut parts = Parts::new(part_after, part_bytes);
         let mut checkpoint = None;
         let mut last = None;
@@ -127,7 +127,7 @@ impl Run<'_> {
                     tracing::warn!(%error, "continuing under a new lease, without the lost data");
                     self.give_back(&lease).await;
                     // What the orchestrators find as well, the next lease names to everybody.
-                    self.report(damage::REPORT_PATIENCE).await;
+                    self.report(damage::REPORT_TIMEOUT).await;
                     parts.lost(true);
                     poisoned += 1;
                     if poisoned > POISONED_MAX {
@@ -154,12 +154,12 @@ impl Run<'_> {
     /// Whether it waits for something, and has patience left after all leases that this took.
     fn bears(&self, standstill: &mut Standstill) -> Result<bool, RepoError> {
         let (now, moved) = (self.client.env.clock.monotonic(), self.progress.bytes_moved.get());
-        standstill.check(self.progress.waiting(), now, moved, self.request.stamina.patience)
+        standstill.check(self.progress.waiting(), now, moved, self.request.stamina.timeout)
     }
 
     /// Tells of what it found lost, damaged or false, and nobody before it.
-    pub async fn report(&self, patience: Duration) {
-        self.client.report(self.configuration.storage.repository, &self.distrust.found(), patience).await;
+    pub async fn report(&self, timeout: Duration) {
+        self.client.report(self.configuration.storage.repository, &self.distrust.found(), timeout).await;
     }
 
     /// Gets the lease after `last`, one that names all that the storage lacks now.
@@ -257,7 +257,7 @@ impl Run<'_> {
         let Self { client, request, progress, .. } = self;
         let writing = Writing {
             lease: lease.id,
-            patience: request.stamina.patience,
+            timeout: request.stamina.timeout,
             progress: progress.clone(),
             throttle: self.throttle.clone(),
         };
@@ -387,7 +387,7 @@ impl Run<'_> {
         A: Future<Output = Result<T, Failure>>,
     {
         let clock = &self.client.env.clock;
-        let give_up = clock.monotonic() + self.request.stamina.patience;
+        let give_up = clock.monotonic() + self.request.stamina.timeout;
         loop {
             match call().await {
                 Err(failure)
@@ -407,6 +407,6 @@ impl Run<'_> {
     /// Ends a lease for nothing. One that nobody ends does so by itself.
     async fn give_back(&self, lease: &Lease) {
         let close = self.client.link.call(wire::Close { lease: lease.id });
-        let _ = tokio::time::timeout(CLOSE_PATIENCE, close).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, close).await;
     }
 }

@@ -29,7 +29,7 @@ use super::policy::Followed;
 use crate::net::{Peer, Trust};
 
 /// How long an orchestrator may take to show its records: it looks them up in memory.
-pub const PATIENCE: Duration = Duration::from_secs(5);
+pub const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a client works by.
 pub struct Configuration {
@@ -161,7 +161,7 @@ impl Configuration {
     /// Asks the orchestrator that has told this for the domain's index keys. What is sealed for the caller is among the
     /// records then.
     pub async fn ask_secrets(&mut self, peer: &Peer) -> Result<IndexKeys, Failure> {
-        let wire::LaterSecrets { generations, index } = peer.call(wire::GetSecrets {}, PATIENCE).await?;
+        let wire::LaterSecrets { generations, index } = peer.call(wire::GetSecrets {}, TIMEOUT).await?;
         let is_sealed = |record: &Record| matches!(record.subject(), Subject::MemberSecrets(_));
         let sealed = generations.and_then(|signed| self.records.open(signed).ok()).filter(is_sealed);
         self.records.insert_all(sealed);

@@ -29,9 +29,9 @@ use super::Client;
 use crate::{net::link::Link, small_file};
 
 /// For how long a person waits after a job until orchestrators have looked at what it found.
-pub(super) const REPORT_PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// And who is in a hurry: a backup's success is to be told while it is news.
-pub(super) const BRIEF_PATIENCE: Duration = Duration::from_secs(1);
+pub(super) const BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
 /// Where it stands what was found damaged and not confirmed.
 const UNCONFIRMED_FILE: &str = "unconfirmed";
 const UNCONFIRMED_LOCK: &str = "unconfirmed-lock";
@@ -180,7 +180,7 @@ pub(super) fn shunned(env: &Env, repository: RepositoryId) -> impl Iterator<Item
 impl Client {
     /// Remembers objects that seem lost or damaged, and tells the orchestrators of them. What they
     /// confirm is doubted, so that nobody's backup relies on it any more.
-    pub(super) async fn report(&self, repository: RepositoryId, found: &[ObjectKey], patience: Duration) {
+    pub(super) async fn report(&self, repository: RepositoryId, found: &[ObjectKey], timeout: Duration) {
         let own = found.iter().copied().filter(|key| match key.place {
             ObjectPrefix::Pack(_) | ObjectPrefix::Index(_) => true,
             // What this machine stored as the client that it was is nobody's any more.
@@ -191,8 +191,8 @@ impl Client {
         let unconfirmed = Unconfirmed::change(&self.env, repository, |unconfirmed| unconfirmed.add(own, now)).await;
         if !unconfirmed.unanswered(now).is_empty() {
             // For what earlier jobs found nobody waits.
-            let patience = if found.is_empty() { BRIEF_PATIENCE } else { patience };
-            let _ = tokio::time::timeout(patience, self.tell(repository)).await;
+            let timeout = if found.is_empty() { BRIEF_TIMEOUT } else { timeout };
+            let _ = tokio::time::timeout(timeout, self.tell(repository)).await;
         }
     }
 
@@ -232,7 +232,7 @@ impl Client {
     }
 
     /// The same after a job that a person waits for, and may end.
-    pub(super) async fn report_patiently(
+    pub(super) async fn report_with_retries(
         &self,
         repository: RepositoryId,
         found: &[ObjectKey],
@@ -240,10 +240,10 @@ impl Client {
     ) {
         let ended = async {
             cancel.cancelled().await;
-            self.env.clock.sleep(BRIEF_PATIENCE).await;
+            self.env.clock.sleep(BRIEF_TIMEOUT).await;
         };
         tokio::select! {
-            () = self.report(repository, found, REPORT_PATIENCE) => {}
+            () = self.report(repository, found, REPORT_TIMEOUT) => {}
             () = ended => {}
         }
     }

@@ -37,7 +37,7 @@ pub use self::{
     backup::{
         by_policy::PolicyRun,
         lock::Contention,
-        request::{BackupRequest, Stamina},
+        request::{BackupRequest, RetryPolicy},
     },
     identity::{enroll::enroll, profile::Profile, recovery::Recovery},
     read::{
@@ -58,11 +58,11 @@ use crate::{
 };
 
 /// How long an orchestrator may take to have a redemption decided.
-pub(crate) const REDEEM_PATIENCE: Duration = Duration::from_secs(15);
+pub(crate) const REDEEM_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long an orchestrator may keep a client waiting for news: less than it works on any
 /// request, and each time costs both of them a little.
-const WATCH_PATIENCE: Duration = Duration::from_secs(50);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// What a person can do at a client when all orchestrators have moved.
 const REMEDY: Remedy = Remedy {
@@ -137,7 +137,7 @@ impl Client {
         let found = client.link.find(address).await;
         if found.is_ok() {
             // It knows where the others are, or will: then the next command learns it.
-            let _ = tokio::time::timeout(configuration::PATIENCE, client.refresh()).await;
+            let _ = tokio::time::timeout(configuration::TIMEOUT, client.refresh()).await;
         }
         client.close().await?;
         found
@@ -231,7 +231,7 @@ impl Client {
     pub async fn watch(&mut self) -> Result<bool, Failure> {
         let (link, this) = (&self.link, &*self);
         let watched = link.once(|peer| async move {
-            let news = peer.call(wire::Watch { seen: this.seen }, WATCH_PATIENCE).await?;
+            let news = peer.call(wire::Watch { seen: this.seen }, WATCH_TIMEOUT).await?;
             news.map(|signed| this.read_answer(signed, Need::Policy)).transpose()
         });
         let Some((configuration, edition)) = watched.await? else { return Ok(false) };
@@ -269,7 +269,7 @@ impl Client {
     /// The same with its edition, and the index keys if there are new ones. Nothing of it is kept.
     async fn fetch_configuration(&self, need: Need) -> Result<(Configuration, Hash, Option<IndexKeys>), Failure> {
         let fetched = self.link.exchange(|peer| async move {
-            let signed = peer.call(wire::Configure {}, configuration::PATIENCE).await?;
+            let signed = peer.call(wire::Configure {}, configuration::TIMEOUT).await?;
             let (mut configuration, edition) = self.read_answer(signed, need)?;
             let is_ahead = configuration.is_ahead_of(&self.welcome);
             let index = if is_ahead { Some(configuration.ask_secrets(&peer).await?) } else { None };

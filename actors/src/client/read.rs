@@ -142,7 +142,7 @@ pub trait Reader: Send + Sync {
     ) -> Result<RestoreOutcome, RepoError> {
         let mut context = self.reading(&request.snapshot).await?;
         let (objects, clock) = (context.objects.clone(), context.clock.clone());
-        context.objects = Arc::new(Patient { objects, clock, progress: progress.clone() });
+        context.objects = Arc::new(RetryingObjects { objects, clock, progress: progress.clone() });
         let (repository, distrust) = (request.snapshot.repository, context.distrust.clone());
         self.damaged(repository).into_iter().for_each(|key| distrust.tell(key));
         let job = RestoreJob {
@@ -219,24 +219,24 @@ pub trait Reader: Send + Sync {
 
 /// How long a restore waits for what does not answer, as backups do: it may take days, and nobody sits there to
 /// begin it again.
-const PATIENCE: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// Waits for objects that cannot be read now.
-struct Patient {
+struct RetryingObjects {
     objects: Arc<dyn Objects>,
     clock: Arc<dyn Clock>,
     progress: Arc<Progress>,
 }
 
 #[async_trait]
-impl Objects for Patient {
+impl Objects for RetryingObjects {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.objects.put(key, body).await
     }
 
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
-        let give_up = self.clock.monotonic() + PATIENCE;
+        let give_up = self.clock.monotonic() + TIMEOUT;
         let mut waited = false;
         loop {
             match self.objects.get(key, range.clone()).await {
@@ -290,7 +290,7 @@ impl Reader for Client {
     }
 
     async fn report(&self, repository: RepositoryId, found: &[ObjectKey], cancel: &CancellationToken) {
-        self.report_patiently(repository, found, cancel).await;
+        self.report_with_retries(repository, found, cancel).await;
     }
 
     async fn close(self: Box<Self>) -> Result<(), Failure> {

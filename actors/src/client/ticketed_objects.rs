@@ -35,7 +35,7 @@ use crate::net::link::Link;
 /// Attempts at one object before the storage is given up: about a minute of pauses.
 pub(super) const ATTEMPTS_MAX: u32 = 10;
 /// No further attempt is made after this long: attempts that stall are slow to fail.
-pub(super) const PATIENCE: Duration = Duration::from_secs(180);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(180);
 /// A refusal may be an expired ticket, so it is asked again with a fresh one; more
 /// than that is not expiry, and only a backup that may wait goes on.
 const REFUSALS_MAX: u32 = 2;
@@ -53,7 +53,7 @@ pub struct Writing {
     /// Under which lease.
     pub lease: LeaseId,
     /// How long it waits for a storage, or orchestrators, that do not answer.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Where it says that it waits.
     pub progress: Arc<Progress>,
     /// What holds it back.
@@ -217,17 +217,17 @@ impl TicketedObjects {
     where
         A: Future<Output = Result<T, Attempt>>,
     {
-        let refused_for = self.patience();
-        let tries = match refused_for > PATIENCE {
+        let refused_for = self.timeout();
+        let tries = match refused_for > TIMEOUT {
             true => Tries { max: u32::MAX, unclear_for: refused_for, refused_for },
-            false => Tries { max: ATTEMPTS_MAX, unclear_for: PATIENCE, refused_for },
+            false => Tries { max: ATTEMPTS_MAX, unclear_for: TIMEOUT, refused_for },
         };
         self.persist_for(tries, attempt).await.map_err(Attempt::error)
     }
 
     /// How long a backup waits for what it has to read or write. Who only reads does not.
-    fn patience(&self) -> Duration {
-        self.writing.as_ref().map_or(Duration::ZERO, |writing| writing.patience)
+    fn timeout(&self) -> Duration {
+        self.writing.as_ref().map_or(Duration::ZERO, |writing| writing.timeout)
     }
 
     async fn persist_for<T, A>(&self, tries: Tries, attempt: impl Fn() -> A) -> Result<T, Attempt>
@@ -374,10 +374,10 @@ impl Objects for TicketedObjects {
         if let Some(error) = self.readable.given_up(key, self.env.clock.monotonic()) {
             return Err(error);
         }
-        let give_up = self.env.clock.monotonic() + self.patience();
+        let give_up = self.env.clock.monotonic() + self.timeout();
         loop {
             let tries =
-                Tries { max: self.readable.attempts_max(key), unclear_for: PATIENCE, refused_for: Duration::ZERO };
+                Tries { max: self.readable.attempts_max(key), unclear_for: TIMEOUT, refused_for: Duration::ZERO };
             let error = match self.persist_for(tries, || self.get_once(key, range.clone())).await {
                 Ok(read) => return Ok(read),
                 Err(Attempt::Final(error)) => return Err(error),

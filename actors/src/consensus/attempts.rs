@@ -12,7 +12,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// answered is None.
 pub(super) async fn until_answered<T, A>(
     clock: &dyn Clock,
-    patience: Duration,
+    timeout: Duration,
     attempt: impl Fn() -> A,
 ) -> Result<T, Failure>
 where
@@ -32,7 +32,7 @@ where
             clock.sleep(PAUSE).await;
         }
     };
-    match tokio::time::timeout(patience, answered).await {
+    match tokio::time::timeout(timeout, answered).await {
         Ok(answer) => answer,
         Err(_) => Err(last),
     }
@@ -64,9 +64,9 @@ mod tests {
 
     type Answer = Result<(), Failure>;
 
-    async fn tried(patience: Duration, answer: fn(u32) -> Option<Answer>) -> (u32, Answer) {
+    async fn tried(timeout: Duration, answer: fn(u32) -> Option<Answer>) -> (u32, Answer) {
         let attempts = Cell::new(0);
-        let answered = until_answered(&Hasty, patience, || {
+        let answered = until_answered(&Hasty, timeout, || {
             attempts.set(attempts.get() + 1);
             std::future::ready(answer(attempts.get()))
         });

@@ -12,7 +12,7 @@ use control::{
 use openraft::ChangeMembers;
 use protocol::{failure::Failure, ids::NodeId, replicated::Command};
 
-use super::{ATTEMPT_PATIENCE, Core, Log, types::Member};
+use super::{ATTEMPT_TIMEOUT, Core, Log, types::Member};
 use crate::shared::Shared;
 
 /// Entries by which a newcomer may lag and vote: with those it is done in a moment.
@@ -47,7 +47,7 @@ impl Log {
             Step::Vote(voters) => ChangeMembers::ReplaceAllVoters(voters.clone()),
             Step::Forget(voters) => ChangeMembers::RemoveNodes(voters.clone()),
         };
-        let changed = tokio::time::timeout(ATTEMPT_PATIENCE, self.core.raft.change_membership(changes, false)).await;
+        let changed = tokio::time::timeout(ATTEMPT_TIMEOUT, self.core.raft.change_membership(changes, false)).await;
         match changed {
             Ok(Ok(_)) => Ok(Some(step)),
             Ok(Err(error)) => Err(Failure::retry(format!("cannot change the Raft voters: {error}"))),

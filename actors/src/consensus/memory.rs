@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use crate::net::Peers;
 
 /// How long another may take to remember: it looks it up in memory.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// What this node remembers of others, and others of it. Clones share it.
 #[derive(Clone)]
@@ -108,7 +108,7 @@ impl Memory {
         if lock(&self.0.met).contains(&node) {
             return Ok(());
         }
-        let remembered = heard(peers.call(node, Recall { voter: self.0.voter }, PATIENCE).await)?;
+        let remembered = heard(peers.call(node, Recall { voter: self.0.voter }, TIMEOUT).await)?;
         let kept = self.0.kept;
         let mut met = lock(&self.0.met);
         // Two may ask at the same time. Once one of them knew, promises of this life were

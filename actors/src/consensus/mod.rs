@@ -72,9 +72,9 @@ const ENTRIES_KEPT: u64 = 2 * ENTRIES_PER_SNAPSHOT;
 /// Entries in one message of replication: together they fit in a frame.
 const ENTRIES_PER_MESSAGE: u64 = 8;
 /// How long a proposal is tried: several elections.
-const PATIENCE: Duration = Duration::from_secs(12);
+const TIMEOUT: Duration = Duration::from_secs(12);
 /// How long one attempt may take.
-const ATTEMPT_PATIENCE: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A handle to the log. Clones are cheap.
 #[derive(Clone)]
@@ -328,7 +328,7 @@ impl Core {
     /// Waits until this node has applied `index`.
     async fn applied(&self, index: u64) -> Result<(), Failure> {
         let mut progress = self.progress.clone();
-        let caught_up = tokio::time::timeout(PATIENCE, progress.wait_for(|applied| *applied >= index)).await;
+        let caught_up = tokio::time::timeout(TIMEOUT, progress.wait_for(|applied| *applied >= index)).await;
         match caught_up {
             Ok(Ok(_)) => Ok(()),
             _ => Err(Failure::retry("this orchestrator lags behind the others: try another orchestrator")),
@@ -399,17 +399,17 @@ impl Core {
     {
         let attempt = || async {
             match self.leader() {
-                Some((voter, _)) if voter == self.voter => tokio::time::timeout(ATTEMPT_PATIENCE, here()).await.ok(),
+                Some((voter, _)) if voter == self.voter => tokio::time::timeout(ATTEMPT_TIMEOUT, here()).await.ok(),
                 Some((_, node)) => Some(there(node).await),
                 None => None,
             }
         };
-        attempts::until_answered(&*self.env.clock, PATIENCE, attempt).await
+        attempts::until_answered(&*self.env.clock, TIMEOUT, attempt).await
     }
 
     async fn sync(&self) -> Result<(), Failure> {
         let index = self
-            .at_leader(|| self.read_index(), |node| self.peers.call(node, wire::ReadIndex {}, ATTEMPT_PATIENCE))
+            .at_leader(|| self.read_index(), |node| self.peers.call(node, wire::ReadIndex {}, ATTEMPT_TIMEOUT))
             .await?;
         self.applied(index).await
     }
@@ -417,7 +417,7 @@ impl Core {
     async fn decide(&self, commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
         self.at_leader(
             || self.write(commands.clone()),
-            |node| self.peers.call(node, wire::Propose { commands: commands.clone() }, ATTEMPT_PATIENCE),
+            |node| self.peers.call(node, wire::Propose { commands: commands.clone() }, ATTEMPT_TIMEOUT),
         )
         .await
     }

@@ -36,7 +36,7 @@ use crate::net::{Peers, Process};
 const BACKOFF: Duration = Duration::from_millis(200);
 /// How long a message with entries may travel: the largest one, over a link of two megabits
 /// a second.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A message of replication, with openraft's types in it. Before it go the level of the
 /// sender's log, without which nobody knows whether it can be read, and what time it is; before
@@ -117,7 +117,7 @@ fn unreachable<E: std::error::Error>(failure: &Failure) -> RPCError<u64, Member,
 }
 
 impl Route {
-    async fn send<T, E>(&self, message: &Message, patience: Duration) -> Result<T, RPCError<u64, Member, E>>
+    async fn send<T, E>(&self, message: &Message, timeout: Duration) -> Result<T, RPCError<u64, Member, E>>
     where
         T: DeserializeOwned,
         E: DeserializeOwned + std::error::Error,
@@ -129,7 +129,7 @@ impl Route {
         bytes.extend(codec::encode(message));
         let call = wire::Raft { to: self.target, message: bytes };
         memory.meet(peers, self.member.node).await.map_err(|failure| unreachable(&failure))?;
-        let answer = peers.call(self.member.node, call, patience).await;
+        let answer = peers.call(self.member.node, call, timeout).await;
         let bytes = answer.map_err(|failure| unreachable(&failure))?;
         let (clock, reply) = split_time(&bytes).map_err(|failure| unreachable(&failure))?;
         clocks.note(self.member.node, clock);
@@ -141,9 +141,9 @@ impl Route {
     }
 
     /// Sends entries, and takes down what the voter has promised by taking them.
-    async fn append(&self, request: AppendEntriesRequest<TypeConfig>, patience: Duration) -> Appended {
+    async fn append(&self, request: AppendEntriesRequest<TypeConfig>, timeout: Duration) -> Appended {
         let sent = promised(&request.vote, last_of(&request));
-        let answer = self.send(&Message::Append(request), patience).await?;
+        let answer = self.send(&Message::Append(request), timeout).await?;
         if let AppendEntriesResponse::HigherVote(vote) = &answer {
             self.network.check_term(vote).map_err(|failure| unreachable(&failure))?;
         }
@@ -160,7 +160,7 @@ impl Route {
     fn transfer(&self, request: AppendEntriesRequest<TypeConfig>) -> Transfer {
         let (vote, prev, last) = (request.vote, request.prev_log_id, last_of(&request));
         let (route, mut task) = (self.clone(), JoinSet::new());
-        task.spawn(async move { route.append(request, TRANSFER_PATIENCE).await });
+        task.spawn(async move { route.append(request, TRANSFER_TIMEOUT).await });
         Transfer { vote, prev, last, task }
     }
 }
@@ -169,9 +169,9 @@ impl RaftNetwork<TypeConfig> for Voter {
     async fn append_entries(&mut self, request: AppendEntriesRequest<TypeConfig>, option: RPCOption) -> Appended {
         // All that waits here ends before openraft drops the future at its hard limit, so that
         // silence is counted.
-        let patience = option.soft_ttl();
+        let timeout = option.soft_ttl();
         if request.entries.is_empty() {
-            return self.route.append(request, patience).await;
+            return self.route.append(request, timeout).await;
         }
         let under_way = self.transfer.take().filter(|transfer| transfer.begins(&request));
         let (vote, prev_log_id, last) = (request.vote, request.prev_log_id, last_of(&request));
@@ -180,14 +180,14 @@ impl RaftNetwork<TypeConfig> for Voter {
             AppendEntriesRequest { vote, prev_log_id, leader_commit: request.leader_commit, entries: Vec::new() }
         });
         let transfer = self.transfer.insert(under_way.unwrap_or_else(|| self.route.transfer(request)));
-        let slow = || unreachable(&Failure::retry(format!("no reply to log entries within {patience:?}")));
+        let slow = || unreachable(&Failure::retry(format!("no reply to log entries within {timeout:?}")));
         let lives = async {
-            let late = tokio::time::timeout(patience, std::future::pending::<()>());
+            let late = tokio::time::timeout(timeout, std::future::pending::<()>());
             let Some(heartbeat) = heartbeat else {
                 let _ = late.await;
                 return Err(slow());
             };
-            tokio::join!(self.route.append(heartbeat, patience), late).0
+            tokio::join!(self.route.append(heartbeat, timeout), late).0
         };
         let answer = tokio::select! {
             biased;

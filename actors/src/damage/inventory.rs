@@ -41,9 +41,9 @@ const SNAPSHOTS_OWN: usize = 3;
 /// Segments that are looked at, of those that are published.
 const SEGMENTS: usize = 2;
 /// How long finding out which packs one names may take.
-const SEGMENT_PATIENCE: Duration = Duration::from_secs(15);
+const SEGMENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long reading again what was damaged may take.
-const REREAD_PATIENCE: Duration = Duration::from_secs(600);
+const REREAD_TIMEOUT: Duration = Duration::from_secs(600);
 /// Packs of each that are looked at.
 const PACKS: usize = 8;
 /// Objects in doubt that are looked at, at least: if one of them is back, others may be.
@@ -186,7 +186,7 @@ async fn segments_and_packs(store: &DomainStore, segments: Vec<ObjectName>) -> R
 
 async fn packs_of(store: &DomainStore, segment: ObjectName) -> Result<Vec<Wanted>, Failure> {
     // A backup waits for this.
-    let newest = tokio::time::timeout(SEGMENT_PATIENCE, seek::newest_packs(store, segment)).await;
+    let newest = tokio::time::timeout(SEGMENT_TIMEOUT, seek::newest_packs(store, segment)).await;
     let packs = match newest.unwrap_or_else(|_| Err(Failure::retry("the storage timed out"))) {
         Ok(packs) => packs,
         // One that cannot be read says nothing of others.
@@ -329,7 +329,7 @@ pub async fn reread(store: &DomainStore) -> Result<(), Failure> {
     let Some(first) = usize::from_le_bytes(store.env.rng.array()).checked_rem(damaged.len()) else { return Ok(()) };
     damaged.rotate_left(first);
     let (mut sound, clock) = (Vec::new(), &store.env.clock);
-    let give_up = clock.monotonic() + REREAD_PATIENCE;
+    let give_up = clock.monotonic() + REREAD_TIMEOUT;
     // The rest has its turn in an hour: whoever publishes waits for this.
     for key in damaged.into_iter().take_while(|_| clock.monotonic() < give_up) {
         match store.judge(key).await {

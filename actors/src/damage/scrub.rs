@@ -24,7 +24,7 @@ use protocol::{
 use super::unreadable::UnreadableObjects;
 
 /// How long reading one object may take. What does not move at all ends sooner.
-pub const PATIENCE: Duration = Duration::from_secs(300);
+pub const TIMEOUT: Duration = Duration::from_secs(300);
 /// How often it is tried, and how long to wait in between.
 const ATTEMPTS: u32 = 3;
 const BEFORE_LAST: u32 = ATTEMPTS - 1;
@@ -122,7 +122,7 @@ enum Failed {
 async fn read(env: &Env, store: &dyn ObjectStore, key: &ObjectKey, others: &[ObjectKey]) -> Result<Bytes, Failed> {
     let path = key.to_string();
     for attempt in 1.. {
-        let read = tokio::time::timeout(PATIENCE, store.get(&path, limits::OBJECT_BYTES_MAX));
+        let read = tokio::time::timeout(TIMEOUT, store.get(&path, limits::OBJECT_BYTES_MAX));
         let (reason, is_refused) = match read.await.map_err(|_| Failed::Unclear("the storage timed out".into()))? {
             Ok(bytes) => return Ok(bytes),
             Err(StoreError::NotFound { .. }) => return Err(Failed::NotFound),

@@ -127,16 +127,16 @@ impl Endpoint {
         address: &str,
         expected: Option<PublicKey>,
         pace: Pace,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Peer, Failure> {
-        let dials = addresses::each(address).map(|single| self.dial_single(single, expected, pace, patience));
+        let dials = addresses::each(address).map(|single| self.dial_single(single, expected, pace, timeout));
         let peer = first_of(dials).await?;
-        if self.is_persons { self.follow(peer, pace, patience).await } else { Ok(peer) }
+        if self.is_persons { self.follow(peer, pace, timeout).await } else { Ok(peer) }
     }
 
     /// The same node, where it takes people's commands.
-    async fn follow(&self, peer: Peer, pace: Pace, patience: Duration) -> Result<Peer, Failure> {
-        let mut to: SocketAddr = match peer.call(wire::Refer {}, patience).await {
+    async fn follow(&self, peer: Peer, pace: Pace, timeout: Duration) -> Result<Peer, Failure> {
+        let mut to: SocketAddr = match peer.call(wire::Refer {}, timeout).await {
             Ok(Some(to)) => to
                 .parse()
                 .map_err(|_| Failure::retry("an orchestrator sent an invalid address for administrative commands"))?,
@@ -148,7 +148,7 @@ impl Endpoint {
             to.set_ip(peer.connection().remote_address().ip());
         }
         peer.close();
-        let dialed = tokio::time::timeout(patience, self.dial_one(to, Some(*peer.key()), pace)).await;
+        let dialed = tokio::time::timeout(timeout, self.dial_one(to, Some(*peer.key()), pace)).await;
         let connection = dialed.unwrap_or_else(|_| Err("no answer on this UDP port".into())).map_err(|reason| {
             Failure::retry(format!(
                 "cannot reach {to}, where {} accepts administrative commands: {reason}",
@@ -158,13 +158,13 @@ impl Endpoint {
         Peer::of(connection, peer.address())
     }
 
-    /// Dials `host:port`, trying each of its addresses, no longer than `patience` in all.
+    /// Dials `host:port`, trying each of its addresses, no longer than `timeout` in all.
     async fn dial_single(
         &self,
         address: &str,
         expected: Option<PublicKey>,
         pace: Pace,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Peer, Failure> {
         let unreachable = |reason: &str| Failure::retry(format!("cannot reach {address}: {reason}"));
         let dial = async {
@@ -178,7 +178,7 @@ impl Endpoint {
             }
             Err(last)
         };
-        tokio::time::timeout(patience, dial).await.map_err(|_| unreachable("no answer on this UDP port"))?
+        tokio::time::timeout(timeout, dial).await.map_err(|_| unreachable("no answer on this UDP port"))?
     }
 
     async fn dial_one(

@@ -22,7 +22,7 @@ use quinn::Connection;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// How long a handshake may take: a few round trips, some of them lost.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The handshakes that are under way. Clones share them.
 #[derive(Clone)]
@@ -112,7 +112,7 @@ impl Handshakes {
 impl Handshake {
     /// Waits for its end. None if it fails, takes too long, or loses its place.
     pub(super) async fn done(mut self) -> Option<Connection> {
-        let shaken = tokio::time::timeout(PATIENCE, self.incoming);
+        let shaken = tokio::time::timeout(TIMEOUT, self.incoming);
         let lost = async {
             match &mut self.right {
                 // Nothing is ever sent.

@@ -38,18 +38,18 @@ use crate::{
 
 /// How long one orchestrator may take to answer a dial: two dead ones and the third
 /// fit in five seconds.
-const DIAL_PATIENCE: Duration = Duration::from_millis(1500);
+const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long one orchestrator may take to answer a call. A dead one is noticed
 /// sooner, by the silence of its connection.
-const CALL_PATIENCE: Duration = Duration::from_secs(15);
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a call is tried at all orchestrators in turn.
-const PATIENCE: Duration = Duration::from_secs(45);
+const RETRY_BUDGET: Duration = Duration::from_secs(45);
 /// The same for a call for which an orchestrator looks into the storage, which may be slow.
-const LOOK_PATIENCE: Duration = Duration::from_secs(55);
-const LOOKS_PATIENCE: Duration = Duration::from_secs(120);
+const SCRUB_TIMEOUT: Duration = Duration::from_secs(55);
+const SCRUB_RETRY_BUDGET: Duration = Duration::from_secs(120);
 /// How long, if none has ever answered: each can be tried several times, and a person
 /// who mistyped an address or is offline hears of it soon.
-const PATIENCE_FIRST: Duration = Duration::from_secs(12);
+const FIRST_RETRY_BUDGET: Duration = Duration::from_secs(12);
 /// After this time without an answer, a person is told what is waited for; and again after
 /// twice as long each time.
 const NOTICE: Duration = Duration::from_secs(5);
@@ -138,15 +138,15 @@ impl Link {
     }
 
     /// From now on no call is tried again after so long. One that is under way is waited for.
-    pub fn try_for(&self, patience: Duration) {
-        *lock(&self.0.tries_for) = patience;
+    pub fn try_for(&self, timeout: Duration) {
+        *lock(&self.0.tries_for) = timeout;
     }
 
     /// Calls an orchestrator, and others if it does not answer.
     pub async fn call<C: Call + Sync>(&self, call: C) -> Result<C::Reply, Failure> {
         self.exchange(|peer| {
             let call = call.clone();
-            async move { peer.call(call, CALL_PATIENCE).await }
+            async move { peer.call(call, CALL_TIMEOUT).await }
         })
         .await
     }
@@ -167,9 +167,9 @@ impl Link {
 
     /// Like `call`, where the storage must be looked into for an answer.
     pub async fn call_to_look<C: Call + Sync>(&self, call: C) -> Result<C::Reply, Failure> {
-        self.exchange_for(LOOKS_PATIENCE, "the orchestrators are still checking the storage", |peer| {
+        self.exchange_for(SCRUB_RETRY_BUDGET, "the orchestrators are still checking the storage", |peer| {
             let call = call.clone();
-            async move { peer.call(call, LOOK_PATIENCE).await }
+            async move { peer.call(call, SCRUB_TIMEOUT).await }
         })
         .await
     }
@@ -184,7 +184,7 @@ impl Link {
         self.exchange(|peer| {
             let (call, check) = (call.clone(), &check);
             async move {
-                let reply = peer.call(call, CALL_PATIENCE).await?;
+                let reply = peer.call(call, CALL_TIMEOUT).await?;
                 check(&reply).map(|()| reply)
             }
         })
@@ -198,7 +198,7 @@ impl Link {
         A: Future<Output = Result<T, Failure>>,
     {
         self.exchange_for(
-            PATIENCE,
+            RETRY_BUDGET,
             "no orchestrator responds: check the network, and that the orchestrators are running",
             attempt,
         )
@@ -206,14 +206,14 @@ impl Link {
     }
 
     /// `silence` is what it means that there is no answer yet.
-    async fn exchange_for<T, F, A>(&self, patience: Duration, silence: &str, attempt: F) -> Result<T, Failure>
+    async fn exchange_for<T, F, A>(&self, timeout: Duration, silence: &str, attempt: F) -> Result<T, Failure>
     where
         F: Fn(Peer) -> A,
         A: Future<Output = Result<T, Failure>>,
     {
         let last = Mutex::new(Failure::retry(silence));
         let began = self.0.env.clock.monotonic();
-        let (hopeless, tries_for) = (began + PATIENCE_FIRST, *lock(&self.0.tries_for));
+        let (hopeless, tries_for) = (began + FIRST_RETRY_BUDGET, *lock(&self.0.tries_for));
         let attempts = async {
             loop {
                 match self.once(&attempt).await {
@@ -229,8 +229,8 @@ impl Link {
             }
         };
         let done = tokio::select! {
-            done = tokio::time::timeout(patience, attempts) => done.ok().flatten(),
-            never = self.tell_waiting(began, patience.min(tries_for), &last) => match never {},
+            done = tokio::time::timeout(timeout, attempts) => done.ok().flatten(),
+            never = self.tell_waiting(began, timeout.min(tries_for), &last) => match never {},
         };
         match done {
             Some(done) => done,
@@ -257,7 +257,7 @@ impl Link {
     }
 
     /// Tells a person, now and then, what a call waits for.
-    async fn tell_waiting(&self, began: Duration, patience: Duration, last: &Mutex<Failure>) -> Infallible {
+    async fn tell_waiting(&self, began: Duration, timeout: Duration, last: &Mutex<Failure>) -> Infallible {
         let mut pause = NOTICE;
         loop {
             self.0.env.clock.sleep(pause).await;
@@ -268,8 +268,8 @@ impl Link {
                 continue;
             }
             let reach = self.reach().await;
-            let patience = if lock(&self.0.report).ever { patience } else { PATIENCE_FIRST };
-            let left = (began + patience).saturating_sub(self.0.env.clock.monotonic());
+            let timeout = if lock(&self.0.report).ever { timeout } else { FIRST_RETRY_BUDGET };
+            let left = (began + timeout).saturating_sub(self.0.env.clock.monotonic());
             tracing::warn!("{}; retrying for another {} s", reach.waits_for(&lock(last)), left.as_secs());
         }
     }
@@ -405,10 +405,10 @@ impl Link {
     }
 
     async fn introduce_at(&self, address: &str) -> Result<(Peer, Orchestrator), Failure> {
-        let peer = self.0.endpoint.dial(address, None, self.0.pace, DIAL_PATIENCE).await?;
+        let peer = self.0.endpoint.dial(address, None, self.0.pace, DIAL_TIMEOUT).await?;
         // TLS succeeds for the dialer even if the callee then refuses it: only a first
         // reply shows that the connection stands.
-        let welcome = peer.call(Hello { agent: AGENT.into() }, DIAL_PATIENCE).await?;
+        let welcome = peer.call(Hello { agent: AGENT.into() }, DIAL_TIMEOUT).await?;
         let Some(keyset) = welcome.keyset else { return Err(why_idle(&peer, address).await) };
         let keyset = self.believe(keyset)?;
         let orchestrator = keyset.orchestrators.iter().find(|orchestrator| orchestrator.key == *peer.key());
@@ -453,7 +453,7 @@ impl Link {
 
 /// Why a node shows no keyset.
 async fn why_idle(peer: &Peer, address: &str) -> Failure {
-    let seen = peer.call(Inspect {}, DIAL_PATIENCE).await;
+    let seen = peer.call(Inspect {}, DIAL_TIMEOUT).await;
     let is_unfit = seen.is_ok_and(|seen| seen.readiness == Readiness::Unfit);
     Failure::retry(match is_unfit {
         true => {

@@ -14,5 +14,5 @@ pub use endpoint::{Endpoint, Pace};
 pub use handshakes::Handshakes;
 pub use link::{Link, LinkReport, Trust};
 pub use peer::Peer;
-pub use peers::{PASS_ON_PATIENCE, Peers, Process};
+pub use peers::{PASS_ON_TIMEOUT, Peers, Process};
 pub use server::{Incoming, Meter, Service};

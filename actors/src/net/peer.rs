@@ -63,26 +63,26 @@ impl Peer {
         self.connection.close(CLOSE_DONE, b"done");
     }
 
-    /// Calls, and waits for the reply no longer than `patience`.
+    /// Calls, and waits for the reply no longer than `timeout`.
     ///
     /// Fails with `Retry` if the request may or may not have been carried out.
-    pub async fn call<C: Call>(&self, call: C, patience: Duration) -> Result<C::Reply, Failure> {
-        self.ask(call, patience).await?
+    pub async fn call<C: Call>(&self, call: C, timeout: Duration) -> Result<C::Reply, Failure> {
+        self.ask(call, timeout).await?
     }
 
     /// Like `call`, telling what the peer answered (inside) from what became of the
     /// request on its way (outside).
-    pub(super) async fn ask<C: Call>(&self, call: C, patience: Duration) -> Result<Result<C::Reply, Failure>, Failure> {
+    pub(super) async fn ask<C: Call>(&self, call: C, timeout: Duration) -> Result<Result<C::Reply, Failure>, Failure> {
         let request = call.into();
         let name = request.name();
-        let patience_ms = patience.as_millis().try_into().unwrap_or(u32::MAX);
-        let frame = codec::encode(&Envelope { patience_ms, request });
+        let timeout_ms = timeout.as_millis().try_into().unwrap_or(u32::MAX);
+        let frame = codec::encode(&Envelope { timeout_ms, request });
         if frame.len() > limits::FRAME_BYTES_MAX {
             return Ok(Err(Failure::invalid(format!("a {name} request of {} bytes is too large", frame.len()))));
         }
-        let bytes = tokio::time::timeout(patience, self.exchange(&frame))
+        let bytes = tokio::time::timeout(timeout, self.exchange(&frame))
             .await
-            .map_err(|_| Failure::retry(format!("no reply to {name} within {patience:?}")))?
+            .map_err(|_| Failure::retry(format!("no reply to {name} within {timeout:?}")))?
             .map_err(|reason| self.broken(name, &reason))?;
         let answer = codec::decode::<Answer>("reply", &bytes).unwrap_or_else(|error| Err(error.into()));
         Ok(answer.and_then(|reply| {

@@ -30,9 +30,9 @@ use super::{Connections, Endpoint, Pace, Peer, peer::CLOSE_SILENT};
 use crate::{shared::Shared, tasks::Tasks};
 
 /// How long one dial may take.
-const DIAL_PATIENCE: Duration = Duration::from_millis(1500);
+const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long an orchestrator waits for another when it passes something on.
-pub const PASS_ON_PATIENCE: Duration = Duration::from_secs(2);
+pub const PASS_ON_TIMEOUT: Duration = Duration::from_secs(2);
 /// Calls in a row without an answer after which a connection is given up: the peer
 /// may have restarted without our noticing.
 const SILENCES_MAX: u32 = 3;
@@ -107,7 +107,7 @@ impl Peers {
 
     /// Whether whoever answers at an address holds this key.
     pub async fn is_there(&self, address: &str, key: PublicKey) -> bool {
-        let dialed = self.0.endpoint.dial(address, Some(key), Pace::Busy, DIAL_PATIENCE).await;
+        let dialed = self.0.endpoint.dial(address, Some(key), Pace::Busy, DIAL_TIMEOUT).await;
         dialed.is_ok_and(|peer| {
             peer.close();
             true
@@ -115,13 +115,13 @@ impl Peers {
     }
 
     /// Calls a node of the roster.
-    pub async fn call<C: Call>(&self, node: NodeId, call: C, patience: Duration) -> Result<C::Reply, Failure> {
-        let called = tokio::time::timeout(patience, async {
+    pub async fn call<C: Call>(&self, node: NodeId, call: C, timeout: Duration) -> Result<C::Reply, Failure> {
+        let called = tokio::time::timeout(timeout, async {
             // Leave the inner time-out to the outer one: both end at the same moment.
-            self.peer(node).await?.ask(call, patience).await
+            self.peer(node).await?.ask(call, timeout).await
         })
         .await
-        .unwrap_or_else(|_| Err(Failure::retry(format!("orchestrator {node} did not answer within {patience:?}"))));
+        .unwrap_or_else(|_| Err(Failure::retry(format!("orchestrator {node} did not answer within {timeout:?}"))));
         // A peer that asks us to try again is not silent.
         self.note(node, called.is_err());
         let answer = called?;
@@ -136,7 +136,7 @@ impl Peers {
     pub async fn tell_all<C: Call + Sync>(&self, call: C) -> Vec<C::Reply> {
         let calls = self.others().into_iter().map(|other| {
             let call = call.clone();
-            async move { self.call(other.id(), call, PASS_ON_PATIENCE).await.ok() }
+            async move { self.call(other.id(), call, PASS_ON_TIMEOUT).await.ok() }
         });
         futures_util::future::join_all(calls).await.into_iter().flatten().collect()
     }
@@ -145,7 +145,7 @@ impl Peers {
     pub fn gossip(&self, node: NodeId, message: Vec<u8>) {
         let this = self.clone();
         self.0.tasks.spawn(async move {
-            let _ = tokio::time::timeout(DIAL_PATIENCE, async {
+            let _ = tokio::time::timeout(DIAL_TIMEOUT, async {
                 if let Ok(peer) = this.peer(node).await {
                     peer.gossip(&message).await;
                 }
@@ -239,8 +239,7 @@ impl Peers {
 impl Peers {
     /// Dials a node where it is said to be, and then where it calls from.
     async fn reach(&self, other: &Orchestrator) -> Result<Peer, Failure> {
-        let dial =
-            async |address: &str| self.0.endpoint.dial(address, Some(other.key), Pace::Busy, DIAL_PATIENCE).await;
+        let dial = async |address: &str| self.0.endpoint.dial(address, Some(other.key), Pace::Busy, DIAL_TIMEOUT).await;
         let refused = match dial(&other.address).await {
             Err(refused) => refused,
             reached => return reached,
@@ -257,7 +256,7 @@ impl Peers {
         let told = peer.clone();
         self.0.tasks.spawn(async move {
             // If it does not hear, it is told when it is dialed next.
-            let _ = told.call(wire::Moved { to: told.address().into() }, DIAL_PATIENCE).await;
+            let _ = told.call(wire::Moved { to: told.address().into() }, DIAL_TIMEOUT).await;
         });
     }
 }

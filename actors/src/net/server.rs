@@ -34,9 +34,9 @@ use super::{
 use crate::tasks::Tasks;
 
 /// How long a caller may take to send a request, and to read a reply.
-const REQUEST_PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest that a request is worked on, whatever its caller says.
-const PATIENCE_MAX: Duration = Duration::from_secs(60);
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// One call as it came in.
 pub struct Incoming {
@@ -45,7 +45,7 @@ pub struct Incoming {
     /// What it asks.
     pub request: Request,
     /// How long it will wait.
-    pub patience: Duration,
+    pub timeout: Duration,
     connection: Connection,
 }
 
@@ -113,7 +113,7 @@ async fn serve_connection(connection: Connection, service: Arc<dyn Service>, con
                 let service = service.clone();
                 calls.spawn(async move {
                     if let Ok(Ok(message)) =
-                        tokio::time::timeout(REQUEST_PATIENCE, receive.read_to_end(limits::GOSSIP_BYTES_MAX)).await
+                        tokio::time::timeout(REQUEST_TIMEOUT, receive.read_to_end(limits::GOSSIP_BYTES_MAX)).await
                     {
                         service.gossip(&key, message);
                     }
@@ -133,14 +133,14 @@ async fn serve_call(
 ) {
     let rank = service.rank(&caller);
     let bytes_max = rank.unwrap_or(Rank::Stranger).request_bytes_max();
-    let read = tokio::time::timeout(REQUEST_PATIENCE, receive.read_to_end(bytes_max)).await;
+    let read = tokio::time::timeout(REQUEST_TIMEOUT, receive.read_to_end(bytes_max)).await;
     let answer = match read {
         Ok(Ok(bytes)) => match wire::read_call(&bytes) {
-            Ok(Envelope { patience_ms, request }) => {
-                let patience = Duration::from_millis(patience_ms.into()).min(PATIENCE_MAX);
+            Ok(Envelope { timeout_ms, request }) => {
+                let timeout = Duration::from_millis(timeout_ms.into()).min(TIMEOUT_MAX);
                 let name = request.name();
-                let incoming = Incoming { caller, request, patience, connection };
-                tokio::time::timeout(patience, service.answer(incoming))
+                let incoming = Incoming { caller, request, timeout, connection };
+                tokio::time::timeout(timeout, service.answer(incoming))
                     .await
                     .unwrap_or_else(|_| Err(Failure::retry(format!("{name} timed out on the orchestrator"))))
             }
@@ -159,7 +159,7 @@ async fn serve_call(
         frame = codec::encode(&answer);
     }
     // A caller that does not read its reply must not keep it here.
-    if let Ok(Ok(())) = tokio::time::timeout(REQUEST_PATIENCE, send.write_all(&frame)).await {
+    if let Ok(Ok(())) = tokio::time::timeout(REQUEST_TIMEOUT, send.write_all(&frame)).await {
         let _ = send.finish();
     } else {
         let _ = send.reset(VarInt::from_u32(0));

@@ -18,7 +18,7 @@ pub(super) const REMEDY: Remedy = Remedy {
     told: |_| None,
 };
 /// How long orchestrators that do not find each other may take to say where they are.
-const WORD_PATIENCE: Duration = Duration::from_secs(30);
+const WORD_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Operator {
     /// The orchestrators of a keyset, each with the addresses at which it is reached.
@@ -50,7 +50,7 @@ impl Operator {
 
     /// Tells each of these orchestrators where the others are, by their own word.
     async fn introduce(&self, nodes: &[Orchestrator]) {
-        let give_up = self.env.clock.monotonic() + WORD_PATIENCE;
+        let give_up = self.env.clock.monotonic() + WORD_TIMEOUT;
         loop {
             let ask = |node: &Orchestrator| {
                 let subjects = vec![Subject::Address(node.id())];

@@ -19,7 +19,7 @@ use protocol::{
 use super::{Operator, batches, roster::Roster};
 
 /// How long most orchestrators may take to answer, and how long to wait before they are asked again.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(1);
 /// Admins that a keyset has room for, beside its orchestrators: a record stays below
 /// `limits::RECORD_BYTES_MAX`.
@@ -180,7 +180,7 @@ impl Operator {
     where
         F: Future<Output = Result<T, Failure>>,
     {
-        let give_up = self.env.clock.monotonic() + PATIENCE;
+        let give_up = self.env.clock.monotonic() + TIMEOUT;
         loop {
             let answers = join_all(roster.nodes.iter().map(|(node, _)| ask(node))).await;
             let (count, mut failed) = (answers.len(), None);

@@ -7,7 +7,7 @@ use protocol::{failure::Failure, ids::Hash, wire};
 use super::Operator;
 
 /// Longer than a change waits for its backup while somebody asks.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_millis(250);
 
 impl Operator {
@@ -22,7 +22,7 @@ impl Operator {
     /// `applied` is the log position before they were submitted. It is all that a leader of 0.1.0 can be judged by,
     /// and it is not enough: a backup that began a moment before the records arrived is beyond it too.
     pub(super) async fn wait_for_backup(&self, applied: u64) -> Result<(), Failure> {
-        let (roster, give_up) = (self.roster().await?, self.env.clock.monotonic() + PATIENCE);
+        let (roster, give_up) = (self.roster().await?, self.env.clock.monotonic() + TIMEOUT);
         loop {
             let (inspections, statuses) =
                 futures_util::join!(self.ask_each(&roster, wire::Inspect {}), self.ask_each(&roster, wire::Status {}));

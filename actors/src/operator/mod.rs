@@ -56,11 +56,11 @@ pub use rebuild::{Rebuilt, Remains, Without, survivor};
 pub use roster::{Changed, Roster};
 
 /// How long one node may take to answer an operator.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node is asked to take its adoption: one that restarts is waited for.
-const ADOPT_PATIENCE: Duration = Duration::from_secs(60);
+const ADOPT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an orchestrator that was away may take to hear of the newest keyset.
-const LAG_PATIENCE: Duration = Duration::from_secs(15);
+const LAG_TIMEOUT: Duration = Duration::from_secs(15);
 /// Records in one call, as far as they fit: a keyset has room beside them.
 const RECORDS_PER_CALL: usize = limits::RECORDS_PER_FRAME_MAX - 1;
 const RECORDS_BYTES: usize = limits::RECORDS_BYTES_MAX / 2;
@@ -173,9 +173,9 @@ async fn meet(
     root: &PublicKey,
 ) -> Result<(Orchestrator, Option<Record>), Failure> {
     // Whoever answers is looked at first: an unexpected key is not an unreachable node.
-    let dialed = endpoint.dial(&candidate.address, None, Pace::Busy, PATIENCE).await;
+    let dialed = endpoint.dial(&candidate.address, None, Pace::Busy, TIMEOUT).await;
     let peer = dialed.map_err(|failure| about(candidate, failure))?;
-    let hello = peer.call(wire::Hello { agent: AGENT.into() }, PATIENCE).await;
+    let hello = peer.call(wire::Hello { agent: AGENT.into() }, TIMEOUT).await;
     let welcome = hello.map_err(|failure| about(candidate, failure))?;
     let session = peer.exporter(wire::ADOPTION_EXPORTER)?;
     if welcome.proof != candidate.code.prove(Side::Node, &session, peer.key()) {
@@ -223,14 +223,14 @@ async fn adopt_one(
     code: &AdoptionCode,
 ) -> Result<(), Failure> {
     let root = keyset.first_root().ok_or_else(|| Failure::internal("a keyset is not signed by a root key"))?;
-    let give_up = env.clock.monotonic() + ADOPT_PATIENCE;
+    let give_up = env.clock.monotonic() + ADOPT_TIMEOUT;
     loop {
         let attempt = async {
-            let peer = endpoint.dial(&node.address, Some(node.key), Pace::Busy, PATIENCE).await?;
+            let peer = endpoint.dial(&node.address, Some(node.key), Pace::Busy, TIMEOUT).await?;
             let session = peer.exporter(wire::ADOPTION_EXPORTER)?;
             let proof = code.prove(Side::Operator(*keyset.hash()), &session, peer.key());
             let adopt = wire::Adopt { keyset: keyset.signed().clone(), root, proof };
-            let adopted = peer.call(adopt, PATIENCE).await;
+            let adopted = peer.call(adopt, TIMEOUT).await;
             peer.close();
             adopted
         };
@@ -324,7 +324,7 @@ impl Operator {
     }
 
     async fn keyset_record(&self) -> Result<Record, Failure> {
-        let give_up = self.env.clock.monotonic() + LAG_PATIENCE;
+        let give_up = self.env.clock.monotonic() + LAG_TIMEOUT;
         loop {
             let newest = self.records(vec![Subject::Keyset]).await?.into_iter().next();
             let newest = newest.ok_or_else(|| Failure::retry("the orchestrator sent no keyset"));

@@ -17,7 +17,7 @@ use protocol::{
 use super::{Operator, batches, next_version};
 
 /// How long it may take to find an orchestrator that has a majority.
-const MAJORITY_PATIENCE: Duration = Duration::from_secs(5);
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often another admin may come first.
 const TRIES_MAX: u32 = 8;
 
@@ -79,7 +79,7 @@ impl Operator {
 
     /// What a change would begin with. `Unavailable`, soon, if no majority answers.
     pub async fn policy_base(&self) -> Result<wire::PolicyBase, Failure> {
-        match tokio::time::timeout(MAJORITY_PATIENCE, self.call(wire::GetPolicies {})).await {
+        match tokio::time::timeout(MAJORITY_TIMEOUT, self.call(wire::GetPolicies {})).await {
             Ok(Err(Failure { code: Code::Retry, .. })) | Err(_) => {
                 Err(Failure::new(Code::Unavailable, "the cluster has no quorum: nothing was changed"))
             }

@@ -12,7 +12,7 @@ use protocol::{
     wire,
 };
 
-use super::{ChangedAdmins, Operator, PATIENCE, roster::keyset_of};
+use super::{ChangedAdmins, Operator, TIMEOUT, roster::keyset_of};
 use crate::{AGENT, net::Pace};
 
 impl Operator {
@@ -105,13 +105,14 @@ impl Operator {
     /// Has most orchestrators keep a keyset that one of them has, and that names this operator.
     async fn spread(&self, keyset: &Record) -> Result<(), Failure> {
         let submit = wire::Submit { records: vec![keyset.signed().clone()] };
-        let submitted = self.link.exchange(|peer| {
-            let submit = submit.clone();
-            // To another one this operator is a stranger still.
-            async move {
-                peer.call(submit, 3 * PATIENCE).await.map_err(|failure| Failure::new(Code::Retry, failure.message))
-            }
-        });
+        let submitted =
+            self.link.exchange(|peer| {
+                let submit = submit.clone();
+                // To another one this operator is a stranger still.
+                async move {
+                    peer.call(submit, 3 * TIMEOUT).await.map_err(|failure| Failure::new(Code::Retry, failure.message))
+                }
+            });
         submitted.await?;
         self.link.learn_keyset(keyset.signed().clone())
     }
@@ -123,8 +124,8 @@ impl Operator {
         self.call(hello()).await?;
         let (trust, mut records) = (self.trust(), self.trust().records());
         let asked = trust.addresses.iter().map(|address| async move {
-            let peer = self.endpoint.dial(address, None, Pace::Busy, PATIENCE).await.ok()?;
-            let shown = peer.call(hello(), PATIENCE).await;
+            let peer = self.endpoint.dial(address, None, Pace::Busy, TIMEOUT).await.ok()?;
+            let shown = peer.call(hello(), TIMEOUT).await;
             peer.close();
             Some((*peer.key(), Record::open(shown.ok()?.keyset?, &self.cluster).ok()?))
         });

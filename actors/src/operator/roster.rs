@@ -19,12 +19,12 @@ use protocol::{
     wire::{self, NodeStatus},
 };
 
-use super::{Candidate, Operator, PATIENCE, PAUSE, adopt_one, meet};
+use super::{Candidate, Operator, PAUSE, TIMEOUT, adopt_one, meet};
 use crate::net::Pace;
 
 /// How long a change is waited for until it is in force: a newcomer fetches the whole
 /// log in this time.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(90);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The roster as its members know it, and how each of them is.
 #[derive(Debug, Clone)]
@@ -220,7 +220,7 @@ impl Operator {
     /// Waits until the voters are those of the roster, each of them has the records and
     /// the log, and the shared secrets are sealed for all.
     pub async fn settled(&self) -> Result<Roster, Failure> {
-        let give_up = self.env.clock.monotonic() + SETTLE_PATIENCE;
+        let give_up = self.env.clock.monotonic() + SETTLE_TIMEOUT;
         loop {
             let missing = match self.roster().await {
                 Ok(roster) => match self.unsettled(&roster).await {
@@ -331,7 +331,7 @@ impl Operator {
     /// Asks orchestrators how they see the cluster.
     async fn ask_all(&self, nodes: Vec<Orchestrator>) -> Vec<(Orchestrator, Result<NodeStatus, Failure>)> {
         let ask = |node: Orchestrator| async {
-            match self.ask_where(&node, wire::Status {}, PATIENCE).await {
+            match self.ask_where(&node, wire::Status {}, TIMEOUT).await {
                 Ok((address, status)) => (Orchestrator { address, ..node }, Ok(status)),
                 Err(failure) => (node, Err(failure)),
             }
@@ -362,12 +362,12 @@ impl Operator {
 
     /// Asks one orchestrator, over a connection of its own.
     pub(super) async fn ask<C: wire::Call>(&self, node: &Orchestrator, call: C) -> Result<C::Reply, Failure> {
-        self.ask_where(node, call, PATIENCE).await.map(|(_, answer)| answer)
+        self.ask_where(node, call, TIMEOUT).await.map(|(_, answer)| answer)
     }
 
     /// The same for calls that carry much, or are answered with much.
     pub(super) async fn ask_much<C: wire::Call>(&self, node: &Orchestrator, call: C) -> Result<C::Reply, Failure> {
-        self.ask_where(node, call, PATIENCE_MUCH).await.map(|(_, answer)| answer)
+        self.ask_where(node, call, BULK_TIMEOUT).await.map(|(_, answer)| answer)
     }
 
     /// The same, and at which of its addresses it answered.
@@ -375,19 +375,19 @@ impl Operator {
         &self,
         node: &Orchestrator,
         call: C,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(String, C::Reply), Failure> {
-        let peer = self.endpoint.dial(&node.address, Some(node.key), Pace::Busy, DIAL_PATIENCE).await?;
-        let answer = peer.call(call, patience).await;
+        let peer = self.endpoint.dial(&node.address, Some(node.key), Pace::Busy, DIAL_TIMEOUT).await?;
+        let answer = peer.call(call, timeout).await;
         peer.close();
         Ok((peer.address().to_owned(), answer?))
     }
 }
 
 /// How long one orchestrator may take to answer a dial: a dead one is not waited for long.
-const DIAL_PATIENCE: Duration = Duration::from_secs(2);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a megabyte may take on a slow line.
-const PATIENCE_MUCH: Duration = Duration::from_secs(60);
+const BULK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Entries by which a node may lag and be in step: some are always under way.
 const LAG_MAX: u64 = 64;
 

@@ -23,7 +23,7 @@ use crate::{consensus::Log, shared::Shared};
 
 /// How long an admin is kept waiting for the entry of what it did: the record is in force
 /// without.
-const ENTRY_PATIENCE: Duration = Duration::from_secs(2);
+const ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Acts that are entered at once: after a partition there are many.
 const AT_ONCE: usize = 64;
@@ -84,7 +84,7 @@ impl Acts {
 
     /// Has what waits entered now, if a majority answers soon.
     pub async fn enter_soon(&self, log: &Log, records: &Shared<RecordSet>) {
-        if !matches!(tokio::time::timeout(ENTRY_PATIENCE, self.enter(log, records)).await, Ok(Ok(()))) {
+        if !matches!(tokio::time::timeout(ENTRY_TIMEOUT, self.enter(log, records)).await, Ok(Ok(()))) {
             tracing::info!("an admin action will be added to the audit trail when there is a quorum");
         }
     }

@@ -23,7 +23,7 @@ const DIRECTORY: &str = "/etc/nuthatch/actions";
 /// Bytes of its last complaints that are kept.
 const COMPLAINTS_BYTES: usize = 400;
 /// How long they may take once it has ended: what it has started may keep the pipe open.
-const COMPLAINTS_PATIENCE: Duration = Duration::from_millis(100);
+const COMPLAINTS_TIMEOUT: Duration = Duration::from_millis(100);
 /// Time between SIGTERM and SIGKILL for a hook that has timed out, in which it can release a lock or thaw a file system.
 const TERMINATION_GRACE: Duration = Duration::from_secs(10);
 const TERMINATION_POLL: Duration = Duration::from_millis(20);
@@ -103,7 +103,7 @@ impl Actions {
             tokio::join!(feed, listen(&mut complaints, &mut said));
             std::future::pending().await
         };
-        let ended = timeout(action.patience, async {
+        let ended = timeout(action.timeout, async {
             tokio::select! { ended = child.wait() => ended, never = attend => never }
         })
         .await;
@@ -127,10 +127,10 @@ impl Actions {
                 };
                 let _ = timeout(grace, terminated).await;
                 drop(group);
-                format!("timed out after {}", control::units::duration_text(action.patience))
+                format!("timed out after {}", control::units::duration_text(action.timeout))
             }
         };
-        let _ = timeout(COMPLAINTS_PATIENCE, listen(&mut complaints, &mut said)).await;
+        let _ = timeout(COMPLAINTS_TIMEOUT, listen(&mut complaints, &mut said)).await;
         Err(format!("the hook {name} {how}: {}", String::from_utf8_lossy(&said).trim()).trim_end_matches(": ").into())
     }
 
@@ -185,17 +185,17 @@ mod tests {
     async fn time_out(text: &str, grace: Duration) -> (String, tempfile::TempDir) {
         let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir().unwrap();
         script(&dir.path().join("hook"), &format!("cd {}\n{text}", dir.path().display()), 0o755);
-        let (actions, patience) = (Actions(dir.path().into()), Duration::from_secs(3600));
+        let (actions, timeout) = (Actions(dir.path().into()), Duration::from_secs(3600));
         let expire = async {
             let mut poll = interval(TERMINATION_POLL);
             while !dir.path().join("ready").exists() {
                 poll.tick().await;
             }
             tokio::time::pause();
-            tokio::time::advance(patience).await;
+            tokio::time::advance(timeout).await;
             tokio::time::resume();
         };
-        let action = Action { name: "hook", variables: &[], input: &[], patience };
+        let action = Action { name: "hook", variables: &[], input: &[], timeout };
         let (ended, ()) = tokio::join!(actions.run_with_grace(action, grace), expire);
         (ended.unwrap_err(), dir)
     }
@@ -231,8 +231,8 @@ mod tests {
         let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir().unwrap();
         let actions = Actions(dir.path().into());
         let run = async |name, millis| {
-            let (variables, patience) = (&[("WORD", "word".to_owned())], Duration::from_millis(millis));
-            actions.run(Action { name, variables, input: b"word", patience }).await
+            let (variables, timeout) = (&[("WORD", "word".to_owned())], Duration::from_millis(millis));
+            actions.run(Action { name, variables, input: b"word", timeout }).await
         };
         script(&dir.path().join("well"), r#"[ "$(cat)" = "$WORD" ] && { sleep 20 >/dev/null & }"#, 0o755);
         script(&dir.path().join("fails"), "echo no database >&2; exit 3", 0o755);

@@ -18,7 +18,7 @@ use super::{Actions, private_dir};
 
 const SUPPLIES: &str = "/sys/class/power_supply";
 const NETWORK_MANAGER: &str = "org.freedesktop.NetworkManager";
-const BUS_PATIENCE: Duration = Duration::from_secs(5);
+const BUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// This machine.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl Host for ThisHost {
     async fn is_metered(&self) -> bool {
         let mut ask = tokio::process::Command::new("busctl");
         ask.args(["get-property", NETWORK_MANAGER, "/org/freedesktop/NetworkManager", NETWORK_MANAGER, "Metered"]);
-        let answer = tokio::time::timeout(BUS_PATIENCE, ask.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+        let answer = tokio::time::timeout(BUS_TIMEOUT, ask.stdin(Stdio::null()).kill_on_drop(true).output()).await;
         // 1 is yes, and 3 a guess that it is.
         matches!(answer, Ok(Ok(said)) if matches!(said.stdout.trim_ascii(), b"u 1" | b"u 3"))
     }

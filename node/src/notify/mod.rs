@@ -38,7 +38,7 @@ impl Notifier for Notifiers {
                 let variables = [("NUTHATCH_TITLE", message::title(notice)), ("NUTHATCH_TEXT", message::text(notice))];
                 let input = message::object(notice).to_string();
                 self.actions
-                    .run(Action { name, variables: &variables, input: input.as_bytes(), patience: COMMAND_TIMEOUT })
+                    .run(Action { name, variables: &variables, input: input.as_bytes(), timeout: COMMAND_TIMEOUT })
                     .await
             }
         }

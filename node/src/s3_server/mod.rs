@@ -112,7 +112,7 @@ impl Actor for StorageActor {
         let reading = Arc::new(ThreadPool::of(reading::READING_THREADS)?);
         let files = settings.tls.clone();
         let tls = run_blocking(&*blocking, move || files.map(|files| files.acceptor()).transpose()).await?;
-        let directory = open_patiently(&settings, &*blocking, &*clock).await?;
+        let directory = open_with_retries(&settings, &*blocking, &*clock).await?;
         let (path, trash_clock) = (settings.directory.clone(), clock.clone());
         let trash = Arc::new(run_blocking(&*blocking, move || Trash::open(&path, trash_clock)).await?);
         let listener = TcpListener::bind(settings.listen).await.map_err(|error| {
@@ -168,7 +168,7 @@ impl Actor for StorageActor {
 
 /// Opens the directory. Disk work that an actor before this one had started still
 /// holds it until it is done, so one that is in use is tried again a few times.
-async fn open_patiently(
+async fn open_with_retries(
     settings: &StorageSettings,
     blocking: &dyn Blocking,
     clock: &dyn Clock,

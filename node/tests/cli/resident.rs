@@ -10,12 +10,12 @@ use serde_json::Value;
 
 use super::fleet::{Fleet, Node, nuthatch, put};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Looks until something is so, and returns what it saw then.
 #[track_caller]
 pub fn eventually<T: std::fmt::Debug>(mut look: impl FnMut() -> T, is_so: impl Fn(&T) -> bool) -> T {
-    let give_up = Instant::now() + PATIENCE;
+    let give_up = Instant::now() + TIMEOUT;
     loop {
         let seen = look();
         if is_so(&seen) {

@@ -121,11 +121,11 @@ async fn an_object_that_hangs_holds_up_no_other() {
         let store = store.clone();
         hanging.spawn(async move { store.get("stuck", 10).await });
     }
-    let patience = Duration::from_secs(1);
-    assert!(tokio::time::timeout(patience, hanging.join_next()).await.is_err(), "it does not hang");
-    let well = tokio::time::timeout(10 * patience, store.get("well", 1000)).await;
+    let timeout = Duration::from_secs(1);
+    assert!(tokio::time::timeout(timeout, hanging.join_next()).await.is_err(), "it does not hang");
+    let well = tokio::time::timeout(10 * timeout, store.get("well", 1000)).await;
     assert_eq!(well.expect("others hang as well").unwrap(), body(1000, 1));
-    let stored = tokio::time::timeout(10 * patience, store.put_new("more", body(1000, 2))).await;
+    let stored = tokio::time::timeout(10 * timeout, store.put_new("more", body(1000, 2))).await;
     stored.expect("what is stored hangs as well").unwrap();
     // Whoever opens it to write lets the readers go on.
     drop(std::fs::OpenOptions::new().read(true).write(true).open(&stuck).unwrap());

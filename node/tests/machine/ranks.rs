@@ -18,7 +18,7 @@ use protocol::{
     wire::{self, Answer},
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Answers every call in the same way, and says of everyone the same.
 pub struct Desk {
@@ -52,7 +52,7 @@ impl Service for Desk {
 }
 
 async fn is_answered(peer: &Peer) -> bool {
-    peer.call(wire::Status {}, PATIENCE).await.unwrap_err().message == "answered"
+    peer.call(wire::Status {}, TIMEOUT).await.unwrap_err().message == "answered"
 }
 
 #[tokio::test]
@@ -74,7 +74,7 @@ async fn a_member_stays_while_nobody_can_tell_who_it_is_and_goes_when_it_is_one_
     let serving =
         tokio::spawn(actors::net::server::serve(here.clone(), desk.clone(), connections.clone(), Handshakes::new(8)));
     let address = here.address().unwrap().to_string();
-    let peer = there.dial(&address, Some(identity.key()), Pace::Busy, PATIENCE).await.unwrap();
+    let peer = there.dial(&address, Some(identity.key()), Pace::Busy, TIMEOUT).await.unwrap();
     assert!(is_answered(&peer).await);
 
     // An orchestrator that starts again, or was removed, has no records to look into.
@@ -84,7 +84,7 @@ async fn a_member_stays_while_nobody_can_tell_who_it_is_and_goes_when_it_is_one_
     assert!(is_answered(&peer).await);
 
     becomes(Some(Rank::Stranger));
-    let refused = peer.call(wire::Status {}, PATIENCE).await.unwrap_err();
+    let refused = peer.call(wire::Status {}, TIMEOUT).await.unwrap_err();
     assert_eq!(refused.code, Code::Denied, "{refused}");
     assert!(refused.message.contains("a newer keyset does not list it"), "{refused}");
 

@@ -25,7 +25,7 @@ const PLACES: usize = 8;
 /// Handshakes that strangers have under way at a time.
 const HALVES: usize = 4 * PLACES;
 /// Who is turned away hears it at once; a busy machine may take long to let somebody in.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const LONG_HEADER: u8 = 0x80;
 const RETRY: u8 = 0xf0;
 
@@ -123,7 +123,7 @@ async fn dials_through(sources: Vec<Ipv4Addr>, is_peer: bool) -> usize {
     let through = AtomicUsize::new(0);
     for _ in 0..10 {
         let address = here.address().unwrap().to_string();
-        if let Ok(peer) = there.dial(&address, Some(identity.key()), Pace::Busy, PATIENCE).await {
+        if let Ok(peer) = there.dial(&address, Some(identity.key()), Pace::Busy, TIMEOUT).await {
             through.fetch_add(1, Ordering::Relaxed);
             peer.close();
         }

@@ -47,7 +47,7 @@ pub const KIT_EXPORTER: &[u8] = b"EXPORTER-nuthatch-kit";
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Envelope {
     /// How long the caller will wait, in milliseconds.
-    pub patience_ms: u32,
+    pub timeout_ms: u32,
     /// What it asks.
     pub request: Request,
 }

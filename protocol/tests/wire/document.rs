@@ -245,7 +245,7 @@ fn a_changed_declaration_would_be_noticed() {
     let source = "/// Doc.\n#[derive(Debug, Serialize)]\npub struct A {\n    /// Doc.\n    pub b: u8, // why\n}\n\
                   pub struct NotSent {}\n#[derive(Serialize)]\npub struct C(pub u64);\n";
     assert_eq!(declarations(source), ["struct A { b: u8, }", "struct C(u64);"]);
-    let changed = SOURCES[0].1.replace("pub patience_ms: u32", "pub patience_ms: u64");
+    let changed = SOURCES[0].1.replace("pub timeout_ms: u32", "pub timeout_ms: u64");
     let document = words(DOCUMENT);
     assert!(declarations(&changed).iter().any(|declaration| !document.contains(declaration)));
 }

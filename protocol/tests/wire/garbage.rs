@@ -193,9 +193,9 @@ proptest! {
     }
 
     #[test]
-    fn envelopes_round_trip(patience_ms: u32, which: prop::sample::Index) {
+    fn envelopes_round_trip(timeout_ms: u32, which: prop::sample::Index) {
         let request = CALLS[which.index(CALLS.len())].0.clone();
-        let envelope = Envelope { patience_ms, request };
+        let envelope = Envelope { timeout_ms, request };
         let read: Envelope = codec::decode("envelope", &codec::encode(&envelope)).unwrap();
         prop_assert_eq!(format!("{read:?}"), format!("{envelope:?}"));
     }

@@ -672,7 +672,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
 }
 
 pub fn envelope(request: Request) -> Envelope {
-    Envelope { patience_ms: 5000, request }
+    Envelope { timeout_ms: 5000, request }
 }
 
 /// Everything that has bytes, each with a name.

@@ -20,7 +20,7 @@ use crate::kernel::fault::{Fault, Node};
 /// How many are begun at a time: more than an orchestrator of the stage has places for.
 const HALVES: usize = 40;
 /// How long one is tried before the next begins: as long as an orchestrator waits for it.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 impl World {
     /// Lays siege to a machine for a while, if it listens.
@@ -47,7 +47,7 @@ async fn siege(env: env::Env, info: BootInfo, door: SocketAddr, lasts: Duration)
         let endpoint = endpoint.clone();
         tasks.spawn(async move {
             loop {
-                let _ = endpoint.dial(&door.to_string(), None, Pace::Idle, PATIENCE).await;
+                let _ = endpoint.dial(&door.to_string(), None, Pace::Idle, TIMEOUT).await;
             }
         });
     }

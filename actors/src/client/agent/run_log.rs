@@ -72,7 +72,7 @@ pub struct Outlook {
 pub(in crate::client) struct Owed {
     pub actions: Vec<String>,
     /// How long each may take.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 /// All of it.

@@ -59,7 +59,7 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<PolicyRun, RepoError> {
         let _turn = self.take_turn(&request, &progress, &cancel).await?;
-        let configuration = self.configure_patiently(&request.stamina, &progress, &cancel).await?;
+        let configuration = self.configure_with_retries(&request.stamina, &progress, &cancel).await?;
         let (env, values) = (self.env.clone(), configuration.followed.with(&request.overrides).resolve().values());
         let is_plain = request.overrides.is_empty() && request.rules == repo::Rules::default();
         let mut finished = Finished::at(env.clock.now());
@@ -161,7 +161,7 @@ impl Client {
         // A full disk must not keep a machine from being backed up.
         let _ = RunLog::change(&env, |log| log.owed = owed(&values)).await;
         for name in &values.before {
-            let action = Action { name, variables: &[], input: &[], patience: values.action_timeout };
+            let action = Action { name, variables: &[], input: &[], timeout: values.action_timeout };
             let done = cancel.run_until_cancelled(env.host.run(action)).await;
             done.ok_or_else(|| failed(RepoError::cancelled()))?
                 .map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))?;
@@ -214,7 +214,7 @@ pub(in crate::client) async fn settle(env: &Env) -> bool {
 }
 
 fn owed(values: &Values) -> Owed {
-    Owed { actions: values.after.clone(), patience: values.action_timeout }
+    Owed { actions: values.after.clone(), timeout: values.action_timeout }
 }
 
 /// Runs all of these, whatever comes of each.
@@ -222,7 +222,7 @@ async fn act_after(env: &Env, owed: &Owed, made: Option<&Outcome>, finished: &mu
     let mut variables = vec![("NUTHATCH_RESULT", if made.is_some() { "stored" } else { "failed" }.to_owned())];
     variables.extend(made.map(|made| ("NUTHATCH_SNAPSHOT", made.snapshot.to_string())));
     for name in &owed.actions {
-        let action = Action { name, variables: &variables, input: &[], patience: owed.patience };
+        let action = Action { name, variables: &variables, input: &[], timeout: owed.timeout };
         if let Err(why) = env.host.run(action).await {
             tracing::warn!("{why}");
             finished.fail(Cause::AFTER, &why);

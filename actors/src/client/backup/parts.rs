@@ -122,7 +122,7 @@ impl Standstill {
         waiting: Option<String>,
         now: Duration,
         moved: u64,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<bool, RepoError> {
         let Some(what) = waiting else {
             self.since = None;
@@ -130,7 +130,7 @@ impl Standstill {
         };
         let began = self.since.filter(|(_, before)| *before == moved).map_or(now, |(began, _)| began);
         self.since = Some((began, moved));
-        if now.saturating_sub(began) < patience { Ok(true) } else { Err(RepoError::new(Kind::Retry, what)) }
+        if now.saturating_sub(began) < timeout { Ok(true) } else { Err(RepoError::new(Kind::Retry, what)) }
     }
 }
 
@@ -216,9 +216,9 @@ mod tests {
 
     #[test]
     fn no_number_of_leases_makes_it_wait_longer_than_it_may() {
-        let (mut standstill, patience) = (Standstill::default(), 12 * 60 * MINUTE);
+        let (mut standstill, timeout) = (Standstill::default(), 12 * 60 * MINUTE);
         let mut ends = |hours: u32, moved| {
-            let done = standstill.check(Some("the storage is full".into()), hours * 60 * MINUTE, moved, patience);
+            let done = standstill.check(Some("the storage is full".into()), hours * 60 * MINUTE, moved, timeout);
             done.map_err(|error| (error.kind, error.message))
         };
         for hours in [2, 4, 6, 13] {
@@ -228,8 +228,8 @@ mod tests {
         assert_eq!(ends(14, 2), Ok(true));
         assert_eq!(ends(25, 2), Ok(true));
         assert_eq!(ends(26, 2), Err((Kind::Retry, "the storage is full".into())));
-        assert_eq!(standstill.check(None, 99 * 60 * MINUTE, 2, patience).ok(), Some(false));
-        assert_eq!(standstill.check(Some("again".into()), 99 * 60 * MINUTE, 2, patience).ok(), Some(true));
+        assert_eq!(standstill.check(None, 99 * 60 * MINUTE, 2, timeout).ok(), Some(false));
+        assert_eq!(standstill.check(Some("again".into()), 99 * 60 * MINUTE, 2, timeout).ok(), Some(true));
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub struct BackupRequest {
     /// How much it may use.
     pub means: JobLimits,
     /// How it bears what comes in its way.
-    pub stamina: Stamina,
+    pub stamina: RetryPolicy,
     /// What a person says for this run in the place of the policy.
     pub overrides: Layer,
 }
@@ -59,25 +59,25 @@ impl BackupRequest {
 
 /// How a backup bears what comes in its way.
 #[derive(Debug, Clone)]
-pub struct Stamina {
+pub struct RetryPolicy {
     /// Who backs up, for someone else who wants to: `process 4711`.
     pub me: String,
     /// What to do if someone else does.
     pub contention: Contention,
     /// How long it waits for a storage, or orchestrators, that do not answer.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// After what time it commits what it has, as a part, and goes on with the next.
     pub part_after: Duration,
     /// The same, by bytes read.
     pub part_bytes: u64,
 }
 
-impl Default for Stamina {
+impl Default for RetryPolicy {
     fn default() -> Self {
         Self {
             me: "a process".into(),
             contention: Contention::Refuse,
-            patience: Duration::from_secs(3600),
+            timeout: Duration::from_secs(3600),
             // A lease is open for two hours; half of one more is for what is on its way.
             part_after: Duration::from_secs(45 * 60),
             part_bytes: u64::MAX,
@@ -130,7 +130,7 @@ impl Client {
         let started = env.clock.now();
         let mut moves = 0;
         loop {
-            let configuration = self.configure_patiently(&stamina, &progress, &cancel).await?;
+            let configuration = self.configure_with_retries(&stamina, &progress, &cancel).await?;
             if self.welcome.generation() < configuration.domain.generation {
                 tracing::warn!(
                     "this machine does not have its domain's newest secret and is backing up with an older one: ask \
@@ -167,7 +167,7 @@ impl Client {
                 moves += 1;
                 continue;
             }
-            run.report(damage::BRIEF_PATIENCE).await;
+            run.report(damage::BRIEF_TIMEOUT).await;
             drop(run);
             if let Ok(outcome) = &done {
                 self.renew_shares(&outcome.snapshot).await;
@@ -204,15 +204,15 @@ impl Client {
 
     /// What this works by. Who waits for other backups waits for orchestrators as well: a machine
     /// may wake up before its network.
-    pub(in crate::client) async fn configure_patiently(
+    pub(in crate::client) async fn configure_with_retries(
         &mut self,
-        stamina: &Stamina,
+        stamina: &RetryPolicy,
         progress: &Progress,
         cancel: &CancellationToken,
     ) -> Result<Configuration, RepoError> {
         let clock = self.env.clock.clone();
-        let patience = if stamina.contention == Contention::Wait { stamina.patience } else { Duration::ZERO };
-        let give_up = clock.monotonic() + patience;
+        let timeout = if stamina.contention == Contention::Wait { stamina.timeout } else { Duration::ZERO };
+        let give_up = clock.monotonic() + timeout;
         loop {
             match self.configure().await {
                 Err(failure) if failure.code == Code::Retry && clock.monotonic() < give_up => {

@@ -91,7 +91,7 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
                 let redemption =
                     Redemption { cluster, token, keys, authority, name, exporter, more: Default::default() };
                 let redemption = Signed::new(signer, sign::REDEMPTION, codec::encode(&redemption));
-                peer.call(wire::Redeem { redemption }, crate::client::REDEEM_PATIENCE).await
+                peer.call(wire::Redeem { redemption }, crate::client::REDEEM_TIMEOUT).await
             }
         })
         .await
@@ -108,7 +108,7 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
 
     if profile.welcome.is_none() {
         let welcome = link.exchange(|peer| async move {
-            let released = peer.call(wire::Release { token: token.id() }, crate::client::REDEEM_PATIENCE).await?;
+            let released = peer.call(wire::Release { token: token.id() }, crate::client::REDEEM_TIMEOUT).await?;
             // One orchestrator that gives out a wrong value must not keep us out.
             // Nor one that names another domain than the token is for.
             let opened = token.open_welcome(&released.value, &enrollment.domain, &released.terms.welcome);

@@ -19,14 +19,14 @@ use protocol::{
 
 use super::{clone_detection::Memory, profile::MachineKeys};
 use crate::{
-    client::{Profile, REDEEM_PATIENCE, REMEDY, any_port, backup::lock, configuration::Configuration},
+    client::{Profile, REDEEM_TIMEOUT, REMEDY, any_port, backup::lock, configuration::Configuration},
     identity::Identity,
     net::{Endpoint, Link, Pace, Trust},
 };
 
 /// How long orchestrators are looked for, how long one may take to answer a dial, and how long to wait between rounds.
-const PATIENCE: Duration = Duration::from_secs(15);
-const DIAL_PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(15);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// A client whose place can be taken. Nothing was changed yet.
@@ -48,7 +48,7 @@ impl Recovery {
         let all: Vec<String> = all.flat_map(|address| addresses::each(address)).map(str::to_owned).collect();
         let identity = Identity::of_client(env.rng.array(), env.rng.array());
         let endpoint = Endpoint::bind(env, &identity, any_port(&all), false)?;
-        let give_up = env.clock.monotonic() + PATIENCE;
+        let give_up = env.clock.monotonic() + TIMEOUT;
         let found = 'rounds: loop {
             let mut failures = Vec::new();
             for address in &all {
@@ -86,9 +86,9 @@ impl Recovery {
     }
 
     async fn ask(endpoint: &Endpoint, address: &str, words: &KitWords, known: Option<&Trust>) -> Result<Self, Failure> {
-        let (kit, peer) = (words.kit(), endpoint.dial(address, None, Pace::Busy, DIAL_PATIENCE).await?);
+        let (kit, peer) = (words.kit(), endpoint.dial(address, None, Pace::Busy, DIAL_TIMEOUT).await?);
         let proof = KitProof { client: words.beginning(), exporter: peer.exporter(wire::KIT_EXPORTER)? };
-        let found = peer.call(wire::FindClient { proof: kit.sign(sign::KIT_PROOF, &proof) }, REDEEM_PATIENCE).await;
+        let found = peer.call(wire::FindClient { proof: kit.sign(sign::KIT_PROOF, &proof) }, REDEEM_TIMEOUT).await;
         peer.close();
         Self::of(words, *found?, address, known).map_err(|failure| Failure::retry(format!("{address}: {failure}")))
     }

@@ -59,7 +59,7 @@ impl Guest {
         let excerpt = token.open(&share.sealed).map_err(Failure::from)?;
         let (domain, trusting) = (excerpt.commit.domain, &link);
         let fetched = link.exchange(|peer| async move {
-            let signed = peer.call(wire::Configure {}, configuration::PATIENCE).await?;
+            let signed = peer.call(wire::Configure {}, configuration::TIMEOUT).await?;
             let read = Configuration::read(signed, &trusting.trust(), &domain);
             let mut configuration = read.map_err(|failure| Failure::retry(failure.message))?;
             Ok((configuration.ask_secrets(&peer).await?, configuration))

@@ -37,7 +37,7 @@ use crate::consensus::{
 /// Bytes that go at once, and how long they may take: a link of half a megabit a second is enough, also
 /// for the heartbeats beside them.
 const PIECE_BYTES: usize = 128 << 10;
-const PIECE_PATIENCE: Duration = Duration::from_secs(12);
+const PIECE_TIMEOUT: Duration = Duration::from_secs(12);
 /// How often a piece is sent that gets no answer.
 const PIECE_TRIES: usize = 5;
 /// Hashes in one answer: as many bytes as a piece has.
@@ -49,11 +49,11 @@ const PART_BYTES_MAX: usize = 64 << 20;
 /// Parts that are looked at without a pause.
 const LOOKED_AT_MAX: usize = 256;
 /// How long a voter may take to look through a large ledger, or to write it to its disk, and how often it is asked.
-const WORK_PATIENCE: Duration = Duration::from_secs(600);
+const WORK_TIMEOUT: Duration = Duration::from_secs(600);
 const WORK_PAUSE: Duration = Duration::from_millis(200);
 /// openraft sends no heartbeats to a voter that an image is on its way to.
 const HEARTBEAT: Duration = Duration::from_millis(consensus::HEARTBEAT_MS);
-const HEARTBEAT_PATIENCE: Duration = Duration::from_secs(5);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One message to the voter.
 #[derive(Serialize, Deserialize)]
@@ -146,9 +146,9 @@ impl Route {
 
     /// Asks until the voter has done what it is asked for. Its connection may end while its disk is busy.
     async fn await_work(&self, message: &Message) -> Asked {
-        let done = tokio::time::timeout(WORK_PATIENCE, async {
+        let done = tokio::time::timeout(WORK_TIMEOUT, async {
             loop {
-                match self.send(message, PIECE_PATIENCE).await {
+                match self.send(message, PIECE_TIMEOUT).await {
                     Ok(Answer::Taken) | Err(RPCError::Unreachable(_)) => self.network.clocks.sleep(WORK_PAUSE).await,
                     answer => return answer,
                 }
@@ -161,12 +161,12 @@ impl Route {
 
     async fn ask(&self, message: Message) -> Asked {
         for _ in 1..PIECE_TRIES {
-            match self.send(&message, PIECE_PATIENCE).await {
+            match self.send(&message, PIECE_TIMEOUT).await {
                 Err(RPCError::Unreachable(_)) => self.network.clocks.sleep(super::BACKOFF).await,
                 answer => return answer,
             }
         }
-        self.send(&message, PIECE_PATIENCE).await
+        self.send(&message, PIECE_TIMEOUT).await
     }
 
     /// Tells a voter who leads, for as long as this is polled.
@@ -175,7 +175,7 @@ impl Route {
             let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
             // Whether it is heard shows in what is sent beside it.
             let _: Appended =
-                self.send::<AppendEntriesResponse<u64>, _>(&Message::Append(heartbeat), HEARTBEAT_PATIENCE).await;
+                self.send::<AppendEntriesResponse<u64>, _>(&Message::Append(heartbeat), HEARTBEAT_TIMEOUT).await;
             self.network.clocks.sleep(HEARTBEAT).await;
         }
     }

@@ -18,7 +18,7 @@ use protocol::{
 use quinn::Connection;
 use tokio::{sync::watch, task::AbortHandle};
 
-use super::{DIAL_PATIENCE, Dial, Peers};
+use super::{DIAL_TIMEOUT, Dial, Peers};
 use crate::net::{Endpoint, Pace, Peer, tls::ProcessId};
 
 /// The time that a process has to show that it is still running.
@@ -40,7 +40,7 @@ impl Process {
 
     /// Connects to this process. Returns nothing if another one, or none, answers at its address.
     async fn dial(self, endpoint: &Endpoint, key: PublicKey) -> Option<Peer> {
-        let peer = endpoint.dial(&self.address.to_string(), Some(key), Pace::Busy, DIAL_PATIENCE).await.ok()?;
+        let peer = endpoint.dial(&self.address.to_string(), Some(key), Pace::Busy, DIAL_TIMEOUT).await.ok()?;
         (ProcessId::of(peer.connection()) == self.id).then_some(peer)
     }
 }

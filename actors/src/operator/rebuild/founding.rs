@@ -26,7 +26,7 @@ use crate::{
     client::any_port,
     identity::Identity,
     net::{Endpoint, Pace, Trust},
-    operator::{Candidate, Operator, PATIENCE, PAUSE, Roster, adopt_one, batches, meet, names_the_same},
+    operator::{Candidate, Operator, PAUSE, Roster, TIMEOUT, adopt_one, batches, meet, names_the_same},
 };
 
 /// Bytes of pieces in one command: far enough below `limits::ENTRY_BYTES_MAX`.
@@ -34,7 +34,7 @@ const IMPORT_BYTES: usize = 128 << 10;
 /// Incarnations that one rebuild begins: more are not its own.
 const BEGINNINGS_MAX: usize = 3;
 /// How long a new log may take to come to the level of the lost one.
-const LEVEL_PATIENCE: Duration = Duration::from_secs(60);
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Secrets that are sealed and handed over at once.
 const SECRETS_AT_ONCE: usize = 32;
 
@@ -170,7 +170,7 @@ impl Remains {
 
     /// Waits until the new log may have what the lost one had.
     async fn await_level(&self, operator: &Operator) -> Result<(), Failure> {
-        let give_up = operator.env.clock.monotonic() + LEVEL_PATIENCE;
+        let give_up = operator.env.clock.monotonic() + LEVEL_TIMEOUT;
         while self.level >= levels::KEYS_CHANGE && operator.call(wire::Speak {}).await?.active < Some(self.level) {
             if operator.env.clock.monotonic() >= give_up {
                 return Err(Failure::retry(format!(
@@ -257,12 +257,12 @@ pub async fn survivor(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<
     let identity = Identity::of_operator(admin_seed);
     let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?.of_person();
     let looks = trust.addresses.iter().map(|address| async {
-        let peer = endpoint.dial(address, None, Pace::Busy, PATIENCE).await.ok()?;
-        let at_work = match peer.call(wire::Inspect {}, PATIENCE).await {
+        let peer = endpoint.dial(address, None, Pace::Busy, TIMEOUT).await.ok()?;
+        let at_work = match peer.call(wire::Inspect {}, TIMEOUT).await {
             Ok(seen) => seen.readiness == wire::Readiness::Open && !seen.importing,
             // Who has nothing but the root key is no admin to it.
             Err(refusal) if matches!(refusal.code, Code::Denied | Code::Retry) => {
-                let shown = peer.call(wire::Hello { agent: crate::AGENT.into() }, PATIENCE).await;
+                let shown = peer.call(wire::Hello { agent: crate::AGENT.into() }, TIMEOUT).await;
                 let shown = shown.ok().and_then(|welcome| Record::open(welcome.keyset?, &trust.cluster()).ok());
                 let is_stranger = |keyset: &Keyset| keyset.admins.iter().all(|admin| admin.key != identity.key());
                 shown.is_some_and(|record| record.keyset_under(&trust.root).is_some_and(is_stranger))

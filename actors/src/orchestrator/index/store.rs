@@ -27,7 +27,7 @@ use protocol::{
 
 use crate::{
     consensus::{Log, unexpected},
-    damage::scrub::{PATIENCE, Verdict},
+    damage::scrub::{TIMEOUT, Verdict},
     orchestrator::context::Context,
 };
 
@@ -222,7 +222,7 @@ impl DomainStore {
     /// Reads an object whole, and checks that its bytes are those of its name.
     pub async fn read(&self, key: ObjectKey) -> Result<Read, Failure> {
         let path = key.to_string();
-        let read = tokio::time::timeout(PATIENCE, self.objects.get(&path, limits::OBJECT_BYTES_MAX)).await;
+        let read = tokio::time::timeout(TIMEOUT, self.objects.get(&path, limits::OBJECT_BYTES_MAX)).await;
         let bytes = match read.map_err(|_| Failure::retry(format!("the storage timed out reading {key}")))? {
             Ok(bytes) => {
                 self.context.scrubber.was_read(&key);

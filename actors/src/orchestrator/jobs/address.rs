@@ -34,7 +34,7 @@ const ROUNDS_AFTER_TROUBLE: u32 = 20;
 /// Words of each that are looked at.
 const WORDS: usize = 8;
 /// How long a storage may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts it.
 pub async fn start(context: Context, supervisor: &ActorCell) -> Result<(), ractor::SpawnErr> {
@@ -100,7 +100,7 @@ impl Work {
             keyset.orchestrators.iter().find(|node| node.id() == self.context.me)?.address.clone()
         };
         for address in control::network::addresses::each(&named) {
-            let led = tokio::time::timeout(PATIENCE, self.context.env.net.resolve(address)).await;
+            let led = tokio::time::timeout(TIMEOUT, self.context.env.net.resolve(address)).await;
             if led.is_ok_and(|led| led.is_ok_and(|led| led.contains(&own))) {
                 return Some(address.to_owned());
             }
@@ -130,7 +130,7 @@ impl Work {
             if self.left.contains(&(storage, *record.hash())) {
                 continue;
             }
-            match tokio::time::timeout(PATIENCE, store.put_new(&path, bytes.clone())).await {
+            match tokio::time::timeout(TIMEOUT, store.put_new(&path, bytes.clone())).await {
                 // The same name has the same bytes.
                 Ok(Ok(()) | Err(StoreError::Exists { .. })) => _ = self.left.insert((storage, *record.hash())),
                 _ => self.pause = ROUNDS_AFTER_TROUBLE,
@@ -144,7 +144,7 @@ impl Work {
         let mut found: Vec<SignedRecord> = Vec::new();
         for (_, store) in self.stores() {
             for other in &others {
-                let newest = tokio::time::timeout(PATIENCE, newest(&*store, other)).await;
+                let newest = tokio::time::timeout(TIMEOUT, newest(&*store, other)).await;
                 found.extend(newest.ok().and_then(Result::ok).unwrap_or_default());
             }
         }

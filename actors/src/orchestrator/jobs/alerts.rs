@@ -35,7 +35,7 @@ const AT_ONCE: usize = 500;
 /// How long an orchestrator may be gone: it may be restarting.
 const DOWN: Duration = Duration::from_secs(60);
 /// How long a target may take, and how long one that fails is left alone at first and at most.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE_FIRST: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// Tags that one alert names.
@@ -316,7 +316,7 @@ impl Watch {
 
     async fn send(&self, channel: &Channel, id: String, alerts: Vec<Alert>) -> Result<(), String> {
         let notice = Notice { id, cluster: self.cluster(), alerts };
-        let sent = tokio::time::timeout(PATIENCE, self.context.env.notifier.send(channel, &notice)).await;
+        let sent = tokio::time::timeout(TIMEOUT, self.context.env.notifier.send(channel, &notice)).await;
         sent.map_err(|_| "the request timed out")?
     }
 }

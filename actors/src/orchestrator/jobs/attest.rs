@@ -35,7 +35,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// How long a client is left alone after what could not be looked at, at least.
 const REST: Duration = Duration::from_secs(60);
 /// How long one look may take.
-const PATIENCE: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 /// After so long what was found is told, and the rest has another turn.
 const TURN: Duration = Duration::from_secs(600);
 /// After so many snapshots that still lack something, others are not looked at again.
@@ -121,7 +121,7 @@ impl Actor for Attests {
         state.tasks.spawn(async move {
             let next = match next {
                 Some(whose) => {
-                    let look = tokio::time::timeout(PATIENCE, work.look(&whose.0, &whose.1)).await;
+                    let look = tokio::time::timeout(TIMEOUT, work.look(&whose.0, &whose.1)).await;
                     let done = look.unwrap_or_else(|_| Err(Failure::retry("the check timed out")));
                     Message::Done(whose, clock.monotonic().saturating_sub(now), done)
                 }

@@ -3,7 +3,7 @@
 use control::access::tokens;
 use protocol::{failure::Failure, ids::NodeId};
 
-use crate::{net::PASS_ON_PATIENCE, orchestrator::context::Context};
+use crate::{net::PASS_ON_TIMEOUT, orchestrator::context::Context};
 
 /// Erases release values that nobody needs any more.
 pub async fn sweep(context: &Context) -> Result<(), Failure> {
@@ -17,7 +17,7 @@ pub async fn hand_over(context: &Context, to: NodeId) -> Result<(), Failure> {
     for release in context.release_values.all()? {
         let is_over = tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), &release.token);
         if !is_over {
-            context.peers.call(to, release, PASS_ON_PATIENCE).await?;
+            context.peers.call(to, release, PASS_ON_TIMEOUT).await?;
         }
     }
     Ok(())

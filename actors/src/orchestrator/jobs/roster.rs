@@ -16,7 +16,7 @@ use protocol::{
 };
 
 use crate::{
-    net::PASS_ON_PATIENCE,
+    net::PASS_ON_TIMEOUT,
     orchestrator::{context::Context, secrets::box_for},
 };
 
@@ -56,7 +56,7 @@ async fn answering(context: &Context) -> BTreeSet<NodeId> {
 /// What the others say that they speak, as far as they answer.
 async fn speeches(context: &Context) -> Vec<(NodeId, wire::SupportedVersions)> {
     let calls = context.peers.others().into_iter().map(|other| async move {
-        let answer = context.peers.call(other.id(), wire::Speak {}, PASS_ON_PATIENCE).await;
+        let answer = context.peers.call(other.id(), wire::Speak {}, PASS_ON_TIMEOUT).await;
         answer.ok().map(|speech| (other.id(), speech))
     });
     futures_util::future::join_all(calls).await.into_iter().flatten().collect()
@@ -104,13 +104,13 @@ pub async fn ask_for_keyset(context: &Context) -> Result<(), Failure> {
     let adopt = || wire::Adopt { keyset: own.signed().clone(), root, proof: Hash::default() };
     let asked = context.peers.others().into_iter().map(|other| async move {
         let hello = wire::Hello { agent: crate::AGENT.into() };
-        let shown = context.peers.call(other.id(), hello, PASS_ON_PATIENCE).await.ok()?.keyset?;
+        let shown = context.peers.call(other.id(), hello, PASS_ON_TIMEOUT).await.ok()?.keyset?;
         let shown = context.records.set().read().open(shown).ok()?;
         Some((other.id(), shown)).filter(|(_, shown)| matches!(shown.payload(), Payload::Keyset(_)))
     });
     let shown: Vec<_> = futures_util::future::join_all(asked).await.into_iter().flatten().collect();
     let late = shown.iter().filter(|(_, shown)| shown.version() < own.version());
-    let told = late.map(|(node, _)| context.peers.call(*node, adopt(), PASS_ON_PATIENCE));
+    let told = late.map(|(node, _)| context.peers.call(*node, adopt(), PASS_ON_TIMEOUT));
     futures_util::future::join_all(told).await;
     let newer: Vec<Record> =
         shown.into_iter().map(|(_, shown)| shown).filter(|shown| shown.version() > own.version()).collect();

@@ -21,10 +21,10 @@ use super::Records;
 use crate::net::Peers;
 
 /// How long one call of the comparison may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a frame full of records may take: with `limits::RECORDS_BYTES_MAX` it asks
 /// for 70 KiB a second.
-const RECORDS_PATIENCE: Duration = Duration::from_secs(30);
+const RECORDS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An exchange of records with a peer.
 pub struct Exchange {
@@ -47,7 +47,7 @@ impl Exchange {
         loop {
             let asked = session.ask(self.records.set().read().by_hash());
             let Some(probes) = asked else { return Ok(()) };
-            let parts = self.peers.call(self.peer, wire::Reconcile { probes }, PATIENCE).await?;
+            let parts = self.peers.call(self.peer, wire::Reconcile { probes }, TIMEOUT).await?;
             let found = session.take(self.records.set().read().by_hash(), parts)?;
             self.fetch(found.lacking).await?;
             self.push(found.surplus).await?;
@@ -59,7 +59,7 @@ impl Exchange {
         while !rest.is_empty() {
             let asked = &rest[..rest.len().min(limits::RECORDS_PER_FRAME_MAX)];
             let call = wire::Fetch { hashes: asked.to_vec() };
-            let mut given = self.peers.call(self.peer, call, RECORDS_PATIENCE).await?;
+            let mut given = self.peers.call(self.peer, call, RECORDS_TIMEOUT).await?;
             rest = &rest[served(asked, given.last().map(SignedRecord::hash))..];
             // What was not asked for is of no use: it may be anything.
             given.retain(|signed| asked.contains(&signed.hash()));
@@ -77,7 +77,7 @@ impl Exchange {
             };
             rest = &rest[served(rest, records.last().map(SignedRecord::hash))..];
             if !records.is_empty() {
-                self.peers.call(self.peer, wire::Push { records }, RECORDS_PATIENCE).await?;
+                self.peers.call(self.peer, wire::Push { records }, RECORDS_TIMEOUT).await?;
             }
         }
         Ok(())

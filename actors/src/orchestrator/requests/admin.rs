@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// How long a storage may take to tell of its marker: less than whoever asks waits.
-const STORAGE_PATIENCE: Duration = Duration::from_secs(3);
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Storages that are looked at together.
 const STORAGES_AT_A_TIME: usize = 16;
 /// Targets that a status names as not reached.
@@ -200,7 +200,7 @@ pub async fn with_full_storages(context: &Context, mut inspection: wire::Inspect
         store.is_full().await.ok()?.then_some(storage.name)
     });
     let checks = stream::iter(checks).buffer_unordered(STORAGES_AT_A_TIME);
-    let full: Vec<_> = checks.take_until(context.env.clock.sleep(STORAGE_PATIENCE)).collect().await;
+    let full: Vec<_> = checks.take_until(context.env.clock.sleep(STORAGE_TIMEOUT)).collect().await;
     backup.full.extend(full.into_iter().flatten());
     backup.full.sort();
     backup.full.dedup();
@@ -228,7 +228,7 @@ pub async fn examine(context: &Context) -> wire::NodeDiagnostics {
 /// Asks a storage for its marker. What went wrong, for a person.
 async fn reach(context: &Context, repository: &RepositoryId) -> Result<(), String> {
     let store = context.secrets.marked(repository).map_err(|failure| failure.message)?;
-    match tokio::time::timeout(STORAGE_PATIENCE, store.marker()).await {
+    match tokio::time::timeout(STORAGE_TIMEOUT, store.marker()).await {
         Ok(Ok(Marker::Missing)) => {
             Err("its marker is missing: check that its disk is mounted and that the bucket is right. If its data is \
                  permanently lost, run `nuthatch storage add` with --start-over"

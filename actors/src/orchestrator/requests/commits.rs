@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// How long the storage may take: well below what the caller waits for its commit.
-const FETCH_PATIENCE: Duration = Duration::from_secs(4);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
 const FETCH_ATTEMPTS: u32 = 3;
 /// Commit objects that are read at the same time.
 const AT_ONCE: usize = 8;
@@ -105,7 +105,7 @@ fn check_lease(context: &Context, client: &ClientId, call: &wire::Commit) -> Res
 async fn ask<T, A: Future<Output = Result<T, StoreError>>>(request: impl Fn() -> A) -> Result<T, Failure> {
     let mut last = Failure::retry("the storage timed out");
     for _ in 0..FETCH_ATTEMPTS {
-        match tokio::time::timeout(FETCH_PATIENCE, request()).await {
+        match tokio::time::timeout(FETCH_TIMEOUT, request()).await {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(StoreError::NotFound { .. })) => return Err(gone()),
             Ok(Err(error)) => last = Failure::retry(format!("cannot read the commit object: {error}")),

@@ -53,7 +53,7 @@ pub async fn watch(
     let mut fleet = context.configurations.follow_fleet();
     // Half of the patience, and a part of the rest: clients that were told something at
     // the same moment do not all come back at the same moment.
-    let half = caller.incoming.patience.saturating_sub(MARGIN) / 2;
+    let half = caller.incoming.timeout.saturating_sub(MARGIN) / 2;
     let wait = half + context.env.rng.part_of(half);
     let news = async {
         loop {

@@ -21,9 +21,9 @@ use crate::orchestrator::{
 };
 
 /// How long a person waits to hear that this orchestrator has no majority: another may have.
-const MAJORITY_PATIENCE: Duration = Duration::from_secs(2);
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Less than who asks waits.
-const TEST_PATIENCE: Duration = Duration::from_secs(25);
+const TEST_TIMEOUT: Duration = Duration::from_secs(25);
 /// How old a report may be that is not decided again when a client says the same.
 const REPORT_SECS: u64 = 5 * 3600;
 /// Clients that are named for one order.
@@ -31,7 +31,7 @@ const NAMED_MAX: usize = 50;
 
 /// What the next change of the policies begins with.
 pub async fn policies(context: &Context) -> Result<wire::PolicyBase, Failure> {
-    let synced = tokio::time::timeout(MAJORITY_PATIENCE, context.log.sync()).await;
+    let synced = tokio::time::timeout(MAJORITY_TIMEOUT, context.log.sync()).await;
     synced.map_err(|_| Failure::retry("this orchestrator cannot reach a quorum"))??;
     let decided = context.serve_decided().await?.map(|index| index.hash());
     let index = context.records.set().read().winner(&Subject::Policies).map(|record| record.signed().clone());
@@ -151,6 +151,6 @@ pub async fn test_alert(context: &Context, call: &wire::TestAlert) -> Result<(),
     let alert = Alert { condition, entry: since.0, since, over: None, told: Vec::new() };
     let (id, is_heartbeat) = (alert.id(), matches!(channel, Channel::Heartbeat { .. }));
     let notice = Notice { id, cluster, alerts: if is_heartbeat { Vec::new() } else { vec![alert] } };
-    let sent = tokio::time::timeout(TEST_PATIENCE, context.env.notifier.send(&channel, &notice)).await;
+    let sent = tokio::time::timeout(TEST_TIMEOUT, context.env.notifier.send(&channel, &notice)).await;
     sent.unwrap_or_else(|_| Err("the request timed out".into())).map_err(Failure::invalid)
 }

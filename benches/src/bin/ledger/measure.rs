@@ -47,7 +47,7 @@ struct Stage {
     nodes: Nodes,
     operator: Operator,
     backups: Backups,
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// Everything, one step after the other.
@@ -64,8 +64,8 @@ pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Res
     let storage = nodes.storage(RepositoryId([0; 16]));
     let store = env.storages.store(&storage, &credential());
     let store = store.map_err(|error| Trouble(format!("the storage cannot be used: {error}")))?;
-    let patience = Duration::from_secs(60 * arguments.minutes);
-    let mut stage = Stage { nodes, operator, backups: Backups::new(store, root), patience };
+    let timeout = Duration::from_secs(60 * arguments.minutes);
+    let mut stage = Stage { nodes, operator, backups: Backups::new(store, root), timeout };
 
     let (before, fleet) = stage.small_backup(&cluster, arguments).await?;
     let author = Identity::load_or_create(&disk(&stage.nodes, NAMES[0])?, &*env.rng)?;
@@ -115,8 +115,7 @@ pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Res
     let idle = after.cpu.saturating_sub(before.cpu).as_secs_f64() / began.elapsed().as_secs_f64();
     let (image, log) = stage.files(&leader)?;
     eprintln!("backing up {} times", arguments.backups);
-    let Written { bytes, entries } =
-        back_up((&stage.nodes, &stage.operator), work, arguments.backups, patience).await?;
+    let Written { bytes, entries } = back_up((&stage.nodes, &stage.operator), work, arguments.backups, timeout).await?;
     let written = bytes.checked_div(entries).unwrap_or_default();
     eprintln!("backing up {SMALL_BACKUPS} times in a small cluster");
     let entries = entries_for_a_backup(nuthatch, &work.join("small")).await?;
@@ -194,34 +193,34 @@ async fn back_up(
     (nodes, operator): (&Nodes, &Operator),
     work: &Path,
     count: u64,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Written, Trouble> {
     let machines: Vec<String> = (0..count.div_ceil(BACKUPS_EACH)).map(|number| format!("client-{number}")).collect();
     let uses = machines.len().to_string();
-    let made = operator.run(&words(&["token", "create", "--domain", "fleet", "--uses", &uses]), patience).await?;
+    let made = operator.run(&words(&["token", "create", "--domain", "fleet", "--uses", &uses]), timeout).await?;
     let token = benches::node::write(work, "token", made.said["token"].as_str().unwrap_or_default())?;
     for machine in &machines {
         let enroll = words(&["enroll", "--name", machine, "--token-file", &token.display().to_string()]);
-        operator.run_client(machine, &enroll, patience).await?;
+        operator.run_client(machine, &enroll, timeout).await?;
     }
     let source = work.join("source");
     fs::create_dir_all(&source).map_err(|error| Trouble::about("make", &source, &error))?;
     let create = words(&["snapshot", "create", &source.display().to_string()]);
-    let (began, before) = (applied(operator, patience).await?, read_all(&nodes.orchestrators())?);
+    let (began, before) = (applied(operator, timeout).await?, read_all(&nodes.orchestrators())?);
     for (number, machine) in (0..count).zip(machines.iter().cycle()) {
         benches::node::write(&source, "file", &number.to_string())?;
-        operator.run_client(machine, &create, patience).await?;
+        operator.run_client(machine, &create, timeout).await?;
     }
     // The last are published and looked at.
     tokio::time::sleep(SETTLE).await;
-    let (ended, after) = (applied(operator, patience).await?, read_all(&nodes.orchestrators())?);
+    let (ended, after) = (applied(operator, timeout).await?, read_all(&nodes.orchestrators())?);
     let bytes = after.written.saturating_sub(before.written) / NAMES.len() as u64;
     Ok(Written { bytes, entries: ended.saturating_sub(began) })
 }
 
 /// Up to which entry of the log the orchestrators are.
-async fn applied(operator: &Operator, patience: Duration) -> Result<u64, Trouble> {
-    let done = operator.run(&words(&["cluster", "status"]), patience).await?;
+async fn applied(operator: &Operator, timeout: Duration) -> Result<u64, Trouble> {
+    let done = operator.run(&words(&["cluster", "status"]), timeout).await?;
     let nodes = done.said["orchestrators"].as_array().cloned().unwrap_or_default();
     Ok(nodes.iter().filter_map(|node| node["applied"].as_u64()).max().unwrap_or_default())
 }
@@ -256,7 +255,7 @@ impl Stage {
         let mut rebuild = words(&["cluster", "rebuild", "--yes"]);
         rebuild.extend(place(&self.nodes, work));
         rebuild.extend(self.operator.root().into_iter().chain(orchestrators(&self.nodes)));
-        let done = self.operator.run(&rebuild, self.patience).await?;
+        let done = self.operator.run(&rebuild, self.timeout).await?;
         if (&done.said["clients"], &done.said["snapshots"]) != (&json!(fleet.clients), &json!(fleet.snapshots)) {
             return Err(Trouble(format!("the cluster began again with something else: {}", done.said)));
         }
@@ -267,7 +266,7 @@ impl Stage {
     async fn await_backup(&self, fleet: &Fleet) -> Result<Step, Trouble> {
         eprintln!("waiting for the next backup");
         let began = Instant::now();
-        while began.elapsed() < self.patience {
+        while began.elapsed() < self.timeout {
             if let Some(Found { head, bytes }) = self.backups.newest(REBUILT).await?
                 && (head.clients, head.snapshots) == (fleet.clients, fleet.snapshots)
             {
@@ -290,7 +289,7 @@ impl Stage {
 
     /// Asks for the status. How long it took, and who leads.
     async fn status(&self) -> Result<(Step, String), Trouble> {
-        let done = self.operator.run(&words(&["cluster", "status"]), self.patience).await?;
+        let done = self.operator.run(&words(&["cluster", "status"]), self.timeout).await?;
         let nodes = done.said["orchestrators"].as_array().cloned().unwrap_or_default();
         let leader = nodes.iter().find(|node| node["leader"] == true).and_then(|node| node["name"].as_str());
         let leader = leader.ok_or_else(|| Trouble(format!("nobody leads: {}", done.said)))?.to_owned();
@@ -298,7 +297,7 @@ impl Stage {
     }
 
     async fn list(&self, clients: u64) -> Result<Step, Trouble> {
-        let done = self.operator.run(&words(&["client", "list"]), self.patience).await?;
+        let done = self.operator.run(&words(&["client", "list"]), self.timeout).await?;
         let listed = done.said["clients"].as_array().map_or(0, Vec::len) as u64;
         if listed != clients {
             return Err(Trouble(format!("{listed} of {clients} clients are listed")));
@@ -310,11 +309,11 @@ impl Stage {
     async fn await_whole(&self) -> Result<(), Trouble> {
         let began = Instant::now();
         loop {
-            let (done, well) = self.operator.attempt(&words(&["cluster", "status"]), self.patience).await?;
+            let (done, well) = self.operator.attempt(&words(&["cluster", "status"]), self.timeout).await?;
             if well && is_whole(&done.said) {
                 return Ok(());
             }
-            if began.elapsed() > self.patience {
+            if began.elapsed() > self.timeout {
                 return Err(Trouble(format!("the cluster is not whole again: {}", done.said)));
             }
             tokio::time::sleep(LOOK).await;
@@ -339,7 +338,7 @@ impl Stage {
         };
         let mut add = words(&["orchestrator", "add", &named(candidate), "--replace", name, "--yes"]);
         add.extend(self.operator.root());
-        self.operator.run(&add, self.patience).await?;
+        self.operator.run(&add, self.timeout).await?;
         self.await_whole().await?;
         Ok(Step { took: began.elapsed(), peak: 0, bytes: self.resident(name)? })
     }

@@ -73,8 +73,8 @@ impl Operator {
     }
 
     /// Runs a command that has to go well in time.
-    pub async fn run(&self, words: &[String], patience: Duration) -> Result<Done, Trouble> {
-        let (done, went_well) = self.attempt(words, patience).await?;
+    pub async fn run(&self, words: &[String], timeout: Duration) -> Result<Done, Trouble> {
+        let (done, went_well) = self.attempt(words, timeout).await?;
         if !went_well {
             return Err(Trouble(format!("`nuthatch {}` failed: {}", words.join(" "), done.said)));
         }
@@ -82,8 +82,8 @@ impl Operator {
     }
 
     /// Runs a command of the client of this name, which has to go well in time.
-    pub async fn run_client(&self, name: &str, words: &[String], patience: Duration) -> Result<Done, Trouble> {
-        let (done, went_well) = self.attempt_in(words, ("--data-dir", self.work.join(name)), patience).await?;
+    pub async fn run_client(&self, name: &str, words: &[String], timeout: Duration) -> Result<Done, Trouble> {
+        let (done, went_well) = self.attempt_in(words, ("--data-dir", self.work.join(name)), timeout).await?;
         if !went_well {
             return Err(Trouble(format!("`nuthatch {}` failed: {}", words.join(" "), done.said)));
         }
@@ -91,15 +91,15 @@ impl Operator {
     }
 
     /// Runs a command, and says whether it went well.
-    pub async fn attempt(&self, words: &[String], patience: Duration) -> Result<(Done, bool), Trouble> {
-        self.attempt_in(words, ("--home", self.home()), patience).await
+    pub async fn attempt(&self, words: &[String], timeout: Duration) -> Result<(Done, bool), Trouble> {
+        self.attempt_in(words, ("--home", self.home()), timeout).await
     }
 
     async fn attempt_in(
         &self,
         words: &[String],
         (word, directory): (&str, PathBuf),
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(Done, bool), Trouble> {
         let shown = words.join(" ");
         let [said, trouble] = ["said", "trouble"].map(|name| self.work.join(name));
@@ -116,8 +116,8 @@ impl Operator {
                 break status;
             }
             peak = process::read(running.0.id()).map_or(peak, |reading| reading.peak.max(peak));
-            if began.elapsed() > patience {
-                return Err(Trouble(format!("`nuthatch {shown}` did not end within {} s", patience.as_secs())));
+            if began.elapsed() > timeout {
+                return Err(Trouble(format!("`nuthatch {shown}` did not end within {} s", timeout.as_secs())));
             }
             tokio::time::sleep(LOOK).await;
         };

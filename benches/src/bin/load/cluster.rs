@@ -25,7 +25,7 @@ use protocol::{
 
 const TOKEN_SECS: u64 = 86_400;
 /// How long a fleet that is starting may take to be connected.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(180);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(180);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// A cluster that runs.
@@ -85,7 +85,7 @@ impl Cluster {
             if connected >= u64::from(clients) {
                 return Ok(());
             }
-            if began.elapsed() > CONNECT_PATIENCE {
+            if began.elapsed() > CONNECT_TIMEOUT {
                 return Err(Trouble(format!("only {connected} of {clients} live clients are connected")));
             }
             tokio::time::sleep(PAUSE).await;

@@ -33,7 +33,7 @@ const REFRESH: Duration = Duration::from_secs(3600);
 /// Between two looks at whether clients have something.
 const LOOK: Duration = Duration::from_millis(20);
 /// How long a client may take to be connected and configured, or to hear of a change.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The fleet.
 pub struct Fleet {
@@ -67,7 +67,7 @@ impl Crew {
 /// Who has joined so far.
 struct Joining {
     began: Instant,
-    patience: Duration,
+    timeout: Duration,
     clients: u32,
     next: AtomicU32,
     done: AtomicU32,
@@ -76,7 +76,7 @@ struct Joining {
 impl Joining {
     /// Enrolls one client after the other, while there are any and there is time.
     async fn work(&self, crew: &Crew, token: &Token) -> Result<(), Trouble> {
-        while self.began.elapsed() < self.patience {
+        while self.began.elapsed() < self.timeout {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             if number >= self.clients {
                 break;
@@ -108,9 +108,9 @@ impl Fleet {
 
     /// Enrolls so many clients, `at_once` at a time, until time is up. Returns how many
     /// did: those that are to be live first.
-    pub async fn enroll(&self, token: &Token, clients: u32, at_once: u32, patience: Duration) -> Result<u32, Trouble> {
+    pub async fn enroll(&self, token: &Token, clients: u32, at_once: u32, timeout: Duration) -> Result<u32, Trouble> {
         let (began, next, done) = (Instant::now(), AtomicU32::new(0), AtomicU32::new(0));
-        let joining = Arc::new(Joining { began, patience, clients, next, done });
+        let joining = Arc::new(Joining { began, timeout, clients, next, done });
         // The first failure ends them all: they end with this set.
         let mut workers = JoinSet::new();
         for _ in 0..at_once {
@@ -160,8 +160,8 @@ impl Fleet {
                 let began = Instant::now();
                 // It keeps the versions of the records that it is given first.
                 while drive.0.replaced() == before {
-                    if began.elapsed() > PATIENCE {
-                        return Err(Trouble(format!("live client {number} was not configured in {PATIENCE:?}")));
+                    if began.elapsed() > TIMEOUT {
+                        return Err(Trouble(format!("live client {number} was not configured in {TIMEOUT:?}")));
                     }
                     tokio::time::sleep(LOOK).await;
                 }
@@ -187,9 +187,9 @@ impl Fleet {
         // No profile is read until all have written one: the looks would take the cores from those who are measured.
         let mut took: Vec<Duration> = Vec::new();
         while took.len() < drives.len() {
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > TIMEOUT {
                 let had = drives.iter().filter_map(written).count();
-                return Err(Trouble(format!("after {PATIENCE:?} only {had} of {} have the change", drives.len())));
+                return Err(Trouble(format!("after {TIMEOUT:?} only {had} of {} have the change", drives.len())));
             }
             tokio::time::sleep(LOOK).await;
             done += drives[done..].iter().map_while(written).count();

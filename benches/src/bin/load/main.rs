@@ -104,8 +104,8 @@ async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<
     let founded = read_all(&cluster.orchestrators())?;
 
     let began = Instant::now();
-    let patience = Duration::from_secs(60 * u64::from(arguments.minutes));
-    let enrolled = fleet.enroll(&cluster.token, arguments.enrolled, arguments.joining, patience).await?;
+    let timeout = Duration::from_secs(60 * u64::from(arguments.minutes));
+    let enrolled = fleet.enroll(&cluster.token, arguments.enrolled, arguments.joining, timeout).await?;
     let enrolling = began.elapsed();
     tokio::time::sleep(SETTLE).await;
     let after_enrolling = read_all(&cluster.orchestrators())?;

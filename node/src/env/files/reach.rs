@@ -22,10 +22,10 @@ use rustix::{
 /// The longest stretch of a path in one call, in bytes: Linux takes 4,095.
 const STRETCH_BYTES_MAX: usize = 4000;
 /// How long another program may take to end its lease on a file.
-const LEASE_PATIENCE: Duration = Duration::from_secs(3);
+const LEASE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long all of them together may keep this process waiting: anybody may hold leases on all
 /// files that are his.
-const LEASES_PATIENCE_MS: u64 = 30 * 60 * 1000;
+const LEASES_TIMEOUT_MS: u64 = 30 * 60 * 1000;
 
 /// How long they did so far.
 static WAITED_MS: AtomicU64 = AtomicU64::new(0);
@@ -65,7 +65,7 @@ pub fn patiently(open: impl Fn() -> rustix::io::Result<OwnedFd>) -> rustix::io::
     let mut waited = Duration::ZERO;
     loop {
         match open() {
-            Err(Errno::AGAIN) if waited < LEASE_PATIENCE && WAITED_MS.load(Relaxed) < LEASES_PATIENCE_MS => {}
+            Err(Errno::AGAIN) if waited < LEASE_TIMEOUT && WAITED_MS.load(Relaxed) < LEASES_TIMEOUT_MS => {}
             opened => return opened,
         }
         let pause = (waited / 4).max(Duration::from_millis(1));

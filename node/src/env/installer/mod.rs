@@ -153,7 +153,7 @@ impl Candidate for Staged {
         Ok(Hash(*hasher.finalize().as_bytes()))
     }
 
-    async fn try_out(&mut self, patience: Duration) -> Result<String, String> {
+    async fn try_out(&mut self, timeout: Duration) -> Result<String, String> {
         let (file, directory) = (self.file(), &self.directory.0);
         let program = match self.form {
             Form::Package => package::unpack(&file, directory).await?,
@@ -163,7 +163,7 @@ impl Candidate for Staged {
                 file
             }
         };
-        trial::run(&program, &self.program.config, directory, patience).await
+        trial::run(&program, &self.program.config, directory, timeout).await
     }
 
     async fn install(&mut self) -> Result<(), String> {

@@ -17,7 +17,7 @@ use ::env::{
     disk::{Guard, Mark, Room},
 };
 use control::units::duration_text;
-use tokio::{process::Command, time::timeout};
+use tokio::{process::Command, time};
 
 use super::cannot;
 use crate::env::actions::Group;
@@ -28,7 +28,7 @@ pub const REPORTED: &str = "reported ";
 const SAID_BYTES: u64 = 4096;
 
 /// Tries a program, which prints into files in a directory. As which program it has reported.
-pub async fn run(program: &Path, config: &Path, directory: &Path, patience: Duration) -> Result<String, String> {
+pub async fn run(program: &Path, config: &Path, directory: &Path, timeout: Duration) -> Result<String, String> {
     let (printed, logged) = (directory.join("stdout"), directory.join("stderr"));
     let output = |path| File::create_new(path).map_err(cannot("create", path));
     let mut command = Command::new(program);
@@ -36,13 +36,13 @@ pub async fn run(program: &Path, config: &Path, directory: &Path, patience: Dura
     command.stdin(Stdio::null()).stdout(output(&printed)?).stderr(output(&logged)?).process_group(0);
     let mut child = command.spawn().map_err(cannot("run", program))?;
     let mut group = Group::of(&child);
-    let how = match timeout(patience, child.wait()).await {
+    let how = match time::timeout(timeout, child.wait()).await {
         Ok(ended) => {
             group.has_ended();
             let status = ended.map_err(cannot("wait for", program))?;
             if status.success() { None } else { Some(format!("it failed ({status})")) }
         }
-        Err(_) => Some(format!("it timed out after {}", duration_text(patience))),
+        Err(_) => Some(format!("it timed out after {}", duration_text(timeout))),
     };
     let [printed, logged] = [printed, logged].map(|path| end_of(&path).unwrap_or_default());
     match (how, printed.lines().find_map(|line| line.strip_prefix(REPORTED))) {

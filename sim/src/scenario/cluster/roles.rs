@@ -1,6 +1,6 @@
 //! The scripted behaviour of the operator and the person at the client.
 
-use actors::client::{Client, Reader as _, Stamina, enroll};
+use actors::client::{Client, Reader as _, RetryPolicy, enroll};
 use anyhow::{Context, bail, ensure};
 use protocol::{
     failure::{Code, Failure},
@@ -41,7 +41,7 @@ pub(super) async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
             tree::edit(&*me.env.files, number, &me.env.rng.array())?;
         }
         let before = client.link().report().failovers;
-        let outcome = person::back_up(&me, &mut client, Stamina::default()).await;
+        let outcome = person::back_up(&me, &mut client, RetryPolicy::default()).await;
         let outcome = outcome.with_context(|| format!("backup {number}"))?;
         ensure!(outcome.problems.count == 0, "backup {number}: {:?}", outcome.problems);
         me.note(format_args!("backup {number}: {} {:?}", outcome.snapshot, outcome.stats));

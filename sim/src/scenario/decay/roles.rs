@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use actors::client::{Client, Stamina};
+use actors::client::{Client, RetryPolicy};
 use anyhow::{Context, ensure};
 use protocol::{
     ids::RepositoryId,
@@ -47,7 +47,7 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     for day in 0..BACKUPS {
         tree::edit(&*me.env.files, day, &me.env.rng.array())?;
         me.env.clock.sleep(SETTLING).await;
-        while let Err(error) = person::back_up(&me, &mut client, Stamina::default()).await {
+        while let Err(error) = person::back_up(&me, &mut client, RetryPolicy::default()).await {
             ensure!(error.may_retry(), "backup: {error}");
             me.pause().await;
         }

@@ -23,13 +23,13 @@ use protocol::{
 use crate::{points::sometimes, scenario::stage::hand::send};
 
 /// How long one orchestrator may take to answer one call.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(4);
 /// A term that no election of the play comes to.
 const LATER_TERM: u64 = 1 << 30;
 
 /// Tries to adopt a node that waits for its owner, with all that it takes but the node's code. Whether it waited.
 pub async fn as_owner(env: &Env, peer: &Peer) -> anyhow::Result<bool> {
-    let welcome = peer.call(wire::Hello { agent: "owner".into() }, PATIENCE).await?;
+    let welcome = peer.call(wire::Hello { agent: "owner".into() }, TIMEOUT).await?;
     let root = Signer::from_seed(&env.rng.array());
     let node = Orchestrator {
         name: "mine".into(),
@@ -49,7 +49,7 @@ pub async fn as_owner(env: &Env, peer: &Peer) -> anyhow::Result<bool> {
     let cluster = ClusterId::of_root(&root.public());
     let keyset = Record::sign(&root, cluster, Version::first(1), Payload::Keyset(keyset)).signed().clone();
     let adopt = wire::Adopt { keyset, root: root.public(), proof: Hash(env.rng.array()) };
-    match peer.call(adopt, PATIENCE).await {
+    match peer.call(adopt, TIMEOUT).await {
         Err(failure) if failure.code == Code::Denied => Ok(welcome.keyset.is_none()),
         Err(failure) => Err(failure.into()),
         Ok(()) => Ok(false),
@@ -97,7 +97,7 @@ pub async fn as_orchestrator(env: &Env, peer: &Peer, own: SocketAddr) -> anyhow:
         wire::GetRecords::about(Vec::new()).into(),
     ];
     for request in calls {
-        let envelope = wire::Envelope { patience_ms: u32::MAX, request };
+        let envelope = wire::Envelope { timeout_ms: u32::MAX, request };
         send(peer, &codec::encode(&envelope)).await?;
     }
     send(peer, &vec![0; limits::FRAME_BYTES_MAX + 1]).await
@@ -106,12 +106,12 @@ pub async fn as_orchestrator(env: &Env, peer: &Peer, own: SocketAddr) -> anyhow:
 /// What is well made, and another's to say: another credential of the storage than an admin has given, and a
 /// promise of each voter that it never made.
 pub async fn for_others(peer: &Peer, identity: &Identity) -> anyhow::Result<()> {
-    let welcome = peer.call(wire::Hello { agent: "orchestrator".into() }, PATIENCE).await?;
+    let welcome = peer.call(wire::Hello { agent: "orchestrator".into() }, TIMEOUT).await?;
     let signed = welcome.keyset.context("an orchestrator has a keyset")?;
     let cluster = ClusterId::of_root(&signed.head.author);
     let newest = Record::open(signed, &cluster)?;
     let Payload::Keyset(keyset) = newest.payload() else { bail!("a keyset says something else") };
-    let records = peer.call(wire::GetRecords::about(Vec::new()), PATIENCE).await?.items;
+    let records = peer.call(wire::GetRecords::about(Vec::new()), TIMEOUT).await?.items;
     for record in records {
         let Subject::Storage(repository) = Record::open(record, &cluster)?.subject() else { continue };
         let credential = codec::encode(&StorageCredential::new("minter", "another secret"));
@@ -119,7 +119,7 @@ pub async fn for_others(peer: &Peer, identity: &Identity) -> anyhow::Result<()> 
         let secret = SharedSecret::seal(id, &secret, keyset.orchestrators.iter().map(|node| node.sealing))?;
         let version = Version { keyset: newest.version().keyset, counter: u64::MAX };
         let record = Record::sign(&identity.signer(), cluster, version, Payload::Secret(secret));
-        peer.call(wire::Push { records: vec![record.signed().clone()] }, PATIENCE).await?;
+        peer.call(wire::Push { records: vec![record.signed().clone()] }, TIMEOUT).await?;
     }
     for node in keyset.orchestrators.iter().filter(|node| node.key != identity.key()) {
         // The first level, and the time of nobody. Then a vote, the second of the messages: of a term, for this voter, not
@@ -127,7 +127,7 @@ pub async fn for_others(peer: &Peer, identity: &Identity) -> anyhow::Result<()> 
         let vote = codec::encode(&(1_u32, (LATER_TERM, node.voter), false, None::<()>));
         let request =
             wire::Raft { to: welcome.card.voter, message: [&[1, 0, 0, 0, 0, 0, 0, 0, 0], &vote[..]].concat() };
-        peer.call(request, PATIENCE).await.context("a vote in another's name")?;
+        peer.call(request, TIMEOUT).await.context("a vote in another's name")?;
         sometimes("hostile: a vote in another's name is answered");
     }
     Ok(())

@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// How often who is cut off attacks again.
 const ATTACKS_MAX: usize = 3;
 /// After how long an idle connection that the other side has closed is known to be closed.
@@ -164,7 +164,7 @@ fn stranger(me: &Player<Script>) -> anyhow::Result<Endpoint> {
 async fn is_up(me: &Player<Script>) -> bool {
     let Ok(endpoint) = stranger(me) else { return false };
     let peer = dial(me, &endpoint, 0, Pace::Busy).await;
-    let welcome = peer.call(wire::Hello { agent: "stranger".into() }, PATIENCE).await;
+    let welcome = peer.call(wire::Hello { agent: "stranger".into() }, TIMEOUT).await;
     endpoint.close().await;
     welcome.is_ok_and(|welcome| welcome.keyset.is_some())
 }
@@ -186,7 +186,7 @@ pub async fn join(me: Player<Script>) -> anyhow::Result<()> {
 /// Dials until it works.
 async fn dial(me: &Player<Script>, endpoint: &Endpoint, number: u32, pace: Pace) -> Peer {
     loop {
-        match endpoint.dial(&format!("o{number}:{PORT}"), None, pace, PATIENCE).await {
+        match endpoint.dial(&format!("o{number}:{PORT}"), None, pace, TIMEOUT).await {
             Ok(peer) => return peer,
             Err(_) => me.pause().await,
         }

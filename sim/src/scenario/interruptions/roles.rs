@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use actors::{
-    client::{Client, Contention, Reader as _, Stamina},
+    client::{Client, Contention, Reader as _, RetryPolicy},
     net::Pace,
 };
 use anyhow::{Context, bail, ensure};
@@ -123,11 +123,11 @@ async fn back_up_once(me: &Player<Script>) -> Result<Outcome, RepoError> {
     second
 }
 
-fn stamina(part_bytes: u64, contention: Contention) -> Stamina {
-    Stamina {
+fn stamina(part_bytes: u64, contention: Contention) -> RetryPolicy {
+    RetryPolicy {
         me: "someone".into(),
         contention,
-        patience: Duration::from_secs(60),
+        timeout: Duration::from_secs(60),
         part_after: Duration::from_secs(20),
         part_bytes,
     }

@@ -37,7 +37,7 @@ pub const AGAIN: &str = "starting again in the same process";
 /// someone who began a handshake and fell silent.
 const GOODBYE: Duration = Duration::from_secs(40);
 /// How long one orchestrator may take to answer one call.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// After this time a revocation has reached everyone.
 const GRACE: Duration = Duration::from_millis(2_500);
 
@@ -198,7 +198,7 @@ async fn stay(me: &Player<Script>, id: ClientId) -> anyhow::Result<()> {
         return Ok(());
     }
     while let Some(peer) = peers.iter().find(|peer| peer.is_open()) {
-        used(me, id, peer.call(wire::Configure {}, PATIENCE)).await.ok();
+        used(me, id, peer.call(wire::Configure {}, TIMEOUT)).await.ok();
         me.pause().await;
     }
     me.script().cut = true;
@@ -270,7 +270,7 @@ async fn misuse_key(me: &Player<Script>, operator: &Operator, key: &Signer, peer
     let changed = Payload::Domain(Domain { name: "mine".into(), codec: Codec::Raw, ..domain });
     let record = Record::sign(key, ClusterId::of_root(&operator.trust().root), last, changed);
     let submit = wire::Submit { records: vec![record.signed().clone()] };
-    me.persist(|| peer.call(submit.clone(), PATIENCE)).await.context("a record of a thief")?;
+    me.persist(|| peer.call(submit.clone(), TIMEOUT)).await.context("a record of a thief")?;
     Ok(before)
 }
 
@@ -289,14 +289,14 @@ async fn used<T>(
 
 /// Connects to one orchestrator and asks it for something that admins may have.
 async fn administer(endpoint: &Endpoint, number: u32) -> Result<Peer, Failure> {
-    let peer = endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, PATIENCE).await?;
-    peer.call(wire::Status {}, PATIENCE).await?;
+    let peer = endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, TIMEOUT).await?;
+    peer.call(wire::Status {}, TIMEOUT).await?;
     Ok(peer)
 }
 
 /// Connects to one orchestrator and asks it for something that clients may have.
 async fn knock(endpoint: &Endpoint, number: u32) -> Result<Peer, Failure> {
-    let peer = endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, PATIENCE).await?;
-    peer.call(wire::Configure {}, PATIENCE).await?;
+    let peer = endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, TIMEOUT).await?;
+    peer.call(wire::Configure {}, TIMEOUT).await?;
     Ok(peer)
 }

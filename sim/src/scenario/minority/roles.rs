@@ -3,7 +3,7 @@
 use std::{net::Ipv4Addr, time::Duration};
 
 use actors::{
-    client::{Client, Profile, Reader as _, Stamina},
+    client::{Client, Profile, Reader as _, RetryPolicy},
     net::{Endpoint, Pace, Peer},
     operator::Operator,
 };
@@ -32,7 +32,7 @@ const BETWEEN: Duration = Duration::from_secs(20);
 /// After this time what was done while nobody could decide has been entered.
 const AUDITED: Duration = Duration::from_secs(5);
 /// How long one that is alone may take to say so: as long as it looks for a majority.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The operator: founds, decides something while they are apart, and looks in the end.
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
@@ -91,7 +91,7 @@ pub async fn work(me: Player<Script>, after: Step) -> anyhow::Result<()> {
     me.script().told.insert(enrolled.client, Vec::new());
     let last = if me.info.node == ISLANDER { Step::Apart } else { Step::Healed };
     loop {
-        let outcome = person::back_up(&me, &mut client, Stamina::default()).await;
+        let outcome = person::back_up(&me, &mut client, RetryPolicy::default()).await;
         let outcome = outcome.with_context(|| format!("a backup of {}", me.info.node))?;
         me.script().told.entry(enrolled.client).or_default().push(outcome.snapshot);
         if me.info.node == NEWCOMER && !me.script().restored {
@@ -173,7 +173,7 @@ async fn dial(me: &Player<Script>) -> anyhow::Result<Peer> {
     let (profile, ..) = Profile::enrolled(&*me.env.disk)?;
     let endpoint = Endpoint::bind(&me.env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let address = candidate(alone).address;
-    Ok(me.persist(|| endpoint.dial(&address, None, Pace::Idle, PATIENCE)).await?)
+    Ok(me.persist(|| endpoint.dial(&address, None, Pace::Idle, TIMEOUT)).await?)
 }
 
 /// The one that is alone serves policy.
@@ -185,7 +185,7 @@ async fn alone_knows(me: &Player<Script>, client: &Client) -> anyhow::Result<Rep
 /// What one that is alone must do, and must not.
 async fn ask_alone(me: &Player<Script>, repository: RepositoryId, client: &Client) -> anyhow::Result<()> {
     let peer = dial(me).await?;
-    let records = peer.call(wire::Configure {}, PATIENCE).await.context("policy of a minority")?;
+    let records = peer.call(wire::Configure {}, TIMEOUT).await.context("policy of a minority")?;
     let cluster = ClusterId::of_root(&client.link().trust().root);
     let records: Vec<Record> =
         records.into_iter().map(|record| Record::open(record, &cluster)).collect::<Result<_, _>>()?;
@@ -195,14 +195,14 @@ async fn ask_alone(me: &Player<Script>, repository: RepositoryId, client: &Clien
     ensure!(policy == 3, "a minority serves {policy} records");
     let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([1; 32]) };
     let objects = vec![ObjectPrefix::Snapshot(client.enrollment().client).object(name)];
-    let rights = peer.call(wire::MintGets { repository, objects }, PATIENCE).await.context("rights of a minority")?;
+    let rights = peer.call(wire::MintGets { repository, objects }, TIMEOUT).await.context("rights of a minority")?;
     ensure!(rights.len() == 1, "a minority gives {} rights", rights.len());
     me.script().served += 1;
     let (lineage, attempt) = (LineageId([1; 16]), AttemptId(me.env.rng.array()));
     let answers = [
-        peer.call(wire::Grant { repository, lineage, attempt, after: None }, PATIENCE).await.map(drop),
-        peer.call(wire::ListSnapshots { client: None, after: None }, PATIENCE).await.map(drop),
-        peer.call(wire::Survey { repository }, PATIENCE).await.map(drop),
+        peer.call(wire::Grant { repository, lineage, attempt, after: None }, TIMEOUT).await.map(drop),
+        peer.call(wire::ListSnapshots { client: None, after: None }, TIMEOUT).await.map(drop),
+        peer.call(wire::Survey { repository }, TIMEOUT).await.map(drop),
     ];
     // The network may have healed meanwhile.
     if me.script().step == Step::Apart {

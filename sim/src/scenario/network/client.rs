@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// How long a client waits for a connection, and for a reply.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long it waits after a failure.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long it rests between two operations, in milliseconds, at most: so that
@@ -245,7 +245,7 @@ impl Client {
             wire::send(&mut send, request).await?;
             wire::receive::<Reply>(&mut receive).await
         };
-        let reply = match tokio::time::timeout(PATIENCE, exchange).await {
+        let reply = match tokio::time::timeout(TIMEOUT, exchange).await {
             Ok(reply) => reply,
             Err(_) => Err(anyhow::anyhow!("server {server} did not answer")),
         };
@@ -264,7 +264,7 @@ impl Client {
         let addresses = self.env.net.resolve(&format!("{name}:{}", server::PORT)).await?;
         let address = addresses.first().context("it has no address")?;
         let connecting = self.endpoint.connect(*address, "node")?;
-        let connection = tokio::time::timeout(PATIENCE, connecting).await.context("connecting")??;
+        let connection = tokio::time::timeout(TIMEOUT, connecting).await.context("connecting")??;
         self.connections.insert(server, connection.clone());
         Ok(connection)
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actors::{
-    client::{Client, Reader as _, Stamina},
+    client::{Client, Reader as _, RetryPolicy},
     operator::Operator,
 };
 use anyhow::{Context, ensure};
@@ -116,7 +116,7 @@ fn change_files(me: &Player<Script>, round: i64) -> anyhow::Result<()> {
 async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<SnapshotId> {
     let part_bytes = if draw(me, 3) == 0 { 20_000 } else { u64::MAX };
     let outcome = loop {
-        match person::back_up(me, client, Stamina { part_bytes, ..Stamina::default() }).await {
+        match person::back_up(me, client, RetryPolicy { part_bytes, ..RetryPolicy::default() }).await {
             Err(error) if error.may_retry() => me.pause().await,
             done => break done.context("backup")?,
         }

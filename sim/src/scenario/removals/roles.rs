@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// How long one orchestrator may take to answer one call.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(4);
 /// How often the client looks whom to believe while they are split.
 const LOOKS: usize = 12;
 /// A client that the admin revoked as it should.
@@ -122,14 +122,14 @@ struct Leaver {
 impl Leaver {
     /// Signs this for the newest keyset that an orchestrator knows, and hands it in there.
     async fn say(&self, number: u32, counter: u64, payload: Payload) -> Result<(), Failure> {
-        let peer = self.endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, PATIENCE).await?;
+        let peer = self.endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, TIMEOUT).await?;
         let said = async {
-            let welcome = peer.call(wire::Hello { agent: "admin".into() }, PATIENCE).await?;
+            let welcome = peer.call(wire::Hello { agent: "admin".into() }, TIMEOUT).await?;
             let signed = welcome.keyset.ok_or_else(|| Failure::retry("no keyset yet"))?;
             let cluster = ClusterId::of_root(&signed.head.author);
             let version = Version { keyset: Record::open(signed, &cluster)?.version().keyset, counter };
             let record = Record::sign(&self.signer, cluster, version, payload).signed().clone();
-            peer.call(wire::Submit { records: vec![record] }, PATIENCE).await
+            peer.call(wire::Submit { records: vec![record] }, TIMEOUT).await
         };
         let said = said.await;
         peer.close();

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use actors::client::{Client, JobLimits, Reader as _, RestoreRequest, Stamina};
+use actors::client::{Client, JobLimits, Reader as _, RestoreRequest, RetryPolicy};
 use anyhow::Context;
 use env::files::{FileTime, Kind, Name};
 use protocol::replicated::SnapshotRecord;
@@ -64,7 +64,7 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
 
 async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
     let outcome = loop {
-        match person::back_up(me, client, Stamina::default()).await {
+        match person::back_up(me, client, RetryPolicy::default()).await {
             Err(error) if error.may_retry() => me.pause().await,
             done => break done.context("backup")?,
         }

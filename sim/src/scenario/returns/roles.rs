@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use actors::{
-    client::{Reader as _, Stamina},
+    client::{Reader as _, RetryPolicy},
     operator::Operator,
 };
 use anyhow::{Context, ensure};
@@ -136,7 +136,7 @@ pub async fn work(me: Player<Script>, number: usize) -> anyhow::Result<()> {
             break;
         }
         edit(&me, round)?;
-        let outcome = person::back_up(&me, &mut client, Stamina::default()).await;
+        let outcome = person::back_up(&me, &mut client, RetryPolicy::default()).await;
         let outcome = outcome.with_context(|| format!("backup {round} of c{number}"))?;
         ensure!(outcome.problems.count == 0, "backup {round}: {:?}", outcome.problems);
         me.script().told.entry(enrolled.client).or_default().push(outcome.snapshot);

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// How long one orchestrator may take to answer one call.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The operator, from wherever an earlier life of its machine stopped.
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
@@ -155,8 +155,8 @@ async fn use_each(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     for node in [LOST, Node(MACHINES - 1)] {
         let address = candidate(node.0).address;
         let get = || async {
-            let peer = endpoint.dial(&address, None, Pace::Busy, PATIENCE).await?;
-            let minted = peer.call(wire::MintGets { repository, objects: objects.clone() }, PATIENCE).await;
+            let peer = endpoint.dial(&address, None, Pace::Busy, TIMEOUT).await?;
+            let minted = peer.call(wire::MintGets { repository, objects: objects.clone() }, TIMEOUT).await;
             peer.close();
             minted
         };

@@ -4,7 +4,7 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use actors::{
     client::{
-        Client, Guest, NewShare, Profile, Reader, Stamina,
+        Client, Guest, NewShare, Profile, Reader, RetryPolicy,
         identity::{kit, profile::MachineKeys},
     },
     net::{Endpoint, Pace},
@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// How long one orchestrator may take to answer the thief.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(4);
 /// Between two backups of who backs up while keys change.
 const AGAIN: Duration = Duration::from_secs(1);
 
@@ -95,7 +95,10 @@ pub async fn be_stolen(me: Player<Script>) -> anyhow::Result<()> {
                 while !client.snapshots().await.is_err_and(|failure| failure.code == Code::Denied) {
                     me.env.clock.sleep(AGAIN).await;
                 }
-                ensure!(person::back_up(&me, &mut client, Stamina::default()).await.is_err(), "I4: a thief backs up");
+                ensure!(
+                    person::back_up(&me, &mut client, RetryPolicy::default()).await.is_err(),
+                    "I4: a thief backs up"
+                );
             }
         }
         Ok(client.close().await?)
@@ -139,8 +142,8 @@ async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let succession = keys.succession().context("they follow others")?;
     let endpoint = Endpoint::bind(&me.env, &keys.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let ask = || async {
-        let peer = endpoint.dial(&candidate(0).address, None, Pace::Busy, PATIENCE).await?;
-        peer.call(wire::Succeed { succession: succession.clone() }, PATIENCE).await
+        let peer = endpoint.dial(&candidate(0).address, None, Pace::Busy, TIMEOUT).await?;
+        peer.call(wire::Succeed { succession: succession.clone() }, TIMEOUT).await
     };
     ensure!(me.persist(ask).await.is_err(), "I4: a thief has given a client new keys");
     Ok(())

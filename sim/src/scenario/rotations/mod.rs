@@ -66,7 +66,7 @@ const BETWEEN: Duration = Duration::from_secs(122 * 86_400);
 const FAULTS: std::ops::Range<Duration> = millis(300, 12_000);
 const LASTS: std::ops::Range<Duration> = millis(300, 5_000);
 /// How long a day's work may take.
-const PATIENCE: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// What happens once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -191,7 +191,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         let is_done = |script: &Script, node: &Node| script.done.contains(&Step::Done(*node, day));
         // The operator looks at it all when it is calm.
         let work = |stage: &mut Stage<'_, Script>, people: &[Node]| {
-            let all = stage.reach(morning(day) + PATIENCE, |script| people.iter().all(|node| is_done(script, node)))?;
+            let all = stage.reach(morning(day) + TIMEOUT, |script| people.iter().all(|node| is_done(script, node)))?;
             ensure!(all, "I14: stuck on day {day}: {:?}", stage.script());
             Ok(())
         };

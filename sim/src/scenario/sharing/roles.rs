@@ -1,7 +1,7 @@
 //! The scripted behaviour of the operator and the people at the two clients.
 
 use actors::{
-    client::{Client, Profile, Reader as _, Stamina},
+    client::{Client, Profile, Reader as _, RetryPolicy},
     net::Pace,
 };
 use anyhow::{Context, bail, ensure};
@@ -120,7 +120,7 @@ async fn join(me: &Player<Script>, name: &str) -> anyhow::Result<Client> {
 
 async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<Outcome> {
     loop {
-        match person::back_up(me, client, Stamina::default()).await {
+        match person::back_up(me, client, RetryPolicy::default()).await {
             Ok(outcome) => {
                 ensure!(outcome.problems.count == 0, "backup: {:?}", outcome.problems);
                 me.note(format_args!("snapshot {} {:?}", outcome.snapshot, outcome.stats));

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// How long one orchestrator may take to answer one call.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(4);
 /// Clients that each side revokes; every third is revoked by both.
 const REVOKED: u32 = 120;
 /// Domains that both sides change, and how often each does.
@@ -117,8 +117,8 @@ impl Side {
     /// Calls one orchestrator of this side.
     async fn call<C: wire::Call>(&self, turn: usize, call: C) -> Result<C::Reply, Failure> {
         let address = format!("o{}:{PORT}", self.members[turn % self.members.len()]);
-        let peer = self.endpoint.dial(&address, None, Pace::Busy, PATIENCE).await?;
-        peer.call(call, PATIENCE).await
+        let peer = self.endpoint.dial(&address, None, Pace::Busy, TIMEOUT).await?;
+        peer.call(call, TIMEOUT).await
     }
 
     /// Calls one orchestrator of this side after the other until one answers.

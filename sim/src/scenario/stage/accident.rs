@@ -10,7 +10,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use actors::{
-    client::{Client, Reader as _, Stamina},
+    client::{Client, Reader as _, RetryPolicy},
     net::Pace,
     operator::{self, Expect},
 };
@@ -46,7 +46,7 @@ const LASTS: std::ops::Range<Duration> = millis(2_000, 15_000);
 /// How soon it begins.
 const SOON: Duration = Duration::from_secs(3);
 /// How long everybody may take once it is over. Whatever hangs is waited for again and again.
-const PATIENCE: Duration = Duration::from_secs(2 * 3600);
+const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 /// How long it may take until what is there again counts.
 const RELIED_WITHIN: Duration = Duration::from_secs(30 * 60);
 /// Number of the first file that comes to the tree then.
@@ -132,7 +132,7 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
         exits.filter_map(|exit| Some(format!("{}: {}", exit.node, exit.error.as_ref()?))).next()
     };
     let is_done = || lock(&script).done.len() == clients.len();
-    world.run_until(world.now() + PATIENCE, |world| failure(world).is_some() || is_done());
+    world.run_until(world.now() + TIMEOUT, |world| failure(world).is_some() || is_done());
     if let Some(failure) = failure(world) {
         bail!("after an accident, {failure}");
     }
@@ -193,7 +193,7 @@ fn lie(world: &mut World, stream: &mut Stream) -> anyhow::Result<Option<Vec<u8>>
     });
     world.strike(Fault::Boot(node));
     let exit = |world: &World| world.exits()[ended..].iter().find(|exit| exit.node == node).cloned();
-    world.run_until(world.now() + PATIENCE, |world| exit(world).is_some());
+    world.run_until(world.now() + TIMEOUT, |world| exit(world).is_some());
     let exit = exit(world).context("I14: a member with a token does not come to an end with storing")?;
     ensure!(exit.error.is_none(), "a member who would lie: {}", exit.error.unwrap_or_default());
     Ok(Some(content))
@@ -218,7 +218,7 @@ async fn live_on(me: Player<Script>) -> anyhow::Result<()> {
             tree::add(&*me.env.files, rounds.next().context("a round")?)?;
             // Whatever comes of it: something is wrong, and people look what it is.
             let _ = person::look(&mut client).await;
-            let _ = person::back_up(&me, &mut client, Stamina::default()).await;
+            let _ = person::back_up(&me, &mut client, RetryPolicy::default()).await;
             me.pause().await;
         }
         anyhow::Ok(())

@@ -8,7 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use actors::{
-    client::{Client, Profile, Stamina},
+    client::{Client, Profile, RetryPolicy},
     operator::Operator,
 };
 use anyhow::Context;
@@ -108,7 +108,7 @@ async fn work(me: Player<Script>) -> anyhow::Result<()> {
 }
 
 async fn back_up_and_prune(me: &Player<Script>, client: &mut Client, operator: &Operator) -> anyhow::Result<()> {
-    person::back_up(me, client, Stamina::default()).await?;
+    person::back_up(me, client, RetryPolicy::default()).await?;
     admin::forget_now(me, operator, client.enrollment().client, |snapshot| {
         let is_expired = snapshot.mark.is_some_and(|mark| mark.forgotten().is_some());
         if is_expired {

@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// How long fresh machines may take for all, by the world's time.
-const PATIENCE: Duration = Duration::from_secs(4 * 3600);
+const TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 /// How long one of them may take for a snapshot of a few files. Bad sectors keep it for minutes; whoever waits for
 /// longer believes that it hangs.
 const RESTORE_MAX: Duration = Duration::from_secs(30 * 60);
@@ -132,7 +132,7 @@ fn restore(world: &mut World, made: Vec<Made>, roots: Vec<[u8; 32]>) -> anyhow::
     let node = world.add_node(machine, move |env, info| work(env, info, Arc::clone(&given)));
     world.strike(Fault::Boot(node));
     let began = world.exits().len();
-    world.run_until(world.now() + PATIENCE, |world| world.exits().len() > began);
+    world.run_until(world.now() + TIMEOUT, |world| world.exits().len() > began);
     let exit = world.exits().get(began).context("a fresh machine does not come to an end with restoring")?;
     ensure!(exit.error.is_none(), "I8: a fresh machine cannot restore: {}", exit.error.as_deref().unwrap_or_default());
     let errand = lock(&errand);

@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use actors::{
-    client::{Client, Reader as _, Stamina},
+    client::{Client, Reader as _, RetryPolicy},
     net::Pace,
 };
 use anyhow::{Context, bail, ensure};
@@ -27,7 +27,7 @@ const HAPPENS_PPM: u32 = 200_000;
 /// How much older than the original's the copy's disk is at most, in milliseconds.
 const OLDER_MS_MAX: u64 = 20_000;
 /// How long both may take until they are clients of their own.
-const PATIENCE: Duration = Duration::from_secs(1200);
+const TIMEOUT: Duration = Duration::from_secs(1200);
 /// Number of the first file that comes to the trees then.
 const ROUND: u64 = 2_000_000;
 
@@ -63,7 +63,7 @@ pub fn invariant_copies_part(world: &mut World) -> anyhow::Result<()> {
     };
     world.recast(original, role(ORIGINAL));
     world.strike(Fault::Boot(original));
-    ensure!(world.run_until(world.now() + PATIENCE, |_| lock(&script).is_known), "the original is not heard of");
+    ensure!(world.run_until(world.now() + TIMEOUT, |_| lock(&script).is_known), "the original is not heard of");
     let image = world.disk(original).context("a client has a disk")?.image();
     world.run_for(Duration::from_millis(stream.below(OLDER_MS_MAX)));
     let copy = world.add_node(Machine::new(COPY, [10, 0, 8, 1].into()), role(COPY));
@@ -76,7 +76,7 @@ pub fn invariant_copies_part(world: &mut World) -> anyhow::Result<()> {
         exits.find_map(|exit| Some(format!("{}: {}", exit.node, exit.error.as_ref()?)))
     };
     let are_done = || lock(&script).done.len() == 2;
-    world.run_until(world.now() + PATIENCE, |world| failure(world).is_some() || are_done());
+    world.run_until(world.now() + TIMEOUT, |world| failure(world).is_some() || are_done());
     if let Some(failure) = failure(world) {
         bail!("after a machine was copied, {failure}");
     }
@@ -113,7 +113,7 @@ async fn live(me: Player<Script>, name: &'static str) -> anyhow::Result<()> {
         }
         tree::add(&*me.env.files, rounds.next().context("a round")?)?;
         // The other one's backup may end it.
-        let _ = person::back_up(&me, &mut client, Stamina::default()).await;
+        let _ = person::back_up(&me, &mut client, RetryPolicy::default()).await;
         me.pause().await;
     }
     client.close().await?;

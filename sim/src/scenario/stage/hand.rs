@@ -38,11 +38,11 @@ use crate::{
 /// Between two attempts: short, to be there when an orchestrator has just come back.
 const PAUSE: Duration = Duration::from_millis(40);
 /// How long one may take to answer a dial.
-const DIAL_PATIENCE: Duration = Duration::from_millis(400);
+const DIAL_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long an answer is waited for that is of no interest.
 const HEEDLESS: Duration = Duration::from_secs(2);
 /// How long one orchestrator may take to answer one call.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The client.
 pub struct Hand {
@@ -108,7 +108,7 @@ impl Hand {
     pub async fn throw(&self, request: wire::Request) {
         let number = self.below(ORCHESTRATORS);
         let Ok(peer) = connect(&self.endpoint, &self.peers, number).await else { return };
-        let envelope = wire::Envelope { patience_ms: PATIENCE.as_millis() as u32, request };
+        let envelope = wire::Envelope { timeout_ms: TIMEOUT.as_millis() as u32, request };
         if send(&peer, &codec::encode(&envelope)).await.is_err() {
             peer.close();
         }
@@ -195,14 +195,14 @@ async fn connect(endpoint: &Endpoint, peers: &Peers, number: u32) -> Result<Peer
     if let Some(peer) = open {
         return Ok(peer);
     }
-    let peer = endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, DIAL_PATIENCE).await?;
+    let peer = endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, DIAL_TIMEOUT).await?;
     lock(peers).insert(number, peer.clone());
     Ok(peer)
 }
 
 async fn ask_one<C: Call>(endpoint: &Endpoint, peers: &Peers, number: u32, call: C) -> Result<C::Reply, Failure> {
     let peer = connect(endpoint, peers, number).await?;
-    let answer = peer.call(call, PATIENCE).await;
+    let answer = peer.call(call, TIMEOUT).await;
     if matches!(&answer, Err(failure) if failure.code == Code::Retry) {
         peer.close();
     }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use actors::client::Stamina;
+use actors::client::RetryPolicy;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use protocol::{
@@ -90,7 +90,7 @@ pub async fn is_found_out(hand: &Hand) -> anyhow::Result<()> {
 pub async fn backs_up_only_with_its_keeper_key<S>(me: &Player<S>) -> anyhow::Result<()> {
     let mut client = person::open(me).await?;
     let refusal = loop {
-        match person::back_up(me, &mut client, Stamina::default()).await {
+        match person::back_up(me, &mut client, RetryPolicy::default()).await {
             Ok(outcome) => bail!("snapshot {} was committed without its keeper key", outcome.snapshot),
             Err(error) if error.may_retry() => me.pause().await,
             Err(error) => break error,

@@ -3,7 +3,7 @@
 use std::{ops::RangeFrom, path::PathBuf, sync::Arc, time::Duration};
 
 use actors::{
-    client::{BackupRequest, Client, JobLimits, Profile, Reader as _, Recovery, RestoreRequest, Stamina, enroll},
+    client::{BackupRequest, Client, JobLimits, Profile, Reader as _, Recovery, RestoreRequest, RetryPolicy, enroll},
     net::Pace,
 };
 use anyhow::{Context, ensure};
@@ -108,7 +108,7 @@ pub async fn open<S>(me: &Player<S>) -> anyhow::Result<Client> {
 }
 
 /// Backs up the tree.
-pub async fn back_up<S>(me: &Player<S>, client: &mut Client, stamina: Stamina) -> Result<Outcome, RepoError> {
+pub async fn back_up<S>(me: &Player<S>, client: &mut Client, stamina: RetryPolicy) -> Result<Outcome, RepoError> {
     let files = &*me.env.files;
     let digest = me.info.recorder.digest(files, tree::SOURCE.as_ref()).map_err(|error| unread(&error))?;
     keep_keys(me, &client.enrollment().client).map_err(|error| unread(&error))?;
@@ -145,7 +145,7 @@ pub async fn back_up_until<S>(
     for round in rounds {
         tree::add(&*me.env.files, round)?;
         let made = loop {
-            match back_up(me, client, Stamina::default()).await {
+            match back_up(me, client, RetryPolicy::default()).await {
                 Ok(outcome) => break outcome.snapshot,
                 Err(error) if error.may_retry() => me.pause().await,
                 Err(error) => return Err(error).with_context(|| format!("backup {round}")),
@@ -219,7 +219,7 @@ pub async fn repository<S>(me: &Player<S>, client: &Client) -> anyhow::Result<Re
 /// Backs up, and restores that as it was.
 pub async fn back_up_and_restore<S>(me: &Player<S>, client: &mut Client) -> anyhow::Result<()> {
     let outcome = loop {
-        match back_up(me, client, Stamina::default()).await {
+        match back_up(me, client, RetryPolicy::default()).await {
             Err(error) if error.may_retry() => me.pause().await,
             done => break done.context("backup")?,
         }

@@ -32,7 +32,7 @@ use crate::{
 /// Of a million runs, so many lose an object.
 const LOSES_PPM: u32 = 333_000;
 /// The time that all clients may take. A restore waits for minutes on each object that hangs.
-const PATIENCE: Duration = Duration::from_secs(8 * 3600);
+const TIMEOUT: Duration = Duration::from_secs(8 * 3600);
 /// The pause before verdicts are fetched again. It doubles each time.
 const PAUSE: Duration = Duration::from_secs(2);
 /// The number of times that they are fetched: the last time after 34 minutes.
@@ -101,7 +101,7 @@ pub fn invariant_verdicts_are_true(world: &mut World) -> anyhow::Result<()> {
         exits.find_map(|exit| Some(format!("{}: {}", exit.node, exit.error.as_ref()?)))
     };
     let are_done = || lock(&script).done.len() == clients.len();
-    world.run_until(world.now() + PATIENCE, |world| failure(world).is_some() || are_done());
+    world.run_until(world.now() + TIMEOUT, |world| failure(world).is_some() || are_done());
     if let Some(failure) = failure(world) {
         bail!("at the end of the run, {failure}");
     }

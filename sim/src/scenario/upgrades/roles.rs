@@ -28,7 +28,7 @@ use crate::scenario::stage::{
 /// How long the log is watched staying where it is: several looks of its leader.
 const WATCHED: Duration = Duration::from_secs(6);
 /// How long a call is waited for.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An orchestrator, with the program that the script gives it.
 pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
@@ -107,9 +107,9 @@ async fn ask_more(me: &Player<Script>) -> Result<(), Failure> {
     let identity = Identity::of_client(me.env.rng.array(), me.env.rng.array());
     let endpoint = Endpoint::bind(&me.env, &identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let asked = async {
-        let peer = endpoint.dial(&format!("o0:{PORT}"), None, Pace::Busy, PATIENCE).await?;
+        let peer = endpoint.dial(&format!("o0:{PORT}"), None, Pace::Busy, TIMEOUT).await?;
         let (mut call, mut answer) = peer.connection().open_bi().await.map_err(|error| broken(&error))?;
-        let frame = codec::encode(&(PATIENCE.as_millis() as u32, LATER, b"what comes later".to_vec()));
+        let frame = codec::encode(&(TIMEOUT.as_millis() as u32, LATER, b"what comes later".to_vec()));
         call.write_all(&frame).await.map_err(|error| broken(&error))?;
         call.finish().map_err(|error| broken(&error))?;
         let answer = answer.read_to_end(limits::FRAME_BYTES_MAX).await.map_err(|error| broken(&error))?;
@@ -117,7 +117,7 @@ async fn ask_more(me: &Player<Script>) -> Result<(), Failure> {
             Err(failure) if failure.message.contains("call 1000 is not known here") => {}
             other => return Err(Failure::internal(format!("a call of a later program is answered with {other:?}"))),
         }
-        peer.call(wire::Hello { agent: "later".into() }, PATIENCE).await.map(drop)
+        peer.call(wire::Hello { agent: "later".into() }, TIMEOUT).await.map(drop)
     };
     let asked = asked.await;
     endpoint.close().await;

@@ -19,7 +19,7 @@ use repo::{Kind, Objects, RepoError};
 
 use crate::client::{
     damage::read_failures::{ReadFailures, out_of_order},
-    ticketed_objects::{ATTEMPTS_MAX, PATIENCE, pause},
+    ticketed_objects::{ATTEMPTS_MAX, TIMEOUT, pause},
 };
 
 /// Reads objects of one repository.
@@ -75,7 +75,7 @@ impl StoredObjects {
     where
         A: Future<Output = Result<T, StoreError>>,
     {
-        let give_up = self.env.clock.monotonic() + PATIENCE;
+        let give_up = self.env.clock.monotonic() + TIMEOUT;
         let mut tried = 0;
         loop {
             tried += 1;

@@ -24,7 +24,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::{NOTICE_MAX, PATIENCE, Watch, unowned};
+use super::{NOTICE_MAX, TIMEOUT, Watch, unowned};
 
 /// Between two looks, at least; and so many times as long as judging everybody took.
 const INTERVAL: Duration = Duration::from_secs(20);
@@ -175,7 +175,7 @@ impl Watch {
         }
         let store = self.context.secrets.store(&snapshot.repository).ok()?;
         let path = ObjectPrefix::Snapshot(*client).object(snapshot.commit.object).to_string();
-        let bytes = match tokio::time::timeout(PATIENCE, store.get(&path, limits::COMMIT_BYTES_MAX)).await.ok()? {
+        let bytes = match tokio::time::timeout(TIMEOUT, store.get(&path, limits::COMMIT_BYTES_MAX)).await.ok()? {
             Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => return Some(unfounded),
             bytes => bytes.ok()?,
         };

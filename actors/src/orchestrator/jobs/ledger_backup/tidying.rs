@@ -17,7 +17,7 @@ use protocol::{
     names::ObjectName,
 };
 
-use super::writing::PATIENCE;
+use super::writing::TIMEOUT;
 
 /// Old backups that are removed in one round.
 const REMOVED_MAX: usize = 4;
@@ -61,7 +61,7 @@ impl Heads {
             let volumes = volumes.iter().filter(|volume| !needed.contains(volume));
             // The head last: without it, nobody knows of the volumes.
             for path in volumes.map(|volume| format!("{VOLUMES}/{volume}")).chain([path]) {
-                match tokio::time::timeout(PATIENCE, store.delete(&path)).await {
+                match tokio::time::timeout(TIMEOUT, store.delete(&path)).await {
                     Ok(Ok(())) => probe::sometimes("an old backup of the ledger is removed"),
                     // It keeps what is young, perhaps.
                     Ok(Err(StoreError::Refused { .. })) => return self.refused_until = now + REFUSED,
@@ -79,7 +79,7 @@ impl Heads {
         newest: &ObjectName,
         most: usize,
     ) -> Option<Vec<(String, Vec<ObjectName>)>> {
-        let Ok(Ok(listed)) = tokio::time::timeout(PATIENCE, store.list(HEADS)).await else { return Some(Vec::new()) };
+        let Ok(Ok(listed)) = tokio::time::timeout(TIMEOUT, store.list(HEADS)).await else { return Some(Vec::new()) };
         // What bears a later name is nobody's, and counts for none.
         let named = |path: &str| path.rsplit_once('/').and_then(|(_, name)| name.parse::<ObjectName>().ok());
         let listed: Vec<(String, u64)> =
@@ -91,7 +91,7 @@ impl Heads {
         }
         // Where nothing may be removed there are more and more, and all of them would be read for nothing.
         let nothing = name(newest.lease.incarnation, newest.lease.index, Sha256([0; 32]));
-        let tried = tokio::time::timeout(PATIENCE, store.delete(&format!("{VOLUMES}/{nothing}"))).await;
+        let tried = tokio::time::timeout(TIMEOUT, store.delete(&format!("{VOLUMES}/{nothing}"))).await;
         if matches!(tried, Ok(Err(StoreError::Refused { .. }))) {
             return None;
         }
@@ -100,7 +100,7 @@ impl Heads {
             if !self.known.contains_key(&path) {
                 let len = usize::try_from(len).unwrap_or(usize::MAX).min(limits::OBJECT_BYTES_MAX);
                 // Another cluster may keep its own here; and nobody can name the volumes of a damaged one.
-                let volumes = match tokio::time::timeout(PATIENCE, store.get(&path, len)).await {
+                let volumes = match tokio::time::timeout(TIMEOUT, store.get(&path, len)).await {
                     Ok(Ok(bytes)) => Head::open(&bytes, cluster).ok().map(|(_, head)| head.volumes),
                     _ => {
                         let reads = self.unread.entry(path.clone()).or_default();

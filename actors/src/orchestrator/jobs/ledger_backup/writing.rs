@@ -27,7 +27,7 @@ use protocol::{
 };
 
 /// How long a storage may take for one small object.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// What a line carries at least, in bytes a second: a volume takes longer than a head.
 const LINE_BYTES_PER_SEC: usize = 16 << 10;
 /// How often it is asked to take one that gives no clear answer, and how long to wait in between.
@@ -116,8 +116,8 @@ impl From<String> for Failed {
 }
 
 /// How long a storage may take for an object of this length.
-fn patience(len: usize) -> Duration {
-    PATIENCE + Duration::from_secs((len / LINE_BYTES_PER_SEC) as u64)
+fn timeout(len: usize) -> Duration {
+    TIMEOUT + Duration::from_secs((len / LINE_BYTES_PER_SEC) as u64)
 }
 
 impl Written {
@@ -171,7 +171,7 @@ impl Written {
         let Some((name, len)) = self.volumes.get(self.seen.1 % self.volumes.len().max(1)) else { return false };
         let (path, len) = (format!("{VOLUMES}/{name}"), usize::try_from(*len).unwrap_or(usize::MAX));
         for _ in 0..LOOKS_MAX {
-            match tokio::time::timeout(patience(len), store.get(&path, len)).await {
+            match tokio::time::timeout(timeout(len), store.get(&path, len)).await {
                 Ok(Ok(bytes)) => return Sha256::of(&bytes) == name.hash,
                 _ => env.clock.sleep(PAUSE).await,
             }
@@ -183,7 +183,7 @@ impl Written {
 /// Whether the storage has this object of a backup, as long as it is. None if it does not say.
 async fn has(env: &Env, store: &dyn ObjectStore, place: &str, name: &ObjectName, len: u64) -> Option<bool> {
     for _ in 0..LOOKS_MAX {
-        match tokio::time::timeout(PATIENCE, store.head(&format!("{place}/{name}"))).await {
+        match tokio::time::timeout(TIMEOUT, store.head(&format!("{place}/{name}"))).await {
             Ok(Ok(found)) => return Some(found == len),
             Ok(Err(StoreError::NotFound { .. })) => return Some(false),
             _ => env.clock.sleep(PAUSE).await,
@@ -229,7 +229,7 @@ pub async fn write(
         let removed = in_vain.into_iter().map(|(name, _)| async move {
             let _ = store.delete(&format!("{VOLUMES}/{name}")).await;
         });
-        let _ = tokio::time::timeout(PATIENCE, futures_util::future::join_all(removed)).await;
+        let _ = tokio::time::timeout(TIMEOUT, futures_util::future::join_all(removed)).await;
         return Err(Failed { why, bytes });
     }
     let head = Head { volumes: volumes.iter().map(|(name, _)| *name).collect(), ..content.head.clone() };
@@ -360,7 +360,7 @@ async fn put(
         }
         store.put_new(&path, bytes.clone()).await
     };
-    match tokio::time::timeout(patience(bytes.len()), put).await {
+    match tokio::time::timeout(timeout(bytes.len()), put).await {
         // The same name has the same bytes.
         Ok(Ok(()) | Err(StoreError::Exists { .. })) => Ok(named),
         Ok(Err(error)) => Err(error.into()),
@@ -374,7 +374,7 @@ mod tests {
 
     #[test]
     fn a_long_volume_may_take_as_long_as_a_slow_line_does() {
-        assert_eq!(patience(100), PATIENCE);
-        assert_eq!(patience(10 * LINE_BYTES_PER_SEC), PATIENCE + Duration::from_secs(10));
+        assert_eq!(timeout(100), TIMEOUT);
+        assert_eq!(timeout(10 * LINE_BYTES_PER_SEC), TIMEOUT + Duration::from_secs(10));
     }
 }

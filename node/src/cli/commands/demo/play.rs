@@ -284,7 +284,7 @@ fn request(sources: &[PathBuf], description: &str) -> BackupRequest {
         description: description.into(),
         tags: Vec::new(),
         means: JobLimits::default(),
-        stamina: client::Stamina::default(),
+        stamina: client::RetryPolicy::default(),
         overrides: Default::default(),
     }
 }

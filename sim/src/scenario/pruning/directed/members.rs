@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc};
 
 use actors::{
-    client::{Client, Reader as _, Stamina},
+    client::{Client, Reader as _, RetryPolicy},
     net::Pace,
 };
 use anyhow::{Context, ensure};
@@ -190,7 +190,7 @@ impl Director<'_> {
 async fn back_up(me: &Player<Script>, repository: RepositoryId, part_bytes: u64) -> anyhow::Result<Made> {
     let mut client = person::open(me).await?;
     let outcome = loop {
-        match person::back_up(me, &mut client, Stamina { part_bytes, ..Stamina::default() }).await {
+        match person::back_up(me, &mut client, RetryPolicy { part_bytes, ..RetryPolicy::default() }).await {
             Err(error) if error.may_retry() => me.pause().await,
             done => break done?,
         }

@@ -6,7 +6,7 @@ mod stream;
 use std::{sync::Arc, time::Duration};
 
 use actors::client::{
-    BackupRequest, Contention, JobLimits, Stamina,
+    BackupRequest, Contention, JobLimits, RetryPolicy,
     policy::{Followed, places},
 };
 use control::policy::{Change, Resolved};
@@ -256,16 +256,16 @@ fn note_policy(followed: &Followed, overrides: &Layer, is_by_policy: bool, has_r
     }
 }
 
-fn stamina(args: &RetryArgs) -> Stamina {
+fn stamina(args: &RetryArgs) -> RetryPolicy {
     let contention = match (args.wait, args.take_over) {
         (true, _) => Contention::Wait,
         (_, true) => Contention::TakeOver,
         _ => Contention::Refuse,
     };
-    Stamina {
+    RetryPolicy {
         me: format!("process {}", std::process::id()),
         contention,
-        patience: args.retry_for,
+        timeout: args.retry_for,
         part_after: args.part_after,
         part_bytes: args.part_size.unwrap_or(u64::MAX),
     }
