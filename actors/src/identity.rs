@@ -4,7 +4,7 @@
 
 use env::{Disk, Rng};
 use protocol::{
-    crypto::{sealed::SealingSecret, sign::Signer},
+    crypto::{encryption::DecryptionKey, sign::Signer},
     failure::Failure,
     ids::{NodeId, PublicKey},
     wire::NodeCard,
@@ -87,8 +87,8 @@ impl Identity {
     }
 
     /// The key that opens what is sealed for this node.
-    pub fn sealing(&self) -> SealingSecret {
-        SealingSecret::from_seed(&self.seeds.sealing)
+    pub fn sealing(&self) -> DecryptionKey {
+        DecryptionKey::from_seed(&self.seeds.sealing)
     }
 
     /// The voter id.

@@ -6,7 +6,7 @@ use std::hint::black_box;
 use criterion::{BenchmarkId, Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
 use protocol::{
     format::kit::KitKeys,
-    ids::{ClientId, DomainId, PublicKey, SealingKey, TokenId},
+    ids::{ClientId, DomainId, EncryptionKey, PublicKey, TokenId},
     replicated::{ClientKeys, Enrollment},
     time::UnixMillis,
     wire::{ClientStatus, Health},
@@ -15,7 +15,7 @@ use protocol::{
 const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
 
 fn client(number: u64) -> ClientStatus {
-    let (key, sealing, tags) = (PublicKey([1; 32]), SealingKey([2; 32]), vec!["laptop".to_owned(), "sales".into()]);
+    let (key, sealing, tags) = (PublicKey([1; 32]), EncryptionKey([2; 32]), vec!["laptop".to_owned(), "sales".into()]);
     let newest = Some(UnixMillis(NOW.0 - number * 10_000));
     // Every tenth name has characters of double width.
     let name = format!("{}-{number}", if number.is_multiple_of(10) { "東京" } else { "workstation" });

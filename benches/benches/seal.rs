@@ -8,7 +8,7 @@ use protocol::{
     format::{chunk::Under, keys},
     record::Codec,
 };
-use repo::{Opener, Sealer};
+use repo::{ChunkDecryptor, ChunkEncryptor};
 
 fn seal(criterion: &mut Criterion) {
     let client = benches::keys().unwrap();
@@ -21,7 +21,7 @@ fn seal(criterion: &mut Criterion) {
         ("random, 1 MiB chunks", benches::random(16 << 20), 1 << 20),
     ] {
         group.throughput(Throughput::Bytes(data.len() as u64)).sample_size(20);
-        let mut sealer = Sealer::new(Codec::Zstd(1)).unwrap();
+        let mut sealer = ChunkEncryptor::new(Codec::Zstd(1)).unwrap();
         let mut out = Vec::new();
         group.bench_function(name, |bencher| {
             bencher.iter(|| {
@@ -31,7 +31,7 @@ fn seal(criterion: &mut Criterion) {
                 }
             });
         });
-        let mut opener = Opener::new().unwrap();
+        let mut opener = ChunkDecryptor::new().unwrap();
         let plain = &data[..chunk_len];
         out.clear();
         let reference = sealer.seal((&chunk_key, under), chunk_key.of(plain), plain, &mut out);

@@ -14,7 +14,7 @@ use protocol::{
     },
     limits,
 };
-use repo::Opener;
+use repo::ChunkDecryptor;
 
 static KEYS: LazyLock<repo::Keys> = LazyLock::new(keys);
 
@@ -24,7 +24,7 @@ fuzz_target!(|data: &[u8]| {
     LazyLock::force(&KEYS);
     // What comes out has the length that the reference says, at most.
     bounded_by(2 * (limits::CHUNK_BYTES_MAX + data.len()), || {
-        let mut opener = Opener::new().expect("there is memory for a context");
+        let mut opener = ChunkDecryptor::new().expect("there is memory for a context");
         let (id, key) = (chunk::id_of(payload), MessageKey([1; 32]));
         let wrong = ChunkRef { id, key, len, under: Under::Generation(0) };
         assert!(opener.open(&KEYS, payload, &wrong).is_err(), "no key opens what it did not seal");

@@ -8,7 +8,7 @@ use protocol::{
     crypto::sign::{self, Signed},
     format::{
         self,
-        ledger::{Head, Kept, open_volume, seal_volume, sealing_key},
+        ledger::{Head, Kept, encrypt_volume, open_volume, sealing_key},
     },
     ids::ClusterId,
 };
@@ -20,7 +20,7 @@ fuzz_target!(|data: &[u8]| {
         volume(data);
         if let Ok(kept) = codec::decode::<Vec<Kept>>("volume", data) {
             let root = sealing_key(&signer().public()).expect("a key of ours is one");
-            let sealed = seal_volume(&root, &kept, &mut |bytes| bytes.fill(1)).expect("it can be sealed to");
+            let sealed = encrypt_volume(&root, &kept, &mut |bytes| bytes.fill(1)).expect("it can be sealed to");
             assert_eq!(open_volume(&signer().sealing(), &sealed), Ok(kept));
         }
     });

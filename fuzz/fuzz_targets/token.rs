@@ -6,7 +6,7 @@ use data_encoding::BASE32_NOPAD;
 use fuzz::bounded;
 use libfuzzer_sys::fuzz_target;
 use protocol::{
-    crypto::{sealed::SealingSecret, siv},
+    crypto::{encryption::DecryptionKey, siv},
     format::escrow::{self, EscrowKey, KeyPart, OpenRing},
     ids::{DomainId, PublicKey},
     share::{self, ShareToken},
@@ -37,7 +37,8 @@ fuzz_target!(|data: &[u8]| {
         hasher.update(&[3; 32]).update(&RELEASE);
         let welcome = siv::seal(hasher.finalize().as_bytes(), &DOMAIN.0, data);
         if let Ok(welcome) = token.open_welcome(&RELEASE, &DOMAIN, &welcome) {
-            let again: Result<Welcome, _> = token.open_welcome(&RELEASE, &DOMAIN, &token.seal_welcome(&RELEASE, &DOMAIN, &welcome));
+            let again: Result<Welcome, _> =
+                token.open_welcome(&RELEASE, &DOMAIN, &token.encrypt_welcome(&RELEASE, &DOMAIN, &welcome));
             assert!(again == Ok(welcome));
         }
     });
@@ -45,7 +46,7 @@ fuzz_target!(|data: &[u8]| {
 
 fn read(text: &str) {
     let _ = (text.parse::<ShareToken>(), text.parse::<EscrowKey>(), escrow::PART.read::<KeyPart>(text));
-    let _ = escrow::REQUEST.read(text).map(|ring| OpenRing::of(ring, &SealingSecret::from_seed(&[1; 32])));
+    let _ = escrow::REQUEST.read(text).map(|ring| OpenRing::of(ring, &DecryptionKey::from_seed(&[1; 32])));
     let _ = escrow::ANSWER.read(text).map(|open: OpenRing| open.ring.open(&open.key));
     if let Ok(token) = text.parse::<Token>() {
         assert!(token.to_text().parse::<Token>() == Ok(token));

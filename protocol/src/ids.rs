@@ -153,7 +153,7 @@ id!(
 );
 id!(
     /// An X25519 public key to which secrets are sealed.
-    SealingKey, 32, "public encryption key"
+    EncryptionKey, 32, "public encryption key"
 );
 
 impl ClusterId {

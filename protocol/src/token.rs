@@ -80,7 +80,7 @@ impl Token {
     }
 
     /// Seals what its redeemers are to know of the domain that they join. Opening takes the token and `release`.
-    pub fn seal_welcome(&self, release: &[u8; 32], domain: &DomainId, welcome: &Welcome) -> Vec<u8> {
+    pub fn encrypt_welcome(&self, release: &[u8; 32], domain: &DomainId, welcome: &Welcome) -> Vec<u8> {
         siv::seal(&self.welcome_key(release), &domain.0, &Zeroizing::new(codec::encode(welcome)))
     }
 

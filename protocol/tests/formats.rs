@@ -19,7 +19,7 @@ use protocol::{
         filter::Filter,
         index::{self, Scope},
         keys::{self, Generation, IndexKey, IndexKeys, KeeperKey},
-        kit::{Authority, Kit, OwnSecret, Ring, SealedRing},
+        kit::{Authority, Kit, OwnSecret, Ring, WrappedRing},
         ledger,
         list::{Cursor, Item as _, ListBuilder},
         manifest::{self, Manifest, Owner, Problem, Stats},
@@ -29,8 +29,8 @@ use protocol::{
         tree::{self, Attributes, Branch, Entry, Names, NodeBuilder, Stream, What, Xattr},
     },
     ids::{
-        ChunkId, ClientId, ClusterId, DomainId, Hash, LeaseId, LineageId, NodeId, PublicKey, RepositoryId, SealingKey,
-        Sha256, SnapshotId,
+        ChunkId, ClientId, ClusterId, DomainId, EncryptionKey, Hash, LeaseId, LineageId, NodeId, PublicKey,
+        RepositoryId, Sha256, SnapshotId,
     },
     names::ObjectName,
     record::{Chunker, Codec, Domain, Keyset, NodeAddress, Orchestrator, Payload, Record, SecretId, Trust, Version},
@@ -201,7 +201,7 @@ fn ring() -> Ring {
 fn sealed_ring() -> Vec<u8> {
     let authority = KIT.authorize(PublicKey([10; 32]), ClientId([3; 16]), Signer::from_seed(&[4; 32]).public());
     let authority = Authority::open(&authority).unwrap();
-    authority.seal_ring(&KIT.first_ring_key(), &ring())
+    authority.wrap_ring(&KIT.first_ring_key(), &ring())
 }
 
 fn index_keys() -> IndexKeys {
@@ -475,8 +475,8 @@ fn each_authority_has_its_own_ring_key() {
     let second = Authority::open(&signed).unwrap();
     assert_eq!((second.number, second.commit_keys()), (2, vec![first.commit, PublicKey([5; 32])]));
     let key = KIT.ring_key(&second).unwrap();
-    let sealed = SealedRing::new(signed, &second, &key, &ring());
-    let stored: SealedRing = codec::decode("ring", &golden("later-ring", &codec::encode(&sealed))).unwrap();
+    let sealed = WrappedRing::new(signed, &second, &key, &ring());
+    let stored: WrappedRing = codec::decode("ring", &golden("later-ring", &codec::encode(&sealed))).unwrap();
     assert!(stored.open(&key) == Ok((second, ring())));
     stored.open(&KIT.first_ring_key()).unwrap_err();
 }
@@ -486,7 +486,7 @@ fn ledger_head() -> ledger::Head {
     let cluster = ClusterId::of_root(&root.public());
     let orchestrator = Orchestrator {
         key: node.public(),
-        sealing: SealingKey([3; 32]),
+        sealing: EncryptionKey([3; 32]),
         name: "one".into(),
         address: "one:7300".into(),
         voter: 4,
@@ -519,7 +519,7 @@ fn ledger_volume() -> Vec<u8> {
     let id = SecretId::DomainIndex(DomainId([2; 16]));
     let part = |key, part| ledger::Kept::Part { key: Blob(vec![key]), part };
     let kept = [ledger::Kept::Secret { id, secret: vec![7; 32] }, part(0, Some(Blob(vec![1, 2]))), part(1, None)];
-    ledger::seal_volume(&root, &kept, &mut |bytes| bytes.fill(9)).unwrap()
+    ledger::encrypt_volume(&root, &kept, &mut |bytes| bytes.fill(9)).unwrap()
 }
 
 #[test]

@@ -16,7 +16,7 @@ use actors::{
 use control::records::RecordSet;
 use protocol::{
     crypto::sign::Signer,
-    ids::{ClusterId, SealingKey},
+    ids::{ClusterId, EncryptionKey},
     record::{Keyset, Orchestrator, Payload, Record, Version},
     wire,
 };
@@ -56,7 +56,7 @@ fn only_an_address_at_which_an_orchestrator_was_reached_is_one() {
         async move {
             env.clock.sleep(TIMEOUT).await;
             let (key, at) = callee.lock().unwrap().expect("it has started");
-            let (name, sealing, address) = ("callee".into(), SealingKey([0; 32]), at.to_string());
+            let (name, sealing, address) = ("callee".into(), EncryptionKey([0; 32]), at.to_string());
             let other = Orchestrator { name, key, sealing, voter: 1, address, more: Default::default() };
             let root = Signer::from_seed(&[1; 32]);
             let mut records = RecordSet::new(ClusterId::of_root(&root.public()), root.public());

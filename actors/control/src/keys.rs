@@ -25,13 +25,13 @@ impl Consent {
 
 #[cfg(test)]
 mod tests {
-    use protocol::ids::SealingKey;
+    use protocol::ids::EncryptionKey;
 
     use super::*;
 
     #[test]
     fn a_companys_machine_follows_and_a_persons_is_asked() {
-        let [first, second] = [1, 2].map(|byte| Some(EscrowKey(SealingKey([byte; 32]))));
+        let [first, second] = [1, 2].map(|byte| Some(EscrowKey(EncryptionKey([byte; 32]))));
         let seals =
             |ownership, escrow| [None, first, second].map(|asked| Consent { ownership, escrow }.seals_to(asked));
         assert_eq!(seals(Ownership::Personal, None), [None, None, None]);

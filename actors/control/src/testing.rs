@@ -7,7 +7,7 @@ use protocol::{
     crypto::sign::{self, Signed, Signer},
     format::{commit::CommitFacts, kit::Kit},
     ids::{
-        AttemptId, ClientId, ClusterId, DomainId, LeaseId, LineageId, PublicKey, RepositoryId, SealingKey, Sha256,
+        AttemptId, ClientId, ClusterId, DomainId, EncryptionKey, LeaseId, LineageId, PublicKey, RepositoryId, Sha256,
         TokenId,
     },
     names::{ObjectName, ObjectPrefix},
@@ -58,7 +58,7 @@ pub fn keyset_of(admins: &[u8], orchestrators: &[u8]) -> Keyset {
             .map(|&number| Orchestrator {
                 name: format!("orchestrator {number}"),
                 key: key(number),
-                sealing: SealingKey([number; 32]),
+                sealing: EncryptionKey([number; 32]),
                 voter: u64::from(number),
                 address: format!("127.0.0.1:{number}"),
                 more: Default::default(),
@@ -101,7 +101,7 @@ pub fn terms_record(author: u8, version: u64, terms: TokenTerms) -> SignedRecord
 
 /// The keys of the client of this number.
 pub fn keys(number: u8) -> ClientKeys {
-    ClientKeys { tls: key(200 + number), commit: key(150 + number), sealing: SealingKey([number; 32]) }
+    ClientKeys { tls: key(200 + number), commit: key(150 + number), sealing: EncryptionKey([number; 32]) }
 }
 
 pub fn client(number: u8) -> ClientId {

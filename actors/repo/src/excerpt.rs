@@ -19,10 +19,10 @@ use protocol::{
 
 use crate::{
     context::Context,
+    encrypt::ChunkEncryptor,
     error::{Kind, RepoError},
     index::Segments,
     paths,
-    seal::Sealer,
     view::{View, snapshot::Snapshot},
 };
 
@@ -52,7 +52,7 @@ pub async fn excerpt(context: &Context, job: ExcerptJob) -> Result<Excerpt, Repo
         })?);
     }
     data_dirs::check(&view, &snapshot, &job.path, &job.data_dir).await?;
-    let (mut sealer, mut nodes) = (Sealer::new(keys.domain.codec)?, Vec::new());
+    let (mut sealer, mut nodes) = (ChunkEncryptor::new(keys.domain.codec)?, Vec::new());
     let mut root = way.pop().ok_or_else(|| RepoError::internal("the shared path has no root"))?;
     for directory in way.into_iter().rev() {
         let mut builder = NodeBuilder::default();
@@ -60,7 +60,7 @@ pub async fn excerpt(context: &Context, job: ExcerptJob) -> Result<Excerpt, Repo
             .push(root)
             .or_else(|| builder.finish())
             .ok_or_else(|| RepoError::internal("the shared tree has no node"))?;
-        let (node, sealed) = sealer.seal_node(keys, keys.secrets.own.nodes.key(&node), &node);
+        let (node, sealed) = sealer.encrypt_node(keys, keys.secrets.own.nodes.key(&node), &node);
         nodes.push(Blob(sealed));
         root =
             Entry::new(directory.name, directory.attributes, What::Directory { content: vec![Branch { first, node }] });

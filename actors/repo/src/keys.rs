@@ -10,7 +10,7 @@ use protocol::{
     format::{
         chunk::{ChunkKey, Under},
         keys::{self, Generation, IndexKeys, KeeperKey},
-        kit::{Authority, OwnSecret, Ring, RingKey, SealedRing},
+        kit::{Authority, OwnSecret, Ring, RingKey, WrappedRing},
         node::NodeKeys,
     },
     ids::{ClientId, LineageId, PublicKey, RepositoryId},
@@ -43,7 +43,7 @@ pub struct Keys {
     /// Who may have signed its commits and index segments.
     commit_keys: Vec<PublicKey>,
     /// What signs new ones, and what the kit is to find in each commit. None if what the client made is only to be read.
-    writing: Option<(Signer, SealedRing)>,
+    writing: Option<(Signer, WrappedRing)>,
     /// What the client has shared with whoever has these keys, if that is somebody else: then none of its secrets are here.
     pub(crate) excerpt: Option<Excerpt>,
     pub(crate) secrets: Secrets,
@@ -121,7 +121,7 @@ impl Keys {
         }
         let ring = Ring { domain, generations: generations.to_vec(), index, own, more: Default::default() };
         let keys = Self::of_ring(&ring, authority.client, authority.commit_keys())?;
-        Ok(Self { writing: Some((signer, SealedRing::new(signed, &authority, &ring_key, &ring))), ..keys })
+        Ok(Self { writing: Some((signer, WrappedRing::new(signed, &authority, &ring_key, &ring))), ..keys })
     }
 
     /// The keys in a key ring, which open what a client has signed with these, and make nothing.
@@ -171,11 +171,11 @@ impl Keys {
     }
 
     /// What a commit has for the client's kit: the authority of its author, and the key ring.
-    pub fn for_kit(&self) -> Result<&SealedRing, RepoError> {
+    pub fn for_kit(&self) -> Result<&WrappedRing, RepoError> {
         self.writing().map(|(_, ring)| ring)
     }
 
-    fn writing(&self) -> Result<&(Signer, SealedRing), RepoError> {
+    fn writing(&self) -> Result<&(Signer, WrappedRing), RepoError> {
         self.writing.as_ref().ok_or_else(|| RepoError::invalid("these keys are read-only and cannot create backups"))
     }
 

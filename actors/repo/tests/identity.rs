@@ -11,7 +11,7 @@ use protocol::format::{
     chunk::{self, ChunkRef, PayloadCodec, Under},
     keys,
 };
-use repo::Opener;
+use repo::ChunkDecryptor;
 use support::{World, files::odd_path, noise};
 
 fn sample(world: &World) {
@@ -59,7 +59,7 @@ fn a_chunk_may_have_padding() {
     sealed.extend(frames);
     let id = chunk::seal(generation.cipher, &key, &mut sealed, 0);
     let reference = ChunkRef { id, key, len: 10_000, under: Under::Generation(generation.number) };
-    assert_eq!(Opener::new().unwrap().open(&world.context.keys, &sealed, &reference).unwrap(), plain);
+    assert_eq!(ChunkDecryptor::new().unwrap().open(&world.context.keys, &sealed, &reference).unwrap(), plain);
 }
 
 #[tokio::test]

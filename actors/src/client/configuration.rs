@@ -11,7 +11,7 @@ use control::{
 };
 use protocol::{
     codec,
-    crypto::sealed::SealingSecret,
+    crypto::encryption::DecryptionKey,
     failure::Failure,
     format::{
         escrow::EscrowKey,
@@ -177,7 +177,7 @@ impl Configuration {
     }
 
     /// Adds the generations that an admin has sealed for a member, if this key opens them.
-    pub fn add_generations(&self, client: ClientId, key: &SealingSecret, known: &mut Welcome) {
+    pub fn add_generations(&self, client: ClientId, key: &DecryptionKey, known: &mut Welcome) {
         if let Some(Payload::MemberSecrets(sealed)) =
             self.records.winner(&Subject::MemberSecrets(client)).map(Record::payload)
             && let Ok(mut generations) = sealed.open(key, known)

@@ -116,7 +116,7 @@ impl Operator {
             expires: new.expires,
             domain: new.domain,
             tags: new.tags,
-            welcome: token.seal_welcome(&release, &new.domain, &secrets),
+            welcome: token.encrypt_welcome(&release, &new.domain, &secrets),
             more: Default::default(),
         };
         self.call(wire::PutRelease { token: token.id(), value: release, expires: new.expires }).await?;

@@ -137,7 +137,7 @@ impl Operator {
                 (self.sign_keyset(&roster, keyset, Vec::new(), root).await?, admin)
             }
         };
-        self.seal_for_admins(root).await?;
+        self.wrap_for_admins(root).await?;
         Ok(ChangedAdmins { keyset: record.version().keyset, admin, signed_again: 0 })
     }
 

@@ -8,7 +8,7 @@ use protocol::{
     codec,
     crypto::{
         aead::Cipher,
-        sealed::SealingSecret,
+        encryption::DecryptionKey,
         sign::{self, Signer},
     },
     failure::Failure,
@@ -16,7 +16,7 @@ use protocol::{
         escrow::{Escrow, EscrowKey},
         keys::{self, Generation, IndexKey, IndexKeys},
     },
-    ids::{DomainId, PublicKey, SealingKey},
+    ids::{DomainId, EncryptionKey, PublicKey},
     limits,
     record::{
         AdminSecrets, Chunker, Codec, Committed, Domain, Keyset, MemberSecrets, Payload, Record, SecretId,
@@ -113,7 +113,7 @@ impl Operator {
 
     /// Seals the secrets of all domains to the admins and the root that there are now. The domains whose record does not name
     /// their newest.
-    pub(super) async fn seal_for_admins(&self, root: &Signer) -> Result<Vec<DomainId>, Failure> {
+    pub(super) async fn wrap_for_admins(&self, root: &Signer) -> Result<Vec<DomainId>, Failure> {
         let mut behind = Vec::new();
         let domains = self.records(Vec::new()).await?.into_iter().filter_map(|record| match record.subject() {
             Subject::Domain(id) => Some(id),
@@ -299,14 +299,14 @@ impl Operator {
         let root = keyset.later_root().unwrap_or(self.trust().root);
         let keys: Vec<PublicKey> = keyset.admins.iter().map(|admin| admin.key).chain([root]).collect();
         // A key that was mistyped is nobody's.
-        let to: Vec<SealingKey> = keys.iter().filter_map(|key| sign::to_x25519(key).ok()).collect();
+        let to: Vec<EncryptionKey> = keys.iter().filter_map(|key| sign::to_x25519(key).ok()).collect();
         Ok(Payload::AdminSecrets(AdminSecrets::seal(domain, secrets, &to, &mut |bytes| self.env.rng.fill(bytes))?))
     }
 
     fn for_member(&self, member: &ClientStatus, secrets: &Welcome, version: Version) -> Result<SignedRecord, Failure> {
         let (enrollment, fill) = (&member.enrollment, &mut |bytes: &mut [u8]| self.env.rng.fill(bytes));
         // A machine that was stolen gets nothing; its kit does.
-        let to: Vec<SealingKey> =
+        let to: Vec<EncryptionKey> =
             (!member.revoked).then_some(enrollment.keys.sealing).into_iter().chain([enrollment.kit.opening]).collect();
         // A member that has named keys to which nothing can be sealed keeps nobody else from the secrets.
         let sealed = MemberSecrets::seal(enrollment.client, secrets, &to, fill)
@@ -323,7 +323,7 @@ fn committed(secrets: &Welcome) -> Committed {
 }
 
 /// All that admins have sealed of a domain's secrets, as far as these keys open it. None if they have sealed nothing.
-fn opened(records: &RecordSet, domain: &Domain, keys: &[SealingSecret]) -> Result<Option<Welcome>, Failure> {
+fn opened(records: &RecordSet, domain: &Domain, keys: &[DecryptionKey]) -> Result<Option<Welcome>, Failure> {
     let sealed = records.about(Subject::AdminSecrets(domain.id)).filter_map(|record| match record.payload() {
         Payload::AdminSecrets(sealed) => Some(sealed),
         _ => None,

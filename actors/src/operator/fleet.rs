@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::join_all;
 use protocol::{
-    crypto::sealed::SealedBox,
+    crypto::encryption::EncryptedBox,
     failure::Failure,
     ids::{ClientId, OrderId},
     record::{Orchestrator, Order, Payload, Person, Record, Selector, Target, Task, Version},
@@ -37,7 +37,7 @@ impl Operator {
     }
 
     /// What a client has sealed in answer to an order, if this operator gave that.
-    pub fn details(&self, sealed: &SealedBox) -> Option<String> {
+    pub fn details(&self, sealed: &EncryptedBox) -> Option<String> {
         self.signer.sealing().open(sealed, DETAILS).ok().map(|text| String::from_utf8_lossy(&text).into_owned())
     }
 

@@ -57,7 +57,7 @@ impl Operator {
             self.sign_keyset(&roster, keyset, renewed, next).await?;
         }
         // What was signed with the keyset may have come in the way of a rotation.
-        for domain in self.seal_for_admins(next).await? {
+        for domain in self.wrap_for_admins(next).await? {
             self.deliver(&domain).await?;
         }
         // Until then only the old key opens a backup of the ledger.

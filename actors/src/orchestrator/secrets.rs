@@ -15,7 +15,7 @@ use protocol::{
     codec,
     failure::Failure,
     format::keys::IndexKeys,
-    ids::{DomainId, Hash, RepositoryId, SealingKey},
+    ids::{DomainId, EncryptionKey, Hash, RepositoryId},
     record::{Committed, Payload, Record, SecretId, StorageCredential, Subject},
 };
 
@@ -127,7 +127,7 @@ impl Secrets {
 }
 
 /// The box of a shared secret that one orchestrator can open.
-pub fn box_for(record: &Record, key: SealingKey) -> Option<&protocol::crypto::sealed::SealedBox> {
+pub fn box_for(record: &Record, key: EncryptionKey) -> Option<&protocol::crypto::encryption::EncryptedBox> {
     match record.payload() {
         Payload::Secret(secret) => secret.box_for(key),
         _ => None,

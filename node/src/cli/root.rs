@@ -8,7 +8,7 @@ use protocol::crypto::sign::Signer;
 use super::session::OperatorSession;
 use crate::{
     error::CliError,
-    home::{Home, KeyKind, SealedKey},
+    home::{EncryptedKeyFile, Home, KeyKind},
     passphrase::Passphrase,
     terminal::{input, text},
 };
@@ -32,8 +32,8 @@ pub fn furnish(
     (file, passphrase): (&Path, &Passphrase),
     name: &str,
     addresses: &[String],
-) -> Result<(Signer, SealedKey), CliError> {
-    let sealed: SealedKey = serde_json::from_str(&input::read_file(file)?).map_err(|_| {
+) -> Result<(Signer, EncryptedKeyFile), CliError> {
+    let sealed: EncryptedKeyFile = serde_json::from_str(&input::read_file(file)?).map_err(|_| {
         CliError::invalid(format!("{} is not a root key file", text::safe_path(file)))
             .hint("Give a copy of the file root.json from the operator's directory.")
     })?;

@@ -11,8 +11,8 @@
 //! Invariant: a key that was ever shown to anyone is on disk before, and no file
 //! with a key is ever lost to one with another.
 
+mod key_file;
 mod root;
-mod seal;
 
 use std::{
     io,
@@ -34,7 +34,7 @@ use zeroize::{Zeroize as _, Zeroizing};
 
 use actors::net::Trust;
 
-pub use self::seal::{KeyKind, SealedKey};
+pub use self::key_file::{EncryptedKeyFile, KeyKind};
 
 const ADMIN: &str = "admin.json";
 const CLUSTER: &str = "cluster.json";

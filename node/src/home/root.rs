@@ -3,7 +3,7 @@
 use env::Rng;
 use protocol::{crypto::sign::Signer, failure::Failure, ids::PublicKey};
 
-use super::{Home, KeyKind, SealedKey};
+use super::{EncryptedKeyFile, Home, KeyKind};
 use crate::passphrase::Passphrase;
 
 const ROOT: &str = "root.json";
@@ -41,17 +41,17 @@ impl Home {
         passphrase: &Passphrase,
         rng: &dyn Rng,
     ) -> Result<Signer, Failure> {
-        if let Some(sealed) = self.read::<SealedKey>(name)? {
+        if let Some(sealed) = self.read::<EncryptedKeyFile>(name)? {
             return sealed.open(KeyKind::Root, passphrase);
         }
         let seed = zeroize::Zeroizing::new(rng.array::<32>());
-        self.write(name, &SealedKey::seal(KeyKind::Root, &seed, first, passphrase, rng)?)?;
+        self.write(name, &EncryptedKeyFile::seal(KeyKind::Root, &seed, first, passphrase, rng)?)?;
         Ok(Signer::from_seed(&seed))
     }
 
     /// The root key that is there.
     pub fn open_root_key(&self, passphrase: &Passphrase) -> Result<Signer, Failure> {
-        let sealed = self.read::<SealedKey>(ROOT)?.ok_or_else(|| {
+        let sealed = self.read::<EncryptedKeyFile>(ROOT)?.ok_or_else(|| {
             Failure::not_found(format!(
                 "the root key is not in {}: run this where the cluster was created, or copy its {ROOT} there",
                 self.place()
@@ -61,8 +61,8 @@ impl Home {
     }
 
     /// From now on this is the root key here. One that was stays beside it.
-    pub fn put_root_key(&self, sealed: &SealedKey) -> Result<(), Failure> {
-        if let Some(before) = self.read::<SealedKey>(ROOT)?
+    pub fn put_root_key(&self, sealed: &EncryptedKeyFile) -> Result<(), Failure> {
+        if let Some(before) = self.read::<EncryptedKeyFile>(ROOT)?
             && before.public()? != sealed.public()?
         {
             self.write(&format!("root-{}.json", before.public()?.short()), &before)?;
@@ -72,7 +72,7 @@ impl Home {
 
     /// The key that was to follow the root key has.
     pub fn advance_root_key(&self) -> Result<(), Failure> {
-        self.read::<SealedKey>(NEXT)?.iter().try_for_each(|next| self.put_root_key(next))?;
+        self.read::<EncryptedKeyFile>(NEXT)?.iter().try_for_each(|next| self.put_root_key(next))?;
         self.disk.remove(NEXT).map_err(|error| self.failure("write", &error))
     }
 }

@@ -239,7 +239,7 @@ async fn who_writes_to_the_storage_gives_a_kit_neither_other_files_nor_other_key
     let signed = thiefs_kit.authorize_next(authority, thief.public(), &thiefs_kit);
     let (later, ring) = (Authority::open(&signed).unwrap(), profile(&fleet, "member").present().author());
     let ring = Authority::open(&members.authority).unwrap().open_ring(&ring.ring_key, &members.ring.0).unwrap();
-    let ring = Blob(later.seal_ring(&thiefs_kit.ring_key(&later).unwrap(), &ring));
+    let ring = Blob(later.wrap_ring(&thiefs_kit.ring_key(&later).unwrap(), &ring));
     let forged =
         [next.clone(), CommitBody { authority: signed, ring, ..next }].map(|body| CommitObject::seal(&body, &thief));
     for bytes in forged.iter().chain([as_it_is, &vec![7; 500]]) {
@@ -279,7 +279,7 @@ async fn who_had_a_machine_spoils_no_later_snapshot_by_a_key_ring_of_his_own() {
     ring.own.extend((2..300).map(|number| OwnSecret { number, secret: [1; 32] }));
     ring.generations.extend((1..300).map(|number| Generation { number, cipher, secret: [2; 32] }));
     let bytes = CommitObject::seal(
-        &CommitBody { ring: Blob(authority.seal_ring(&thief.ring_key, &ring)), ..commit },
+        &CommitBody { ring: Blob(authority.wrap_ring(&thief.ring_key, &ring)), ..commit },
         &thief.signer,
     );
     let name = ObjectName { lease: commit.lease, hash: Sha256::of(&bytes) };

@@ -5,7 +5,7 @@
 use ring::aead::{AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 
-use super::sealed::TAG_LEN;
+use super::encryption::TAG_LEN;
 
 /// Length of a nonce.
 pub const NONCE_LEN: usize = 12;

@@ -2,6 +2,6 @@
 
 pub mod adoption;
 pub mod aead;
-pub mod sealed;
+pub mod encryption;
 pub mod sign;
 pub mod siv;

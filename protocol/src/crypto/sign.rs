@@ -9,8 +9,8 @@ use zeroize::Zeroize as _;
 
 use crate::{
     codec::{self, DecodeError},
-    crypto::sealed::SealingSecret,
-    ids::{Hash, PublicKey, SealingKey},
+    crypto::encryption::DecryptionKey,
+    ids::{EncryptionKey, Hash, PublicKey},
 };
 
 /// What a signature is for.
@@ -79,9 +79,9 @@ impl Signer {
     }
 
     /// The X25519 key pair that belongs to this one.
-    pub fn sealing(&self) -> SealingSecret {
+    pub fn sealing(&self) -> DecryptionKey {
         let mut scalar = self.0.to_scalar_bytes();
-        let secret = SealingSecret::from_scalar(&scalar);
+        let secret = DecryptionKey::from_scalar(&scalar);
         scalar.zeroize();
         secret
     }
@@ -127,10 +127,10 @@ impl std::fmt::Debug for Signature {
 }
 
 /// The X25519 public key that belongs to an Ed25519 one: the same point in Montgomery form.
-pub fn to_x25519(key: &PublicKey) -> Result<SealingKey, DecodeError> {
+pub fn to_x25519(key: &PublicKey) -> Result<EncryptionKey, DecodeError> {
     let forged = |_| DecodeError::Forged { what: "public key", reason: "it is not an Ed25519 key" };
     let key = VerifyingKey::from_bytes(&key.0).map_err(forged)?;
-    Ok(SealingKey(key.to_montgomery().to_bytes()))
+    Ok(EncryptionKey(key.to_montgomery().to_bytes()))
 }
 
 fn message(context: Context, body: &[u8]) -> Vec<u8> {

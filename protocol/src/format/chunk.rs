@@ -13,7 +13,7 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use crate::{
     codec::DecodeError,
-    crypto::{aead::Cipher, sealed::TAG_LEN},
+    crypto::{aead::Cipher, encryption::TAG_LEN},
     ids::ChunkId,
     limits,
 };
@@ -23,7 +23,7 @@ pub use crate::crypto::aead::NONCE_LEN;
 /// What sealing adds to the plaintext of a chunk that is not compressed.
 pub const OVERHEAD: usize = NONCE_LEN + 1 + TAG_LEN;
 /// No chunk or node is longer than this when it is sealed.
-pub const SEALED_MAX: usize = limits::CHUNK_BYTES_MAX + OVERHEAD;
+pub const ENCRYPTED_MAX: usize = limits::CHUNK_BYTES_MAX + OVERHEAD;
 
 const WHAT: &str = "chunk";
 

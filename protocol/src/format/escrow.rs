@@ -14,18 +14,18 @@ use crate::{
         text::{Text, TextError},
     },
     crypto::{
-        sealed::{self, SealedBox, SealingSecret},
+        encryption::{self, DecryptionKey, EncryptedBox},
         sign::{self, Signed, Signer},
     },
-    format::kit::{RingKey, SealedRing},
-    ids::{ClusterId, DomainId, PublicKey, SealingKey},
+    format::kit::{RingKey, WrappedRing},
+    ids::{ClusterId, DomainId, EncryptionKey, PublicKey},
 };
 
 /// The public half of an escrow key, as people hand it over.
 pub const KEY: Text = Text { what: "escrow key", prefix: "nuthatch-escrow-key-" };
 /// One `KeyPart`.
 pub const PART: Text = Text { what: "part of an escrow key", prefix: "nuthatch-escrow-part-" };
-/// A `SealedRing` on its way to the machine that is offline.
+/// A `WrappedRing` on its way to the machine that is offline.
 pub const REQUEST: Text = Text { what: "escrow request", prefix: "nuthatch-escrow-request-" };
 /// An `OpenRing` on its way back.
 pub const ANSWER: Text = Text { what: "key from escrow", prefix: "nuthatch-escrow-answer-" };
@@ -34,7 +34,7 @@ const WHAT: &str = "escrow";
 
 /// The public half of an escrow key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EscrowKey(pub SealingKey);
+pub struct EscrowKey(pub EncryptionKey);
 
 impl fmt::Display for EscrowKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -97,7 +97,7 @@ impl Escrow {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenRing {
     /// As it was left with the orchestrators.
-    pub ring: SealedRing,
+    pub ring: WrappedRing,
     /// Opens it, and those in commits of the same authority.
     pub key: RingKey,
 }
@@ -109,14 +109,14 @@ impl EscrowKey {
         authority: &Signed,
         key: &RingKey,
         fill: &mut dyn FnMut(&mut [u8]),
-    ) -> Result<SealedBox, DecodeError> {
-        sealed::seal_to(&self.0, &info(authority), &key.0, fill)
+    ) -> Result<EncryptedBox, DecodeError> {
+        encryption::seal_to(&self.0, &info(authority), &key.0, fill)
     }
 }
 
 impl OpenRing {
     /// Opens a ring with the private half of an escrow key. None if nothing in it is sealed to that.
-    pub fn of(ring: SealedRing, secret: &SealingSecret) -> Option<Result<Self, DecodeError>> {
+    pub fn of(ring: WrappedRing, secret: &DecryptionKey) -> Option<Result<Self, DecodeError>> {
         let sealed = ring.escrow.iter().find(|sealed| sealed.to == secret.public())?;
         let key = secret.open(sealed, &info(&ring.authority)).and_then(|key| codec::decode::<RingKey>(WHAT, &key));
         Some(key.and_then(|key| ring.open(&key).map(|_| Self { ring, key })))

@@ -14,12 +14,12 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
     crypto::{
-        sealed::{SealedBox, SealingSecret},
+        encryption::{DecryptionKey, EncryptedBox},
         sign::{self, Context, Signed, Signer},
         siv,
     },
     format::keys::{self, Generation, IndexKeys},
-    ids::{ClientId, PublicKey, SealingKey},
+    ids::{ClientId, EncryptionKey, PublicKey},
     record::Domain,
     token::Welcome,
 };
@@ -39,7 +39,7 @@ pub struct Kit(pub [u8; 32]);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KitKeys {
     /// What others have for it later is sealed to this.
-    pub opening: SealingKey,
+    pub opening: EncryptionKey,
     /// Signs authorities.
     pub signing: PublicKey,
 }
@@ -82,13 +82,13 @@ pub struct RingKey(pub [u8; 32]);
 
 /// A key ring as it lies with others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SealedRing {
+pub struct WrappedRing {
     /// The `Authority` under which it was sealed.
     pub authority: Signed,
     /// The sealed `Ring`.
     pub ring: Blob,
     /// Its key, for each escrow key that is to open it (`format::escrow`).
-    pub escrow: Vec<SealedBox>,
+    pub escrow: Vec<EncryptedBox>,
 }
 
 /// A secret of the client alone, from which the keys of its trees and manifests come.
@@ -137,10 +137,10 @@ impl Ring {
     }
 }
 
-impl SealedRing {
+impl WrappedRing {
     /// Seals a ring under an authority, which was `signed` so.
     pub fn new(signed: Signed, authority: &Authority, key: &RingKey, ring: &Ring) -> Self {
-        Self { authority: signed, ring: Blob(authority.seal_ring(key, ring)), escrow: Vec::new() }
+        Self { authority: signed, ring: Blob(authority.wrap_ring(key, ring)), escrow: Vec::new() }
     }
 
     /// Its authority, and what is in it.
@@ -180,8 +180,8 @@ impl Kit {
     }
 
     /// Opens what is sealed to it.
-    pub fn opener(&self) -> SealingSecret {
-        SealingSecret::from_seed(&Zeroizing::new(blake3::derive_key("nuthatch v2 kit opening key", &self.0)))
+    pub fn opener(&self) -> DecryptionKey {
+        DecryptionKey::from_seed(&Zeroizing::new(blake3::derive_key("nuthatch v2 kit opening key", &self.0)))
     }
 
     fn signer(&self) -> Signer {
@@ -260,7 +260,7 @@ impl Authority {
     }
 
     /// Seals a key ring for whoever has the kit.
-    pub fn seal_ring(&self, key: &RingKey, ring: &Ring) -> Vec<u8> {
+    pub fn wrap_ring(&self, key: &RingKey, ring: &Ring) -> Vec<u8> {
         siv::seal(&key.0, &self.place(), &Zeroizing::new(codec::encode(ring)))
     }
 

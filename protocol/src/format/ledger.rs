@@ -3,7 +3,7 @@
 //! A *head* names *volumes*. What a later one says takes the place of what an earlier one said,
 //! so that a backup writes what has changed since the one before, and names its volumes again.
 //! `header ‖ postcard(Signed)`, the signed body is `postcard(Head)`; a volume is
-//! `header ‖ postcard(SealedBox)`, which holds `postcard(Vec<Kept>)`.
+//! `header ‖ postcard(EncryptedBox)`, which holds `postcard(Vec<Kept>)`.
 //!
 //! Invariant: an orchestrator that wrote a backup cannot read one, nor can a storage: only
 //! the root's private key opens it. What a head says is signed by its author's TLS key.
@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
     crypto::{
-        sealed::{self, SealedBox, SealingSecret},
+        encryption::{self, DecryptionKey, EncryptedBox},
         sign::{self, Signed, Signer},
     },
     format::{self, Magic},
-    ids::{ClusterId, LeaseId, PublicKey, SealingKey, Sha256},
+    ids::{ClusterId, EncryptionKey, LeaseId, PublicKey, Sha256},
     limits,
     names::ObjectName,
     record::{Orchestrator, Payload, Record, SecretId, SignedRecord},
@@ -105,13 +105,17 @@ pub fn name(incarnation: u32, applied: u64, hash: Sha256) -> ObjectName {
 /// The key to which backups are sealed: the root's Ed25519 key as an X25519 key. Using one
 /// key pair for both is sound (Thormarker, "On using the same key pair for Ed25519 and an
 /// X25519 based KEM", 2021).
-pub fn sealing_key(root: &PublicKey) -> Result<SealingKey, DecodeError> {
+pub fn sealing_key(root: &PublicKey) -> Result<EncryptionKey, DecodeError> {
     sign::to_x25519(root)
 }
 
 /// Writes a volume, for the holder of the root's private key.
-pub fn seal_volume(root: &SealingKey, kept: &[Kept], fill: &mut dyn FnMut(&mut [u8])) -> Result<Vec<u8>, DecodeError> {
-    let sealed = codec::encode(&sealed::seal_to(root, INFO, &codec::encode(&kept), fill)?);
+pub fn encrypt_volume(
+    root: &EncryptionKey,
+    kept: &[Kept],
+    fill: &mut dyn FnMut(&mut [u8]),
+) -> Result<Vec<u8>, DecodeError> {
+    let sealed = codec::encode(&encryption::seal_to(root, INFO, &codec::encode(&kept), fill)?);
     let mut bytes = format::begin(VOLUME, sealed.len());
     bytes.extend_from_slice(&sealed);
     format::finish(&mut bytes);
@@ -119,8 +123,8 @@ pub fn seal_volume(root: &SealingKey, kept: &[Kept], fill: &mut dyn FnMut(&mut [
 }
 
 /// Reads a volume.
-pub fn open_volume(root: &SealingSecret, bytes: &[u8]) -> Result<Vec<Kept>, DecodeError> {
-    let sealed: SealedBox = codec::decode(VOLUME.name, format::body(VOLUME, bytes)?)?;
+pub fn open_volume(root: &DecryptionKey, bytes: &[u8]) -> Result<Vec<Kept>, DecodeError> {
+    let sealed: EncryptedBox = codec::decode(VOLUME.name, format::body(VOLUME, bytes)?)?;
     let Volume { kept } = codec::decode(VOLUME.name, &root.open(&sealed, INFO)?)?;
     Ok(kept)
 }

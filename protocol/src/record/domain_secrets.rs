@@ -7,11 +7,11 @@ use super::Subject;
 use crate::{
     codec::{self, DecodeError, extensions::Extensions},
     crypto::{
-        sealed::{SealedToMany, SealingSecret},
+        encryption::{DecryptionKey, EncryptedToMany},
         siv,
     },
     format::keys::Generation,
-    ids::{ClientId, DomainId, SealingKey},
+    ids::{ClientId, DomainId, EncryptionKey},
     token::Welcome,
 };
 
@@ -25,7 +25,7 @@ pub struct AdminSecrets {
     /// The newest generation in it.
     pub generation: u32,
     /// A `Welcome`.
-    pub sealed: SealedToMany,
+    pub sealed: EncryptedToMany,
     /// Room to grow.
     pub more: Extensions,
 }
@@ -35,16 +35,16 @@ impl AdminSecrets {
     pub fn seal(
         domain: DomainId,
         secrets: &Welcome,
-        to: &[SealingKey],
+        to: &[EncryptionKey],
         fill: &mut dyn FnMut(&mut [u8]),
     ) -> Result<Self, DecodeError> {
         let info = codec::encode(&Subject::AdminSecrets(domain));
-        let sealed = SealedToMany::seal(to, &info, &Zeroizing::new(codec::encode(secrets)), fill)?;
+        let sealed = EncryptedToMany::seal(to, &info, &Zeroizing::new(codec::encode(secrets)), fill)?;
         Ok(Self { domain, generation: secrets.generation(), sealed, more: Extensions::default() })
     }
 
     /// Opens them.
-    pub fn open(&self, key: &SealingSecret) -> Result<Welcome, DecodeError> {
+    pub fn open(&self, key: &DecryptionKey) -> Result<Welcome, DecodeError> {
         let secrets: Welcome =
             codec::decode(WHAT, &self.sealed.open(key, &codec::encode(&Subject::AdminSecrets(self.domain)))?)?;
         secrets.more.understood(WHAT, &[]).map(|()| secrets)
@@ -62,7 +62,7 @@ pub struct MemberSecrets {
     /// The newest generation in it.
     pub generation: u32,
     /// A sequence of `Generation`s, sealed once more under the first.
-    pub sealed: SealedToMany,
+    pub sealed: EncryptedToMany,
     /// Room to grow.
     pub more: Extensions,
 }
@@ -72,17 +72,17 @@ impl MemberSecrets {
     pub fn seal(
         client: ClientId,
         secrets: &Welcome,
-        to: &[SealingKey],
+        to: &[EncryptionKey],
         fill: &mut dyn FnMut(&mut [u8]),
     ) -> Result<Self, DecodeError> {
         let generations = Zeroizing::new(codec::encode(&secrets.generations));
         let inner = siv::seal(&*members_key(secrets)?, &client.0, &generations);
-        let sealed = SealedToMany::seal(to, &codec::encode(&Subject::MemberSecrets(client)), &inner, fill)?;
+        let sealed = EncryptedToMany::seal(to, &codec::encode(&Subject::MemberSecrets(client)), &inner, fill)?;
         Ok(Self { client, generation: secrets.generation(), sealed, more: Extensions::default() })
     }
 
     /// Opens them, for a member who has `known` these secrets so far.
-    pub fn open(&self, key: &SealingSecret, known: &Welcome) -> Result<Vec<Generation>, DecodeError> {
+    pub fn open(&self, key: &DecryptionKey, known: &Welcome) -> Result<Vec<Generation>, DecodeError> {
         let inner = self.sealed.open(key, &codec::encode(&Subject::MemberSecrets(self.client)))?;
         codec::decode(WHAT, &Zeroizing::new(siv::open(WHAT, &*members_key(known)?, &self.client.0, &inner)?))
     }
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_new_generation_takes_a_members_key_and_what_only_members_know() {
-        let [member, kit, other] = [1, 2, 3].map(|seed| SealingSecret::from_seed(&[seed; 32]));
+        let [member, kit, other] = [1, 2, 3].map(|seed| DecryptionKey::from_seed(&[seed; 32]));
         let (all, to) = (secrets(10, 3), [member.public(), kit.public()]);
         let sealed = MemberSecrets::seal(ClientId([4; 16]), &all, &to, &mut |bytes| bytes.fill(5)).unwrap();
         for key in [&member, &kit] {

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::extensions::Extensions,
-    ids::{NodeId, PublicKey, SealingKey},
+    ids::{EncryptionKey, NodeId, PublicKey},
     limits,
 };
 
@@ -43,7 +43,7 @@ pub struct Orchestrator {
     /// Its TLS key.
     pub key: PublicKey,
     /// The key to which shared secrets are sealed for it.
-    pub sealing: SealingKey,
+    pub sealing: EncryptionKey,
     /// Its voter id: random, made with its empty disk.
     pub voter: u64,
     /// Where it is reached: `host:port`. One that moved says itself where it is since

@@ -6,8 +6,8 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 use super::Subject;
 use crate::{
     codec::{self, DecodeError, extensions::Extensions},
-    crypto::sealed::{self, SealedBox},
-    ids::{DomainId, Hash, RepositoryId, SealingKey},
+    crypto::encryption::{self, EncryptedBox},
+    ids::{DomainId, EncryptionKey, Hash, RepositoryId},
 };
 
 /// Which shared secret.
@@ -25,7 +25,7 @@ pub struct SharedSecret {
     /// Which secret.
     pub id: SecretId,
     /// One box for each orchestrator of the roster, with a `Committed`. HPKE's `info` is the encoded `Subject`.
-    pub boxes: Vec<SealedBox>,
+    pub boxes: Vec<EncryptedBox>,
     /// Room to grow.
     pub more: Extensions,
 }
@@ -77,14 +77,14 @@ impl SharedSecret {
     pub fn seal(
         id: SecretId,
         secret: &Committed,
-        to: impl IntoIterator<Item = SealingKey>,
+        to: impl IntoIterator<Item = EncryptionKey>,
     ) -> Result<Self, DecodeError> {
         let (info, plaintext) = (codec::encode(&Subject::Secret(id)), secret.to_bytes());
         let boxes = to.into_iter().map(|key| {
             let mut hasher = blake3::Hasher::new_derive_key("nuthatch v2 box");
             hasher.update(&plaintext).update(&key.0);
             let mut random = hasher.finalize_xof();
-            sealed::seal_to(&key, &info, &plaintext, &mut |bytes| random.fill(bytes))
+            encryption::seal_to(&key, &info, &plaintext, &mut |bytes| random.fill(bytes))
         });
         Ok(Self { id, boxes: boxes.collect::<Result<_, _>>()?, more: Extensions::default() })
     }
@@ -96,7 +96,7 @@ impl SharedSecret {
     }
 
     /// The box that one orchestrator can open.
-    pub fn box_for(&self, key: SealingKey) -> Option<&SealedBox> {
+    pub fn box_for(&self, key: EncryptionKey) -> Option<&EncryptedBox> {
         self.boxes.iter().find(|sealed| sealed.to == key)
     }
 }

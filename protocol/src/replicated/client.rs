@@ -6,7 +6,7 @@ use crate::{
     codec::extensions::Extensions,
     crypto::sign::{Signature, Signed},
     format::kit::KitKeys,
-    ids::{ClientId, ClusterId, DomainId, LeaseId, MarkId, PublicKey, SealingKey, TokenId},
+    ids::{ClientId, ClusterId, DomainId, EncryptionKey, LeaseId, MarkId, PublicKey, TokenId},
     time::UnixMillis,
 };
 
@@ -94,7 +94,7 @@ pub struct ClientKeys {
     /// Signs its commits and index segments.
     pub commit: PublicKey,
     /// What others seal for it is sealed to this.
-    pub sealing: SealingKey,
+    pub sealing: EncryptionKey,
 }
 
 /// A client, as the log knows it.

@@ -8,7 +8,7 @@ use crate::{
     codec::extensions::Extensions,
     format::{
         escrow::EscrowKey,
-        kit::{KitKeys, SealedRing},
+        kit::{KitKeys, WrappedRing},
     },
     ids::{ClientId, ClusterId},
 };
@@ -42,7 +42,7 @@ pub struct Deposition {
     /// Which client.
     pub client: ClientId,
     /// Its key ring.
-    pub ring: SealedRing,
+    pub ring: WrappedRing,
     /// Who can open that.
     pub custody: Custody,
     /// What later programs add.
@@ -59,7 +59,7 @@ pub struct Tenure {
     /// The kit's.
     pub kit: KitKeys,
     /// The first ring that was left. None if the client never left one.
-    pub ring: Option<SealedRing>,
+    pub ring: Option<WrappedRing>,
 }
 
 /// A recovery kit's word that other keys speak for its client from now on.
@@ -72,7 +72,7 @@ pub struct Succession {
     /// The new keys.
     pub keys: ClientKeys,
     /// Their authority, which has the next number and may name another kit, and their key ring.
-    pub ring: SealedRing,
+    pub ring: WrappedRing,
     /// What later programs add.
     pub more: Extensions,
 }

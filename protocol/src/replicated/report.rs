@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{codec::extensions::Extensions, crypto::sealed::SealedBox, ids::OrderId, time::UnixMillis};
+use crate::{codec::extensions::Extensions, crypto::encryption::EncryptedBox, ids::OrderId, time::UnixMillis};
 
 /// HPKE's `info` for what a client seals to the author of an order.
 pub const DETAILS: &[u8] = b"nuthatch v2 details";
@@ -82,7 +82,7 @@ pub struct OrderAnswer {
     /// What.
     pub run: Run,
     /// Text for its author alone.
-    pub details: Option<SealedBox>,
+    pub details: Option<EncryptedBox>,
 }
 
 /// Why a run failed, or does not begin. Who does not know a number keeps it.

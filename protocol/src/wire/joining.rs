@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     crypto::sign::Signed,
-    ids::{Hash, PublicKey, SealingKey, TokenId},
+    ids::{EncryptionKey, Hash, PublicKey, TokenId},
     record::{SignedRecord, TokenTerms},
 };
 
@@ -33,7 +33,7 @@ pub struct Welcome {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeCard {
     /// The key to which secrets are sealed for it.
-    pub sealing: SealingKey,
+    pub sealing: EncryptionKey,
     /// Its voter id.
     pub voter: u64,
 }

@@ -6,7 +6,7 @@ use super::ClientStatus;
 use crate::{
     codec::extensions::Extensions,
     crypto::sign::Signed,
-    format::kit::SealedRing,
+    format::kit::WrappedRing,
     ids::ClientId,
     record::SignedRecord,
     replicated::{Machine, Share},
@@ -32,7 +32,7 @@ pub struct Predecessor {
     /// How it is.
     pub status: ClientStatus,
     /// Its key ring.
-    pub ring: SealedRing,
+    pub ring: WrappedRing,
     /// What a client of its domain works by, and the `MemberSecrets` of this one.
     pub records: Vec<SignedRecord>,
     /// The machine that last worked as it.

@@ -97,7 +97,7 @@ fn the_keys_of_a_token() {
     let seed = blake3::derive_key("nuthatch v2 token signing key", &[3; 32]);
     assert_eq!(token.id().0, SigningKey::from_bytes(&seed).verifying_key().to_bytes());
     let key = blake3::derive_key("nuthatch v2 welcome key", &[[3; 32], samples::RELEASE].concat());
-    let sealed = token.seal_welcome(&samples::RELEASE, &samples::DOMAIN, &samples::welcome());
+    let sealed = token.encrypt_welcome(&samples::RELEASE, &samples::DOMAIN, &samples::welcome());
     // That `siv` is what FORMAT.md says, `tests/formats.rs` shows.
     let opened = siv::open("welcome", &key, &samples::DOMAIN.0, &sealed).unwrap();
     // Two generations: number, cipher and secret of each.

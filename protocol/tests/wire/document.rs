@@ -32,7 +32,7 @@ const SOURCES: [(&str, &str); 48] = [
     ("replicated/levels.rs", include_str!("../../src/replicated/levels.rs")),
     ("failure.rs", include_str!("../../src/failure.rs")),
     ("crypto/sign.rs", include_str!("../../src/crypto/sign.rs")),
-    ("crypto/sealed.rs", include_str!("../../src/crypto/sealed.rs")),
+    ("crypto/encryption.rs", include_str!("../../src/crypto/encryption.rs")),
     ("token.rs", include_str!("../../src/token.rs")),
     ("ids.rs", include_str!("../../src/ids.rs")),
     ("names.rs", include_str!("../../src/names.rs")),

@@ -8,7 +8,7 @@ use protocol::{
     codec::{self, DecodeError, blob::Blob, text::TextError},
     crypto::{
         aead::Cipher,
-        sealed::SealedBox,
+        encryption::EncryptedBox,
         sign::{Signed, Signer},
     },
     format::keys::{Generation, IndexKeys},
@@ -36,7 +36,7 @@ fn read_as_anything(bytes: &[u8]) {
     let _ = codec::decode::<RecordHead>("record", bytes);
     let _ = codec::decode::<Redemption>("redemption", bytes);
     let _ = codec::decode::<Welcome>("welcome", bytes);
-    if let Ok(sealed) = codec::decode::<SealedBox>("box", bytes) {
+    if let Ok(sealed) = codec::decode::<EncryptedBox>("box", bytes) {
         assert!(samples::sealing().open(&sealed, b"").is_err());
     }
     if let Ok(signed) = codec::decode::<SignedRecord>("signed", bytes) {
@@ -176,7 +176,7 @@ proptest! {
         let generations = secrets.into_iter().map(generation).collect();
         let welcome = Welcome { generations, index: IndexKeys::new(index), more: Default::default() };
         let (token, here, elsewhere) = (samples::token(), samples::DOMAIN, protocol::ids::DomainId(elsewhere));
-        let sealed = token.seal_welcome(&release, &here, &welcome);
+        let sealed = token.encrypt_welcome(&release, &here, &welcome);
         prop_assert!(token.open_welcome(&release, &here, &sealed).unwrap() == welcome);
         prop_assert_eq!(token.open_welcome(&other, &here, &sealed).is_ok(), other == release);
         prop_assert_eq!(token.open_welcome(&release, &elsewhere, &sealed).is_ok(), elsewhere == here);
@@ -184,10 +184,10 @@ proptest! {
 
     #[test]
     fn boxes_open_for_their_holder(seed: [u8; 32], plaintext: Vec<u8>, info: Vec<u8>, noise: u8) {
-        let secret = protocol::crypto::sealed::SealingSecret::from_seed(&seed);
+        let secret = protocol::crypto::encryption::DecryptionKey::from_seed(&seed);
         let fill = &mut |bytes: &mut [u8]| bytes.fill(noise);
-        let sealed = protocol::crypto::sealed::seal_to(&secret.public(), &info, &plaintext, fill).unwrap();
-        let sent: SealedBox = codec::decode("box", &codec::encode(&sealed)).unwrap();
+        let sealed = protocol::crypto::encryption::seal_to(&secret.public(), &info, &plaintext, fill).unwrap();
+        let sent: EncryptedBox = codec::decode("box", &codec::encode(&sealed)).unwrap();
         prop_assert_eq!(&*secret.open(&sent, &info).unwrap(), &plaintext);
         prop_assert!(samples::sealing().open(&sent, &info).is_err() || seed == [8; 32]);
     }

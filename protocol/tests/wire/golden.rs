@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fmt::Debug};
 use data_encoding::HEXLOWER;
 use protocol::{
     codec::{self, DecodeError},
-    crypto::{sealed::SealedBox, sign::Signed},
+    crypto::{encryption::EncryptedBox, sign::Signed},
     failure::Code,
     record::{Record, SignedRecord, Subject},
     replicated::{Command, Entry, Outcome, Redemption},
@@ -75,7 +75,7 @@ fn golden_bytes_are_read_back() {
     check::<Redemption>("redemption/body", &samples::redemption());
     check::<Signed>("redemption/signed", &samples::signed_redemption());
     check::<SignedRecord>("record/signed", samples::record().signed());
-    check::<SealedBox>("sealed/box", &samples::sealed_box());
+    check::<EncryptedBox>("sealed/box", &samples::sealed_box());
     check::<Welcome>("token/welcome", &samples::welcome());
 }
 
@@ -95,7 +95,7 @@ fn golden_signatures_and_seals_hold() {
     assert!(opened == samples::welcome());
     assert!(token.open_welcome(&[0; 32], &samples::DOMAIN, &golden["token/welcome sealed"]).is_err());
 
-    let sealed: SealedBox = codec::decode("box", &golden["sealed/box"]).unwrap();
+    let sealed: EncryptedBox = codec::decode("box", &golden["sealed/box"]).unwrap();
     assert_eq!(*samples::sealing().open(&sealed, samples::SEALED_INFO).unwrap(), samples::SEALED_PLAINTEXT);
     assert!(samples::sealing().open(&sealed, b"other info").is_err());
 }

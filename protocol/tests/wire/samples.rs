@@ -8,7 +8,7 @@ use protocol::{
     codec,
     crypto::{
         aead::Cipher,
-        sealed::{SealedBox, SealingSecret, seal_to},
+        encryption::{DecryptionKey, EncryptedBox, seal_to},
         sign::{self, Signed, Signer},
     },
     failure::{Code, Failure},
@@ -58,15 +58,15 @@ pub fn welcome() -> TokenWelcome {
     TokenWelcome { generations, index: IndexKeys::new([7; 32]), more: Default::default() }
 }
 
-pub fn sealing() -> SealingSecret {
-    SealingSecret::from_seed(&[8; 32])
+pub fn sealing() -> DecryptionKey {
+    DecryptionKey::from_seed(&[8; 32])
 }
 
 pub const DOMAIN: DomainId = DomainId([0x21; 16]);
 pub const SEALED_INFO: &[u8] = b"info";
 pub const SEALED_PLAINTEXT: &[u8] = b"plaintext";
 
-pub fn sealed_box() -> SealedBox {
+pub fn sealed_box() -> EncryptedBox {
     seal_to(&sealing().public(), SEALED_INFO, SEALED_PLAINTEXT, &mut |bytes| bytes.fill(9)).unwrap()
 }
 
@@ -85,7 +85,7 @@ pub fn keyset() -> Keyset {
         orchestrators: vec![Orchestrator {
             name: "one".into(),
             key: PublicKey([0x11; 32]),
-            sealing: SealingKey([0x12; 32]),
+            sealing: EncryptionKey([0x12; 32]),
             voter: 0x1234_5678_9abc_def0,
             address: "192.0.2.1:7400".into(),
             more: Default::default(),
@@ -103,7 +103,7 @@ pub fn terms() -> TokenTerms {
         expires: UnixMillis(1_800_000_000_000),
         domain: DOMAIN,
         tags: vec!["laptop".into()],
-        welcome: token().seal_welcome(&RELEASE, &DOMAIN, &welcome()),
+        welcome: token().encrypt_welcome(&RELEASE, &DOMAIN, &welcome()),
         more: Default::default(),
     }
 }
@@ -177,7 +177,7 @@ pub fn record() -> Record {
 }
 
 pub fn keys() -> ClientKeys {
-    ClientKeys { tls: PublicKey([0x41; 32]), commit: PublicKey([0x42; 32]), sealing: SealingKey([0x43; 32]) }
+    ClientKeys { tls: PublicKey([0x41; 32]), commit: PublicKey([0x42; 32]), sealing: EncryptionKey([0x43; 32]) }
 }
 
 fn kit() -> Kit {
@@ -506,7 +506,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
     ];
     let repository = RepositoryId([0x22; 16]);
     let key = ObjectPrefix::Pack(DOMAIN).object(object());
-    let card = wire::NodeCard { sealing: SealingKey([0x12; 32]), voter: 7 };
+    let card = wire::NodeCard { sealing: EncryptionKey([0x12; 32]), voter: 7 };
     let snapshot = snapshot();
     let put_ticket = wire::PutTicket {
         path: "/backups/nuthatch/x".into(),
@@ -680,7 +680,7 @@ pub fn all() -> Vec<(String, Vec<u8>)> {
     let mut all = vec![
         ("token/text".into(), token().to_text().into_bytes()),
         ("token/welcome".into(), codec::encode(&welcome())),
-        ("token/welcome sealed".into(), token().seal_welcome(&RELEASE, &DOMAIN, &welcome())),
+        ("token/welcome sealed".into(), token().encrypt_welcome(&RELEASE, &DOMAIN, &welcome())),
         ("sealed/box".into(), codec::encode(&sealed_box())),
         ("record/signed".into(), codec::encode(record().signed())),
         ("record/hash".into(), record().hash().0.to_vec()),

@@ -1,6 +1,6 @@
 use protocol::{
     crypto::sign::Signer,
-    ids::{ClusterId, Hash, SealingKey},
+    ids::{ClusterId, EncryptionKey, Hash},
     record::{Payload, Version},
     replicated::{Concern, levels::Levels},
     wire::{DiskRoom, PeerStatus, Readiness, TimeAhead, Unreachable},
@@ -41,7 +41,7 @@ fn orchestrator(number: u8) -> Orchestrator {
     Orchestrator {
         name: format!("o{number}"),
         key: Signer::from_seed(&[number; 32]).public(),
-        sealing: SealingKey([number; 32]),
+        sealing: EncryptionKey([number; 32]),
         voter: number.into(),
         address: format!("10.0.0.{number}:7300"),
         more: Default::default(),

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use protocol::{
     crypto::{
-        sealed::SealedBox,
+        encryption::EncryptedBox,
         sign::{self, Signed},
     },
     failure::Failure,
-    format::kit::{Authority, SealedRing},
+    format::kit::{Authority, WrappedRing},
     ids::{ClientId, ClusterId, PublicKey},
     limits,
     replicated::{Custody, Deposition, Enrollment, KitProof, Succession, Tenure, audit::Act, levels},
@@ -68,9 +68,9 @@ impl Ledger {
         let holder = self.holder(&client)?;
         let kit_kept = custody.kit_kept || holder.custody.is_some_and(|known| known.kit_kept);
         holder.custody = Some(Custody { kit_kept, ..custody });
-        let SealedRing { authority, ring, escrow } = ring;
+        let WrappedRing { authority, ring, escrow } = ring;
         let kept = &mut holder.tenure().ring;
-        let boxes = &mut kept.get_or_insert(SealedRing { authority, ring, escrow: Vec::new() }).escrow;
+        let boxes = &mut kept.get_or_insert(WrappedRing { authority, ring, escrow: Vec::new() }).escrow;
         for sealed in escrow {
             if boxes.iter().all(|known| known.to != sealed.to) {
                 boxes.push(sealed);
@@ -96,7 +96,7 @@ impl Ledger {
         if named != (self.cluster, *client, enrollment.authority, signed.author) || authority.kit != enrollment.kit {
             return Err(Failure::denied("the key ring is not certified by this client's recovery kit"));
         }
-        let is_plain = |sealed: &SealedBox| sealed.encapsulated.len() + sealed.ciphertext.len() <= BOX_BYTES_MAX;
+        let is_plain = |sealed: &EncryptedBox| sealed.encapsulated.len() + sealed.ciphertext.len() <= BOX_BYTES_MAX;
         if !ring.escrow.iter().map(|sealed| sealed.to).eq(custody.escrow.map(|key| key.0))
             || !ring.escrow.iter().all(is_plain)
         {
@@ -104,7 +104,7 @@ impl Ledger {
         }
         let is_same = |known: Custody| known == Custody { kit_kept: custody.kit_kept || known.kit_kept, ..*custody };
         let has_boxes =
-            |kept: &SealedRing| ring.escrow.iter().all(|new| kept.escrow.iter().any(|old| old.to == new.to));
+            |kept: &WrappedRing| ring.escrow.iter().all(|new| kept.escrow.iter().any(|old| old.to == new.to));
         let is_known = self.custody(client).is_some_and(is_same) && self.ring(client).is_some_and(has_boxes);
         Ok((!is_known).then_some(deposition))
     }
@@ -227,7 +227,7 @@ impl Ledger {
     }
 
     /// The key ring of a client's keys of now.
-    pub fn ring(&self, client: &ClientId) -> Option<&SealedRing> {
+    pub fn ring(&self, client: &ClientId) -> Option<&WrappedRing> {
         self.tenures(client).last()?.ring.as_ref()
     }
 

@@ -32,15 +32,15 @@ use protocol::{
 
 use crate::{
     backup::{
-        batch::{Item, SealedBatch, SealedChunk},
+        batch::{EncryptedBatch, EncryptedChunk, Item},
         known::KnownChunks,
         ready::{OpenPack, Ready, ReadyKind},
     },
     buffers::Buffers,
+    encrypt::ChunkEncryptor,
     error::RepoError,
     keys::Keys,
     problems::Problems,
-    seal::Sealer,
 };
 
 /// What an assembly is given.
@@ -102,7 +102,7 @@ impl Owners {
 pub struct Assembly {
     arguments: AssemblyArguments,
     sealed_buffers: Arc<Buffers>,
-    sealer: Sealer,
+    sealer: ChunkEncryptor,
     directories: Vec<Directory>,
     /// What the file that is being read has so far.
     file: ListBuilder<Piece>,
@@ -138,7 +138,7 @@ impl Assembly {
     /// Nothing yet; the root directory is open.
     pub fn new(arguments: AssemblyArguments, sealed_buffers: Arc<Buffers>) -> Result<Self, RepoError> {
         Ok(Self {
-            sealer: Sealer::new(arguments.keys.domain.codec)?,
+            sealer: ChunkEncryptor::new(arguments.keys.domain.codec)?,
             arguments,
             sealed_buffers,
             directories: vec![Directory::default()],
@@ -157,8 +157,8 @@ impl Assembly {
     }
 
     /// Takes the next batch of the row; returns the objects that it completed.
-    pub fn absorb(&mut self, batch: SealedBatch) -> Result<Vec<Ready>, RepoError> {
-        let SealedBatch { sealed, chunks, items, items_len, problems, mut credit, .. } = batch;
+    pub fn absorb(&mut self, batch: EncryptedBatch) -> Result<Vec<Ready>, RepoError> {
+        let EncryptedBatch { sealed, chunks, items, items_len, problems, mut credit, .. } = batch;
         self.problems.merge(problems);
         if let Some(credit) = credit.split(items_len.min(credit.num_permits())) {
             self.trees.take_credit(credit);
@@ -219,8 +219,8 @@ impl Assembly {
         Ok(())
     }
 
-    fn chunk(&mut self, chunk: SealedChunk, sealed: &[u8]) -> Result<(), RepoError> {
-        let SealedChunk { reference, fresh } = chunk;
+    fn chunk(&mut self, chunk: EncryptedChunk, sealed: &[u8]) -> Result<(), RepoError> {
+        let EncryptedChunk { reference, fresh } = chunk;
         self.stats.bytes_read += u64::from(reference.len);
         if let Some(range) = fresh
             && self.pending.insert(reference.id)
@@ -323,7 +323,7 @@ impl Assembly {
         if let Some(known) = self.arguments.known_trees.get(&key) {
             return Ok(known.reference);
         }
-        let (reference, sealed) = self.sealer.seal_node(keys, key, &node);
+        let (reference, sealed) = self.sealer.encrypt_node(keys, key, &node);
         if !self.arguments.left_trees.contains(&reference.id) && self.pending.insert(reference.id) {
             self.trees.writer.push(reference.id, &sealed);
             self.count_new(&reference);

@@ -86,7 +86,7 @@ pub struct Batch {
 
 /// One chunk, sealed or known.
 #[derive(Debug)]
-pub struct SealedChunk {
+pub struct EncryptedChunk {
     /// How trees refer to it.
     pub reference: ChunkRef,
     /// Where its sealed bytes are in the batch; none if it is stored already.
@@ -95,7 +95,7 @@ pub struct SealedChunk {
 
 /// Contents as they will be stored.
 #[derive(Debug)]
-pub struct SealedBatch {
+pub struct EncryptedBatch {
     /// Its place in the row.
     pub number: u64,
     /// Whether it is the last of this part.
@@ -103,7 +103,7 @@ pub struct SealedBatch {
     /// The sealed bytes of fresh chunks.
     pub sealed: Vec<u8>,
     /// All chunks, in order.
-    pub chunks: Vec<SealedChunk>,
+    pub chunks: Vec<EncryptedChunk>,
     /// What they belong to.
     pub items: Vec<Item>,
     /// About how many bytes the items take.

@@ -10,11 +10,11 @@ use crate::{
     backup::{
         batch::Batch,
         crew::{self, Crew, Load},
+        encrypt_worker::{EncryptBatch, EncryptWorker, EncryptWorkerArguments},
         known::KnownChunks,
         memory::Memory,
         root::RootMessage,
         scan::{Need, Scanner, Step, Supply},
-        sealing::{Seal, Sealing, SealingArguments},
         writer::WriterMessage,
     },
     context::Context,
@@ -66,7 +66,7 @@ pub struct ReaderState {
     part: Part,
     /// For the batch that is being filled.
     held: Option<OwnedSemaphorePermit>,
-    sealers: Crew<Seal>,
+    sealers: Crew<EncryptBatch>,
     root: ActorRef<RootMessage>,
 }
 
@@ -96,7 +96,7 @@ impl Actor for Reader {
         let mut sealers = Crew::new();
         for _ in 0..context.cores() {
             let load = Load::default();
-            let arguments = SealingArguments {
+            let arguments = EncryptWorkerArguments {
                 context: context.clone(),
                 index: index.clone(),
                 known: known.clone(),
@@ -105,7 +105,7 @@ impl Actor for Reader {
                 writer: writer.clone(),
                 load: load.clone(),
             };
-            let (sealer, _) = Actor::spawn_linked(None, Sealing, arguments, myself.get_cell()).await?;
+            let (sealer, _) = Actor::spawn_linked(None, EncryptWorker, arguments, myself.get_cell()).await?;
             sealers.add(sealer, load);
         }
         myself.send_message(Go).map_err(|_| RepoError::internal("the reader cannot start"))?;
@@ -194,7 +194,7 @@ impl ReaderState {
             self.part.wind_up.cancel();
         }
         let len = len as u64 + batch.items_len as u64;
-        self.sealers.give(Seal { batch, credit: needed, len }, len)
+        self.sealers.give(EncryptBatch { batch, credit: needed, len }, len)
     }
 
     /// Gets what the walk needs. A parent that is damaged or gone costs reading

@@ -12,7 +12,7 @@ use protocol::{
     codec::{blob::Blob, extensions::Extensions},
     format::{
         commit::{CommitBody, CommitObject},
-        kit::SealedRing,
+        kit::WrappedRing,
         manifest::{Manifest, Owner},
     },
     ids::SnapshotId,
@@ -25,7 +25,7 @@ use crate::{
     backup::{
         BackupJob, Outcome,
         assembly::{Assembled, Assembly, Owners},
-        batch::SealedBatch,
+        batch::EncryptedBatch,
         crew::{self, Crew, Load},
         journal::StoredPack,
         ready::{Ready, ReadyKind},
@@ -36,12 +36,12 @@ use crate::{
     },
     context::Context,
     damage::recheck,
+    encrypt::ChunkEncryptor,
     error::{Kind, RepoError},
     index::Index,
     objects::ExpectedObject,
     paths,
     progress::Progress,
-    seal::Sealer,
 };
 
 /// Why a backup may lack what nothing says is missing.
@@ -53,7 +53,7 @@ const LOST_MORE: &str = "the storage has lost more objects than can be tracked, 
 /// What the writer is told.
 pub enum WriterMessage {
     /// A batch is sealed.
-    Sealed(SealedBatch),
+    Encrypted(EncryptedBatch),
     /// An object is stored.
     Stored(Stored),
     /// An object is not, as the lease has ended.
@@ -92,7 +92,7 @@ pub struct WriterState {
     /// None while it is away on a thread, and once it was handed back.
     assembly: Option<Assembly>,
     /// Batches that came before their turn; bounded by credit.
-    early: BTreeMap<u64, SealedBatch>,
+    early: BTreeMap<u64, EncryptedBatch>,
     next: u64,
     in_flight: usize,
     /// Packs that are stored and in no segment yet, and how many rows they have.
@@ -177,7 +177,7 @@ impl Actor for Writer {
         state: &mut WriterState,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            WriterMessage::Sealed(batch) => {
+            WriterMessage::Encrypted(batch) => {
                 state.early.insert(batch.number, batch);
                 while let Some(batch) = state.early.remove(&state.next) {
                     state.next += 1;
@@ -248,7 +248,7 @@ impl WriterState {
         self.root.send_message(ended).map_err(|_| RepoError::internal("the backup's supervisor has stopped"))
     }
 
-    async fn assemble(&mut self, batch: SealedBatch) -> Result<(), RepoError> {
+    async fn assemble(&mut self, batch: EncryptedBatch) -> Result<(), RepoError> {
         let defect = || RepoError::internal("a batch arrived after the final batch");
         let mut assembly = self.assembly.take().ok_or_else(defect)?;
         let last = batch.last;
@@ -368,8 +368,9 @@ impl WriterState {
             more: Extensions::default(),
             root,
         };
-        let (manifest, nodes) = Sealer::new(keys.domain.codec)?.seal_manifest(keys, &job.lease.id, &manifest);
-        let SealedRing { authority, ring, .. } = keys.for_kit()?.clone();
+        let (manifest, nodes) =
+            ChunkEncryptor::new(keys.domain.codec)?.encrypt_manifest(keys, &job.lease.id, &manifest);
+        let WrappedRing { authority, ring, .. } = keys.for_kit()?.clone();
         let body = CommitBody {
             repository: keys.repository,
             domain: keys.domain.id,

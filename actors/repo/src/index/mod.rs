@@ -324,7 +324,7 @@ impl Index {
                 let start = rows.partition_point(|row| row.id < *id);
                 let homes = rows[start..].iter().take_while(|row| row.id == *id);
                 // An honest segment has no more, and no longer ones.
-                let homes = homes.take(limits::CHUNK_HOMES_MAX).filter(|row| row.len as usize <= chunk::SEALED_MAX);
+                let homes = homes.take(limits::CHUNK_HOMES_MAX).filter(|row| row.len as usize <= chunk::ENCRYPTED_MAX);
                 found.extend(homes.map(|row| (number, *row)));
             }
         }

@@ -14,10 +14,10 @@ use tokio::sync::Semaphore;
 use crate::{
     buffers::Buffers,
     context::Context,
+    decrypt::ChunkDecryptor,
     error::{Kind, RepoError},
     index::{Home, Index},
     keys::Keys,
-    open::Opener,
     view::trees,
 };
 
@@ -188,7 +188,7 @@ impl Fetcher {
         reference: &ChunkRef,
         homes: &[Home],
     ) -> Result<Option<(Bytes, ObjectName)>, RepoError> {
-        let mut opener = Opener::new()?;
+        let mut opener = ChunkDecryptor::new()?;
         for home in homes {
             let range = u64::from(home.offset)..u64::from(home.offset) + u64::from(home.len);
             match self.context.objects.get(&self.context.keys.pack(home.pack.name), Some(range)).await {
@@ -206,7 +206,7 @@ impl Fetcher {
 }
 
 fn open_all(keys: &Keys, buffers: Arc<Buffers>, range: Range, start: u32, sealed: &[u8]) -> Result<Opened, RepoError> {
-    let mut opener = Opener::new()?;
+    let mut opener = ChunkDecryptor::new()?;
     let mut plain = buffers.take();
     plain.clear();
     plain.reserve_exact(range.homes.iter().map(|(_, reference)| reference.len as usize).sum());

@@ -16,9 +16,9 @@ use protocol::{
 
 use crate::{
     context::Context,
+    decrypt::ChunkDecryptor,
     error::{Kind, RepoError},
     keys::Keys,
-    open::Opener,
 };
 
 /// Commits that are read at the same time.
@@ -86,7 +86,7 @@ fn open(keys: &Keys, object: ObjectName, bytes: &[u8]) -> Result<Snapshot, RepoE
     if commit.repository != keys.repository || commit.client != keys.client || commit.lease != object.lease {
         return Err(RepoError::corrupt(format!("commit {key} was made for another repository, client or lease")));
     }
-    let manifest = Opener::new()?.open_manifest(keys, &commit);
+    let manifest = ChunkDecryptor::new()?.open_manifest(keys, &commit);
     let manifest = manifest.map_err(|error| RepoError::corrupt(format!("commit {key} is damaged")).because(error))?;
     Ok(Snapshot { id: SnapshotId(object.hash.0), object, commit, manifest })
 }

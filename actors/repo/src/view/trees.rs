@@ -25,9 +25,9 @@ use protocol::{
 
 use crate::{
     context::Context,
+    decrypt::ChunkDecryptor,
     error::{Kind, RepoError},
     index::{Home, Index},
-    open::Opener,
 };
 
 /// Tree packs kept in memory: trees are read in about the order they were written.
@@ -191,7 +191,7 @@ impl TreeReader {
     }
 
     async fn open(&self, reference: &ChunkRef) -> Result<Node, RepoError> {
-        let mut opener = Opener::new()?;
+        let mut opener = ChunkDecryptor::new()?;
         if let Some(read) = &self.read {
             read.lock().unwrap_or_else(PoisonError::into_inner).push(reference.id);
         }

@@ -15,7 +15,7 @@ use std::{
 use control::{health, policy::Values};
 use env::Env;
 use protocol::{
-    crypto::{sealed, sign},
+    crypto::{encryption, sign},
     ids::PublicKey,
     limits,
     record::{Order, Task},
@@ -414,7 +414,7 @@ impl Scheduler {
     }
 
     /// What went wrong lately, sealed to who asks.
-    fn diagnose(&self, log: &RunLog, author: &PublicKey) -> Option<sealed::SealedBox> {
+    fn diagnose(&self, log: &RunLog, author: &PublicKey) -> Option<encryption::EncryptedBox> {
         let (host, now) = (&self.env.host, self.env.clock.now());
         let zone = host.time_zone().iana_name().unwrap_or("unnamed").to_owned();
         let mut text = format!("{AGENT} on {}. Its clock shows {now}; time zone {zone}.\n", host.name());
@@ -436,8 +436,10 @@ impl Scheduler {
         if let Some((failed, details)) = upgrade::remembered(&*self.env.disk).failure() {
             text += &format!("Upgrade to {}: {}.\n{details}\n", failed.version, health::words(failed.cause).0);
         }
-        sealed::seal_to(&sign::to_x25519(author).ok()?, DETAILS, text.as_bytes(), &mut |bytes| self.env.rng.fill(bytes))
-            .ok()
+        encryption::seal_to(&sign::to_x25519(author).ok()?, DETAILS, text.as_bytes(), &mut |bytes| {
+            self.env.rng.fill(bytes)
+        })
+        .ok()
     }
 }
 

@@ -162,7 +162,7 @@ impl Remains {
 
     /// A rotation may have come further than the backup says: what was stored under its keys has to be readable.
     async fn finish(operator: &Operator, root: &Signer) -> Result<Roster, Failure> {
-        for domain in operator.seal_for_admins(root).await? {
+        for domain in operator.wrap_for_admins(root).await? {
             operator.deliver(&domain).await?;
         }
         operator.settled().await

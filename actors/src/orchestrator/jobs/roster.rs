@@ -119,7 +119,7 @@ pub async fn ask_for_keyset(context: &Context) -> Result<(), Failure> {
 
 /// Seals the shared secrets again, of which someone in the roster has no box that this node finds good: at once
 /// if no other orchestrator that is alive comes first in the roster, else after a while.
-pub async fn seal_for_newcomers(context: &Context) -> Result<(), Failure> {
+pub async fn wrap_for_newcomers(context: &Context) -> Result<(), Failure> {
     let sealed: Vec<Record> = {
         let records = context.records.set().read();
         let Some((_, keyset)) = records.keyset() else { return Ok(()) };

@@ -130,7 +130,7 @@ impl State {
         {
             tracing::warn!(%failure, "cannot save a keyset");
         }
-        if let Err(failure) = roster::seal_for_newcomers(&self.context).await {
+        if let Err(failure) = roster::wrap_for_newcomers(&self.context).await {
             tracing::warn!(%failure, "cannot encrypt the shared secrets for a new orchestrator");
         }
         let alive = self.context.gossip.alive();

@@ -16,10 +16,10 @@ use protocol::{
         commit::CommitFacts,
         keys::KeeperKey,
         kit::KitKeys,
-        ledger::{HEADS, Head, Kept, VOLUMES, name, open_volume, seal_volume, sealing_key},
+        ledger::{HEADS, Head, Kept, VOLUMES, encrypt_volume, name, open_volume, sealing_key},
     },
     ids::{
-        ClientId, ClusterId, DomainId, LeaseId, LineageId, PublicKey, RepositoryId, SealingKey, Sha256, SnapshotId,
+        ClientId, ClusterId, DomainId, EncryptionKey, LeaseId, LineageId, PublicKey, RepositoryId, Sha256, SnapshotId,
         TokenId,
     },
     limits,
@@ -124,7 +124,7 @@ impl Backups {
             volume_bytes += codec::encode(&one).len();
             volume.push(one);
             if volume_bytes >= limits::LEDGER_VOLUME_BYTES || kept.peek().is_none() {
-                let sealed = seal_volume(&root, &std::mem::take(&mut volume), &mut fill);
+                let sealed = encrypt_volume(&root, &std::mem::take(&mut volume), &mut fill);
                 let sealed = sealed.map_err(|error| trouble(VOLUMES, &error))?;
                 head.volumes.push(self.put(VOLUMES, &head, sealed).await?);
                 volume_bytes = 0;
@@ -216,8 +216,8 @@ impl Fleet {
         let client = ClientId::of_key(&tls);
         let enrollment = Enrollment {
             client,
-            keys: ClientKeys { tls, commit: PublicKey(rng.array()), sealing: SealingKey(rng.array()) },
-            kit: KitKeys { opening: SealingKey(rng.array()), signing: PublicKey(rng.array()) },
+            keys: ClientKeys { tls, commit: PublicKey(rng.array()), sealing: EncryptionKey(rng.array()) },
+            kit: KitKeys { opening: EncryptionKey(rng.array()), signing: PublicKey(rng.array()) },
             authority: 1,
             name: format!("machine-{number:06}"),
             token: TokenId([7; 32]),

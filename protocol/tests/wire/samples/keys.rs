@@ -5,7 +5,7 @@ use protocol::{
     crypto::sign::{self, Signed},
     format::{
         escrow::{self, Escrow, EscrowKey, KeyPart, OpenRing},
-        kit::SealedRing,
+        kit::WrappedRing,
     },
     ids::*,
     record::*,
@@ -31,10 +31,10 @@ fn escrow_key() -> EscrowKey {
     EscrowKey(sealing().public())
 }
 
-fn ring() -> SealedRing {
+fn ring() -> WrappedRing {
     let authority = authority(&keys());
     let escrow = vec![escrow_key().seal(&authority, &kit().first_ring_key(), &mut fill).unwrap()];
-    SealedRing { authority, ring: Blob(vec![0xa1; 3]), escrow }
+    WrappedRing { authority, ring: Blob(vec![0xa1; 3]), escrow }
 }
 
 fn custody() -> Custody {

@@ -8,7 +8,7 @@ use actors::{
 };
 use anyhow::{Context, ensure};
 use protocol::{
-    crypto::{sealed::SealingSecret, sign::Signer},
+    crypto::{encryption::DecryptionKey, sign::Signer},
     format::escrow::{EscrowKey, OpenRing},
     ids::{ClientId, SnapshotId},
     record::{Admin, Domain, StorageCredential},
@@ -33,14 +33,14 @@ pub fn next_credential() -> StorageCredential {
 struct Keys {
     second: Admin,
     next_root: Signer,
-    escrow: SealingSecret,
+    escrow: DecryptionKey,
 }
 
 impl Keys {
     fn of(me: &Player<Script>) -> Self {
         let [second, next_root, escrow] = *me.script().seeds;
         let second = Admin::new("second", Signer::from_seed(&second).public());
-        Self { second, next_root: Signer::from_seed(&next_root), escrow: SealingSecret::from_seed(&escrow) }
+        Self { second, next_root: Signer::from_seed(&next_root), escrow: DecryptionKey::from_seed(&escrow) }
     }
 }
 

@@ -16,7 +16,7 @@ use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::{self, Signed, Signer},
     failure::Code,
-    format::kit::{Authority, Kit, Ring, SealedRing},
+    format::kit::{Authority, Kit, Ring, WrappedRing},
     replicated::{Custody, Deposition, Ownership},
     wire,
 };
@@ -128,7 +128,7 @@ async fn keep_kit_and_share(me: &Player<Script>, client: &mut Client) -> anyhow:
 async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let (profile, enrollment, secrets) = Profile::enrolled(&*me.env.disk)?;
     let author = profile.present().author();
-    let ring = SealedRing { authority: author.authority.clone(), ring: Blob(vec![0; 64]), escrow: Vec::new() };
+    let ring = WrappedRing { authority: author.authority.clone(), ring: Blob(vec![0; 64]), escrow: Vec::new() };
     let custody = Custody { generation: secrets.generation().saturating_sub(1), ..Custody::default() };
     let deposition = Deposition { client: enrollment.client, ring, custody, more: Default::default() };
     let deposition = Signed::new(&author.signer, sign::DEPOSITION, codec::encode(&deposition));

@@ -23,7 +23,7 @@ use protocol::{
     replicated::{Command, Lease, Presence},
     wire,
 };
-use repo::{Cutter, Sealer};
+use repo::{ChunkEncryptor, Cutter};
 
 use super::{MayRetry as _, ORCHESTRATORS, Player, hand::Hand, person};
 use crate::points::sometimes;
@@ -109,7 +109,7 @@ pub async fn backs_up_only_with_its_keeper_key<S>(me: &Player<S>) -> anyhow::Res
 fn chunks(hand: &Hand, mut content: &[u8]) -> anyhow::Result<Vec<(ChunkId, usize)>> {
     let generation = hand.welcome.generations.last().context("the domain has a secret")?;
     let (key, gear) = (keys::chunk_key(generation), keys::gear_table(&generation.secret));
-    let (cutter, mut sealer) = (Cutter::new(&hand.domain.chunker, &gear)?, Sealer::new(hand.domain.codec)?);
+    let (cutter, mut sealer) = (Cutter::new(&hand.domain.chunker, &gear)?, ChunkEncryptor::new(hand.domain.codec)?);
     let mut chunks = Vec::new();
     while let Some(len) = cutter.cut(content, true).filter(|_| !content.is_empty()) {
         let mut sealed = Vec::new();

@@ -2,9 +2,9 @@
 
 use protocol::{
     codec::blob::Blob,
-    crypto::sealed::{SealedBox, SealedToMany},
-    format::{escrow::EscrowKey, keys::KeeperKey, kit::SealedRing},
-    ids::SealingKey,
+    crypto::encryption::{EncryptedBox, EncryptedToMany},
+    format::{escrow::EscrowKey, keys::KeeperKey, kit::WrappedRing},
+    ids::EncryptionKey,
     limits,
     record::{AdminSecrets, Record, Revocation},
     replicated::{ClientKeys, Custody, Deposition, KitProof, Offer, Share, Succession},
@@ -38,16 +38,16 @@ fn standing(ledger: &Ledger, more: &[Record], key: &PublicKey) -> Standing {
     Standing::of(&records, ledger, key)
 }
 
-fn ring(authority: Signed, content: u8) -> SealedRing {
-    SealedRing { authority, ring: Blob(vec![content]), escrow: Vec::new() }
+fn ring(authority: Signed, content: u8) -> WrappedRing {
+    WrappedRing { authority, ring: Blob(vec![content]), escrow: Vec::new() }
 }
 
 /// Client 0 leaves a ring, signed with the commit key of machine `by`, with a box of this content for an escrow key.
 pub(super) fn deposit(by: u8, content: u8, escrow: Option<u8>) -> Command {
-    let escrow = escrow.map(|key| EscrowKey(SealingKey([key; 32])));
+    let escrow = escrow.map(|key| EscrowKey(EncryptionKey([key; 32])));
     let sealed =
-        |key: EscrowKey| SealedBox { algorithm: 1, to: key.0, encapsulated: Vec::new(), ciphertext: vec![content] };
-    let ring = SealedRing { escrow: escrow.map(sealed).into_iter().collect(), ..ring(authority(&keys(0)), content) };
+        |key: EscrowKey| EncryptedBox { algorithm: 1, to: key.0, encapsulated: Vec::new(), ciphertext: vec![content] };
+    let ring = WrappedRing { escrow: escrow.map(sealed).into_iter().collect(), ..ring(authority(&keys(0)), content) };
     let custody = Custody { escrow, kit_kept: content == 1, ..Custody::default() };
     let deposition = Deposition { client: client(0), ring, custody, more: Default::default() };
     Command::DepositKeyRing { deposition: Signed::new(&signer(150 + by), sign::DEPOSITION, codec::encode(&deposition)) }
@@ -196,7 +196,7 @@ fn shares_are_few_and_those_that_have_expired_make_room() {
 fn no_generation_means_two_secrets_but_for_those_of_a_thief() {
     let mut ledger = ledger();
     let secrets = |by: u8, generation| {
-        let sealed = SealedToMany { boxes: Vec::new(), ciphertext: Blob(vec![by]) };
+        let sealed = EncryptedToMany { boxes: Vec::new(), ciphertext: Blob(vec![by]) };
         let secrets = AdminSecrets { domain: DOMAIN, generation, sealed, more: Default::default() };
         record(by, 1, Payload::AdminSecrets(secrets)).signed().clone()
     };

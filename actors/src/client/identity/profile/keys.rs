@@ -3,11 +3,11 @@
 use env::Rng;
 use protocol::{
     crypto::{
-        sealed::SealingSecret,
+        encryption::DecryptionKey,
         sign::{self, Signed, Signer},
     },
     failure::Failure,
-    format::kit::{Authority, Kit, OwnSecret, Ring, RingKey, SealedRing},
+    format::kit::{Authority, Kit, OwnSecret, Ring, RingKey, WrappedRing},
     ids::{ClientId, ClusterId, PublicKey},
     replicated::{ClientKeys, Succession},
     words::KitWords,
@@ -35,7 +35,7 @@ impl Seeds {
         ClientKeys {
             tls: Signer::from_seed(&self.tls).public(),
             commit: Signer::from_seed(&self.commit).public(),
-            sealing: SealingSecret::from_seed(&self.sealing).public(),
+            sealing: DecryptionKey::from_seed(&self.sealing).public(),
         }
     }
 }
@@ -88,7 +88,7 @@ impl MachineKeys {
             cluster: ClusterId::of_root(&last.root),
             client: last.client,
             keys,
-            ring: SealedRing::new(signed.clone(), &authority, &ring_key, &ring),
+            ring: WrappedRing::new(signed.clone(), &authority, &ring_key, &ring),
             more: Default::default(),
         };
         let succession = Some(kit.sign(sign::SUCCESSION, &succession));

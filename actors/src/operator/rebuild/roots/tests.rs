@@ -13,7 +13,7 @@ use protocol::{
     codec::blob::Blob,
     crypto::sign::Signer,
     format::kit::Kit,
-    ids::{DomainId, LeaseId, LineageId, PublicKey, SealingKey, Sha256, TokenId},
+    ids::{DomainId, EncryptionKey, LeaseId, LineageId, PublicKey, Sha256, TokenId},
     names::MARKER,
     replicated::ClientKeys,
     time::UnixMillis,
@@ -163,7 +163,7 @@ impl Member {
         let key: PublicKey = self.signer.public();
         let enrollment = Enrollment {
             client: self.id(),
-            keys: ClientKeys { tls: key, commit: key, sealing: SealingKey([4; 32]) },
+            keys: ClientKeys { tls: key, commit: key, sealing: EncryptionKey([4; 32]) },
             kit: KIT.keys(),
             authority: 1,
             name: "member".into(),

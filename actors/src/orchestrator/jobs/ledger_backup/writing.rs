@@ -19,8 +19,8 @@ use probe::Point;
 use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::Signer,
-    format::ledger::{HEADS, Head, Kept, VOLUMES, name, seal_volume},
-    ids::{Hash, RepositoryId, SealingKey, Sha256},
+    format::ledger::{HEADS, Head, Kept, VOLUMES, encrypt_volume, name},
+    ids::{EncryptionKey, Hash, RepositoryId, Sha256},
     limits,
     names::ObjectName,
     record::{Committed, Payload, Record, SecretId, Subject},
@@ -52,7 +52,7 @@ pub struct Content {
     pub records: RecordSet,
     pub secrets: BTreeMap<SecretId, Committed>,
     /// To whom it is sealed.
-    pub root: SealingKey,
+    pub root: EncryptionKey,
     pub author: Signer,
 }
 
@@ -329,9 +329,9 @@ fn lasting(records: &RecordSet) -> impl Iterator<Item = &Record> {
     records.iter().filter(|record| !matches!(record.payload(), Payload::Secret(_) | Payload::Token(_)))
 }
 
-async fn seal(env: &Env, root: SealingKey, volume: Vec<Kept>) -> Result<Bytes, String> {
+async fn seal(env: &Env, root: EncryptionKey, volume: Vec<Kept>) -> Result<Bytes, String> {
     let rng = env.rng.clone();
-    let seal = move || seal_volume(&root, &volume, &mut |bytes| rng.fill(bytes));
+    let seal = move || encrypt_volume(&root, &volume, &mut |bytes| rng.fill(bytes));
     let sealed = run_blocking(&*env.blocking, seal).await;
     sealed.map(Bytes::from).map_err(|error| error.to_string())
 }

@@ -8,7 +8,7 @@ use blahaj::Sharks;
 use clap::value_parser;
 use env::Rng;
 use protocol::{
-    crypto::sealed::SealingSecret,
+    crypto::encryption::DecryptionKey,
     format::escrow::{EscrowKey, KeyPart, PART},
 };
 use schemars::JsonSchema;
@@ -63,7 +63,7 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     }
     std::fs::create_dir_all(&args.output).map_err(|error| CliError::file("create", &args.output, &error))?;
     let seed = Zeroizing::new((&OsRandom as &dyn Rng).array::<32>());
-    let key = EscrowKey(SealingSecret::from_seed(&seed).public());
+    let key = EscrowKey(DecryptionKey::from_seed(&seed).public());
     for ((path, share), number) in paths.iter().zip(Sharks(needed).dealer(&*seed)).zip(1..) {
         let part = Zeroizing::new(PART.write(1, &KeyPart { key, needed, share: (&share).into() }));
         let about = format!(

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use blahaj::{Share, Sharks};
 use protocol::{
-    crypto::sealed::SealingSecret,
+    crypto::encryption::DecryptionKey,
     format::{
         escrow::{ANSWER, EscrowKey, KeyPart, OpenRing, PART, REQUEST},
-        kit::{Authority, SealedRing},
+        kit::{Authority, WrappedRing},
     },
     ids::ClientId,
 };
@@ -120,7 +120,7 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
 struct Requested {
     client: ClientId,
     name: String,
-    rings: Vec<SealedRing>,
+    rings: Vec<WrappedRing>,
 }
 
 /// Reads a request: in each line a ring, and its client's name.
@@ -128,7 +128,7 @@ fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
     let (text, mut all) = (input::read_long(path)?, Vec::<Requested>::new());
     for line in text.lines().filter(|line| line.starts_with(REQUEST.prefix)) {
         let (word, name) = line.split_once(' ').unwrap_or((line, ""));
-        let ring: SealedRing = REQUEST.read(word).map_err(|error| CliError::invalid(error.to_string()))?;
+        let ring: WrappedRing = REQUEST.read(word).map_err(|error| CliError::invalid(error.to_string()))?;
         // What a client has left may be anything.
         let Ok(Authority { client, .. }) = Authority::open(&ring.authority) else { continue };
         match all.last_mut().filter(|last| last.client == client) {
@@ -144,7 +144,7 @@ fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
 }
 
 /// The private half of the key of which these files have parts.
-fn join(paths: &[PathBuf]) -> Result<SealingSecret, CliError> {
+fn join(paths: &[PathBuf]) -> Result<DecryptionKey, CliError> {
     let mut parts: Vec<KeyPart> = Vec::new();
     for path in paths {
         let text = input::read_file(path)?;
@@ -172,7 +172,7 @@ fn join(paths: &[PathBuf]) -> Result<SealingSecret, CliError> {
     }
     let shares: Vec<Share> = parts.iter().filter_map(|part| Share::try_from(&part.share[..]).ok()).collect();
     let seed = Sharks(needed).recover(&shares).ok().map(Zeroizing::new);
-    let secret = seed.and_then(|seed| Some(SealingSecret::from_seed(seed.as_slice().try_into().ok()?)));
+    let secret = seed.and_then(|seed| Some(DecryptionKey::from_seed(seed.as_slice().try_into().ok()?)));
     secret.filter(|secret| secret.public() == key.0).ok_or_else(|| {
         CliError::new("corrupt", "the parts do not combine into their escrow key: at least one is damaged")
     })

@@ -17,7 +17,7 @@ use crate::{
         session::OperatorSession,
     },
     error::CliError,
-    home::{KeyKind, SealedKey},
+    home::{EncryptedKeyFile, KeyKind},
     terminal::{
         input, json_help,
         output::{Output, write_new},
@@ -48,7 +48,7 @@ struct CreateReport {
 
 pub fn create(args: &CreateArgs, rng: &dyn Rng, output: Output) -> Result<(), CliError> {
     let passphrase = input::new_passphrase(args.passphrase_file.as_deref(), KEY_NAME)?;
-    let encrypted = SealedKey::seal(KeyKind::Release, &Zeroizing::new(rng.array()), None, &passphrase, rng)?;
+    let encrypted = EncryptedKeyFile::seal(KeyKind::Release, &Zeroizing::new(rng.array()), None, &passphrase, rng)?;
     let contents = serde_json::to_value(&encrypted)
         .map_err(|error| CliError::new("internal", format!("cannot encode the release key: {error}")))?;
     write_new(&args.file, &format!("{contents:#}\n"))?;

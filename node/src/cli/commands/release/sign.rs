@@ -18,7 +18,7 @@ use serde::Serialize;
 use super::KEY_NAME;
 use crate::{
     error::CliError,
-    home::{KeyKind, SealedKey},
+    home::{EncryptedKeyFile, KeyKind},
     terminal::{input, json_help, output::Output, text},
 };
 
@@ -58,7 +58,7 @@ struct Report {
 pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     let version = args.version.to_string();
     let files = files(&args.dir, &version)?;
-    let encrypted: SealedKey = serde_json::from_str(&input::read_file(&args.key)?).map_err(|_| {
+    let encrypted: EncryptedKeyFile = serde_json::from_str(&input::read_file(&args.key)?).map_err(|_| {
         CliError::invalid(format!("{} is not a release key file", text::safe_path(&args.key)))
             .hint("Create one with `nuthatch release key`.")
     })?;

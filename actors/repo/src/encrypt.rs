@@ -14,12 +14,12 @@ use zstd::bulk::Compressor;
 use crate::{error::RepoError, keys::Keys};
 
 /// Seals chunk after chunk, with one compression context for all of them.
-pub struct Sealer {
+pub struct ChunkEncryptor {
     compressor: Option<Compressor<'static>>,
     scratch: Vec<u8>,
 }
 
-impl Sealer {
+impl ChunkEncryptor {
     /// A sealer that compresses as the domain says.
     pub fn new(codec: Codec) -> Result<Self, RepoError> {
         let compressor = match codec {
@@ -50,14 +50,14 @@ impl Sealer {
     }
 
     /// Seals a node that has this key. Returns also the sealed bytes.
-    pub fn seal_node(&mut self, keys: &Keys, key: MessageKey, node: &Node) -> (ChunkRef, Vec<u8>) {
+    pub fn encrypt_node(&mut self, keys: &Keys, key: MessageKey, node: &Node) -> (ChunkRef, Vec<u8>) {
         let sealed = keys.secrets.own.nodes.seal(&key, &node.needs, self.smaller(&node.body));
         // Nodes are cut at `tree::NODE_BYTES_MAX`.
         (ChunkRef { id: chunk::id_of(&sealed), key, len: node.body.len() as u32, under: keys.newest_own() }, sealed)
     }
 
     /// Seals the manifest of the commit under a lease. Returns also the nodes that the commit has to name.
-    pub fn seal_manifest(&mut self, keys: &Keys, lease: &LeaseId, manifest: &Manifest) -> (Vec<u8>, Vec<ChunkId>) {
+    pub fn encrypt_manifest(&mut self, keys: &Keys, lease: &LeaseId, manifest: &Manifest) -> (Vec<u8>, Vec<ChunkId>) {
         let (bytes, nodes) = manifest.encode();
         (manifest::seal(&keys.secrets.own.secret, lease, self.smaller(&bytes)), nodes)
     }

@@ -7,7 +7,7 @@ use actors::net::Trust;
 use data_encoding::HEXLOWER;
 use env::Rng;
 use protocol::{
-    crypto::{sealed, sign::Signer},
+    crypto::{encryption, sign::Signer},
     failure::Failure,
     ids::PublicKey,
 };
@@ -38,7 +38,7 @@ impl KeyKind {
 /// What the file holds.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct SealedKey {
+pub struct EncryptedKeyFile {
     kind: String,
     version: u32,
     public: String,
@@ -50,7 +50,7 @@ pub struct SealedKey {
     sealed: String,
 }
 
-impl SealedKey {
+impl EncryptedKeyFile {
     /// Seals a seed. Takes a tenth of a second.
     pub fn seal(
         kind: KeyKind,
@@ -63,7 +63,7 @@ impl SealedKey {
         let public = Signer::from_seed(seed).public();
         let mut buffer = seed.to_vec();
         let key = kdf.derive(passphrase.as_str())?;
-        sealed::seal_in_place(&key, &sealed::nonce(0), &public.0, &mut buffer);
+        encryption::seal_in_place(&key, &encryption::nonce(0), &public.0, &mut buffer);
         Ok(Self {
             kind: format!("nuthatch {}", kind.name()),
             version: VERSION,
@@ -102,7 +102,7 @@ impl SealedKey {
         let encrypted = HEXLOWER.decode(self.sealed.as_bytes()).map_err(|_| damaged())?;
         for spelling in passphrase.spellings() {
             let (key, mut buffer) = (self.kdf.derive(spelling)?, Zeroizing::new(encrypted.clone()));
-            if sealed::open_in_place(name, &key, &sealed::nonce(0), &public.0, &mut buffer).is_ok() {
+            if encryption::open_in_place(name, &key, &encryption::nonce(0), &public.0, &mut buffer).is_ok() {
                 return Ok(Signer::from_seed(buffer.as_slice().try_into().map_err(|_| damaged())?));
             }
         }
@@ -122,12 +122,12 @@ mod tests {
     #[test]
     fn a_passphrase_opens_its_key_in_either_unicode_form() {
         let [composed, decomposed] = ["caf\u{e9}", "cafe\u{301}"].map(Passphrase::new);
-        let mut file = SealedKey::seal(KeyKind::Root, &[7; 32], None, &decomposed, &OsRandom).unwrap();
+        let mut file = EncryptedKeyFile::seal(KeyKind::Root, &[7; 32], None, &decomposed, &OsRandom).unwrap();
         file.open(KeyKind::Root, &composed).unwrap();
 
         // Release 0.1.0 derived the key from the bytes as they were typed.
         let (key, mut buffer) = (file.kdf.derive("cafe\u{301}").unwrap(), vec![7; 32]);
-        sealed::seal_in_place(&key, &sealed::nonce(0), &file.public().unwrap().0, &mut buffer);
+        encryption::seal_in_place(&key, &encryption::nonce(0), &file.public().unwrap().0, &mut buffer);
         file.sealed = HEXLOWER.encode(&buffer);
         file.open(KeyKind::Root, &decomposed).unwrap();
         file.open(KeyKind::Root, &composed).unwrap();
@@ -136,10 +136,11 @@ mod tests {
     #[test]
     fn only_the_passphrase_opens_it() {
         let seed = [7; 32];
-        let file = SealedKey::seal(KeyKind::Root, &seed, None, &Passphrase::new("correct horse"), &OsRandom).unwrap();
+        let file =
+            EncryptedKeyFile::seal(KeyKind::Root, &seed, None, &Passphrase::new("correct horse"), &OsRandom).unwrap();
         let text = serde_json::to_string(&file).unwrap();
         assert!(!text.contains(&HEXLOWER.encode(&seed)));
-        let mut read: SealedKey = serde_json::from_str(&text).unwrap();
+        let mut read: EncryptedKeyFile = serde_json::from_str(&text).unwrap();
         assert_eq!(
             read.open(KeyKind::Root, &Passphrase::new("correct horse")).unwrap().public(),
             Signer::from_seed(&seed).public()

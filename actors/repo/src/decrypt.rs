@@ -16,12 +16,12 @@ use crate::{error::RepoError, keys::Keys};
 
 /// Opens chunk after chunk, with one decompression context and one buffer for
 /// all of them.
-pub struct Opener {
+pub struct ChunkDecryptor {
     decompressor: Decompressor<'static>,
     payload: Vec<u8>,
 }
 
-impl Opener {
+impl ChunkDecryptor {
     /// A new opener.
     pub fn new() -> Result<Self, RepoError> {
         let decompressor =
@@ -80,7 +80,7 @@ impl Opener {
         Manifest::decode(&bytes, &commit.nodes).map_err(decoding)
     }
 
-    /// Like [`Opener::open`], appended to `out`, which is left as it was on failure.
+    /// Like [`ChunkDecryptor::open`], appended to `out`, which is left as it was on failure.
     pub fn open_into(
         &mut self,
         keys: &Keys,

@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 use crate::{
     codec::{self, DecodeError, blob::Blob},
     crypto::siv,
-    ids::SealingKey,
+    ids::EncryptionKey,
 };
 
 /// Length of the authentication tag that sealing adds.
@@ -31,11 +31,11 @@ const ALGORITHM: u32 = 1;
 
 /// Something sealed to the holder of one X25519 key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SealedBox {
+pub struct EncryptedBox {
     /// How it is sealed: `ALGORITHM`, so far.
     pub algorithm: u32,
     /// Who can open it.
-    pub to: SealingKey,
+    pub to: EncryptionKey,
     /// HPKE's encapsulated key.
     pub encapsulated: Vec<u8>,
     /// Ciphertext and tag.
@@ -68,11 +68,11 @@ impl rand_core::TryCryptoRng for Entropy<'_> {}
 /// Seals `plaintext` to `to`. `info` says what it is; opening needs the same. The
 /// randomness comes from `fill`.
 pub fn seal_to(
-    to: &SealingKey,
+    to: &EncryptionKey,
     info: &[u8],
     plaintext: &[u8],
     fill: &mut dyn FnMut(&mut [u8]),
-) -> Result<SealedBox, DecodeError> {
+) -> Result<EncryptedBox, DecodeError> {
     let refuse = |_| DecodeError::Malformed { what: "encryption key", reason: "not a usable X25519 key".into() };
     let key = <X25519HkdfSha256 as hpke::Kem>::PublicKey::from_bytes(&to.0).map_err(refuse)?;
     let (encapsulated, ciphertext) = hpke::single_shot_seal_with_rng::<HpkeAead, HkdfSha256, X25519HkdfSha256>(
@@ -84,24 +84,24 @@ pub fn seal_to(
         &mut Entropy(fill),
     )
     .map_err(refuse)?;
-    Ok(SealedBox { algorithm: ALGORITHM, to: *to, encapsulated: encapsulated.to_bytes().to_vec(), ciphertext })
+    Ok(EncryptedBox { algorithm: ALGORITHM, to: *to, encapsulated: encapsulated.to_bytes().to_vec(), ciphertext })
 }
 
 /// Something sealed to the holders of several keys: once under a key of its own, and that to each of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SealedToMany {
+pub struct EncryptedToMany {
     /// That key.
-    pub boxes: Vec<SealedBox>,
+    pub boxes: Vec<EncryptedBox>,
     /// What it seals (`siv`).
     pub ciphertext: Blob,
 }
 
-impl SealedToMany {
+impl EncryptedToMany {
     const WHAT: &str = "encrypted secret";
 
     /// As [`seal_to`], to each of these.
     pub fn seal(
-        to: &[SealingKey],
+        to: &[EncryptionKey],
         info: &[u8],
         plaintext: &[u8],
         fill: &mut dyn FnMut(&mut [u8]),
@@ -113,7 +113,7 @@ impl SealedToMany {
     }
 
     /// Opens it with one of the keys.
-    pub fn open(&self, secret: &SealingSecret, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecodeError> {
+    pub fn open(&self, secret: &DecryptionKey, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecodeError> {
         let own = self.boxes.iter().find(|sealed| sealed.to == secret.public);
         let own = own.ok_or(DecodeError::Forged { what: Self::WHAT, reason: "it is encrypted to other keys" })?;
         let key: Zeroizing<[u8; 32]> = Zeroizing::new(codec::decode(Self::WHAT, &secret.open(own, info)?)?);
@@ -122,16 +122,16 @@ impl SealedToMany {
 }
 
 /// The private half of a sealing key.
-pub struct SealingSecret {
+pub struct DecryptionKey {
     private: <X25519HkdfSha256 as hpke::Kem>::PrivateKey,
-    public: SealingKey,
+    public: EncryptionKey,
 }
 
-impl SealingSecret {
+impl DecryptionKey {
     /// The key pair that HPKE's `DeriveKeyPair` makes of this seed.
     pub fn from_seed(seed: &[u8; 32]) -> Self {
         let (private, public) = X25519HkdfSha256::derive_keypair(seed);
-        Self { private, public: SealingKey(public.to_bytes().into()) }
+        Self { private, public: EncryptionKey(public.to_bytes().into()) }
     }
 
     /// The key pair with these 32 secret bytes, as RFC 7748 reads them.
@@ -140,16 +140,16 @@ impl SealingSecret {
         let private = <X25519HkdfSha256 as hpke::Kem>::PrivateKey::from_bytes(scalar)
             .unwrap_or_else(|_| unreachable!("a private key of X25519 has 32 bytes"));
         let public = X25519HkdfSha256::sk_to_pk(&private);
-        Self { private, public: SealingKey(public.to_bytes().into()) }
+        Self { private, public: EncryptionKey(public.to_bytes().into()) }
     }
 
     /// The public half.
-    pub fn public(&self) -> SealingKey {
+    pub fn public(&self) -> EncryptionKey {
         self.public
     }
 
     /// Opens a box that was sealed to this key with the same `info`.
-    pub fn open(&self, sealed: &SealedBox, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecodeError> {
+    pub fn open(&self, sealed: &EncryptedBox, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecodeError> {
         const WHAT: &str = "encrypted message";
         if sealed.algorithm != ALGORITHM {
             return Err(DecodeError::UnknownKind { what: WHAT, number: sealed.algorithm });

@@ -11,21 +11,21 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
     backup::{
-        batch::{Batch, SealedBatch, SealedChunk},
+        batch::{Batch, EncryptedBatch, EncryptedChunk},
         crew::Load,
         known::KnownChunks,
         writer::WriterMessage,
     },
     buffers::Buffers,
     context::Context,
+    encrypt::ChunkEncryptor,
     error::RepoError,
     index::Index,
     keys::Keys,
-    seal::Sealer,
 };
 
 /// Work for a sealer.
-pub struct Seal {
+pub struct EncryptBatch {
     /// What is to be sealed.
     pub batch: Batch,
     /// The memory of the batch and of what becomes of it.
@@ -35,7 +35,7 @@ pub struct Seal {
 }
 
 /// What a sealer is given at its start.
-pub struct SealingArguments {
+pub struct EncryptWorkerArguments {
     pub context: Context,
     pub index: Arc<Index>,
     pub known: Arc<KnownChunks>,
@@ -46,50 +46,50 @@ pub struct SealingArguments {
 }
 
 /// The actor.
-pub struct Sealing;
+pub struct EncryptWorker;
 
 /// Its state.
-pub struct SealingState {
-    arguments: SealingArguments,
+pub struct EncryptWorkerState {
+    arguments: EncryptWorkerArguments,
     /// None only while it is away on a thread.
-    sealer: Option<Sealer>,
+    sealer: Option<ChunkEncryptor>,
 }
 
 /// What sealing needs to know on its thread.
 struct Work {
-    sealer: Sealer,
+    sealer: ChunkEncryptor,
     batch: Batch,
     sealed: Vec<u8>,
-    chunks: Vec<SealedChunk>,
+    chunks: Vec<EncryptedChunk>,
     /// Which of `chunks` are known from the parent only.
     doubtful: Vec<usize>,
     /// Which of `chunks` were not known for certain before.
     learned: Vec<usize>,
 }
 
-impl Actor for Sealing {
-    type Msg = Seal;
-    type State = SealingState;
-    type Arguments = SealingArguments;
+impl Actor for EncryptWorker {
+    type Msg = EncryptBatch;
+    type State = EncryptWorkerState;
+    type Arguments = EncryptWorkerArguments;
 
     async fn pre_start(
         &self,
-        _: ActorRef<Seal>,
-        arguments: SealingArguments,
-    ) -> Result<SealingState, ActorProcessingErr> {
-        let sealer = Sealer::new(arguments.context.keys.domain.codec)?;
-        Ok(SealingState { arguments, sealer: Some(sealer) })
+        _: ActorRef<EncryptBatch>,
+        arguments: EncryptWorkerArguments,
+    ) -> Result<EncryptWorkerState, ActorProcessingErr> {
+        let sealer = ChunkEncryptor::new(arguments.context.keys.domain.codec)?;
+        Ok(EncryptWorkerState { arguments, sealer: Some(sealer) })
     }
 
     async fn handle(
         &self,
-        _: ActorRef<Seal>,
-        message: Seal,
-        state: &mut SealingState,
+        _: ActorRef<EncryptBatch>,
+        message: EncryptBatch,
+        state: &mut EncryptWorkerState,
     ) -> Result<(), ActorProcessingErr> {
         let sealer = match state.sealer.take() {
             Some(sealer) => sealer,
-            None => Sealer::new(state.arguments.context.keys.domain.codec)?,
+            None => ChunkEncryptor::new(state.arguments.context.keys.domain.codec)?,
         };
         let sealed = state.arguments.seal(sealer, message.batch, message.credit).await?;
         state.sealer = Some(sealed.0);
@@ -97,19 +97,19 @@ impl Actor for Sealing {
         state
             .arguments
             .writer
-            .send_message(WriterMessage::Sealed(sealed.1))
+            .send_message(WriterMessage::Encrypted(sealed.1))
             .map_err(|_| RepoError::internal("the backup's writer has stopped"))?;
         Ok(())
     }
 }
 
-impl SealingArguments {
+impl EncryptWorkerArguments {
     async fn seal(
         &self,
-        sealer: Sealer,
+        sealer: ChunkEncryptor,
         batch: Batch,
         mut credit: OwnedSemaphorePermit,
-    ) -> Result<(Sealer, SealedBatch), RepoError> {
+    ) -> Result<(ChunkEncryptor, EncryptedBatch), RepoError> {
         let mut sealed = self.sealed_buffers.take();
         sealed.clear();
         let chunks = Vec::with_capacity(batch.chunks.len());
@@ -135,7 +135,7 @@ impl SealingArguments {
         ));
         self.buffers.give(batch.data);
         let Batch { number, last, items, items_len, problems, .. } = Batch { data: Vec::new(), ..batch };
-        Ok((sealer, SealedBatch { number, last, sealed, chunks, items, items_len, problems, credit }))
+        Ok((sealer, EncryptedBatch { number, last, sealed, chunks, items, items_len, problems, credit }))
     }
 
     /// Asks the index about what was sealed or is doubtful. Returns the chunks that
@@ -168,7 +168,7 @@ impl Work {
                         self.doubtful.push(number);
                         self.learned.push(number);
                     }
-                    SealedChunk { reference: known.reference, fresh: None }
+                    EncryptedChunk { reference: known.reference, fresh: None }
                 }
                 None => {
                     self.learned.push(number);
@@ -199,9 +199,9 @@ impl Work {
         number: usize,
         under: Under,
         key: MessageKey,
-    ) -> Result<SealedChunk, RepoError> {
+    ) -> Result<EncryptedChunk, RepoError> {
         let (plain, start) = (&self.batch.data[self.batch.chunks[number].clone()], self.sealed.len());
         let reference = self.sealer.seal((keys.chunk_key(under)?, under), key, plain, &mut self.sealed);
-        Ok(SealedChunk { reference, fresh: Some(start..self.sealed.len()) })
+        Ok(EncryptedChunk { reference, fresh: Some(start..self.sealed.len()) })
     }
 }
