@@ -275,10 +275,10 @@ pub fn policy_records(number: u64, policies: &crate::policy::Policies) -> Vec<Re
 
 /// Takes a ledger to the last level.
 pub fn raise(ledger: &mut Ledger) {
-    use protocol::replicated::levels::{Levels, Statement};
-    let statement = Statement { cluster: cluster(), levels: Levels::OWN, more: Default::default() };
+    use protocol::replicated::cluster_version::{ClusterVersions, Statement};
+    let statement = Statement { cluster: cluster(), levels: ClusterVersions::OWN, more: Default::default() };
     let statements: Vec<_> = ORCHESTRATORS.iter().map(|node| statement.sign(&signer(*node))).collect();
-    for level in ledger.level() + 1..=Levels::OWN.last {
+    for level in ledger.level() + 1..=ClusterVersions::OWN.last {
         apply(ledger, 1, Command::RaiseVersion { level, statements: statements.clone() }).unwrap();
     }
 }

@@ -7,20 +7,20 @@
 //! Invariant: `propose` returns what a majority has decided and this node has
 //! applied, so a later look at the shared ledger sees it.
 
-mod attempts;
-pub(crate) mod began;
 mod clocks;
-pub(crate) mod disk;
+mod cluster_version;
+pub(crate) mod disk_rollback;
 mod forgery;
-mod image;
-mod level;
-mod machine;
+pub(crate) mod log_marker;
 mod membership;
-mod memory;
 mod network;
+mod promises;
 mod proposer;
+mod raft_snapshot;
+mod read_barrier;
+mod retries;
+mod state_machine;
 mod store;
-mod sync;
 pub mod types;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -37,7 +37,7 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, NodeId, PublicKey},
     limits,
-    replicated::{Applied, Command, Entry, Lease, Outcome, View, levels::Levels},
+    replicated::{Applied, Command, Entry, Lease, Outcome, View, cluster_version::ClusterVersions},
     time::UnixMillis,
     wire,
 };
@@ -48,11 +48,11 @@ pub use self::forgery::Forgery;
 use self::{
     clocks::Clocks,
     forgery::Forgeries,
-    machine::Machine,
     network::{Arrivals, Network},
     proposer::{Message, Pending, Proposer},
+    read_barrier::Syncs,
+    state_machine::Machine,
     store::Store,
-    sync::Syncs,
     types::{Member, Raft},
 };
 use crate::{
@@ -98,7 +98,7 @@ pub struct Core {
     peers: Peers,
     clocks: Clocks,
     voter: u64,
-    levels: Levels,
+    levels: ClusterVersions,
 }
 
 /// How the log looks from here.
@@ -123,7 +123,7 @@ pub struct Opening {
     /// Whether all others are asked what they remember before this node takes part.
     pub doubtful: bool,
     /// What the program speaks.
-    pub levels: Levels,
+    pub levels: ClusterVersions,
 }
 
 impl Log {
@@ -404,7 +404,7 @@ impl Core {
                 None => None,
             }
         };
-        attempts::until_answered(&*self.env.clock, TIMEOUT, attempt).await
+        retries::until_answered(&*self.env.clock, TIMEOUT, attempt).await
     }
 
     async fn sync(&self) -> Result<(), Failure> {

@@ -7,7 +7,7 @@
 //!
 //! A voter that lags behind all entries that are left gets the ledger itself (`handover`).
 
-mod handover;
+mod snapshot_transfer;
 
 use std::{pin::pin, time::Duration};
 
@@ -22,12 +22,12 @@ use protocol::{codec, failure::Failure, ids::NodeId, limits, time::UnixMillis, w
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::task::JoinSet;
 
-pub use self::handover::Arrivals;
-use self::handover::Step;
+pub use self::snapshot_transfer::Arrivals;
+use self::snapshot_transfer::Step;
 use super::{
     clocks::Clocks,
-    level::Mark,
-    memory::Memory,
+    cluster_version::Mark,
+    promises::Memory,
     types::{LogId, Member, Raft, TypeConfig},
 };
 use crate::net::{Peers, Process};
@@ -45,7 +45,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 enum Message {
     Append(AppendEntriesRequest<TypeConfig>),
     Vote(VoteRequest<u64>),
-    Image(Step),
+    Snapshot(Step),
 }
 
 /// Makes connections to voters.
@@ -222,7 +222,7 @@ impl RaftNetwork<TypeConfig> for Voter {
         let sent = tokio::select! {
             biased;
             closed = pin!(cancel) => return Err(closed.into()),
-            sent = self.route.send_image(vote, meta, &snapshot) => sent,
+            sent = self.route.send_raft_snapshot(vote, meta, &snapshot) => sent,
             never = self.route.keep_known(vote) => match never {},
         };
         sent.map_err(|error| match error {
@@ -311,7 +311,7 @@ pub async fn take(
     let (vote, last) = match &message {
         Message::Append(request) => (&request.vote, last_of(request)),
         Message::Vote(request) => (&request.vote, None),
-        Message::Image(step) => (&step.vote, None),
+        Message::Snapshot(step) => (&step.vote, None),
     };
     let sent = promised(vote, last);
     network.check_term(vote)?;
@@ -319,7 +319,7 @@ pub async fn take(
     let is_own = network.peers.others().iter().any(|other| (other.id(), other.voter) == (from, sent.candidate));
     if is_own {
         network.memory.note(sent.candidate, sent);
-    } else if matches!(message, Message::Image(_)) {
+    } else if matches!(message, Message::Snapshot(_)) {
         return Err(Failure::denied("only the leader may send a Raft snapshot"));
     }
     if time != UnixMillis::default() {
@@ -335,7 +335,7 @@ pub async fn take(
             codec::encode(&answer)
         }
         Message::Vote(request) => codec::encode(&raft.vote(request).await),
-        Message::Image(step) => codec::encode(&network.arrivals.take(raft, step).await?),
+        Message::Snapshot(step) => codec::encode(&network.arrivals.take(raft, step).await?),
     };
     Ok([&network.clocks.own().0.to_be_bytes()[..], &answer].concat())
 }

@@ -24,7 +24,7 @@ use openraft::{
 use protocol::{
     codec,
     failure::Failure,
-    replicated::levels::{self, Levels},
+    replicated::cluster_version::{self, ClusterVersions},
     wire::Promise,
 };
 use redb::{Durability, ReadTransaction, ReadableTable, TableDefinition};
@@ -32,9 +32,9 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::watch;
 
 use super::{
-    image::{Images, Kept, META, meta, undecodable},
-    level::Mark,
-    memory::Memory,
+    cluster_version::Mark,
+    promises::Memory,
+    raft_snapshot::{Kept, META, RaftSnapshotStore, meta, undecodable},
     types::{LogId, RaftEntry, StorageError, TypeConfig},
 };
 use crate::db::{self, Db, Io};
@@ -49,7 +49,7 @@ const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
 const PROMISES: &str = "promises";
-const LEVEL: &str = "level";
+const CLUSTER_VERSION: &str = "level";
 const LOST: &str = "lost";
 
 /// The log's storage. Clones share one database.
@@ -58,7 +58,7 @@ pub struct Store {
     database: Db,
     memory: Memory,
     mark: Mark,
-    images: Images,
+    images: RaftSnapshotStore,
     /// Up to where the log is decided, as far as openraft has said. The disk may be an entry behind.
     committed: Arc<Mutex<Option<LogId>>>,
     /// Whether the log is gone, and an image of the ledger is not.
@@ -79,7 +79,7 @@ struct Covered {
 impl Store {
     /// Opens the log of a voter in the node's data directory, whose ledger was `empty` before the
     /// first entry. One of a level that the program does not speak is `Invalid`, and left as it is.
-    pub async fn open(env: &Env, voter: u64, levels: Levels, empty: Ledger) -> Result<Self, Failure> {
+    pub async fn open(env: &Env, voter: u64, levels: ClusterVersions, empty: Ledger) -> Result<Self, Failure> {
         let database = Db::open(env, DATABASE).await?;
         // Both tables exist from the start, so that readers never meet a missing one.
         let make = |transaction: &redb::WriteTransaction| {
@@ -89,9 +89,11 @@ impl Store {
         };
         let made = database.write(Durability::Immediate, make).await;
         made.map_err(|error| database.failure(&error))?;
-        let level = database.read(|transaction| meta(transaction, LEVEL)).map_err(|error| database.failure(&error))?;
-        let mark = Mark::new(levels, level.unwrap_or(levels::FIRST), &env.disk.place())?;
-        let (images, image) = Images::open(env, levels, empty).await?;
+        let level = database
+            .read(|transaction| meta(transaction, CLUSTER_VERSION))
+            .map_err(|error| database.failure(&error))?;
+        let mark = Mark::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.place())?;
+        let (images, image) = RaftSnapshotStore::open(env, levels, empty).await?;
         image.iter().for_each(|image| mark.raise(image.image.0.level()));
         let last = image.and_then(|image| image.last());
         let read = |transaction: &ReadTransaction| {
@@ -181,7 +183,7 @@ impl Store {
     }
 
     /// From now on this image counts, and the one before does not, unless that one is newer.
-    pub async fn keep_image(&self, kept: Kept) -> Result<(), StorageError> {
+    pub async fn keep_raft_snapshot(&self, kept: Kept) -> Result<(), StorageError> {
         let (last, level) = (kept.last(), kept.image.0.level());
         let counts = self.images.keep(kept).await.map_err(|error| {
             let failure = self.images.failure(&error);
@@ -197,12 +199,12 @@ impl Store {
     }
 
     /// One that arrived cannot be taken over: nobody waits for it.
-    pub fn give_up_image(&self) {
+    pub fn give_up_raft_snapshot(&self) {
         self.covered.send_modify(|covered| covered.is_broken = true);
     }
 
     /// Where images are kept.
-    pub fn images(&self) -> &Images {
+    pub fn images(&self) -> &RaftSnapshotStore {
         &self.images
     }
 }
@@ -298,7 +300,7 @@ impl RaftLogStorage<TypeConfig> for Store {
                 table.insert(PROMISES, promises.as_slice())?;
             }
             if let Some(level) = level {
-                table.insert(LEVEL, codec::encode(&level).as_slice())?;
+                table.insert(CLUSTER_VERSION, codec::encode(&level).as_slice())?;
             }
             Ok(())
         })

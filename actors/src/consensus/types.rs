@@ -24,7 +24,7 @@ openraft::declare_raft_types!(
         R = Vec<replicated::Outcome>,
         NodeId = u64,
         Node = Member,
-        SnapshotData = super::image::Image,
+        SnapshotData = super::raft_snapshot::RaftSnapshot,
 );
 
 /// The log of this cluster.

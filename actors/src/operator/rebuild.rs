@@ -22,7 +22,7 @@ use protocol::{
     failure::{Code, Failure},
     names::ObjectName,
     record::{Committed, Keyset, SecretId, Storage, StorageCredential, StorageFlag},
-    replicated::{ledger::Item, levels},
+    replicated::{cluster_version, ledger::Item},
     time::UnixMillis,
 };
 
@@ -191,7 +191,7 @@ impl Remains {
             adjusted.map_err(|failure| lost_too(&other, &failure))?;
         }
         if remains.items.iter().any(Item::is_about_retention) {
-            remains.level = remains.level.max(levels::RETENTION);
+            remains.level = remains.level.max(cluster_version::RETENTION);
         }
         remains.incarnation = remains
             .incarnation

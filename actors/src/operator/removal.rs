@@ -6,20 +6,20 @@ use protocol::{
     failure::Failure,
     ids::DomainId,
     record::{Domain, Payload, Selector, Storage, StorageFlag, Value},
-    replicated::levels,
+    replicated::cluster_version,
     wire::{self, ClientStatus},
 };
 
 use super::{Operator, PAUSE};
 
 /// The time that a new cluster may take to raise its version.
-const LEVEL_TIMEOUT: Duration = Duration::from_secs(10);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Operator {
     /// Fails unless all orchestrators run 0.2.0 or later. `what` names the thing that needs them to.
     pub(super) async fn require_new_orchestrators(&self, what: &str) -> Result<(), Failure> {
-        let give_up = self.env.clock.monotonic() + LEVEL_TIMEOUT;
-        while self.call(wire::Speak {}).await?.active < Some(levels::RETENTION) {
+        let give_up = self.env.clock.monotonic() + VERSION_TIMEOUT;
+        while self.call(wire::Speak {}).await?.active < Some(cluster_version::RETENTION) {
             if self.env.clock.monotonic() >= give_up {
                 return Err(Failure::invalid(format!(
                     "{what} needs nuthatch 0.2.0 or later on every orchestrator: upgrade them, and check that all are \

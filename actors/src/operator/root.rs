@@ -8,7 +8,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::{Hash, PublicKey},
     record::{Admin, Payload, Record, StorageFlag, Version},
-    replicated::levels,
+    replicated::cluster_version,
     wire,
 };
 
@@ -37,7 +37,7 @@ impl Operator {
         // Else an earlier attempt came this far.
         if *roster.record.author() != next.public() {
             self.check_root(root)?;
-            if self.call(wire::Speak {}).await?.active < Some(levels::KEYS_CHANGE) {
+            if self.call(wire::Speak {}).await?.active < Some(cluster_version::KEYS_CHANGE) {
                 return Err(Failure::invalid(
                     "not all orchestrators support root key rotation: upgrade nuthatch on them",
                 ));

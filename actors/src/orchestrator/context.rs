@@ -11,14 +11,14 @@ use protocol::{
     failure::Failure,
     ids::{DomainId, Hash, NodeId, PublicKey, RepositoryId},
     record::SignedRecord,
-    replicated::{Concern, levels::Levels},
+    replicated::{Concern, cluster_version::ClusterVersions},
     time::UnixMillis,
     wire::BackupStatus,
 };
 use tokio::sync::watch;
 
 use crate::{
-    consensus::{Forgery, Log, began::Began},
+    consensus::{Forgery, Log, log_marker::LogMarker},
     damage::scrub::Scrubber,
     identity::Identity,
     net::{Connections, Meter, Peers},
@@ -48,11 +48,11 @@ pub struct Context {
     /// Decided state.
     pub log: Log,
     /// Which levels of that the program speaks.
-    pub levels: Levels,
+    pub levels: ClusterVersions,
     /// This node's word for it.
     pub statement: Signed,
     /// Whether this node has begun to take part in the log.
-    pub began: Began,
+    pub began: LogMarker,
     /// Who is alive.
     pub gossip: Gossip,
     /// The other orchestrators.

@@ -11,7 +11,7 @@ use protocol::{
     failure::Failure,
     ids::{ClusterId, Hash, PublicKey},
     record::{Payload, Record, SignedRecord},
-    replicated::levels::Levels,
+    replicated::cluster_version::ClusterVersions,
     wire::{self, Answer, Reply, Request},
 };
 use ractor::ActorRef;
@@ -31,7 +31,7 @@ const VISITS_MAX: u32 = u32::MAX >> 4;
 /// What others meet first.
 pub struct Gate {
     identity: Identity,
-    levels: Levels,
+    levels: ClusterVersions,
     code: Option<AdoptionCode>,
     open: Shared<Option<Open>>,
     /// The keyset that does not name this node any more.

@@ -32,7 +32,7 @@ use control::RecordSet;
 use env::Env;
 use protocol::{
     crypto::adoption::AdoptionCode, failure::Failure, ids::NodeId, limits, record::SignedRecord,
-    replicated::levels::Levels, wire,
+    replicated::cluster_version::ClusterVersions, wire,
 };
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, RpcReplyPort, SupervisionEvent};
 
@@ -40,11 +40,11 @@ use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, RpcReplyPort, Super
 pub use self::gossip::read as read_gossip;
 pub use self::prune::mark;
 use self::{audit::Acts, context::Context, gate::Gate};
-pub use crate::consensus::disk::vouch;
+pub use crate::consensus::disk_rollback::vouch;
 use crate::{
     consensus::{
         Log,
-        disk::{self, Verdict},
+        disk_rollback::{self, Verdict},
     },
     identity::Identity,
     metrics::Metrics,
@@ -64,7 +64,7 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 pub struct Settings {
     /// Which levels of the log the program speaks: fewer than its own are those of an older
     /// program.
-    pub levels: Levels,
+    pub levels: ClusterVersions,
     /// How many handshakes of callers that are not known yet may be under way.
     pub handshakes: usize,
     /// Where it is reached, if a person says so: `host:port`.
@@ -80,7 +80,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            levels: Levels::OWN,
+            levels: ClusterVersions::OWN,
             handshakes: limits::HANDSHAKES_MAX,
             address: None,
             for_people: None,
@@ -252,8 +252,8 @@ impl Actor for Orchestrator {
             }
             Message::Forgotten(why) => {
                 // Without this note it would vote the next time that nobody else is there.
-                disk::condemn(&state.env, &why).map_err(|failure| failure.message)?;
-                let why = match disk::check(&state.env).map_err(|failure| failure.message)? {
+                disk_rollback::condemn(&state.env, &why).map_err(|failure| failure.message)?;
+                let why = match disk_rollback::check(&state.env).map_err(|failure| failure.message)? {
                     Verdict::Old(why) => why,
                     _ => why,
                 };
@@ -361,7 +361,7 @@ impl State {
             );
             self.tasks.spawn(async move {
                 if doubt.wait_for(|doubt| !*doubt).await.is_ok() {
-                    match disk::settle(&env) {
+                    match disk_rollback::settle(&env) {
                         Ok(()) => tracing::info!("the other orchestrators confirmed that this disk is up to date"),
                         Err(failure) => tracing::warn!(
                             %failure,

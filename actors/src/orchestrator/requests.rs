@@ -35,8 +35,8 @@ use protocol::{
 use crate::{net::Incoming, orchestrator::context::Context};
 
 /// How often it is looked whether the log of a new cluster has come to a level, and how long to wait in between.
-const LEVEL_LOOKS: u32 = 50;
-const LEVEL_PAUSE: Duration = Duration::from_millis(100);
+const VERSION_POLLS: u32 = 50;
+const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Answers calls. Clones share what is under way.
 #[derive(Clone)]
@@ -268,17 +268,17 @@ pub fn check_storage_of(context: &Context, client: &ClientId, repository: &Repos
 
 /// Proposes a command of a later level than the first. A log that has just begun comes to the last within moments.
 pub async fn decide(context: &Context, command: Command) -> Result<Applied, Failure> {
-    await_level(context, command.level()).await?;
+    await_cluster_version(context, command.level()).await?;
     context.log.propose(command).await
 }
 
 /// Catches up, and fails unless the log is at a level then.
-pub async fn await_level(context: &Context, level: u8) -> Result<(), Failure> {
-    for _ in 0..LEVEL_LOOKS {
+pub async fn await_cluster_version(context: &Context, level: u8) -> Result<(), Failure> {
+    for _ in 0..VERSION_POLLS {
         if context.log.ledger().read().level() >= level || !context.levels.speaks(level) {
             break;
         }
-        context.env.clock.sleep(LEVEL_PAUSE).await;
+        context.env.clock.sleep(VERSION_POLL_INTERVAL).await;
     }
     context.log.sync().await?;
     match context.log.ledger().read().level() >= level {

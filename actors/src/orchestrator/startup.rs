@@ -11,7 +11,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::{ClusterId, NodeId},
     record::{Payload, Record},
-    replicated::levels::Statement,
+    replicated::cluster_version::Statement,
 };
 use ractor::ActorRef;
 
@@ -32,8 +32,8 @@ use super::{
 use crate::{
     consensus::{
         Log, Opening,
-        began::Began,
-        disk::{self, Verdict},
+        disk_rollback::{self, Verdict},
+        log_marker::LogMarker,
     },
     damage::scrub::Scrubber,
     net::Peers,
@@ -67,7 +67,7 @@ impl State {
         let (env, me, supervisor) = (&self.env, self.identity.node(), myself.get_cell());
         let cluster = ClusterId::of_root(&adoption.root);
 
-        let disk = disk::check(env)?;
+        let disk = disk_rollback::check(env)?;
         if let Verdict::Old(why) = disk {
             self.stand_aside(myself, why).await;
             return Ok(());
@@ -95,7 +95,7 @@ impl State {
         let log = Log::start(env, opening, peers.clone(), &supervisor).await?;
         self.log = Some(log.clone());
         // Nothing reaches the log before this was asked.
-        let began = match Began::check(env, &log).await {
+        let began = match LogMarker::check(env, &log).await {
             Err(Failure { code: Code::Corrupt, message }) => {
                 self.stand_aside(myself, message).await;
                 return Ok(());

@@ -215,7 +215,8 @@ fn orchestrators_come_and_go_and_nothing_is_lost() {
 fn a_status_says_what_is_wrong_and_what_to_do() {
     let mut cluster = Cluster::of_three();
     // Until then, whoever is lost also holds back the log's next level.
-    let well = cluster.wait_status(|status| status["level"] == protocol::replicated::levels::Levels::OWN.last);
+    let well = cluster
+        .wait_status(|status| status["level"] == protocol::replicated::cluster_version::ClusterVersions::OWN.last);
     assert_eq!((&well["problems"], &well["warnings"]), (&json!([]), &json!([])), "{well}");
 
     cluster.lose("two");

@@ -33,7 +33,7 @@ pub const CHARTER: Context = Context("nuthatch v2 charter");
 /// The ledger's own backup, by the orchestrator that wrote it.
 pub const LEDGER: Context = Context("nuthatch v2 ledger backup");
 /// An orchestrator's word for what its program speaks (`decided::levels`).
-pub const LEVELS: Context = Context("nuthatch v2 levels");
+pub const CLUSTER_VERSIONS: Context = Context("nuthatch v2 levels");
 
 /// The word of a machine that is to be a client of its own, by its new TLS key.
 pub const SEPARATION: Context = Context("nuthatch v2 separation");

@@ -47,7 +47,7 @@ pub enum Act {
     /// The ledger began again, in this incarnation.
     Rebuilt(u32),
     /// From now on the log speaks this level (`levels`).
-    Level(u8),
+    ClusterVersion(u8),
     /// The decided time was set back to the clocks. Earlier entries keep the date that they
     /// were given.
     TimeSet {

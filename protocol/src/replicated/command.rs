@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AlertChange, Attest, ClientReport, Company, Enrollment, Expiry, Lease, LedgerBackup, Measurement, Presence,
-    PruneStep, Publication, Suspect, ledger::Item, levels,
+    PruneStep, Publication, Suspect, cluster_version, ledger::Item,
 };
 use crate::{
     codec::{self, blob::Blob},
@@ -125,7 +125,7 @@ pub enum Command {
     RaiseVersion {
         /// The next level.
         level: u8,
-        /// A `levels::Statement` of each of them, signed by it.
+        /// A `cluster_version::Statement` of each of them, signed by it.
         #[serde(deserialize_with = "codec::at_most::<{ limits::ROSTER_MAX }, _, _>")]
         statements: Vec<Signed>,
     },
@@ -311,27 +311,27 @@ impl Command {
     /// The level that a program has to speak to take this.
     pub fn level(&self) -> u8 {
         match self {
-            Self::NoteBackup { .. } => levels::BACKUPS_NOTED,
+            Self::NoteBackup { .. } => cluster_version::BACKUPS_NOTED,
             Self::DepositKeyRing { .. }
             | Self::ReplaceKeys { .. }
             | Self::RotateSecrets { .. }
-            | Self::UpdateShare { .. } => levels::KEYS_CHANGE,
+            | Self::UpdateShare { .. } => cluster_version::KEYS_CHANGE,
             Self::MarkSnapshots { .. }
             | Self::ExpireSnapshots { .. }
             | Self::OrderPrune { .. }
             | Self::BeginPrune { .. }
             | Self::Prune { .. }
             | Self::RecordUsage { .. }
-            | Self::Reindexed { .. } => levels::RETENTION,
-            Self::ImportItems { items, .. } if items.iter().any(Item::is_about_retention) => levels::RETENTION,
-            Self::ImportItems { items, .. } if items.iter().any(Item::is_about_keys) => levels::KEYS_CHANGE,
+            | Self::Reindexed { .. } => cluster_version::RETENTION,
+            Self::ImportItems { items, .. } if items.iter().any(Item::is_about_retention) => cluster_version::RETENTION,
+            Self::ImportItems { items, .. } if items.iter().any(Item::is_about_keys) => cluster_version::KEYS_CHANGE,
             Self::UseKeyCertificate { .. }
             | Self::AmendPolicies { .. }
             | Self::RecordRuns { .. }
             | Self::AddOrder { .. }
-            | Self::UpdateAlerts { .. } => levels::FLEET,
+            | Self::UpdateAlerts { .. } => cluster_version::FLEET,
             Self::RaiseVersion { level, .. } => *level,
-            _ => levels::FIRST,
+            _ => cluster_version::FIRST,
         }
     }
 }

@@ -5,8 +5,8 @@
 //! replica comes to the same state.
 
 pub mod audit;
+pub mod cluster_version;
 pub mod ledger;
-pub mod levels;
 
 mod alert;
 mod attest;

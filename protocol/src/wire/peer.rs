@@ -8,7 +8,7 @@ use crate::{
     ids::Hash,
     limits,
     record::{SignedRecord, reconcile::Probe},
-    replicated::{Command, Outcome, levels::Levels},
+    replicated::{Command, Outcome, cluster_version::ClusterVersions},
 };
 
 /// A message of the log's replication, encoded by it.
@@ -100,7 +100,7 @@ pub struct Speak {}
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SupportedVersions {
     /// Its program's.
-    pub levels: Levels,
+    pub levels: ClusterVersions,
     /// The level of the log, as far as it has applied it. None if it takes no part in one.
     pub active: Option<u8>,
     /// Its word for that, a `levels::Statement`, if it takes part in a cluster.

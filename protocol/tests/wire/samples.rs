@@ -25,8 +25,8 @@ use protocol::{
     },
     replicated::{
         audit::{Act, AuditEntry},
+        cluster_version::{ClusterVersions, Statement},
         ledger::{self, Charter, Item, TimeCheck},
-        levels::{Levels, Statement},
         *,
     },
     time::UnixMillis,
@@ -267,7 +267,8 @@ fn doubt() -> Suspect {
 
 /// An orchestrator's word for what it speaks.
 pub fn statement() -> Signed {
-    Statement { cluster: cluster(), levels: Levels { first: 1, last: 2 }, more: Default::default() }.sign(&admin())
+    Statement { cluster: cluster(), levels: ClusterVersions { first: 1, last: 2 }, more: Default::default() }
+        .sign(&admin())
 }
 
 fn presence() -> Presence {
@@ -457,7 +458,7 @@ fn audit() -> Vec<AuditEntry> {
     let separated =
         Act::Separated { from: ClientId([0x31; 16]), client: ClientId([0x32; 16]), name: "laptop-2".into() };
     let voters = Act::Voters(vec![NodeId([0x61; 16])]);
-    let acts = [signed, voters, Act::Rebuilt(2), Act::Level(2), set_back, separated];
+    let acts = [signed, voters, Act::Rebuilt(2), Act::ClusterVersion(2), set_back, separated];
     (4..).zip(acts).map(|(number, act)| AuditEntry { number, at, act }).collect()
 }
 
@@ -636,7 +637,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         (
             wire::Speak {}.into(),
             Reply::Versions(wire::SupportedVersions {
-                levels: Levels { first: 1, last: 2 },
+                levels: ClusterVersions { first: 1, last: 2 },
                 active: Some(1),
                 statement: Some(statement()),
             }),

@@ -2,7 +2,7 @@ use protocol::{
     crypto::sign::Signer,
     ids::{ClusterId, EncryptionKey, Hash},
     record::{Payload, Version},
-    replicated::{Concern, levels::Levels},
+    replicated::{Concern, cluster_version::ClusterVersions},
     wire::{DiskRoom, PeerStatus, Readiness, TimeAhead, Unreachable},
 };
 
@@ -200,7 +200,7 @@ fn inspections(roster: &Roster) -> Vec<Result<Inspection, Failure>> {
 
 /// All who answer speak the level of the log, and no more.
 fn speeches(roster: &Roster) -> Vec<Result<SupportedVersions, Failure>> {
-    let speech = SupportedVersions { levels: Levels { first: 1, last: 2 }, active: Some(2), statement: None };
+    let speech = SupportedVersions { levels: ClusterVersions { first: 1, last: 2 }, active: Some(2), statement: None };
     roster.nodes.iter().map(|(_, status)| status.clone().map(|_| speech.clone())).collect()
 }
 
@@ -209,7 +209,9 @@ fn speaking(active: u8, last: [u8; 3]) -> Findings {
     let roster = well();
     let speech = |last| match last {
         0 => Err(Failure::retry("no answer")),
-        last => Ok(SupportedVersions { levels: Levels { first: 1, last }, active: Some(active), statement: None }),
+        last => {
+            Ok(SupportedVersions { levels: ClusterVersions { first: 1, last }, active: Some(active), statement: None })
+        }
     };
     look(&roster, &Answers { speeches: last.map(speech).into(), ..answers(&roster) }, UnixMillis(NOW))
 }

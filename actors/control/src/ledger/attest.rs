@@ -14,7 +14,7 @@ use protocol::{
     format::keys::KeeperKey,
     ids::{ClientId, DomainId, RepositoryId, SnapshotId},
     limits,
-    replicated::{Attest, ClientAttest, Lacking, SnapshotRecord, levels},
+    replicated::{Attest, ClientAttest, Lacking, SnapshotRecord, cluster_version},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
@@ -104,7 +104,7 @@ fn looked_at(chain: &Chain) -> impl DoubleEndedIterator<Item = &SnapshotRecord> 
 impl Ledger {
     /// Remembers what shows which chunks a client's snapshots need.
     pub(super) fn keep(&mut self, client: &ClientId, keeper: &KeeperKey) -> Result<(), Failure> {
-        let is_counted = self.level() >= levels::KEYS_CHANGE;
+        let is_counted = self.level() >= cluster_version::KEYS_CHANGE;
         let holder = self.holder(client)?;
         // One for each authority: a thief leaves room for the machine that takes this one's place.
         let most = if is_counted { holder.enrollment.authority as usize } else { limits::KEEPERS_MAX };

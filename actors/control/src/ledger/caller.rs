@@ -7,7 +7,7 @@ use protocol::{
     codec::{self, blob::Blob},
     failure::Failure,
     ids::PublicKey,
-    replicated::{Command, levels},
+    replicated::{Command, cluster_version},
 };
 
 use super::{Ledger, refused};
@@ -19,7 +19,7 @@ impl Ledger {
     /// A command as it is proposed for the client that has this TLS key.
     pub fn under(&self, key: &PublicKey, command: Command) -> Result<Command, Failure> {
         let authority = self.client_by_key(key).ok_or_else(replaced)?.authority;
-        Ok(match authority == FIRST || self.level() < levels::FLEET {
+        Ok(match authority == FIRST || self.level() < cluster_version::FLEET {
             true => command,
             false => Command::UseKeyCertificate { authority, command: Blob(codec::encode(&command)) },
         })
@@ -39,7 +39,9 @@ impl Ledger {
     /// Refuses what names no authority, if its client has had a second one.
     pub(super) fn check_first_keys(&self, command: &Command) -> Result<(), Failure> {
         match command.caller().and_then(|client| self.enrollment(&client)) {
-            Some(enrollment) if enrollment.authority != FIRST && self.level() >= levels::FLEET => Err(replaced()),
+            Some(enrollment) if enrollment.authority != FIRST && self.level() >= cluster_version::FLEET => {
+                Err(replaced())
+            }
             _ => Ok(()),
         }
     }

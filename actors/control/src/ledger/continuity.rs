@@ -9,7 +9,7 @@
 use protocol::{
     format::kit::Authority,
     ids::{Hash, PublicKey},
-    replicated::{Enrollment, SnapshotRecord, Tenure, levels},
+    replicated::{Enrollment, SnapshotRecord, Tenure, cluster_version},
 };
 
 use super::{Client, Ledger};
@@ -49,7 +49,7 @@ impl Client {
             Some("has different snapshots")
         } else if !self.has_tenures_of(was) {
             Some("has different key rings")
-        } else if level >= levels::FLEET && !self.has_keys_after(was) {
+        } else if level >= cluster_version::FLEET && !self.has_keys_after(was) {
             Some("has keys that its recovery kit has not signed")
         } else {
             None

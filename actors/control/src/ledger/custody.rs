@@ -15,7 +15,7 @@ use protocol::{
     format::kit::{Authority, WrappedRing},
     ids::{ClientId, ClusterId, PublicKey},
     limits,
-    replicated::{Custody, Deposition, Enrollment, KitProof, Succession, Tenure, audit::Act, levels},
+    replicated::{Custody, Deposition, Enrollment, KitProof, Succession, Tenure, audit::Act, cluster_version},
 };
 
 use super::{Client, Ledger, refused};
@@ -127,7 +127,7 @@ impl Ledger {
         if signed.author != enrollment.kit.signing {
             return Err(Failure::denied("the key replacement is not signed by this client's current recovery kit"));
         }
-        if self.level() >= levels::FLEET && !authority.follows(&enrollment.kit) {
+        if self.level() >= cluster_version::FLEET && !authority.follows(&enrollment.kit) {
             return Err(Failure::denied(
                 "the current recovery kit has not certified the new one: upgrade nuthatch on this machine",
             ));
@@ -156,7 +156,7 @@ impl Ledger {
         if enrollment.keys == keys {
             return Ok(enrollment.clone());
         }
-        let recovered = (self.level() >= levels::RETENTION).then(|| self.decided());
+        let recovered = (self.level() >= cluster_version::RETENTION).then(|| self.decided());
         let holder = self.holder(&client)?;
         holder.holds.recovered = recovered;
         let new_kit = authority.kit != holder.tenure().kit;

@@ -17,7 +17,7 @@ use protocol::{
     ids::{AttemptId, ClientId, DomainId, LeaseId, LineageId, RepositoryId, SnapshotId},
     limits,
     names::ObjectName,
-    replicated::{ClientUsage, Lease, Mark, ParentSnapshot, SnapshotRecord, View, levels},
+    replicated::{ClientUsage, Lease, Mark, ParentSnapshot, SnapshotRecord, View, cluster_version},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
@@ -266,7 +266,7 @@ impl Ledger {
             more: Default::default(),
         };
         chain.snapshots.insert(commit.sequence, snapshot);
-        let is_counted = self.level() >= levels::RETENTION;
+        let is_counted = self.level() >= cluster_version::RETENTION;
         let reuse = self.reuse.entry((repository, domain)).or_default();
         reuse.wrote(client, &commit.segments);
         if is_counted {

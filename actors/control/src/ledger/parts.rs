@@ -16,7 +16,7 @@ use protocol::{
     codec::{self, DecodeError},
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, OrderId, RepositoryId, TokenId},
     names::ObjectName,
-    replicated::{Enrollment, Mark, SnapshotRecord, audit::AuditEntry, levels},
+    replicated::{Enrollment, Mark, SnapshotRecord, audit::AuditEntry, cluster_version},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -247,7 +247,7 @@ impl Ledger {
     fn of_cluster(&self) -> Parts {
         let core = codec::encode(&(self.cluster, self.incarnation, self.applied, &self.keyset, &self.import));
         let mut parts = Parts::from([(PartKey::Core, core), (PartKey::Time, codec::encode(&self.time))]);
-        if self.level() > levels::FIRST {
+        if self.level() > cluster_version::FIRST {
             parts.insert(PartKey::Later, codec::encode(&self.later));
         }
         let audit = self.audit(0).map(|entry: &AuditEntry| (entry.number / AUDIT_ENTRIES_PER_PART, entry));

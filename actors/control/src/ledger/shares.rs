@@ -10,7 +10,7 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, PublicKey},
     limits,
-    replicated::{Offer, Share, levels},
+    replicated::{Offer, Share, cluster_version},
     time::UnixMillis,
     wire,
 };
@@ -66,7 +66,7 @@ impl Ledger {
                 limits::SHARES_MAX
             )));
         }
-        if self.level() >= levels::RETENTION {
+        if self.level() >= cluster_version::RETENTION {
             let shared = &mut self.holder(&client)?.holds.shared;
             shared.remove(&guest);
             shared.extend(more.read(WHAT, Offer::SNAPSHOT).ok().flatten().map(|snapshot| (guest, snapshot)));

@@ -1,11 +1,11 @@
 mod attest;
 mod audit;
+mod cluster_version;
 mod continuity;
 mod events;
 mod fleet;
 mod founding;
 mod keys;
-mod level;
 mod retention;
 mod separate;
 mod sharing;

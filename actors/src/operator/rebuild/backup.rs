@@ -14,7 +14,7 @@ use protocol::{
     ids::{ClusterId, PublicKey},
     names::ObjectName,
     record::{Committed, Record, SecretId},
-    replicated::levels::Levels,
+    replicated::cluster_version::ClusterVersions,
 };
 
 use super::{INCARNATIONS_LATER_MAX, Remains, objects};
@@ -47,7 +47,7 @@ pub async fn read(
     if head.incarnation > u32::MAX - 2 * INCARNATIONS_LATER_MAX {
         return Err(Failure::invalid("it claims an impossible number of rebuilds and must be forged"));
     }
-    if !Levels::OWN.speaks(head.level) {
+    if !ClusterVersions::OWN.speaks(head.level) {
         return Err(Failure::denied(format!(
             "the newest ledger backup, {path}, was written by a newer nuthatch: update nuthatch and run the command \
              again. If you suspect that the backup is forged, skip it with --skip-backup"

@@ -15,8 +15,8 @@ use protocol::{
         Version,
     },
     replicated::{
+        cluster_version,
         ledger::{Charter, EMPTY_DIGEST, Item, digest},
-        levels,
     },
     wire,
 };
@@ -34,7 +34,7 @@ const IMPORT_BYTES: usize = 128 << 10;
 /// Incarnations that one rebuild begins: more are not its own.
 const BEGINNINGS_MAX: usize = 3;
 /// How long a new log may take to come to the level of the lost one.
-const LEVEL_TIMEOUT: Duration = Duration::from_secs(60);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Secrets that are sealed and handed over at once.
 const SECRETS_AT_ONCE: usize = 32;
 
@@ -155,7 +155,7 @@ impl Remains {
             payloads.push(Payload::Storage(storage));
             operator.submit(payloads).await?;
         }
-        self.await_level(operator).await?;
+        self.await_cluster_version(operator).await?;
         self.import(operator, root).await?;
         Self::finish(operator, root).await
     }
@@ -169,9 +169,11 @@ impl Remains {
     }
 
     /// Waits until the new log may have what the lost one had.
-    async fn await_level(&self, operator: &Operator) -> Result<(), Failure> {
-        let give_up = operator.env.clock.monotonic() + LEVEL_TIMEOUT;
-        while self.level >= levels::KEYS_CHANGE && operator.call(wire::Speak {}).await?.active < Some(self.level) {
+    async fn await_cluster_version(&self, operator: &Operator) -> Result<(), Failure> {
+        let give_up = operator.env.clock.monotonic() + VERSION_TIMEOUT;
+        while self.level >= cluster_version::KEYS_CHANGE
+            && operator.call(wire::Speak {}).await?.active < Some(self.level)
+        {
             if operator.env.clock.monotonic() >= give_up {
                 return Err(Failure::retry(format!(
                     "the new cluster has not reached cluster version {}: all of its orchestrators must be running, \

@@ -18,7 +18,7 @@ use protocol::{
     ids::{Hash, LeaseId, NodeId},
     limits,
     record::{Channel, Target},
-    replicated::{Alert, AlertChange, Command, Concern, Condition, Enrollment, Severity, levels},
+    replicated::{Alert, AlertChange, Command, Concern, Condition, Enrollment, Severity, cluster_version},
     time::UnixMillis,
     wire::Health,
 };
@@ -142,7 +142,10 @@ impl Watch {
         let is_wanted = {
             let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
             let has_any = records.targets().next().is_some() || ledger.alerts(None).next().is_some();
-            has_any && ledger.level() >= levels::FLEET && !ledger.is_importing() && !context.is_rebuilt_later(&ledger)
+            has_any
+                && ledger.level() >= cluster_version::FLEET
+                && !ledger.is_importing()
+                && !context.is_rebuilt_later(&ledger)
         };
         // Whatever the ledger says: that is what is in question.
         self.tell_of_forgery(seen).await;

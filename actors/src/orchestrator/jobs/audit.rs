@@ -11,7 +11,7 @@ use protocol::{
     failure::Failure,
     ids::ClientId,
     limits,
-    replicated::{ForgottenBy, levels},
+    replicated::{ForgottenBy, cluster_version},
 };
 
 use crate::orchestrator::{
@@ -53,7 +53,7 @@ pub async fn run(context: Context) {
     let (clock, mut expiries, mut data) = (context.env.clock.clone(), Check::default(), Check::default());
     loop {
         clock.sleep(Duration::from_secs(probe::limit(Limit::AuditPauseSecs, PAUSE_SECS) as u64)).await;
-        if context.log.ledger().read().level() < levels::RETENTION {
+        if context.log.ledger().read().level() < cluster_version::RETENTION {
             continue;
         }
         if expiries.next <= clock.monotonic() {

@@ -22,7 +22,7 @@ use protocol::{
     format::ledger::{Head, sealing_key},
     ids::{Hash, RepositoryId},
     record::{Committed, SecretId},
-    replicated::{Command, LedgerBackup, levels},
+    replicated::{Command, LedgerBackup, cluster_version},
     wire::BackupStatus,
 };
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
@@ -312,7 +312,7 @@ impl Work {
     /// that takes long.
     fn note(&mut self) {
         while self.noting.try_join_next().is_some() {}
-        if !self.noting.is_empty() || self.context.log.ledger().read().level() < levels::BACKUPS_NOTED {
+        if !self.noting.is_empty() || self.context.log.ledger().read().level() < cluster_version::BACKUPS_NOTED {
             return;
         }
         let Some(backup) = self.to_note.take() else { return };

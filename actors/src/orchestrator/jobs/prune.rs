@@ -7,7 +7,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::{DomainId, LeaseId, RepositoryId},
     limits,
-    replicated::{Command, Measurement, PruneOptions, PruneProgress, PruneStep, levels},
+    replicated::{Command, Measurement, PruneOptions, PruneProgress, PruneStep, cluster_version},
 };
 
 use crate::orchestrator::{
@@ -81,7 +81,7 @@ pub async fn run(context: Context) {
 fn due(context: &Context, (repository, domain): DomainKey, may_measure: bool) -> Option<PruneTask> {
     let now = context.log.time().filter(|_| context.log.leads())?;
     let ledger = context.log.ledger().read();
-    if ledger.level() < levels::RETENTION || ledger.is_importing() {
+    if ledger.level() < cluster_version::RETENTION || ledger.is_importing() {
         return None;
     }
     ledger.prune_task(&repository, &domain, now).or_else(|| {

@@ -7,7 +7,7 @@ use control::{Ledger, retention};
 use protocol::{
     ids::{ClientId, Hash},
     record::Subject,
-    replicated::levels,
+    replicated::cluster_version,
 };
 
 use crate::orchestrator::{context::Context, retention::apply};
@@ -53,7 +53,7 @@ pub async fn run(context: Context) {
         let (began, mut rest) = (clock.monotonic(), INTERVAL);
         let state = {
             let ledger = context.log.ledger().read();
-            let is_ready = ledger.level() >= levels::RETENTION && !ledger.is_importing();
+            let is_ready = ledger.level() >= cluster_version::RETENTION && !ledger.is_importing();
             is_ready.then(|| (ledger.applied(), began.as_secs() / RETRY.as_secs()))
         };
         if state.is_some() && state != last && context.log.leads() {

@@ -63,7 +63,7 @@ async fn speeches(context: &Context) -> Vec<(NodeId, wire::SupportedVersions)> {
 }
 
 /// Raises the log as far as all of the roster speak. For the leader.
-pub async fn raise_level(context: &Context) -> Result<(), Failure> {
+pub async fn raise_cluster_version(context: &Context) -> Result<(), Failure> {
     for _ in context.levels.first..context.levels.last {
         raise_once(context).await?;
     }

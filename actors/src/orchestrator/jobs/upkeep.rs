@@ -17,7 +17,7 @@ const CLOSES_MAX: usize = 64;
 /// Rounds after which the others are asked for their keyset.
 const ROUNDS_PER_KEYSET: u64 = 8;
 /// Rounds after which the others are asked what they speak.
-const ROUNDS_PER_LEVEL: u64 = 4;
+const ROUNDS_PER_VERSION_CHECK: u64 = 4;
 /// In so many first rounds they are asked each time: clients wait for the log of a new cluster.
 const ROUNDS_EARLY: u64 = 16;
 /// Rounds after which all connections are looked at: by the log, too, keys and shares end.
@@ -160,8 +160,8 @@ impl State {
         if let Err(failure) = roster::follow_roster(&self.context).await {
             tracing::warn!(%failure, "cannot update the Raft voters to match the keyset yet");
         }
-        if (self.rounds < ROUNDS_EARLY || self.rounds.is_multiple_of(ROUNDS_PER_LEVEL))
-            && let Err(failure) = roster::raise_level(&self.context).await
+        if (self.rounds < ROUNDS_EARLY || self.rounds.is_multiple_of(ROUNDS_PER_VERSION_CHECK))
+            && let Err(failure) = roster::raise_cluster_version(&self.context).await
         {
             tracing::warn!(%failure, "cannot raise the cluster version");
         }

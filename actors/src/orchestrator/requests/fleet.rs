@@ -11,13 +11,13 @@ use env::notifier::Notice;
 use protocol::{
     failure::Failure,
     record::{Channel, Selector, Subject},
-    replicated::{Alert, Command, Concern, Condition, Enrollment, Severity, levels},
+    replicated::{Alert, Command, Concern, Condition, Enrollment, Severity, cluster_version},
     wire,
 };
 
 use crate::orchestrator::{
     context::Context,
-    requests::{Caller, await_level, decide},
+    requests::{Caller, await_cluster_version, decide},
 };
 
 /// How long a person waits to hear that this orchestrator has no majority: another may have.
@@ -60,7 +60,7 @@ pub async fn list_amendments(
 pub async fn tell(context: &Context, caller: &Caller<'_>, call: wire::Tell) -> Result<(), Failure> {
     let client = caller.client()?;
     check_report(&call.report)?;
-    await_level(context, levels::FLEET).await?;
+    await_cluster_version(context, cluster_version::FLEET).await?;
     let known = context
         .log
         .ledger()

@@ -6,14 +6,14 @@ use control::{policy::Selection, retention};
 use protocol::{
     failure::Failure,
     record::Subject,
-    replicated::{Command, PruneAction, PruneOptions, PruneStatement, SnapshotRecord, levels},
+    replicated::{Command, PruneAction, PruneOptions, PruneStatement, SnapshotRecord, cluster_version},
     wire,
 };
 
 use crate::orchestrator::{
     context::Context,
     prune::check_deletion,
-    requests::{Caller, await_level, decide},
+    requests::{Caller, await_cluster_version, decide},
     retention::{history, judged_dates},
 };
 
@@ -67,7 +67,7 @@ pub async fn mark(context: &Context, caller: &Caller<'_>, call: wire::MarkSnapsh
 /// Commits an admin's statement about pruning, unless the storage is not fit for it.
 pub async fn order_prune(context: &Context, call: wire::OrderPrune) -> Result<(), Failure> {
     let PruneStatement { repository, action, .. } = PruneStatement::open(&call.statement)?;
-    await_level(context, levels::RETENTION).await?;
+    await_cluster_version(context, cluster_version::RETENTION).await?;
     let scheduled = context.log.ledger().read().prune_schedule(&repository).1.is_some_and(|it| it.irreversible);
     match action {
         PruneAction::Enable(options) => check_deletion(context, &repository, options).await?,

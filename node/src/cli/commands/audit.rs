@@ -115,7 +115,7 @@ impl<'a> Entry<'a> {
                 let about = voters.iter().map(name).collect::<Vec<_>>().join(", ");
                 Self { entry, who: "the log".into(), act: "voters are", about, verified: None }
             }
-            Act::Level(level) => {
+            Act::ClusterVersion(level) => {
                 let about = format!("level {level}");
                 Self { entry, who: "the log".into(), act: "raised to", about, verified: None }
             }
@@ -191,7 +191,7 @@ impl<'a> Entry<'a> {
         };
         let about = match &self.entry.act {
             Act::TimeSet { from, to } => format!("from {} to {}", human::time(*from), human::time(*to)),
-            Act::Level(version) => format!("to {version}"),
+            Act::ClusterVersion(version) => format!("to {version}"),
             _ if self.verified == Some(false) => format!("{} (invalid signature)", self.about),
             _ => self.about.clone(),
         };

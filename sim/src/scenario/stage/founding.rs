@@ -15,7 +15,7 @@ use protocol::{
     ids::{ClientId, Hash, RepositoryId, SnapshotId},
     limits,
     record::{Domain, Storage, StorageCredential, Subject, Trust, Version},
-    replicated::{audit::Act, levels::Levels},
+    replicated::{audit::Act, cluster_version::ClusterVersions},
     token::Welcome,
 };
 
@@ -70,11 +70,11 @@ pub async fn orchestrate<S>(me: Player<S>) -> anyhow::Result<()> {
 
 /// Starts an orchestrator.
 pub async fn start<S>(me: &Player<S>) -> anyhow::Result<System> {
-    start_as(me, Levels::OWN).await
+    start_as(me, ClusterVersions::OWN).await
 }
 
 /// Starts an orchestrator that speaks these levels, as another version of the program does.
-pub async fn start_as<S>(me: &Player<S>, levels: Levels) -> anyhow::Result<System> {
+pub async fn start_as<S>(me: &Player<S>, levels: ClusterVersions) -> anyhow::Result<System> {
     let settings =
         Settings { levels, handshakes: HANDSHAKES, address: None, code: Some(code()), ..Settings::default() };
     let bound = system::orchestrator(&me.env, (me.info.address, PORT).into(), settings)?;

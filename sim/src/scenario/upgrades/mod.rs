@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, time::Duration};
 use anyhow::{Context, ensure};
 use protocol::{
     ids::{ClientId, SnapshotId},
-    replicated::levels::{self, Levels},
+    replicated::cluster_version::{self, ClusterVersions},
 };
 
 use super::{
@@ -40,9 +40,9 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 /// The level to which the log rises, and what programs speak before and after.
-const NEXT: u8 = levels::BACKUPS_NOTED;
-const OLD: Levels = Levels { first: levels::FIRST, last: NEXT - 1 };
-const NEW: Levels = Levels { first: levels::FIRST, last: NEXT };
+const NEXT: u8 = cluster_version::BACKUPS_NOTED;
+const OLD: ClusterVersions = ClusterVersions { first: cluster_version::FIRST, last: NEXT - 1 };
+const NEW: ClusterVersions = ClusterVersions { first: cluster_version::FIRST, last: NEXT };
 /// Who wants to join with the old program.
 const NEWCOMER: Node = Node(ORCHESTRATORS);
 const OPERATOR: Node = Node(ORCHESTRATORS + 1);
@@ -81,7 +81,7 @@ impl Script {
         self.told.values().map(Vec::len).sum()
     }
 
-    fn speaks(&self, node: Node) -> Levels {
+    fn speaks(&self, node: Node) -> ClusterVersions {
         if self.newer.get(node.0 as usize) == Some(&true) { NEW } else { OLD }
     }
 }

@@ -157,7 +157,7 @@ async fn rises(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
         me.pause().await;
     }
     let trail = me.persist(|| operator.audit()).await?;
-    let raised = trail.iter().filter(|entry| entry.act == Act::Level(NEXT)).count();
+    let raised = trail.iter().filter(|entry| entry.act == Act::ClusterVersion(NEXT)).count();
     ensure!(raised == 1, "the trail says {raised} times that the log was raised");
     Ok(())
 }

@@ -35,14 +35,14 @@ pub const RETENTION: u8 = 5;
 
 /// The levels that a program speaks: all from the first to the last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Levels {
+pub struct ClusterVersions {
     /// The lowest.
     pub first: u8,
     /// The highest.
     pub last: u8,
 }
 
-impl Levels {
+impl ClusterVersions {
     /// Those of this program.
     pub const OWN: Self = Self { first: FIRST, last: RETENTION };
 
@@ -52,7 +52,7 @@ impl Levels {
     }
 }
 
-impl fmt::Display for Levels {
+impl fmt::Display for ClusterVersions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.first == self.last {
             return write!(f, "version {}", self.first);
@@ -61,13 +61,13 @@ impl fmt::Display for Levels {
     }
 }
 
-/// An orchestrator's word for what its program speaks, signed by its key (`sign::LEVELS`).
+/// An orchestrator's word for what its program speaks, signed by its key (`sign::CLUSTER_VERSIONS`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Statement {
     /// To which cluster it says so.
     pub cluster: ClusterId,
     /// What it speaks.
-    pub levels: Levels,
+    pub levels: ClusterVersions,
     /// What later programs add.
     pub more: Extensions,
 }
@@ -77,12 +77,12 @@ impl Statement {
 
     /// Signs it with the orchestrator's key.
     pub fn sign(&self, node: &Signer) -> Signed {
-        Signed::new(node, sign::LEVELS, codec::encode(self))
+        Signed::new(node, sign::CLUSTER_VERSIONS, codec::encode(self))
     }
 
     /// Reads one, whoever signed it, to this cluster.
     pub fn open(signed: &Signed, cluster: &ClusterId) -> Result<Self, DecodeError> {
-        signed.verify(Self::WHAT, sign::LEVELS)?;
+        signed.verify(Self::WHAT, sign::CLUSTER_VERSIONS)?;
         let statement: Self = codec::decode(Self::WHAT, &signed.body)?;
         statement.more.understood(Self::WHAT, &[])?;
         if statement.cluster != *cluster {

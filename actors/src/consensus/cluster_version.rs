@@ -11,7 +11,7 @@ use std::sync::{
 use openraft::EntryPayload;
 use protocol::{
     failure::Failure,
-    replicated::{Command, levels::Levels},
+    replicated::{Command, cluster_version::ClusterVersions},
 };
 
 use super::types::RaftEntry;
@@ -19,13 +19,13 @@ use super::types::RaftEntry;
 /// The mark, and what this program speaks. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Mark {
-    levels: Levels,
+    levels: ClusterVersions,
     mark: Arc<AtomicU8>,
 }
 
 impl Mark {
     /// The mark that a disk bears, if this program speaks it. `place` is where that is.
-    pub fn new(levels: Levels, mark: u8, place: &str) -> Result<Self, Failure> {
+    pub fn new(levels: ClusterVersions, mark: u8, place: &str) -> Result<Self, Failure> {
         if levels.speaks(mark) {
             return Ok(Self { levels, mark: Arc::new(AtomicU8::new(mark)) });
         }

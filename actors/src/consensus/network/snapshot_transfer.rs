@@ -29,8 +29,8 @@ use tokio::{sync::Mutex, task::JoinSet};
 use super::{Appended, Message, Route, Vote, promised, unreachable};
 use crate::consensus::{
     self,
-    image::{Image, Images},
-    level::Mark,
+    cluster_version::Mark,
+    raft_snapshot::{RaftSnapshot, RaftSnapshotStore},
     types::{LogId, Member, Raft, SnapshotMeta},
 };
 
@@ -92,7 +92,7 @@ pub type Sent = Result<SnapshotResponse<u64>, RPCError<u64, Member, Fatal<u64>>>
 
 impl Route {
     /// Sends an image, and takes down what the voter has promised by taking it.
-    pub async fn send_image(&self, vote: Vote, meta: SnapshotMeta, image: &Image) -> Sent {
+    pub async fn send_raft_snapshot(&self, vote: Vote, meta: SnapshotMeta, image: &RaftSnapshot) -> Sent {
         let lost = || Err(unreachable(&Failure::retry("the voter has lost the partly transferred Raft snapshot")));
         let over = |own: Vote| {
             self.network.check_term(&own).map_err(|failure| unreachable(&failure))?;
@@ -101,7 +101,7 @@ impl Route {
             }
             Ok(SnapshotResponse::new(own))
         };
-        let step = |ask| Message::Image(Step { vote, meta: meta.clone(), ask });
+        let step = |ask| Message::Snapshot(Step { vote, meta: meta.clone(), ask });
         let (mut there, mut listed) = (BTreeSet::new(), 0);
         loop {
             let answer = if listed == 0 {
@@ -184,7 +184,7 @@ impl Route {
 /// Takes images from others. Clones share what has arrived.
 #[derive(Clone)]
 pub struct Arrivals {
-    images: Images,
+    images: RaftSnapshotStore,
     mark: Mark,
     blocking: Arc<dyn Blocking>,
     arriving: Arc<Mutex<Option<Arriving>>>,
@@ -195,7 +195,7 @@ struct Arriving {
     vote: Vote,
     last: Option<LogId>,
     /// What is changed.
-    base: Image,
+    base: RaftSnapshot,
     work: Work,
     /// How many pieces are here.
     pieces: u64,
@@ -211,20 +211,20 @@ enum Work {
     /// Changes arrive.
     Takes(Vec<PartHash>),
     /// It is taken over.
-    Ends(JoinSet<Result<SnapshotResponse<u64>, Trouble>>),
+    Ends(JoinSet<Result<SnapshotResponse<u64>, TransferError>>),
     /// It was taken over, or refused by this vote. Kept for the case that this answer is lost.
     Done(Vote),
 }
 
 /// Why an image is not taken over.
-enum Trouble {
+enum TransferError {
     Raft(Fatal<u64>),
     Unreadable(Failure),
 }
 
 impl Arrivals {
     /// For a voter that keeps its images there.
-    pub fn new(images: Images, mark: Mark, blocking: Arc<dyn Blocking>) -> Self {
+    pub fn new(images: RaftSnapshotStore, mark: Mark, blocking: Arc<dyn Blocking>) -> Self {
         Self { images, mark, blocking, arriving: Arc::default() }
     }
 
@@ -280,8 +280,8 @@ impl Arrivals {
             Err(trouble) => {
                 *arriving = None;
                 match trouble {
-                    Trouble::Raft(error) => Ok(Err(error)),
-                    Trouble::Unreadable(failure) => Err(failure),
+                    TransferError::Raft(error) => Ok(Err(error)),
+                    TransferError::Unreadable(failure) => Err(failure),
                 }
             }
         }
@@ -296,7 +296,7 @@ impl Arrivals {
     }
 
     /// Begins to take the image over, or looks how that goes.
-    fn end(&self, begun: &mut Arriving, raft: &Raft, meta: SnapshotMeta) -> Result<Answer, Trouble> {
+    fn end(&self, begun: &mut Arriving, raft: &Raft, meta: SnapshotMeta) -> Result<Answer, TransferError> {
         let vote = begun.vote;
         match &mut begun.work {
             Work::Done(own) => Ok(Answer::Over(*own)),
@@ -307,7 +307,7 @@ impl Arrivals {
                     (begun.work, begun.base) = (Work::Done(own), self.images.empty());
                     Ok(Answer::Over(own))
                 }
-                Some(Err(_)) => Err(Trouble::Raft(Fatal::Panicked)),
+                Some(Err(_)) => Err(TransferError::Raft(Fatal::Panicked)),
             },
             Work::Lists(_) | Work::Takes(_) if !begun.changes.are_whole() => Ok(Answer::Lost),
             Work::Lists(_) | Work::Takes(_) => {
@@ -318,10 +318,10 @@ impl Arrivals {
                 ends.spawn(async move {
                     let make = move || base.0.changed_by(changes, Ledger::clone(&empty.0));
                     let made = run_blocking(&*blocking, make).await;
-                    let made = made.map_err(|error| Trouble::Unreadable(Failure::invalid(error.to_string())))?;
-                    mark.check(made.level()).map_err(Trouble::Unreadable)?;
-                    let snapshot = Snapshot { meta, snapshot: Box::new(Image(Arc::new(made))) };
-                    raft.install_full_snapshot(vote, snapshot).await.map_err(Trouble::Raft)
+                    let made = made.map_err(|error| TransferError::Unreadable(Failure::invalid(error.to_string())))?;
+                    mark.check(made.level()).map_err(TransferError::Unreadable)?;
+                    let snapshot = Snapshot { meta, snapshot: Box::new(RaftSnapshot(Arc::new(made))) };
+                    raft.install_full_snapshot(vote, snapshot).await.map_err(TransferError::Raft)
                 });
                 begun.work = Work::Ends(ends);
                 Ok(Answer::Taken)

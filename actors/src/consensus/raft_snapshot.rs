@@ -13,14 +13,14 @@ use env::{Env, run_blocking};
 use protocol::{
     codec::{self, DecodeError},
     failure::Failure,
-    replicated::levels::{self, Levels},
+    replicated::cluster_version::{self, ClusterVersions},
 };
 use redb::{Durability, ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 
 use super::{
-    level::Mark,
+    cluster_version::Mark,
     types::{LogId, SnapshotMeta},
 };
 use crate::{
@@ -31,14 +31,14 @@ use crate::{
 const DATABASE: db::What = db::What { name: "ledger", remedy: super::store::REMEDY };
 const PARTS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("parts");
 pub(super) const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
-const LEVEL: &str = "level";
+const CLUSTER_VERSION: &str = "level";
 const POSITION: &str = "place";
 
 /// The state of the ledger that an image has. Clones share it.
 #[derive(Clone)]
-pub struct Image(pub Arc<Ledger>);
+pub struct RaftSnapshot(pub Arc<Ledger>);
 
-impl fmt::Debug for Image {
+impl fmt::Debug for RaftSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Image({:?})", self.0.applied())
     }
@@ -48,7 +48,7 @@ impl fmt::Debug for Image {
 #[derive(Debug, Clone)]
 pub struct Kept {
     pub meta: SnapshotMeta,
-    pub image: Image,
+    pub image: RaftSnapshot,
 }
 
 impl Kept {
@@ -60,18 +60,18 @@ impl Kept {
 
 /// Where a node keeps its image. Clones share it.
 #[derive(Clone)]
-pub struct Images {
+pub struct RaftSnapshotStore {
     database: Db,
-    empty: Image,
+    empty: RaftSnapshot,
     kept: Shared<Option<Kept>>,
     /// What is on disk. None if nothing is, or if nobody knows, since a write has failed.
-    written: Arc<Mutex<Option<Image>>>,
+    written: Arc<Mutex<Option<RaftSnapshot>>>,
 }
 
-impl Images {
+impl RaftSnapshotStore {
     /// Opens the image of a node, and reads it into an `empty` ledger. One of a level that the program does not
     /// speak is `Invalid`, and left as it is.
-    pub async fn open(env: &Env, levels: Levels, empty: Ledger) -> Result<(Self, Option<Kept>), Failure> {
+    pub async fn open(env: &Env, levels: ClusterVersions, empty: Ledger) -> Result<(Self, Option<Kept>), Failure> {
         let database = Db::open(env, DATABASE).await?;
         // Both tables exist from the start, so that readers never meet a missing one.
         let make = |transaction: &WriteTransaction| {
@@ -80,13 +80,15 @@ impl Images {
             Ok(())
         };
         database.write(Durability::Immediate, make).await.map_err(|error| database.failure(&error))?;
-        let level = database.read(|transaction| meta(transaction, LEVEL)).map_err(|error| database.failure(&error))?;
-        Mark::new(levels, level.unwrap_or(levels::FIRST), &env.disk.place())?;
+        let level = database
+            .read(|transaction| meta(transaction, CLUSTER_VERSION))
+            .map_err(|error| database.failure(&error))?;
+        Mark::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.place())?;
         let (reading, ledger) = (database.clone(), empty.clone());
         let kept = run_blocking(&*env.blocking, move || reading.read(|transaction| read(transaction, ledger))).await;
         let kept = kept.map_err(|error| database.failure(&error))?;
         let written = Arc::new(Mutex::new(kept.as_ref().map(|kept| kept.image.clone())));
-        let images = Self { database, empty: Image(Arc::new(empty)), kept: Shared::new(kept.clone()), written };
+        let images = Self { database, empty: RaftSnapshot(Arc::new(empty)), kept: Shared::new(kept.clone()), written };
         Ok((images, kept))
     }
 
@@ -113,7 +115,7 @@ impl Images {
     }
 
     /// A ledger before its first entry.
-    pub fn empty(&self) -> Image {
+    pub fn empty(&self) -> RaftSnapshot {
         self.empty.clone()
     }
 
@@ -124,7 +126,7 @@ impl Images {
 }
 
 /// Writes what an image has otherwise than the one that is there, or all of it.
-fn write(transaction: &WriteTransaction, before: Option<&Image>, Kept { meta, image }: &Kept) -> Io<()> {
+fn write(transaction: &WriteTransaction, before: Option<&RaftSnapshot>, Kept { meta, image }: &Kept) -> Io<()> {
     if before.is_none() {
         transaction.delete_table(PARTS)?;
     }
@@ -137,7 +139,7 @@ fn write(transaction: &WriteTransaction, before: Option<&Image>, Kept { meta, im
         }
     }
     let mut table = transaction.open_table(META)?;
-    table.insert(LEVEL, codec::encode(&image.0.level()).as_slice())?;
+    table.insert(CLUSTER_VERSION, codec::encode(&image.0.level()).as_slice())?;
     table.insert(POSITION, codec::encode(meta).as_slice())?;
     Ok(())
 }
@@ -150,7 +152,7 @@ fn read(transaction: &ReadTransaction, mut ledger: Ledger) -> Io<Option<Kept>> {
         let key: PartKey = decode("key of a part", key.value())?;
         ledger.put_part(&key, bytes.value()).map_err(|error| undecodable(&error))?;
     }
-    Ok(Some(Kept { meta, image: Image(Arc::new(ledger)) }))
+    Ok(Some(Kept { meta, image: RaftSnapshot(Arc::new(ledger)) }))
 }
 
 /// What stands there in the table `META` of a database.

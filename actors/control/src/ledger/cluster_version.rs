@@ -13,7 +13,7 @@ use protocol::{
     replicated::{
         Command, Entry, LedgerBackup, PruneStep,
         audit::Act,
-        levels::{self, Statement},
+        cluster_version::{self, Statement},
     },
 };
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ pub(super) struct Later {
 
 impl Default for Later {
     fn default() -> Self {
-        Self { level: levels::FIRST, backup: None, changed: None }
+        Self { level: cluster_version::FIRST, backup: None, changed: None }
     }
 }
 
@@ -51,7 +51,7 @@ impl Ledger {
     /// Index of the last entry that decided anything: the note of a backup is no reason for
     /// the next.
     pub fn changed(&self) -> Option<u64> {
-        if self.level() < levels::BACKUPS_NOTED { self.applied } else { self.later.changed }
+        if self.level() < cluster_version::BACKUPS_NOTED { self.applied } else { self.later.changed }
     }
 
     /// Goes on to the next level.
@@ -87,7 +87,7 @@ impl Ledger {
             return Err(Failure::invalid("no keyset is in force yet, so the supported cluster versions are unknown"));
         }
         (self.later.level, self.later.changed) = (level, self.applied);
-        self.enter(Act::Level(level));
+        self.enter(Act::ClusterVersion(level));
         Ok(level)
     }
 
@@ -108,7 +108,7 @@ impl Ledger {
                     | Command::Prune { step: PruneStep::Progress(_), .. }
             )
         };
-        if self.level() >= levels::BACKUPS_NOTED && !entry.commands.iter().all(quiet) {
+        if self.level() >= cluster_version::BACKUPS_NOTED && !entry.commands.iter().all(quiet) {
             self.later.changed = Some(index);
         }
     }

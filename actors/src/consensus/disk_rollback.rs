@@ -4,7 +4,7 @@
 //! back to a snapshot changes its generation: such a disk is not voted with. A file that was
 //! written over in place cannot be told from one that was given other attributes, which some
 //! systems do at each start: then all others have to be asked first what they remember
-//! (`super::memory`). A disk that was put back so that none of these can see it is outside of I3.
+//! (`super::promises`). A disk that was put back so that none of these can see it is outside of I3.
 //!
 //! Invariant: from the moment at which this node may first have promised anything, the
 //! identity file's mark is on disk beside it, and is replaced only on a person's word.
@@ -15,7 +15,7 @@ use env::{Env, disk::Mark};
 use protocol::failure::Failure;
 use serde::{Deserialize, Serialize};
 
-use crate::{consensus::began, identity, small_file};
+use crate::{consensus::log_marker, identity, small_file};
 
 /// What the mark was.
 const MARK_FILE: &str = "disk-mark";
@@ -66,7 +66,7 @@ pub fn check(env: &Env) -> Result<Verdict, Failure> {
         return Ok(Verdict::Old(format!("{why}. The data directory {place} can no longer be used: {REMEDY}")));
     }
     let now = mark(env)?;
-    let kept = if began::is_noted(env)? { small_file::read::<Kept>(&*env.disk, MARK_FILE)? } else { None };
+    let kept = if log_marker::is_noted(env)? { small_file::read::<Kept>(&*env.disk, MARK_FILE)? } else { None };
     let touched = kept.as_ref().is_some_and(|kept| kept.changed_ns != now.changed_ns);
     match kept.and_then(|kept| kept.differs_from(&now)) {
         Some(what) => Ok(Verdict::Old(format!(
@@ -134,7 +134,7 @@ mod tests {
         let env = testing::env(disk.clone());
         disk.mark_as(7, 1);
         assert_eq!(check(&env), Ok(Verdict::Newest));
-        disk.set(began::FILE, b"");
+        disk.set(log_marker::FILE, b"");
         disk.mark_as(7, 2);
         assert_eq!((check(&env), check(&env)), (Ok(Verdict::Doubtful), Ok(Verdict::Doubtful)));
         settle(&env).unwrap();

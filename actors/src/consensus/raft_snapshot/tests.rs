@@ -33,11 +33,11 @@ fn kept(ledger: &Ledger) -> Kept {
     let index = ledger.applied().unwrap();
     let last_log_id = Some(LogId::new(CommittedLeaderId::new(1, 2), index));
     let meta = SnapshotMeta { last_log_id, snapshot_id: index.to_string(), ..SnapshotMeta::default() };
-    Kept { meta, image: Image(Arc::new(ledger.clone())) }
+    Kept { meta, image: RaftSnapshot(Arc::new(ledger.clone())) }
 }
 
 fn put(database: &Guarded, before: Option<&Ledger>, now: &Ledger) {
-    let before = before.map(|before| Image(Arc::new(before.clone())));
+    let before = before.map(|before| RaftSnapshot(Arc::new(before.clone())));
     database.write(Durability::Immediate, |transaction| write(transaction, before.as_ref(), &kept(now))).unwrap();
 }
 

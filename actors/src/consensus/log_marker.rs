@@ -21,12 +21,12 @@ pub(super) const FILE: &str = "log-began";
 
 /// Remembers that the log has begun. Clones share it.
 #[derive(Clone)]
-pub struct Began {
+pub struct LogMarker {
     env: Env,
     noted: Arc<AtomicBool>,
 }
 
-impl Began {
+impl LogMarker {
     /// What the disk says. Fails if the log began here and is gone.
     pub async fn check(env: &Env, log: &Log) -> Result<Self, Failure> {
         let (disk, noted) = (&*env.disk, is_noted(env)?);

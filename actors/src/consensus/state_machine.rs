@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::{
     forgery::Forgeries,
-    image::{Image, Kept},
+    raft_snapshot::{Kept, RaftSnapshot},
     store::Store,
     types::{LogId, Member, Membership, RaftEntry, SnapshotMeta, StorageError, TypeConfig},
 };
@@ -74,7 +74,7 @@ pub struct Builder {
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
-        self.store.keep_image(self.kept.clone()).await?;
+        self.store.keep_raft_snapshot(self.kept.clone()).await?;
         Ok(snapshot(self.kept.clone()))
     }
 }
@@ -115,7 +115,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        let image = Image(Arc::new(self.ledger.read().clone()));
+        let image = RaftSnapshot(Arc::new(self.ledger.read().clone()));
         let last_log_id = self.applied;
         let snapshot_id = last_log_id.map_or(0, |last| last.index).to_string();
         let meta = SnapshotMeta { last_log_id, last_membership: self.membership.clone(), snapshot_id };
@@ -123,11 +123,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     /// openraft demands it. Nobody calls it: images arrive by `network::handover`.
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Image>, StorageError> {
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<RaftSnapshot>, StorageError> {
         Ok(Box::new(self.store.images().empty()))
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: Box<Image>) -> Result<(), StorageError> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: Box<RaftSnapshot>) -> Result<(), StorageError> {
         probe::sometimes("a voter gets the ledger as a snapshot");
         if probe::buggify(Point::SnapshotReadSlowly) {
             self.clock.sleep(Duration::from_secs(3)).await;
@@ -135,8 +135,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let leader = self.store.read_vote().await?.and_then(|vote| vote.leader_id().voted_for());
         let contradictions = image.0.contradictions(&self.ledger.read());
         self.forgeries.note(leader, &contradictions);
-        let kept = Kept { meta: meta.clone(), image: Image::clone(&image) };
-        self.store.keep_image(kept).await.inspect_err(|_| self.store.give_up_image())?;
+        let kept = Kept { meta: meta.clone(), image: RaftSnapshot::clone(&image) };
+        self.store.keep_raft_snapshot(kept).await.inspect_err(|_| self.store.give_up_raft_snapshot())?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.ledger.write(|ledger| *ledger = Ledger::clone(&image.0));

@@ -5,14 +5,15 @@ use protocol::{
     replicated::{
         LedgerBackup,
         audit::Act,
-        levels::{Levels, Statement},
+        cluster_version::{ClusterVersions, Statement},
     },
 };
 
 use super::*;
 
 fn statement(node: u8, last: u8) -> Signed {
-    Statement { cluster: cluster(), levels: Levels { first: 1, last }, more: Default::default() }.sign(&signer(node))
+    Statement { cluster: cluster(), levels: ClusterVersions { first: 1, last }, more: Default::default() }
+        .sign(&signer(node))
 }
 
 pub fn raise(ledger: &mut Ledger, level: u8, statements: Vec<Signed>) -> Outcome {
@@ -45,8 +46,11 @@ fn the_level_rises_when_all_of_the_roster_speak_the_next() {
     forged[0].author = key(ORCHESTRATORS[1]);
     assert_eq!(code(raise(&mut ledger, 2, forged)), Code::Denied);
     let mut elsewhere = all(2);
-    let other =
-        Statement { cluster: ClusterId([1; 32]), levels: Levels { first: 1, last: 2 }, more: Default::default() };
+    let other = Statement {
+        cluster: ClusterId([1; 32]),
+        levels: ClusterVersions { first: 1, last: 2 },
+        more: Default::default(),
+    };
     elsewhere[0] = other.sign(&signer(ORCHESTRATORS[0]));
     assert_eq!(code(raise(&mut ledger, 2, elsewhere)), Code::Denied);
     assert_eq!(ledger.level(), 1);
@@ -57,7 +61,7 @@ fn the_level_rises_when_all_of_the_roster_speak_the_next() {
         assert_eq!(code(raise(&mut ledger, level, all(u8::MAX))), Code::Invalid, "one at a time, and never down");
     }
     let levels: Vec<&Act> = ledger.audit(0).map(|entry| &entry.act).collect();
-    assert_eq!(levels.last(), Some(&&Act::Level(2)));
+    assert_eq!(levels.last(), Some(&&Act::ClusterVersion(2)));
 }
 
 #[test]
