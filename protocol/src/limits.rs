@@ -208,7 +208,7 @@ pub const SHARED_SEGMENTS_MAX: usize = 16_384;
 /// not to be relied upon.
 pub const SUSPECT_OBJECTS_MAX: usize = 16_384;
 /// Snapshots of a client that are named as lacking something: the newest.
-pub const LACKING_MAX: usize = 1000;
+pub const INCOMPLETE_SNAPSHOTS_MAX: usize = 1000;
 /// Objects that come to be in doubt at once, or are taken into use again. Where there is no room for so many,
 /// some may be missing that are not in doubt.
 pub const SUSPECTS_AT_ONCE: usize = 1024;

@@ -187,15 +187,19 @@ impl Reminders {
 mod tests {
     use protocol::{
         record::Matcher,
-        replicated::{Command, Concern},
+        replicated::{Command, HealthIssue},
     };
 
     use super::*;
     use crate::testing::{self, ADMINS, ROOT, apply, client};
 
     fn late(notify: &str) -> Condition {
-        let concern =
-            Concern { kind: "late".into(), severity: Severity::Warning, text: "It is.".into(), advice: String::new() };
+        let concern = HealthIssue {
+            kind: "late".into(),
+            severity: Severity::Warning,
+            text: "It is.".into(),
+            advice: String::new(),
+        };
         Condition {
             client: Some(client(0)),
             about: "a".into(),
@@ -230,7 +234,7 @@ mod tests {
         let scoped =
             Matcher { kinds: vec!["late".into()], tags: vec!["db".into()], only_named: true, ..Matcher::default() };
         let heard = [Severity::Warning, Severity::Critical].map(|severity| {
-            let concern = crate::health::concerns::of_cluster("orchestrator_down", severity, "");
+            let concern = crate::health::issues::of_cluster("orchestrator_down", severity, "");
             hears(&target(scoped.clone()), &Condition { client: None, tags: Vec::new(), concern, ..late("*") })
         });
         assert_eq!(heard, [false, true]);

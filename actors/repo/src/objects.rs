@@ -10,7 +10,7 @@ use protocol::names::ObjectKey;
 use crate::error::{Kind, RepoError};
 
 /// Objects that are looked at at the same time: each request reads one byte.
-const LOOKS_IN_FLIGHT: usize = 32;
+const CHECKS_IN_FLIGHT: usize = 32;
 
 /// An object store as the data plane sees it. Tickets, retries and the choice of
 /// another orchestrator are the implementor's: an error that comes out ends the job.
@@ -58,7 +58,7 @@ pub async fn not_found<O: Objects + ?Sized>(
             Err(error) => Err(error),
         }
     });
-    let missing: Vec<Option<ExpectedObject>> = looks.buffer_unordered(LOOKS_IN_FLIGHT).try_collect().await?;
+    let missing: Vec<Option<ExpectedObject>> = looks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
     Ok(missing.into_iter().flatten().collect())
 }
 

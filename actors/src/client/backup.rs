@@ -38,13 +38,13 @@ use crate::AGENT;
 
 /// How often a backup looks whether its lease is still its own: that soon it makes way
 /// for one that took its place, even if it has nothing to store.
-const LEASE_LOOK: Duration = Duration::from_secs(10);
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often it begins anew because chunks of others turned out to be false.
 const POISONED_MAX: u32 = 8;
 /// The number of times that a backup starts again because a prune has fenced it.
 const PRUNED_MAX: u32 = 8;
 /// How often it is asked whether the storage has a commit object that it took.
-const COMMIT_LOOKS: u32 = 5;
+const COMMIT_CHECKS: u32 = 5;
 /// An answer that took no longer than this tells how things are now.
 const PROMPT: Duration = Duration::from_secs(1);
 /// Between two calls of which the first came to nothing.
@@ -227,7 +227,7 @@ impl Run<'_> {
     /// Returns when nothing gets on, as the storage is somewhere else now.
     pub async fn until_moved(&self) {
         loop {
-            self.client.env.clock.sleep(LEASE_LOOK).await;
+            self.client.env.clock.sleep(LEASE_CHECK_INTERVAL).await;
             if self.progress.waiting().is_some()
                 && self.news().await.is_some_and(|now| now.storage != self.configuration.storage)
             {
@@ -315,10 +315,10 @@ impl Run<'_> {
             match self.persist(commit.clone()).await {
                 Ok(decided) if decided != outcome.snapshot => break,
                 // Much may have become of the storage until this was heard: whoever is asked again looks.
-                Ok(_) if client.env.clock.monotonic().saturating_sub(asked) > PROMPT && tried < COMMIT_LOOKS => {}
+                Ok(_) if client.env.clock.monotonic().saturating_sub(asked) > PROMPT && tried < COMMIT_CHECKS => {}
                 Ok(_) => return Ok(outcome),
                 // Some storages take a moment to show what they took.
-                Err(gone) if gone.kind == Kind::NotFound && tried < COMMIT_LOOKS => {
+                Err(gone) if gone.kind == Kind::NotFound && tried < COMMIT_CHECKS => {
                     client.env.clock.sleep(PERSIST_PAUSE).await;
                 }
                 // It took the object, and has lost it since. It may have lost more.
@@ -361,7 +361,7 @@ impl Run<'_> {
     /// Looks now and then whether the lease is still open, and returns why it is not.
     async fn until_ended(&self, lease: &Lease) -> Failure {
         loop {
-            self.client.env.clock.sleep(LEASE_LOOK).await;
+            self.client.env.clock.sleep(LEASE_CHECK_INTERVAL).await;
             let look = wire::MintPuts { lease: lease.id, repository: lease.repository, objects: Vec::new() };
             match self.client.link.call(look).await {
                 Err(ended) if matches!(ended.code, Code::Fenced | Code::Superseded) => return ended,
@@ -379,7 +379,7 @@ impl Run<'_> {
 
     /// Has the orchestrators look whether the storage has what it should have.
     async fn check_storage(&self, repository: RepositoryId) -> Result<wire::SuspectSummary, RepoError> {
-        self.persist_with(|| self.client.link.call_to_look(wire::CheckStorage { repository })).await
+        self.persist_with(|| self.client.link.call_to_scrub(wire::CheckStorage { repository })).await
     }
 
     async fn persist_with<T, A>(&self, call: impl Fn() -> A) -> Result<T, RepoError>

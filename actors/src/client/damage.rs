@@ -47,7 +47,7 @@ const SHUNNED_MS: u64 = 40 * 24 * 3600 * 1000;
 /// How often a publisher looks for something to publish, about.
 const PUBLISHED_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a client looks for what was published, before it takes a chunk for lost.
-const PUBLISHED_LOOKS: u32 = 20;
+const PUBLISHED_POLLS: u32 = 20;
 
 /// What was found damaged in a repository, and that nobody has confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -207,7 +207,7 @@ impl Client {
             let now = self.env.clock.now();
             let change = |unconfirmed: &mut Unconfirmed| unconfirmed.ask(objects, now);
             Unconfirmed::change(&self.env, repository, change).await;
-            let bad = match self.link.call_to_look(wire::Report { repository, objects: objects.to_vec() }).await {
+            let bad = match self.link.call_to_scrub(wire::Report { repository, objects: objects.to_vec() }).await {
                 Ok(bad) => bad,
                 // It is looking, and hears of the others later.
                 Err(failure) if matches!(failure.code, Code::Retry | Code::Unavailable) => {
@@ -288,7 +288,7 @@ impl repo::Attic for Attic {
     }
 
     async fn published(&self, wait: bool) -> Result<Vec<SharedSegment>, RepoError> {
-        for look in 0..PUBLISHED_LOOKS {
+        for look in 0..PUBLISHED_POLLS {
             let news = self.news().await?;
             if !news.is_empty() || !wait {
                 return Ok(news);

@@ -23,7 +23,7 @@ use protocol::{
     format::tree::Entry,
     ids::RepositoryId,
     names::ObjectKey,
-    replicated::{ClientAttest, Company, Forgotten, SnapshotRecord},
+    replicated::{ClientAttest, Clones, Forgotten, SnapshotRecord},
     wire,
 };
 use repo::{
@@ -79,8 +79,8 @@ pub trait Reader: Send + Sync {
     async fn close(self: Box<Self>) -> Result<(), Failure>;
     /// Finds out whether other machines work as the same client, if anybody can tell. `host` is
     /// what this one is called.
-    async fn company(&self, _host: &str) -> Company {
-        Company::default()
+    async fn company(&self, _host: &str) -> Clones {
+        Clones::default()
     }
     /// Whether this machine made a snapshot, as far as it remembers.
     fn made(&self, _: &SnapshotRecord) -> bool {
@@ -297,7 +297,7 @@ impl Reader for Client {
         Client::close(*self).await
     }
 
-    async fn company(&self, host: &str) -> Company {
+    async fn company(&self, host: &str) -> Clones {
         self.appear(host).await
     }
 

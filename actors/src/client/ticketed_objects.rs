@@ -175,7 +175,7 @@ impl TicketedObjects {
             return true;
         }
         let report = Report { repository: self.repository, objects: vec![*key] };
-        self.link.call_to_look(report).await.is_ok_and(|bad| bad.contains(key))
+        self.link.call_to_scrub(report).await.is_ok_and(|bad| bad.contains(key))
     }
 
     /// Whether an orchestrator says that the storage shows the repository.
@@ -410,7 +410,7 @@ impl Objects for TicketedObjects {
             return Ok(missing);
         }
         // Its disk may be away for a moment: orchestrators answer when it is in order.
-        let check = || self.link.call_to_look(CheckStorage { repository: self.repository });
+        let check = || self.link.call_to_scrub(CheckStorage { repository: self.repository });
         self.persist(|| async { check().await.map_err(|failure| self.failed(failure)) }).await?;
         not_found(self, &missing).await
     }

@@ -32,7 +32,7 @@ use crate::orchestrator::{
 };
 
 /// Requests at the same time.
-const LOOKS_IN_FLIGHT: usize = 16;
+const CHECKS_IN_FLIGHT: usize = 16;
 /// Members whose newest snapshots are looked at.
 const SNAPSHOTS: usize = 3;
 /// Own snapshots that are looked at: the newest may have been stored after the storage lost what
@@ -210,7 +210,7 @@ async fn check_newest(
     let doubted = store.doubted();
     let (known, unknown): (Vec<Wanted>, Vec<Wanted>) =
         newest.into_iter().partition(|wanted| doubted.contains(&wanted.key));
-    let Looked { bad, unclear } = look(store, unknown).await?;
+    let CheckResult { bad, unclear } = look(store, unknown).await?;
     // Whoever found that some are missing may not have come to the end of it.
     if bad.is_empty() && compared.covers(store, &known) {
         return unclear.map_or(Ok(()), Err);
@@ -369,12 +369,12 @@ async fn there(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Vec<ObjectKe
         };
         Ok(there.then_some(key))
     });
-    let found: Vec<Option<ObjectKey>> = looks.buffer_unordered(LOOKS_IN_FLIGHT).try_collect().await?;
+    let found: Vec<Option<ObjectKey>> = looks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
     Ok(found.into_iter().flatten().collect())
 }
 
 /// What came of looking at objects.
-struct Looked {
+struct CheckResult {
     /// Which are not there, or of another length, or cannot be read.
     bad: Vec<Suspect>,
     /// Why it could not be told of one yet.
@@ -387,7 +387,7 @@ async fn judge(store: &DomainStore, key: ObjectKey) -> Result<Option<Suspect>, F
 }
 
 /// Looks whether these are there, and as long as they should be.
-async fn look(store: &DomainStore, wanted: Vec<Wanted>) -> Result<Looked, Failure> {
+async fn look(store: &DomainStore, wanted: Vec<Wanted>) -> Result<CheckResult, Failure> {
     let looks = stream::iter(wanted).map(|wanted| async move {
         let key = wanted.key;
         match store.objects.head(&key.to_string()).await {
@@ -402,8 +402,8 @@ async fn look(store: &DomainStore, wanted: Vec<Wanted>) -> Result<Looked, Failur
             },
         }
     });
-    let found: Vec<Result<Option<Suspect>, Failure>> = looks.buffer_unordered(LOOKS_IN_FLIGHT).try_collect().await?;
-    let mut looked = Looked { bad: Vec::new(), unclear: None };
+    let found: Vec<Result<Option<Suspect>, Failure>> = looks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
+    let mut looked = CheckResult { bad: Vec::new(), unclear: None };
     for found in found {
         match found {
             Ok(doubt) => looked.bad.extend(doubt),
@@ -469,7 +469,8 @@ async fn compare(
             }
         }
         // Some may have been stored since the list was made.
-        let Looked { mut bad, unclear } = look(store, unlisted.values().map(|(wanted, _)| *wanted).collect()).await?;
+        let CheckResult { mut bad, unclear } =
+            look(store, unlisted.values().map(|(wanted, _)| *wanted).collect()).await?;
         unread = unclear.or(unread);
         bad.append(&mut rotten);
         if !bad.is_empty() {

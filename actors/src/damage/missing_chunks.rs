@@ -62,7 +62,7 @@ enum Read {
 type Homes = BTreeMap<ChunkId, Vec<Location>>;
 
 /// Looks for what a client's snapshots need.
-pub struct Looker<'a> {
+pub struct MissingChunkFinder<'a> {
     store: &'a DomainStore,
     keepers: Vec<KeeperKey>,
     published: Vec<(ObjectName, Published)>,
@@ -71,7 +71,7 @@ pub struct Looker<'a> {
     all_read: AtomicBool,
 }
 
-impl<'a> Looker<'a> {
+impl<'a> MissingChunkFinder<'a> {
     pub fn new(store: &'a DomainStore, client: ClientId, keepers: Vec<KeeperKey>) -> Self {
         // A backup that began before a prune's fence may have reused a chunk that only a replaced segment still names.
         let published = store.reuse(|reuse| {

@@ -166,7 +166,7 @@ impl Link {
     }
 
     /// Like `call`, where the storage must be looked into for an answer.
-    pub async fn call_to_look<C: Call + Sync>(&self, call: C) -> Result<C::Reply, Failure> {
+    pub async fn call_to_scrub<C: Call + Sync>(&self, call: C) -> Result<C::Reply, Failure> {
         self.exchange_for(SCRUB_RETRY_BUDGET, "the orchestrators are still checking the storage", |peer| {
             let call = call.clone();
             async move { peer.call(call, SCRUB_TIMEOUT).await }

@@ -4,14 +4,14 @@
 
 use std::sync::{Arc, atomic::AtomicBool};
 
-use control::{Ledger, Standing, health::concerns, retention::SignedDates};
+use control::{Ledger, Standing, health::issues, retention::SignedDates};
 use env::Env;
 use protocol::{
     crypto::sign::Signed,
     failure::Failure,
     ids::{DomainId, Hash, NodeId, PublicKey, RepositoryId},
     record::SignedRecord,
-    replicated::{Concern, cluster_version::ClusterVersions},
+    replicated::{HealthIssue, cluster_version::ClusterVersions},
     time::UnixMillis,
     wire::BackupStatus,
 };
@@ -86,7 +86,7 @@ pub struct Context {
     /// A cache of the dates in commit objects whose signatures this node has verified.
     pub signed_dates: Shared<SignedDates>,
     /// The confirmed finding of this node's audit of retention and pruning.
-    pub audit_finding: Shared<Option<Concern>>,
+    pub audit_finding: Shared<Option<HealthIssue>>,
 }
 
 impl Context {
@@ -107,10 +107,10 @@ impl Context {
     }
 
     /// That a leader has made up the ledger which this node has, if one has.
-    pub fn forgery(&self) -> Option<Concern> {
+    pub fn forgery(&self) -> Option<HealthIssue> {
         let Forgery { by, at, first, count } = self.log.forgery()?;
         let sender = self.records.set().read().roster().into_iter().find(|node| Some(node.voter) == by);
-        Some(concerns::forged(sender.as_ref().map(|node| &*node.name), at, &first, count))
+        Some(issues::forged(sender.as_ref().map(|node| &*node.name), at, &first, count))
     }
 
     /// Wakes the clients that wait, if policies or orders have changed.

@@ -44,7 +44,7 @@ pub struct Requests {
     /// What it answers with.
     pub context: Context,
     commits: commits::Reading,
-    damage: damage_reports::Looks,
+    damage: damage_reports::ReportScrubs,
     /// How often each client may have the log decide something here.
     budgets: Arc<Mutex<Budgets>>,
     /// Held from the check of a new record's name until the record is inserted.

@@ -1,7 +1,7 @@
 //! Warnings about clones: several machines that use the keys of one client.
 
 use actors::client::Reader;
-use protocol::replicated::{Company, Machine};
+use protocol::replicated::{Clones, Machine};
 
 use crate::{
     env::host_name,
@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Finds the other machines that use this client's keys, and logs a warning if there are any.
-pub async fn warn(reader: &dyn Reader) -> Company {
+pub async fn warn(reader: &dyn Reader) -> Clones {
     let clones = reader.company(&host_name()).await;
     if let Some(warning) = warning(&clones) {
         tracing::warn!("{warning}");
@@ -17,7 +17,7 @@ pub async fn warn(reader: &dyn Reader) -> Company {
     clones
 }
 
-fn warning(clones: &Company) -> Option<String> {
+fn warning(clones: &Clones) -> Option<String> {
     let others: Vec<String> = clones.others.iter().map(machine).collect();
     let others = others.join(", ");
     match (clones.others.is_empty(), clones.at_work) {
@@ -48,9 +48,9 @@ mod tests {
     fn a_restored_copy_and_an_active_clone_get_different_warnings() {
         let other = Machine { host: "attic".into(), since: UnixMillis(0), seen: UnixMillis(1_798_761_599_000) };
         let seen = human::time(other.seen);
-        assert_eq!(warning(&Company::default()), None);
+        assert_eq!(warning(&Clones::default()), None);
         for (at_work, words) in [(true, ["mixed", "also in use"]), (false, ["earlier state", "no action is needed"])] {
-            let text = warning(&Company { others: vec![other.clone()], at_work }).unwrap();
+            let text = warning(&Clones { others: vec![other.clone()], at_work }).unwrap();
             let common = ["attic", seen.as_str(), "nuthatch separate"];
             assert!(words.iter().chain(&common).all(|word| text.contains(word)), "{text}");
         }

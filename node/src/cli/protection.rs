@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use control::health::verdict;
 use protocol::{
-    replicated::{Concern, Severity},
+    replicated::{HealthIssue, Severity},
     wire::ClientStatus,
 };
 
@@ -30,7 +30,7 @@ impl Issue {
 
 /// The health issues that need attention, the worst first. If there are many, the last item counts the rest.
 pub fn issues(clients: &[ClientStatus]) -> Vec<Issue> {
-    let mut all: Vec<(&str, Concern)> = Vec::new();
+    let mut all: Vec<(&str, HealthIssue)> = Vec::new();
     for (client, health) in clients.iter().filter_map(|client| Some((client, client.health()?))) {
         let serious = health.concerns.into_iter().filter(|concern| concern.severity > Severity::Info);
         all.extend(serious.map(|concern| (client.enrollment.name.as_str(), concern)));
@@ -41,7 +41,7 @@ pub fn issues(clients: &[ClientStatus]) -> Vec<Issue> {
         text: format!("{} not shown.", human::counted(more as u64, "more issue")),
         next_step: "Run `nuthatch client show NAME` to see all issues of a client.".into(),
     });
-    let issue = |(name, concern): (&str, Concern)| Issue {
+    let issue = |(name, concern): (&str, HealthIssue)| Issue {
         text: text::safe(&format!("{name}: {}", concern.text)).into(),
         next_step: text::safe(&concern.advice).into(),
     };

@@ -141,9 +141,13 @@ pub fn render(template: &str, notice: &Notice) -> Result<String, String> {
 
 /// A notice of one alert, to try templates on.
 pub fn sample() -> Notice {
-    use protocol::replicated::{Concern, Condition};
-    let concern =
-        Concern { kind: "late".into(), severity: Severity::Critical, text: "It is.".into(), advice: "Look.".into() };
+    use protocol::replicated::{Condition, HealthIssue};
+    let concern = HealthIssue {
+        kind: "late".into(),
+        severity: Severity::Critical,
+        text: "It is.".into(),
+        advice: "Look.".into(),
+    };
     let condition =
         Condition { client: None, about: "<!here> \"a\"".into(), tags: Vec::new(), notify: Vec::new(), concern };
     let alert = Alert { condition, entry: 1, since: Default::default(), over: None, told: Vec::new() };

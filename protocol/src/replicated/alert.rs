@@ -22,7 +22,7 @@ pub enum Severity {
 
 /// Something that is wrong with a client or the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Concern {
+pub struct HealthIssue {
     /// One word, for matchers.
     pub kind: String,
     /// How bad it is.
@@ -45,7 +45,7 @@ pub struct Condition {
     /// The targets that its policy names.
     pub notify: Vec<String>,
     /// What it is.
-    pub concern: Concern,
+    pub concern: HealthIssue,
 }
 
 /// A condition from when it was noticed until all have heard that it is over.

@@ -18,13 +18,13 @@ pub struct Attest {
     /// Whether those that lack something are to be looked at again: more is there since, or may be.
     pub again: bool,
     /// Those that need what is not there.
-    #[serde(deserialize_with = "codec::at_most::<{ limits::LACKING_MAX }, _, _>")]
-    pub lacking: Vec<Lacking>,
+    #[serde(deserialize_with = "codec::at_most::<{ limits::INCOMPLETE_SNAPSHOTS_MAX }, _, _>")]
+    pub lacking: Vec<IncompleteSnapshot>,
 }
 
 /// A snapshot that cannot be restored whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lacking {
+pub struct IncompleteSnapshot {
     /// Which.
     pub snapshot: SnapshotId,
     /// How many parts of files and directories are missing, at least.

@@ -57,7 +57,7 @@ pub struct Machine {
 
 /// Who else works as the same client.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Company {
+pub struct Clones {
     /// The other machines. None: the caller is alone, as it should be.
     pub others: Vec<Machine>,
     /// Whether they were heard of after the caller had been. If not, the caller's disk may just

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlertChange, Attest, ClientReport, Company, Enrollment, Expiry, Lease, LedgerBackup, Measurement, Presence,
+    AlertChange, Attest, ClientReport, Clones, Enrollment, Expiry, Lease, LedgerBackup, Measurement, Presence,
     PruneStep, Publication, Suspect, cluster_version, ledger::Item,
 };
 use crate::{
@@ -373,7 +373,7 @@ pub enum Applied {
     /// The objects are not in doubt any more.
     SuspectCleared,
     /// Who else works as this client.
-    PresenceRecorded(Company),
+    PresenceRecorded(Clones),
     /// The machine is this client, now or since earlier.
     Separated(Enrollment),
     /// The ledger has the client's keeper key.

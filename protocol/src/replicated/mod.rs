@@ -22,9 +22,9 @@ mod share;
 mod snapshot;
 
 pub use self::{
-    alert::{Alert, AlertChange, Concern, Condition, Severity},
-    attest::{Attest, ClientAttest, Lacking},
-    client::{ClientKeys, Company, Enrollment, Former, Machine, Presence, Redemption, Separation},
+    alert::{Alert, AlertChange, Condition, HealthIssue, Severity},
+    attest::{Attest, ClientAttest, IncompleteSnapshot},
+    client::{ClientKeys, Clones, Enrollment, Former, Machine, Presence, Redemption, Separation},
     command::{Applied, Command, Entry, Outcome},
     custody::{Custody, Deposition, KitProof, Ownership, Succession, Tenure},
     index::{NewSegment, Publication, Suspect},

@@ -8,7 +8,7 @@ use crate::{
     ids::{ClientId, DomainId, Hash, LeaseId, NodeId, PublicKey, TokenId},
     limits,
     record::{SignedRecord, Subject},
-    replicated::{Concern, Custody, Enrollment, Machine, ledger::Item},
+    replicated::{Custody, Enrollment, HealthIssue, Machine, ledger::Item},
     time::UnixMillis,
 };
 
@@ -86,7 +86,7 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    const CONCERNS: u32 = 2;
+    const HEALTH_ISSUES: u32 = 2;
     const RECORDS_BACKED_UP: u32 = 4;
 
     /// The digest of the records in the newest ledger backup that this orchestrator wrote as the leader. The outer
@@ -102,14 +102,14 @@ impl NodeStatus {
     }
 
     /// What is wrong, and only this orchestrator knows.
-    pub fn concerns(&self) -> Vec<Concern> {
-        self.more.read("status", Self::CONCERNS).ok().flatten().unwrap_or_default()
+    pub fn concerns(&self) -> Vec<HealthIssue> {
+        self.more.read("status", Self::HEALTH_ISSUES).ok().flatten().unwrap_or_default()
     }
 
     /// The same status, which says these.
-    pub fn with_concerns(mut self, concerns: &[Concern]) -> Self {
+    pub fn with_health_issues(mut self, concerns: &[HealthIssue]) -> Self {
         if !concerns.is_empty() {
-            self.more.set(Self::CONCERNS, &concerns);
+            self.more.set(Self::HEALTH_ISSUES, &concerns);
         }
         self
     }

@@ -6,7 +6,7 @@ use crate::{
     codec::extensions::Extensions,
     ids::{ClientId, Hash, OrderId},
     record::SignedRecord,
-    replicated::{ClientReport, Concern, OrderAnswer},
+    replicated::{ClientReport, HealthIssue, OrderAnswer},
     time::UnixMillis,
 };
 
@@ -122,7 +122,7 @@ pub struct Health {
     /// How old the newest may be, in seconds. None: any age.
     pub overdue_secs: Option<u64>,
     /// What is wrong, the worst first.
-    pub concerns: Vec<Concern>,
+    pub concerns: Vec<HealthIssue>,
     /// What it has said last, but for its answers; and when, by decided time.
     pub report: Option<(UnixMillis, ClientReport)>,
     /// What later programs add.

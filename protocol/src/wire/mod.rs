@@ -26,7 +26,7 @@ use crate::{
     limits,
     names::ObjectKey,
     record::{SignedRecord, reconcile::Part},
-    replicated::{Alert, ClientAttest, Company, Enrollment, Lease, SnapshotRecord, Tenure, View, audit::AuditEntry},
+    replicated::{Alert, ClientAttest, Clones, Enrollment, Lease, SnapshotRecord, Tenure, View, audit::AuditEntry},
     time::UnixMillis,
 };
 
@@ -199,7 +199,7 @@ calls! {
     /// The callee has moved, and this is where the caller reaches it. Between orchestrators.
     Moved => Noted(()),
     /// The caller begins to work. Who else works as the same client. From a client.
-    Appear => PresenceRecorded(Company),
+    Appear => PresenceRecorded(Clones),
     /// Makes the caller a client of its own. From a client.
     Separate => Separated(Enrollment),
     /// Shows which chunks the caller's snapshots need, and nothing else of them. From a client.

@@ -204,7 +204,7 @@ fn every_constant_stands_in_the_document() {
         ("SUSPECT_OBJECTS_MAX", limits::SUSPECT_OBJECTS_MAX),
         ("SUSPECT_SEGMENTS_MAX", limits::SUSPECT_SEGMENTS_MAX),
         ("SUSPECTS_PRIVATE_MAX", limits::SUSPECTS_PRIVATE_MAX),
-        ("LACKING_MAX", limits::LACKING_MAX),
+        ("INCOMPLETE_SNAPSHOTS_MAX", limits::INCOMPLETE_SNAPSHOTS_MAX),
         ("REPORT_OBJECTS_MAX", limits::REPORT_OBJECTS_MAX),
         ("LABEL_BYTES_MAX", limits::LABEL_BYTES_MAX),
         ("TOKEN_USES_MAX", limits::TOKEN_USES_MAX as usize),

@@ -320,7 +320,7 @@ pub fn items() -> Vec<Item> {
 }
 
 fn attest() -> Attest {
-    let lacking = Lacking { snapshot: SnapshotId([0xaa; 32]), chunks: 300, never_stored: true };
+    let lacking = IncompleteSnapshot { snapshot: SnapshotId([0xaa; 32]), chunks: 300, never_stored: true };
     Attest { through: 7, epoch: 3, again: true, lacking: vec![lacking] }
 }
 
@@ -413,7 +413,7 @@ pub fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("BackupNoted", Ok(Applied::BackupNoted)),
         ("TimeSet", Ok(Applied::TimeSet(UnixMillis(1_700_000_000_000)))),
         ("DoubtEnded", Ok(Applied::SuspectCleared)),
-        ("Appeared", Ok(Applied::PresenceRecorded(Company { others: vec![machine()], at_work: true }))),
+        ("Appeared", Ok(Applied::PresenceRecorded(Clones { others: vec![machine()], at_work: true }))),
         ("Separated", Ok(Applied::Separated(enrollment()))),
         ("Kept", Ok(Applied::KeeperKeyStored)),
         ("Attested", Ok(Applied::Attested)),
@@ -657,7 +657,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         (wire::Moved { to: "192.0.2.9:7300".into() }.into(), Reply::Noted(())),
         (
             wire::Appear { presence: presence() }.into(),
-            Reply::PresenceRecorded(Company { others: vec![machine()], at_work: true }),
+            Reply::PresenceRecorded(Clones { others: vec![machine()], at_work: true }),
         ),
         (wire::Separate { separation: separation() }.into(), Reply::Separated(enrollment())),
         (wire::Keep { keeper: KeeperKey([0x91; 32]) }.into(), Reply::KeeperKeyStored(())),

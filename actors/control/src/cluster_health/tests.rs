@@ -2,7 +2,7 @@ use protocol::{
     crypto::sign::Signer,
     ids::{ClusterId, EncryptionKey, Hash},
     record::{Payload, Version},
-    replicated::{Concern, cluster_version::ClusterVersions},
+    replicated::{HealthIssue, cluster_version::ClusterVersions},
     wire::{DiskRoom, PeerStatus, Readiness, TimeAhead, Unreachable},
 };
 
@@ -365,7 +365,7 @@ fn protected_clients_have_a_snapshot_and_no_critical_issue() {
     for (newest, severity) in
         [(at, Severity::Info), (at, Severity::Warning), (at, Severity::Critical), (None, Severity::Info)]
     {
-        let concern = Concern { kind: "late".into(), severity, text: String::new(), advice: String::new() };
+        let concern = HealthIssue { kind: "late".into(), severity, text: String::new(), advice: String::new() };
         coverage.add(&Health { newest, concerns: vec![concern], ..Health::default() });
     }
     assert_eq!(coverage, Coverage { protected: 2, total: 4, with_issues: 2 });

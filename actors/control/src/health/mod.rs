@@ -4,7 +4,7 @@
 //! or a reason, and takes none away; and a failure that it has reported is over with the next snapshot that shows so.
 
 mod causes;
-pub mod concerns;
+pub mod issues;
 pub mod sighting;
 #[cfg(test)]
 mod tests;
@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use protocol::{
     ids::{ClientId, Hash, SnapshotId},
-    replicated::{Cause, ClientReport, Concern, Enrollment, ForgottenBy, Severity},
+    replicated::{Cause, ClientReport, Enrollment, ForgottenBy, HealthIssue, Severity},
     time::UnixMillis,
     wire::Health,
 };
@@ -60,7 +60,7 @@ const KIT_SECS: u64 = 24 * 3600;
 const OWNER_ALERT_SECS: u64 = 24 * 3600;
 
 /// After so long a resident client tells the same again: orchestrators may have lost it, and know by it that it is there.
-pub const TELL_AGAIN: Duration = Duration::from_secs(6 * 3600);
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
 /// What a client's policies come to.
 #[derive(Debug)]
@@ -129,10 +129,11 @@ impl Judge {
             is_at_work: ledger.leases(client).next().is_some(),
             now,
         };
-        let mut concerns: Vec<Concern> = [case.late().or_else(|| case.unscheduled()), case.damaged(), case.outdated()]
-            .into_iter()
-            .flatten()
-            .collect();
+        let mut concerns: Vec<HealthIssue> =
+            [case.late().or_else(|| case.unscheduled()), case.damaged(), case.outdated()]
+                .into_iter()
+                .flatten()
+                .collect();
         concerns.extend(case.reported());
         if !ledger.custody(client).is_some_and(|custody| custody.kit_kept || custody.escrow.is_some()) {
             let severity = if case.joined.plus_secs(KIT_SECS) < now { Severity::Warning } else { Severity::Info };
@@ -234,16 +235,16 @@ pub fn verdict(health: &Health) -> &str {
 }
 
 impl Case<'_> {
-    fn concern(&self, kind: &str, severity: Severity, text: &str, advice: &str) -> Concern {
+    fn concern(&self, kind: &str, severity: Severity, text: &str, advice: &str) -> HealthIssue {
         let name = self.name;
         // It is in commands that people copy, and a client says itself what it is called.
         let is_plain =
             name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) && !name.starts_with('-');
         let name = if is_plain { name.to_owned() } else { self.enrollment.client.short() };
-        Concern { kind: kind.into(), severity, text: text.into(), advice: advice.replace("CLIENT", &name) }
+        HealthIssue { kind: kind.into(), severity, text: text.into(), advice: advice.replace("CLIENT", &name) }
     }
 
-    fn late(&self) -> Option<Concern> {
+    fn late(&self) -> Option<HealthIssue> {
         let overdue = self.terms.overdue?;
         let since = self.protection.newest.unwrap_or(self.joined);
         if self.now <= since.plus_secs(overdue.as_secs()) {
@@ -256,7 +257,7 @@ impl Case<'_> {
         };
         let failed = self.report.and_then(|report| report.backup?.failed).filter(|_| !self.has_recovered);
         let is_scheduled = self.report.is_some_and(|report| report.next_run.is_some());
-        let silent = self.heard.filter(|at| is_scheduled && at.plus_secs(2 * TELL_AGAIN.as_secs()) < self.now);
+        let silent = self.heard.filter(|at| is_scheduled && at.plus_secs(2 * REPORT_INTERVAL.as_secs()) < self.now);
         let (reason, advice) = match (silent, self.report.and_then(|report| report.waits), failed) {
             _ if self.is_at_work => (" A backup is running now.".into(), "Wait for it to finish."),
             (Some(at), ..) => (
@@ -279,7 +280,7 @@ impl Case<'_> {
     }
 
     /// Snapshots that are made by hand, of whatever, keep it from being late.
-    fn unscheduled(&self) -> Option<Concern> {
+    fn unscheduled(&self) -> Option<HealthIssue> {
         let overdue = self.terms.overdue.filter(|_| !self.terms.values.schedule.is_manual())?;
         let at = self.by_policy.filter(|at| at.plus_secs(overdue.as_secs()) < self.now)?;
         let text = format!("The last backup by policy was at {}. Later snapshots may cover other paths.", at.utc());
@@ -288,7 +289,7 @@ impl Case<'_> {
         Some(self.concern("unscheduled", Severity::Warning, &text, advice))
     }
 
-    fn damaged(&self) -> Option<Concern> {
+    fn damaged(&self) -> Option<HealthIssue> {
         let (severity, which) = match self.protection {
             Protection { lacking: 0, .. } => return None,
             Protection { is_behind: true, .. } => (Severity::Critical, "The newest snapshot"),
@@ -300,7 +301,7 @@ impl Case<'_> {
         Some(self.concern("damaged", severity, &text, advice))
     }
 
-    fn outdated(&self) -> Option<Concern> {
+    fn outdated(&self) -> Option<HealthIssue> {
         let (agent, values) = (self.report.map(|report| report.agent.as_str()), &self.terms.values);
         let has = agent.map_or_else(
             || "The client has never reported its version".into(),
@@ -323,7 +324,7 @@ impl Case<'_> {
     }
 
     /// What only the client can know.
-    fn reported(&self) -> Vec<Concern> {
+    fn reported(&self) -> Vec<HealthIssue> {
         let Some(report) = self.report else { return Vec::new() };
         let mut concerns = Vec::new();
         let mut add = |kind, severity, text: String, advice| concerns.push(self.concern(kind, severity, &text, advice));

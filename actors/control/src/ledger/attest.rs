@@ -14,7 +14,7 @@ use protocol::{
     format::keys::KeeperKey,
     ids::{ClientId, DomainId, RepositoryId, SnapshotId},
     limits,
-    replicated::{Attest, ClientAttest, Lacking, SnapshotRecord, cluster_version},
+    replicated::{Attest, ClientAttest, IncompleteSnapshot, SnapshotRecord, cluster_version},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
@@ -97,7 +97,7 @@ pub struct Protection {
 
 /// The snapshots that are looked at: the newest, as many as can be named as lacking something.
 fn looked_at(chain: &Chain) -> impl DoubleEndedIterator<Item = &SnapshotRecord> {
-    let newest_first: Vec<&SnapshotRecord> = chain.visible().rev().take(limits::LACKING_MAX).collect();
+    let newest_first: Vec<&SnapshotRecord> = chain.visible().rev().take(limits::INCOMPLETE_SNAPSHOTS_MAX).collect();
     newest_first.into_iter().rev()
 }
 
@@ -197,7 +197,7 @@ impl Ledger {
 
     /// The snapshots that attestation found lacking, and those whose commit object is suspect: the loss of a commit
     /// starts no new attestation.
-    fn lacking(&self, holder: &Client, repository: &RepositoryId) -> Vec<Lacking> {
+    fn lacking(&self, holder: &Client, repository: &RepositoryId) -> Vec<IncompleteSnapshot> {
         let mut lacking = holder.keeping.attests.get(repository).map(|found| found.lacking.clone()).unwrap_or_default();
         let reuse = self.reuse.get(&(*repository, holder.enrollment.domain));
         let commits = reuse.into_iter().flat_map(|reuse| reuse.doubts.commits_of(&holder.enrollment.client));
@@ -205,8 +205,12 @@ impl Ledger {
         lacking.iter().for_each(|known| _ = lost.remove(&known.snapshot));
         if let Some(chain) = holder.chains.get(repository).filter(|_| !lost.is_empty()) {
             let lost = looked_at(chain).filter(|snapshot| lost.contains(&snapshot.id));
-            lacking.extend(lost.map(|snapshot| Lacking { snapshot: snapshot.id, chunks: 1, never_stored: false }));
-            super::lease::keep_newest(&mut lacking, limits::LACKING_MAX);
+            lacking.extend(lost.map(|snapshot| IncompleteSnapshot {
+                snapshot: snapshot.id,
+                chunks: 1,
+                never_stored: false,
+            }));
+            super::lease::keep_newest(&mut lacking, limits::INCOMPLETE_SNAPSHOTS_MAX);
         }
         lacking
     }

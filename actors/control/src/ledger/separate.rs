@@ -14,7 +14,7 @@ use protocol::{
     limits,
     names::ObjectName,
     replicated::{
-        ClientKeys, Company, Enrollment, Former, Machine, Presence, Separation, SharedSegment, SnapshotRecord, View,
+        ClientKeys, Clones, Enrollment, Former, Machine, Presence, Separation, SharedSegment, SnapshotRecord, View,
         audit::Act,
     },
 };
@@ -23,7 +23,7 @@ use super::{Client, Ledger, LogPosition, Published, redeem::check_name, refused}
 
 impl Ledger {
     /// Notes that a machine works as a client. Who else does.
-    pub(super) fn appear(&mut self, client: &ClientId, presence: &Presence) -> Result<Company, Failure> {
+    pub(super) fn appear(&mut self, client: &ClientId, presence: &Presence) -> Result<Clones, Failure> {
         check_name(&presence.host)?;
         let now = self.decided();
         let client = self.clients.get_mut(client).map(Arc::make_mut).ok_or_else(|| not_enrolled(client))?;

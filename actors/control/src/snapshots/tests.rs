@@ -6,7 +6,7 @@ use protocol::{
     format::commit::CommitFacts,
     ids::{ClientId, LeaseId, LineageId, RepositoryId, Sha256, SnapshotId},
     names::ObjectName,
-    replicated::{Attest, ClientAttest, Forgotten, ForgottenBy, Lacking, Mark, SnapshotRecord},
+    replicated::{Attest, ClientAttest, Forgotten, ForgottenBy, IncompleteSnapshot, Mark, SnapshotRecord},
     time::UnixMillis,
     wire::ReviewedSnapshot,
 };
@@ -144,7 +144,7 @@ fn current_snapshots_share_the_client_and_repository_of_the_newest() {
 
 #[test]
 fn data_state_follows_the_attestation_of_the_same_client_and_repository() {
-    let lacking = vec![Lacking { snapshot: id(1), chunks: 7, never_stored: false }];
+    let lacking = vec![IncompleteSnapshot { snapshot: id(1), chunks: 7, never_stored: false }];
     let attest = Attest { through: 2, lacking, ..Attest::default() };
     let attests = [ClientAttest { client: CLIENT, repository: RepositoryId([1; 16]), attest }];
     let states = [1, 2, 3].map(|number| DataState::of(&snapshot(number), &attests));

@@ -42,7 +42,7 @@ use crate::{
 };
 
 /// Between two looks at the clock, the machine and the file of runs.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// After what could not be begun, or not be remembered.
 const HINDERED: Duration = Duration::from_secs(30);
 const UNREMEMBERED: Duration = Duration::from_secs(3600);
@@ -126,7 +126,7 @@ impl Scheduler {
                 // First: a backup may be what this program dies of.
                 Some(followed) if self.upgrade(upgrader, &followed).await => Duration::ZERO,
                 Some(followed) => self.turn(&followed).await,
-                None => LOOK,
+                None => POLL_INTERVAL,
             };
             tokio::select! {
                 () = self.env.clock.sleep(pause) => {}
@@ -210,7 +210,7 @@ impl Scheduler {
             // The first is not made at once: a backup looks at what it has stored.
             if !log.verifications.is_new() {
                 if !self.is_connected() || self.hindrance(followed).await.is_some() {
-                    return LOOK;
+                    return POLL_INTERVAL;
                 }
                 let Some((checked, _)) = self.perform(Work::Check(Check::Verify(values.verify_read)), true).await
                 else {
@@ -226,9 +226,9 @@ impl Scheduler {
             return self
                 .note(|log| verifications.note(&mut log.verifications, span, retry))
                 .await
-                .map_or(UNREMEMBERED, |_| LOOK);
+                .map_or(UNREMEMBERED, |_| POLL_INTERVAL);
         }
-        due.filter(|_| !is_due).map_or(LOOK, |due| LOOK.min(Duration::from_millis(due.since(now))))
+        due.filter(|_| !is_due).map_or(POLL_INTERVAL, |due| POLL_INTERVAL.min(Duration::from_millis(due.since(now))))
     }
 
     async fn carry_out(&self, order: &Order, work: Work) -> Duration {
@@ -250,7 +250,7 @@ impl Scheduler {
         let mut performed = pin!(self.perform_until(work, cancel.clone()));
         let hindered = async {
             loop {
-                self.env.clock.sleep(LOOK).await;
+                self.env.clock.sleep(POLL_INTERVAL).await;
                 let (log, followed) = (RunLog::load(&self.env), self.news.borrow().clone());
                 let is_due = log.outlook.next_run.is_some_and(|due| due <= self.env.clock.now());
                 if is_due && matches!(work, Work::Check(_)) && log.outlook.waits.is_none() {
@@ -299,7 +299,7 @@ impl Scheduler {
                     let pause = if ran.is_noted {
                         Duration::ZERO
                     } else if is_stopped {
-                        LOOK
+                        POLL_INTERVAL
                     } else {
                         UNREMEMBERED
                     };
@@ -361,13 +361,13 @@ impl Scheduler {
     /// Beside whatever takes long: carries out the orders that do not, and tells how things are when that has changed.
     async fn attend(&self) {
         let (mut news, mut told, mut has_changed) = (self.news.clone(), None, false);
-        let mut look = self.env.clock.monotonic() + self.env.rng.part_of(LOOK);
+        let mut look = self.env.clock.monotonic() + self.env.rng.part_of(POLL_INTERVAL);
         loop {
             let (followed, now) = (news.borrow_and_update().clone(), self.env.clock.monotonic());
             // A change of the policies reaches all at once, and each tells of it at a look of its own.
             let is_time = has_changed || look <= now;
             if look <= now {
-                look = now + LOOK;
+                look = now + POLL_INTERVAL;
             }
             if let Some(followed) = followed {
                 self.carry_out_at_once(&followed).await;
@@ -382,7 +382,7 @@ impl Scheduler {
                     let done = done.inspect_err(
                         |failure| tracing::debug!(%failure, "cannot send the status report to the orchestrators"),
                     );
-                    told = Some((state, now + if done.is_ok() { health::TELL_AGAIN } else { HINDERED }));
+                    told = Some((state, now + if done.is_ok() { health::REPORT_INTERVAL } else { HINDERED }));
                 }
             }
             has_changed = tokio::select! {

@@ -143,7 +143,7 @@ impl Client {
         if values.before.is_empty() {
             return Ok(());
         }
-        let look = self.link.call_to_look(wire::CheckStorage { repository: configuration.storage.repository });
+        let look = self.link.call_to_scrub(wire::CheckStorage { repository: configuration.storage.repository });
         let looked = cancel.run_until_cancelled(look).await.ok_or_else(|| failed(RepoError::cancelled()))?;
         looked.map(drop).map_err(|failure| failed(failure.into()))
     }

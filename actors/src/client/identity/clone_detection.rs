@@ -11,7 +11,7 @@ use env::{Env, disk::Guard};
 use protocol::{
     ids::{LeaseId, MarkId},
     limits,
-    replicated::{Company, Presence, SnapshotRecord},
+    replicated::{Clones, Presence, SnapshotRecord},
     wire,
 };
 use serde::{Deserialize, Serialize};
@@ -90,16 +90,16 @@ async fn lock(env: &Env) -> Option<Box<dyn Guard>> {
 impl Client {
     /// Says that this machine, called `host`, works as the client, and finds out who else does.
     /// Nobody, if that cannot be told: it is no reason not to go on.
-    pub async fn appear(&self, host: &str) -> Company {
+    pub async fn appear(&self, host: &str) -> Clones {
         let fresh = MarkId(self.env.rng.array());
         let marks = Memory::change(&self.env, |memory| (memory.last, *memory.next.get_or_insert(fresh))).await;
-        let Some((last, next)) = marks else { return Company::default() };
+        let Some((last, next)) = marks else { return Clones::default() };
         let presence = Presence { last, next, host: name(host) };
         let company = match self.link.call(wire::Appear { presence }).await {
             Ok(company) => company,
             Err(failure) => {
                 tracing::debug!(%failure, "cannot check for clones of this client");
-                return Company::default();
+                return Clones::default();
             }
         };
         let answered = |memory: &mut Memory| {

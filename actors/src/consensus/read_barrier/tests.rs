@@ -10,13 +10,13 @@ use tokio::sync::Semaphore;
 use super::Syncs;
 
 /// Counts looks, and lets each finish when it is given a permit.
-struct Looks {
+struct RoundTrips {
     syncs: Syncs,
     begun: AtomicU32,
     finish: Semaphore,
 }
 
-impl Looks {
+impl RoundTrips {
     fn new() -> Arc<Self> {
         Arc::new(Self { syncs: Syncs::default(), begun: AtomicU32::new(0), finish: Semaphore::new(0) })
     }
@@ -33,7 +33,7 @@ impl Looks {
 
 #[tokio::test]
 async fn a_crowd_that_came_during_a_look_shares_the_next() {
-    let looks = Looks::new();
+    let looks = RoundTrips::new();
     let first = tokio_spawn(looks.clone().join(true));
     while looks.begun.load(Ordering::SeqCst) == 0 {
         tokio::task::yield_now().await;
@@ -51,7 +51,7 @@ async fn a_crowd_that_came_during_a_look_shares_the_next() {
 
 #[tokio::test]
 async fn each_that_comes_alone_looks_for_itself() {
-    let looks = Looks::new();
+    let looks = RoundTrips::new();
     looks.finish.add_permits(3);
     for _ in 0..3 {
         looks.clone().join(true).await.unwrap();
@@ -61,7 +61,7 @@ async fn each_that_comes_alone_looks_for_itself() {
 
 #[tokio::test]
 async fn a_look_that_failed_serves_nobody() {
-    let looks = Looks::new();
+    let looks = RoundTrips::new();
     looks.finish.add_permits(3);
     assert!(looks.clone().join(false).await.is_err());
     assert!(looks.clone().join(true).await.is_ok());

@@ -13,7 +13,7 @@ use protocol::{
 };
 
 /// How often a place is asked that does not answer.
-const LOOKS: usize = 3;
+const ATTEMPTS: usize = 3;
 
 /// What became of the place where a storage was.
 pub enum Found {
@@ -35,7 +35,7 @@ pub async fn look(
     is_marked: bool,
 ) -> Found {
     let mut answered = false;
-    for _ in 0..LOOKS {
+    for _ in 0..ATTEMPTS {
         for credential in credentials {
             let Ok(store) = env.storages.store(known, credential) else { continue };
             match store.get(MARKER, limits::MARKER_BYTES_MAX).await {

@@ -28,7 +28,7 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// only be starting.
 const ROUNDS_ALONE: u32 = 3;
 /// Rounds between two looks, once there have been many.
-const ROUNDS_BETWEEN_LOOKS: u32 = 20;
+const ROUNDS_BETWEEN_LOOKUPS: u32 = 20;
 /// Rounds after which what a storage did not take is tried again.
 const ROUNDS_AFTER_TROUBLE: u32 = 20;
 /// Words of each that are looked at.
@@ -81,7 +81,7 @@ impl Work {
     async fn round(&mut self) -> Result<(), Failure> {
         self.alone = if self.context.peers.is_alone() { self.alone.saturating_add(1) } else { 0 };
         let looks = self.alone >= ROUNDS_ALONE
-            && (self.alone < ROUNDS_BETWEEN_LOOKS || self.alone.is_multiple_of(ROUNDS_BETWEEN_LOOKS));
+            && (self.alone < ROUNDS_BETWEEN_LOOKUPS || self.alone.is_multiple_of(ROUNDS_BETWEEN_LOOKUPS));
         let own = if looks { self.own_address().await } else { None };
         tell_address(&self.context, own.as_deref()).await?;
         self.leave_word().await;

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control::{
     RecordSet, alerts,
-    health::{Judge, KINDS, Terms, concerns},
+    health::{Judge, KINDS, Terms, issues},
 };
 use env::notifier::Notice;
 use futures_util::future::join_all;
@@ -18,7 +18,7 @@ use protocol::{
     ids::{Hash, LeaseId, NodeId},
     limits,
     record::{Channel, Target},
-    replicated::{Alert, AlertChange, Command, Concern, Condition, Enrollment, Severity, cluster_version},
+    replicated::{Alert, AlertChange, Command, Condition, Enrollment, HealthIssue, Severity, cluster_version},
     time::UnixMillis,
     wire::Health,
 };
@@ -120,7 +120,7 @@ struct Case<'a> {
 }
 
 impl Case<'_> {
-    fn condition(&self, records: &RecordSet, concern: Concern) -> Condition {
+    fn condition(&self, records: &RecordSet, concern: HealthIssue) -> Condition {
         let (client, about) = (Some(self.enrollment.client), records.client_name(self.enrollment).to_owned());
         let notify = alerts::notified(records, &self.terms.values.notify);
         Condition { client, about, tags: self.tags.iter().take(TAGS_MAX).cloned().collect(), notify, concern }
@@ -128,7 +128,7 @@ impl Case<'_> {
 }
 
 /// What is about no client.
-fn unowned(about: String, concern: Concern) -> Condition {
+fn unowned(about: String, concern: HealthIssue) -> Condition {
     Condition { client: None, about, tags: Vec::new(), notify: Vec::new(), concern }
 }
 
@@ -218,7 +218,7 @@ impl Watch {
         let (context, mut holding, mut unknown) = (&self.context, Vec::new(), Vec::new());
         let (cluster, now) = (self.cluster(), context.env.clock.monotonic());
         let condition = |kind: &str, severity, about: &str, text: &str| {
-            unowned(about.into(), concerns::of_cluster(kind, severity, text))
+            unowned(about.into(), issues::of_cluster(kind, severity, text))
         };
         for (node, since) in context.peers.others().iter().filter_map(|node| Some((node, self.gone.get(&node.id())?))) {
             let down =
@@ -243,7 +243,7 @@ impl Watch {
                 let stopped = last.and_then(|last| last.problem.as_ref()).zip(records.storage(repository));
                 if let Some(((problem, storage), domain)) = stopped.zip(records.domain(domain)) {
                     let about = format!("{}/{}", storage.name, domain.name);
-                    holding.push(unowned(about, concerns::prune_stopped(&storage.name, problem)));
+                    holding.push(unowned(about, issues::prune_stopped(&storage.name, problem)));
                 }
             }
         }

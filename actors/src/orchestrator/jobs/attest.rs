@@ -14,7 +14,7 @@ use protocol::{
     ids::{ChunkId, ClientId, RepositoryId},
     limits,
     names::ObjectPrefix,
-    replicated::{Applied, Command, Lacking, SnapshotRecord},
+    replicated::{Applied, Command, IncompleteSnapshot, SnapshotRecord},
 };
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
@@ -22,7 +22,7 @@ use crate::{
     consensus::unexpected,
     damage::{
         inventory,
-        missing_chunks::{Looker, Missing},
+        missing_chunks::{Missing, MissingChunkFinder},
     },
     orchestrator::{
         context::Context,
@@ -161,7 +161,7 @@ impl Work {
                 .reuse(|reuse| (reuse.pruning().batch().map(|batch| (batch.id, batch.phase)), reuse.pruning().totals()))
         };
         let batch_before = batch();
-        let looker = Looker::new(&store, *client, keepers);
+        let looker = MissingChunkFinder::new(&store, *client, keepers);
         let mut whole = match &base {
             Some(base) => self.nodes(&store, base).await?.unwrap_or_default(),
             None => Vec::new(),
@@ -220,7 +220,7 @@ impl Work {
     async fn missing(
         &self,
         store: &DomainStore,
-        looker: &Looker<'_>,
+        looker: &MissingChunkFinder<'_>,
         snapshot: &SnapshotRecord,
         whole: &[ChunkId],
     ) -> Result<(Option<Missing>, Vec<ChunkId>), Failure> {
@@ -252,7 +252,7 @@ impl Work {
     }
 }
 
-fn lacking(snapshot: &SnapshotRecord, missing: Missing, is_settled: bool) -> Lacking {
+fn lacking(snapshot: &SnapshotRecord, missing: Missing, is_settled: bool) -> IncompleteSnapshot {
     let never_stored = missing.never_stored && is_settled;
     tracing::warn!(
         client = snapshot.client.short(),
@@ -261,5 +261,5 @@ fn lacking(snapshot: &SnapshotRecord, missing: Missing, is_settled: bool) -> Lac
         never_stored,
         "a snapshot has missing chunks"
     );
-    Lacking { snapshot: snapshot.id, chunks: missing.chunks, never_stored }
+    IncompleteSnapshot { snapshot: snapshot.id, chunks: missing.chunks, never_stored }
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use control::{health::concerns, retention};
+use control::{health::issues, retention};
 use probe::Limit;
 use protocol::{
     failure::Failure,
@@ -63,7 +63,7 @@ pub async fn run(context: Context) {
             data.note(check_data(&context).await, clock.monotonic(), Duration::from_secs(limits::PRUNE_INTERVAL_SECS));
         }
         let finding = data.finding.as_deref().or(expiries.finding.as_deref());
-        context.audit_finding.write(|concern| *concern = finding.map(concerns::audit_failed));
+        context.audit_finding.write(|concern| *concern = finding.map(issues::audit_failed));
     }
 }
 

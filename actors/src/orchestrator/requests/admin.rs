@@ -9,7 +9,7 @@ use std::{
 use control::{
     Ledger, Standing,
     access::standing::may_see,
-    health::{Judge, concerns},
+    health::{Judge, issues},
 };
 use env::run_blocking;
 use futures_util::{StreamExt as _, stream};
@@ -275,12 +275,10 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         .map(|(_, bytes)| *bytes)
         .collect();
     let mut own: Vec<_> = context.forgery().into_iter().collect();
-    own.extend(context.peers.copies().iter().map(|(node, at)| concerns::copied_orchestrator(&node.name, at)));
+    own.extend(context.peers.copies().iter().map(|(node, at)| issues::copied_orchestrator(&node.name, at)));
     own.extend(context.audit_finding.read().clone());
-    own.extend(
-        context.scrubber.archived(context.env.clock.monotonic()).map(|key| concerns::archived(&key.to_string())),
-    );
-    own.extend(context.unreached.read().iter().take(UNREACHED_MAX).map(|target| concerns::unreached(target)));
+    own.extend(context.scrubber.archived(context.env.clock.monotonic()).map(|key| issues::archived(&key.to_string())));
+    own.extend(context.unreached.read().iter().take(UNREACHED_MAX).map(|target| issues::unreached(target)));
     let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
     let (number, roster) = (records.keyset().map_or(0, |(number, _)| number), records.roster());
     let peer = |other: &protocol::record::Orchestrator| wire::PeerStatus {
@@ -313,7 +311,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         voters: log.voters,
         more: Default::default(),
     }
-    .with_concerns(&own)
+    .with_health_issues(&own)
     .with_records_backed_up(*context.records_backed_up.read())
 }
 

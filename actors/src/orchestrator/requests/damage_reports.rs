@@ -41,7 +41,7 @@ const AT_ONCE: usize = 2;
 
 /// What is being looked at, and what came of earlier looks. Clones share it.
 #[derive(Clone)]
-pub struct Looks {
+pub struct ReportScrubs {
     /// Turns at looking at an object that is said to be damaged.
     turns: Arc<Semaphore>,
     /// Whose reports are being looked into.
@@ -53,11 +53,11 @@ pub struct Looks {
     /// Looks at what storages have.
     checks: Checks,
     /// What goes on without its caller. It ends when the gate closes, so none of them may hold a
-    /// `Looks` or `Requests`: it would keep itself alive.
+    /// `ReportScrubs` or `Requests`: it would keep itself alive.
     tasks: Tasks,
 }
 
-impl Default for Looks {
+impl Default for ReportScrubs {
     fn default() -> Self {
         let turns = Arc::new(Semaphore::new(AT_ONCE));
         let (clients, charged, unsettled, checks, tasks) = Default::default();
@@ -69,7 +69,7 @@ impl Default for Looks {
 /// next, or again, has what an earlier look found.
 pub async fn check_storage(
     context: &Context,
-    looks: &Looks,
+    looks: &ReportScrubs,
     caller: &Caller<'_>,
     repository: RepositoryId,
 ) -> Result<wire::SuspectSummary, Failure> {
@@ -124,7 +124,7 @@ pub async fn survey(context: &Context, caller: &Caller<'_>, call: &wire::Survey)
 /// Looks at what a client says is damaged. Returns what is.
 pub async fn report(
     context: &Context,
-    looks: &Looks,
+    looks: &ReportScrubs,
     caller: &Caller<'_>,
     call: wire::Report,
 ) -> Result<Vec<ObjectKey>, Failure> {
@@ -137,7 +137,8 @@ pub async fn report(
     // One at a time for each client, so that a noisy one leaves others their turn.
     let turn = looks.clients.begin(client)?;
     let (turns, charged, checks) = (looks.turns.clone(), looks.charged.clone(), looks.checks.clone());
-    let look = Look { context: context.clone(), client, place, turns, charged, waiting: looks.unsettled.clone() };
+    let look =
+        ReportScrub { context: context.clone(), client, place, turns, charged, waiting: looks.unsettled.clone() };
     let (answer, answered) = oneshot::channel();
     looks.tasks.spawn(async move {
         let mut found = look.at(&call.objects).await;
@@ -157,7 +158,7 @@ pub async fn report(
 }
 
 /// A look at what one client says is damaged.
-struct Look {
+struct ReportScrub {
     context: Context,
     client: ClientId,
     place: (RepositoryId, DomainId),
@@ -178,7 +179,7 @@ struct Found {
     unsettled: BTreeMap<ObjectKey, Duration>,
 }
 
-impl Look {
+impl ReportScrub {
     /// Looks at these objects.
     async fn at(&self, objects: &[ObjectKey]) -> Result<Found, Failure> {
         let Self { context, client, place: (repository, domain), .. } = self;

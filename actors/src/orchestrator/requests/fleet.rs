@@ -11,7 +11,7 @@ use env::notifier::Notice;
 use protocol::{
     failure::Failure,
     record::{Channel, Selector, Subject},
-    replicated::{Alert, Command, Concern, Condition, Enrollment, Severity, cluster_version},
+    replicated::{Alert, Command, Condition, Enrollment, HealthIssue, Severity, cluster_version},
     wire,
 };
 
@@ -145,7 +145,7 @@ pub async fn test_alert(context: &Context, call: &wire::TestAlert) -> Result<(),
     };
     let text = "This is a test alert, sent on request to check that alerts are delivered.".into();
     let concern =
-        Concern { kind: "test".into(), severity: Severity::Info, text, advice: "No action is needed.".into() };
+        HealthIssue { kind: "test".into(), severity: Severity::Info, text, advice: "No action is needed.".into() };
     let (condition, since) =
         (Condition { client: None, about: me, tags: Vec::new(), notify: Vec::new(), concern }, context.now());
     let alert = Alert { condition, entry: since.0, since, over: None, told: Vec::new() };

@@ -7,7 +7,7 @@ use control::{
 use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId},
-    replicated::{Applied, Command, Company, Enrollment},
+    replicated::{Applied, Clones, Command, Enrollment},
     wire,
 };
 
@@ -66,7 +66,7 @@ pub async fn close(context: &Context, caller: &Caller<'_>, call: wire::Close) ->
     }
 }
 
-pub async fn appear(context: &Context, caller: &Caller<'_>, call: wire::Appear) -> Result<Company, Failure> {
+pub async fn appear(context: &Context, caller: &Caller<'_>, call: wire::Appear) -> Result<Clones, Failure> {
     let client = caller.client()?;
     match caller.propose(context, Command::RecordPresence { client, presence: call.presence }).await? {
         Applied::PresenceRecorded(company) => Ok(company),

@@ -10,7 +10,8 @@ use protocol::{
     },
     release::{Release, ReleaseFile},
     replicated::{
-        Alert, AlertChange, Cause, ClientReport, Command, Concern, Condition, FailedUpgrade, OrderAnswer, Run, Severity,
+        Alert, AlertChange, Cause, ClientReport, Command, Condition, FailedUpgrade, HealthIssue, OrderAnswer, Run,
+        Severity,
     },
     time::UnixMillis,
     token::PolicyTerms,
@@ -52,8 +53,12 @@ fn report() -> ClientReport {
 }
 
 fn condition() -> Condition {
-    let concern =
-        Concern { kind: "late".into(), severity: Severity::Critical, text: "It is.".into(), advice: "Look.".into() };
+    let concern = HealthIssue {
+        kind: "late".into(),
+        severity: Severity::Critical,
+        text: "It is.".into(),
+        advice: "Look.".into(),
+    };
     Condition { client: Some(CLIENT), about: "laptop-7".into(), tags: words(&["a"]), notify: words(&["*"]), concern }
 }
 

@@ -3,7 +3,7 @@
 use protocol::{
     format::keys::KeeperKey,
     names::ObjectPrefix,
-    replicated::{Attest, Lacking},
+    replicated::{Attest, IncompleteSnapshot},
 };
 
 use super::*;
@@ -15,7 +15,8 @@ fn keep(ledger: &mut Ledger) -> Outcome {
 }
 
 fn attest(ledger: &mut Ledger, through: u64, epoch: u64, lacking: &[SnapshotId], never_stored: bool) -> Outcome {
-    let lacking = lacking.iter().map(|snapshot| Lacking { snapshot: *snapshot, chunks: 1, never_stored }).collect();
+    let lacking =
+        lacking.iter().map(|snapshot| IncompleteSnapshot { snapshot: *snapshot, chunks: 1, never_stored }).collect();
     let attest = Attest { through, epoch, again: false, lacking };
     apply(ledger, 1, Command::RecordAttest { client: client(0), repository: repository(1), attest })
 }

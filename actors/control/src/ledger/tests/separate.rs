@@ -8,12 +8,12 @@ use protocol::{
     ids::MarkId,
     limits,
     names::ObjectPrefix,
-    replicated::{Applied, Command, Company, Former, Outcome, Presence, Separation},
+    replicated::{Applied, Clones, Command, Former, Outcome, Presence, Separation},
     time::UnixMillis,
     wire::MintGets,
 };
 
-use crate::{Ledger, access::tickets, ledger::machines::Machines, testing::*};
+use crate::{Ledger, access::tickets, ledger::clones::Machines, testing::*};
 
 const DAY: u64 = 86_400_000;
 
@@ -48,7 +48,7 @@ impl Disk {
         (self.last, self.next) = (self.next, None);
     }
 
-    fn work(&mut self, marks: &mut Marks, machines: &mut Machines, now: u64) -> Company {
+    fn work(&mut self, marks: &mut Marks, machines: &mut Machines, now: u64) -> Clones {
         let company = machines.appear(&self.presence(marks), UnixMillis(now));
         self.answered();
         company
@@ -118,17 +118,17 @@ proptest! {
                 Event::Crash { heard } => {
                     let presence = disk.presence(&mut marks);
                     said.extend(heard.then(|| presence.clone()));
-                    if heard { machines.appear(&presence, UnixMillis(now * DAY)) } else { Company::default() }
+                    if heard { machines.appear(&presence, UnixMillis(now * DAY)) } else { Clones::default() }
                 }
                 Event::PutBack(ago) => {
                     // What came after that is lost for good: who put that back as well would look like two.
                     past.truncate(past.len().saturating_sub(ago).max(1));
                     disk = past[past.len() - 1].clone();
-                    Company::default()
+                    Clones::default()
                 }
                 Event::Again(ago) => match said.len().checked_sub(ago + 1) {
                     Some(place) => machines.appear(&said[place], UnixMillis(now * DAY)),
-                    None => Company::default(),
+                    None => Clones::default(),
                 },
             };
             prop_assert!(!company.at_work, "{company:?}");
@@ -163,7 +163,7 @@ fn snapshot(ledger: &mut Ledger, number: u8) -> protocol::names::ObjectName {
     object
 }
 
-fn appear(ledger: &mut Ledger, disk: &mut Disk, marks: &mut Marks, number: u8) -> Company {
+fn appear(ledger: &mut Ledger, disk: &mut Disk, marks: &mut Marks, number: u8) -> Clones {
     let presence = disk.presence(marks);
     disk.answered();
     match apply(ledger, 1, Command::RecordPresence { client: client(number), presence }) {

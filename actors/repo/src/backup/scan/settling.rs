@@ -29,16 +29,16 @@ const HOLES_MS: u64 = 60_000;
 /// After this long no page is still to be written out.
 const WRITTEN_MS: u64 = 3600 * 1000;
 /// Files that changed since maps were looked at last are not worth another look sooner.
-const LOOK_AGAIN_MS: u64 = 10_000;
+const RESAMPLE_MS: u64 = 10_000;
 
 /// What is known of maps.
 #[derive(Default)]
 pub struct Settling {
-    looked: Option<Look>,
+    looked: Option<MapsSample>,
 }
 
 /// Which files were mapped at some moment.
-struct Look {
+struct MapsSample {
     at: UnixMillis,
     /// None: nobody knows.
     mapped: Option<BTreeSet<u64>>,
@@ -56,17 +56,17 @@ impl Settling {
         if !rested(TICK_MS, began) || rested(WRITTEN_MS, began) {
             return rested(TICK_MS, began);
         }
-        let is_stale = |look: &Look| {
+        let is_stale = |look: &MapsSample| {
             let age = began.0.checked_sub(look.at.0);
             // A look in the future was at a clock that was set since.
-            age.is_none_or(|age| age >= LOOK_AGAIN_MS && !rested(TICK_MS, look.at))
+            age.is_none_or(|age| age >= RESAMPLE_MS && !rested(TICK_MS, look.at))
         };
         if self.looked.as_ref().is_none_or(is_stale) {
             // The moment comes first: a map that is made while others are looked at is a later one.
             let at = clock.now();
-            self.looked = Some(Look { at, mapped: files.mapped() });
+            self.looked = Some(MapsSample { at, mapped: files.mapped() });
         }
-        let is_mapped = |look: &Look| look.mapped.as_ref().is_none_or(|mapped| mapped.contains(&metadata.inode));
+        let is_mapped = |look: &MapsSample| look.mapped.as_ref().is_none_or(|mapped| mapped.contains(&metadata.inode));
         self.looked.as_ref().is_some_and(|look| rested(TICK_MS, look.at) && !is_mapped(look))
     }
 }

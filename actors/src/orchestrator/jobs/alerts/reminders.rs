@@ -9,7 +9,7 @@ use control::{
     alerts::Reminders,
     commits::check::{self, ReadCommit},
     health::{
-        concerns,
+        issues,
         sighting::{Read, Sighting},
     },
 };
@@ -20,7 +20,7 @@ use protocol::{
     ids::{ClientId, Hash},
     limits,
     names::ObjectPrefix,
-    replicated::{Alert, Concern, Condition, Severity},
+    replicated::{Alert, Condition, HealthIssue, Severity},
     time::UnixMillis,
 };
 
@@ -56,7 +56,7 @@ impl Watch {
         let rank = context.peers.others().iter().filter(|node| node.id() < context.me).count();
         let (time, mut rest) = (context.log.sync().await.ok().and(context.log.time()), INTERVAL);
         let text = "This orchestrator cannot reach a quorum, so it cannot check whether clients are backed up.";
-        let cut_off = self.of_itself(concerns::of_cluster("orchestrator_down", Severity::Critical, text));
+        let cut_off = self.of_itself(issues::of_cluster("orchestrator_down", Severity::Critical, text));
         let cut_off = cut_off.filter(|_| time.is_none()).map(|condition| (condition, CUT_OFF));
         state.of_itself.note(cut_off.into_iter().collect(), 0, (began, context.now()));
         self.send_reminders(&mut state.of_itself, |_| true).await;
@@ -96,14 +96,14 @@ impl Watch {
             unread.extend((due <= began).then_some((due, client)));
             // What the storage is known to have lost is told as that.
             if sighting.is_unfounded() && !health.concerns.iter().any(|concern| concern.kind == "damaged") {
-                unfounded.push((client, waiting(concerns::unfounded())));
+                unfounded.push((client, waiting(issues::unfounded())));
             }
             if let Some(limit) = overdue.filter(|_| sighting.is_late(overdue)) {
-                unseen.push((client, overdue, waiting(concerns::unseen(limit))));
+                unseen.push((client, overdue, waiting(issues::unseen(limit))));
             }
             let is_postdated = health.newest.unwrap_or(case.joined).since(time) > limits::CLOCKS_APART_MS_MAX;
             let critical = health.concerns.into_iter().filter(|concern| concern.severity == Severity::Critical);
-            holding.extend(critical.chain(is_postdated.then(concerns::unfounded)).map(waiting));
+            holding.extend(critical.chain(is_postdated.then(issues::unfounded)).map(waiting));
         })
         .await;
         let judged = clock.monotonic();
@@ -141,7 +141,7 @@ impl Watch {
     }
 
     /// None for a node that is no orchestrator any more.
-    fn of_itself(&self, concern: Concern) -> Option<Condition> {
+    fn of_itself(&self, concern: HealthIssue) -> Option<Condition> {
         let me = self.context.records.set().read().roster().into_iter().find(|it| it.id() == self.context.me)?;
         Some(unowned(me.name, concern))
     }

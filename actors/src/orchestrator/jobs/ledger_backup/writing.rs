@@ -35,9 +35,9 @@ const PUTS_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_secs(1);
 /// How often it is looked whether a storage still has what earlier backups wrote, and at how much at once.
 const SEEN_EACH: Duration = Duration::from_secs(600);
-const LOOKS_AT_ONCE: usize = 16;
+const CHECKS_AT_ONCE: usize = 16;
 /// How often it is asked that gives no clear answer.
-const LOOKS_MAX: usize = 3;
+const CHECK_ATTEMPTS_MAX: usize = 3;
 /// Volumes that must be left for the next backup's changes: with fewer, it writes everything anew.
 const WHOLE_MARGIN: usize = 16;
 
@@ -161,7 +161,7 @@ impl Written {
     async fn is_there(&self, env: &Env, store: &dyn ObjectStore) -> bool {
         let looks = self.volumes.clone().into_iter();
         let looks = looks.map(|(name, len)| async move { has(env, store, VOLUMES, &name, len).await });
-        let mut looks = stream::iter(looks).buffer_unordered(LOOKS_AT_ONCE);
+        let mut looks = stream::iter(looks).buffer_unordered(CHECKS_AT_ONCE);
         while let Some(is_there) = looks.next().await {
             if is_there != Some(true) {
                 return false;
@@ -170,7 +170,7 @@ impl Written {
         // One is read each time.
         let Some((name, len)) = self.volumes.get(self.seen.1 % self.volumes.len().max(1)) else { return false };
         let (path, len) = (format!("{VOLUMES}/{name}"), usize::try_from(*len).unwrap_or(usize::MAX));
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..CHECK_ATTEMPTS_MAX {
             match tokio::time::timeout(timeout(len), store.get(&path, len)).await {
                 Ok(Ok(bytes)) => return Sha256::of(&bytes) == name.hash,
                 _ => env.clock.sleep(PAUSE).await,
@@ -182,7 +182,7 @@ impl Written {
 
 /// Whether the storage has this object of a backup, as long as it is. None if it does not say.
 async fn has(env: &Env, store: &dyn ObjectStore, place: &str, name: &ObjectName, len: u64) -> Option<bool> {
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..CHECK_ATTEMPTS_MAX {
         match tokio::time::timeout(TIMEOUT, store.head(&format!("{place}/{name}"))).await {
             Ok(Ok(found)) => return Some(found == len),
             Ok(Err(StoreError::NotFound { .. })) => return Some(false),

@@ -2,7 +2,7 @@
 
 use control::health::verdict;
 use protocol::{
-    replicated::{Concern, Machine, Ownership},
+    replicated::{HealthIssue, Machine, Ownership},
     time::UnixMillis,
     wire::{ClientStatus, Health},
 };
@@ -62,7 +62,7 @@ impl Summary {
         let health = health.as_ref();
         let report = health.and_then(|health| health.report.as_ref());
         let machine = |it: &Machine| MachineJson { host: it.host.clone(), since_ms: it.since.0, seen_ms: it.seen.0 };
-        let concern = |it: &Concern| ConcernJson {
+        let concern = |it: &HealthIssue| ConcernJson {
             kind: it.kind.clone(),
             severity: it.severity.name(),
             text: it.text.clone(),

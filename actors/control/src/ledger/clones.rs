@@ -7,7 +7,7 @@
 use protocol::{
     ids::MarkId,
     limits,
-    replicated::{Company, Machine, Presence},
+    replicated::{Clones, Machine, Presence},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
@@ -37,7 +37,7 @@ impl Known {
 
 impl Machines {
     /// A machine begins to work. Who else does.
-    pub fn appear(&mut self, presence: &Presence, now: UnixMillis) -> Company {
+    pub fn appear(&mut self, presence: &Presence, now: UnixMillis) -> Clones {
         let Presence { last, next, host } = presence;
         if self.known.iter().any(|known| known.marks.contains(next)) {
             probe::sometimes("a machine says again that it is there");
@@ -69,16 +69,16 @@ impl Machines {
     }
 
     /// Who works beside the machine of this mark.
-    fn company(&self, own: &MarkId, now: UnixMillis) -> Company {
+    fn company(&self, own: &MarkId, now: UnixMillis) -> Clones {
         let others = || self.known.iter().filter(|known| !known.marks.contains(own));
         if self.are_shared(now) {
             let others = others().filter(|other| other.is_at_work(now)).map(|other| other.machine.clone()).collect();
-            return Company { others, at_work: true };
+            return Clones { others, at_work: true };
         }
         // Only once: it has taken their place, as far as anyone can tell.
         let is_new = self.known.last().is_some_and(|known| known.marks == [*own]);
         let last = others().next_back().filter(|_| is_new).map(|other| other.machine.clone());
-        Company { others: last.into_iter().collect(), at_work: false }
+        Clones { others: last.into_iter().collect(), at_work: false }
     }
 
     /// Whether several of them are at work.

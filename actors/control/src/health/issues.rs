@@ -3,23 +3,23 @@
 use std::{net::SocketAddr, time::Duration};
 
 use protocol::{
-    replicated::{Concern, Severity},
+    replicated::{HealthIssue, Severity},
     time::UnixMillis,
 };
 
 use crate::units::duration_text;
 
-fn concern(kind: &str, severity: Severity, text: String, advice: String) -> Concern {
-    Concern { kind: kind.into(), severity, text, advice }
+fn concern(kind: &str, severity: Severity, text: String, advice: String) -> HealthIssue {
+    HealthIssue { kind: kind.into(), severity, text, advice }
 }
 
 /// Something about the cluster, of which `cluster status` knows more.
-pub fn of_cluster(kind: &str, severity: Severity, text: &str) -> Concern {
+pub fn of_cluster(kind: &str, severity: Severity, text: &str) -> HealthIssue {
     concern(kind, severity, text.into(), "For details and next steps, run `nuthatch cluster status`.".into())
 }
 
 /// The ledger says of a client's backups what the storage or the clocks do not bear out.
-pub fn unfounded() -> Concern {
+pub fn unfounded() -> HealthIssue {
     let text = "The client's newest snapshot in the ledger has no matching signed commit in the storage, or is dated \
                 in the future.";
     let advice = "Run `nuthatch verify` on the machine. If the storage has lost nothing, an orchestrator is reporting \
@@ -28,7 +28,7 @@ pub fn unfounded() -> Concern {
 }
 
 /// No new commit was seen for so long, though the ledger may say otherwise.
-pub fn unseen(overdue: Duration) -> Concern {
+pub fn unseen(overdue: Duration) -> HealthIssue {
     let text = format!(
         "An orchestrator has found no new snapshot of this client in the storage for {}.",
         duration_text(overdue)
@@ -40,7 +40,7 @@ pub fn unseen(overdue: Duration) -> Concern {
 }
 
 /// The leader of this name, if it is in the roster still, has handed over a ledger with so many contradictions.
-pub fn forged(by: Option<&str>, at: UnixMillis, first: &str, count: u64) -> Concern {
+pub fn forged(by: Option<&str>, at: UnixMillis, first: &str, count: u64) -> HealthIssue {
     let (by, at) = (by.unwrap_or("a former orchestrator"), at.utc());
     let more = if count > 1 { format!(", and {} more", count - 1) } else { String::new() };
     let text =
@@ -51,7 +51,7 @@ pub fn forged(by: Option<&str>, at: UnixMillis, first: &str, count: u64) -> Conc
 }
 
 /// A second process with the keys of this orchestrator runs at this address.
-pub fn copied_orchestrator(name: &str, at: &SocketAddr) -> Concern {
+pub fn copied_orchestrator(name: &str, at: &SocketAddr) -> HealthIssue {
     let text = format!(
         "A copy of the orchestrator {name} is running at {at} with the same keys. Its connections are refused."
     );
@@ -61,7 +61,7 @@ pub fn copied_orchestrator(name: &str, at: &SocketAddr) -> Concern {
 }
 
 /// Alerts do not arrive at the target of this name. Why they do not may tell where it is, which is for admins.
-pub fn unreached(target: &str) -> Concern {
+pub fn unreached(target: &str) -> HealthIssue {
     let text = format!("Alerts cannot be delivered to {target:?}. Delivery is being retried.");
     concern(
         "unreached",
@@ -72,20 +72,20 @@ pub fn unreached(target: &str) -> Concern {
 }
 
 /// A prune run in this storage has stopped early.
-pub fn prune_stopped(storage: &str, problem: &str) -> Concern {
+pub fn prune_stopped(storage: &str, problem: &str) -> HealthIssue {
     let advice = "No space is freed until that is fixed. `nuthatch storage prune` tries again.";
     concern("prune", Severity::Warning, format!("Pruning of {storage:?} has stopped: {problem}"), advice.into())
 }
 
 /// An orchestrator's own audit has found that data was deleted, or expired, that should have stayed.
-pub fn audit_failed(finding: &str) -> Concern {
+pub fn audit_failed(finding: &str) -> HealthIssue {
     let advice = "Run `nuthatch storage prune --disable` now. The storage keeps deleted objects for 14 days: see \"Undoing a \
                   prune\" in docs/retention.md.";
     concern("audit", Severity::Critical, format!("An orchestrator's audit has found that {finding}."), advice.into())
 }
 
 /// A storage refuses to read this object, because it is in an archive class.
-pub fn archived(example: &str) -> Concern {
+pub fn archived(example: &str) -> HealthIssue {
     let text =
         format!("A storage has moved objects to an archive class, such as {example}. They cannot be restored now.");
     let advice = "Remove the bucket's transition rule and thaw the objects. If they are archived on purpose, run \
