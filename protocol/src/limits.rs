@@ -163,7 +163,7 @@ pub const LIST_ITEMS_MAX: usize = 1_000_000;
 /// Calls that a client may have under way on one connection: a backup has a few.
 pub const STREAMS_PER_CLIENT_MAX: u32 = 64;
 /// Calls that someone who is not known may have under way: joining takes one at a time.
-pub const STREAMS_PER_STRANGER_MAX: u32 = 8;
+pub const STREAMS_PER_UNAUTHENTICATED_MAX: u32 = 8;
 /// Longest request of a client or a stranger, in bytes: a keyset, or tickets for
 /// `TICKETS_PER_CALL_MAX` objects, fit twice.
 pub const REQUEST_BYTES_MAX: usize = 128 << 10;
@@ -177,7 +177,7 @@ pub const CONNECTIONS_MAX: usize = 120_000;
 /// Connections of one key: an agent, a few commands, and what a crash left behind.
 pub const CONNECTIONS_PER_KEY_MAX: usize = 16;
 /// Connections of keys that are not known. A stranger joins within seconds.
-pub const STRANGERS_MAX: usize = 256;
+pub const UNAUTHENTICATED_MAX: usize = 256;
 /// Handshakes under way: bounds what callers that are not known yet make an orchestrator keep.
 pub const HANDSHAKES_MAX: usize = 256;
 /// More of them, for orchestrators alone: of each, one that was given up and the next.
@@ -329,7 +329,7 @@ pub const ROOTS_MAX: usize = 32;
 /// Generations of a domain: one a month for twenty years. Each is in every commit's key ring, and in every token.
 pub const GENERATIONS_MAX: usize = 256;
 /// Authorities of one client, one after the other: each has an own secret, and so a keeper key.
-pub const AUTHORITIES_MAX: u64 = KEEPERS_MAX as u64;
+pub const KEY_CERTIFICATES_MAX: u64 = KEEPERS_MAX as u64;
 /// What a client leaves with the orchestrators, or a succession, in bytes: a key ring with all generations and own
 /// secrets that there can be has two thirds of it.
 pub const DEPOSITION_BYTES_MAX: usize = 32 << 10;

@@ -19,7 +19,7 @@ use protocol::{
         filter::Filter,
         index::{self, Scope},
         keys::{self, Generation, IndexKey, IndexKeys, KeeperKey},
-        kit::{Authority, Kit, OwnSecret, Ring, WrappedRing},
+        kit::{KeyCertificate, Kit, OwnSecret, Ring, WrappedRing},
         ledger,
         list::{Cursor, Item as _, ListBuilder},
         manifest::{self, Manifest, Owner, Problem, Stats},
@@ -200,7 +200,7 @@ fn ring() -> Ring {
 
 fn sealed_ring() -> Vec<u8> {
     let authority = KIT.authorize(PublicKey([10; 32]), ClientId([3; 16]), Signer::from_seed(&[4; 32]).public());
-    let authority = Authority::open(&authority).unwrap();
+    let authority = KeyCertificate::open(&authority).unwrap();
     authority.wrap_ring(&KIT.first_ring_key(), &ring())
 }
 
@@ -452,27 +452,27 @@ fn a_kit_opens_the_key_ring_of_a_commit() {
     let forged = CommitObject::seal(&CommitBody { authority: own, ..commit() }, &stranger);
     assert!(KIT.ring_key(&CommitBody::with_authority(&forged, &client).unwrap().1).is_none());
     // A ring is for one authority.
-    let later = Authority { number: 2, ..authority };
+    let later = KeyCertificate { number: 2, ..authority };
     assert!(later.open_ring(&KIT.first_ring_key(), &body.ring.0).is_err());
 }
 
 #[test]
 fn a_new_kit_shows_that_the_one_before_has_handed_over() {
-    let (first, new) = (Authority::open(&commit().authority).unwrap(), Kit([9; 32]));
+    let (first, new) = (KeyCertificate::open(&commit().authority).unwrap(), Kit([9; 32]));
     let signed = KIT.authorize_next(&first, PublicKey([5; 32]), &new);
     let stored = codec::decode("authority", &golden("next-kit", &codec::encode(&signed))).unwrap();
-    let second = Authority::open(&stored).unwrap();
+    let second = KeyCertificate::open(&stored).unwrap();
     assert!(second.kit == new.keys() && second.follows(&KIT.keys()));
-    assert!(!Authority { number: 3, ..second }.follows(&KIT.keys()));
-    assert!(!Authority::open(&new.authorize_next(&first, PublicKey([5; 32]), &new)).unwrap().follows(&KIT.keys()));
+    assert!(!KeyCertificate { number: 3, ..second }.follows(&KIT.keys()));
+    assert!(!KeyCertificate::open(&new.authorize_next(&first, PublicKey([5; 32]), &new)).unwrap().follows(&KIT.keys()));
 }
 
 /// The machine whose place was taken has the key of its own rings, and of no later ones.
 #[test]
 fn each_authority_has_its_own_ring_key() {
-    let first = Authority::open(&commit().authority).unwrap();
+    let first = KeyCertificate::open(&commit().authority).unwrap();
     let signed = KIT.authorize_next(&first, PublicKey([5; 32]), &KIT);
-    let second = Authority::open(&signed).unwrap();
+    let second = KeyCertificate::open(&signed).unwrap();
     assert_eq!((second.number, second.commit_keys()), (2, vec![first.commit, PublicKey([5; 32])]));
     let key = KIT.ring_key(&second).unwrap();
     let sealed = WrappedRing::new(signed, &second, &key, &ring());

@@ -10,7 +10,7 @@ use protocol::{
     format::{
         chunk::{ChunkKey, Under},
         keys::{self, Generation, IndexKeys, KeeperKey},
-        kit::{Authority, OwnSecret, Ring, RingKey, WrappedRing},
+        kit::{KeyCertificate, OwnSecret, Ring, RingKey, WrappedRing},
         node::NodeKeys,
     },
     ids::{ClientId, LineageId, PublicKey, RepositoryId},
@@ -29,7 +29,7 @@ pub struct Author {
     pub signer: Signer,
     /// The client's own secrets, from which the keys of trees and manifests are derived.
     pub own: Vec<OwnSecret>,
-    /// An `Authority`: for which client the signer's key speaks.
+    /// An `KeyCertificate`: for which client the signer's key speaks.
     pub authority: Signed,
     /// What key rings for the client's kit are sealed under.
     pub ring_key: RingKey,
@@ -115,7 +115,8 @@ impl Keys {
         index: IndexKeys,
     ) -> Result<Self, RepoError> {
         let Author { signer, own, authority: signed, ring_key } = author;
-        let authority = Authority::open(&signed).map_err(|error| RepoError::decoding("the client's keys", error))?;
+        let authority =
+            KeyCertificate::open(&signed).map_err(|error| RepoError::decoding("the client's keys", error))?;
         if authority.commit != signer.public() {
             return Err(RepoError::internal("the client's key certificate is for different keys"));
         }
@@ -237,7 +238,7 @@ impl Keys {
     /// Whether a file of this length is sealed under the client's own secret: among
     /// strangers a short one could be guessed, and sharing it saves little.
     pub(crate) fn seals_privately(&self, file_len: u64) -> bool {
-        self.domain.trust == Trust::Strangers && file_len < limits::PRIVATE_FILE_BYTES_MAX
+        self.domain.trust == Trust::Untrusting && file_len < limits::PRIVATE_FILE_BYTES_MAX
     }
 
     pub(crate) fn pack(&self, name: ObjectName) -> ObjectKey {

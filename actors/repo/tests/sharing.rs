@@ -261,9 +261,9 @@ async fn what_was_lost_since_is_stored_again_though_no_file_changed() {
 async fn strangers_keep_short_files_to_themselves() {
     let plain = world();
     plain.files.write("/src/short", b"what anyone could guess ".repeat(100));
-    let mut first = other(&plain, Trust::Strangers);
+    let mut first = other(&plain, Trust::Untrusting);
     let keys = |secret: u8| {
-        let domain = protocol::record::Domain { trust: Trust::Strangers, ..domain(CHUNKER) };
+        let domain = protocol::record::Domain { trust: Trust::Untrusting, ..domain(CHUNKER) };
         let client = ClientId::of_key(&PublicKey([secret; 32]));
         Keys::new(domain, support::author(client, secret, secret), &[support::generation()], index_keys()).unwrap()
     };
@@ -272,7 +272,7 @@ async fn strangers_keep_short_files_to_themselves() {
     let shared = [publish(&first, &packs(&first))];
     let second = World {
         context: Context { keys: Arc::new(keys(2)), ..first.context.clone() },
-        ..other(&plain, Trust::Strangers)
+        ..other(&plain, Trust::Untrusting)
     };
     let outcome = second.try_backup(job(&second, 501, &shared)).await.unwrap();
     // The three long files are shared; the short one and the trees are not.

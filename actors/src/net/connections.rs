@@ -30,7 +30,7 @@ pub enum Rank {
     /// Revoked: may not stay.
     Refused,
     /// Nobody that is known here, or not yet.
-    Stranger,
+    Unauthenticated,
     /// An enrolled client.
     Client,
     /// An orchestrator or an admin.
@@ -41,7 +41,7 @@ impl Rank {
     /// Calls that it may have under way.
     pub(super) const fn streams_max(self) -> u32 {
         match self {
-            Self::Refused | Self::Stranger => limits::STREAMS_PER_STRANGER_MAX,
+            Self::Refused | Self::Unauthenticated => limits::STREAMS_PER_UNAUTHENTICATED_MAX,
             Self::Client => limits::STREAMS_PER_CLIENT_MAX,
             Self::Member => limits::STREAMS_PER_PEER_MAX,
         }
@@ -50,7 +50,7 @@ impl Rank {
     /// The longest request that is read from it, in bytes.
     pub(super) const fn request_bytes_max(self) -> usize {
         match self {
-            Self::Refused | Self::Stranger | Self::Client => limits::REQUEST_BYTES_MAX,
+            Self::Refused | Self::Unauthenticated | Self::Client => limits::REQUEST_BYTES_MAX,
             Self::Member => limits::FRAME_BYTES_MAX,
         }
     }
@@ -58,7 +58,7 @@ impl Rank {
     /// Bytes that may be on their way from it and not yet read.
     const fn window_bytes(self) -> u32 {
         match self {
-            Self::Refused | Self::Stranger | Self::Client => limits::WINDOW_BYTES_MIN,
+            Self::Refused | Self::Unauthenticated | Self::Client => limits::WINDOW_BYTES_MIN,
             Self::Member => limits::WINDOW_BYTES_MAX,
         }
     }
@@ -90,7 +90,7 @@ struct Listing {
 
 impl Default for Listing {
     fn default() -> Self {
-        Self { by_key: BTreeMap::new(), count: 0, strangers: Slots::new(limits::STRANGERS_MAX) }
+        Self { by_key: BTreeMap::new(), count: 0, strangers: Slots::new(limits::UNAUTHENTICATED_MAX) }
     }
 }
 
@@ -139,9 +139,9 @@ impl Connections {
         }
         let place = ConnectionSlot { connections: self.clone(), key, id };
         // Asked after it was listed: a revocation that comes now finds it in the list.
-        let rank = ranks.rank(&key).unwrap_or(Rank::Stranger);
+        let rank = ranks.rank(&key).unwrap_or(Rank::Unauthenticated);
         self.with(|listing| listing.rank(&key, id, rank));
-        if rank == Rank::Stranger {
+        if rank == Rank::Unauthenticated {
             self.with(|listing| listing.add_stranger(key, connection, ranks, now));
         }
         connection.close_reason().is_none().then_some(place)
@@ -186,7 +186,7 @@ impl Listing {
         if let Some(oldest) = entries.first().filter(|_| entries.len() >= limits::CONNECTIONS_PER_KEY_MAX) {
             oldest.connection.close(CLOSE_FULL, b"too many newer connections use the same key");
         }
-        entries.push(Entry { connection, rank: Rank::Stranger });
+        entries.push(Entry { connection, rank: Rank::Unauthenticated });
         self.count += 1;
     }
 
@@ -201,7 +201,7 @@ impl Listing {
     fn add_stranger(&mut self, key: PublicKey, connection: &Connection, ranks: &dyn Ranks, now: Duration) {
         if self.strangers.is_full() {
             // Whoever has joined since is a stranger no more.
-            self.strangers.retain(|(key, _)| matches!(ranks.rank(key), Some(Rank::Stranger) | None));
+            self.strangers.retain(|(key, _)| matches!(ranks.rank(key), Some(Rank::Unauthenticated) | None));
         }
         let (own, from) = ((key, connection.stable_id()), connection.remote_address().ip());
         let leaves = match self.strangers.take(own, from, now) {
@@ -232,9 +232,9 @@ impl Entry {
     fn take(&mut self, rank: Rank) {
         if rank == Rank::Refused {
             self.connection.close(CLOSE_DENIED, REVOKED);
-        } else if self.rank == Rank::Member && rank == Rank::Stranger {
+        } else if self.rank == Rank::Member && rank == Rank::Unauthenticated {
             self.connection.close(CLOSE_DENIED, REMOVED);
-        } else if self.rank == Rank::Client && rank == Rank::Stranger {
+        } else if self.rank == Rank::Client && rank == Rank::Unauthenticated {
             // Strangers are counted when they come.
             self.connection.close(CLOSE_FULL, b"this key no longer belongs to a client or a share");
         } else if rank != self.rank {

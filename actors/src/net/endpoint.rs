@@ -81,7 +81,9 @@ impl Endpoint {
         config.rng_seed(Some(env.rng.array()));
         let server = accepts.then(|| credentials.server()).transpose()?.map(|crypto| {
             let mut server = ServerConfig::with_crypto(Arc::new(crypto));
-            server.transport_config(Pace::Idle.transport(limits::STREAMS_PER_STRANGER_MAX, limits::WINDOW_BYTES_MIN));
+            server.transport_config(
+                Pace::Idle.transport(limits::STREAMS_PER_UNAUTHENTICATED_MAX, limits::WINDOW_BYTES_MIN),
+            );
             server.max_incoming(limits::KNOCKS_MAX);
             server.incoming_buffer_size(limits::KNOCK_BYTES_MAX);
             server.incoming_buffer_size_total(limits::KNOCKS_BYTES_MAX);

@@ -132,7 +132,7 @@ async fn serve_call(
     connection: Connection,
 ) {
     let rank = service.rank(&caller);
-    let bytes_max = rank.unwrap_or(Rank::Stranger).request_bytes_max();
+    let bytes_max = rank.unwrap_or(Rank::Unauthenticated).request_bytes_max();
     let read = tokio::time::timeout(REQUEST_TIMEOUT, receive.read_to_end(bytes_max)).await;
     let answer = match read {
         Ok(Ok(bytes)) => match wire::read_call(&bytes) {

@@ -23,8 +23,8 @@ use crate::{
     identity::Identity,
     net::{Connections, Meter, Peers},
     orchestrator::{
-        address::Address, audit::Acts, configurations::Configurations, gossip::Gossip, records::Records,
-        release_values::ReleaseValues, secrets::Secrets,
+        address::Address, audit::Acts, configurations::Configurations, enrollment_secrets::EnrollmentSecrets,
+        gossip::Gossip, records::Records, secrets::Secrets,
     },
     shared::Shared,
 };
@@ -62,7 +62,7 @@ pub struct Context {
     /// The storages, opened, and what else orchestrators share.
     pub secrets: Secrets,
     /// Release values.
-    pub release_values: ReleaseValues,
+    pub enrollment_secrets: EnrollmentSecrets,
     /// Looks at objects that are said to be damaged.
     pub scrubber: Scrubber,
     /// Who is connected.

@@ -205,7 +205,7 @@ impl Ranks for Gate {
             Standing::Client(_) | Standing::Guest(_) | Standing::Person(_) => Rank::Client,
             Standing::Revoked => Rank::Refused,
             // It hears of each call why not.
-            Standing::Stranger | Standing::Replaced => Rank::Stranger,
+            Standing::Unauthenticated | Standing::Replaced => Rank::Unauthenticated,
         })
     }
 }

@@ -192,20 +192,20 @@ fn is_decided(request: &Request) -> bool {
 async fn permit(context: &Context, incoming: &Incoming) -> Result<Standing, Failure> {
     let standing = context.standing(&incoming.caller);
     // A newcomer that the log has not reached knows nobody: another one is asked sooner.
-    if matches!(standing, Standing::Client(_) | Standing::Stranger) && !context.log.takes_part() {
+    if matches!(standing, Standing::Client(_) | Standing::Unauthenticated) && !context.log.takes_part() {
         return Err(not_here_yet());
     }
-    if matches!(standing, Standing::Client(_) | Standing::Stranger) {
+    if matches!(standing, Standing::Client(_) | Standing::Unauthenticated) {
         let ledger = context.log.ledger().read();
         if ledger.is_importing() || context.is_rebuilt_later(&ledger) {
             return Err(Failure::retry("the cluster's ledger is being rebuilt from its backup: try again soon"));
         }
     }
     let permitted = match may(&standing, &incoming.request) {
-        Err(_) if standing == Standing::Stranger => {
+        Err(_) if standing == Standing::Unauthenticated => {
             context.log.sync().await?;
             let standing = context.standing(&incoming.caller);
-            if standing != Standing::Stranger {
+            if standing != Standing::Unauthenticated {
                 probe::sometimes("a stranger turns out to be known, after a look at the leader");
             }
             may(&standing, &incoming.request).map(|()| standing)

@@ -19,7 +19,7 @@ use protocol::{
     record::{Committed, Payload, Record, SecretId, StorageCredential, Subject},
 };
 
-use super::marked::Believable;
+use super::marker_check::VerifiedStore;
 use crate::{identity::Identity, shared::Shared};
 
 /// Opens the secrets that orchestrators share, and keeps the storages opened with them.
@@ -38,7 +38,7 @@ struct Inner {
 struct Made {
     /// The record it was made from.
     from: Hash,
-    store: Arc<Believable>,
+    store: Arc<VerifiedStore>,
 }
 
 impl Secrets {
@@ -54,7 +54,7 @@ impl Secrets {
     }
 
     /// The same store, for callers that ask about its marker.
-    pub fn marked(&self, repository: &RepositoryId) -> Result<Arc<Believable>, Failure> {
+    pub fn marked(&self, repository: &RepositoryId) -> Result<Arc<VerifiedStore>, Failure> {
         let inner = &*self.0;
         let records = inner.records.read();
         if records.is_storage_removed(repository) {
@@ -78,7 +78,7 @@ impl Secrets {
         let credential: StorageCredential = codec::decode("storage credential", opened.secret())?;
         let store =
             inner.env.storages.store(storage, &credential).map_err(|error| Failure::invalid(error.to_string()))?;
-        let store = Arc::new(Believable::new(store, storage, inner.env.clock.clone()));
+        let store = Arc::new(VerifiedStore::new(store, storage, inner.env.clock.clone()));
         made.insert(*repository, Made { from, store: store.clone() });
         Ok(store)
     }

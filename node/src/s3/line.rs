@@ -24,7 +24,7 @@ use reqx::{
 
 use super::{
     answer::unclear,
-    distrust,
+    certificate_errors,
     location::{BucketLocation, invalid},
 };
 use crate::proxy::Proxy;
@@ -107,7 +107,7 @@ impl Line {
 
     /// What it means that a request got no answer.
     pub fn broken(&self, what: &str, error: &(dyn std::error::Error + 'static)) -> StoreError {
-        match distrust::reason(&self.place, error) {
+        match certificate_errors::reason(&self.place, error) {
             Some(reason) => StoreError::Invalid { reason },
             None => unclear(what, error),
         }

@@ -5,12 +5,12 @@
 
 mod address;
 mod answer;
-mod authority;
 mod body;
 pub(crate) mod built_in;
+mod ca;
+mod certificate_errors;
 mod deletion;
 mod directory_store;
-mod distrust;
 mod form;
 mod line;
 mod listing;
@@ -35,7 +35,7 @@ use protocol::{
 
 pub use self::{
     address::{Address, Bucket},
-    authority::certificates,
+    ca::certificates,
     directory_store::directory_storage,
     location::{PLAIN_HTTP_RISK, is_remote_http},
     policy::{bucket_policy, user_policy},

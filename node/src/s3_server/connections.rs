@@ -16,7 +16,7 @@ use repo::CancellationToken;
 use tokio::sync::watch;
 
 /// Connections of strangers.
-const STRANGERS_MAX: usize = STORAGE_CONNECTIONS_MAX / 4;
+const UNAUTHENTICATED_MAX: usize = STORAGE_CONNECTIONS_MAX / 4;
 
 /// All connections that are open.
 pub struct Connections {
@@ -45,7 +45,7 @@ struct State {
 impl Connections {
     /// None is open.
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
-        let (strangers, others) = (Mutex::new(Slots::new(STRANGERS_MAX)), watch::Sender::new(0));
+        let (strangers, others) = (Mutex::new(Slots::new(UNAUTHENTICATED_MAX)), watch::Sender::new(0));
         Arc::new(Self { clock, strangers, others })
     }
 

@@ -23,7 +23,7 @@ use protocol::{
     format::{
         commit::{CommitBody, CommitObject},
         keys::Generation,
-        kit::{Authority, Kit, OwnSecret},
+        kit::{KeyCertificate, Kit, OwnSecret},
     },
     ids::{LeaseId, RepositoryId, Sha256},
     names::{ObjectName, ObjectPrefix},
@@ -237,8 +237,8 @@ async fn who_writes_to_the_storage_gives_a_kit_neither_other_files_nor_other_key
     let next =
         CommitBody { sequence: 2, manifest: members.manifest.clone(), nodes: members.nodes.clone(), ..own.clone() };
     let signed = thiefs_kit.authorize_next(authority, thief.public(), &thiefs_kit);
-    let (later, ring) = (Authority::open(&signed).unwrap(), profile(&fleet, "member").present().author());
-    let ring = Authority::open(&members.authority).unwrap().open_ring(&ring.ring_key, &members.ring.0).unwrap();
+    let (later, ring) = (KeyCertificate::open(&signed).unwrap(), profile(&fleet, "member").present().author());
+    let ring = KeyCertificate::open(&members.authority).unwrap().open_ring(&ring.ring_key, &members.ring.0).unwrap();
     let ring = Blob(later.wrap_ring(&thiefs_kit.ring_key(&later).unwrap(), &ring));
     let forged =
         [next.clone(), CommitBody { authority: signed, ring, ..next }].map(|body| CommitObject::seal(&body, &thief));

@@ -83,7 +83,7 @@ async fn a_member_stays_while_nobody_can_tell_who_it_is_and_goes_when_it_is_one_
     becomes(Some(Rank::Member));
     assert!(is_answered(&peer).await);
 
-    becomes(Some(Rank::Stranger));
+    becomes(Some(Rank::Unauthenticated));
     let refused = peer.call(wire::Status {}, TIMEOUT).await.unwrap_err();
     assert_eq!(refused.code, Code::Denied, "{refused}");
     assert!(refused.message.contains("a newer keyset does not list it"), "{refused}");

@@ -14,14 +14,14 @@ use crate::{
     suite::{self, storages},
 };
 
-type Authority = CertifiedIssuer<'static, KeyPair>;
+type Ca = CertifiedIssuer<'static, KeyPair>;
 type Change<'a> = &'a dyn Fn(&mut CertificateParams);
 
-fn authority() -> Authority {
+fn authority() -> Ca {
     named_authority("test authority")
 }
 
-fn named_authority(name: &str) -> Authority {
+fn named_authority(name: &str) -> Ca {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -43,7 +43,7 @@ fn write(directory: &Path, certificate: &rcgen::Certificate, key: &KeyPair) -> T
 }
 
 /// A storage that shows a certificate of these terms.
-async fn serve(directory: &Path, authority: &Authority, params: CertificateParams) -> Running {
+async fn serve(directory: &Path, authority: &Ca, params: CertificateParams) -> Running {
     let key = KeyPair::generate().unwrap();
     let certificate = params.signed_by(&key, authority).unwrap();
     start_tls(directory, write(directory, &certificate, &key)).await
@@ -57,7 +57,7 @@ async fn start_tls(directory: &Path, files: TlsFiles) -> Running {
     running
 }
 
-fn believing(running: &Running, authority: &Authority) -> Storage {
+fn believing(running: &Running, authority: &Ca) -> Storage {
     Storage { authorities: vec![authority.der().to_vec()], ..running.storage.clone() }
 }
 

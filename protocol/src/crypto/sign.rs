@@ -24,7 +24,7 @@ pub const REDEMPTION: Context = Context("nuthatch v2 redemption");
 /// A commit object, by the client's commit key.
 pub const COMMIT: Context = Context("nuthatch v2 commit");
 /// Which commit key speaks for a client, by its recovery kit (`format::kit`).
-pub const AUTHORITY: Context = Context("nuthatch v2 authority");
+pub const KEY_CERTIFICATE: Context = Context("nuthatch v2 authority");
 /// An index object, by its author.
 pub const INDEX: Context = Context("nuthatch v2 index object");
 

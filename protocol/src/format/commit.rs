@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
     crypto::sign::{self, Signed, Signer},
-    format::{self, Magic, kit::Authority, list},
+    format::{self, Magic, kit::KeyCertificate, list},
     ids::{ChunkId, ClientId, DomainId, LeaseId, LineageId, PublicKey, RepositoryId, SnapshotId},
     limits,
     names::ObjectName,
@@ -72,7 +72,7 @@ pub struct CommitBody {
     pub segments: Vec<ObjectName>,
     /// Bytes of packs and segments written under the lease.
     pub bytes_stored: u64,
-    /// The `Authority` of whose commit key this is, signed by the client's kit.
+    /// The `KeyCertificate` of whose commit key this is, signed by the client's kit.
     pub authority: Signed,
     /// The client's sealed key ring, for the kit.
     pub ring: Blob,
@@ -121,11 +121,11 @@ impl CommitObject {
 impl CommitBody {
     /// Reads a commit of a client that its own authority answers for. Whether the kit which signed that is the
     /// client's, who asks has to know.
-    pub fn with_authority(bytes: &[u8], client: &ClientId) -> Result<(Self, Authority), DecodeError> {
+    pub fn with_authority(bytes: &[u8], client: &ClientId) -> Result<(Self, KeyCertificate), DecodeError> {
         let what = MAGIC.name;
         let signed: Signed = codec::decode(what, format::body(MAGIC, bytes)?)?;
         let body = CommitObject::open(bytes, &[signed.author])?;
-        let authority = Authority::open(&body.authority)?;
+        let authority = KeyCertificate::open(&body.authority)?;
         match (authority.client, body.client, authority.commit) == (*client, *client, signed.author) {
             true => Ok((body, authority)),
             false => Err(DecodeError::Forged { what, reason: "its key certificate does not match its author" }),

@@ -24,7 +24,7 @@ use crate::{
     token::Welcome,
 };
 
-const AUTHORITY: &str = "client key certificate";
+const KEY_CERTIFICATE: &str = "client key certificate";
 const RING: &str = "key ring";
 /// The extension of an authority that has the commit keys of those before it. It must be understood.
 const EARLIER: u32 = 1;
@@ -46,7 +46,7 @@ pub struct KitKeys {
 
 /// Which commit key speaks for a client, as its kit has signed it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Authority {
+pub struct KeyCertificate {
     /// The first root key of its cluster.
     pub root: PublicKey,
     /// Which client.
@@ -83,7 +83,7 @@ pub struct RingKey(pub [u8; 32]);
 /// A key ring as it lies with others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrappedRing {
-    /// The `Authority` under which it was sealed.
+    /// The `KeyCertificate` under which it was sealed.
     pub authority: Signed,
     /// The sealed `Ring`.
     pub ring: Blob,
@@ -139,13 +139,13 @@ impl Ring {
 
 impl WrappedRing {
     /// Seals a ring under an authority, which was `signed` so.
-    pub fn new(signed: Signed, authority: &Authority, key: &RingKey, ring: &Ring) -> Self {
+    pub fn new(signed: Signed, authority: &KeyCertificate, key: &RingKey, ring: &Ring) -> Self {
         Self { authority: signed, ring: Blob(authority.wrap_ring(key, ring)), escrow: Vec::new() }
     }
 
     /// Its authority, and what is in it.
-    pub fn open(&self, key: &RingKey) -> Result<(Authority, Ring), DecodeError> {
-        let authority = Authority::open(&self.authority)?;
+    pub fn open(&self, key: &RingKey) -> Result<(KeyCertificate, Ring), DecodeError> {
+        let authority = KeyCertificate::open(&self.authority)?;
         let ring = authority.open_ring(key, &self.ring.0)?;
         Ok((authority, ring))
     }
@@ -195,21 +195,22 @@ impl Kit {
 
     /// Says that a new client's commit key speaks for it.
     pub fn authorize(&self, root: PublicKey, client: ClientId, commit: PublicKey) -> Signed {
-        let authority = Authority { root, client, number: 1, commit, kit: self.keys(), more: Extensions::default() };
-        self.sign(sign::AUTHORITY, &authority)
+        let authority =
+            KeyCertificate { root, client, number: 1, commit, kit: self.keys(), more: Extensions::default() };
+        self.sign(sign::KEY_CERTIFICATE, &authority)
     }
 
     /// Says that another commit key speaks for a client from now on, and which did before. The `next` kit may be this one.
-    pub fn authorize_next(&self, last: &Authority, commit: PublicKey, next: &Self) -> Signed {
+    pub fn authorize_next(&self, last: &KeyCertificate, commit: PublicKey, next: &Self) -> Signed {
         let mut more = Extensions::default();
         more.set(EARLIER, &last.commit_keys());
         let number = last.number.saturating_add(1);
-        let mut authority = Authority { number, commit, kit: next.keys(), more, ..*last };
+        let mut authority = KeyCertificate { number, commit, kit: next.keys(), more, ..*last };
         if next != self {
             let signature = self.signer().sign(sign::NEXT_KIT, &authority.handover());
             authority.more.set(HANDED_OVER, &signature);
         }
-        next.sign(sign::AUTHORITY, &authority)
+        next.sign(sign::KEY_CERTIFICATE, &authority)
     }
 
     /// What the key rings of a new client are sealed under.
@@ -218,7 +219,7 @@ impl Kit {
     }
 
     /// What the key rings of an authority are sealed under. None if this kit has not signed that.
-    pub fn ring_key(&self, authority: &Authority) -> Option<RingKey> {
+    pub fn ring_key(&self, authority: &KeyCertificate) -> Option<RingKey> {
         let later = || {
             let mut hasher = blake3::Hasher::new_derive_key("nuthatch v2 later key ring");
             RingKey(*hasher.update(&self.0).update(&authority.commit.0).finalize().as_bytes())
@@ -228,24 +229,26 @@ impl Kit {
     }
 }
 
-impl Authority {
+impl KeyCertificate {
     /// Reads one that the kit has signed which it names itself. Whether that is the client's, who asks has to know.
     pub fn open(signed: &Signed) -> Result<Self, DecodeError> {
-        let authority: Self = signed.open(AUTHORITY, sign::AUTHORITY)?;
+        let authority: Self = signed.open(KEY_CERTIFICATE, sign::KEY_CERTIFICATE)?;
         if authority.kit.signing != signed.author {
             return Err(DecodeError::Forged {
-                what: AUTHORITY,
+                what: KEY_CERTIFICATE,
                 reason: "it is not signed by the recovery kit that it names",
             });
         }
-        authority.more.read::<Vec<PublicKey>>(AUTHORITY, EARLIER)?;
-        authority.more.understood(AUTHORITY, &[EARLIER]).map(|()| authority)
+        authority.more.read::<Vec<PublicKey>>(KEY_CERTIFICATE, EARLIER)?;
+        authority.more.understood(KEY_CERTIFICATE, &[EARLIER]).map(|()| authority)
     }
 
     /// Whether a kit has signed it, or has handed over to the one that has.
     pub fn follows(&self, kit: &KitKeys) -> bool {
-        let is_its = |signature| sign::verify(AUTHORITY, sign::NEXT_KIT, &kit.signing, &self.handover(), &signature);
-        self.kit == *kit || self.more.read(AUTHORITY, HANDED_OVER).ok().flatten().is_some_and(|it| is_its(it).is_ok())
+        let is_its =
+            |signature| sign::verify(KEY_CERTIFICATE, sign::NEXT_KIT, &kit.signing, &self.handover(), &signature);
+        self.kit == *kit
+            || self.more.read(KEY_CERTIFICATE, HANDED_OVER).ok().flatten().is_some_and(|it| is_its(it).is_ok())
     }
 
     fn handover(&self) -> Vec<u8> {
@@ -254,7 +257,7 @@ impl Authority {
 
     /// The commit keys that the client has had so far, this one's last.
     pub fn commit_keys(&self) -> Vec<PublicKey> {
-        let mut keys: Vec<PublicKey> = self.more.read(AUTHORITY, EARLIER).ok().flatten().unwrap_or_default();
+        let mut keys: Vec<PublicKey> = self.more.read(KEY_CERTIFICATE, EARLIER).ok().flatten().unwrap_or_default();
         keys.push(self.commit);
         keys
     }

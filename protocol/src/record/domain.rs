@@ -71,7 +71,7 @@ pub enum Trust {
     /// One company: what one member stored, the others reuse at once.
     Trusting,
     /// Strangers: what one member stored is read and hashed before another reuses it.
-    Strangers,
+    Untrusting,
 }
 
 /// FastCDC (Xia et al., 2020) with a gear table derived from the domain's secret.

@@ -19,7 +19,7 @@ pub struct Redemption {
     pub token: TokenId,
     /// The new client's keys.
     pub keys: ClientKeys,
-    /// An `Authority` of number 1, signed by the new client's recovery kit.
+    /// An `KeyCertificate` of number 1, signed by the new client's recovery kit.
     pub authority: Signed,
     /// The new client's name, for people.
     pub name: String,
@@ -76,7 +76,7 @@ pub struct Separation {
     pub mark: Option<MarkId>,
     /// Its new keys.
     pub keys: ClientKeys,
-    /// An `Authority` of number 1, signed by its new recovery kit.
+    /// An `KeyCertificate` of number 1, signed by its new recovery kit.
     pub authority: Signed,
     /// Its new name, for people.
     pub name: String,

@@ -65,14 +65,14 @@ pub struct Release {
 
 /// What opens a token's welcome, together with the token.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReleaseValue {
+pub struct EnrollmentSecret {
     /// The release value: 32 random bytes.
     pub value: [u8; 32],
     /// The terms, in which the sealed welcome stands.
     pub terms: TokenTerms,
 }
 
-impl std::fmt::Debug for ReleaseValue {
+impl std::fmt::Debug for EnrollmentSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "ReleaseValue({:?}, ..)", self.terms.token)
     }

@@ -125,7 +125,7 @@ calls! {
     /// Redeems a token. From a stranger.
     Redeem => Redeemed(Enrollment),
     /// The release value of a token. From a client that redeemed it.
-    Release => EnrollmentSecret(ReleaseValue),
+    Release => EnrollmentSecret(EnrollmentSecret),
     /// The caller has opened its welcome: the use needs no release any more.
     Acknowledge => Acknowledged(()),
     /// The records that a client works by. From a client.

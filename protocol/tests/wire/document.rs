@@ -216,7 +216,7 @@ fn every_constant_stands_in_the_document() {
         ("READING_MS", limits::READING_MS as usize),
         ("ROOTS_MAX", limits::ROOTS_MAX),
         ("GENERATIONS_MAX", limits::GENERATIONS_MAX),
-        ("AUTHORITIES_MAX", limits::AUTHORITIES_MAX as usize),
+        ("KEY_CERTIFICATES_MAX", limits::KEY_CERTIFICATES_MAX as usize),
         ("DEPOSITION_BYTES_MAX", limits::DEPOSITION_BYTES_MAX),
         ("ESCROWS_MAX", limits::ESCROWS_MAX),
         ("AMENDMENTS_MAX", limits::AMENDMENTS_MAX),

@@ -114,7 +114,7 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
         id: DOMAIN,
         name: "office".into(),
         repository: RepositoryId([0x22; 16]),
-        trust: Trust::Strangers,
+        trust: Trust::Untrusting,
         chunker: Chunker { min: 262_144, average: 1_048_576, max: 4_194_304 },
         codec: Codec::Zstd(-1),
         generation: 1,
@@ -575,7 +575,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         (wire::Redeem { redemption: signed_redemption() }.into(), Reply::Redeemed(enrollment())),
         (
             wire::Release { token: token_id }.into(),
-            Reply::EnrollmentSecret(wire::ReleaseValue { value: RELEASE, terms: terms() }),
+            Reply::EnrollmentSecret(wire::EnrollmentSecret { value: RELEASE, terms: terms() }),
         ),
         (wire::Acknowledge { token: token_id }.into(), Reply::Acknowledged(())),
         (wire::Configure {}.into(), Reply::Configured(vec![signed()])),

@@ -34,7 +34,7 @@ pub enum Standing {
     /// Somebody with whom this client shares.
     Guest(ClientId),
     /// Nobody that is known here.
-    Stranger,
+    Unauthenticated,
 }
 
 impl Standing {
@@ -58,7 +58,7 @@ impl Standing {
                 Some(owner) => Self::Guest(owner.client),
                 // A revocation counts even where the log has not told of the client yet.
                 None if records.keys_revoked(&ClientId::of_key(key), 1) => Self::Revoked,
-                None => Self::Stranger,
+                None => Self::Unauthenticated,
             };
         };
         if holder.keys.tls != *key {
@@ -115,7 +115,7 @@ impl Standing {
             Self::Revoked => "a revoked client's",
             Self::Replaced => "a client's former key",
             Self::Guest(_) => "a share's",
-            Self::Stranger => {
+            Self::Unauthenticated => {
                 "not known to this cluster. A client must be enrolled first; if it got new keys just before a rebuild, \
                  run `nuthatch recover` again. An admin's key must be added as `nuthatch admin create` printed it"
             }
@@ -134,7 +134,7 @@ fn newest_keyset<'a>(records: &'a RecordSet, ledger: &'a Ledger) -> Option<&'a K
 /// Whether someone of this standing may ask for this. What it may be given is
 /// looked at where the request is carried out.
 pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
-    use Standing::{Admin, Client, Guest, Orchestrator, Person, Stranger};
+    use Standing::{Admin, Client, Guest, Orchestrator, Person, Unauthenticated};
     if let Some(why) = standing.refusal() {
         return Err(Failure::denied(why));
     }
@@ -145,9 +145,9 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         // `Adopt` is proved by what is in it, not by who calls.
         Request::Hello(_) | Request::Adopt(_) | Request::Speak(_) | Request::Refer(_) => (true, "anyone"),
         // A client that lost the answer asks again.
-        Request::Redeem(_) => (matches!(standing, Stranger | Client(_)), "enrolling clients"),
+        Request::Redeem(_) => (matches!(standing, Unauthenticated | Client(_)), "enrolling clients"),
         Request::FindClient(_) | Request::Succeed(_) => {
-            (matches!(standing, Stranger | Client(_)), "holders of a recovery kit")
+            (matches!(standing, Unauthenticated | Client(_)), "holders of a recovery kit")
         }
         Request::Configure(_)
         | Request::MintGets(_)

@@ -88,7 +88,7 @@ pub fn next(reuse: &Reuse, trust: Trust, aside: &Aside, now: Duration) -> Option
 fn together(pieces: Vec<Piece>, trust: Trust) -> Option<Chore> {
     let scope_of = |client: ClientId| match trust {
         Trust::Trusting => None,
-        Trust::Strangers => Some(client),
+        Trust::Untrusting => Some(client),
     };
     let (mut first, mut own, mut lost) = (None, Vec::new(), Vec::new());
     for piece in pieces {

@@ -7,7 +7,7 @@
 //! away has to leave in the ledger the signed word that allows it, and that has to be checked here.
 
 use protocol::{
-    format::kit::Authority,
+    format::kit::KeyCertificate,
     ids::{Hash, PublicKey},
     replicated::{Enrollment, SnapshotRecord, Tenure, cluster_version},
 };
@@ -79,9 +79,9 @@ impl Client {
         let Enrollment { client, authority: mut number, mut keys, mut kit, .. } = was.enrollment;
         let mut signed: Vec<PublicKey> = was.commit_keys().collect();
         for tenure in self.tenures.iter().filter(|tenure| tenure.number > was.enrollment.authority) {
-            let authority = tenure.ring.as_ref().and_then(|ring| Authority::open(&ring.authority).ok());
+            let authority = tenure.ring.as_ref().and_then(|ring| KeyCertificate::open(&ring.authority).ok());
             let is_next =
-                |it: &Authority| (it.client, it.number, it.commit) == (client, number + 1, tenure.keys.commit);
+                |it: &KeyCertificate| (it.client, it.number, it.commit) == (client, number + 1, tenure.keys.commit);
             let Some(authority) = authority.filter(|it| is_next(it) && it.follows(&kit)) else { return false };
             (number, keys, kit) = (authority.number, tenure.keys, authority.kit);
             signed.push(keys.commit);

@@ -12,7 +12,7 @@ use protocol::{
         sign::{self, Signed},
     },
     failure::Failure,
-    format::kit::{Authority, WrappedRing},
+    format::kit::{KeyCertificate, WrappedRing},
     ids::{ClientId, ClusterId, PublicKey},
     limits,
     replicated::{Custody, Deposition, Enrollment, KitProof, Succession, Tenure, audit::Act, cluster_version},
@@ -24,12 +24,12 @@ use super::{Client, Ledger, refused};
 const BOX_BYTES_MAX: usize = 2048;
 
 /// Reads a succession, and the authority in it. Whether its author is the client's kit is not asked here.
-fn read_succession(signed: &Signed) -> Result<(Succession, Authority), Failure> {
+fn read_succession(signed: &Signed) -> Result<(Succession, KeyCertificate), Failure> {
     const WHAT: &str = "succession";
     check_len(WHAT, signed)?;
     let succession: Succession = signed.open(WHAT, sign::SUCCESSION).map_err(refused)?;
     succession.more.understood(WHAT, &[]).map_err(refused)?;
-    let authority = Authority::open(&succession.ring.authority).map_err(refused)?;
+    let authority = KeyCertificate::open(&succession.ring.authority).map_err(refused)?;
     let named = (ClusterId::of_root(&authority.root), authority.client, authority.commit);
     match named == (succession.cluster, succession.client, succession.keys.commit) {
         true => Ok((succession, authority)),
@@ -91,7 +91,7 @@ impl Ledger {
         deposition.more.understood(WHAT, &[]).map_err(refused)?;
         let Deposition { client, ring, custody, .. } = &deposition;
         let (enrollment, authority) =
-            (self.signer(client, signed)?, Authority::open(&ring.authority).map_err(refused)?);
+            (self.signer(client, signed)?, KeyCertificate::open(&ring.authority).map_err(refused)?);
         let named = (ClusterId::of_root(&authority.root), authority.client, authority.number, authority.commit);
         if named != (self.cluster, *client, enrollment.authority, signed.author) || authority.kit != enrollment.kit {
             return Err(Failure::denied("the key ring is not certified by this client's recovery kit"));
@@ -116,7 +116,7 @@ impl Ledger {
     }
 
     /// Reads a succession, and refuses one that cannot be decided. Its client as that is now, too.
-    pub fn judge_succession(&self, signed: &Signed) -> Result<(Succession, Authority, &Enrollment), Failure> {
+    pub fn judge_succession(&self, signed: &Signed) -> Result<(Succession, KeyCertificate, &Enrollment), Failure> {
         let (succession, authority) = read_succession(signed)?;
         let enrollment = self.enrollment(&succession.client).filter(|_| succession.cluster == self.cluster);
         let enrollment =
@@ -137,7 +137,7 @@ impl Ledger {
                 "another machine has replaced this client in the meantime: run the command again",
             ));
         }
-        if authority.number > limits::AUTHORITIES_MAX {
+        if authority.number > limits::KEY_CERTIFICATES_MAX {
             return Err(Failure::denied(format!(
                 "this client has had {} sets of keys, which is the limit: enroll with a token, and restore with \
                  --from-storage",

@@ -9,7 +9,7 @@ use protocol::{
     codec,
     crypto::sign::{self, Signed},
     failure::Failure,
-    format::kit::{Authority, KitKeys},
+    format::kit::{KeyCertificate, KitKeys},
     ids::{ClientId, ClusterId, Hash, PublicKey, TokenId},
     limits,
     record::{Payload, Record, SignedRecord, TokenTerms, Version},
@@ -149,7 +149,7 @@ impl Ledger {
         client: &ClientId,
         keys: &ClientKeys,
     ) -> Result<KitKeys, Failure> {
-        let authority = Authority::open(signed).map_err(refused)?;
+        let authority = KeyCertificate::open(signed).map_err(refused)?;
         let named = (ClusterId::of_root(&authority.root), authority.client, authority.number, authority.commit);
         match named == (self.cluster, *client, 1, keys.commit) {
             true => Ok(authority.kit),

@@ -18,7 +18,7 @@ use protocol::{
     failure::Code,
     format::{
         commit::CommitFacts,
-        kit::{Authority, Kit},
+        kit::{KeyCertificate, Kit},
     },
     ids::{AttemptId, LeaseId, SnapshotId},
     record::Payload,
@@ -123,7 +123,7 @@ fn a_recovery_kit_answers_for_the_keys_that_come_with_it() {
         apply(&mut ledger, 1, redeem(terms.clone(), signed)).map_err(|failure| failure.code)
     };
     let commit = keys(1).commit;
-    let first = Authority::open(&kit.authorize(key(ROOT), client(1), keys(2).commit)).unwrap();
+    let first = KeyCertificate::open(&kit.authorize(key(ROOT), client(1), keys(2).commit)).unwrap();
     for forged in [
         kit.authorize(key(ADMINS[0]), client(1), commit),
         kit.authorize(key(ROOT), client(2), commit),

@@ -11,7 +11,7 @@ use env::Env;
 use protocol::{
     crypto::sign,
     failure::{Code, Failure},
-    format::kit::{Authority, Ring},
+    format::kit::{KeyCertificate, Ring},
     replicated::{Enrollment, KitProof},
     wire,
     words::KitWords,
@@ -35,7 +35,7 @@ pub struct Recovery {
     /// What the orchestrators know of it.
     pub found: wire::Predecessor,
     trust: Trust,
-    authority: Authority,
+    authority: KeyCertificate,
     /// All secrets that it has had.
     ring: Ring,
 }
@@ -96,7 +96,7 @@ impl Recovery {
     /// Checks what an orchestrator has answered.
     fn of(words: &KitWords, found: wire::Predecessor, address: &str, known: Option<&Trust>) -> Result<Self, Failure> {
         let kit = words.kit();
-        let key = kit.ring_key(&Authority::open(&found.ring.authority)?);
+        let key = kit.ring_key(&KeyCertificate::open(&found.ring.authority)?);
         let (authority, mut ring) =
             found.ring.open(&key.ok_or_else(|| Failure::corrupt("it sent the key ring of another recovery kit"))?)?;
         let mut trust = known.cloned().unwrap_or_else(|| Trust::new(authority.root, 0, Vec::new()));

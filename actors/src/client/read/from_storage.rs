@@ -20,7 +20,7 @@ use control::commits::chain::Chain;
 use env::Env;
 use protocol::{
     failure::{Code, Failure},
-    format::{commit::CommitObject, kit::Authority},
+    format::{commit::CommitObject, kit::KeyCertificate},
     ids::{ClientId, RepositoryId},
     limits,
     names::{MARKER, ObjectKey, ObjectName, ObjectPrefix},
@@ -134,7 +134,7 @@ impl StorageReader {
                 }
                 Err(error) => return Err(error),
             };
-            let authority = Authority::open(&author.authority).map_err(Failure::from)?;
+            let authority = KeyCertificate::open(&author.authority).map_err(Failure::from)?;
             let open = |commit: &[u8]| CommitObject::open(commit, &authority.commit_keys());
             let last = from_newest(&this.objects, client, &commits, open).await?;
             // These keys may be an old copy, and the domain have got secrets since.

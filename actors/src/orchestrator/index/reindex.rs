@@ -107,7 +107,7 @@ async fn locations(
 ) -> Result<Result<Vec<Location>, Suspect>, Failure> {
     match trust {
         Trust::Trusting => repair::locations(publisher, publisher.pack(name), len).await,
-        Trust::Strangers => Ok(promote::locations(publisher, name).await?.map_err(|(doubt, _)| doubt)),
+        Trust::Untrusting => Ok(promote::locations(publisher, name).await?.map_err(|(doubt, _)| doubt)),
     }
 }
 

@@ -120,7 +120,7 @@ impl DomainStore {
 
     /// Whether the members trust each other. Without the domain's record, they do not.
     pub fn trust(&self) -> Trust {
-        self.context.records.set().read().domain(&self.domain).map_or(Trust::Strangers, |domain| domain.trust)
+        self.context.records.set().read().domain(&self.domain).map_or(Trust::Untrusting, |domain| domain.trust)
     }
 
     /// The names and lengths of the domain's objects in the directory `pack` or `index`.

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use protocol::{ids::NodeId, replicated::Command};
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
-use super::{release_values, roster};
+use super::{enrollment_secrets, roster};
 use crate::{net::Service, orchestrator::context::Context, tasks::Tasks};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -102,7 +102,7 @@ impl Actor for Upkeep {
         if state.context.log.leads() {
             state.lead().await;
         }
-        release_values::sweep(&state.context).await.map_err(|failure| failure.message)?;
+        enrollment_secrets::sweep(&state.context).await.map_err(|failure| failure.message)?;
         state.share(&myself).await;
         if state.rounds.is_multiple_of(ROUNDS_PER_REVIEW) {
             state.context.connections.review(&*state.service);
@@ -139,7 +139,7 @@ impl State {
             if self.handed.insert(node) {
                 let (context, myself) = (self.context.clone(), myself.clone());
                 self.tasks.spawn(async move {
-                    if release_values::hand_over(&context, node).await.is_err() {
+                    if enrollment_secrets::hand_over(&context, node).await.is_err() {
                         let _ = myself.cast(Message::NotHanded(node));
                     }
                 });

@@ -26,7 +26,7 @@ use crate::{
     consensus::unexpected,
     orchestrator::{
         context::Context,
-        marked::Marker,
+        marker_check::Marker,
         requests::{Caller, client_status, not_here_yet},
     },
 };
@@ -271,7 +271,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
     let open = context.connections.open();
     let clients: Vec<u64> = open
         .iter()
-        .filter(|(key, _)| matches!(context.standing(key), Standing::Client(_) | Standing::Stranger))
+        .filter(|(key, _)| matches!(context.standing(key), Standing::Client(_) | Standing::Unauthenticated))
         .map(|(_, bytes)| *bytes)
         .collect();
     let mut own: Vec<_> = context.forgery().into_iter().collect();

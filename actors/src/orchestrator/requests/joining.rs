@@ -64,15 +64,15 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
     }
 }
 
-pub fn release(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result<wire::ReleaseValue, Failure> {
+pub fn release(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result<wire::EnrollmentSecret, Failure> {
     let client = caller.client()?;
     if !context.log.ledger().read().has_redeemed(&client, &token) {
         return Err(Failure::denied("this client did not redeem that token"));
     }
     let terms = context.records.set().read().token(&token).cloned();
     let terms = terms.ok_or_else(|| Failure::retry("the token's record has not reached this orchestrator yet"))?;
-    match context.release_values.get(&token)? {
-        Some(value) => Ok(wire::ReleaseValue { value, terms }),
+    match context.enrollment_secrets.get(&token)? {
+        Some(value) => Ok(wire::EnrollmentSecret { value, terms }),
         None if context.log.time().is_some_and(|now| terms.expires < now) => Err(Failure::denied(
             "the token expired before this machine finished enrolling: ask the operator for a new token and enroll \
              with that",
@@ -99,10 +99,10 @@ pub async fn put_release(context: &Context, caller: &Caller<'_>, call: wire::Put
         return if tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), &call.token) {
             Ok(())
         } else {
-            context.release_values.put(call).await
+            context.enrollment_secrets.put(call).await
         };
     }
-    context.release_values.put(call.clone()).await?;
+    context.enrollment_secrets.put(call.clone()).await?;
     let (roster, kept) = (context.peers.others().len() + 1, context.peers.tell_all(call).await.len() + 1);
     if kept > roster / 2 {
         return Ok(());

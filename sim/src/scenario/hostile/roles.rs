@@ -31,7 +31,7 @@ const ATTACKS_MAX: usize = 3;
 const HEARSAY: Duration = Duration::from_secs(25);
 /// How many strangers come: a few; on some seeds, more than one orchestrator lets in.
 const STRANGERS_FEW: usize = 24;
-const STRANGERS_MANY: usize = limits::STRANGERS_MAX + 20;
+const STRANGERS_MANY: usize = limits::UNAUTHENTICATED_MAX + 20;
 
 /// An orchestrator, until it is taken over.
 pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
@@ -142,9 +142,9 @@ pub async fn flood(me: Player<Script>) -> anyhow::Result<()> {
     // and a stranger that waits says something only now and then.
     me.env.clock.sleep(HEARSAY).await;
     let welcome = crowd.iter().filter(|(_, peer)| peer.is_open()).count();
-    ensure!(welcome <= limits::STRANGERS_MAX, "{welcome} strangers are let in");
+    ensure!(welcome <= limits::UNAUTHENTICATED_MAX, "{welcome} strangers are let in");
     ensure!(
-        welcome >= strangers.min(limits::STRANGERS_MAX) - 5,
+        welcome >= strangers.min(limits::UNAUTHENTICATED_MAX) - 5,
         "strangers are turned away though there is room: {welcome}"
     );
     if welcome < strangers {

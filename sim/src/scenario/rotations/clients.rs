@@ -16,7 +16,7 @@ use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::{self, Signed, Signer},
     failure::Code,
-    format::kit::{Authority, Kit, Ring, WrappedRing},
+    format::kit::{KeyCertificate, Kit, Ring, WrappedRing},
     replicated::{Custody, Deposition, Ownership},
     wire,
 };
@@ -137,8 +137,13 @@ async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let domain = me.script().domain.0.clone().context("there is a domain")?;
     let (generations, index) = (secrets.generations.clone(), secrets.index.clone());
     let ring = Ring { domain, generations, index, own: author.own.clone(), more: Default::default() };
-    let keys =
-        MachineKeys::next(&*me.env.rng, &Kit(me.env.rng.array()), &Authority::open(&author.authority)?, ring, false)?;
+    let keys = MachineKeys::next(
+        &*me.env.rng,
+        &Kit(me.env.rng.array()),
+        &KeyCertificate::open(&author.authority)?,
+        ring,
+        false,
+    )?;
     let succession = keys.succession().context("they follow others")?;
     let endpoint = Endpoint::bind(&me.env, &keys.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let ask = || async {

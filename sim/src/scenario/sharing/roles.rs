@@ -32,7 +32,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let token = founded.token(&me, "all", 3).await?;
     {
         let mut script = me.script();
-        script.has_liar = founded.domain.trust == Trust::Strangers;
+        script.has_liar = founded.domain.trust == Trust::Untrusting;
         script.token = Some(token);
     }
     founded.operator.close().await;

@@ -164,7 +164,7 @@ impl Founded {
         what: (&str, u32, u64),
     ) -> anyhow::Result<String> {
         me.info.copies.keep_root(self.root_seed);
-        if domain.trust == Trust::Strangers && me.info.copies.token().is_none() {
+        if domain.trust == Trust::Untrusting && me.info.copies.token().is_none() {
             let spare = self.sign_token(me, domain, secrets, ("spare", 1, TOKEN_SECS)).await?;
             me.info.copies.keep_token(spare);
         }
@@ -223,7 +223,7 @@ pub async fn found_with(env: &Env, wanted_trust: Option<Trust>) -> anyhow::Resul
     };
     let [cipher, trust] = env.rng.array();
     let cipher = if cipher < HALF { Cipher::ChaCha20Poly1305 } else { Cipher::Aes256Gcm };
-    let trust = wanted_trust.unwrap_or(if trust < STRANGERS { Trust::Strangers } else { Trust::Trusting });
+    let trust = wanted_trust.unwrap_or(if trust < STRANGERS { Trust::Untrusting } else { Trust::Trusting });
     let secrets = operator.make_secrets(cipher);
     let domain = operator.add_domain("home", &storage, trust, &secrets).await.context("domain create")?;
     Ok(Founded { operator, domain, secrets, root_seed, admin_seed })

@@ -32,12 +32,12 @@ fn records_and_log_say_who_a_key_is() {
     assert_eq!(of(&key(ORCHESTRATORS[1])), Standing::Orchestrator(NodeId::of_key(&key(ORCHESTRATORS[1]))));
     assert_eq!(of(&key(ADMINS[0])), Standing::Admin(key(ADMINS[0])));
     assert_eq!(of(&keys(0).tls), Standing::Client(client(0)));
-    assert_eq!(of(&keys(1).tls), Standing::Stranger);
-    assert_eq!(of(&key(ROOT)), Standing::Stranger, "the root signs keysets and never connects");
-    assert_eq!(of(&keys(0).commit), Standing::Stranger);
+    assert_eq!(of(&keys(1).tls), Standing::Unauthenticated);
+    assert_eq!(of(&key(ROOT)), Standing::Unauthenticated, "the root signs keysets and never connects");
+    assert_eq!(of(&keys(0).commit), Standing::Unauthenticated);
     let nothing = RecordSet::new(testing::cluster(), key(ROOT));
     let empty = Ledger::new(testing::cluster(), key(ROOT), 0);
-    assert_eq!(standing(&nothing, &empty, &key(ADMINS[0])), Standing::Stranger);
+    assert_eq!(standing(&nothing, &empty, &key(ADMINS[0])), Standing::Unauthenticated);
 }
 
 #[test]
@@ -57,9 +57,9 @@ fn the_newest_keyset_counts_whichever_way_it_came() {
     by_gossip.0.insert(fewer.clone());
     testing::apply(&mut by_log.1, 1, Command::AdmitKeyset { keyset: fewer.signed().clone() }).unwrap();
     for key in gone {
-        assert_ne!(standing(&records(), &enrolled(0), &key), Standing::Stranger);
-        assert_eq!(standing(&by_gossip.0, &by_gossip.1, &key), Standing::Stranger);
-        assert_eq!(standing(&by_log.0, &by_log.1, &key), Standing::Stranger);
+        assert_ne!(standing(&records(), &enrolled(0), &key), Standing::Unauthenticated);
+        assert_eq!(standing(&by_gossip.0, &by_gossip.1, &key), Standing::Unauthenticated);
+        assert_eq!(standing(&by_log.0, &by_log.1, &key), Standing::Unauthenticated);
     }
 }
 
@@ -160,7 +160,7 @@ fn everyone_may_what_the_table_says_and_nothing_else() {
         ('O', Standing::Orchestrator(NodeId::of_key(&key(ORCHESTRATORS[0])))),
         ('C', Standing::Client(client(0))),
         ('A', Standing::Admin(key(ADMINS[0]))),
-        ('S', Standing::Stranger),
+        ('S', Standing::Unauthenticated),
         ('G', Standing::Guest(client(0))),
         ('V', Standing::Person(Role::Viewer)),
         ('U', Standing::Person(Role::Operator)),

@@ -78,14 +78,14 @@ fn what_trusting_members_wrote_becomes_one_run_and_what_strangers_wrote_does_not
         written.into_iter().collect()
     );
     let Some(Chore::Publish { scope: Some(one), own }) =
-        next(reuse(&ledger), Trust::Strangers, &Aside::default(), Duration::ZERO)
+        next(reuse(&ledger), Trust::Untrusting, &Aside::default(), Duration::ZERO)
     else {
         panic!()
     };
     assert!(own.iter().all(|(holder, _)| *holder == one));
     let mut aside = Aside::default();
     own.iter().for_each(|(holder, name)| aside.never(Piece::Own(*holder, *name)));
-    let left = next(reuse(&ledger), Trust::Strangers, &aside, Duration::ZERO);
+    let left = next(reuse(&ledger), Trust::Untrusting, &aside, Duration::ZERO);
     assert!(matches!(left, Some(Chore::Publish { scope: Some(other), .. }) if other != one), "what is set aside waits");
 }
 
@@ -125,7 +125,7 @@ fn what_was_lost_before_it_was_published_is_made_up_for_first() {
     assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::SuspectMarked(1)));
     let (scope, lost) = (Some(client(0)), vec![(client(0), segments[0].lease)]);
     assert_eq!(
-        next(reuse(&ledger), Trust::Strangers, &Aside::default(), Duration::ZERO),
+        next(reuse(&ledger), Trust::Untrusting, &Aside::default(), Duration::ZERO),
         Some(Chore::Mend { scope, lost })
     );
 }
@@ -180,7 +180,7 @@ proptest! {
     ) {
         let mut ledger = enrolled(2);
         let claim = claim(&mut ledger);
-        let trust = if trusting { Trust::Trusting } else { Trust::Strangers };
+        let trust = if trusting { Trust::Trusting } else { Trust::Untrusting };
         let mut salt = 0;
         for number in 0..commits {
             commit(&mut ledger, (number % 2) as u8);

@@ -55,7 +55,7 @@ pub(super) fn deposit(by: u8, content: u8, escrow: Option<u8>) -> Command {
 
 /// The first kit's word that client 0 has these keys after authority `last`, and that kit.
 pub(super) fn succeed(by: &Kit, last: u64, keys: ClientKeys, kit: &Kit) -> Command {
-    let last = Authority { number: last, ..Authority::open(&authority(&crate::testing::keys(0))).unwrap() };
+    let last = KeyCertificate { number: last, ..KeyCertificate::open(&authority(&crate::testing::keys(0))).unwrap() };
     let ring = ring(by.authorize_next(&last, keys.commit, kit), 9);
     let succession = Succession { cluster: cluster(), client: client(0), keys, ring, more: Default::default() };
     Command::ReplaceKeys { succession: by.sign(sign::SUCCESSION, &succession) }
@@ -111,7 +111,7 @@ fn a_kit_gives_its_client_new_keys_and_ends_the_old_ones() {
     let of = |key: &PublicKey| standing(&ledger, &[], key);
     assert_eq!(
         [keys(0).tls, keys(7).tls, key(90)].map(|key| of(&key)),
-        [Standing::Replaced, Standing::Client(client(0)), Standing::Stranger]
+        [Standing::Replaced, Standing::Client(client(0)), Standing::Unauthenticated]
     );
     assert!([0, 7].iter().all(|machine| ledger.commit_keys(&client(0)).contains(&keys(*machine).commit)));
     // What the old machine had on its way.
@@ -161,7 +161,7 @@ fn keys_that_were_revoked_are_followed_by_others_and_a_client_is_not() {
     let keys_only = [record(ADMINS[0], 1, Payload::ClientRevocation(Revocation::new(client(0), "stolen").through(1)))];
     decide(&mut ledger, offer(0, 1, key(90), Some(9))).unwrap();
     assert_eq!(standing(&ledger, &keys_only, &keys(0).tls), Standing::Revoked);
-    assert_eq!(standing(&ledger, &keys_only, &key(90)), Standing::Stranger, "the thief has shared with himself");
+    assert_eq!(standing(&ledger, &keys_only, &key(90)), Standing::Unauthenticated, "the thief has shared with himself");
     decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
     assert_eq!(standing(&ledger, &keys_only, &keys(7).tls), Standing::Client(client(0)));
     assert_eq!(standing(&ledger, &[revocation(ADMINS[0], 0)], &keys(7).tls), Standing::Revoked);
@@ -176,7 +176,7 @@ fn a_share_that_was_ended_stays_ended() {
     assert_eq!(standing(&ledger, &[], &key(90)), Standing::Guest(client(0)));
     decide(&mut ledger, offer(0, 2, key(90), None)).unwrap();
     assert_eq!(code(decide(&mut ledger, offer(0, 1, key(90), Some(9)))), Code::Superseded);
-    assert_eq!(standing(&ledger, &[], &key(90)), Standing::Stranger);
+    assert_eq!(standing(&ledger, &[], &key(90)), Standing::Unauthenticated);
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn a_root_key_that_was_followed_signs_nothing_more() {
     thiefs.follow_root(cluster(), &signer(ROOT), key(3)).unwrap();
     for thiefs in [plain, record(3, 9, Payload::Keyset(thiefs))] {
         assert_eq!(code(admit(&mut ledger, &thiefs)), Code::Denied);
-        assert_eq!(standing(&ledger, &[followed.clone(), thiefs], &key(99)), Standing::Stranger);
+        assert_eq!(standing(&ledger, &[followed.clone(), thiefs], &key(99)), Standing::Unauthenticated);
     }
 }
 

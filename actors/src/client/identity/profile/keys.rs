@@ -7,7 +7,7 @@ use protocol::{
         sign::{self, Signed, Signer},
     },
     failure::Failure,
-    format::kit::{Authority, Kit, OwnSecret, Ring, RingKey, WrappedRing},
+    format::kit::{KeyCertificate, Kit, OwnSecret, Ring, RingKey, WrappedRing},
     ids::{ClientId, ClusterId, PublicKey},
     replicated::{ClientKeys, Succession},
     words::KitWords,
@@ -72,11 +72,17 @@ impl MachineKeys {
 
     /// Those that follow the `last` ones of a client, by the word of its `kit`, and open all that this ring does.
     /// With a `new_kit` that one opens nothing of what is made from then on.
-    pub fn next(rng: &dyn Rng, kit: &Kit, last: &Authority, mut ring: Ring, new_kit: bool) -> Result<Self, Failure> {
+    pub fn next(
+        rng: &dyn Rng,
+        kit: &Kit,
+        last: &KeyCertificate,
+        mut ring: Ring,
+        new_kit: bool,
+    ) -> Result<Self, Failure> {
         let (seeds, new_kit) = (Seeds::new(rng), new_kit.then(|| Kit::new(rng.array())));
         let (keys, next_kit) = (seeds.public(), new_kit.as_ref().unwrap_or(kit));
         let signed = kit.authorize_next(last, keys.commit, next_kit);
-        let authority = Authority::open(&signed)?;
+        let authority = KeyCertificate::open(&signed)?;
         let ring_key = next_kit
             .ring_key(&authority)
             .ok_or_else(|| Failure::internal("the recovery kit does not match the key certificate that it signed"))?;

@@ -51,7 +51,7 @@ impl From<Previous> for Profile {
 
 #[cfg(test)]
 mod tests {
-    use protocol::{codec, crypto::sign::Signer, format::kit::Authority, ids::ClientId};
+    use protocol::{codec, crypto::sign::Signer, format::kit::KeyCertificate, ids::ClientId};
 
     use super::*;
 
@@ -64,7 +64,7 @@ mod tests {
         let profile = Profile::from(codec::decode::<Previous>("client", &bytes).unwrap());
         let (author, client) = (profile.present().author(), ClientId::of_key(&Signer::from_seed(&seeds[0]).public()));
         assert_eq!((profile.client(), profile.trust()), (client, Trust::new(root, 3, vec!["one:7300".into()])));
-        assert_eq!(Authority::open(&author.authority).unwrap().commit, Signer::from_seed(&seeds[1]).public());
+        assert_eq!(KeyCertificate::open(&author.authority).unwrap().commit, Signer::from_seed(&seeds[1]).public());
         assert!(author.own[0].secret == secret && author.ring_key == kit.first_ring_key());
         assert!(profile.present().kit().is_some_and(|words| words.kit() == kit));
     }

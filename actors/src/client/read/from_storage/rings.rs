@@ -10,7 +10,7 @@ use protocol::{
     format::{
         commit::CommitBody,
         escrow::OpenRing,
-        kit::{Authority, Ring, RingKey},
+        kit::{KeyCertificate, Ring, RingKey},
     },
     ids::{ClientId, PublicKey},
     names::{ObjectName, ObjectPrefix},
@@ -42,7 +42,7 @@ struct Gathered {
 }
 
 impl Gathered {
-    fn add(&mut self, commit: Option<ObjectName>, opened: Option<(Authority, Ring)>) {
+    fn add(&mut self, commit: Option<ObjectName>, opened: Option<(KeyCertificate, Ring)>) {
         let Some((authority, ring)) = opened else { return self.others.extend(commit) };
         self.commit_keys.extend(authority.commit_keys());
         match self.rings.last_mut().filter(|(last, _)| *last == ring) {
@@ -76,13 +76,13 @@ impl RingOpener {
     }
 
     /// The rings that come with it.
-    fn opened(&self) -> impl Iterator<Item = (Authority, Ring)> {
+    fn opened(&self) -> impl Iterator<Item = (KeyCertificate, Ring)> {
         let rings = if let Self::Escrow(rings) = self { &rings[..] } else { &[] };
         rings.iter().filter_map(|open| open.ring.open(&open.key).ok())
     }
 
     /// What opens the ring of a commit, if this answers for its author.
-    fn key(&self, commit: &CommitBody, authority: &Authority) -> Option<RingKey> {
+    fn key(&self, commit: &CommitBody, authority: &KeyCertificate) -> Option<RingKey> {
         match self {
             Self::Kit(words) => words.kit().ring_key(authority),
             Self::Escrow(rings) => {
@@ -121,7 +121,7 @@ impl RingOpener {
         gathered.keys(client).ok_or_else(|| failed.unwrap_or_else(none))
     }
 
-    fn open(&self, commit: &[u8], client: &ClientId) -> Option<(Authority, Ring)> {
+    fn open(&self, commit: &[u8], client: &ClientId) -> Option<(KeyCertificate, Ring)> {
         let (commit, authority) = CommitBody::with_authority(commit, client).ok()?;
         let ring = authority.open_ring(&self.key(&commit, &authority)?, &commit.ring.0).ok()?;
         Some((authority, ring))

@@ -79,7 +79,7 @@ fn access(report: &Report<'_>, domain: &Domain) -> Vec<String> {
     let (name, members) = (text::safe(report.name), human::counted(report.members.len() as u64, "member"));
     let trust = match domain.trust {
         Trust::Trusting => "They trust each other's claims about what is stored.",
-        Trust::Strangers => {
+        Trust::Untrusting => {
             "They do not trust each other's claims about what is stored, and do not share files below 64 KiB."
         }
     };

@@ -99,7 +99,7 @@ struct Created<'a> {
 }
 
 async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
-    let trust = if args.strangers { Trust::Strangers } else { Trust::Trusting };
+    let trust = if args.strangers { Trust::Untrusting } else { Trust::Trusting };
     let cipher = match args.cipher {
         CipherArg::Aes256Gcm => Cipher::Aes256Gcm,
         CipherArg::ChaCha20Poly1305 => Cipher::ChaCha20Poly1305,
@@ -235,7 +235,7 @@ async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
 fn trust_name(trust: Trust) -> &'static str {
     match trust {
         Trust::Trusting => "trusting",
-        Trust::Strangers => "strangers",
+        Trust::Untrusting => "strangers",
     }
 }
 

@@ -9,7 +9,7 @@ use protocol::{
     crypto::encryption::DecryptionKey,
     format::{
         escrow::{ANSWER, EscrowKey, KeyPart, OpenRing, PART, REQUEST},
-        kit::{Authority, WrappedRing},
+        kit::{KeyCertificate, WrappedRing},
     },
     ids::ClientId,
 };
@@ -130,7 +130,7 @@ fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
         let (word, name) = line.split_once(' ').unwrap_or((line, ""));
         let ring: WrappedRing = REQUEST.read(word).map_err(|error| CliError::invalid(error.to_string()))?;
         // What a client has left may be anything.
-        let Ok(Authority { client, .. }) = Authority::open(&ring.authority) else { continue };
+        let Ok(KeyCertificate { client, .. }) = KeyCertificate::open(&ring.authority) else { continue };
         match all.last_mut().filter(|last| last.client == client) {
             Some(last) => last.rings.push(ring),
             None => all.push(Requested { client, name: name.trim().into(), rings: vec![ring] }),

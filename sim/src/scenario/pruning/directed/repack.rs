@@ -44,7 +44,7 @@ const EPISODES: &[(&str, Episode)] = &[
 const EPISODES_PER_RUN: usize = 3;
 
 fn play(world: &mut World) -> anyhow::Result<()> {
-    let trust = world.stream("repack").chance(500_000).then_some(Trust::Strangers);
+    let trust = world.stream("repack").chance(500_000).then_some(Trust::Untrusting);
     let mut director = Director::found(world, &SCENARIO, trust)?;
     let member = director.join()?;
     director.join()?;

@@ -8,13 +8,13 @@ use crate::{net::PASS_ON_TIMEOUT, orchestrator::context::Context};
 /// Erases release values that nobody needs any more.
 pub async fn sweep(context: &Context) -> Result<(), Failure> {
     let is_over = |token: &_| tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), token);
-    context.release_values.sweep(context.log.time(), is_over).await
+    context.enrollment_secrets.sweep(context.log.time(), is_over).await
 }
 
 /// Gives another orchestrator the release values that are kept here: it may have
 /// joined, or been away, after they were made.
 pub async fn hand_over(context: &Context, to: NodeId) -> Result<(), Failure> {
-    for release in context.release_values.all()? {
+    for release in context.enrollment_secrets.all()? {
         let is_over = tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), &release.token);
         if !is_over {
             context.peers.call(to, release, PASS_ON_TIMEOUT).await?;

@@ -69,7 +69,7 @@ impl Marker {
 }
 
 /// A store that is used only while it holds the expected repository.
-pub struct Believable {
+pub struct VerifiedStore {
     store: Arc<dyn ObjectStore>,
     clock: Arc<dyn Clock>,
     repository: RepositoryId,
@@ -80,7 +80,7 @@ pub struct Believable {
     ticket_check: tokio::sync::Mutex<Option<Duration>>,
 }
 
-impl Believable {
+impl VerifiedStore {
     /// Guards the store that was opened for `storage`.
     pub fn new(store: Arc<dyn ObjectStore>, storage: &Storage, clock: Arc<dyn Clock>) -> Self {
         let (repository, name) = (storage.repository, storage.name.clone());
@@ -164,7 +164,7 @@ impl Believable {
 }
 
 #[async_trait]
-impl ObjectStore for Believable {
+impl ObjectStore for VerifiedStore {
     fn mint_put(&self, path: &str, len: u64, hash: &Sha256, now: UnixMillis) -> Result<PutTicket, StoreError> {
         self.store.mint_put(path, len, hash, now)
     }

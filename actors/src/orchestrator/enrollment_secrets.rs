@@ -23,9 +23,9 @@ const DATABASE: db::What = db::What {
     remedy: "stop this node, move the file away and start the node again; the other orchestrators hold the same \
              enrollment secrets. If this is the only orchestrator, replace all unused tokens with new ones",
 };
-const RELEASES: TableDefinition<'_, &[u8; 32], &[u8]> = TableDefinition::new("releases");
+const SECRETS: TableDefinition<'_, &[u8; 32], &[u8]> = TableDefinition::new("releases");
 
-type Releases = ReadOnlyTable<&'static [u8; 32], &'static [u8]>;
+type SecretsTable = ReadOnlyTable<&'static [u8; 32], &'static [u8]>;
 
 #[derive(Serialize, Deserialize)]
 struct Kept {
@@ -39,14 +39,14 @@ const EXPIRED_FOR: Duration = Duration::from_secs(3600);
 
 /// The release values of this node. redb serializes its writers, so this needs no actor.
 #[derive(Clone)]
-pub struct ReleaseValues {
+pub struct EnrollmentSecrets {
     db: Db,
     clock: Arc<dyn Clock>,
     /// Since when tokens have expired, by the monotonic clock.
     expired: Arc<Mutex<BTreeMap<TokenId, Duration>>>,
 }
 
-impl ReleaseValues {
+impl EnrollmentSecrets {
     /// Opens the database in the node's data directory.
     pub async fn open(env: &Env) -> Result<Self, Failure> {
         let values = Self { db: Db::open(env, DATABASE).await?, clock: env.clock.clone(), expired: Arc::default() };
@@ -60,12 +60,12 @@ impl ReleaseValues {
         T: Send + 'static,
         F: FnOnce(&mut redb::Table<'_, &'static [u8; 32], &'static [u8]>) -> Io<T> + Send + 'static,
     {
-        let change = |transaction: &redb::WriteTransaction| work(&mut transaction.open_table(RELEASES)?);
+        let change = |transaction: &redb::WriteTransaction| work(&mut transaction.open_table(SECRETS)?);
         self.db.write(Durability::Immediate, change).await.map_err(|error| self.db.failure(&error))
     }
 
-    fn read<T>(&self, work: impl FnOnce(&Releases) -> Io<T>) -> Result<T, Failure> {
-        let read = |transaction: &ReadTransaction| work(&transaction.open_table(RELEASES)?);
+    fn read<T>(&self, work: impl FnOnce(&SecretsTable) -> Io<T>) -> Result<T, Failure> {
+        let read = |transaction: &ReadTransaction| work(&transaction.open_table(SECRETS)?);
         // The others' disks may be well.
         let elsewhere = |error| Failure::retry(format!("{}; try another orchestrator", self.db.failure(&error)));
         self.db.read(read).map_err(elsewhere)

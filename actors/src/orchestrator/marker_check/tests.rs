@@ -75,7 +75,7 @@ impl ObjectStore for Bucket {
 }
 
 /// Gives the bucket our marker, and guards it.
-fn guarded(bucket: Bucket) -> (Arc<Bucket>, Believable) {
+fn guarded(bucket: Bucket) -> (Arc<Bucket>, VerifiedStore) {
     let bucket = Arc::new(bucket);
     bucket.set(MARKER, marker::encode(&OURS));
     let storage = Storage {
@@ -90,7 +90,7 @@ fn guarded(bucket: Bucket) -> (Arc<Bucket>, Believable) {
         more: Default::default(),
         credential: Default::default(),
     };
-    (bucket.clone(), Believable::new(bucket, &storage, testing::env(Arc::default()).clock))
+    (bucket.clone(), VerifiedStore::new(bucket, &storage, testing::env(Arc::default()).clock))
 }
 
 fn four() -> Bytes {
