@@ -243,7 +243,7 @@ impl env::Host for Nothing {
         false
     }
     fn be_nice(&self, _: u8) {}
-    async fn run(&self, _: env::host::Action<'_>) -> Result<(), String> {
+    async fn run(&self, _: env::host::Hook<'_>) -> Result<(), String> {
         Err("there are no actions".into())
     }
     fn scratch(&self) -> io::Result<std::path::PathBuf> {

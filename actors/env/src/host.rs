@@ -19,14 +19,14 @@ pub trait Host: Send + Sync {
     /// From now on this process gives way to others: by 0 to 19, as far as it may choose.
     fn be_nice(&self, nice: u8);
     /// Runs an action to its end. What went wrong, for a person.
-    async fn run(&self, action: Action<'_>) -> Result<(), String>;
+    async fn run(&self, action: Hook<'_>) -> Result<(), String>;
     /// An empty directory that nobody else can read: what was in it is gone. Blocks.
     fn scratch(&self) -> io::Result<PathBuf>;
 }
 
 /// A program in the machine's directory of actions, which only its root can write.
 #[derive(Debug, Clone, Copy)]
-pub struct Action<'a> {
+pub struct Hook<'a> {
     /// Its name there.
     pub name: &'a str,
     /// What it finds in its environment.

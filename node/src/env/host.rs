@@ -9,12 +9,12 @@ use std::{
     time::Duration,
 };
 
-use ::env::{Host, host::Action};
+use ::env::{Host, host::Hook};
 use async_trait::async_trait;
 use jiff::tz::TimeZone;
 use rustix::process::{Pid, setpriority_process};
 
-use super::{Actions, private_dir};
+use super::{Hooks, private_dir};
 
 const SUPPLIES: &str = "/sys/class/power_supply";
 const NETWORK_MANAGER: &str = "org.freedesktop.NetworkManager";
@@ -26,7 +26,7 @@ pub struct ThisHost {
     /// The node's data directory.
     pub data: PathBuf,
     /// Its actions.
-    pub actions: Actions,
+    pub actions: Hooks,
 }
 
 /// What the machine calls itself.
@@ -66,7 +66,7 @@ impl Host for ThisHost {
         }
     }
 
-    async fn run(&self, action: Action<'_>) -> Result<(), String> {
+    async fn run(&self, action: Hook<'_>) -> Result<(), String> {
         self.actions.run(action).await
     }
 

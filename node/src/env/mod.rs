@@ -3,13 +3,13 @@
 //! Invariant: each file implements one trait and keeps no state that another
 //! needs; `RealEnv` only puts them together.
 
-mod actions;
 mod blocking;
 mod cache;
 mod clock;
 mod directory;
 mod disk;
 mod files;
+mod hooks;
 mod host;
 mod installer;
 mod net;
@@ -20,13 +20,13 @@ use std::{io, path::PathBuf, sync::Arc};
 use ::env::{Clock, Env};
 
 pub use self::{
-    actions::Actions,
     blocking::ThreadPool,
     cache::{CacheSettings, PageCache, client_cache},
     clock::{OsRandom, SystemClock},
     directory::{FileLock, give_to_owner, lock_file, private_dir, sync_dir},
     disk::DataDir,
     files::HostFiles,
+    hooks::Hooks,
     host::{ThisHost, host_name},
     installer::{REPORTED, ThisProgram, Unwritten},
     net::UdpNet,
@@ -55,7 +55,7 @@ impl RealEnv {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let blocking = Arc::new(ThreadPool::new()?);
         let cache = Arc::new(PageCache::open(&settings.cache).await?);
-        let notifier = Arc::new(Notifiers { clock: clock.clone(), actions: Actions::default() });
+        let notifier = Arc::new(Notifiers { clock: clock.clone(), actions: Hooks::default() });
         let env = Env {
             clock: clock.clone(),
             rng: Arc::new(OsRandom),
@@ -65,7 +65,7 @@ impl RealEnv {
             storages: Arc::new(S3Storages::new(clock, blocking.clone())),
             cache: cache.clone(),
             blocking,
-            host: Arc::new(ThisHost { data: settings.data.clone(), actions: Actions::default() }),
+            host: Arc::new(ThisHost { data: settings.data.clone(), actions: Hooks::default() }),
             notifier,
         };
         Ok(Self { env, cache })

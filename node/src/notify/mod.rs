@@ -6,11 +6,11 @@ mod webhook;
 
 use std::{sync::Arc, time::Duration};
 
-use ::env::{Clock, Notifier, host::Action, notifier::Notice};
+use ::env::{Clock, Notifier, host::Hook, notifier::Notice};
 use async_trait::async_trait;
 use protocol::record::Channel;
 
-use crate::env::Actions;
+use crate::env::Hooks;
 
 /// The timeout of a command, which is shorter than the sender's own timeout.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
@@ -20,7 +20,7 @@ pub struct Notifiers {
     /// Dates mail.
     pub clock: Arc<dyn Clock>,
     /// What commands name.
-    pub actions: Actions,
+    pub actions: Hooks,
 }
 
 #[async_trait]
@@ -38,7 +38,7 @@ impl Notifier for Notifiers {
                 let variables = [("NUTHATCH_TITLE", message::title(notice)), ("NUTHATCH_TEXT", message::text(notice))];
                 let input = message::object(notice).to_string();
                 self.actions
-                    .run(Action { name, variables: &variables, input: input.as_bytes(), timeout: COMMAND_TIMEOUT })
+                    .run(Hook { name, variables: &variables, input: input.as_bytes(), timeout: COMMAND_TIMEOUT })
                     .await
             }
         }

@@ -11,7 +11,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::{cluster::Cluster, fleet::put, resident::eventually};
+use super::{agent::eventually, cluster::Cluster, fleet::put};
 
 /// Somebody who listens on a port of this machine until the tests end, and keeps what arrives.
 #[derive(Clone)]

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test says by a panic that it failed")]
 
 mod admins;
+mod agent;
 mod alerts;
 mod alone;
 mod attest;
@@ -40,7 +41,6 @@ mod prune_under_load;
 mod rebuild;
 mod recovery;
 mod removal;
-mod resident;
 mod restic;
 mod restore_keys;
 mod restore_targets;

@@ -10,8 +10,8 @@ use std::{
 };
 
 use super::{
+    agent::eventually,
     fleet::{Fleet, Node, put, run, stay},
-    resident::eventually,
     shared::number,
 };
 

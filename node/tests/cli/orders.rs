@@ -5,8 +5,8 @@ use std::{fs, io::Write as _};
 use serde_json::{Value, json};
 
 use super::{
+    agent::eventually,
     fleet::Fleet,
-    resident::eventually,
     shared::{number, plant},
 };
 

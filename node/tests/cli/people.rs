@@ -3,8 +3,8 @@
 use serde_json::json;
 
 use super::{
+    agent::eventually,
     fleet::{Fleet, Node, put, stay},
-    resident::eventually,
 };
 
 /// Makes a directory with a key for somebody.

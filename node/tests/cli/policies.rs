@@ -5,9 +5,9 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::{
+    agent::eventually,
     cluster::Cluster,
     fleet::{Fleet, nuthatch, put, run},
-    resident::eventually,
     shared::plant,
 };
 

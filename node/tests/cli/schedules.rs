@@ -6,8 +6,8 @@ use protocol::time::UnixMillis;
 use serde_json::Value;
 
 use super::{
+    agent::eventually,
     fleet::{Fleet, nuthatch, put, run},
-    resident::eventually,
     shared::{number, plant},
 };
 

@@ -13,8 +13,8 @@ use protocol::release::{Form, Release};
 use serde_json::Value;
 
 use super::{
+    agent::eventually,
     fleet::{Fleet, Node, nuthatch, put, run},
-    resident::eventually,
     shared::number,
 };
 

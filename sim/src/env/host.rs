@@ -4,7 +4,7 @@
 use std::{io, path::PathBuf};
 
 use async_trait::async_trait;
-use env::{Host, Notifier, host::Action, notifier::Notice};
+use env::{Host, Notifier, host::Hook, notifier::Notice};
 use jiff::tz::TimeZone;
 use protocol::record::Channel;
 
@@ -27,7 +27,7 @@ impl Host for Plain {
         false
     }
     fn be_nice(&self, _: u8) {}
-    async fn run(&self, action: Action<'_>) -> Result<(), String> {
+    async fn run(&self, action: Hook<'_>) -> Result<(), String> {
         Err(format!("there is no action {}", action.name))
     }
     fn scratch(&self) -> io::Result<PathBuf> {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use control::policy::{FileErrors, Layers, Values};
-use env::{Env, host::Action, run_blocking};
+use env::{Env, host::Hook, run_blocking};
 use protocol::{failure::Failure, replicated::Cause, wire};
 use repo::{CancellationToken, Kind, Outcome, Progress, RepoError};
 
@@ -161,7 +161,7 @@ impl Client {
         // A full disk must not keep a machine from being backed up.
         let _ = RunLog::change(&env, |log| log.owed = owed(&values)).await;
         for name in &values.before {
-            let action = Action { name, variables: &[], input: &[], timeout: values.action_timeout };
+            let action = Hook { name, variables: &[], input: &[], timeout: values.action_timeout };
             let done = cancel.run_until_cancelled(env.host.run(action)).await;
             done.ok_or_else(|| failed(RepoError::cancelled()))?
                 .map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))?;
@@ -222,7 +222,7 @@ async fn act_after(env: &Env, owed: &Owed, made: Option<&Outcome>, finished: &mu
     let mut variables = vec![("NUTHATCH_RESULT", if made.is_some() { "stored" } else { "failed" }.to_owned())];
     variables.extend(made.map(|made| ("NUTHATCH_SNAPSHOT", made.snapshot.to_string())));
     for name in &owed.actions {
-        let action = Action { name, variables: &variables, input: &[], timeout: owed.timeout };
+        let action = Hook { name, variables: &variables, input: &[], timeout: owed.timeout };
         if let Err(why) = env.host.run(action).await {
             tracing::warn!("{why}");
             finished.fail(Cause::AFTER, &why);

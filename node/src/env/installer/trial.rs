@@ -20,7 +20,7 @@ use control::units::duration_text;
 use tokio::{process::Command, time};
 
 use super::cannot;
-use crate::env::actions::Group;
+use crate::env::hooks::Group;
 
 /// What a program on trial prints before its name, once orchestrators have its report.
 pub const REPORTED: &str = "reported ";

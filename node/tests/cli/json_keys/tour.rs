@@ -11,9 +11,9 @@ use serde_json::Value;
 
 use super::{Shape, add_value};
 use crate::{
+    agent::eventually,
     fleet::{Done, Fleet, Node, nuthatch, put, run},
     kits::by_kit,
-    resident::eventually,
 };
 
 struct Tour {

@@ -3,7 +3,7 @@
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use env::{Clock, Host, Notifier, host::Action, notifier::Notice};
+use env::{Clock, Host, Notifier, host::Hook, notifier::Notice};
 use jiff::tz::TimeZone;
 use protocol::record::Channel;
 
@@ -43,7 +43,7 @@ impl Host for Scripted {
         false
     }
     fn be_nice(&self, _: u8) {}
-    async fn run(&self, action: Action<'_>) -> Result<(), String> {
+    async fn run(&self, action: Hook<'_>) -> Result<(), String> {
         lock(&self.script).actions.push((self.node, action.name.into()));
         self.clock.sleep(TAKES).await;
         Ok(())

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use ::env::host::Action;
+use ::env::host::Hook;
 use rustix::process::{Pid, Signal, geteuid, kill_process_group, test_kill_process_group};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -31,9 +31,9 @@ const STICKY: u32 = 0o1000;
 
 /// A directory of actions.
 #[derive(Debug, Clone)]
-pub struct Actions(pub PathBuf);
+pub struct Hooks(pub PathBuf);
 
-impl Default for Actions {
+impl Default for Hooks {
     fn default() -> Self {
         Self(std::env::var_os("NUTHATCH_ACTIONS_DIR").map_or_else(|| DIRECTORY.into(), PathBuf::from))
     }
@@ -72,13 +72,13 @@ impl Drop for Group {
     }
 }
 
-impl Actions {
+impl Hooks {
     /// Runs one to its end. What went wrong, for a person.
-    pub async fn run(&self, action: Action<'_>) -> Result<(), String> {
+    pub async fn run(&self, action: Hook<'_>) -> Result<(), String> {
         self.run_with_grace(action, TERMINATION_GRACE).await
     }
 
-    async fn run_with_grace(&self, action: Action<'_>, grace: Duration) -> Result<(), String> {
+    async fn run_with_grace(&self, action: Hook<'_>, grace: Duration) -> Result<(), String> {
         let name = control::policy::action(action.name)?;
         let refused = |error: io::Error| format!("cannot run the hook {}: {error}", self.0.join(&name).display());
         let mut child = Command::new(self.trusted(&name).map_err(refused)?)
@@ -185,7 +185,7 @@ mod tests {
     async fn time_out(text: &str, grace: Duration) -> (String, tempfile::TempDir) {
         let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir().unwrap();
         script(&dir.path().join("hook"), &format!("cd {}\n{text}", dir.path().display()), 0o755);
-        let (actions, timeout) = (Actions(dir.path().into()), Duration::from_secs(3600));
+        let (actions, timeout) = (Hooks(dir.path().into()), Duration::from_secs(3600));
         let expire = async {
             let mut poll = interval(TERMINATION_POLL);
             while !dir.path().join("ready").exists() {
@@ -195,7 +195,7 @@ mod tests {
             tokio::time::advance(timeout).await;
             tokio::time::resume();
         };
-        let action = Action { name: "hook", variables: &[], input: &[], timeout };
+        let action = Hook { name: "hook", variables: &[], input: &[], timeout };
         let (ended, ()) = tokio::join!(actions.run_with_grace(action, grace), expire);
         (ended.unwrap_err(), dir)
     }
@@ -229,10 +229,10 @@ mod tests {
     #[tokio::test]
     async fn only_what_nobody_else_can_change_is_run_and_not_for_ever() {
         let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir().unwrap();
-        let actions = Actions(dir.path().into());
+        let actions = Hooks(dir.path().into());
         let run = async |name, millis| {
             let (variables, timeout) = (&[("WORD", "word".to_owned())], Duration::from_millis(millis));
-            actions.run(Action { name, variables, input: b"word", timeout }).await
+            actions.run(Hook { name, variables, input: b"word", timeout }).await
         };
         script(&dir.path().join("well"), r#"[ "$(cat)" = "$WORD" ] && { sleep 20 >/dev/null & }"#, 0o755);
         script(&dir.path().join("fails"), "echo no database >&2; exit 3", 0o755);
