@@ -18,7 +18,7 @@ use bytes::Bytes;
 use env::{
     Blocking, Cache, Clock, Disk, Env, Files, Net, ObjectStore, Rng, Storages, TicketedStore,
     blocking::Job,
-    disk::{Guard, Mark, Room},
+    disk::{DiskSpace, Guard, Mark},
     files::Directory,
     store::StoreError,
 };
@@ -121,7 +121,7 @@ impl Disk for MemoryDisk {
     fn mark(&self, _: &str) -> io::Result<Mark> {
         self.1.lock().unwrap().clone().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
-    fn room(&self) -> io::Result<Room> {
+    fn room(&self) -> io::Result<DiskSpace> {
         Err(io::ErrorKind::Unsupported.into())
     }
     fn place(&self) -> String {

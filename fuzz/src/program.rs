@@ -5,7 +5,10 @@ use std::{io, sync::Mutex};
 use env::disk::Guard;
 use protocol::{
     crypto::aead::Cipher,
-    format::{keys::Generation, kit::{Kit, OwnSecret}},
+    format::{
+        keys::Generation,
+        kit::{Kit, OwnSecret},
+    },
     ids::{ClientId, DomainId, PublicKey, RepositoryId},
     record::{Chunker, Codec, Domain, Trust},
 };
@@ -36,7 +39,12 @@ pub fn generation() -> Generation {
 pub fn keys() -> repo::Keys {
     let client = ClientId::of_key(&PublicKey([3; 32]));
     let authority = Kit(KEY).authorize(PublicKey([3; 32]), client, signer().public());
-    let author = repo::Author { signer: signer(), own: vec![OwnSecret { number: 1, secret: KEY }], authority, ring_key: Kit(KEY).first_ring_key() };
+    let author = repo::Author {
+        signer: signer(),
+        own: vec![OwnSecret { number: 1, secret: KEY }],
+        authority,
+        ring_key: Kit(KEY).first_ring_key(),
+    };
     repo::Keys::new(domain(), author, &[generation()], index_keys()).expect("the keys fit the domain")
 }
 
@@ -72,7 +80,7 @@ impl env::Disk for OneFile {
     fn mark(&self, _: &str) -> io::Result<env::disk::Mark> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    fn room(&self) -> io::Result<env::disk::Room> {
+    fn room(&self) -> io::Result<env::disk::DiskSpace> {
         Err(io::ErrorKind::Unsupported.into())
     }
     fn place(&self) -> String {

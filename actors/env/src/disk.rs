@@ -27,7 +27,7 @@ pub trait Disk: Send + Sync {
     /// not exist.
     fn mark(&self, name: &str) -> io::Result<Mark>;
     /// How much room there is where the data lies.
-    fn room(&self) -> io::Result<Room>;
+    fn room(&self) -> io::Result<DiskSpace>;
     /// Where the data lies, as a person would look for it.
     fn place(&self) -> String;
     /// The directory of the data, if it can be reached through `Files`.
@@ -38,7 +38,7 @@ pub trait Disk: Send + Sync {
 
 /// Room on a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     /// Bytes that this node may still take.
     pub free: u64,
     /// Bytes that there are in all.

@@ -39,7 +39,7 @@ pub use diff::{Change, DiffJob, DiffSummary, Difference, diff};
 pub use encrypt::ChunkEncryptor;
 pub use error::{Kind, RepoError};
 pub use excerpt::{ExcerptJob, excerpt};
-pub use index::{Attic, ListedPack, Segments};
+pub use index::{FallbackIndex, ListedPack, Segments};
 pub use keys::{Author, Keys};
 pub use ls::{ListJob, ls};
 pub use objects::{ExpectedObject, Objects, not_found};
@@ -47,7 +47,8 @@ pub use patterns::escape_pattern;
 pub use problems::{Problem, Problems};
 pub use progress::{Access, Progress, Tally};
 pub use restore::{
-    DataDirGuard, Deed, Left, Listing, Overwrite, RestoreJob, RestoreOptions, RestoreOutcome, Selection, restore,
+    DataDirGuard, Left, Listing, Overwrite, RestoreAction, RestoreJob, RestoreOptions, RestoreOutcome, Selection,
+    restore,
 };
 pub use tokio_util::sync::CancellationToken;
 pub use verify::{Cost, Damage, ReadData, VerifyJob, VerifyReport, verify};

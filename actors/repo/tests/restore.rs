@@ -22,7 +22,8 @@ use protocol::{
     record::Chunker,
 };
 use repo::{
-    Context, Deed, Keys, Listing, Objects, Overwrite, Progress, RepoError, RestoreJob, RestoreOutcome, Selection,
+    Context, Keys, Listing, Objects, Overwrite, Progress, RepoError, RestoreAction, RestoreJob, RestoreOutcome,
+    Selection,
 };
 use support::{MemoryObjects, World, files::MemoryFiles, noise};
 
@@ -569,12 +570,12 @@ async fn a_dry_run_says_what_a_real_one_does() {
     let mut told = told.lock().unwrap().clone();
     told.sort_by(|a, b| a.1.cmp(&b.1));
     let expected = [
-        (Deed::Replaced, "f1"),
-        (Deed::Adjusted, "f2"),
-        (Deed::Replaced, "link"),
-        (Deed::Made, "new"),
-        (Deed::Made, "new/f"),
-        (Deed::Replaced, "third"),
+        (RestoreAction::Replaced, "f1"),
+        (RestoreAction::Adjusted, "f2"),
+        (RestoreAction::Replaced, "link"),
+        (RestoreAction::Made, "new"),
+        (RestoreAction::Made, "new/f"),
+        (RestoreAction::Replaced, "third"),
     ];
     assert_eq!(told, expected.map(|(deed, path)| (deed, path.to_owned())));
     assert_eq!(dry.bytes_fetched, 0);

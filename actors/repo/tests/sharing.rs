@@ -284,7 +284,7 @@ async fn strangers_keep_short_files_to_themselves() {
 struct Names(Vec<ObjectName>);
 
 #[async_trait]
-impl repo::Attic for Names {
+impl repo::FallbackIndex for Names {
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
         Ok(self.0.clone())
     }
@@ -302,7 +302,7 @@ struct Press {
 }
 
 #[async_trait]
-impl repo::Attic for Press {
+impl repo::FallbackIndex for Press {
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
         Ok(Vec::new())
     }
@@ -360,11 +360,11 @@ async fn own_segments_stand_in_for_a_published_one_that_is_lost() {
     let outcome = world.backup(SOURCE).await;
     let published = publish(&world, &packs(&world));
     let view = protocol::replicated::View { shared: vec![published], ..Default::default() };
-    let attic = || Arc::new(Names(outcome.facts.segments.clone()));
-    restores(&world, &outcome, Segments::of_view(&view).reading(attic()), "/before").await;
+    let fallback_index = || Arc::new(Names(outcome.facts.segments.clone()));
+    restores(&world, &outcome, Segments::of_view(&view).reading(fallback_index()), "/before").await;
     world.objects.remove(&ObjectPrefix::Index(DOMAIN).object(published.name).to_string());
     world.cache.pages.lock().unwrap().clear();
-    restores(&world, &outcome, Segments::of_view(&view).reading(attic()), "/after").await;
+    restores(&world, &outcome, Segments::of_view(&view).reading(fallback_index()), "/after").await;
     assert_eq!(world.context.distrust.keys(), [ObjectPrefix::Index(DOMAIN).object(published.name)], "it is told of");
 }
 

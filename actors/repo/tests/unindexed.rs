@@ -14,7 +14,7 @@ use protocol::{
     names::{ObjectKey, ObjectName},
     replicated::SharedSegment,
 };
-use repo::{Attic, Cost, ListedPack, Progress, ReadData, RepoError, Segments, VerifyJob};
+use repo::{Cost, FallbackIndex, ListedPack, Progress, ReadData, RepoError, Segments, VerifyJob};
 use support::{World, noise};
 
 /// What a storage lists.
@@ -37,7 +37,7 @@ impl Packs {
 }
 
 #[async_trait]
-impl Attic for Packs {
+impl FallbackIndex for Packs {
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
         Ok(Vec::new())
     }

@@ -250,7 +250,7 @@ impl Client {
 }
 
 /// Where a client that reads looks when the segments it was told of lack a chunk.
-pub(super) struct Attic {
+pub(super) struct FallbackIndex {
     link: Link,
     clock: Arc<dyn Clock>,
     client: ClientId,
@@ -259,7 +259,7 @@ pub(super) struct Attic {
     known: Mutex<BTreeSet<ObjectName>>,
 }
 
-impl Attic {
+impl FallbackIndex {
     pub fn new(link: Link, clock: Arc<dyn Clock>, snapshot: &SnapshotRecord, view: &View) -> Self {
         let known = Mutex::new(view.shared.iter().map(|segment| segment.name).collect());
         Self { link, clock, client: snapshot.client, repository: snapshot.repository, known }
@@ -272,14 +272,14 @@ impl Attic {
     }
 }
 
-impl std::fmt::Debug for Attic {
+impl std::fmt::Debug for FallbackIndex {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Attic({:?})", self.client)
     }
 }
 
 #[async_trait]
-impl repo::Attic for Attic {
+impl repo::FallbackIndex for FallbackIndex {
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
         let page =
             |last: Option<&SnapshotRecord>| wire::ListSnapshots { client: None, after: last.map(|last| last.id) };

@@ -327,8 +327,8 @@ pub(super) async fn segments(
     snapshot: &SnapshotRecord,
 ) -> Result<Segments, RepoError> {
     let view = link.call(wire::Survey { repository: snapshot.repository }).await?;
-    let attic = damage::Attic::new(link.clone(), clock.clone(), snapshot, &view);
-    Ok(Segments::of_view(&view).reading(Arc::new(attic)))
+    let fallback_index = damage::FallbackIndex::new(link.clone(), clock.clone(), snapshot, &view);
+    Ok(Segments::of_view(&view).reading(Arc::new(fallback_index)))
 }
 
 /// A snapshot as the log would keep it. When it was decided nobody can say; when it was made,

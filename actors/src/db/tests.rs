@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use protocol::failure::Code;
 use redb::{ReadableTable, TableDefinition};
 
-use env::disk::{Guard, Mark, Room};
+use env::disk::{DiskSpace, Guard, Mark};
 
 use super::*;
 use crate::testing::{Memory, MemoryDisk};
@@ -198,7 +198,7 @@ impl Disk for Dying {
     fn mark(&self, name: &str) -> io::Result<Mark> {
         self.disk.mark(name)
     }
-    fn room(&self) -> io::Result<Room> {
+    fn room(&self) -> io::Result<DiskSpace> {
         self.disk.room()
     }
     fn place(&self) -> String {

@@ -11,7 +11,7 @@ use std::{
 
 use env::{
     Disk, Rng,
-    disk::{Guard, Mark, Room},
+    disk::{DiskSpace, Guard, Mark},
 };
 
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl Disk for MemoryDisk {
     fn mark(&self, name: &str) -> io::Result<Mark> {
         self.read(name).map(|_| Mark { inode: 1, born_ns: None, changed_ns: 1, machine: None })
     }
-    fn room(&self) -> io::Result<Room> {
+    fn room(&self) -> io::Result<DiskSpace> {
         Err(io::ErrorKind::Unsupported.into())
     }
     fn place(&self) -> String {

@@ -7,7 +7,7 @@ use std::{
 
 use actors::client::{Reader, RestoreRequest};
 use env::{Env, run_blocking};
-use repo::{CancellationToken, DataDirGuard, Deed, Listing, Overwrite, Progress};
+use repo::{CancellationToken, DataDirGuard, Listing, Overwrite, Progress, RestoreAction};
 
 use crate::{
     cli::args::DataArgs,
@@ -81,7 +81,7 @@ pub async fn refuse_collisions(
     request.options.overwrite = Overwrite::Never;
     request.options.dry_run = Some(Listing::new(move |deed, path| {
         // The target itself is listed if an interrupted restore has created it.
-        if deed == Deed::Made || path == target {
+        if deed == RestoreAction::Made || path == target {
             return;
         }
         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);

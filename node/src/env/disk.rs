@@ -14,7 +14,7 @@ use std::{
 
 use ::env::{
     Disk,
-    disk::{Guard, Mark, Room},
+    disk::{DiskSpace, Guard, Mark},
 };
 use redb::{StorageBackend, backends::FileBackend};
 use rustix::{
@@ -191,10 +191,10 @@ impl Disk for DataDir {
         })
     }
 
-    fn room(&self) -> io::Result<Room> {
+    fn room(&self) -> io::Result<DiskSpace> {
         let found = rustix::fs::statvfs(&self.path)?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        Ok(Room { free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
+        Ok(DiskSpace { free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
     }
 
     fn place(&self) -> String {

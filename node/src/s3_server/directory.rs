@@ -22,7 +22,7 @@ use protocol::{
 };
 use rustix::fs::{Mode, OFlags};
 
-use super::{draft::Draft, reserve::Reserve, trash::Trash};
+use super::{reserve::Reserve, temp_file::TempFile, trash::Trash};
 use crate::{
     env::{FileLock, lock_file, private_dir, sync_dir},
     s3::is_bucket,
@@ -165,9 +165,9 @@ impl Directory {
     }
 
     /// Starts an object that nobody sees yet.
-    pub fn draft(&self) -> io::Result<Draft> {
+    pub fn draft(&self) -> io::Result<TempFile> {
         let number = self.drafts_made.fetch_add(1, Relaxed);
-        Draft::create(self.drafts.join(number.to_string()))
+        TempFile::create(self.drafts.join(number.to_string()))
     }
 
     /// Whether there is an object of this name. If so, it still is after a crash: whoever hears that it
@@ -181,7 +181,7 @@ impl Directory {
     }
 
     /// Makes a draft an object. `AlreadyExists` if there is one of that name; it stays as it is.
-    pub fn publish(&self, draft: Draft, bucket: &str, key: &Key) -> io::Result<()> {
+    pub fn publish(&self, draft: TempFile, bucket: &str, key: &Key) -> io::Result<()> {
         let path = self.object(bucket, key)?;
         let directory = parent(&path)?;
         draft.sync()?;

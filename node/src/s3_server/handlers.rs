@@ -30,8 +30,8 @@ use tokio::time::timeout;
 
 use super::{
     directory::{Directory, Facts, Key, Query},
-    draft::Draft,
     reading::{Reads, send},
+    temp_file::TempFile,
     trash::Trash,
 };
 use crate::s3::built_in::FULL_HEADER;
@@ -240,8 +240,8 @@ impl S3 for Handlers {
 
 impl Handlers {
     /// Writes a body into a draft, the next bytes being received meanwhile.
-    async fn receive(&self, mut body: StreamingBlob) -> S3Result<Draft> {
-        let mut writing: Pending<io::Result<Draft>> = self.start(Directory::draft);
+    async fn receive(&self, mut body: StreamingBlob) -> S3Result<TempFile> {
+        let mut writing: Pending<io::Result<TempFile>> = self.start(Directory::draft);
         loop {
             let pieces = gather(&mut body).await?;
             let mut draft = writing.await.map_err(failure)?;

@@ -13,11 +13,11 @@ mod admission;
 mod connections;
 mod directory;
 mod directory_id;
-mod draft;
 mod handlers;
 mod listener;
 mod reading;
 mod reserve;
+mod temp_file;
 mod tls;
 pub mod trash;
 

@@ -335,14 +335,14 @@ pub struct Examine {}
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDiagnostics {
     /// Where its data lies; none if that cannot be told.
-    pub disk: Option<DiskRoom>,
+    pub disk: Option<DiskSpaceReport>,
     /// The storages that it could not read from just now.
     pub unreachable: Vec<Unreachable>,
 }
 
 /// Room on a disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DiskRoom {
+pub struct DiskSpaceReport {
     /// The node's data directory.
     pub place: String,
     /// Bytes that the node may still take.

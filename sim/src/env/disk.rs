@@ -244,10 +244,10 @@ impl env::Disk for SimDisk {
         Ok(env::disk::Mark { inode: *inode, born_ns: None, changed_ns: i128::from(*inode), machine: None })
     }
 
-    fn room(&self) -> io::Result<env::disk::Room> {
+    fn room(&self) -> io::Result<env::disk::DiskSpace> {
         self.life.check()?;
         let free = if check_room(&self.life).is_ok() { ROOM_BYTES } else { 0 };
-        Ok(env::disk::Room { free, total: ROOM_BYTES })
+        Ok(env::disk::DiskSpace { free, total: ROOM_BYTES })
     }
 
     fn place(&self) -> String {

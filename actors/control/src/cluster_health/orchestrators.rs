@@ -2,7 +2,7 @@
 
 use protocol::{
     record::Orchestrator,
-    wire::{DiskRoom, Readiness},
+    wire::{DiskSpaceReport, Readiness},
 };
 
 use super::{Answers, ClusterView, Findings, Kind, Wording};
@@ -62,7 +62,7 @@ pub(super) fn reported(view: &ClusterView<'_>, findings: &mut Findings) {
 }
 
 pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, findings: &mut Findings) {
-    let is_nearly_full = |disk: &&DiskRoom| disk.free < FREE_BYTES_MIN.min(disk.total / 10);
+    let is_nearly_full = |disk: &&DiskSpaceReport| disk.free < FREE_BYTES_MIN.min(disk.total / 10);
     for ((node, _), seen) in view.nodes.iter().zip(&answers.examinations) {
         let Some(disk) = seen.as_ref().ok().and_then(|seen| seen.disk.as_ref()).filter(is_nearly_full) else {
             continue;

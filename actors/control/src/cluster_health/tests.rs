@@ -3,7 +3,7 @@ use protocol::{
     ids::{ClusterId, EncryptionKey, Hash},
     record::{Payload, Version},
     replicated::{HealthIssue, cluster_version::ClusterVersions},
-    wire::{DiskRoom, PeerStatus, Readiness, TimeAhead, Unreachable},
+    wire::{DiskSpaceReport, PeerStatus, Readiness, TimeAhead, Unreachable},
 };
 
 use super::*;
@@ -122,7 +122,7 @@ fn without(silent: &[usize]) -> Findings {
 
 /// What all who answer say of themselves, if they are well.
 fn answers(roster: &Roster) -> Answers {
-    let disk = DiskRoom { place: "/var/lib/nuthatch".into(), free: 20 << 30, total: 40 << 30 };
+    let disk = DiskSpaceReport { place: "/var/lib/nuthatch".into(), free: 20 << 30, total: 40 << 30 };
     let examination = NodeDiagnostics { disk: Some(disk), unreachable: vec![] };
     Answers {
         inspections: inspections(roster),

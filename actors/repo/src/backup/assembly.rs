@@ -4,7 +4,7 @@
 //! Invariant: it takes batches in the order of the walk, so the same source gives
 //! the same trees and order of chunks, however the work was scheduled.
 
-mod turn;
+mod lease_change;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,8 +33,8 @@ use protocol::{
 use crate::{
     backup::{
         batch::{EncryptedBatch, EncryptedChunk, Item},
-        known::KnownChunks,
-        ready::{OpenPack, Ready, ReadyKind},
+        known_chunks::KnownChunks,
+        pending_objects::{OpenPack, Ready, ReadyKind},
     },
     buffers::Buffers,
     encrypt::ChunkEncryptor,

@@ -12,8 +12,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::{
     backup::{
         batch::{Batch, EncryptedBatch, EncryptedChunk},
-        crew::Load,
-        known::KnownChunks,
+        known_chunks::KnownChunks,
+        worker_pool::Load,
         writer::WriterMessage,
     },
     buffers::Buffers,

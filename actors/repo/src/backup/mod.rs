@@ -10,30 +10,30 @@
 //! taken before it was read and given back when it is stored. Nothing else bounds
 //! the mailboxes.
 
+mod adopt_packs;
 mod assembly;
 mod batch;
 mod checkpoint;
-mod count;
-mod crew;
 mod encrypt_worker;
 mod journal;
-mod known;
+mod known_chunks;
 mod matcher;
 mod memory;
 mod parent;
+mod pending_objects;
 mod plan;
 mod protected;
 mod reader;
-mod ready;
-mod recover;
-mod root;
 mod rule_files;
 mod rules;
 mod scan;
 mod segments;
+mod size_estimate;
 mod sources;
 mod stream;
+mod supervisor;
 mod upload;
+mod worker_pool;
 mod writer;
 
 use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc};
@@ -53,20 +53,20 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     assembly::{Assembly, AssemblyArguments},
-    known::KnownChunks,
+    known_chunks::KnownChunks,
     memory::Memory,
     plan::Plan,
     reader::{Part, ReaderArguments},
-    root::{Root, RootArguments},
     scan::{Scanner, ScannerArguments, Volumes},
+    supervisor::{Root, RootArguments},
     writer::WriterArguments,
 };
 pub use self::{
     checkpoint::Checkpoint,
-    count::count,
     journal::{Journal, NoJournal, StoredPack},
     protected::ProtectedDirs,
     rules::Rules,
+    size_estimate::count,
     stream::Stream,
 };
 use crate::{
@@ -181,7 +181,7 @@ async fn run(
     let parent = Parent::load(&context, &job, &index, checkpoint.as_ref().and_then(Checkpoint::commit)).await?;
     progress.expect(parent.bytes);
     let needed = checkpoint.as_ref().map_or(&[][..], |checkpoint| checkpoint.left(&job.lease));
-    let recovered = recover::recover(&context, &job, needed, &index).await?;
+    let recovered = adopt_packs::recover(&context, &job, needed, &index).await?;
     if recovered.segments.len() >= limits::SEGMENTS_WIND_UP {
         // The commit is full already.
         job.wind_up.cancel();

@@ -9,12 +9,12 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     backup::{
         batch::Batch,
-        crew::{self, Crew, Load},
         encrypt_worker::{EncryptBatch, EncryptWorker, EncryptWorkerArguments},
-        known::KnownChunks,
+        known_chunks::KnownChunks,
         memory::Memory,
-        root::RootMessage,
         scan::{Need, Scanner, Step, Supply},
+        supervisor::RootMessage,
+        worker_pool::{self, Load, WorkerPool},
         writer::WriterMessage,
     },
     context::Context,
@@ -66,7 +66,7 @@ pub struct ReaderState {
     part: Part,
     /// For the batch that is being filled.
     held: Option<OwnedSemaphorePermit>,
-    sealers: Crew<EncryptBatch>,
+    sealers: WorkerPool<EncryptBatch>,
     root: ActorRef<RootMessage>,
 }
 
@@ -93,7 +93,7 @@ impl Actor for Reader {
             writer,
             root,
         } = arguments;
-        let mut sealers = Crew::new();
+        let mut sealers = WorkerPool::new();
         for _ in 0..context.cores() {
             let load = Load::default();
             let arguments = EncryptWorkerArguments {
@@ -136,7 +136,7 @@ impl Actor for Reader {
         event: SupervisionEvent,
         _: &mut ReaderState,
     ) -> Result<(), ActorProcessingErr> {
-        crew::propagate(event)
+        worker_pool::propagate(event)
     }
 }
 

@@ -15,9 +15,9 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 
 use crate::{
     backup::{
-        crew::Load,
         journal::{Journal, StoredPack},
-        ready::{Ready, ReadyKind},
+        pending_objects::{Ready, ReadyKind},
+        worker_pool::Load,
         writer::WriterMessage,
     },
     context::Context,

@@ -24,15 +24,15 @@ use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 use crate::{
     backup::{
         BackupJob, Outcome,
+        adopt_packs::Recovered,
         assembly::{Assembled, Assembly, Owners},
         batch::EncryptedBatch,
-        crew::{self, Crew, Load},
         journal::StoredPack,
-        ready::{Ready, ReadyKind},
-        recover::Recovered,
-        root::{Ended, RootMessage},
+        pending_objects::{Ready, ReadyKind},
         segments::{self, PackContents},
+        supervisor::{Ended, RootMessage},
         upload::{self, Stored, StoredKind, Upload, UploadArguments},
+        worker_pool::{self, Load, WorkerPool},
     },
     context::Context,
     damage::recheck,
@@ -88,7 +88,7 @@ pub struct WriterState {
     index: Arc<Index>,
     progress: Arc<Progress>,
     root: ActorRef<RootMessage>,
-    uploads: Crew<Ready>,
+    uploads: WorkerPool<Ready>,
     /// None while it is away on a thread, and once it was handed back.
     assembly: Option<Assembly>,
     /// Batches that came before their turn; bounded by credit.
@@ -128,7 +128,7 @@ impl Actor for Writer {
     ) -> Result<WriterState, ActorProcessingErr> {
         let WriterArguments { context, job, index, assembly, next, unstored, recovered, parent, progress, root } =
             arguments;
-        let mut uploads = Crew::new();
+        let mut uploads = WorkerPool::new();
         for _ in 0..job.uploads.clamp(1, limits::TRANSFERS_MAX) {
             let load = Load::default();
             let arguments = UploadArguments {
@@ -205,7 +205,7 @@ impl Actor for Writer {
         event: SupervisionEvent,
         _: &mut WriterState,
     ) -> Result<(), ActorProcessingErr> {
-        crew::propagate(event)
+        worker_pool::propagate(event)
     }
 }
 

@@ -10,7 +10,7 @@ use protocol::{
 
 use super::{
     Index,
-    kept::Opened,
+    cache::Opened,
     lock,
     segments::{Named, Origin},
 };

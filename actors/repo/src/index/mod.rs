@@ -7,12 +7,12 @@
 //! that each head and block is needed once for a batch.
 //!
 //! Invariant: who builds upon what is found consults only the segments named to [`Index::new`], and those added since;
-//! who only reads asks an [`Attic`] for more, and without orchestrators packs' own tables as well. What a cache or
+//! who only reads asks an [`FallbackIndex`] for more, and without orchestrators packs' own tables as well. What a cache or
 //! store returns is used only if it is what its author signed. No home is in a pack that is in
 //! doubt or distrusted, but for a
 //! job that only reads, and finds no other.
 
-mod kept;
+mod cache;
 mod load;
 mod sample;
 mod segments;
@@ -39,14 +39,14 @@ use protocol::{
 use tokio::sync::OnceCell;
 
 use self::{
-    kept::{Blocks, Heads, Opened},
+    cache::{Blocks, Heads, Opened},
     sample::Sample,
     segments::{Named, Origin},
     tables::Tables,
     wanted::Wanted,
 };
 pub use self::{
-    segments::{Attic, ListedPack, Segments},
+    segments::{FallbackIndex, ListedPack, Segments},
     suspects::Suspects,
 };
 use crate::{
@@ -82,7 +82,7 @@ pub struct Index {
     segments: Segments,
     /// In the order in which they are asked.
     named: Vec<Named>,
-    attic: OnceCell<Vec<Named>>,
+    fallback_index: OnceCell<Vec<Named>>,
     /// What was published since, as far as anyone had to wait for it.
     published: tokio::sync::Mutex<Published>,
     /// What packs say of themselves, if anyone had to ask them.
@@ -115,7 +115,7 @@ impl Index {
             context,
             segments,
             named,
-            attic: OnceCell::new(),
+            fallback_index: OnceCell::new(),
             published: tokio::sync::Mutex::default(),
             tables: OnceCell::new(),
             heads: Mutex::default(),
@@ -239,7 +239,7 @@ impl Index {
         }
         self.ask_all(&self.named, wanted).await?;
         if wanted.all || wanted.misses() {
-            self.ask_all(self.attic().await?, wanted).await?;
+            self.ask_all(self.fallback_index().await?, wanted).await?;
         }
         Ok(())
     }
@@ -247,12 +247,12 @@ impl Index {
     /// Asks what is published in the meantime, until nothing is missed or nothing comes, which may be
     /// waited for. Who wants all homes misses some until then.
     async fn ask_later(&self, wanted: &mut Wanted<'_>, waits: bool) -> Result<(), RepoError> {
-        let Some(attic) = &self.segments.attic else { return Ok(()) };
+        let Some(fallback_index) = &self.segments.fallback_index else { return Ok(()) };
         let mut asked = 0;
         while wanted.all || wanted.misses() {
             let mut published = self.published.lock().await;
             if published.named.len() == asked {
-                let news = attic.published(waits && !published.was_awaited).await?;
+                let news = fallback_index.published(waits && !published.was_awaited).await?;
                 if news.is_empty() {
                     // Later lookups ask again, and do not wait.
                     published.was_awaited |= waits;
@@ -270,8 +270,8 @@ impl Index {
 
     /// Asks packs themselves, where nobody else sees to it that every chunk is indexed.
     async fn ask_packs(&self, wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
-        let Some(attic) = &self.segments.attic else { return Ok(()) };
-        let read = || async { Tables::read(&self.context, attic.packs().await?).await };
+        let Some(fallback_index) = &self.segments.fallback_index else { return Ok(()) };
+        let read = || async { Tables::read(&self.context, fallback_index.packs().await?).await };
         let tables = self.tables.get_or_try_init(read).await?;
         for number in 0..wanted.found.len() {
             for home in tables.homes(wanted.id(number)) {
@@ -281,10 +281,10 @@ impl Index {
         Ok(())
     }
 
-    async fn attic(&self) -> Result<&[Named], RepoError> {
-        let Some(attic) = &self.segments.attic else { return Ok(&[]) };
-        let names = self.attic.get_or_try_init(|| async {
-            let names = attic.names().await?;
+    async fn fallback_index(&self) -> Result<&[Named], RepoError> {
+        let Some(fallback_index) = &self.segments.fallback_index else { return Ok(&[]) };
+        let names = self.fallback_index.get_or_try_init(|| async {
+            let names = fallback_index.names().await?;
             let others = names.into_iter().rev().filter(|name| !self.segments.own.contains(name));
             Ok::<_, RepoError>(others.map(Named::own).collect())
         });

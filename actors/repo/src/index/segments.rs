@@ -13,7 +13,7 @@ use crate::error::RepoError;
 
 /// Where rows may be that none of the segments named at first has. Only for reading.
 #[async_trait]
-pub trait Attic: fmt::Debug + Send + Sync {
+pub trait FallbackIndex: fmt::Debug + Send + Sync {
     /// The client's own segments that published ones have replaced: they lie in the storage
     /// still, and have the same rows. Asked for once.
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError>;
@@ -53,19 +53,19 @@ pub struct Segments {
     /// Whether they are used after all where nothing else is left: to read, not to build upon.
     pub last_resort: bool,
     /// What is asked when all of them lack a chunk.
-    pub attic: Option<Arc<dyn Attic>>,
+    pub fallback_index: Option<Arc<dyn FallbackIndex>>,
 }
 
 impl Segments {
     /// What a lease may reuse.
     pub fn of_view(view: &View) -> Self {
         let doubted = view.doubted.iter().map(|doubted| doubted.name).collect();
-        Self { own: view.own.clone(), shared: view.shared.clone(), doubted, last_resort: false, attic: None }
+        Self { own: view.own.clone(), shared: view.shared.clone(), doubted, last_resort: false, fallback_index: None }
     }
 
     /// To read by, not to build upon: whatever may have the bytes is tried.
-    pub fn reading(self, attic: Arc<dyn Attic>) -> Self {
-        Self { last_resort: true, attic: Some(attic), ..self }
+    pub fn reading(self, fallback_index: Arc<dyn FallbackIndex>) -> Self {
+        Self { last_resort: true, fallback_index: Some(fallback_index), ..self }
     }
 
     /// What a client's snapshots in one repository wrote.

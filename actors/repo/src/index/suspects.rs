@@ -10,7 +10,7 @@ use protocol::{
     names::ObjectName,
 };
 
-use super::{Index, kept::Opened};
+use super::{Index, cache::Opened};
 use crate::error::RepoError;
 
 /// Chunks that are looked up at once: an answer takes more memory than a question.

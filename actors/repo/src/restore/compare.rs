@@ -12,7 +12,7 @@ use protocol::format::{chunk::ChunkRef, content::Piece};
 
 use super::{
     destination::{self, Destination},
-    steps::{Fate, PieceAt, PlannedPart},
+    steps::{PieceAt, PlannedPart, TargetState},
 };
 use crate::{context::Context, error::RepoError, keys::Keys};
 
@@ -21,7 +21,7 @@ const ZEROS_BYTES: usize = 256 << 10;
 
 /// Marks the pieces that are there already, on all cores.
 pub async fn compare(context: &Context, parts: Vec<PlannedPart>) -> Result<Vec<PlannedPart>, RepoError> {
-    if !parts.iter().any(|part| matches!(part.fate, Fate::Amend(_))) {
+    if !parts.iter().any(|part| matches!(part.target_state, TargetState::Amend(_))) {
         return Ok(parts);
     }
     let jobs = share(parts, context.cores()).into_iter().map(|mut parts| {
@@ -64,7 +64,7 @@ struct Comparer {
 
 impl Comparer {
     fn part(&mut self, placed: &mut PlannedPart) {
-        let Fate::Amend(found) = &placed.fate else { return };
+        let TargetState::Amend(found) = &placed.target_state else { return };
         if destination::is_foreign(found, &placed.part.attributes) {
             return;
         }

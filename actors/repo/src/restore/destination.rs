@@ -15,11 +15,11 @@ use std::{
 use env::files::{Attributes, Directory, Handle, Kind, Metadata, Name, SourceFile, TargetFile, Xattr, stays};
 use protocol::codec::blob::Blob;
 
-use super::{letters, rights::Rights};
+use super::{case_sensitivity, privileges::Rights};
 
 /// Longest name of most file systems, in bytes.
 const NAME_MAX: usize = 255;
-const DRAFT: &str = ".nuthatch-restore-";
+const TEMP_PREFIX: &str = ".nuthatch-restore-";
 const DAMAGED: &str = ".nuthatch-damaged";
 const OTHERS_WRITE: u32 = 0o022;
 const GROUP_WRITES: u32 = 0o020;
@@ -122,7 +122,7 @@ impl Destination {
         self.directory.rename_new(self.name()?, to.name()?).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => io::Error::new(
                 error.kind(),
-                format!("either the name was taken during the restore, or {}", letters::SAME),
+                format!("either the name was taken during the restore, or {}", case_sensitivity::SAME),
             ),
             _ => error,
         })
@@ -152,7 +152,7 @@ impl Identity {
 fn draft_of(path: &Path) -> PathBuf {
     // Its directory may be mounted elsewhere when the restore is gone on with.
     let name = path.file_name().unwrap_or_default();
-    path.with_file_name(format!("{DRAFT}{}", short_hash(Path::new(name))))
+    path.with_file_name(format!("{TEMP_PREFIX}{}", short_hash(Path::new(name))))
 }
 
 fn damaged_of(path: &Path) -> PathBuf {

@@ -21,9 +21,9 @@ use protocol::format::content::Piece;
 use super::{
     RestoreOutcome, compare,
     destination::{self, Destination, Identity},
-    rights::Rights,
-    room::{self, Lack, Room},
-    steps::{Fate, PieceAt, PlannedPart},
+    privileges::Rights,
+    steps::{PieceAt, PlannedPart, TargetState},
+    write_failures::{self, WriteFailures, WriteRefusal},
 };
 use crate::{progress::Progress, view::fetch::Fetched};
 
@@ -38,7 +38,7 @@ pub struct PartWriter {
     /// The file that goes on from the last part.
     pub open: Option<Writing>,
     pub outcome: RestoreOutcome,
-    pub room: Arc<Room>,
+    pub room: Arc<WriteFailures>,
     /// Files that had no room while others were written, to be tried again when those are done.
     pub crowded: Vec<(PlannedPart, Writing)>,
     /// Files that nobody is to change.
@@ -99,7 +99,7 @@ pub struct Writing {
 
 struct Failure {
     reason: String,
-    lack: Option<Lack>,
+    lack: Option<WriteRefusal>,
     is_told: bool,
 }
 
@@ -107,7 +107,7 @@ impl Writing {
     fn new(placed: &PlannedPart) -> Self {
         Self {
             place: placed.place.clone(),
-            is_new: matches!(placed.fate, Fate::New),
+            is_new: matches!(placed.target_state, TargetState::New),
             handle: None,
             draft: None,
             source: None,
@@ -126,11 +126,11 @@ impl Writing {
             made.map(|made| made.remove());
         }
         let reason = self.nothing_made(&error.to_string());
-        self.failed = Some(Failure { reason, lack: Lack::of(error, self.written + more), is_told: false });
+        self.failed = Some(Failure { reason, lack: WriteRefusal::of(error, self.written + more), is_told: false });
     }
 
     /// What it had no room for.
-    pub fn lack(&self) -> Option<Lack> {
+    pub fn lack(&self) -> Option<WriteRefusal> {
         self.failed.as_ref()?.lack
     }
 
@@ -208,14 +208,14 @@ impl PartWriter {
 
     fn begin(&self, placed: &PlannedPart) -> Writing {
         let mut writing = Writing::new(placed);
-        match placed.fate {
-            Fate::New if placed.part.last && self.rights.modes => match placed.place.create_file() {
+        match placed.target_state {
+            TargetState::New if placed.part.last && self.rights.modes => match placed.place.create_file() {
                 Ok(handle) => writing.handle = Some(begun(handle, placed)),
                 Err(error) => writing.give_up(&error, 0),
             },
-            Fate::New | Fate::Replace(_) => self.draft(placed, &mut writing, 0),
+            TargetState::New | TargetState::Replace(_) => self.draft(placed, &mut writing, 0),
             // A draft is made when the first difference is met.
-            Fate::Amend(_) => {}
+            TargetState::Amend(_) => {}
         }
         writing
     }
@@ -256,7 +256,7 @@ impl PartWriter {
                     writing.written += plain.len() as u64;
                     return;
                 }
-                Err(error) if room::is_final(&error) => return writing.give_up(&error, plain.len() as u64),
+                Err(error) if write_failures::is_final(&error) => return writing.give_up(&error, plain.len() as u64),
                 Err(error) => error.to_string(),
             },
             Some(Err(error)) => error.told(),
@@ -270,7 +270,7 @@ impl PartWriter {
     fn copy(&self, placed: &PlannedPart, writing: &mut Writing, from: u64, to: u64) {
         let copied = self.try_copy(placed, writing, from, to);
         if let Err(error) = copied {
-            if room::is_final(&error) {
+            if write_failures::is_final(&error) {
                 return writing.give_up(&error, COPY_BYTES);
             }
             writing.lost += to - from;
@@ -279,7 +279,7 @@ impl PartWriter {
     }
 
     fn try_copy(&self, placed: &PlannedPart, writing: &mut Writing, mut at: u64, to: u64) -> io::Result<()> {
-        let Fate::Amend(found) = &placed.fate else { return Ok(()) };
+        let TargetState::Amend(found) = &placed.target_state else { return Ok(()) };
         if writing.source.is_none() {
             writing.source = compare::open_as_found(&placed.place, found);
         }
@@ -305,7 +305,7 @@ impl PartWriter {
     }
 
     fn finish(&mut self, placed: &PlannedPart, writing: &mut Writing) {
-        if let (None, Fate::Amend(found)) = (&writing.handle, &placed.fate) {
+        if let (None, TargetState::Amend(found)) = (&writing.handle, &placed.target_state) {
             if let Some(reason) = writing.reason.take() {
                 return self.damaged(placed, writing, &reason);
             }
@@ -320,13 +320,13 @@ impl PartWriter {
             }
         }
         if let Err(error) = writing.handle.as_mut().map_or(Ok(()), |handle| handle.end(placed.part.len)) {
-            if room::is_final(&error) {
+            if write_failures::is_final(&error) {
                 return writing.give_up(&error, 0);
             }
             writing.reason.get_or_insert_with(|| error.to_string());
         }
         let Some(mut handle) = writing.handle.take() else { return };
-        if let (Some(source), Fate::Amend(found)) = (writing.source.take(), &placed.fate)
+        if let (Some(source), TargetState::Amend(found)) = (writing.source.take(), &placed.target_state)
             && !source.metadata().is_ok_and(|now| compare::is_unchanged(&now, found))
         {
             writing.reason.get_or_insert_with(|| "the existing file changed while it was being copied".into());
@@ -402,12 +402,12 @@ impl PartWriter {
     }
 
     fn rename(&self, draft: &Destination, placed: &PlannedPart) -> io::Result<()> {
-        if let Fate::Replace(Kind::Directory) = placed.fate {
+        if let TargetState::Replace(Kind::Directory) = placed.target_state {
             placed.place.remove().map_err(destination::in_the_way)?;
         }
-        match placed.fate {
-            Fate::New => draft.rename_new(&placed.place),
-            Fate::Amend(_) | Fate::Replace(_) => draft.rename(&placed.place),
+        match placed.target_state {
+            TargetState::New => draft.rename_new(&placed.place),
+            TargetState::Amend(_) | TargetState::Replace(_) => draft.rename(&placed.place),
         }
     }
 

@@ -7,25 +7,25 @@
 //! refuse anything but single components, and an existing link in the way of a
 //! directory is replaced, or refused, but never followed.
 
+mod case_sensitivity;
 mod compare;
 mod copy;
 mod data_dirs;
 mod destination;
 mod file;
-mod letters;
-mod links;
-mod movers;
+mod hard_links;
 mod owners;
 mod plan;
 mod prepare;
+mod privileges;
 mod read_only;
-mod rights;
-mod room;
 mod select;
 mod steps;
 mod survey;
+mod toctou_guard;
 mod wave;
 mod write;
+mod write_failures;
 
 use std::{
     fmt, io,
@@ -37,7 +37,7 @@ use env::files::{Attributes, BEGUN, BEGUN_DIRECTORY, Kind, Metadata};
 use protocol::{limits, names::ObjectName};
 use tokio_util::sync::CancellationToken;
 
-pub use self::{data_dirs::DataDirGuard, rights::Left, select::Selection};
+pub use self::{data_dirs::DataDirGuard, privileges::Left, select::Selection};
 use crate::{context::Context, error::RepoError, index::Segments, problems::Problems, progress::Progress};
 
 /// What becomes of what is there already.
@@ -83,7 +83,7 @@ fn is_begun(found: &Metadata) -> bool {
 
 /// What a restore does, or would do, to a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Deed {
+pub enum RestoreAction {
     /// Nothing is there: it is made.
     Made,
     /// What is there differs: it is replaced.
@@ -94,7 +94,7 @@ pub enum Deed {
     Kept,
 }
 
-type Listener = dyn Fn(Deed, &Path) + Send + Sync;
+type Listener = dyn Fn(RestoreAction, &Path) + Send + Sync;
 
 /// Who is told what a dry run would do.
 #[derive(Clone)]
@@ -102,11 +102,11 @@ pub struct Listing(Arc<Listener>);
 
 impl Listing {
     /// Tells `listener`, from any thread.
-    pub fn new(listener: impl Fn(Deed, &Path) + Send + Sync + 'static) -> Self {
+    pub fn new(listener: impl Fn(RestoreAction, &Path) + Send + Sync + 'static) -> Self {
         Self(Arc::new(listener))
     }
 
-    fn tell(&self, deed: Deed, path: &Path) {
+    fn tell(&self, deed: RestoreAction, path: &Path) {
         (self.0)(deed, path);
     }
 }
@@ -201,7 +201,7 @@ impl RestoreOutcome {
     }
 
     fn refused(&mut self, path: &Path, told: impl Into<String>, reason: io::ErrorKind) {
-        self.no_room += u64::from(room::is_full(reason));
+        self.no_room += u64::from(write_failures::is_full(reason));
         self.problems.add(path, told);
     }
 

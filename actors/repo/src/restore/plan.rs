@@ -15,16 +15,16 @@ use protocol::format::{
 };
 
 use super::{
-    Deed, Listing, RestoreJob, RestoreOutcome, compare,
+    Listing, RestoreAction, RestoreJob, RestoreOutcome, compare,
     owners::Owners,
     prepare::{self, Prepared},
-    rights::{Left, Rights},
-    room::Room,
+    privileges::{Left, Rights},
     select::Chooser,
-    steps::{Fate, Loaded, PlannedPart, Wave},
+    steps::{Loaded, PlannedPart, TargetState, Wave},
     survey::Survey,
     wave::{Start, WaveReader},
     write::{self, Target},
+    write_failures::WriteFailures,
 };
 use crate::{
     context::Context,
@@ -70,7 +70,7 @@ pub async fn run(
     };
 
     let fetcher = view.fetcher(job.downloads);
-    let room = Arc::new(Room::new(prepared.rights.all));
+    let room = Arc::new(WriteFailures::new(prepared.rights.all));
     let mut target = Target::new(&prepared, overwrite, room.clone());
     target.outcome.never_saved = snapshot.manifest.stats.problems;
     target.outcome.renumbered = if prepared.rights.all { owners.renumbered() } else { 0 };
@@ -139,7 +139,7 @@ struct Planner {
     survey: Option<Survey>,
     wave_len: usize,
     dry: Option<Dry>,
-    room: Arc<Room>,
+    room: Arc<WriteFailures>,
     /// Whether the target itself gets the mode of a directory in the snapshot.
     sets_target_mode: bool,
     done: bool,
@@ -163,7 +163,7 @@ impl Planner {
         found: Option<Entry>,
         snapshot: &Snapshot,
         progress: &Arc<Progress>,
-        room: Arc<Room>,
+        room: Arc<WriteFailures>,
     ) -> Result<Self, RepoError> {
         let (target, options, rights) = (&job.target, &job.options, prepared.rights);
         let (mut kept, mut is_given) = (None, false);
@@ -270,25 +270,25 @@ impl Planner {
 impl Dry {
     /// Tells what would be written, and leaves nothing to be written.
     fn tell(&mut self, wave: &mut Wave) {
-        for PlannedPart { place, fate, part } in std::mem::take(&mut wave.parts) {
+        for PlannedPart { place, target_state, part } in std::mem::take(&mut wave.parts) {
             if part.first {
                 self.told = false;
             }
             let differing = part.pieces.iter().filter(|at| !at.same).map(|at| at.piece.len());
             let bytes: u64 = differing.sum();
             wave.outcome.bytes += bytes;
-            let deed = match &fate {
-                Fate::New | Fate::Replace(_) => Some(Deed::Replaced),
-                Fate::Amend(found) if bytes > 0 || found.len != part.len => Some(Deed::Replaced),
-                Fate::Amend(found) if part.last && !self.told => {
+            let deed = match &target_state {
+                TargetState::New | TargetState::Replace(_) => Some(RestoreAction::Replaced),
+                TargetState::Amend(found) if bytes > 0 || found.len != part.len => Some(RestoreAction::Replaced),
+                TargetState::Amend(found) if part.last && !self.told => {
                     wave.outcome.unchanged += 1;
                     let settled = place.has_attributes(&self.rights, found, &part.attributes);
                     if !settled.unwrap_or(false) {
-                        self.listing.tell(Deed::Adjusted, &place.path);
+                        self.listing.tell(RestoreAction::Adjusted, &place.path);
                     }
                     None
                 }
-                Fate::Amend(_) => None,
+                TargetState::Amend(_) => None,
             };
             if let Some(deed) = deed.filter(|_| !self.told) {
                 self.told = true;

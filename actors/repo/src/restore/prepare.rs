@@ -2,7 +2,7 @@
 //!
 //! Invariant: without leave to overwrite, nothing is restored into a directory that
 //! has anything in it. The way to the target is as its path says, with links that root may
-//! follow (`movers`). From here on it is this directory, whatever becomes of its path.
+//! follow (`swap_risk`). From here on it is this directory, whatever becomes of its path.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -12,12 +12,12 @@ use env::{
 };
 
 use super::{
-    Deed, Overwrite, RestoreOptions,
+    Overwrite, RestoreAction, RestoreOptions,
     data_dirs::DataDirGuard,
     destination::Destination,
-    movers::{self, Kept, Movers, Way, Within},
+    privileges::Rights,
     read_only::Unlocked,
-    rights::Rights,
+    toctou_guard::{self, Kept, SwapRisk, Way, Within},
 };
 use crate::error::RepoError;
 
@@ -36,7 +36,7 @@ pub struct Prepared {
     /// Whether anybody could have put it there.
     is_anybodys: bool,
     /// Who may exchange it, and who what is in it.
-    pub movers: Movers,
+    pub swap_risk: SwapRisk,
     pub within: Within,
     /// Whether nothing is in it.
     pub is_empty: bool,
@@ -89,27 +89,29 @@ impl Prepared {
         // A dry run did not find it.
         let Some(held) = self.directory.as_deref() else { return Ok(None) };
         // Nothing is lost with what is empty.
-        let movers = if self.is_empty { Movers::Nobody } else { self.movers };
+        let swap_risk = if self.is_empty { SwapRisk::Nobody } else { self.swap_risk };
         let found = self.found.as_ref();
         let is_another = found.is_some_and(|found| self.is_another(found, wanted, from, target));
-        let stays = |found| movers::stays(options.overwrite, held, &self.rights, (found, wanted), target);
+        let stays = |found| toctou_guard::stays(options.overwrite, held, &self.rights, (found, wanted), target);
         let stays = found.is_some_and(stays);
-        let kept = movers.keep(held, &self.rights, wanted, target, stays || is_another);
+        let kept = swap_risk.keep(held, &self.rights, wanted, target, stays || is_another);
         let mut kept = kept.map_err(|error| refused(target, error))?;
         if let Some(kept) = kept.as_mut().filter(|_| is_another && options.overwrite != Overwrite::Never) {
             kept.problem = Some(ANOTHER);
         }
         match (&kept, &options.dry_run) {
-            (Some(_), None) if stays => found.into_iter().for_each(|it| movers::warn_if_exposed(it, wanted, target)),
+            (Some(_), None) if stays => {
+                found.into_iter().for_each(|it| toctou_guard::warn_if_exposed(it, wanted, target))
+            }
             (Some(_), _) => {}
             (None, Some(listing)) => {
                 let differs = |found: &Metadata| !is_alike(found, wanted);
                 if found.is_some_and(differs) {
-                    listing.tell(Deed::Adjusted, target);
+                    listing.tell(RestoreAction::Adjusted, target);
                 }
             }
-            (None, None) if self.is_empty => movers::give(held, &self.rights, wanted),
-            (None, None) => movers::close(held, &self.rights, wanted, target),
+            (None, None) if self.is_empty => toctou_guard::give(held, &self.rights, wanted),
+            (None, None) => toctou_guard::close(held, &self.rights, wanted, target),
         }
         Ok(kept)
     }
@@ -117,12 +119,12 @@ impl Prepared {
     /// Whether the target had something in it, and is another directory than the one whose content it gets:
     /// somebody's files may have been meant to go below /home. It is the same if its path ends like that one's, as
     /// /mnt/home/ada does, or a restore began it, or it is as that should be. Only root can give it away; where
-    /// others may exchange it, `Movers::keep` decides.
+    /// others may exchange it, `SwapRisk::keep` decides.
     fn is_another(&self, found: &Metadata, wanted: &Attributes, from: Option<&Path>, target: &Path) -> bool {
-        let is_roots = self.rights.all && (self.movers == Movers::Nobody || self.rights.trusts_directories);
+        let is_roots = self.rights.all && (self.swap_risk == SwapRisk::Nobody || self.rights.trusts_directories);
         let has_its_path = from.is_some_and(|from| target.ends_with(from.strip_prefix("/").unwrap_or(from)));
         // Whoever may write to it can say that it was begun.
-        let is_begun = |held| self.within.all != Movers::Several && movers::is_begun(held, found, target);
+        let is_begun = |held| self.within.all != SwapRisk::Several && toctou_guard::is_begun(held, found, target);
         let is_begun = || self.directory.as_deref().is_some_and(is_begun);
         is_roots && !self.is_fresh && !has_its_path && !is_alike(found, wanted) && !is_begun()
     }
@@ -132,7 +134,7 @@ impl Prepared {
     pub fn keep_private(&self, options: &RestoreOptions) {
         let Some(held) = self.directory.as_deref().filter(|_| options.dry_run.is_none()) else { return };
         if let Some(found) = held.metadata().ok().filter(super::is_begun)
-            && let Ok(had) = movers::attributes(held, &found, &self.rights)
+            && let Ok(had) = toctou_guard::attributes(held, &found, &self.rights)
         {
             // One that stays as it was begun would be given to whoever has the next restored into it.
             let _ = held.set_attributes(&Attributes { mode: 0o700, xattrs: Vec::new(), ..had });
@@ -157,7 +159,7 @@ pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) 
     protected.check_target(&**files, target)?;
     let trusts_directories = options.trust_directories;
     let assumed = Rights { all: files.may_set_owner(), own: (0, 0), modes: true, trusts_directories };
-    let Way { mut directory, mut movers, mut within, missing } = match open(&**files, target) {
+    let Way { mut directory, mut swap_risk, mut within, missing } = match open(&**files, target) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             return Err(RepoError::invalid(format!("{} or one of its parents is not a directory", target.display())));
         }
@@ -187,7 +189,7 @@ pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) 
             directory,
             found,
             is_anybodys,
-            movers,
+            swap_risk,
             within,
             is_empty,
             is_fresh,
@@ -202,9 +204,9 @@ pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) 
                 open_to_all(&*directory);
             }
         }
-        movers = within.all;
-        if files.may_set_owner() && movers != Movers::Nobody {
-            movers::begin_at(&*directory, target);
+        swap_risk = within.all;
+        if files.may_set_owner() && swap_risk != SwapRisk::Nobody {
+            toctou_guard::begin_at(&*directory, target);
         }
         within = within.made();
     }
@@ -212,7 +214,7 @@ pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) 
     let is_anybodys = !is_dry && is_anybodys(&**files, target);
     let rights = if is_dry { assumed } else { probe_rights(assumed, target, &directory).map_err(fail)? };
     let directory = Some(directory);
-    Ok(Prepared { rights, directory, found, is_anybodys, movers, within, is_empty, is_fresh, protected, unlocked })
+    Ok(Prepared { rights, directory, found, is_anybodys, swap_risk, within, is_empty, is_fresh, protected, unlocked })
 }
 
 /// A directory on the way to the target is for whoever has something in it. Some file systems have no modes.
@@ -246,7 +248,7 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
         return Err(io::Error::other("it is a symbolic link to a directory that does not exist"));
     }
     if files.may_set_owner() {
-        return movers::go(files, target);
+        return toctou_guard::go(files, target);
     }
     let opened = match (link, target.file_name()) {
         (Some(link), _) if link.uid != 0 && Some(link.uid) != files.own_user() => {
@@ -257,7 +259,7 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
         (None, Some(_)) => files.place(target).and_then(|(above, name)| above.directory(name)),
     };
     // Who may not give anything away need not know who could gain by it.
-    let (movers, within) = (Movers::Nobody, Within::NOBODY);
+    let (swap_risk, within) = (SwapRisk::Nobody, Within::NOBODY);
     let mut missing = Vec::new();
     let (mut opened, mut above) = (opened, target);
     while opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
@@ -265,7 +267,7 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
         above = above.parent().ok_or(io::ErrorKind::NotFound)?;
         opened = files.directory(above);
     }
-    Ok(Way { directory: opened?, movers, within, missing })
+    Ok(Way { directory: opened?, swap_risk, within, missing })
 }
 
 fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) -> io::Result<Rights> {

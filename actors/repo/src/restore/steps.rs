@@ -6,7 +6,7 @@ use std::{path::PathBuf, sync::Arc};
 use env::files::{Attributes, Directory, Kind, Metadata};
 use protocol::format::{chunk::ChunkRef, content::Piece, tree::What};
 
-use super::{RestoreOutcome, destination::Destination, links::First};
+use super::{RestoreOutcome, destination::Destination, hard_links::First};
 use crate::{error::RepoError, view::fetch::Fetched};
 
 /// One step of restoring, in the order of the walk.
@@ -56,7 +56,7 @@ pub struct PlannedPart {
     /// Where.
     pub place: Destination,
     /// What is there.
-    pub fate: Fate,
+    pub target_state: TargetState,
     /// What.
     pub part: Part,
 }
@@ -89,7 +89,7 @@ impl PieceAt {
 
 /// What is at the path of a file to be restored.
 #[derive(Debug, Clone)]
-pub enum Fate {
+pub enum TargetState {
     /// Nothing.
     New,
     /// Something else than a file.

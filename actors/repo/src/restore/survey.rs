@@ -16,16 +16,16 @@ use env::files::{Attributes, Directory, Kind, LOCKS, Metadata};
 use protocol::format::tree::What;
 
 use super::{
-    Deed, Listing, Overwrite, RestoreOutcome,
+    Listing, Overwrite, RestoreAction, RestoreOutcome,
+    case_sensitivity::CaseSensitivity,
     data_dirs::DataDirGuard,
     destination::{self, Destination, Identity},
-    letters::Letters,
-    links::First,
-    movers::{self, Kept, Movers, Within},
+    hard_links::First,
     prepare::Prepared,
+    privileges::Rights,
     read_only::OWNER_BITS,
-    rights::Rights,
-    steps::{After, Fate, HardLink, Part, PlannedPart, Step, Walked, Wave},
+    steps::{After, HardLink, Part, PlannedPart, Step, TargetState, Walked, Wave},
+    toctou_guard::{self, Kept, SwapRisk, Within},
 };
 use crate::{paths, progress::Progress};
 
@@ -41,20 +41,20 @@ pub struct Survey {
     dry: Option<Listing>,
     progress: Arc<Progress>,
     /// The directories on the way, the target first.
-    levels: Vec<Level>,
+    levels: Vec<DirectoryFrame>,
     /// Where the file goes on in the next wave, and what is there.
-    going_on: Option<(Destination, Fate)>,
+    going_on: Option<(Destination, TargetState)>,
     /// Whether nothing more is wanted of the file that the last wave did not finish.
     pub rest_skipped: bool,
     outcome: RestoreOutcome,
 }
 
 /// A directory on the way.
-struct Level {
+struct DirectoryFrame {
     path: PathBuf,
     way: Way,
     kept: Option<Kept>,
-    letters: Letters,
+    letters: CaseSensitivity,
     /// Who may exchange what is in it.
     within: Within,
     /// Whether this restore has given it, or one above it, to somebody, who could exchange what is in it
@@ -96,11 +96,11 @@ impl Survey {
             protected: prepared.protected.clone(),
             dry,
             progress,
-            levels: vec![Level {
+            levels: vec![DirectoryFrame {
                 path: target,
                 way,
                 kept,
-                letters: Letters::default(),
+                letters: CaseSensitivity::default(),
                 within: prepared.within,
                 is_given,
             }],
@@ -160,7 +160,7 @@ impl Survey {
     }
 
     /// Whether this is a dry run; tells what would be done.
-    fn tell(&self, deed: Deed, path: &Path) -> bool {
+    fn tell(&self, deed: RestoreAction, path: &Path) -> bool {
         if let Some(listing) = &self.dry {
             listing.tell(deed, path);
         }
@@ -201,7 +201,7 @@ impl Survey {
         }
         let is_given =
             self.is_given() || matches!(way, Way::Found(_)) && kept.is_none() && self.rights.gives_away(wanted);
-        self.levels.push(Level { path, way, kept, letters: Letters::default(), within, is_given });
+        self.levels.push(DirectoryFrame { path, way, kept, letters: CaseSensitivity::default(), within, is_given });
     }
 
     fn is_given(&self) -> bool {
@@ -215,12 +215,12 @@ impl Survey {
 
     /// What becomes of a directory, the attributes that it keeps, and who may exchange what is in it.
     fn directory(&mut self, path: &Path, wanted: &Attributes) -> io::Result<(Way, Option<Kept>, Within)> {
-        let mut deed = Deed::Made;
+        let mut deed = RestoreAction::Made;
         let place = match self.look(path, None)? {
             Spot::Blocked => return Ok((Way::Blocked, None, Within::SEVERAL)),
             Spot::Taken(place, found) if found.kind == Kind::Directory => return self.found(&place, wanted),
             Spot::Taken(_, found) if self.overwrite.keeps(&found, wanted) => {
-                self.tell(Deed::Kept, path);
+                self.tell(RestoreAction::Kept, path);
                 let reason = "what has its name is kept, and is not a directory";
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
             }
@@ -234,7 +234,7 @@ impl Survey {
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
             }
             Spot::Taken(place, _) => {
-                deed = Deed::Replaced;
+                deed = RestoreAction::Replaced;
                 if self.dry.is_none() {
                     place.remove()?;
                 }
@@ -245,8 +245,8 @@ impl Survey {
         match place {
             Some(place) if !self.tell(deed, path) => {
                 let made = place.directory.create_dir(place.name()?)?;
-                if self.rights.all && (self.above().all != Movers::Nobody || self.is_given()) {
-                    movers::begin_at(&*made, &place.path);
+                if self.rights.all && (self.above().all != SwapRisk::Nobody || self.is_given()) {
+                    toctou_guard::begin_at(&*made, &place.path);
                 }
                 Ok((Way::Made(made), None, self.above().made()))
             }
@@ -258,14 +258,14 @@ impl Survey {
         let path = &place.path;
         let mut directory = place.directory.directory(place.name()?)?;
         let found = directory.metadata()?;
-        let had = || movers::attributes(&*directory, &found, &self.rights);
-        let movers = self.above().of(&found);
-        let within = if self.rights.all { movers.within(&*directory, &found) } else { Within::NOBODY };
-        let keeps = movers::stays(self.overwrite, &*directory, &self.rights, (&found, wanted), path);
-        let kept = movers.keep(&*directory, &self.rights, wanted, path, keeps)?;
+        let had = || toctou_guard::attributes(&*directory, &found, &self.rights);
+        let swap_risk = self.above().of(&found);
+        let within = if self.rights.all { swap_risk.within(&*directory, &found) } else { Within::NOBODY };
+        let keeps = toctou_guard::stays(self.overwrite, &*directory, &self.rights, (&found, wanted), path);
+        let kept = swap_risk.keep(&*directory, &self.rights, wanted, path, keeps)?;
         match (&kept, &self.dry) {
-            (None, None) => movers::close(&*directory, &self.rights, wanted, path),
-            (Some(_), None) if keeps => movers::warn_if_exposed(&found, wanted, path),
+            (None, None) => toctou_guard::close(&*directory, &self.rights, wanted, path),
+            (Some(_), None) if keeps => toctou_guard::warn_if_exposed(&found, wanted, path),
             _ => {}
         }
         // It must be writable for as long as something is restored into it; root needs no permission.
@@ -281,7 +281,7 @@ impl Survey {
     }
 
     fn leave(&mut self, wanted: Attributes) -> Option<After> {
-        let Level { path, way, kept, .. } = self.levels.pop()?;
+        let DirectoryFrame { path, way, kept, .. } = self.levels.pop()?;
         let (Way::Found(directory) | Way::Made(directory)) = way else { return None };
         if let Some(problem) = kept.as_ref().and_then(|kept| kept.problem) {
             self.outcome.problems.add(&path, problem);
@@ -304,9 +304,9 @@ impl Survey {
             }
             Ok(Spot::Taken(_, found)) => match link.first.there() {
                 Some((_, first)) if first == Identity::of(&found) => None,
-                _ => Some(Deed::Replaced),
+                _ => Some(RestoreAction::Replaced),
             },
-            _ => Some(Deed::Made),
+            _ => Some(RestoreAction::Made),
         };
         self.outcome.others += 1;
         deed.into_iter().for_each(|deed| _ = self.tell(deed, &path));
@@ -315,7 +315,7 @@ impl Survey {
 
     fn keep(&mut self, path: &Path, len: u64) {
         self.outcome.kept += 1;
-        self.tell(Deed::Kept, path);
+        self.tell(RestoreAction::Kept, path);
         self.progress.bytes.add(len);
     }
 
@@ -337,7 +337,7 @@ impl Survey {
             }
         };
         self.outcome.others += 1;
-        let deed = if found.is_some() { Deed::Replaced } else { Deed::Made };
+        let deed = if found.is_some() { RestoreAction::Replaced } else { RestoreAction::Made };
         let Some(place) = place.filter(|_| !self.tell(deed, path)) else { return Ok(()) };
         let made = destination::replace(&place, found, |place| {
             let (directory, name) = (&place.directory, place.name()?);
@@ -371,8 +371,11 @@ impl Survey {
     ) -> io::Result<()> {
         let held = place.hold_found(found)?;
         let settled = destination::has_attributes(&*held, &self.rights, found, wanted)?;
-        let adjusted =
-            if settled || self.tell(Deed::Adjusted, &place.path) { Ok(()) } else { held.set_attributes(wanted) };
+        let adjusted = if settled || self.tell(RestoreAction::Adjusted, &place.path) {
+            Ok(())
+        } else {
+            held.set_attributes(wanted)
+        };
         if let Some(first) = first {
             first.is(place, Identity::of(&held.metadata()?));
         }
@@ -382,29 +385,29 @@ impl Survey {
     /// A part of a file that may have to be written.
     fn part(&mut self, path: PathBuf, part: Part) -> Option<PlannedPart> {
         if part.first {
-            self.going_on = self.fate(&path, &part).unwrap_or_else(|error| {
+            self.going_on = self.target_state(&path, &part).unwrap_or_else(|error| {
                 self.outcome.problems.add(&path, error.to_string());
                 None
             });
             self.rest_skipped = self.going_on.is_none() && !part.last;
         }
-        let (place, fate) = if part.last { self.going_on.take()? } else { self.going_on.clone()? };
-        Some(PlannedPart { place, fate, part })
+        let (place, target_state) = if part.last { self.going_on.take()? } else { self.going_on.clone()? };
+        Some(PlannedPart { place, target_state, part })
     }
 
     /// Where a file goes, and what is there. None: there is nothing to be written.
-    fn fate(&mut self, path: &Path, part: &Part) -> io::Result<Option<(Destination, Fate)>> {
+    fn target_state(&mut self, path: &Path, part: &Part) -> io::Result<Option<(Destination, TargetState)>> {
         match self.look(path, part.first_name.as_deref())? {
             Spot::Blocked => Ok(None),
             Spot::Taken(place, found) => {
-                let fate = self.fate_of(&place, part, found)?;
-                if fate.is_some() && self.dry.is_none() {
+                let target_state = self.target_state_of(&place, part, found)?;
+                if target_state.is_some() && self.dry.is_none() {
                     clear_draft(&place);
                 }
-                Ok(fate.map(|fate| (place, fate)))
+                Ok(target_state.map(|target_state| (place, target_state)))
             }
             Spot::Free(place) => {
-                if self.tell(Deed::Made, path) {
+                if self.tell(RestoreAction::Made, path) {
                     self.outcome.files += 1;
                     self.outcome.bytes += part.len;
                     return Ok(None);
@@ -412,12 +415,17 @@ impl Survey {
                 if let (Some(place), Some(Way::Found(_))) = (&place, self.levels.last().map(|level| &level.way)) {
                     clear_draft(place);
                 }
-                Ok(place.map(|place| (place, Fate::New)))
+                Ok(place.map(|place| (place, TargetState::New)))
             }
         }
     }
 
-    fn fate_of(&mut self, place: &Destination, part: &Part, found: Metadata) -> io::Result<Option<Fate>> {
+    fn target_state_of(
+        &mut self,
+        place: &Destination,
+        part: &Part,
+        found: Metadata,
+    ) -> io::Result<Option<TargetState>> {
         let wanted = &part.attributes;
         // After a loss of power, a file that was restored may have its time, and not all of its bytes.
         let is_cut = found.kind == Kind::File
@@ -432,7 +440,7 @@ impl Survey {
             if found.kind == Kind::Directory && !place.is_empty_directory()? {
                 return Err(destination::in_the_way(io::ErrorKind::DirectoryNotEmpty.into()));
             }
-            return Ok(Some(Fate::Replace(found.kind)));
+            return Ok(Some(TargetState::Replace(found.kind)));
         }
         // Whether nobody may change it is seen to when it was compared.
         let seems_same = found.len == part.len && found.mtime == wanted.mtime && wanted.flags & LOCKS == 0;
@@ -447,7 +455,7 @@ impl Survey {
             self.progress.bytes.add(part.len);
             return self.adjust(place, &found, wanted, part.first_name.as_deref()).map(|()| None);
         }
-        Ok(Some(Fate::Amend(Box::new(found))))
+        Ok(Some(TargetState::Amend(Box::new(found))))
     }
 }
 

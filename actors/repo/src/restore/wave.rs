@@ -14,9 +14,9 @@ use protocol::format::{
 
 use super::{
     Overwrite, destination,
-    links::{First, Links, Relation},
+    hard_links::{First, Links, Relation},
     owners::Owners,
-    rights::{Left, Rights},
+    privileges::{Left, Rights},
     select::{Chooser, Verdict},
     steps::{HardLink, Part, PieceAt, Step, Walked},
 };
@@ -53,14 +53,14 @@ pub struct WaveReader {
     chooser: Chooser,
     owners: Owners,
     start: Start,
-    levels: Vec<Level>,
+    levels: Vec<DirectoryFrame>,
     /// The file that the last wave did not finish.
     unfinished: Option<Unfinished>,
     links: Links,
 }
 
 /// A directory on the way.
-struct Level {
+struct DirectoryFrame {
     path: PathBuf,
     attributes: files::Attributes,
     left: Left,
@@ -191,7 +191,7 @@ impl WaveReader {
         let mut left = Left::default();
         let attributes =
             self.rights.attributes(Kind::Directory, &entry.attributes, entry.flags, entry.xattrs, &mut left);
-        self.levels.push(Level { path, attributes, left, chosen, ordered: false });
+        self.levels.push(DirectoryFrame { path, attributes, left, chosen, ordered: false });
         if verdict == Verdict::In {
             self.order(filling);
         }

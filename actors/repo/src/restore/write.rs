@@ -5,14 +5,15 @@ use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 use env::files::{Directory, Kind, LOCKS};
 
 use super::{
-    Overwrite, RestoreOutcome, compare, copy,
+    Overwrite, RestoreOutcome,
+    case_sensitivity::CaseSensitivity,
+    compare, copy,
     destination::{self, Destination, Identity},
     file::{Lock, Locked, PartWriter, Writing},
-    letters::Letters,
     prepare::Prepared,
-    rights::Rights,
-    room::Room,
+    privileges::Rights,
     steps::{After, HardLink, Loaded, PlannedPart, Wave},
+    write_failures::WriteFailures,
 };
 use crate::{context::Context, error::RepoError, progress::Progress};
 
@@ -23,7 +24,7 @@ pub struct Target {
     /// The file that the last wave did not finish.
     open: Option<Writing>,
     /// What is found out about room there.
-    room: Arc<Room>,
+    room: Arc<WriteFailures>,
     /// A directory on each file system that something was restored to.
     disks: BTreeMap<u64, Arc<dyn Directory>>,
     /// What nobody is to change, once everything is there.
@@ -34,7 +35,7 @@ pub struct Target {
 
 impl Target {
     /// Nothing was restored yet.
-    pub fn new(prepared: &Prepared, overwrite: Overwrite, room: Arc<Room>) -> Self {
+    pub fn new(prepared: &Prepared, overwrite: Overwrite, room: Arc<WriteFailures>) -> Self {
         let at = prepared.directory.iter().filter_map(|at| Some((at.metadata().ok()?.device, at.clone())));
         let (disks, outcome) = (at.collect(), RestoreOutcome::default());
         Self { rights: prepared.rights, overwrite, open: None, room, disks, locks: Vec::new(), outcome }
@@ -122,7 +123,7 @@ impl Target {
             }
             found => {
                 if let Some(found) = &found {
-                    Letters::default().check(place, found)?;
+                    CaseSensitivity::default().check(place, found)?;
                 }
                 let existing = first.hold(identity)?;
                 let made = destination::replace(place, found.map(|found| found.kind), |place| {

@@ -31,10 +31,10 @@ pub enum Event {
 
 /// The walk.
 pub struct Walk {
-    stack: Vec<Level>,
+    stack: Vec<DirectoryFrame>,
 }
 
-struct Level {
+struct DirectoryFrame {
     path: PathBuf,
     stream: Option<DirectoryStream>,
 }
@@ -42,7 +42,7 @@ struct Level {
 impl Walk {
     /// Starts in a directory, which itself is not told.
     pub fn new(path: PathBuf, content: Directory) -> Self {
-        Self { stack: vec![Level { path, stream: Some(DirectoryStream::new(content)) }] }
+        Self { stack: vec![DirectoryFrame { path, stream: Some(DirectoryStream::new(content)) }] }
     }
 
     /// Goes on.
@@ -62,7 +62,7 @@ impl Walk {
                     return Ok(Some(Event::Damaged(path, error)));
                 }
                 let stream = Some(DirectoryStream::new(content.clone()));
-                self.stack.push(Level { path: path.clone(), stream });
+                self.stack.push(DirectoryFrame { path: path.clone(), stream });
                 Ok(Some(Event::Enter(path, entry)))
             }
             Ok(None) => {

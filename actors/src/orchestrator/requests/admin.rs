@@ -220,7 +220,7 @@ pub async fn examine(context: &Context) -> wire::NodeDiagnostics {
     });
     let looks: Vec<_> = stream::iter(looks).buffered(STORAGES_AT_A_TIME).collect().await;
     wire::NodeDiagnostics {
-        disk: room.map(|room| wire::DiskRoom { place: place(), free: room.free, total: room.total }),
+        disk: room.map(|room| wire::DiskSpaceReport { place: place(), free: room.free, total: room.total }),
         unreachable: looks.into_iter().flatten().collect(),
     }
 }

@@ -84,7 +84,7 @@ impl Disk for Drive {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    fn room(&self) -> io::Result<env::disk::Room> {
+    fn room(&self) -> io::Result<env::disk::DiskSpace> {
         Err(io::ErrorKind::Unsupported.into())
     }
     fn place(&self) -> String {

@@ -8,7 +8,9 @@ use std::{
 use actors::client::{JobLimits, RestoreRequest};
 use control::snapshots::{SnapshotAddress, SnapshotRef, newest_of_other_lineages};
 use protocol::replicated::SnapshotRecord;
-use repo::{CancellationToken, Deed, Kind, Listing, Overwrite, Progress, RestoreOptions, RestoreOutcome, Selection};
+use repo::{
+    CancellationToken, Kind, Listing, Overwrite, Progress, RestoreAction, RestoreOptions, RestoreOutcome, Selection,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -246,12 +248,12 @@ fn options(args: &Args, output: Output) -> RestoreOptions {
     }
 }
 
-fn print_planned(action: Deed, path: &Path, output: Output) {
+fn print_planned(action: RestoreAction, path: &Path, output: Output) {
     let (name, sign) = match action {
-        Deed::Made => ("make", '+'),
-        Deed::Replaced => ("replace", 'M'),
-        Deed::Adjusted => ("adjust", 'U'),
-        Deed::Kept => ("keep", '='),
+        RestoreAction::Made => ("make", '+'),
+        RestoreAction::Replaced => ("replace", 'M'),
+        RestoreAction::Adjusted => ("adjust", 'U'),
+        RestoreAction::Kept => ("keep", '='),
     };
     // A failed write is reported when the command ends.
     let _ = match output.is_json() {

@@ -14,7 +14,7 @@ use std::{
 
 use ::env::{
     Disk,
-    disk::{Guard, Mark, Room},
+    disk::{DiskSpace, Guard, Mark},
 };
 use control::units::duration_text;
 use tokio::{process::Command, time};
@@ -99,7 +99,7 @@ impl Disk for Unwritten {
         self.0.mark(name)
     }
 
-    fn room(&self) -> io::Result<Room> {
+    fn room(&self) -> io::Result<DiskSpace> {
         self.0.room()
     }
 

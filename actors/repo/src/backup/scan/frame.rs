@@ -34,11 +34,11 @@ pub struct Waiting {
     names: Names,
     /// The place of the next one.
     next: usize,
-    told: BTreeMap<Blob, Told>,
+    told: BTreeMap<Blob, NamedSource>,
 }
 
 /// A name that a person told.
-pub struct Told {
+pub struct NamedSource {
     pub plan: Plan,
     /// Whether all of the directory is walked, so that it is visited anyway.
     pub is_listed: bool,
@@ -50,9 +50,9 @@ impl Waiting {
         let os = |name: &Blob| OsStr::from_bytes(&name.0).to_owned();
         let told = plans.into_iter().map(|(name, plan)| {
             let is_listed = names.has(&os(&name));
-            (name, Told { plan, is_listed })
+            (name, NamedSource { plan, is_listed })
         });
-        let told: BTreeMap<Blob, Told> = told.collect();
+        let told: BTreeMap<Blob, NamedSource> = told.collect();
         let mut unlisted = told.iter().filter(|(_, told)| !told.is_listed).map(|(name, _)| os(name)).peekable();
         if unlisted.peek().is_some() && unlisted.all(|name| names.push(&name)) {
             names.sort();
@@ -72,7 +72,7 @@ impl Waiting {
     }
 
     /// Goes on to the one after `name`, which is the next; says what a person told of that.
-    pub fn pass(&mut self, name: &Blob) -> Option<Told> {
+    pub fn pass(&mut self, name: &Blob) -> Option<NamedSource> {
         self.next += 1;
         self.told.remove(name)
     }

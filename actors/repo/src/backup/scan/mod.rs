@@ -8,15 +8,15 @@
 //! nobody can read again, fails as a whole.
 
 mod appended;
-mod former;
+mod exclusions;
 mod frame;
-mod leaving;
-mod links;
-mod reading;
-mod settling;
-mod taking;
+mod hard_links;
+mod mapped_files;
+mod previous_chunks;
+mod read_file;
+mod unchanged_files;
 mod volumes;
-mod walking;
+mod walk;
 
 use std::{
     collections::BTreeSet,
@@ -43,15 +43,15 @@ use tokio_util::sync::CancellationToken;
 pub use self::volumes::Volumes;
 use self::{
     frame::{Frame, Within},
-    links::Links,
-    reading::Open,
-    settling::Settling,
-    taking::Taking,
+    hard_links::Links,
+    mapped_files::Settling,
+    read_file::Open,
+    unchanged_files::Taking,
 };
 use crate::{
     backup::{
         batch::{Batch, Item, Skipped},
-        known::KnownChunks,
+        known_chunks::KnownChunks,
         matcher::{Matcher, Source},
         parent::Parents,
         plan::Plan,

@@ -18,7 +18,7 @@ use protocol::{
     names::{ObjectKey, ObjectName},
     replicated::SharedSegment,
 };
-use repo::{Attic, ListedPack, RepoError};
+use repo::{FallbackIndex, ListedPack, RepoError};
 
 use super::objects::StoredObjects;
 
@@ -56,7 +56,7 @@ fn rank(first: &BTreeSet<ObjectName>, name: &ObjectName, len: u64) -> (bool, boo
 }
 
 #[async_trait]
-impl Attic for Listing {
+impl FallbackIndex for Listing {
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
         Ok(Vec::new())
     }

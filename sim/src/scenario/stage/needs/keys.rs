@@ -8,7 +8,7 @@ use std::{
 use actors::client::Profile;
 use env::{
     Disk,
-    disk::{Guard, Mark, Room},
+    disk::{DiskSpace, Guard, Mark},
 };
 use protocol::{
     format::{
@@ -87,7 +87,7 @@ impl Disk for KeyFile {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    fn room(&self) -> io::Result<Room> {
+    fn room(&self) -> io::Result<DiskSpace> {
         Err(io::ErrorKind::Unsupported.into())
     }
 

@@ -22,7 +22,7 @@ use env::{
 };
 use protocol::codec::blob::Blob;
 
-use super::{Overwrite, destination, rights::Rights};
+use super::{Overwrite, destination, privileges::Rights};
 
 /// The reason why a directory does not get the snapshot's owner and permissions.
 const RENAMED: &str = "its content was restored, but it keeps its owner and permissions, because another user could \
@@ -36,7 +36,7 @@ const LINKS_MAX: usize = 40;
 
 /// Who but root may exchange something, or a directory above it, for something else.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Movers {
+pub enum SwapRisk {
     /// Nobody.
     Nobody,
     /// This user.
@@ -49,16 +49,16 @@ pub enum Movers {
 #[derive(Debug, Clone, Copy)]
 pub struct Within {
     /// All of it.
-    pub all: Movers,
+    pub all: SwapRisk,
     /// Whether others may put something there, and exchange what is theirs, as in /tmp.
     sticky: bool,
 }
 
 impl Within {
     /// Where nobody may.
-    pub const NOBODY: Self = Self { all: Movers::Nobody, sticky: false };
+    pub const NOBODY: Self = Self { all: SwapRisk::Nobody, sticky: false };
     /// Where this is not known.
-    pub const SEVERAL: Self = Self { all: Movers::Several, sticky: false };
+    pub const SEVERAL: Self = Self { all: SwapRisk::Several, sticky: false };
 
     /// Who may exchange what is in a directory that this process makes in it.
     pub fn made(self) -> Self {
@@ -66,12 +66,12 @@ impl Within {
     }
 
     /// Who may exchange what is found in it.
-    pub fn of(self, found: &Metadata) -> Movers {
+    pub fn of(self, found: &Metadata) -> SwapRisk {
         if self.sticky { self.all.and(found.uid) } else { self.all }
     }
 }
 
-impl Movers {
+impl SwapRisk {
     /// These, and this user.
     fn and(self, user: u32) -> Self {
         match self {
@@ -245,25 +245,25 @@ pub struct Way {
     /// Who may exchange what is in that.
     pub within: Within,
     /// Who may exchange that itself.
-    pub movers: Movers,
+    pub swap_risk: SwapRisk,
     /// The names behind it that are not there.
     pub missing: Vec<OsString>,
 }
 
 /// Goes along an absolute path, name by name.
 pub fn go(files: &dyn Files, path: &Path) -> io::Result<Way> {
-    let mut above: Vec<(Arc<dyn Directory>, Movers, Within)> = Vec::new();
+    let mut above: Vec<(Arc<dyn Directory>, SwapRisk, Within)> = Vec::new();
     let mut names = split(path);
     let (mut links, mut at) = (0, PathBuf::new());
     loop {
-        let Some((directory, movers, within)) = above.last().cloned() else {
+        let Some((directory, swap_risk, within)) = above.last().cloned() else {
             let root = files.directory("/".as_ref())?;
-            let within = Movers::Nobody.within(&*root, &root.metadata()?);
-            above.push((root, Movers::Nobody, within));
+            let within = SwapRisk::Nobody.within(&*root, &root.metadata()?);
+            above.push((root, SwapRisk::Nobody, within));
             continue;
         };
         let Some(name) = names.pop_front() else {
-            return Ok(Way { directory, within, movers, missing: Vec::new() });
+            return Ok(Way { directory, within, swap_risk, missing: Vec::new() });
         };
         match name.as_bytes() {
             b"/" => {
@@ -281,20 +281,20 @@ pub fn go(files: &dyn Files, path: &Path) -> io::Result<Way> {
         let found = match directory.look(Name::new(&name)?) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 names.push_front(name);
-                return Ok(Way { directory, within, movers, missing: names.into() });
+                return Ok(Way { directory, within, swap_risk, missing: names.into() });
             }
             found => found?,
         };
         if found.kind != Kind::Symlink {
             let next = directory.directory(Name::new(&name)?)?;
             let found = next.metadata()?;
-            let movers = within.of(&found);
-            let within = movers.within(&*next, &found);
-            above.push((next, movers, within));
+            let swap_risk = within.of(&found);
+            let within = swap_risk.within(&*next, &found);
+            above.push((next, swap_risk, within));
             at.push(name);
             continue;
         }
-        if found.uid != 0 || within.sticky || within.all != Movers::Nobody {
+        if found.uid != 0 || within.sticky || within.all != SwapRisk::Nobody {
             let reason = format!(
                 "{} is a symbolic link that a user other than root could have created: restore to the link's target \
                  instead",

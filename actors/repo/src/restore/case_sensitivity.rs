@@ -18,7 +18,7 @@ pub const SAME: &str = "the file system is case-insensitive, and a name that dif
 
 /// What is known of a directory.
 #[derive(Default)]
-pub enum Letters {
+pub enum CaseSensitivity {
     /// Nothing yet.
     #[default]
     Unknown,
@@ -28,7 +28,7 @@ pub enum Letters {
     Same(Names),
 }
 
-impl Letters {
+impl CaseSensitivity {
     /// Fails if what was found in the directory has another name.
     pub fn check(&mut self, place: &Destination, found: &Metadata) -> io::Result<()> {
         let name = place.name()?.as_os();

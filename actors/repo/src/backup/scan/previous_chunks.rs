@@ -7,7 +7,7 @@ use protocol::format::{
     tree::{Entry, What},
 };
 
-use crate::backup::known::KnownChunks;
+use crate::backup::known_chunks::KnownChunks;
 
 /// How far ahead of what is read the parents' chunks are learned, in chunks of average length: what is
 /// deleted pulls them forward.
@@ -15,14 +15,14 @@ const AHEAD: u64 = 256;
 
 /// The chunks that a file had.
 #[derive(Default)]
-pub(super) struct Former {
+pub(super) struct PreviousChunks {
     /// In each parent, up to which offset they were learned.
     lists: Vec<(Cursor<Piece>, u64)>,
     /// The one that waits for a list.
     waiting: usize,
 }
 
-impl Former {
+impl PreviousChunks {
     /// Of a file that was these in the parents.
     pub fn new(before: Vec<Entry>) -> Self {
         let content = |entry: Entry| match entry.what {

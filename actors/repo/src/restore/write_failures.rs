@@ -17,11 +17,11 @@ use env::files::Metadata;
 use super::{
     destination::Destination,
     file::nothing_made,
-    steps::{Fate, Part, PlannedPart, Wave},
+    steps::{Part, PlannedPart, TargetState, Wave},
 };
 
 /// What writing has found out.
-pub struct Room {
+pub struct WriteFailures {
     known: Mutex<Known>,
     /// Whether a user's own quota does not count.
     is_root: bool,
@@ -30,7 +30,7 @@ pub struct Room {
 #[derive(Default)]
 struct Known {
     /// The least that was refused, and where.
-    lacks: BTreeMap<Scope, Lack>,
+    lacks: BTreeMap<Scope, WriteRefusal>,
     /// A file that is wanted no more, though not all of it was fetched.
     given_up: Option<PathBuf>,
 }
@@ -40,14 +40,14 @@ type Scope = (u64, Option<u64>);
 
 /// What was refused.
 #[derive(Debug, Clone, Copy)]
-pub struct Lack {
+pub struct WriteRefusal {
     /// Bytes that it needed at least.
     bytes: u64,
     /// Why.
     pub reason: io::ErrorKind,
 }
 
-impl Lack {
+impl WriteRefusal {
     /// None: others may be written all the same.
     pub fn of(error: &io::Error, bytes: u64) -> Option<Self> {
         let reason = error.kind();
@@ -63,16 +63,16 @@ pub fn is_full(reason: io::ErrorKind) -> bool {
 
 /// Whether nothing more can be written to a file.
 pub fn is_final(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::FileTooLarge || Lack::of(error, 0).is_some()
+    error.kind() == io::ErrorKind::FileTooLarge || WriteRefusal::of(error, 0).is_some()
 }
 
-impl Room {
+impl WriteFailures {
     /// Nothing is known yet.
     pub fn new(is_root: bool) -> Self {
         Self { known: Mutex::default(), is_root }
     }
 
-    fn scope(&self, lack: Lack, directory: &Metadata) -> Scope {
+    fn scope(&self, lack: WriteRefusal, directory: &Metadata) -> Scope {
         let is_everywhere = match lack.reason {
             io::ErrorKind::QuotaExceeded => !self.is_root,
             reason => reason == io::ErrorKind::StorageFull,
@@ -85,7 +85,7 @@ impl Room {
     }
 
     /// Something was refused at a place.
-    pub fn lacked(&self, place: &Destination, lack: Lack) {
+    pub fn lacked(&self, place: &Destination, lack: WriteRefusal) {
         // What cannot be looked at any more says so itself when it is written to.
         let Ok(found) = place.directory.metadata() else { return };
         let mut known = self.known();
@@ -119,12 +119,16 @@ impl Room {
     /// would come, is among that.
     pub fn leave_out(&self, wave: &mut Wave) -> bool {
         let (outcome, mut rest_left) = (&mut wave.outcome, false);
-        wave.parts.retain(|PlannedPart { place, fate, part }| {
+        wave.parts.retain(|PlannedPart { place, target_state, part }| {
             let needed = if part.first { needed(part) } else { 0 };
             let refused = if needed > 0 { self.refuses(place, needed) } else { None };
             if let Some(reason) = refused {
                 rest_left = !part.last;
-                outcome.refused(&place.path, nothing_made(matches!(fate, Fate::New), &reason.to_string()), reason);
+                outcome.refused(
+                    &place.path,
+                    nothing_made(matches!(target_state, TargetState::New), &reason.to_string()),
+                    reason,
+                );
             }
             refused.is_none()
         });

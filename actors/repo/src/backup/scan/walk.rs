@@ -18,8 +18,8 @@ use protocol::{
 
 use super::{
     Need, Scanner, Step, describe,
-    frame::{Frame, Told, Waiting},
-    taking::{Taking, unchanged},
+    frame::{Frame, NamedSource, Waiting},
+    unchanged_files::{Taking, unchanged},
     xattrs_len,
 };
 use crate::{
@@ -103,7 +103,7 @@ impl Scanner {
         }
         let looked = here.and_then(|here| here.look(paths::name(&name)?).map(|metadata| (here, metadata)));
         match (looked, told) {
-            (Ok((here, metadata)), Some(Told { plan, .. })) if is_named => {
+            (Ok((here, metadata)), Some(NamedSource { plan, .. })) if is_named => {
                 self.visit_named(&*here, path, name, plan, metadata, before);
             }
             (Ok((here, metadata)), told) => {
@@ -116,7 +116,7 @@ impl Scanner {
                     plan => self.visit(&*here, path, name, plan.unwrap_or_default(), metadata, before),
                 }
             }
-            (Err(error), Some(Told { plan, .. })) => {
+            (Err(error), Some(NamedSource { plan, .. })) => {
                 let absent = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
                 let reason = if absent { "it does not exist".into() } else { describe(&error) };
                 plan.sources(path).iter().for_each(|source| self.problem(source, &*reason));

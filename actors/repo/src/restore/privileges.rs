@@ -9,7 +9,7 @@ use protocol::{
     format::tree::{Attributes, Xattr},
 };
 
-use super::movers::BEGUN_AT;
+use super::toctou_guard::BEGUN_AT;
 
 const SETUID: u32 = 0o4000;
 const SETGID: u32 = 0o2000;

@@ -17,7 +17,7 @@ use super::{
     Batch, Item, Need, Scanner, Step,
     appended::{Digest, Verification},
     broken_stream, describe,
-    former::Former,
+    previous_chunks::PreviousChunks,
     xattrs_len,
 };
 use crate::{backup::parent::Before, paths};
@@ -48,7 +48,7 @@ pub(super) struct Open {
     /// Where in the buffer the bytes start that are not cut yet.
     uncut: usize,
     /// What it was in the parents. None: that is to be looked up.
-    pub(super) former: Option<Former>,
+    pub(super) former: Option<PreviousChunks>,
     retries_left: u32,
     /// The hash of the bytes read so far, if this is the last attempt and the file is expected to change.
     digest: Option<Box<Digest>>,
@@ -108,10 +108,10 @@ impl Open {
 impl Scanner {
     /// Opens a file; the next steps read it.
     pub(super) fn start_reading(&mut self, path: PathBuf, name: Blob, before: Vec<Entry>) {
-        self.try_reading(path, name, Former::new(before), RETRIES);
+        self.try_reading(path, name, PreviousChunks::new(before), RETRIES);
     }
 
-    fn try_reading(&mut self, path: PathBuf, name: Blob, former: Former, retries_left: u32) {
+    fn try_reading(&mut self, path: PathBuf, name: Blob, former: PreviousChunks, retries_left: u32) {
         let began = self.clock.now();
         let opened = self.here().and_then(|here| here.file(paths::name(&name)?));
         let opened = opened.and_then(|file| file.metadata().map(|metadata| (file, metadata)));
@@ -266,7 +266,7 @@ impl Scanner {
                 Some(Before::Found(before)) => before,
                 None => Vec::new(),
             };
-            open.former = Some(Former::new(before));
+            open.former = Some(PreviousChunks::new(before));
         }
         open.former.as_mut()?.learn(open.read, self.cutter.average(), &self.known).map(Need::Pieces)
     }
@@ -309,7 +309,7 @@ impl Scanner {
             self.forget(&open);
             let retries_left = if is_short { open.retries_left - 1 } else { 0 };
             // What it was is known by now.
-            return self.try_reading(open.path, open.name, Former::default(), retries_left);
+            return self.try_reading(open.path, open.name, PreviousChunks::default(), retries_left);
         }
         match open.digest.take().filter(|_| has_grown) {
             Some(digest) => {

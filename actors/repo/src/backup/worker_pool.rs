@@ -23,11 +23,11 @@ impl Load {
 }
 
 /// The workers.
-pub struct Crew<M> {
+pub struct WorkerPool<M> {
     workers: Vec<(ActorRef<M>, Load)>,
 }
 
-impl<M: Message> Crew<M> {
+impl<M: Message> WorkerPool<M> {
     /// Without workers yet.
     pub fn new() -> Self {
         Self { workers: Vec::new() }

@@ -61,11 +61,11 @@ struct Count {
     /// The source that is being counted.
     source: Option<Source>,
     /// From a source down.
-    open: Vec<Level>,
+    open: Vec<DirectoryFrame>,
     bytes: u64,
 }
 
-struct Level {
+struct DirectoryFrame {
     path: PathBuf,
     directory: Arc<dyn Directory>,
     device: u64,
@@ -116,7 +116,7 @@ impl Count {
         let has_patterns = names.has(IGNORE_FILE.as_ref()) && !rules().any(|rules| rules.no_ignore_files);
         let read = has_patterns.then(|| IgnoreFile::read(&path, &*directory, &metadata).ok()).flatten();
         let ignore_file = read.map(|(file, _)| file);
-        self.open.push(Level { path, directory, device: metadata.device, names, next: 0, ignore_file });
+        self.open.push(DirectoryFrame { path, directory, device: metadata.device, names, next: 0, ignore_file });
         Some(())
     }
 

@@ -18,12 +18,12 @@ use rustix::{
 
 /// The temporary file of an upload in progress.
 #[derive(Debug)]
-pub struct Draft {
+pub struct TempFile {
     file: File,
     path: PathBuf,
 }
 
-impl Draft {
+impl TempFile {
     /// Makes an empty draft.
     pub fn create(path: PathBuf) -> io::Result<Self> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -67,7 +67,7 @@ impl Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for TempFile {
     fn drop(&mut self) {
         // What cannot be removed now is removed at the next start.
         if let Err(error) = std::fs::remove_file(&self.path)
@@ -86,7 +86,7 @@ mod tests {
     fn renaming_in_place_of_linking_never_overwrites() {
         let root = tempfile::TempDir::new().unwrap();
         let (object, draft) = (root.path().join("object"), |name: &'static str| {
-            let mut draft = Draft::create(root.path().join(name)).unwrap();
+            let mut draft = TempFile::create(root.path().join(name)).unwrap();
             draft.write(&[name.into()]).unwrap();
             draft
         });
