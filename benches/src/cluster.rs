@@ -16,8 +16,8 @@ use protocol::{
 };
 
 use crate::{
+    error::BenchError,
     node::{self, Node},
-    trouble::Trouble,
 };
 
 /// The fewest that survive the loss of one.
@@ -43,12 +43,12 @@ struct Orchestrator {
 
 impl Nodes {
     /// Starts them, with their data in `work`. The orchestrators wait to be adopted.
-    pub fn start(program: &Path, work: &Path) -> Result<Self, Trouble> {
+    pub fn start(program: &Path, work: &Path) -> Result<Self, BenchError> {
         let started = NAMES.iter().map(|name| {
             let (node, candidate) = start(program, work, name, ANY_PORT)?;
             Ok(Orchestrator { candidate, node: Some(node) })
         });
-        let orchestrators = started.collect::<Result<_, Trouble>>()?;
+        let orchestrators = started.collect::<Result<_, BenchError>>()?;
         let credential = credential();
         let access = node::write(work, "access-key", &credential.access_key)?;
         let secret = node::write(work, "secret-key", &credential.secret_key)?;
@@ -103,14 +103,14 @@ impl Nodes {
     }
 
     /// Kills an orchestrator, and its disk is gone.
-    pub fn lose(&mut self, name: &str) -> Result<(), Trouble> {
+    pub fn lose(&mut self, name: &str) -> Result<(), BenchError> {
         self.stop(name);
         let directory = self.directory(name);
-        fs::remove_dir_all(&directory).map_err(|error| Trouble::about("remove", &directory, &error))
+        fs::remove_dir_all(&directory).map_err(|error| BenchError::about("remove", &directory, &error))
     }
 
     /// Starts an orchestrator that was stopped or lost.
-    pub fn again(&mut self, name: &str) -> Result<(), Trouble> {
+    pub fn again(&mut self, name: &str) -> Result<(), BenchError> {
         for one in self.orchestrators.iter_mut().filter(|one| one.candidate.name == name) {
             let (node, candidate) = start(&self.program, &self.work, name, &one.candidate.address)?;
             *one = Orchestrator { candidate, node: Some(node) };
@@ -129,10 +129,10 @@ pub fn credential() -> StorageCredential {
     StorageCredential::new("bench-access", "bench-secret-0123456789abcdef")
 }
 
-fn start(program: &Path, work: &Path, name: &str, listen: &str) -> Result<(Node, Candidate), Trouble> {
+fn start(program: &Path, work: &Path, name: &str, listen: &str) -> Result<(Node, Candidate), BenchError> {
     let roles = format!("roles = [\"orchestrator\"]\nlisten = {listen:?}\n");
     let (node, [address, code]) = Node::start(program, work, name, &roles, ["listening on ", "code "])?;
     let code =
-        code.parse().map_err(|error| Trouble(format!("orchestrator {name} says its code is {code}: {error}")))?;
+        code.parse().map_err(|error| BenchError(format!("orchestrator {name} says its code is {code}: {error}")))?;
     Ok((node, Candidate { name: name.into(), address, code }))
 }

@@ -34,11 +34,11 @@
 )]
 
 pub mod cluster;
+pub mod error;
 pub mod machine;
 pub mod node;
 pub mod process;
 pub mod setting;
-pub mod trouble;
 
 use protocol::{
     crypto::{aead::Cipher, sign::Signer},

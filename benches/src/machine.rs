@@ -19,7 +19,7 @@ use quinn::{
 };
 use tokio::net::UdpSocket;
 
-use crate::trouble::Trouble;
+use crate::error::BenchError;
 
 /// No client here reads index pages.
 const CACHE_BYTES: usize = 1 << 20;
@@ -32,10 +32,10 @@ pub struct Machine {
 
 impl Machine {
     /// Opens it, with the operator's data in `work`.
-    pub async fn open(work: &Path, rng: Seeded) -> Result<Self, Trouble> {
+    pub async fn open(work: &Path, rng: Seeded) -> Result<Self, BenchError> {
         let cache = CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 };
         let settings = EnvSettings { data: work.join("operator"), cache };
-        let real = RealEnv::open(&settings).await.map_err(|error| Trouble::about("work in", work, &error))?;
+        let real = RealEnv::open(&settings).await.map_err(|error| BenchError::about("work in", work, &error))?;
         Ok(Self { real, rng: Arc::new(rng) })
     }
 

@@ -9,7 +9,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use crate::trouble::Trouble;
+use crate::error::BenchError;
 
 /// Lines that a node may say before the one that is waited for.
 const LINES_MAX: usize = 100;
@@ -34,17 +34,17 @@ impl Node {
         name: &str,
         roles: &str,
         words: [&str; N],
-    ) -> Result<(Self, [String; N]), Trouble> {
+    ) -> Result<(Self, [String; N]), BenchError> {
         let config = write(work, &format!("{name}.toml"), &format!("data_dir = {:?}\n{roles}", work.join(name)))?;
         let log = work.join(format!("{name}.log"));
-        let failed = |error| Trouble::about("start the node of", &log, &error);
+        let failed = |error| BenchError::about("start the node of", &log, &error);
         let mut command = Command::new(program);
         command.args(["node", "run", "--with-parent", "--config"]).arg(config).env_remove("NUTHATCH_LOG");
         command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(File::options().create(true).append(true).open(&log).map_err(failed)?);
-        let mut node = Self(command.spawn().map_err(|error| Trouble::about("run", program, &error))?);
+        let mut node = Self(command.spawn().map_err(|error| BenchError::about("run", program, &error))?);
         let said = node.0.stdout.take();
         let mut found: [Option<String>; N] = std::array::from_fn(|_| None);
         for line in said.into_iter().flat_map(|said| BufReader::new(said).lines()).take(LINES_MAX) {
@@ -59,7 +59,7 @@ impl Node {
             }
         }
         let said = fs::read_to_string(&log).unwrap_or_default();
-        Err(Trouble(format!("the node {name} ended at once: {}", said.trim())))
+        Err(BenchError(format!("the node {name} ended at once: {}", said.trim())))
     }
 
     /// Its process.
@@ -69,14 +69,14 @@ impl Node {
 }
 
 /// The release program that was built with this one.
-pub fn beside() -> Result<PathBuf, Trouble> {
-    let own = std::env::current_exe().map_err(|error| Trouble(format!("cannot find this program: {error}")))?;
+pub fn beside() -> Result<PathBuf, BenchError> {
+    let own = std::env::current_exe().map_err(|error| BenchError(format!("cannot find this program: {error}")))?;
     Ok(own.with_file_name("nuthatch"))
 }
 
 /// Writes a file in the work directory.
-pub fn write(work: &Path, name: &str, text: &str) -> Result<PathBuf, Trouble> {
+pub fn write(work: &Path, name: &str, text: &str) -> Result<PathBuf, BenchError> {
     let path = work.join(name);
-    fs::write(&path, text).map_err(|error| Trouble::about("write", &path, &error))?;
+    fs::write(&path, text).map_err(|error| BenchError::about("write", &path, &error))?;
     Ok(path)
 }

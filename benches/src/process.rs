@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use crate::trouble::Trouble;
+use crate::error::BenchError;
 
 /// Descriptors for everything that is not a client's socket.
 const DESCRIPTORS_BESIDE: u64 = 256;
@@ -23,10 +23,10 @@ pub struct Reading {
 }
 
 /// Looks at processes. All must run.
-pub fn read_all(processes: &[u32]) -> Result<Reading, Trouble> {
+pub fn read_all(processes: &[u32]) -> Result<Reading, BenchError> {
     let mut sum = Reading::default();
     for process in processes {
-        let one = read(*process).ok_or_else(|| Trouble(format!("process {process} has ended: see its log")))?;
+        let one = read(*process).ok_or_else(|| BenchError(format!("process {process} has ended: see its log")))?;
         sum.resident += one.resident;
         sum.peak += one.peak;
         sum.cpu += one.cpu;
@@ -54,17 +54,18 @@ pub fn read(process: u32) -> Option<Reading> {
 }
 
 /// Makes room for so many sockets.
-pub fn raise_descriptors(sockets: u64) -> Result<(), Trouble> {
+pub fn raise_descriptors(sockets: u64) -> Result<(), BenchError> {
     let (needed, mut limit) = (sockets + DESCRIPTORS_BESIDE, getrlimit(Resource::Nofile));
     if limit.maximum.is_some_and(|maximum| maximum < needed) {
-        return Err(Trouble(format!(
+        return Err(BenchError(format!(
             "this takes {needed} file descriptors, and {} are allowed: raise the limit (`ulimit -Hn`), or lower --live",
             limit.maximum.unwrap_or_default()
         )));
     }
     if limit.current.is_some_and(|current| current < needed) {
         limit.current = Some(needed);
-        setrlimit(Resource::Nofile, limit).map_err(|error| Trouble(format!("cannot have {needed} files: {error}")))?;
+        setrlimit(Resource::Nofile, limit)
+            .map_err(|error| BenchError(format!("cannot have {needed} files: {error}")))?;
     }
     Ok(())
 }
@@ -83,7 +84,7 @@ mod tests {
         let own = read_all(&[std::process::id()]).unwrap();
         assert!(own.resident > 1 << 20 && own.peak >= own.resident, "{own:?}");
         // The kernel gives out no such number.
-        let Trouble(text) = read_all(&[u32::MAX]).unwrap_err();
+        let BenchError(text) = read_all(&[u32::MAX]).unwrap_err();
         assert!(text.contains("has ended"), "{text}");
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{node::beside, trouble::Trouble};
+use crate::{error::BenchError, node::beside};
 
 /// Options of each program that measures a cluster.
 #[derive(Debug, Clone, clap::Args)]
@@ -41,12 +41,12 @@ impl Setting {
     pub fn run<R: Report>(
         &self,
         name: &str,
-        measure: impl AsyncFnOnce(&Path, &Path) -> Result<R, Trouble>,
+        measure: impl AsyncFnOnce(&Path, &Path) -> Result<R, BenchError>,
     ) -> ExitCode {
         match self.measured(name, measure) {
             Ok(report) if self.json => println!("{}", report.json()),
             Ok(report) => println!("{}", report.text()),
-            Err(Trouble(text)) => {
+            Err(BenchError(text)) => {
                 eprintln!("{name}: {text}");
                 return ExitCode::FAILURE;
             }
@@ -57,24 +57,24 @@ impl Setting {
     fn measured<R>(
         &self,
         name: &str,
-        measure: impl AsyncFnOnce(&Path, &Path) -> Result<R, Trouble>,
-    ) -> Result<R, Trouble> {
+        measure: impl AsyncFnOnce(&Path, &Path) -> Result<R, BenchError>,
+    ) -> Result<R, BenchError> {
         let nuthatch = self.nuthatch.clone().map_or_else(beside, Ok)?;
         let parent = self.work_dir.clone().unwrap_or_else(std::env::temp_dir);
         // Made before, and so removed after, everything that works in it.
         let mut work = std::fs::create_dir_all(&parent)
             .and_then(|()| tempfile::Builder::new().prefix(&format!("nuthatch-{name}-")).tempdir_in(&parent))
-            .map_err(|error| Trouble::about("work in", &parent, &error))?;
+            .map_err(|error| BenchError::about("work in", &parent, &error))?;
         work.disable_cleanup(self.keep);
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| Trouble(format!("cannot start threads: {error}")))?;
+        let runtime = runtime.map_err(|error| BenchError(format!("cannot start threads: {error}")))?;
         runtime.block_on(async {
-            let listen = |kind| signal(kind).map_err(|error| Trouble(format!("cannot listen for signals: {error}")));
+            let listen = |kind| signal(kind).map_err(|error| BenchError(format!("cannot listen for signals: {error}")));
             let (mut interrupted, mut told) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
             tokio::select! {
                 measured = measure(&nuthatch, work.path()) => measured,
-                _ = interrupted.recv() => Err(Trouble("interrupted: everything is ended and removed".into())),
-                _ = told.recv() => Err(Trouble("told to stop: everything is ended and removed".into())),
+                _ = interrupted.recv() => Err(BenchError("interrupted: everything is ended and removed".into())),
+                _ = told.recv() => Err(BenchError("told to stop: everything is ended and removed".into())),
             }
         })
     }

@@ -11,7 +11,6 @@
 //! client's domain, that a redemption came over the TLS session it names, and
 //! that a commit object exists and says what is claimed.
 
-mod admit;
 mod attest;
 mod audit;
 pub mod backup;
@@ -19,22 +18,23 @@ mod caller;
 mod clones;
 mod cluster_version;
 mod continuity;
-mod custody;
 pub mod difference;
 mod fleet;
-mod found;
+mod key_rings;
+mod keysets;
 mod lease;
 mod marks;
+mod pack_sources;
 mod parts;
 mod prune_orders;
 mod pruning;
 mod publish;
+mod rebuild;
 mod redeem;
 mod roots;
 mod rotation;
 mod separate;
 mod shares;
-mod sources;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -42,7 +42,6 @@ mod usage;
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
-use admit::Admitted;
 use attest::Keeping;
 pub use attest::{Protection, Unattested};
 use audit::Audit;
@@ -50,10 +49,11 @@ use clones::Machines;
 use cluster_version::Later;
 use fleet::Fleet;
 pub use fleet::{KeptOrder, Reported, check_report};
-use found::Import;
+use keysets::Admitted;
 pub use lease::OpenLease;
 use lease::{Chain, Wish};
 use marks::Holds;
+pub use pack_sources::PackSources;
 pub use parts::PartKey;
 use protocol::{
     codec::DecodeError,
@@ -68,12 +68,12 @@ use prune_orders::PruneOrders;
 pub use prune_orders::PruneTask;
 pub use pruning::{Batch, Phase, Pruning};
 pub use publish::{Published, Reuse};
+use rebuild::Import;
 use redeem::TokenUse;
 pub use redeem::{Refusals, check_name, read_redemption};
 pub use roots::{MarkInput, MemberRoots, Root, StrayCommits};
 use rotation::Rotation;
 use shares::Shares;
-pub use sources::PackSources;
 use time::Time;
 
 /// Everything that the log has decided.

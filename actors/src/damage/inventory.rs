@@ -26,7 +26,7 @@ use protocol::{
 use crate::orchestrator::{
     context::Context,
     index::{
-        repair, seek,
+        lookup, repair,
         store::{DomainStore, READS_IN_FLIGHT, unanswered},
     },
 };
@@ -186,7 +186,7 @@ async fn segments_and_packs(store: &DomainStore, segments: Vec<ObjectName>) -> R
 
 async fn packs_of(store: &DomainStore, segment: ObjectName) -> Result<Vec<Wanted>, Failure> {
     // A backup waits for this.
-    let newest = tokio::time::timeout(SEGMENT_TIMEOUT, seek::newest_packs(store, segment)).await;
+    let newest = tokio::time::timeout(SEGMENT_TIMEOUT, lookup::newest_packs(store, segment)).await;
     let packs = match newest.unwrap_or_else(|_| Err(Failure::retry("the storage timed out"))) {
         Ok(packs) => packs,
         // One that cannot be read says nothing of others.
@@ -275,7 +275,7 @@ pub async fn known(
     if !packs.is_empty() {
         let looks = stream::iter(segments.clone()).map(|segment| {
             let (store, packs, is_own) = (&store, &packs, !published.contains(&segment));
-            async move { (is_own, seek::named(store, segment, packs).await) }
+            async move { (is_own, lookup::named(store, segment, packs).await) }
         });
         let mut looks = looks.buffer_unordered(READS_IN_FLIGHT);
         while let Some((is_own, found)) = looks.next().await {
@@ -451,7 +451,7 @@ async fn compare(
             miss(store.segment(segment).into(), false);
             if listed.contains_key(&segment) {
                 let by_word = unchecked.binary_search(&segment).is_ok();
-                match seek::packs(store, segment).await {
+                match lookup::packs(store, segment).await {
                     // Its bytes are not what they were, or it is in doubt already.
                     Ok(None) if !doubted.contains(&store.segment(segment)) => {
                         match judge(store, store.segment(segment)).await {

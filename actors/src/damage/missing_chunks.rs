@@ -23,7 +23,7 @@ use protocol::{
 };
 
 use crate::orchestrator::index::{
-    seek::{self, Heads},
+    lookup::{self, Heads},
     store::{DomainStore, Location},
 };
 
@@ -145,7 +145,7 @@ impl<'a> MissingChunkFinder<'a> {
             return Ok(Vec::new());
         }
         let doubted = self.store.doubted();
-        let (mut found, all_read) = seek::seek(self.store, self.published.clone(), ids, &self.heads).await?;
+        let (mut found, all_read) = lookup::seek(self.store, self.published.clone(), ids, &self.heads).await?;
         self.all_read.fetch_and(all_read, Relaxed);
         let heard_of: BTreeSet<ChunkId> = found.iter().map(|home| home.id).collect();
         found.retain(|home| !doubted.contains(&self.store.pack(home.pack.name)));

@@ -6,7 +6,7 @@
 //! its own, so that a caller that gives up never aborts a handshake; the callee's
 //! key is pinned to what the newest keyset says.
 
-mod copies;
+mod duplicates;
 
 use std::{
     collections::BTreeMap,
@@ -24,8 +24,8 @@ use protocol::{
 };
 use tokio::sync::watch;
 
-pub use self::copies::Process;
-use self::copies::WatchedCopy;
+pub use self::duplicates::Process;
+use self::duplicates::WatchedCopy;
 use super::{Connections, Endpoint, Pace, Peer, peer::CLOSE_SILENT};
 use crate::{shared::Shared, tasks::Tasks};
 

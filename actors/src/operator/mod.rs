@@ -3,11 +3,10 @@
 //! Invariant: secrets leave the operator's machine only sealed: the storage's
 //! credential to the orchestrators' keys, the domain's to a token.
 
-mod acts;
 mod addresses;
 mod admins;
+mod await_ledger_backup;
 mod domains;
-mod durable;
 mod fleet;
 mod names;
 mod policies;
@@ -16,6 +15,7 @@ mod removal;
 mod retention;
 mod root;
 mod roster;
+mod storages_and_tokens;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,12 +48,12 @@ use crate::{
     net::{Endpoint, Link, Pace, Trust},
 };
 
-pub use acts::{Expect, NewToken, mark, refuse_foreign};
 pub use admins::{ChangedAdmins, Leaving};
 pub use domains::Delivered;
 pub use policies::{Amended, Revision};
 pub use rebuild::{Rebuilt, Remains, Without, survivor};
 pub use roster::{Changed, Roster};
+pub use storages_and_tokens::{Expect, NewToken, mark, refuse_foreign};
 
 /// How long one node may take to answer an operator.
 const TIMEOUT: Duration = Duration::from_secs(5);

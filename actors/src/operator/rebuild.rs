@@ -5,8 +5,8 @@
 //! names; what the storage holds beside the backup counts only with its client's signature.
 
 mod backup;
-mod founding;
 mod location;
+mod new_cluster;
 mod objects;
 mod pruned;
 mod roots;
@@ -26,13 +26,13 @@ use protocol::{
     time::UnixMillis,
 };
 
-pub use self::founding::survivor;
+pub use self::new_cluster::survivor;
 use self::{
     location::Found,
     objects::{named, unusable},
     search::Search,
 };
-use super::{Roster, acts::marked};
+use super::{Roster, storages_and_tokens::marked};
 use crate::net::Trust;
 
 /// Incarnations that may have begun since a backup was written. Who may only put objects could

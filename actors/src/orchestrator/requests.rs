@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-use control::{Ledger, RecordSet, Standing, access::budget::Budgets, may, policy::Selection};
+use control::{Ledger, RecordSet, Standing, access::rate_limit::Budgets, may, policy::Selection};
 use protocol::{
     failure::Failure,
     ids::{ClientId, DomainId, RepositoryId},

@@ -5,12 +5,12 @@
 //! other end. A new file is readable by its owner only until it is finished.
 
 mod attributes;
+mod creation_check;
 mod descriptors;
 mod directory;
-mod held;
-mod making;
-mod maps;
-mod reach;
+mod handle;
+mod memory_maps;
+mod open_path;
 mod regular;
 mod stat;
 mod xattrs;
@@ -55,7 +55,7 @@ impl Default for HostFiles {
 
 impl Files for HostFiles {
     fn directory(&self, path: &Path) -> io::Result<Arc<dyn Directory>> {
-        Ok(Arc::new(HostDirectory::start(reach::start(path)?, self.descriptors.clone())))
+        Ok(Arc::new(HostDirectory::start(open_path::start(path)?, self.descriptors.clone())))
     }
 
     fn may_set_owner(&self) -> bool {
@@ -83,7 +83,7 @@ impl Files for HostFiles {
     }
 
     fn mapped(&self) -> Option<BTreeSet<u64>> {
-        maps::mapped()
+        memory_maps::mapped()
     }
 }
 

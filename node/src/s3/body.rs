@@ -16,7 +16,7 @@ use protocol::limits::STORE_ERROR_BYTES_MAX;
 use reqx::ResponseStream;
 use tokio::io::AsyncReadExt as _;
 
-use super::{answer::unclear, line::Line};
+use super::{connection::StorageConnection, response::unclear};
 
 /// How much of a body is handed to the connection at once: what a stall is told by.
 const SLICE_BYTES: usize = 64 << 10;
@@ -42,7 +42,7 @@ pub fn slices(
 
 /// Reads a body of at most `len_max` bytes; one that was announced is read whole or not at all.
 pub async fn body_of(
-    line: &Line,
+    line: &StorageConnection,
     what: &str,
     mut response: ResponseStream,
     len_max: usize,
@@ -78,7 +78,7 @@ pub async fn body_of(
 
 /// Reads the answer to a range, which must be all of the range that exists.
 pub async fn part_of(
-    line: &Line,
+    line: &StorageConnection,
     what: &str,
     response: ResponseStream,
     range: &Range<u64>,
@@ -123,6 +123,6 @@ pub fn cut(whole: Bytes, range: &Range<u64>) -> Bytes {
 }
 
 /// An error answer's body, or nothing if it does not come: the status says enough.
-pub async fn error_of(line: &Line, what: &str, response: ResponseStream) -> Bytes {
+pub async fn error_of(line: &StorageConnection, what: &str, response: ResponseStream) -> Bytes {
     body_of(line, what, response, STORE_ERROR_BYTES_MAX).await.unwrap_or_default()
 }

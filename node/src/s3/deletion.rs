@@ -12,10 +12,10 @@ use data_encoding::HEXLOWER;
 use hyper::{HeaderMap, Method};
 
 use super::{
-    answer::{element, failure_in},
     body::error_of,
     built_in::TRASH_HEADER,
     object_store::S3ObjectStore,
+    response::{element, failure_in},
 };
 use crate::env::OsRandom;
 

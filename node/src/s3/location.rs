@@ -14,7 +14,7 @@ use protocol::{
 };
 use rustls::{RootCertStore, pki_types::CertificateDer};
 
-use super::form::UploadForm;
+use super::upload_form::UploadForm;
 
 /// A repository's address.
 #[derive(Debug, Clone)]

@@ -4,15 +4,13 @@
 //! signed; only an `ObjectStore` holds one, and no error text ever contains it.
 
 mod address;
-mod answer;
 mod body;
 pub(crate) mod built_in;
 mod ca;
 mod certificate_errors;
+mod connection;
 mod deletion;
 mod directory_store;
-mod form;
-mod line;
 mod listing;
 mod location;
 mod object_store;
@@ -20,9 +18,11 @@ mod policy;
 mod probe;
 mod provision;
 mod region;
+mod response;
 mod ticket_signer;
 mod ticketed_store;
 mod undelete;
+mod upload_form;
 mod versions;
 
 use std::{fmt, sync::Arc};
@@ -43,13 +43,13 @@ pub use self::{
     provision::Provisioned,
     undelete::{UndeleteError, UndeleteStats},
 };
-#[cfg(fuzzing)]
-pub use self::{answer::failure_in, listing::page as listing_page};
-pub(crate) use self::{deletion::PROBES, location::is_bucket};
 use self::{
-    directory_store::DirectoryStore, form::UploadForm, line::Line, location::BucketLocation,
-    object_store::S3ObjectStore, ticketed_store::S3TicketedStore,
+    connection::StorageConnection, directory_store::DirectoryStore, location::BucketLocation,
+    object_store::S3ObjectStore, ticketed_store::S3TicketedStore, upload_form::UploadForm,
 };
+pub(crate) use self::{deletion::PROBES, location::is_bucket};
+#[cfg(fuzzing)]
+pub use self::{listing::page as listing_page, response::failure_in};
 
 /// Connects to storages over HTTP.
 pub struct S3Storages {
@@ -108,7 +108,7 @@ impl S3Storages {
         credential: &StorageCredential,
         random: [u8; 16],
     ) -> Result<Vec<Finding>, StoreError> {
-        Box::pin(form::detect(self, storage, credential)).await?.write_to(storage);
+        Box::pin(upload_form::detect(self, storage, credential)).await?.write_to(storage);
         let findings = self.probe(storage, credential, random).await?;
         let is_obeyed = |it: &Finding| it.verdict == Verdict::Bad && it.found.contains(probe::writes::COPY_SOURCE);
         storage.set(StorageFlag::CopiesUnsigned, findings.iter().any(is_obeyed));
@@ -117,7 +117,7 @@ impl S3Storages {
 
     /// Whether uploads with a storage's recorded headers are refused, although other headers work.
     pub async fn needs_other_headers(&self, storage: &Storage, credential: &StorageCredential) -> bool {
-        Box::pin(form::detect(self, storage, credential)).await.is_ok_and(|form| form != UploadForm::of(storage))
+        Box::pin(upload_form::detect(self, storage, credential)).await.is_ok_and(|form| form != UploadForm::of(storage))
     }
 
     /// Tries what a storage really enforces, with the credential that is to be used.
@@ -157,7 +157,10 @@ impl S3Storages {
 
 impl Storages for S3Storages {
     fn ticketed(&self, storage: &Storage) -> Result<Arc<dyn TicketedStore>, StoreError> {
-        Ok(Arc::new(S3TicketedStore(Arc::new(Line::new(Arc::new(BucketLocation::of(storage)?), self.clock.clone())?))))
+        Ok(Arc::new(S3TicketedStore(Arc::new(StorageConnection::new(
+            Arc::new(BucketLocation::of(storage)?),
+            self.clock.clone(),
+        )?))))
     }
 
     fn store(&self, storage: &Storage, credential: &StorageCredential) -> Result<Arc<dyn ObjectStore>, StoreError> {

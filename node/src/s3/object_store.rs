@@ -32,12 +32,13 @@ use protocol::{
 use reqx::ResponseStream;
 
 use super::{
-    answer::{failure_in, failure_of, is_transient},
     body::{body_of, error_of},
-    built_in, deletion,
-    line::Line,
+    built_in,
+    connection::StorageConnection,
+    deletion,
     listing::{Page, is_archive_class, page},
     location::{BucketLocation, invalid},
+    response::{failure_in, failure_of, is_transient},
     ticket_signer::TicketSigner,
     ticketed_store::S3TicketedStore,
 };
@@ -56,7 +57,7 @@ const RETRIES_MAX: u32 = 6;
 
 /// The orchestrator's half of one storage.
 pub struct S3ObjectStore {
-    pub(super) line: Arc<Line>,
+    pub(super) line: Arc<StorageConnection>,
     pub(super) signer: TicketSigner,
     pub(super) ticketed: S3TicketedStore,
     s3: s3::Client,
@@ -75,7 +76,7 @@ impl S3ObjectStore {
         blocking: Arc<dyn Blocking>,
     ) -> Result<Self, StoreError> {
         let s3 = signer(&place, credential)?;
-        let line = Arc::new(Line::new(place.clone(), clock.clone())?);
+        let line = Arc::new(StorageConnection::new(place.clone(), clock.clone())?);
         let signer = TicketSigner::new(place, credential)?;
         Ok(Self { ticketed: S3TicketedStore(line.clone()), line, signer, s3, clock, blocking, retries: 0 })
     }

@@ -3,7 +3,7 @@
 use hyper::Method;
 use protocol::{limits::STORE_ERROR_BYTES_MAX, record::Storage};
 
-use super::{answer::element, body::error_of, object_store::S3ObjectStore};
+use super::{body::error_of, object_store::S3ObjectStore, response::element};
 
 /// The region that servers without regions expect.
 pub const DEFAULT: &str = "us-east-1";

@@ -22,14 +22,14 @@ use protocol::{
 };
 
 use super::{
-    answer::{failure_in, unclear},
     body::{body_of, cut, error_of, part_of, slices},
-    line::{Line, silent, time_for},
+    connection::{StorageConnection, silent, time_for},
     location::invalid,
+    response::{failure_in, unclear},
 };
 
 /// The client's half of one storage.
-pub struct S3TicketedStore(pub Arc<Line>);
+pub struct S3TicketedStore(pub Arc<StorageConnection>);
 
 impl S3TicketedStore {
     /// Reads an object, or a range of it; refuses more than `len_max` bytes.

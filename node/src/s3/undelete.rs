@@ -10,12 +10,12 @@ use hyper::Method;
 use protocol::{limits::STORE_LIST_BYTES_MAX, time::UnixMillis};
 
 use super::{
-    answer::{element, failure_in},
     body::body_of,
     built_in::TRASH_HEADER,
     location::invalid,
     object_store::{EMPTY_PAGES_MAX, PAGE_KEYS, S3ObjectStore, endless},
     probe::bucket::setting,
+    response::{element, failure_in},
     versions::{self, Version, VersionPage},
 };
 

@@ -157,7 +157,7 @@ impl Drop for Ring {
     }
 }
 
-/// The random part of a kit, which fits in words (`crate::words`). Zeros follow it.
+/// The random part of a kit, which fits in words (`crate::kit_words`). Zeros follow it.
 const SEED_LEN: usize = 16;
 
 impl Kit {

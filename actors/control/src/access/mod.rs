@@ -1,6 +1,6 @@
 //! Access control: the identity of callers, their permissions and their rate limits.
 
-pub mod budget;
-pub mod standing;
+pub mod authorization;
+pub mod rate_limit;
 pub mod tickets;
 pub mod tokens;

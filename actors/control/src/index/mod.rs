@@ -1,4 +1,4 @@
 //! Scheduling of the work on index segments.
 
-pub mod aside;
+pub mod deferred;
 pub mod publishing;

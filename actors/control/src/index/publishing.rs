@@ -21,7 +21,7 @@ use protocol::{
     record::Trust,
 };
 
-use super::aside::{Aside, Piece, Turn};
+use super::deferred::{Deferred, Piece, Turn};
 use crate::ledger::{Published, Reuse};
 
 /// Runs below this many rows are one class: they are small whatever they are.
@@ -60,7 +60,7 @@ pub enum Chore {
 
 /// The next piece of work in one repository and domain; none if all is done. What is left aside has its
 /// turn when nothing else is to be done, the longest first.
-pub fn next(reuse: &Reuse, trust: Trust, aside: &Aside, now: Duration) -> Option<Chore> {
+pub fn next(reuse: &Reuse, trust: Trust, aside: &Deferred, now: Duration) -> Option<Chore> {
     let may_merge = |runs: &[Vec<ObjectName>]| {
         let first = runs.iter().flatten().next();
         first.is_some_and(|first| aside.turn(Piece::Runs(*first), now) != Turn::Later)

@@ -22,12 +22,12 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     Client, Ledger,
-    admit::Admitted,
-    found::Import,
+    keysets::Admitted,
     lease::Chain,
     marks::Holds,
     pruning::Pruning,
     publish::{Claim, Published, Reuse},
+    rebuild::Import,
     shares::Shares,
 };
 use crate::damage::SuspectEntry;

@@ -4,12 +4,12 @@ mod cluster_version;
 mod continuity;
 mod events;
 mod fleet;
-mod founding;
 mod keys;
+mod pack_sources;
+mod rebuild;
 mod retention;
 mod separate;
 mod sharing;
-mod sources;
 mod time;
 
 use protocol::{

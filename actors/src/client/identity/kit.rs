@@ -1,19 +1,19 @@
 //! The recovery kit and escrow, which can decrypt a client's backups after its machine is lost.
 //!
 //! Invariant: the kit leaves the disk only when it was read back; from then on a thief of the disk cannot take the
-//! client's place. Nothing is sealed to an escrow key but by `control::keys::Consent`.
+//! client's place. Nothing is sealed to an escrow key but by `control::escrow::Consent`.
 
-use control::keys::Consent;
+use control::escrow::Consent;
 use env::Env;
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
     failure::Failure,
     format::escrow::EscrowKey,
+    kit_words::KitWords,
     record::Storage,
     replicated::{Custody, Deposition},
     wire,
-    words::KitWords,
 };
 
 use crate::client::{Client, Profile, configuration::Configuration};

@@ -10,7 +10,7 @@ mod previous;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use control::keys::Consent;
+use control::escrow::Consent;
 use env::{Disk, Env, Rng, disk::Guard};
 use protocol::{
     crypto::sign::{Signed, Signer},

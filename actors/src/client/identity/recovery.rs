@@ -12,9 +12,9 @@ use protocol::{
     crypto::sign,
     failure::{Code, Failure},
     format::kit::{KeyCertificate, Ring},
+    kit_words::KitWords,
     replicated::{Enrollment, KitProof},
     wire,
-    words::KitWords,
 };
 
 use super::{clone_detection::Memory, profile::MachineKeys};

@@ -8,7 +8,7 @@ use std::vec;
 use protocol::{failure::Failure, ids::ClientId, names::ObjectName, replicated::Suspect};
 
 use super::{
-    run::RunWriter,
+    run_writer::RunWriter,
     store::{DomainStore, Location, Publisher, Read, Whole},
 };
 

@@ -9,14 +9,14 @@
 //! same, or the pack is in doubt; and among strangers, for others than its author, only if this node read the
 //! chunk and hashed it to its id (I11).
 
+pub mod lookup;
 pub mod merge;
-mod own;
+mod own_segments;
 mod promote;
 mod read_retries;
 pub mod reindex;
 pub(crate) mod repair;
-mod run;
-pub mod seek;
+mod run_writer;
 pub mod store;
 mod tables;
 
@@ -28,7 +28,7 @@ use std::{
 
 use control::{
     index::{
-        aside::{Aside, Piece},
+        deferred::{Deferred, Piece},
         publishing::{self, Chore},
     },
     ledger::Reuse,
@@ -84,7 +84,7 @@ struct State {
 struct Memory {
     /// Until when nothing is done in a place where all failed, and how long that is.
     rests: BTreeMap<(RepositoryId, DomainId), (Duration, Duration)>,
-    aside: Aside,
+    aside: Deferred,
     charged: Charged,
     /// When it looks again at what is in doubt.
     review_at: BTreeMap<(RepositoryId, DomainId), Duration>,
@@ -213,7 +213,7 @@ impl Work {
     async fn carry_out(&self, chore: Chore, store: &Publisher, round: &mut Round<'_>) -> Result<(), Failure> {
         let mut charged = self.memory(|memory| memory.charged.clone());
         let done = match chore {
-            Chore::Publish { scope, own } => own::publish(store, scope, own, &mut charged, round).await,
+            Chore::Publish { scope, own } => own_segments::publish(store, scope, own, &mut charged, round).await,
             Chore::Merge { scope, runs } => {
                 let first = runs.iter().flatten().next().copied();
                 match (merge::merge(store, scope, runs).await, first) {

@@ -17,9 +17,9 @@ use protocol::{
 };
 
 use super::{
+    lookup::{Heads, seek},
     read_retries::Attempts,
-    run::RunWriter,
-    seek::{Heads, seek},
+    run_writer::RunWriter,
     store::{DomainStore, Location, Publisher, Read},
 };
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use control::index::aside::{Aside, Piece};
+use control::index::deferred::{Deferred, Piece};
 use env::{Clock, Env};
 use protocol::{
     failure::{Code, Failure},
@@ -56,12 +56,12 @@ pub struct Round<'a> {
     began: Duration,
     lost: Duration,
     /// What failed.
-    pub aside: Aside,
+    pub aside: Deferred,
 }
 
 impl<'a> Round<'a> {
     pub fn new(store: &'a DomainStore) -> Self {
-        Self { store, began: store.env.clock.monotonic(), lost: Duration::ZERO, aside: Aside::default() }
+        Self { store, began: store.env.clock.monotonic(), lost: Duration::ZERO, aside: Deferred::default() }
     }
 
     /// It begins with the next piece.

@@ -15,7 +15,7 @@ use protocol::{
 
 use super::{
     promote, repair,
-    run::RunWriter,
+    run_writer::RunWriter,
     store::{Location, Publisher, Read, unanswered, with_retries},
 };
 use crate::orchestrator::context::Context;

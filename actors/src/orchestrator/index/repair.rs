@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use control::index::aside::Piece;
+use control::index::deferred::Piece;
 use env::store::StoreError;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
@@ -21,7 +21,7 @@ use protocol::{
 
 use super::{
     read_retries::{Attempts, Round},
-    run::RunWriter,
+    run_writer::RunWriter,
     store::{DomainStore, Location, Publisher, unanswered},
 };
 use crate::damage::client_reports::Charged;

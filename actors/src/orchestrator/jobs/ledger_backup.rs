@@ -4,7 +4,7 @@
 //! Invariant: a backup that could not be written is tried again, and its trouble is told. No
 //! storage waits for another.
 
-mod tidying;
+mod cleanup;
 mod writing;
 
 use std::{
@@ -32,7 +32,7 @@ use tokio::{
 };
 
 use self::{
-    tidying::Heads,
+    cleanup::Heads,
     writing::{Content, Failed, Reason, Written},
 };
 use crate::{orchestrator::context::Context, tasks::Tasks};

@@ -28,7 +28,7 @@ use super::{
 use crate::orchestrator::{
     context::Context,
     index::{
-        seek,
+        lookup,
         store::{DomainStore, READS_IN_FLIGHT, Read, unanswered, with_retries},
     },
 };
@@ -179,7 +179,7 @@ async fn classify(store: &DomainStore, input: &MarkInput, chunks: &mut Chunks) -
         })
         .unwrap_or_default();
     let reads = stream::iter(segments).map(|(name, indexed)| async move {
-        (name, indexed, with_retries(&store.env, || seek::packs(store, name)).await)
+        (name, indexed, with_retries(&store.env, || lookup::packs(store, name)).await)
     });
     let mut reads = reads.buffered(READS_IN_FLIGHT);
     while let Some((name, indexed, named)) = reads.next().await {

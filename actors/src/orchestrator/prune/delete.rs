@@ -17,7 +17,7 @@ use protocol::{
 
 use super::{Ending, Run, census, check_deletion, mark};
 use crate::orchestrator::index::{
-    seek::{Heads, seek},
+    lookup::{Heads, seek},
     store::{unanswered, with_retries},
 };
 

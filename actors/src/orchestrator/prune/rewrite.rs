@@ -13,9 +13,9 @@ use protocol::{
 
 use super::Run;
 use crate::orchestrator::index::{
+    lookup,
     merge::merge,
     reindex::{index_packs, publish_rows},
-    seek,
     store::{Publisher, Read, Whole, with_retries},
 };
 
@@ -64,7 +64,7 @@ impl Run<'_> {
     async fn named_by(&self, segments: &[ObjectName]) -> Result<BTreeSet<ObjectName>, Failure> {
         let (store, mut named) = (&self.store, BTreeSet::new());
         for name in segments.iter().copied() {
-            match with_retries(&store.env, || seek::packs(store, name)).await? {
+            match with_retries(&store.env, || lookup::packs(store, name)).await? {
                 Some(packs) => named.extend(packs.into_iter().map(|pack| pack.name)),
                 None => return Err(store.unreadable_segment(name).await),
             }

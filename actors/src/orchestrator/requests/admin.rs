@@ -8,7 +8,7 @@ use std::{
 
 use control::{
     Ledger, Standing,
-    access::standing::may_see,
+    access::authorization::may_see,
     health::{Judge, issues},
 };
 use env::run_blocking;

@@ -6,7 +6,7 @@ use std::{
     process::Command,
 };
 
-use benches::trouble::Trouble;
+use benches::error::BenchError;
 
 use crate::{nuthatch::Nuthatch, peers, remote::Remote, tree};
 
@@ -52,8 +52,8 @@ impl Tool {
     }
 
     /// Makes an empty repository in `work`, or there.
-    pub fn open(self, work: &Path, nuthatch: &Path, remote: Option<&Remote>) -> Result<Box<dyn Contender>, Trouble> {
-        fs::create_dir_all(work).map_err(|error| Trouble::about("make", work, &error))?;
+    pub fn open(self, work: &Path, nuthatch: &Path, remote: Option<&Remote>) -> Result<Box<dyn Contender>, BenchError> {
+        fs::create_dir_all(work).map_err(|error| BenchError::about("make", work, &error))?;
         let remote = remote.map(|remote| remote.below(self.name()));
         Ok(match self {
             Self::Nuthatch => Box::new(Nuthatch::open(work, nuthatch, remote)?),
@@ -88,11 +88,11 @@ pub trait Contender {
     fn remote(&self) -> Option<&Remote>;
 
     /// How many bytes it has stored.
-    fn stored_bytes(&self) -> Result<u64, Trouble> {
+    fn stored_bytes(&self) -> Result<u64, BenchError> {
         let stored = self.stored();
         match self.remote() {
             Some(remote) => remote.bytes(),
-            None => tree::bytes(&stored).map_err(|error| Trouble::about("look at", &stored, &error)),
+            None => tree::bytes(&stored).map_err(|error| BenchError::about("look at", &stored, &error)),
         }
     }
 

@@ -28,7 +28,7 @@ use std::{
     process::ExitCode,
 };
 
-use benches::{node::beside, trouble::Trouble};
+use benches::{error::BenchError, node::beside};
 use clap::Parser;
 use serde_json::{Value, json};
 
@@ -115,14 +115,14 @@ fn scale(text: &str) -> Result<f64, String> {
 fn main() -> ExitCode {
     match compare(&Arguments::parse()) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Trouble(text)) => {
+        Err(BenchError(text)) => {
             eprintln!("compare: {text}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn compare(arguments: &Arguments) -> Result<(), Trouble> {
+fn compare(arguments: &Arguments) -> Result<(), BenchError> {
     let nuthatch = arguments.nuthatch.clone().map_or_else(beside, Ok)?;
     let remote = arguments.remote.open()?;
     let asked = if arguments.tools.is_empty() { &Tool::ALL[..] } else { &arguments.tools };
@@ -137,13 +137,13 @@ fn compare(arguments: &Arguments) -> Result<(), Trouble> {
                 tools.push(*tool);
             }
             None if *tool == Tool::Nuthatch => {
-                return Err(Trouble(format!(
+                return Err(BenchError(format!(
                     "{} does not run: build it with `cargo build --profile dist -p node`, or name another with --nuthatch",
                     nuthatch.display()
                 )));
             }
             None if arguments.tools.is_empty() => eprintln!("{} is not installed, and is left out", tool.name()),
-            None => return Err(Trouble(format!("{} is not installed", tool.name()))),
+            None => return Err(BenchError(format!("{} is not installed", tool.name()))),
         }
     }
     let load = measure::load();
@@ -189,15 +189,15 @@ fn rounds<T>(
     tools: &[Tool],
     nuthatch: &Path,
     remote: Option<&Remote>,
-    run: impl Fn(&Round<'_>) -> Result<Vec<T>, Trouble>,
-) -> Result<Vec<T>, Trouble> {
+    run: impl Fn(&Round<'_>) -> Result<Vec<T>, BenchError>,
+) -> Result<Vec<T>, BenchError> {
     let parent = arguments.work_dir.clone().unwrap_or_else(std::env::temp_dir);
     let (mut all, mut kept) = (Vec::new(), Vec::new());
     for (turn, seed) in arguments.seeds.0.iter().enumerate() {
         for part in &arguments.parts {
             let made = fs::create_dir_all(&parent)
                 .and_then(|()| tempfile::Builder::new().prefix("nuthatch-compare-").tempdir_in(&parent));
-            let work = made.map_err(|error| Trouble::about("work in", &parent, &error))?;
+            let work = made.map_err(|error| BenchError::about("work in", &parent, &error))?;
             let mut tools = tools.to_vec();
             if !tools.is_empty() {
                 let first = turn % tools.len();

@@ -13,7 +13,7 @@ use std::{
 
 use serde::Serialize;
 
-use benches::trouble::Trouble;
+use benches::error::BenchError;
 
 /// Lines of a failed command's output that are shown.
 const LOG_LINES: usize = 5;
@@ -30,9 +30,9 @@ pub struct Usage {
 }
 
 /// Runs a command to its end. Its output goes to `log`; a failure quotes the end of it.
-pub fn run(mut command: Command, log: &Path) -> Result<Usage, Trouble> {
+pub fn run(mut command: Command, log: &Path) -> Result<Usage, BenchError> {
     let shown = shown(&command);
-    let start_error = |error| Trouble(format!("cannot run {shown}: {error}"));
+    let start_error = |error| BenchError(format!("cannot run {shown}: {error}"));
     let out = File::create(log).map_err(start_error)?;
     command.stdin(Stdio::null()).stdout(out.try_clone().map_err(start_error)?).stderr(out);
     let start = Instant::now();
@@ -42,18 +42,18 @@ pub fn run(mut command: Command, log: &Path) -> Result<Usage, Trouble> {
         let log = fs::read_to_string(log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n  ");
-        return Err(Trouble(format!("{shown} failed ({}):\n  {last}", ended.status)));
+        return Err(BenchError(format!("{shown} failed ({}):\n  {last}", ended.status)));
     }
     let cpu_seconds = (ended.rusage.utime + ended.rusage.stime).as_secs_f64();
     Ok(Usage { seconds, cpu_seconds, peak_bytes: ended.rusage.maxrss })
 }
 
 /// The same, until all that it wrote below `target` is on the disk. Not every program waits for that.
-pub fn run_to_disk(command: Command, log: &Path, target: &Path) -> Result<Usage, Trouble> {
+pub fn run_to_disk(command: Command, log: &Path, target: &Path) -> Result<Usage, BenchError> {
     let usage = run(command, log)?;
     let start = Instant::now();
     let written = File::open(target).and_then(|target| Ok(rustix::fs::syncfs(&target)?));
-    written.map_err(|error| Trouble::about("write out", target, &error))?;
+    written.map_err(|error| BenchError::about("write out", target, &error))?;
     Ok(Usage { seconds: usage.seconds + start.elapsed().as_secs_f64(), ..usage })
 }
 
@@ -119,7 +119,7 @@ mod tests {
         };
         let usage = run(shell("i=0; while [ $i -lt 20000 ]; do i=$((i+1)); done"), &log).unwrap();
         assert!(usage.cpu_seconds > 0.0 && usage.seconds > 0.0 && usage.peak_bytes > 0, "{usage:?}");
-        let Trouble(text) = run(shell("echo out of cheese; exit 7"), &log).unwrap_err();
+        let BenchError(text) = run(shell("echo out of cheese; exit 7"), &log).unwrap_err();
         assert!(text.contains("out of cheese") && text.contains('7'), "{text}");
     }
 

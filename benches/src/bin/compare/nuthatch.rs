@@ -9,8 +9,8 @@ use std::{
 };
 
 use benches::{
+    error::BenchError,
     node::{Node, write},
-    trouble::Trouble,
 };
 
 use crate::{
@@ -33,7 +33,7 @@ pub struct Nuthatch {
 
 impl Nuthatch {
     /// Starts the cluster, and enrolls the client.
-    pub fn open(work: &Path, program: &Path, remote: Option<Remote>) -> Result<Self, Trouble> {
+    pub fn open(work: &Path, program: &Path, remote: Option<Remote>) -> Result<Self, BenchError> {
         let mut cluster = Self { program: program.into(), work: work.into(), nodes: Vec::new(), remote };
         let mut adopted = Vec::new();
         for name in ORCHESTRATORS {
@@ -68,7 +68,7 @@ impl Nuthatch {
     }
 
     /// Starts the built-in storage, and returns where it serves.
-    fn storage(&mut self) -> Result<String, Trouble> {
+    fn storage(&mut self) -> Result<String, BenchError> {
         write(&self.work, "access-key", "benchmark-access")?;
         write(&self.work, "secret-key", "benchmark-secret-0123456789abcdef")?;
         let storage = format!(
@@ -86,13 +86,13 @@ impl Nuthatch {
     }
 
     /// Starts a node, and returns what follows each of `words` in what it says.
-    fn node<const N: usize>(&mut self, name: &str, roles: &str, words: [&str; N]) -> Result<[String; N], Trouble> {
+    fn node<const N: usize>(&mut self, name: &str, roles: &str, words: [&str; N]) -> Result<[String; N], BenchError> {
         let (node, said) = Node::start(&self.program, &self.work, name, roles, words)?;
         self.nodes.push(node);
         Ok(said)
     }
 
-    fn operator(&self, words: &[&str]) -> Result<(), Trouble> {
+    fn operator(&self, words: &[&str]) -> Result<(), BenchError> {
         self.run(self.operator_command(words))
     }
 
@@ -109,7 +109,7 @@ impl Nuthatch {
         command
     }
 
-    fn run(&self, mut command: Command) -> Result<(), Trouble> {
+    fn run(&self, mut command: Command) -> Result<(), BenchError> {
         command.current_dir(&self.work);
         measure::run(command, &self.path("command.log")).map(drop)
     }

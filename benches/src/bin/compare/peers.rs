@@ -6,7 +6,7 @@ use std::{
     process::Command,
 };
 
-use benches::trouble::Trouble;
+use benches::error::BenchError;
 
 use crate::{
     contender::Contender,
@@ -35,7 +35,7 @@ struct Words {
 }
 
 /// A restic repository, at its default compression.
-pub fn restic(work: &Path, remote: Option<Remote>) -> Result<Peer, Trouble> {
+pub fn restic(work: &Path, remote: Option<Remote>) -> Result<Peer, BenchError> {
     let repository = match &remote {
         Some(Remote { endpoint, bucket, prefix, .. }) => {
             format!("s3:{endpoint}/{bucket}/{}", prefix.trim_end_matches('/'))
@@ -58,7 +58,7 @@ pub fn restic(work: &Path, remote: Option<Remote>) -> Result<Peer, Trouble> {
 }
 
 /// A rustic repository, at its default compression.
-pub fn rustic(work: &Path) -> Result<Peer, Trouble> {
+pub fn rustic(work: &Path) -> Result<Peer, BenchError> {
     let environment = vec![
         ("RUSTIC_REPOSITORY", text(&work.join("repository"))),
         ("RUSTIC_PASSWORD", PASSWORD.into()),
@@ -77,7 +77,7 @@ pub fn rustic(work: &Path) -> Result<Peer, Trouble> {
 
 /// A borg repository. Its default is a fast compression that stores a third more,
 /// so it is asked for the one that the others use.
-pub fn borg(work: &Path) -> Result<Peer, Trouble> {
+pub fn borg(work: &Path) -> Result<Peer, BenchError> {
     let environment = vec![
         ("BORG_REPO", text(&work.join("repository"))),
         ("BORG_PASSPHRASE", PASSWORD.into()),
@@ -106,9 +106,9 @@ fn words_of(line: &str) -> Vec<String> {
 }
 
 impl Peer {
-    fn initialised(self, init: &[String]) -> Result<Self, Trouble> {
+    fn initialised(self, init: &[String]) -> Result<Self, BenchError> {
         let repository = self.stored();
-        fs::create_dir_all(&repository).map_err(|error| Trouble::about("make", &repository, &error))?;
+        fs::create_dir_all(&repository).map_err(|error| BenchError::about("make", &repository, &error))?;
         measure::run(self.command(init), &self.work.join("init.log"))?;
         Ok(self)
     }

@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use benches::trouble::Trouble;
+use benches::error::BenchError;
 use serde::Serialize;
 
 use crate::{
@@ -35,9 +35,9 @@ pub struct Pruned {
 }
 
 /// Makes a history of so many snapshots, with an edit between any two, and prunes it.
-pub fn run(round: &Round<'_>, snapshots: u64) -> Result<Vec<Pruned>, Trouble> {
+pub fn run(round: &Round<'_>, snapshots: u64) -> Result<Vec<Pruned>, BenchError> {
     let source = round.work.join("source");
-    let at_source = |error| Trouble::about("make the corpus", &source, &error);
+    let at_source = |error| BenchError::about("make the corpus", &source, &error);
     corpus::make(round.part, &source, round.seed, round.scale).map_err(at_source)?;
     let contenders = round.contenders()?;
     for number in 1..=snapshots {
@@ -55,17 +55,17 @@ pub fn run(round: &Round<'_>, snapshots: u64) -> Result<Vec<Pruned>, Trouble> {
     }
     for (who, contender) in &contenders {
         let target = round.work.join(format!("restored-{who}"));
-        fs::create_dir(&target).map_err(|error| Trouble::about("make", &target, &error))?;
+        fs::create_dir(&target).map_err(|error| BenchError::about("make", &target, &error))?;
         let restore = contender.restore(&source, &snapshots.to_string(), &target);
         measure::run(restore, &round.work.join(format!("{who}.log")))?;
         round.check(who, &source, &contender.restored(&source, &target))?;
     }
     drop(contenders);
-    tree::empty(round.work).map_err(|error| Trouble::about("empty", round.work, &error))?;
+    tree::empty(round.work).map_err(|error| BenchError::about("empty", round.work, &error))?;
     Ok(all)
 }
 
-fn prune(round: &Round<'_>, who: &'static str, contender: &dyn Contender) -> Result<Pruned, Trouble> {
+fn prune(round: &Round<'_>, who: &'static str, contender: &dyn Contender) -> Result<Pruned, BenchError> {
     // The pause lets the orchestrators publish the last backup.
     measure::settle(true);
     let bytes_before = contender.stored_bytes()?;
@@ -78,7 +78,7 @@ fn prune(round: &Round<'_>, who: &'static str, contender: &dyn Contender) -> Res
     cpu_seconds += measure::standing(&contender.servers()).cpu_seconds;
     let (load, bytes_after) = (measure::load(), contender.stored_bytes()?);
     if bytes_after >= bytes_before {
-        return Err(Trouble(format!("{who} freed nothing: it stored {bytes_before} bytes, and now {bytes_after}")));
+        return Err(BenchError(format!("{who} freed nothing: it stored {bytes_before} bytes, and now {bytes_after}")));
     }
     let (seed, part) = (round.seed, round.part.to_string());
     Ok(Pruned { seed, part, who, seconds, cpu_seconds, bytes_before, bytes_after, load })

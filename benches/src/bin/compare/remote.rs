@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use benches::trouble::Trouble;
+use benches::error::BenchError;
 use env::Storages as _;
 use node::{
     env::{SystemClock, ThreadPool},
@@ -54,17 +54,17 @@ pub struct Remote {
 
 impl RemoteArguments {
     /// The storage that was asked for, if any. A relay to it runs until this program ends.
-    pub fn open(&self) -> Result<Option<Remote>, Trouble> {
+    pub fn open(&self) -> Result<Option<Remote>, BenchError> {
         let (Some(url), Some(bucket)) = (&self.s3, &self.bucket) else { return Ok(None) };
-        let key = |name| std::env::var(name).map_err(|_| Trouble(format!("--s3 needs {name} in the environment")));
+        let key = |name| std::env::var(name).map_err(|_| BenchError(format!("--s3 needs {name} in the environment")));
         let credential = StorageCredential::new(&key("AWS_ACCESS_KEY_ID")?, &key("AWS_SECRET_ACCESS_KEY")?);
         let mut endpoint = url.trim_end_matches('/').to_owned();
         if self.delay_ms > 0 {
             let server = url.strip_prefix("http://").map(|server| server.trim_end_matches('/'));
             let server =
-                server.ok_or_else(|| Trouble("a delay needs an http:// address: signatures name it".into()))?;
+                server.ok_or_else(|| BenchError("a delay needs an http:// address: signatures name it".into()))?;
             let found = server.to_socket_addrs().ok().and_then(|mut found| found.next());
-            let server = found.ok_or_else(|| Trouble(format!("{server} is no address, as host:port")))?;
+            let server = found.ok_or_else(|| BenchError(format!("{server} is no address, as host:port")))?;
             endpoint = format!("http://{}", relay(server, Duration::from_millis(self.delay_ms) / 2)?);
         }
         Ok(Some(Remote { endpoint, bucket: bucket.clone(), credential, prefix: String::new() }))
@@ -78,8 +78,8 @@ impl Remote {
     }
 
     /// Bytes that are stored there.
-    pub fn bytes(&self) -> Result<u64, Trouble> {
-        let failed = |error: &dyn std::fmt::Display| Trouble(format!("cannot look at what is stored: {error}"));
+    pub fn bytes(&self) -> Result<u64, BenchError> {
+        let failed = |error: &dyn std::fmt::Display| BenchError(format!("cannot look at what is stored: {error}"));
         let storage = Storage {
             repository: RepositoryId([0; 16]),
             name: "main".into(),
@@ -103,8 +103,8 @@ impl Remote {
 }
 
 /// Passes connections on to a server; everything arrives `delay` later, in both directions.
-fn relay(server: SocketAddr, delay: Duration) -> Result<SocketAddr, Trouble> {
-    let failed = |error| Trouble(format!("cannot relay to {server}: {error}"));
+fn relay(server: SocketAddr, delay: Duration) -> Result<SocketAddr, BenchError> {
+    let failed = |error| BenchError(format!("cannot relay to {server}: {error}"));
     let listener = TcpListener::bind("127.0.0.1:0").map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
     thread::spawn(move || {

@@ -14,7 +14,7 @@ use std::{
     process::Command,
 };
 
-use benches::trouble::Trouble;
+use benches::error::BenchError;
 use serde::Serialize;
 
 use crate::{
@@ -100,9 +100,9 @@ pub const COPY: &str = "cp -a";
 impl Round<'_> {
     /// Makes the corpus, and measures every phase. `told` hears of each as it is
     /// done. At the end all files are still there, empty.
-    pub fn run(&self, told: &mut dyn FnMut(&Taken)) -> Result<Vec<Taken>, Trouble> {
+    pub fn run(&self, told: &mut dyn FnMut(&Taken)) -> Result<Vec<Taken>, BenchError> {
         let source = self.work.join("source");
-        let at_source = |error| Trouble::about("make the corpus", &source, &error);
+        let at_source = |error| BenchError::about("make the corpus", &source, &error);
         corpus::make(self.part, &source, self.seed, self.scale).map_err(at_source)?;
         let contenders = self.contenders()?;
 
@@ -128,7 +128,7 @@ impl Round<'_> {
     }
 
     /// Makes an empty repository for each tool.
-    pub fn contenders(&self) -> Result<Vec<Named>, Trouble> {
+    pub fn contenders(&self) -> Result<Vec<Named>, BenchError> {
         let opened = self.tools.iter().map(|tool| {
             let contender = tool.open(&self.work.join(tool.name()), self.nuthatch, self.remote.as_ref())?;
             Ok((tool.name(), contender))
@@ -142,7 +142,7 @@ impl Round<'_> {
         phase: Phase,
         who: &'static str,
         contender: &dyn Contender,
-    ) -> Result<Taken, Trouble> {
+    ) -> Result<Taken, BenchError> {
         let log = self.work.join(format!("{who}-{}.log", phase.name()));
         measure::settle(false);
         let before = measure::standing(&contender.servers());
@@ -164,13 +164,13 @@ impl Round<'_> {
 
     /// Copies the source: what a restore is held against, since how fast files can
     /// be made differs from machine to machine and from hour to hour.
-    fn copy(&self, source: &Path) -> Result<Taken, Trouble> {
+    fn copy(&self, source: &Path) -> Result<Taken, BenchError> {
         let target = self.target("cp")?;
         let mut command = Command::new("cp");
         command.arg("-a").arg(source).arg(target.join("copy"));
         measure::settle(false);
         let usage = measure::run_to_disk(command, &self.work.join("cp.log"), &target)?;
-        let copied = tree::bytes(&target).map_err(|error| Trouble::about("look at", &target, &error))?;
+        let copied = tree::bytes(&target).map_err(|error| BenchError::about("look at", &target, &error))?;
         empty(&target)?;
         Ok(Taken {
             seed: self.seed,
@@ -183,24 +183,24 @@ impl Round<'_> {
         })
     }
 
-    fn target(&self, who: &str) -> Result<PathBuf, Trouble> {
+    fn target(&self, who: &str) -> Result<PathBuf, BenchError> {
         let target = self.work.join(format!("restored-{who}"));
-        fs::create_dir(&target).map_err(|error| Trouble::about("make", &target, &error))?;
+        fs::create_dir(&target).map_err(|error| BenchError::about("make", &target, &error))?;
         Ok(target)
     }
 
     /// Fails unless a restore is identical to its source.
-    pub fn check(&self, who: &str, source: &Path, restored: &Path) -> Result<(), Trouble> {
+    pub fn check(&self, who: &str, source: &Path, restored: &Path) -> Result<(), BenchError> {
         match tree::difference(source, restored) {
             Ok(None) => Ok(()),
             Ok(Some(difference)) => {
-                Err(Trouble(format!("what {who} restored is not what was backed up: {difference}")))
+                Err(BenchError(format!("what {who} restored is not what was backed up: {difference}")))
             }
-            Err(error) => Err(Trouble::about("compare what was restored in", restored, &error)),
+            Err(error) => Err(BenchError::about("compare what was restored in", restored, &error)),
         }
     }
 }
 
-fn empty(path: &Path) -> Result<(), Trouble> {
-    tree::empty(path).map_err(|error| Trouble::about("empty", path, &error))
+fn empty(path: &Path) -> Result<(), BenchError> {
+    tree::empty(path).map_err(|error| BenchError::about("empty", path, &error))
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use actors::identity::Identity;
-use benches::trouble::Trouble;
+use benches::error::BenchError;
 use control::Ledger;
 use env::{Env, ObjectStore, Rng, store::StoreError};
 use protocol::{
@@ -63,7 +63,7 @@ impl Backups {
     }
 
     /// The newest head of an incarnation, if there is one.
-    pub async fn newest(&self, incarnation: u32) -> Result<Option<Found>, Trouble> {
+    pub async fn newest(&self, incarnation: u32) -> Result<Option<Found>, BenchError> {
         let Some((path, _)) = self.list(HEADS).await?.pop() else { return Ok(None) };
         let bytes = self.store.get(&path, limits::OBJECT_BYTES_MAX).await.map_err(|error| trouble(&path, &error))?;
         let (_, head) = Head::open(&bytes, &self.cluster()).map_err(|error| trouble(&path, &error))?;
@@ -77,12 +77,12 @@ impl Backups {
         Ok(Some(Found { head, bytes }))
     }
 
-    async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, Trouble> {
+    async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, BenchError> {
         self.store.list(path).await.map_err(|error| trouble(path, &error))
     }
 
     /// Everything in a backup of a small cluster.
-    pub async fn read(&self, head: &Head) -> Result<Vec<Kept>, Trouble> {
+    pub async fn read(&self, head: &Head) -> Result<Vec<Kept>, BenchError> {
         let mut kept = Vec::new();
         for volume in &head.volumes {
             let path = format!("{VOLUMES}/{volume}");
@@ -101,8 +101,8 @@ impl Backups {
         before: &Head,
         author: &Identity,
         fleet: &Fleet,
-        mut stored: impl FnMut(&ObjectKey) -> Result<(), Trouble>,
-    ) -> Result<(), Trouble> {
+        mut stored: impl FnMut(&ObjectKey) -> Result<(), BenchError>,
+    ) -> Result<(), BenchError> {
         let mut fill = |bytes: &mut [u8]| env.rng.fill(bytes);
         let root = sealing_key(&self.root.public()).map_err(|error| trouble(VOLUMES, &error))?;
         let ledger = self.ledger(&*env.rng, before.incarnation, fleet, &mut stored)?;
@@ -140,8 +140,8 @@ impl Backups {
         rng: &dyn Rng,
         incarnation: u32,
         fleet: &Fleet,
-        stored: &mut impl FnMut(&ObjectKey) -> Result<(), Trouble>,
-    ) -> Result<Ledger, Trouble> {
+        stored: &mut impl FnMut(&ObjectKey) -> Result<(), BenchError>,
+    ) -> Result<Ledger, BenchError> {
         let items: Vec<Item> = (0..fleet.clients).flat_map(|number| fleet.client(rng, number)).collect();
         for item in &items {
             if let Item::Snapshot(SnapshotRecord { client, commit, .. }) = item {
@@ -169,7 +169,7 @@ impl Backups {
         Ok(ledger)
     }
 
-    async fn put(&self, place: &str, head: &Head, bytes: Vec<u8>) -> Result<ObjectName, Trouble> {
+    async fn put(&self, place: &str, head: &Head, bytes: Vec<u8>) -> Result<ObjectName, BenchError> {
         let hash = Sha256::of(&bytes);
         let named = name(head.incarnation, head.applied, hash);
         let path = format!("{place}/{named}");
@@ -180,8 +180,8 @@ impl Backups {
     }
 }
 
-fn trouble(path: &str, error: &dyn std::fmt::Display) -> Trouble {
-    Trouble(format!("the ledger's backup, {path}: {error}"))
+fn trouble(path: &str, error: &dyn std::fmt::Display) -> BenchError {
+    BenchError(format!("the ledger's backup, {path}: {error}"))
 }
 
 /// Clients and snapshots that never were.

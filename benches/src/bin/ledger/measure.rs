@@ -10,9 +10,9 @@ use std::{
 use actors::{identity::Identity, operator::Candidate};
 use benches::{
     cluster::{NAMES, Nodes, credential, object},
+    error::BenchError,
     machine::{Machine, Seeded},
     process::{Reading, read, read_all},
-    trouble::Trouble,
 };
 use node::{env::DataDir, home::Home, passphrase::Passphrase};
 use protocol::{
@@ -29,7 +29,7 @@ use crate::{
     report::{Report, Step},
 };
 
-/// Backups that a client may make in a row before orchestrators hold it up (`control::access::budget`), and some less.
+/// Backups that a client may make in a row before orchestrators hold it up (`control::access::rate_limit`), and some less.
 const BACKUPS_EACH: u64 = 70;
 /// Until memory that is not used any more was given back, and what follows a step is done.
 const SETTLE: Duration = Duration::from_secs(15);
@@ -51,19 +51,19 @@ struct Stage {
 }
 
 /// Everything, one step after the other.
-pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<Report, Trouble> {
+pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<Report, BenchError> {
     eprintln!("founding a small cluster in {}", work.display());
     let machine = Machine::open(work, Seeded::new(1, "ledger")).await?;
     let env = machine.env();
     let nodes = Nodes::start(nuthatch, work)?;
     let operator = Operator::new(nuthatch, work)?;
     found(&nodes, &operator, work).await?;
-    let home = DataDir::open(&operator.home()).map_err(|error| Trouble::about("open", &operator.home(), &error))?;
+    let home = DataDir::open(&operator.home()).map_err(|error| BenchError::about("open", &operator.home(), &error))?;
     let root = Home::on(Arc::new(home)).open_root_key(&Passphrase::new(operator.passphrase()))?;
     let cluster = ClusterId::of_root(&root.public());
     let storage = nodes.storage(RepositoryId([0; 16]));
     let store = env.storages.store(&storage, &credential());
-    let store = store.map_err(|error| Trouble(format!("the storage cannot be used: {error}")))?;
+    let store = store.map_err(|error| BenchError(format!("the storage cannot be used: {error}")))?;
     let timeout = Duration::from_secs(60 * arguments.minutes);
     let mut stage = Stage { nodes, operator, backups: Backups::new(store, root), timeout };
 
@@ -82,7 +82,7 @@ pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Res
         }
         let path = object(work, key);
         let made = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| File::create(&path));
-        made.map(drop).map_err(|error| Trouble::about("write", &path, &error))
+        made.map(drop).map_err(|error| BenchError::about("write", &path, &error))
     };
     stage.backups.inflate(&env, &before, &author, &fleet, stored).await?;
     for name in NAMES {
@@ -101,7 +101,7 @@ pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Res
     let list = stage.list(fleet.clients).await?;
     let others: Vec<&str> = NAMES.into_iter().filter(|name| *name != leader).collect();
     let [follower, lost, ..] = others[..] else {
-        return Err(Trouble(format!("no orchestrator of {NAMES:?} is the leader {leader:?}")));
+        return Err(BenchError(format!("no orchestrator of {NAMES:?} is the leader {leader:?}")));
     };
     eprintln!("restarting {follower}");
     let restart = stage.restart(follower).await?;
@@ -148,9 +148,9 @@ fn named(candidate: &Candidate) -> String {
     format!("{}={}#{}", candidate.name, candidate.address, candidate.code)
 }
 
-fn disk(nodes: &Nodes, name: &str) -> Result<DataDir, Trouble> {
+fn disk(nodes: &Nodes, name: &str) -> Result<DataDir, BenchError> {
     let path = nodes.directory(name);
-    DataDir::open(&path).map_err(|error| Trouble::about("open", &path, &error))
+    DataDir::open(&path).map_err(|error| BenchError::about("open", &path, &error))
 }
 
 /// The words that name the storage and its credential.
@@ -169,7 +169,7 @@ fn orchestrators(nodes: &Nodes) -> impl Iterator<Item = String> {
 }
 
 /// Makes a cluster with one storage and one domain.
-async fn found(nodes: &Nodes, operator: &Operator, work: &Path) -> Result<(), Trouble> {
+async fn found(nodes: &Nodes, operator: &Operator, work: &Path) -> Result<(), BenchError> {
     let mut init = words(&["cluster", "init", "--name", "large"]);
     init.extend(operator.root().into_iter().chain(orchestrators(nodes)));
     operator.run(&init, SMALL).await?;
@@ -194,7 +194,7 @@ async fn back_up(
     work: &Path,
     count: u64,
     timeout: Duration,
-) -> Result<Written, Trouble> {
+) -> Result<Written, BenchError> {
     let machines: Vec<String> = (0..count.div_ceil(BACKUPS_EACH)).map(|number| format!("client-{number}")).collect();
     let uses = machines.len().to_string();
     let made = operator.run(&words(&["token", "create", "--domain", "fleet", "--uses", &uses]), timeout).await?;
@@ -204,7 +204,7 @@ async fn back_up(
         operator.run_client(machine, &enroll, timeout).await?;
     }
     let source = work.join("source");
-    fs::create_dir_all(&source).map_err(|error| Trouble::about("make", &source, &error))?;
+    fs::create_dir_all(&source).map_err(|error| BenchError::about("make", &source, &error))?;
     let create = words(&["snapshot", "create", &source.display().to_string()]);
     let (began, before) = (applied(operator, timeout).await?, read_all(&nodes.orchestrators())?);
     for (number, machine) in (0..count).zip(machines.iter().cycle()) {
@@ -219,7 +219,7 @@ async fn back_up(
 }
 
 /// Up to which entry of the log the orchestrators are.
-async fn applied(operator: &Operator, timeout: Duration) -> Result<u64, Trouble> {
+async fn applied(operator: &Operator, timeout: Duration) -> Result<u64, BenchError> {
     let done = operator.run(&words(&["cluster", "status"]), timeout).await?;
     let nodes = done.said["orchestrators"].as_array().cloned().unwrap_or_default();
     Ok(nodes.iter().filter_map(|node| node["applied"].as_u64()).max().unwrap_or_default())
@@ -227,8 +227,8 @@ async fn applied(operator: &Operator, timeout: Duration) -> Result<u64, Trouble>
 
 /// How many entries of the log one backup makes, where nothing else goes on: a ledger that has begun again looks at all
 /// its snapshots meanwhile.
-async fn entries_for_a_backup(nuthatch: &Path, work: &Path) -> Result<f64, Trouble> {
-    fs::create_dir_all(work).map_err(|error| Trouble::about("make", work, &error))?;
+async fn entries_for_a_backup(nuthatch: &Path, work: &Path) -> Result<f64, BenchError> {
+    fs::create_dir_all(work).map_err(|error| BenchError::about("make", work, &error))?;
     let (nodes, operator) = (Nodes::start(nuthatch, work)?, Operator::new(nuthatch, work)?);
     found(&nodes, &operator, work).await?;
     let written = back_up((&nodes, &operator), work, SMALL_BACKUPS, SMALL).await?;
@@ -237,7 +237,7 @@ async fn entries_for_a_backup(nuthatch: &Path, work: &Path) -> Result<f64, Troub
 
 impl Stage {
     /// Waits for a backup that has the domain, and draws a fleet of it.
-    async fn small_backup(&self, cluster: &ClusterId, arguments: &Arguments) -> Result<(Head, Fleet), Trouble> {
+    async fn small_backup(&self, cluster: &ClusterId, arguments: &Arguments) -> Result<(Head, Fleet), BenchError> {
         let began = Instant::now();
         while began.elapsed() < SMALL {
             if let Some(Found { head, .. }) = self.backups.newest(1).await? {
@@ -248,22 +248,22 @@ impl Stage {
             }
             tokio::time::sleep(LOOK).await;
         }
-        Err(Trouble(format!("the small cluster has not backed up its ledger within {} s", SMALL.as_secs())))
+        Err(BenchError(format!("the small cluster has not backed up its ledger within {} s", SMALL.as_secs())))
     }
 
-    async fn rebuild(&self, work: &Path, fleet: &Fleet) -> Result<Step, Trouble> {
+    async fn rebuild(&self, work: &Path, fleet: &Fleet) -> Result<Step, BenchError> {
         let mut rebuild = words(&["cluster", "rebuild", "--yes"]);
         rebuild.extend(place(&self.nodes, work));
         rebuild.extend(self.operator.root().into_iter().chain(orchestrators(&self.nodes)));
         let done = self.operator.run(&rebuild, self.timeout).await?;
         if (&done.said["clients"], &done.said["snapshots"]) != (&json!(fleet.clients), &json!(fleet.snapshots)) {
-            return Err(Trouble(format!("the cluster began again with something else: {}", done.said)));
+            return Err(BenchError(format!("the cluster began again with something else: {}", done.said)));
         }
         Ok(Step { took: done.took, peak: done.peak, bytes: 0 })
     }
 
     /// Waits until the new cluster has backed up its ledger.
-    async fn await_backup(&self, fleet: &Fleet) -> Result<Step, Trouble> {
+    async fn await_backup(&self, fleet: &Fleet) -> Result<Step, BenchError> {
         eprintln!("waiting for the next backup");
         let began = Instant::now();
         while began.elapsed() < self.timeout {
@@ -274,39 +274,39 @@ impl Stage {
             }
             tokio::time::sleep(LOOK).await;
         }
-        Err(Trouble("the rebuilt cluster does not back up its ledger".into()))
+        Err(BenchError("the rebuilt cluster does not back up its ledger".into()))
     }
 
-    fn readings(&self) -> Result<[Reading; 3], Trouble> {
+    fn readings(&self) -> Result<[Reading; 3], BenchError> {
         let all: Vec<Reading> = self.nodes.orchestrators().into_iter().filter_map(read).collect();
-        all.try_into().map_err(|_| Trouble("an orchestrator has ended: see its log".into()))
+        all.try_into().map_err(|_| BenchError("an orchestrator has ended: see its log".into()))
     }
 
-    fn resident(&self, name: &str) -> Result<u64, Trouble> {
+    fn resident(&self, name: &str) -> Result<u64, BenchError> {
         let reading = self.nodes.orchestrator(name).and_then(read);
-        reading.map(|reading| reading.resident).ok_or_else(|| Trouble(format!("{name} has ended: see its log")))
+        reading.map(|reading| reading.resident).ok_or_else(|| BenchError(format!("{name} has ended: see its log")))
     }
 
     /// Asks for the status. How long it took, and who leads.
-    async fn status(&self) -> Result<(Step, String), Trouble> {
+    async fn status(&self) -> Result<(Step, String), BenchError> {
         let done = self.operator.run(&words(&["cluster", "status"]), self.timeout).await?;
         let nodes = done.said["orchestrators"].as_array().cloned().unwrap_or_default();
         let leader = nodes.iter().find(|node| node["leader"] == true).and_then(|node| node["name"].as_str());
-        let leader = leader.ok_or_else(|| Trouble(format!("nobody leads: {}", done.said)))?.to_owned();
+        let leader = leader.ok_or_else(|| BenchError(format!("nobody leads: {}", done.said)))?.to_owned();
         Ok((Step { took: done.took, peak: done.peak, bytes: done.said_bytes as u64 }, leader))
     }
 
-    async fn list(&self, clients: u64) -> Result<Step, Trouble> {
+    async fn list(&self, clients: u64) -> Result<Step, BenchError> {
         let done = self.operator.run(&words(&["client", "list"]), self.timeout).await?;
         let listed = done.said["clients"].as_array().map_or(0, Vec::len) as u64;
         if listed != clients {
-            return Err(Trouble(format!("{listed} of {clients} clients are listed")));
+            return Err(BenchError(format!("{listed} of {clients} clients are listed")));
         }
         Ok(Step { took: done.took, peak: done.peak, bytes: done.said_bytes as u64 })
     }
 
     /// Asks for the status until all orchestrators are at work and have the whole log.
-    async fn await_whole(&self) -> Result<(), Trouble> {
+    async fn await_whole(&self) -> Result<(), BenchError> {
         let began = Instant::now();
         loop {
             let (done, well) = self.operator.attempt(&words(&["cluster", "status"]), self.timeout).await?;
@@ -314,13 +314,13 @@ impl Stage {
                 return Ok(());
             }
             if began.elapsed() > self.timeout {
-                return Err(Trouble(format!("the cluster is not whole again: {}", done.said)));
+                return Err(BenchError(format!("the cluster is not whole again: {}", done.said)));
             }
             tokio::time::sleep(LOOK).await;
         }
     }
 
-    async fn restart(&mut self, name: &str) -> Result<Step, Trouble> {
+    async fn restart(&mut self, name: &str) -> Result<Step, BenchError> {
         self.nodes.stop(name);
         let began = Instant::now();
         self.nodes.again(name)?;
@@ -328,13 +328,13 @@ impl Stage {
         Ok(Step { took: began.elapsed(), peak: 0, bytes: self.resident(name)? })
     }
 
-    async fn replace(&mut self, name: &str) -> Result<Step, Trouble> {
+    async fn replace(&mut self, name: &str) -> Result<Step, BenchError> {
         self.nodes.lose(name)?;
         self.nodes.again(name)?;
         let began = Instant::now();
         let candidates = self.nodes.candidates();
         let Some(candidate) = candidates.iter().find(|candidate| candidate.name == name) else {
-            return Err(Trouble(format!("there is no orchestrator {name}")));
+            return Err(BenchError(format!("there is no orchestrator {name}")));
         };
         let mut add = words(&["orchestrator", "add", &named(candidate), "--replace", name, "--yes"]);
         add.extend(self.operator.root());
@@ -344,9 +344,9 @@ impl Stage {
     }
 
     /// The bytes of a ledger's snapshot, and of the log, on an orchestrator's disk.
-    fn files(&self, name: &str) -> Result<(u64, u64), Trouble> {
+    fn files(&self, name: &str) -> Result<(u64, u64), BenchError> {
         let path = self.nodes.directory(name);
-        let failed = |error| Trouble::about("look into", &path, &error);
+        let failed = |error| BenchError::about("look into", &path, &error);
         let (mut image, mut log) = (0, 0);
         for entry in fs::read_dir(&path).map_err(failed)? {
             let entry = entry.map_err(failed)?;

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use benches::{process, trouble::Trouble};
+use benches::{error::BenchError, process};
 use serde_json::Value;
 
 const PASSPHRASE: &str = "correct horse battery staple";
@@ -52,7 +52,7 @@ impl Drop for Running {
 
 impl Operator {
     /// Somebody whose keys will be in `work`.
-    pub fn new(program: &Path, work: &Path) -> Result<Self, Trouble> {
+    pub fn new(program: &Path, work: &Path) -> Result<Self, BenchError> {
         let passphrase = benches::node::write(work, "passphrase", PASSPHRASE)?;
         Ok(Self { program: program.to_owned(), work: work.to_owned(), passphrase })
     }
@@ -73,25 +73,25 @@ impl Operator {
     }
 
     /// Runs a command that has to go well in time.
-    pub async fn run(&self, words: &[String], timeout: Duration) -> Result<Done, Trouble> {
+    pub async fn run(&self, words: &[String], timeout: Duration) -> Result<Done, BenchError> {
         let (done, went_well) = self.attempt(words, timeout).await?;
         if !went_well {
-            return Err(Trouble(format!("`nuthatch {}` failed: {}", words.join(" "), done.said)));
+            return Err(BenchError(format!("`nuthatch {}` failed: {}", words.join(" "), done.said)));
         }
         Ok(done)
     }
 
     /// Runs a command of the client of this name, which has to go well in time.
-    pub async fn run_client(&self, name: &str, words: &[String], timeout: Duration) -> Result<Done, Trouble> {
+    pub async fn run_client(&self, name: &str, words: &[String], timeout: Duration) -> Result<Done, BenchError> {
         let (done, went_well) = self.attempt_in(words, ("--data-dir", self.work.join(name)), timeout).await?;
         if !went_well {
-            return Err(Trouble(format!("`nuthatch {}` failed: {}", words.join(" "), done.said)));
+            return Err(BenchError(format!("`nuthatch {}` failed: {}", words.join(" "), done.said)));
         }
         Ok(done)
     }
 
     /// Runs a command, and says whether it went well.
-    pub async fn attempt(&self, words: &[String], timeout: Duration) -> Result<(Done, bool), Trouble> {
+    pub async fn attempt(&self, words: &[String], timeout: Duration) -> Result<(Done, bool), BenchError> {
         self.attempt_in(words, ("--home", self.home()), timeout).await
     }
 
@@ -100,15 +100,15 @@ impl Operator {
         words: &[String],
         (word, directory): (&str, PathBuf),
         timeout: Duration,
-    ) -> Result<(Done, bool), Trouble> {
+    ) -> Result<(Done, bool), BenchError> {
         let shown = words.join(" ");
         let [said, trouble] = ["said", "trouble"].map(|name| self.work.join(name));
-        let create = |path: &Path| File::create(path).map_err(|error| Trouble::about("write", path, &error));
+        let create = |path: &Path| File::create(path).map_err(|error| BenchError::about("write", path, &error));
         let mut command = Command::new(&self.program);
         command.args(words).arg("--json").arg(word).arg(directory).env_remove("NUTHATCH_LOG");
         command.stdin(Stdio::null()).stdout(create(&said)?).stderr(create(&trouble)?);
         let began = Instant::now();
-        let failed = |error| Trouble(format!("cannot run `nuthatch {shown}`: {error}"));
+        let failed = |error| BenchError(format!("cannot run `nuthatch {shown}`: {error}"));
         let mut running = Running(command.spawn().map_err(failed)?);
         let mut peak = 0;
         let status = loop {
@@ -117,15 +117,15 @@ impl Operator {
             }
             peak = process::read(running.0.id()).map_or(peak, |reading| reading.peak.max(peak));
             if began.elapsed() > timeout {
-                return Err(Trouble(format!("`nuthatch {shown}` did not end within {} s", timeout.as_secs())));
+                return Err(BenchError(format!("`nuthatch {shown}` did not end within {} s", timeout.as_secs())));
             }
             tokio::time::sleep(LOOK).await;
         };
         let took = began.elapsed();
-        let text = fs::read_to_string(&said).map_err(|error| Trouble::about("read", &said, &error))?;
+        let text = fs::read_to_string(&said).map_err(|error| BenchError::about("read", &said, &error))?;
         let object = text.lines().last().and_then(|line| serde_json::from_str(line).ok());
         let Some(object) = object else {
-            return Err(Trouble(format!("`nuthatch {shown}` ended ({status}): {}", beginning(&trouble))));
+            return Err(BenchError(format!("`nuthatch {shown}` ended ({status}): {}", beginning(&trouble))));
         };
         Ok((Done { said: object, said_bytes: text.len(), took, peak }, status.success()))
     }

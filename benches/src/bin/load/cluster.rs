@@ -11,8 +11,8 @@ use actors::{
 };
 use benches::{
     cluster::{Nodes, credential},
+    error::BenchError,
     machine::{Machine, Seeded},
-    trouble::Trouble,
 };
 use control::policy::Change;
 use env::Env;
@@ -41,7 +41,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts the nodes, and makes a cluster of them with a token for so many clients.
-    pub async fn found(program: &Path, work: &Path, seed: u64, clients: u32) -> Result<Self, Trouble> {
+    pub async fn found(program: &Path, work: &Path, seed: u64, clients: u32) -> Result<Self, BenchError> {
         let machine = Machine::open(work, Seeded::new(seed, "operator")).await?;
         let env = machine.env();
         let nodes = Nodes::start(program, work)?;
@@ -68,17 +68,18 @@ impl Cluster {
     }
 
     /// Clients with an open connection, by what the orchestrators say.
-    pub async fn connected(&self) -> Result<u64, Trouble> {
+    pub async fn connected(&self) -> Result<u64, BenchError> {
         let mut sum = 0;
         for (orchestrator, status) in self.operator.status().await? {
-            let status = status.map_err(|failure| Trouble(format!("orchestrator {}: {failure}", orchestrator.name)))?;
+            let status =
+                status.map_err(|failure| BenchError(format!("orchestrator {}: {failure}", orchestrator.name)))?;
             sum += status.clients_connected;
         }
         Ok(sum)
     }
 
     /// Waits until so many clients are connected.
-    pub async fn await_connected(&self, clients: u32) -> Result<(), Trouble> {
+    pub async fn await_connected(&self, clients: u32) -> Result<(), BenchError> {
         let began = Instant::now();
         loop {
             let connected = self.connected().await?;
@@ -86,19 +87,19 @@ impl Cluster {
                 return Ok(());
             }
             if began.elapsed() > CONNECT_TIMEOUT {
-                return Err(Trouble(format!("only {connected} of {clients} live clients are connected")));
+                return Err(BenchError(format!("only {connected} of {clients} live clients are connected")));
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
     /// Changes the policy of all, as an operator does. Returns the version of the index.
-    pub async fn change_policy(&self, number: u32) -> Result<Version, Trouble> {
+    pub async fn change_policy(&self, number: u32) -> Result<Version, BenchError> {
         let mut layer = Layer::default();
-        Change::apply_all(&[Change::parse(&format!("jitter={number}m")).map_err(Trouble)?], &mut layer, None, None);
+        Change::apply_all(&[Change::parse(&format!("jitter={number}m")).map_err(BenchError)?], &mut layer, None, None);
         self.operator.amend("", Revision::All([(Selector::Cluster, layer)].into())).await?;
         let records = self.operator.records(vec![Subject::Policies]).await?;
         let version = records.first().map(|record| record.version());
-        version.ok_or_else(|| Trouble("the policies that were just changed are not there".into()))
+        version.ok_or_else(|| BenchError("the policies that were just changed are not there".into()))
     }
 }

@@ -13,7 +13,7 @@ use actors::{
     client::{AgentDuties, AgentSettings, Profile, agent, enroll},
     system::System,
 };
-use benches::{machine::Seeded, trouble::Trouble};
+use benches::{error::BenchError, machine::Seeded};
 use env::Env;
 use protocol::{
     record::{Subject, Version},
@@ -75,7 +75,7 @@ struct Joining {
 
 impl Joining {
     /// Enrolls one client after the other, while there are any and there is time.
-    async fn work(&self, crew: &Crew, token: &Token) -> Result<(), Trouble> {
+    async fn work(&self, crew: &Crew, token: &Token) -> Result<(), BenchError> {
         while self.began.elapsed() < self.timeout {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             if number >= self.clients {
@@ -83,7 +83,7 @@ impl Joining {
             }
             let env = crew.env(number, crew.drive(number));
             let joined = enroll(&env, token, &format!("client-{number}")).await;
-            joined.map_err(|failure| Trouble(format!("client {number} cannot join: {failure}")))?;
+            joined.map_err(|failure| BenchError(format!("client {number} cannot join: {failure}")))?;
             self.done.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
@@ -108,7 +108,13 @@ impl Fleet {
 
     /// Enrolls so many clients, `at_once` at a time, until time is up. Returns how many
     /// did: those that are to be live first.
-    pub async fn enroll(&self, token: &Token, clients: u32, at_once: u32, timeout: Duration) -> Result<u32, Trouble> {
+    pub async fn enroll(
+        &self,
+        token: &Token,
+        clients: u32,
+        at_once: u32,
+        timeout: Duration,
+    ) -> Result<u32, BenchError> {
         let (began, next, done) = (Instant::now(), AtomicU32::new(0), AtomicU32::new(0));
         let joining = Arc::new(Joining { began, timeout, clients, next, done });
         // The first failure ends them all: they end with this set.
@@ -123,7 +129,7 @@ impl Fleet {
                 ended = workers.join_next() => match ended {
                     None => break,
                     Some(Ok(outcome)) => outcome?,
-                    Some(Err(error)) => return Err(Trouble(format!("a client ended: {error}"))),
+                    Some(Err(error)) => return Err(BenchError(format!("a client ended: {error}"))),
                 },
                 () = tokio::time::sleep(PROGRESS.saturating_sub(told.elapsed())) => {
                     told = Instant::now();
@@ -133,7 +139,7 @@ impl Fleet {
             }
         }
         if joining.done() < self.live() {
-            return Err(Trouble(format!(
+            return Err(BenchError(format!(
                 "only {} clients could join in time, fewer than are to be live",
                 joining.done()
             )));
@@ -142,7 +148,7 @@ impl Fleet {
     }
 
     /// Starts the resident client of those that are to be live, `at_once` at a time.
-    pub async fn go_live(&mut self, at_once: u32) -> Result<(), Trouble> {
+    pub async fn go_live(&mut self, at_once: u32) -> Result<(), BenchError> {
         let credit = Arc::new(Semaphore::new(at_once as usize));
         let mut starting = JoinSet::new();
         for (number, drive) in (0..).zip(self.crew.drives.clone()) {
@@ -161,7 +167,7 @@ impl Fleet {
                 // It keeps the versions of the records that it is given first.
                 while drive.0.replaced() == before {
                     if began.elapsed() > TIMEOUT {
-                        return Err(Trouble(format!("live client {number} was not configured in {TIMEOUT:?}")));
+                        return Err(BenchError(format!("live client {number} was not configured in {TIMEOUT:?}")));
                     }
                     tokio::time::sleep(LOOK).await;
                 }
@@ -170,7 +176,7 @@ impl Fleet {
         }
         let mut told = Instant::now();
         while let Some(started) = starting.join_next().await {
-            self.systems.push(started.map_err(|error| Trouble(format!("a client ended: {error}")))??);
+            self.systems.push(started.map_err(|error| BenchError(format!("a client ended: {error}")))??);
             if told.elapsed() > PROGRESS {
                 told = Instant::now();
                 eprintln!("{} of {} live", self.systems.len(), self.live());
@@ -181,7 +187,12 @@ impl Fleet {
 
     /// Waits until all live clients work by this version of the policy index, which
     /// was signed at `began` and taken by the orchestrators `decided` later.
-    pub async fn await_policy(&self, version: Version, began: Instant, decided: Duration) -> Result<Change, Trouble> {
+    pub async fn await_policy(
+        &self,
+        version: Version,
+        began: Instant,
+        decided: Duration,
+    ) -> Result<Change, BenchError> {
         let (drives, mut done) = (&self.crew.drives, 0);
         let written = |drive: &Drive| drive.0.replaced().filter(|at| *at >= began);
         // No profile is read until all have written one: the looks would take the cores from those who are measured.
@@ -189,7 +200,7 @@ impl Fleet {
         while took.len() < drives.len() {
             if began.elapsed() > TIMEOUT {
                 let had = drives.iter().filter_map(written).count();
-                return Err(Trouble(format!("after {TIMEOUT:?} only {had} of {} have the change", drives.len())));
+                return Err(BenchError(format!("after {TIMEOUT:?} only {had} of {} have the change", drives.len())));
             }
             tokio::time::sleep(LOOK).await;
             done += drives[done..].iter().map_while(written).count();

@@ -23,9 +23,9 @@ use std::{
 };
 
 use benches::{
+    error::BenchError,
     process::{self, Reading, read_all},
     setting::Setting,
-    trouble::Trouble,
 };
 use clap::Parser;
 use protocol::limits;
@@ -92,9 +92,9 @@ fn main() -> ExitCode {
     arguments.setting.run("load", async |nuthatch, work| measure(&arguments, nuthatch, work).await)
 }
 
-async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<Report, Trouble> {
+async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<Report, BenchError> {
     if arguments.live > arguments.enrolled {
-        return Err(Trouble("only clients that are enrolled can be live: raise --enrolled".into()));
+        return Err(BenchError("only clients that are enrolled can be live: raise --enrolled".into()));
     }
     process::raise_descriptors(u64::from(arguments.live + arguments.joining))?;
     eprintln!("starting three orchestrators and a storage in {}", work.display());
@@ -130,7 +130,7 @@ async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<
     let idle_live = idle(&cluster, arguments.idle).await?;
     let connected = cluster.connected().await?;
     if connected < u64::from(fleet.live()) {
-        return Err(Trouble(format!("only {connected} of {} live clients are still connected", fleet.live())));
+        return Err(BenchError(format!("only {connected} of {} live clients are still connected", fleet.live())));
     }
     Ok(Report {
         asked: arguments.enrolled,
@@ -150,7 +150,7 @@ async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<
 }
 
 /// What the orchestrators do while nobody asks anything.
-async fn idle(cluster: &Cluster, seconds: u32) -> Result<Idle, Trouble> {
+async fn idle(cluster: &Cluster, seconds: u32) -> Result<Idle, BenchError> {
     eprintln!("watching the idle orchestrators for {seconds} s");
     let (began, before) = (Instant::now(), read_all(&cluster.orchestrators())?);
     tokio::time::sleep(Duration::from_secs(seconds.into())).await;

@@ -14,7 +14,7 @@ mod storage;
 use std::{process::ExitCode, time::Instant};
 
 use actors::orchestrator::mark::{self, Activity, Tree};
-use benches::{process, trouble::Trouble};
+use benches::{error::BenchError, process};
 use clap::Parser;
 use control::prune::Indexed;
 use protocol::format::{keys::IndexKeys, node::NodeKeys};
@@ -49,10 +49,10 @@ fn main() -> ExitCode {
     mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_immediate_size, GIVEN_BACK_KIB);
     let arguments = Arguments::parse();
     let runtime = tokio::runtime::Builder::new_current_thread().build();
-    let runtime = runtime.map_err(|error| Trouble(format!("cannot start a runtime: {error}")));
+    let runtime = runtime.map_err(|error| BenchError(format!("cannot start a runtime: {error}")));
     match runtime.and_then(|runtime| runtime.block_on(measure(&arguments))) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Trouble(text)) => {
+        Err(BenchError(text)) => {
             eprintln!("mark: {text}");
             ExitCode::FAILURE
         }
@@ -67,13 +67,13 @@ struct Sample {
 }
 
 impl Sample {
-    fn take(storage: &Storage) -> Result<Self, Trouble> {
+    fn take(storage: &Storage) -> Result<Self, BenchError> {
         let process = process::read_all(&[std::process::id()])?;
         Ok(Self { at: Instant::now(), process, requests: storage.requests() })
     }
 
     /// Prints the cost of everything since this sample, and returns a new one.
-    fn report(&self, step: &str, storage: &Storage) -> Result<Self, Trouble> {
+    fn report(&self, step: &str, storage: &Storage) -> Result<Self, BenchError> {
         let now = Self::take(storage)?;
         println!(
             "{step:6} {:8.2} s {:8.2} s cpu {:6} MiB peak {:9} requests",
@@ -86,11 +86,11 @@ impl Sample {
     }
 }
 
-async fn measure(arguments: &Arguments) -> Result<(), Trouble> {
+async fn measure(arguments: &Arguments) -> Result<(), BenchError> {
     let (index, keys) = (IndexKeys::new([6; 32]), NodeKeys::new(&[7; 32]));
     let written = storage::write(arguments.chunks, arguments.chunks_per_pack, &index, &keys);
     let Domain { storage, packs, root, nodes, live_bytes } =
-        written.map_err(|error| Trouble(format!("cannot write the packs to a temporary file: {error}")))?;
+        written.map_err(|error| BenchError(format!("cannot write the packs to a temporary file: {error}")))?;
     println!("{} file chunks and {nodes} tree nodes in {} packs", arguments.chunks, packs.len());
 
     let start = Sample::take(&storage)?;
@@ -108,7 +108,7 @@ async fn measure(arguments: &Arguments) -> Result<(), Trouble> {
     start.report("total", &storage)?;
 
     if unreadable > 0 || found.iter().any(|it| it.is_lacking) || plan.usage.live != live_bytes {
-        return Err(Trouble(format!(
+        return Err(BenchError(format!(
             "the mark is wrong: it found {} of {live_bytes} live bytes and {unreadable} unreadable ones: {found:?}",
             plan.usage.live
         )));

@@ -8,7 +8,7 @@ use std::{
 };
 
 use actors::client::{Client, Profile, identity::enroll::join_cluster, is_scheduled};
-use control::keys::Consent;
+use control::escrow::Consent;
 use env::Env;
 use protocol::{
     replicated::Ownership,

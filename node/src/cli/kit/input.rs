@@ -9,7 +9,7 @@ use std::{
 use actors::client::RingOpener;
 use protocol::{
     format::escrow::ANSWER,
-    words::{self, KitWords, Typed, WORDS, WordsError},
+    kit_words::{self, KitWords, Typed, WORDS, WordsError},
 };
 use rustix::fs::{FileType, fstat};
 use zeroize::Zeroizing;
@@ -77,11 +77,11 @@ fn found(text: &str) -> Result<Vec<KitWords>, Option<WordsError>> {
         return Ok(kits);
     }
     let all: Vec<&str> = split(&plain).collect();
-    let mut runs = all.windows(WORDS).filter(|run| run.iter().all(|word| words::known(word).is_some()));
+    let mut runs = all.windows(WORDS).filter(|run| run.iter().all(|word| kit_words::known(word).is_some()));
     if let Some(kit) = runs.find_map(|run| Zeroizing::new(run.join(" ")).parse().ok()) {
         return Ok(vec![kit]);
     }
-    let known = |text: &str| split(text).filter(|word| words::known(word).is_some()).count();
+    let known = |text: &str| split(text).filter(|word| kit_words::known(word).is_some()).count();
     let nearest = paragraphs.iter().map(|text| (known(text), text)).max_by_key(|(known, _)| *known);
     let nearest = nearest.filter(|(known, _)| known * 2 > WORDS);
     Err(nearest.and_then(|(_, text)| text.parse::<KitWords>().err()))

@@ -7,7 +7,7 @@ mod sheet;
 use std::{path::Path, time::Duration};
 
 use actors::client::{Client, Profile, identity::kit};
-use protocol::words::KitWords;
+use protocol::kit_words::KitWords;
 
 pub use self::{
     input::{is_stdin_on_disk_of, read, read_openers},

@@ -1,6 +1,6 @@
 //! The printable HTML page of a recovery kit: its words, a QR code of them, and instructions.
 
-use protocol::words::KitWords;
+use protocol::kit_words::KitWords;
 use qrcode::{EcLevel, QrCode, render::svg};
 use quick_xml::escape::escape;
 use zeroize::Zeroizing;

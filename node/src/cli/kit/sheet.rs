@@ -6,7 +6,7 @@ use std::path::Path;
 
 use actors::client::{Client, identity::profile::MachineKeys};
 use control::network::addresses;
-use protocol::{failure::Failure, record::Storage, replicated::Enrollment, words::KitWords};
+use protocol::{failure::Failure, kit_words::KitWords, record::Storage, replicated::Enrollment};
 
 use super::{ORCHESTRATOR_TIMEOUT, own_kit, rows};
 use crate::{

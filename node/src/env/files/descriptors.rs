@@ -110,13 +110,13 @@ mod tests {
     use ::env::files::{Directory, Name};
 
     use super::{
-        super::{directory::HostDirectory, reach},
+        super::{directory::HostDirectory, open_path},
         *,
     };
 
     fn start(most: usize) -> (tempfile::TempDir, Arc<Descriptors>, HostDirectory) {
         let (ground, all) = (tempfile::tempdir().unwrap(), Arc::new(Descriptors::new(most)));
-        let start = HostDirectory::start(reach::start(ground.path()).unwrap(), all.clone());
+        let start = HostDirectory::start(open_path::start(ground.path()).unwrap(), all.clone());
         (ground, all, start)
     }
 

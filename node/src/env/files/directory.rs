@@ -29,10 +29,10 @@ use rustix::{
 };
 
 use super::{
-    attributes,
+    attributes, creation_check,
     descriptors::{Descriptor, Descriptors, lock},
-    held::HostHandle,
-    making, reach,
+    handle::HostHandle,
+    open_path,
     regular::{HostSource, HostTarget},
     stat,
 };
@@ -152,7 +152,7 @@ impl Opened {
                 Slot::Open(descriptor) => return Ok(descriptor.clone()),
                 Slot::Closed(was) => was,
             };
-            let (fd, points) = reach::open(at.fd(), name, OFlags::NOFOLLOW).map_err(|_| moved())?;
+            let (fd, points) = open_path::open(at.fd(), name, OFlags::NOFOLLOW).map_err(|_| moved())?;
             if Identity::of(fd.as_fd())? != *was {
                 return Err(moved());
             }
@@ -186,7 +186,7 @@ impl HostDirectory {
     }
 
     fn open(&self, at: &Descriptor, name: Name<'_>) -> io::Result<Self> {
-        let opened = reach::open(at.fd(), name.as_os(), OFlags::NOFOLLOW)?;
+        let opened = open_path::open(at.fd(), name.as_os(), OFlags::NOFOLLOW)?;
         Ok(Self(Opened::new(Some((self.0.clone(), name.as_os().to_owned())), opened, self.0.all.clone())))
     }
 }
@@ -280,7 +280,7 @@ impl Directory for HostDirectory {
     fn file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
         let at = self.0.descriptor()?;
         let flags = OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let file = match reach::patiently(|| reach::quietly(at.fd(), name.as_os(), flags)) {
+        let file = match open_path::patiently(|| open_path::quietly(at.fd(), name.as_os(), flags)) {
             // What the kernel says of a link, and of a socket.
             Err(Errno::LOOP | Errno::NXIO) => return Err(not_regular()),
             opened => opened?,
@@ -305,8 +305,10 @@ impl Directory for HostDirectory {
         let at = self.0.descriptor()?;
         rustix::fs::mkdirat(at.fd(), name.as_os(), Mode::from_raw_mode(BEGUN_DIRECTORY))?;
         let made = self.open(&at, name)?;
-        if making::is_shared(&at)? && !(made.names()?.is_empty() && making::is_ours(&at, &made.metadata()?)) {
-            return Err(making::replaced());
+        if creation_check::is_shared(&at)?
+            && !(made.names()?.is_empty() && creation_check::is_ours(&at, &made.metadata()?))
+        {
+            return Err(creation_check::replaced());
         }
         Ok(Arc::new(made))
     }
@@ -328,13 +330,13 @@ impl Directory for HostDirectory {
         };
         let at = self.0.descriptor()?;
         rustix::fs::mknodat(at.fd(), name.as_os(), raw_kind, Mode::RUSR | Mode::WUSR, rdev)?;
-        Ok(Box::new(making::made(&at, name, kind, rdev)?))
+        Ok(Box::new(creation_check::made(&at, name, kind, rdev)?))
     }
 
     fn symlink(&self, name: Name<'_>, target: &OsStr) -> io::Result<Box<dyn Handle>> {
         let at = self.0.descriptor()?;
         rustix::fs::symlinkat(target, at.fd(), name.as_os())?;
-        Ok(Box::new(making::made(&at, name, Kind::Symlink, 0)?))
+        Ok(Box::new(creation_check::made(&at, name, Kind::Symlink, 0)?))
     }
 
     fn hard_link(&self, name: Name<'_>, existing: &dyn Handle) -> io::Result<()> {

@@ -8,10 +8,10 @@ use protocol::limits::{PUT_TICKET_SECS, STORE_ERROR_BYTES_MAX};
 
 use super::{Finding, Probe};
 use crate::s3::{
-    answer::{element, is_transient},
     body::{body_of, error_of},
     built_in,
     object_store::S3ObjectStore,
+    response::{element, is_transient},
 };
 
 /// Clocks that are further apart make people wonder.

@@ -4,7 +4,7 @@ use ::env::{ObjectStore as _, TicketedStore as _, store::StoreError};
 use protocol::{ids::Sha256, limits::PUT_TICKET_SECS, time::UnixMillis, wire::PutTicket};
 
 use super::{Finding, Probe};
-use crate::s3::{answer::BODY_LIMIT, location::invalid};
+use crate::s3::{location::invalid, response::BODY_LIMIT};
 
 /// The header with which an upload becomes a copy of another object.
 pub const COPY_SOURCE: &str = "x-amz-copy-source";

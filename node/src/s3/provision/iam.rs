@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::Admin;
 use crate::{
     env::OsRandom,
-    s3::{S3Storages, answer::element, location::invalid, region},
+    s3::{S3Storages, location::invalid, region, response::element},
 };
 
 /// The part of the bucket's name that fits into a user name of 64 characters.

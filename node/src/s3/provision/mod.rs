@@ -18,12 +18,12 @@ use protocol::{
 
 use super::{
     S3Storages,
-    answer::{element, failure_in},
     body::error_of,
     location::invalid,
     object_store::S3ObjectStore,
     policy::user_policy,
     region,
+    response::{element, failure_in},
 };
 use crate::s3_server::trash::RETENTION_DAYS;
 

@@ -10,7 +10,7 @@ use actors::{
     net::{Endpoint, Pace},
 };
 use anyhow::{Context, ensure};
-use control::keys::Consent;
+use control::escrow::Consent;
 use env::Env;
 use protocol::{
     codec::{self, blob::Blob},

@@ -16,7 +16,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use protocol::{ids::ClientId, record::Domain, words::KitWords};
+use protocol::{ids::ClientId, kit_words::KitWords, record::Domain};
 
 use super::{
     Scenario,

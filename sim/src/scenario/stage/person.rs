@@ -10,11 +10,11 @@ use anyhow::{Context, ensure};
 use protocol::{
     failure::{Code, Failure},
     ids::{ClientId, ClusterId, RepositoryId, SnapshotId},
+    kit_words::KitWords,
     record::{Payload, Record},
     replicated::{Enrollment, SnapshotRecord},
     token::Token,
     wire,
-    words::KitWords,
 };
 use repo::{CancellationToken, Damage, Outcome, Progress, ReadData, RepoError, RestoreOptions, Rules};
 

@@ -69,7 +69,7 @@ fn what_trusting_members_wrote_becomes_one_run_and_what_strangers_wrote_does_not
     let mut ledger = enrolled(2);
     let written = [commit(&mut ledger, 0), commit(&mut ledger, 1)].concat();
     let Some(Chore::Publish { scope: None, own }) =
-        next(reuse(&ledger), Trust::Trusting, &Aside::default(), Duration::ZERO)
+        next(reuse(&ledger), Trust::Trusting, &Deferred::default(), Duration::ZERO)
     else {
         panic!()
     };
@@ -78,12 +78,12 @@ fn what_trusting_members_wrote_becomes_one_run_and_what_strangers_wrote_does_not
         written.into_iter().collect()
     );
     let Some(Chore::Publish { scope: Some(one), own }) =
-        next(reuse(&ledger), Trust::Untrusting, &Aside::default(), Duration::ZERO)
+        next(reuse(&ledger), Trust::Untrusting, &Deferred::default(), Duration::ZERO)
     else {
         panic!()
     };
     assert!(own.iter().all(|(holder, _)| *holder == one));
-    let mut aside = Aside::default();
+    let mut aside = Deferred::default();
     own.iter().for_each(|(holder, name)| aside.never(Piece::Own(*holder, *name)));
     let left = next(reuse(&ledger), Trust::Untrusting, &aside, Duration::ZERO);
     assert!(matches!(left, Some(Chore::Publish { scope: Some(other), .. }) if other != one), "what is set aside waits");
@@ -103,12 +103,12 @@ fn too_many_runs_are_merged_though_something_waits() {
     }
     commit(&mut ledger, 0);
     assert!(matches!(
-        next(reuse(&ledger), Trust::Trusting, &Aside::default(), Duration::ZERO),
+        next(reuse(&ledger), Trust::Trusting, &Deferred::default(), Duration::ZERO),
         Some(Chore::Publish { .. })
     ));
     publish(&mut ledger, &mut salt);
     assert!(matches!(
-        next(reuse(&ledger), Trust::Trusting, &Aside::default(), Duration::ZERO),
+        next(reuse(&ledger), Trust::Trusting, &Deferred::default(), Duration::ZERO),
         Some(Chore::Merge { .. })
     ));
 }
@@ -125,7 +125,7 @@ fn what_was_lost_before_it_was_published_is_made_up_for_first() {
     assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::SuspectMarked(1)));
     let (scope, lost) = (Some(client(0)), vec![(client(0), segments[0].lease)]);
     assert_eq!(
-        next(reuse(&ledger), Trust::Untrusting, &Aside::default(), Duration::ZERO),
+        next(reuse(&ledger), Trust::Untrusting, &Deferred::default(), Duration::ZERO),
         Some(Chore::Mend { scope, lost })
     );
 }
@@ -139,10 +139,10 @@ fn what_could_not_be_read_holds_up_nothing_else() {
     assert_eq!(apply(&mut ledger, 1, doubt), Ok(Applied::SuspectMarked(1)));
     let (lease, name) = (own[0].1.lease, own[1].1);
     let (lost, waits) = (Piece::Lost(own[0].0, lease), Piece::Own(own[1].0, name));
-    let next = |aside: &Aside, secs| next(reuse(&ledger), Trust::Trusting, aside, Duration::from_secs(secs));
+    let next = |aside: &Deferred, secs| next(reuse(&ledger), Trust::Trusting, aside, Duration::from_secs(secs));
     let mend = Some(Chore::Mend { scope: None, lost: vec![(own[0].0, lease)] });
     let publish = Some(Chore::Publish { scope: None, own: vec![(own[1].0, name)] });
-    let mut aside = Aside::default();
+    let mut aside = Deferred::default();
     assert_eq!(next(&aside, 0), mend);
     aside.failed(lost, Duration::from_secs(1), Duration::ZERO);
     assert_eq!([next(&aside, 0), next(&aside, 10)], [publish.clone(), publish.clone()]);
@@ -185,7 +185,7 @@ proptest! {
         for number in 0..commits {
             commit(&mut ledger, (number % 2) as u8);
             let mut steps = 0;
-            while let Some(chore) = next(reuse(&ledger), trust, &Aside::default(), Duration::ZERO) {
+            while let Some(chore) = next(reuse(&ledger), trust, &Deferred::default(), Duration::ZERO) {
                 // A name's salt is a byte, and names of merged segments may come again.
                 if let Chore::Merge { runs, .. } = &chore {
                     prop_assert!(runs.len() > limits::RUNS_PER_CLASS_MAX);

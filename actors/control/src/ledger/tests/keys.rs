@@ -256,7 +256,7 @@ fn keys_of_all_times_are_there_again_after_a_rebuild() {
     decide(&mut old, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
     let mut new = admitted();
     raise(&mut new);
-    super::founding::begin(&mut new, &old.items().collect::<Vec<_>>());
+    super::rebuild::begin(&mut new, &old.items().collect::<Vec<_>>());
     assert_eq!((new.tenures(&client(0)), new.custody(&client(0))), (old.tenures(&client(0)), old.custody(&client(0))));
     assert_eq!(
         [0, 7].map(|machine| standing(&new, &[], &keys(machine).tls)),

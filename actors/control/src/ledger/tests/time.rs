@@ -110,7 +110,7 @@ fn leases_end_by_the_clocks_while_the_time_is_ahead() {
 fn what_sets_it_right_survives_the_loss_of_the_ledger() {
     let mut old = once_wrong();
     let items: Vec<Item> = old.items().collect();
-    let mut new = super::founding::again(&items);
+    let mut new = super::rebuild::again(&items);
     assert_eq!(new.decided(), old.decided());
     let now = NOW + 4 * HOUR;
     for ledger in [&mut old, &mut new] {

@@ -9,8 +9,8 @@ use protocol::{
     failure::Failure,
     format::kit::{KeyCertificate, Kit, OwnSecret, Ring, RingKey, WrappedRing},
     ids::{ClientId, ClusterId, PublicKey},
+    kit_words::KitWords,
     replicated::{ClientKeys, Succession},
-    words::KitWords,
 };
 use repo::Author;
 use serde::{Deserialize, Serialize};

@@ -13,8 +13,8 @@ use protocol::{
         kit::{KeyCertificate, Ring, RingKey},
     },
     ids::{ClientId, PublicKey},
+    kit_words::KitWords,
     names::{ObjectName, ObjectPrefix},
-    words::KitWords,
 };
 use repo::{Keys, Kind, Objects as _, RepoError};
 

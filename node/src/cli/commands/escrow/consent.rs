@@ -1,7 +1,7 @@
 //! `nuthatch escrow consent`: gives or withdraws a personal machine's consent to escrow.
 
 use actors::client::Client;
-use control::keys::Consent;
+use control::escrow::Consent;
 use protocol::replicated::Ownership;
 use schemars::JsonSchema;
 use serde::Serialize;

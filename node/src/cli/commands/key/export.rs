@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use protocol::words::KitWords;
+use protocol::kit_words::KitWords;
 use schemars::JsonSchema;
 use serde::Serialize;
 

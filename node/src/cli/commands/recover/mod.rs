@@ -5,9 +5,9 @@ mod files;
 use std::path::{Path, PathBuf};
 
 use actors::client::Recovery;
-use control::keys::Consent;
+use control::escrow::Consent;
 use env::Env;
-use protocol::{replicated::Ownership, words::KitWords};
+use protocol::{kit_words::KitWords, replicated::Ownership};
 use repo::{Overwrite, RestoreOptions};
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -39,9 +39,9 @@ pub enum Turn {
 
 /// What one publisher left aside, and until when.
 #[derive(Debug, Clone, Default)]
-pub struct Aside(BTreeMap<Piece, Duration>);
+pub struct Deferred(BTreeMap<Piece, Duration>);
 
-impl Aside {
+impl Deferred {
     /// When a piece has its turn.
     pub fn turn(&self, piece: Piece, now: Duration) -> Turn {
         match self.0.get(&piece) {
@@ -79,10 +79,10 @@ mod tests {
     #[test]
     fn what_failed_is_tried_again_behind_the_others() {
         let lost = |number| Piece::Lost(ClientId([number; 16]), LeaseId { incarnation: 1, index: 1 });
-        let (at, mut aside) = (Duration::from_secs, Aside::default());
+        let (at, mut aside) = (Duration::from_secs, Deferred::default());
         aside.failed(lost(1), at(3), at(70));
         aside.never(lost(2));
-        let turns = |aside: &Aside, now| [1, 2, 3].map(|number| aside.turn(lost(number), at(now)));
+        let turns = |aside: &Deferred, now| [1, 2, 3].map(|number| aside.turn(lost(number), at(now)));
         assert_eq!(turns(&aside, 99), [Turn::Later, Turn::Later, Turn::Now]);
         assert_eq!(turns(&aside, 100), [Turn::Last(at(100)), Turn::Later, Turn::Now]);
         aside.forget(at(100) + REMEMBERED);

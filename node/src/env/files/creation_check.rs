@@ -11,7 +11,7 @@ use rustix::{
     io::Errno,
 };
 
-use super::{descriptors::Descriptor, held::HostHandle, stat};
+use super::{descriptors::Descriptor, handle::HostHandle, stat};
 
 /// Bits with which a group, or everyone, may change names in a directory. An ACL shows in them too.
 const OTHERS_WRITE: u32 = 0o022;

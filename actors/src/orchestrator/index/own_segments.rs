@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control::index::aside::Piece;
+use control::index::deferred::Piece;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
     codec::DecodeError,
@@ -17,7 +17,7 @@ use protocol::{
 use super::{
     promote,
     read_retries::{Attempts, Round},
-    run::RunWriter,
+    run_writer::RunWriter,
     store::{DomainStore, Location, Publisher, READS_IN_FLIGHT, Read, Whole},
     tables::{Table, table},
 };

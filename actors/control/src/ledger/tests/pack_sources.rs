@@ -5,7 +5,7 @@ use protocol::{
     replicated::{Command, ledger::Item},
 };
 
-use super::founding::again;
+use super::rebuild::again;
 use crate::{Ledger, testing::*};
 
 /// Lets client 0 commit a snapshot in repository 1, and returns its lease.

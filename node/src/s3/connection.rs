@@ -23,9 +23,9 @@ use reqx::{
 };
 
 use super::{
-    answer::unclear,
     certificate_errors,
     location::{BucketLocation, invalid},
+    response::unclear,
 };
 use crate::proxy::Proxy;
 
@@ -42,7 +42,7 @@ const BUFFERED_BYTES_MAX: usize = 1 << 20;
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
 
 /// The way to one storage.
-pub struct Line {
+pub struct StorageConnection {
     /// Where it is.
     pub place: Arc<BucketLocation>,
     /// What requests are made of.
@@ -52,7 +52,7 @@ pub struct Line {
     not_before: Mutex<Duration>,
 }
 
-impl Line {
+impl StorageConnection {
     /// Connects when there is something to send.
     pub fn new(place: Arc<BucketLocation>, clock: Arc<dyn Clock>) -> Result<Self, StoreError> {
         let proxy = Proxy::for_origin(&place.origin);
