@@ -335,7 +335,7 @@ impl Run<'_> {
     /// Registers the keeper key, without which orchestrators can neither attest a snapshot nor prune its domain.
     /// Registering it under each lease also covers a ledger that was rebuilt since the last one.
     async fn register_keeper(&self, keeper: KeeperKey) -> Result<(), RepoError> {
-        match self.persist(wire::Keep { keeper }).await {
+        match self.persist(wire::StoreKeeperKey { keeper }).await {
             Err(refusal) if refusal.kind == Kind::Invalid => {
                 // The remedy needs the key ring, which a client that has never committed may not have deposited.
                 self.persist_with(|| self.client.deposit_under(&self.configuration)).await?;

@@ -198,7 +198,7 @@ impl Client {
 
     /// Tells the orchestrators what they have not heard yet. Best effort: the next job goes on.
     async fn tell(&self, repository: RepositoryId) {
-        let Ok(view) = self.link.call(wire::Survey { repository }).await else { return };
+        let Ok(view) = self.link.call(wire::GetView { repository }).await else { return };
         let doubted: Vec<ObjectName> = view.doubted.iter().map(|doubted| doubted.name).collect();
         let change = |unconfirmed: &mut Unconfirmed| unconfirmed.confirm(&doubted);
         let unanswered = Unconfirmed::change(&self.env, repository, change).await.unanswered(self.env.clock.now());
@@ -266,7 +266,7 @@ impl FallbackIndex {
     }
 
     async fn news(&self) -> Result<Vec<SharedSegment>, RepoError> {
-        let view = self.link.call(wire::Survey { repository: self.repository }).await?;
+        let view = self.link.call(wire::GetView { repository: self.repository }).await?;
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         Ok(view.shared.into_iter().filter(|segment| known.insert(segment.name)).collect())
     }

@@ -326,7 +326,7 @@ pub(super) async fn segments(
     clock: &Arc<dyn Clock>,
     snapshot: &SnapshotRecord,
 ) -> Result<Segments, RepoError> {
-    let view = link.call(wire::Survey { repository: snapshot.repository }).await?;
+    let view = link.call(wire::GetView { repository: snapshot.repository }).await?;
     let fallback_index = damage::FallbackIndex::new(link.clone(), clock.clone(), snapshot, &view);
     Ok(Segments::of_view(&view).reading(Arc::new(fallback_index)))
 }

@@ -25,7 +25,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::{LeaseId, RepositoryId},
     names::ObjectKey,
-    wire::{CheckStorage, MintGets, MintPuts, PutRequest, PutTicket, ReadTicket, Report, Survey},
+    wire::{CheckStorage, GetView, MintGets, MintPuts, PutRequest, PutTicket, ReadTicket, Report},
 };
 use repo::{ExpectedObject, Kind, Objects, Progress, RepoError, not_found};
 
@@ -180,7 +180,7 @@ impl TicketedObjects {
 
     /// Whether an orchestrator says that the storage shows the repository.
     async fn is_in_order(&self) -> bool {
-        self.link.call(Survey { repository: self.repository }).await.is_ok()
+        self.link.call(GetView { repository: self.repository }).await.is_ok()
     }
 
     fn tickets<R>(&self, look: impl FnOnce(&mut BTreeMap<ObjectKey, ReadTicket>) -> R) -> R {

@@ -16,7 +16,7 @@ use control::voting::promises::{Promises, is_forgotten};
 use protocol::{
     failure::{Code, Failure},
     ids::NodeId,
-    wire::{Promise, Recall},
+    wire::{GetPromise, Promise},
 };
 use tokio::sync::watch;
 
@@ -108,7 +108,7 @@ impl Memory {
         if lock(&self.0.met).contains(&node) {
             return Ok(());
         }
-        let remembered = heard(peers.call(node, Recall { voter: self.0.voter }, TIMEOUT).await)?;
+        let remembered = heard(peers.call(node, GetPromise { voter: self.0.voter }, TIMEOUT).await)?;
         let kept = self.0.kept;
         let mut met = lock(&self.0.met);
         // Two may ask at the same time. Once one of them knew, promises of this life were

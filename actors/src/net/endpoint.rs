@@ -138,7 +138,7 @@ impl Endpoint {
 
     /// The same node, where it takes people's commands.
     async fn follow(&self, peer: Peer, pace: Pace, timeout: Duration) -> Result<Peer, Failure> {
-        let mut to: SocketAddr = match peer.call(wire::Refer {}, timeout).await {
+        let mut to: SocketAddr = match peer.call(wire::GetReferral {}, timeout).await {
             Ok(Some(to)) => to
                 .parse()
                 .map_err(|_| Failure::retry("an orchestrator sent an invalid address for administrative commands"))?,

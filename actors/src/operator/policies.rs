@@ -136,7 +136,9 @@ impl Operator {
         let version =
             next_version(records.winner(&Subject::Policies).map(Record::version).unwrap_or_default(), keyset)?;
         let number = index.number;
-        match self.call(wire::Amend { after: base.decided, index: self.sign(version, Payload::Policies(index)) }).await
+        match self
+            .call(wire::AmendPolicies { after: base.decided, index: self.sign(version, Payload::Policies(index)) })
+            .await
         {
             Err(failure) if failure.code == Code::Superseded => Ok(None),
             decided => decided.map(|()| Some(Amended { number, before, after })),

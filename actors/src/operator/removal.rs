@@ -19,7 +19,7 @@ impl Operator {
     /// Fails unless all orchestrators run 0.2.0 or later. `what` names the thing that needs them to.
     pub(super) async fn require_new_orchestrators(&self, what: &str) -> Result<(), Failure> {
         let give_up = self.env.clock.monotonic() + VERSION_TIMEOUT;
-        while self.call(wire::Speak {}).await?.active < Some(cluster_version::RETENTION) {
+        while self.call(wire::GetVersions {}).await?.active < Some(cluster_version::RETENTION) {
             if self.env.clock.monotonic() >= give_up {
                 return Err(Failure::invalid(format!(
                     "{what} needs nuthatch 0.2.0 or later on every orchestrator: upgrade them, and check that all are \

@@ -37,7 +37,7 @@ impl Operator {
         // Else an earlier attempt came this far.
         if *roster.record.author() != next.public() {
             self.check_root(root)?;
-            if self.call(wire::Speak {}).await?.active < Some(cluster_version::KEYS_CHANGE) {
+            if self.call(wire::GetVersions {}).await?.active < Some(cluster_version::KEYS_CHANGE) {
                 return Err(Failure::invalid(
                     "not all orchestrators support root key rotation: upgrade nuthatch on them",
                 ));

@@ -347,9 +347,14 @@ impl Operator {
 
     /// A newcomer whose program cannot read the log would only stand in the way.
     async fn check_levels(&self, roster: &Roster, newcomer: &Orchestrator) -> Result<(), Failure> {
-        let theirs = self.ask(newcomer, wire::Speak {}).await?.levels;
-        let level =
-            self.ask_each(roster, wire::Speak {}).await.into_iter().flatten().filter_map(|speech| speech.active).max();
+        let theirs = self.ask(newcomer, wire::GetVersions {}).await?.levels;
+        let level = self
+            .ask_each(roster, wire::GetVersions {})
+            .await
+            .into_iter()
+            .flatten()
+            .filter_map(|speech| speech.active)
+            .max();
         match level {
             Some(level) if !theirs.speaks(level) => Err(Failure::invalid(format!(
                 "the cluster version is {level}, but the program at {} supports {theirs}: nothing was changed; \

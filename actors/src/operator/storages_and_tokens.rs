@@ -119,7 +119,7 @@ impl Operator {
             welcome: token.encrypt_welcome(&release, &new.domain, &secrets),
             more: Default::default(),
         };
-        self.call(wire::PutRelease { token: token.id(), value: release, expires: new.expires }).await?;
+        self.call(wire::PutEnrollmentSecret { token: token.id(), value: release, expires: new.expires }).await?;
         self.submit(vec![Payload::Token(terms)]).await?;
         Ok(token)
     }

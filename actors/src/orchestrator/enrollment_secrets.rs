@@ -12,7 +12,7 @@ use std::{
 };
 
 use env::{Clock, Env};
-use protocol::{codec, failure::Failure, ids::TokenId, time::UnixMillis, wire::PutRelease};
+use protocol::{codec, failure::Failure, ids::TokenId, time::UnixMillis, wire::PutEnrollmentSecret};
 use redb::{Durability, ReadOnlyTable, ReadTransaction, ReadableTable, TableDefinition};
 use serde::{Deserialize, Serialize};
 
@@ -72,7 +72,7 @@ impl EnrollmentSecrets {
     }
 
     /// Keeps a release value until it expires.
-    pub async fn put(&self, put: PutRelease) -> Result<(), Failure> {
+    pub async fn put(&self, put: PutEnrollmentSecret) -> Result<(), Failure> {
         self.change(move |table| {
             let known = table.get(&put.token.0)?.is_some();
             if !known {
@@ -85,13 +85,13 @@ impl EnrollmentSecrets {
     }
 
     /// All that is kept, to be handed to another orchestrator.
-    pub fn all(&self) -> Result<Vec<PutRelease>, Failure> {
+    pub fn all(&self) -> Result<Vec<PutEnrollmentSecret>, Failure> {
         self.read(|releases| {
             let mut all = Vec::new();
             for entry in releases.iter()? {
                 let (token, bytes) = entry?;
                 let Kept { value, expires } = parse(bytes.value())?;
-                all.push(PutRelease { token: TokenId(*token.value()), value, expires });
+                all.push(PutEnrollmentSecret { token: TokenId(*token.value()), value, expires });
             }
             Ok(all)
         })

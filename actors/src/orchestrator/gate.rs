@@ -165,8 +165,8 @@ impl Service for Gate {
     async fn answer(&self, incoming: Incoming) -> Answer {
         match &incoming.request {
             Request::Hello(_) => self.welcome(&incoming).map(Reply::Welcome),
-            Request::Speak(_) => Ok(Reply::Versions(self.speech())),
-            Request::Refer(_) => Ok(Reply::Referred(None)),
+            Request::GetVersions(_) => Ok(Reply::Versions(self.speech())),
+            Request::GetReferral(_) => Ok(Reply::Referred(None)),
             Request::Adopt(adopt) => self.adopt(&incoming, adopt.clone()).await.map(Reply::Adopted),
             Request::Inspect(_) if self.open.read().is_none() => {
                 let (readiness, why) = self.readiness();

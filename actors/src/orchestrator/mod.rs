@@ -1,6 +1,6 @@
 //! The orchestrator role.
 //!
-//! Before its adoption a node answers `Hello`, `Speak`, `Refer`, `Adopt` and `Inspect` only. Adopted, it opens its parts:
+//! Before its adoption a node answers `Hello`, `GetVersions`, `GetReferral`, `Adopt` and `Inspect` only. Adopted, it opens its parts:
 //! records, log, gossip and jobs, and answers with them. A keyset that does not name it any more
 //! closes them for good.
 //!

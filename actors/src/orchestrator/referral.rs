@@ -33,7 +33,7 @@ impl Referral {
 impl Service for Referral {
     async fn answer(&self, incoming: Incoming) -> Answer {
         match incoming.request {
-            Request::Refer(_) => Ok(Reply::Referred(Some(self.to.to_string()))),
+            Request::GetReferral(_) => Ok(Reply::Referred(Some(self.to.to_string()))),
             _ if matches!(incoming.request, Request::Adopt(_)) || self.is_person(&incoming.caller) => {
                 Err(Failure::denied(format!(
                     "this orchestrator accepts administrative commands only at {}: update nuthatch",

@@ -68,11 +68,13 @@ impl Requests {
         self.check_budget(&standing, &incoming.request)?;
         let caller = Caller { standing, incoming: &incoming };
         match incoming.request.clone() {
-            Request::Hello(_) | Request::Adopt(_) | Request::Speak(_) | Request::Refer(_) => {
+            Request::Hello(_) | Request::Adopt(_) | Request::GetVersions(_) | Request::GetReferral(_) => {
                 Err(Failure::internal("a handshake request reached the wrong handler"))
             }
             Request::Redeem(call) => joining::redeem(context, &caller, call).await.map(Reply::Redeemed),
-            Request::Release(call) => joining::release(context, &caller, call.token).map(Reply::EnrollmentSecret),
+            Request::GetEnrollmentSecret(call) => {
+                joining::release(context, &caller, call.token).map(Reply::EnrollmentSecret)
+            }
             Request::Acknowledge(call) => {
                 joining::acknowledge(context, &caller, call.token).await.map(Reply::Acknowledged)
             }
@@ -88,19 +90,19 @@ impl Requests {
                     .await
                     .map(Reply::CheckedStorage)
             }
-            Request::Survey(call) => damage_reports::survey(context, &caller, &call).await.map(Reply::Surveyed),
+            Request::GetView(call) => damage_reports::survey(context, &caller, &call).await.map(Reply::Surveyed),
             Request::Report(call) => {
                 damage_reports::report(context, &self.damage, &caller, call).await.map(Reply::Reported)
             }
-            Request::Appear(call) => leases::appear(context, &caller, call).await.map(Reply::PresenceRecorded),
+            Request::RecordPresence(call) => leases::appear(context, &caller, call).await.map(Reply::PresenceRecorded),
             Request::Separate(call) => leases::separate(context, &caller, call).await.map(Reply::Separated),
-            Request::Keep(call) => snapshots::keep(context, &caller, call).await.map(Reply::KeeperKeyStored),
+            Request::StoreKeeperKey(call) => snapshots::keep(context, &caller, call).await.map(Reply::KeeperKeyStored),
             Request::ListAttests(call) => snapshots::list_attests(context, &caller, call).await.map(Reply::Attests),
-            Request::Deposit(call) => keys::deposit(context, &caller, call).await.map(Reply::Deposited),
+            Request::DepositKeyRing(call) => keys::deposit(context, &caller, call).await.map(Reply::Deposited),
             Request::FindClient(call) => {
                 keys::find_client(context, &caller, &call).await.map(Box::new).map(Reply::FoundClient)
             }
-            Request::Succeed(call) => keys::succeed(context, &caller, call).await.map(Reply::KeysReplaced),
+            Request::ReplaceKeys(call) => keys::succeed(context, &caller, call).await.map(Reply::KeysReplaced),
             Request::ListTenures(call) => keys::list_tenures(context, &call).await.map(Reply::Tenures),
             Request::GetSecrets(_) => keys::secrets(context, &caller).map(Reply::Secrets),
             Request::Rotate(call) => keys::rotate(context, call).await.map(Reply::Rotated),
@@ -110,18 +112,20 @@ impl Requests {
                 snapshots::list_snapshots(context, &caller, &call).await.map(Reply::Snapshots)
             }
             Request::Submit(call) => admin::submit(context, &self.naming, call).await.map(Reply::Submitted),
-            Request::PutRelease(call) => {
+            Request::PutEnrollmentSecret(call) => {
                 joining::put_release(context, &caller, call).await.map(Reply::EnrollmentSecretStored)
             }
             Request::Status(_) => Ok(Reply::StatusIs(admin::status(context))),
             Request::Inspect(_) => {
                 Ok(Reply::Inspected(admin::with_full_storages(context, admin::inspect(context)).await))
             }
-            Request::Examine(_) => Ok(Reply::Diagnostics(admin::examine(context).await)),
+            Request::GetDiagnostics(_) => Ok(Reply::Diagnostics(admin::examine(context).await)),
             Request::ListAudit(call) => admin::list_audit(context, &call).await.map(Reply::Audit),
-            Request::Found(call) => admin::decide_import(context, Command::BeginRebuild { charter: call.charter })
-                .await
-                .map(Reply::RebuildBegun),
+            Request::BeginRebuild(call) => {
+                admin::decide_import(context, Command::BeginRebuild { charter: call.charter })
+                    .await
+                    .map(Reply::RebuildBegun)
+            }
             Request::Import(call) => {
                 let wire::Import { from, items } = call;
                 admin::decide_import(context, Command::ImportItems { from, items }).await.map(Reply::Imported)
@@ -131,9 +135,9 @@ impl Requests {
             Request::ListTokens(call) => admin::list_tokens(context, &call).await.map(Reply::Tokens),
             Request::GetRecords(call) => Ok(Reply::Records(admin::get_records(context, &caller, &call))),
             Request::GetPolicies(_) => fleet::policies(context).await.map(Reply::Policies),
-            Request::Amend(call) => fleet::amend(context, call).await.map(Reply::Amended),
+            Request::AmendPolicies(call) => fleet::amend(context, call).await.map(Reply::Amended),
             Request::ListAmendments(call) => fleet::list_amendments(context, &call).await.map(Reply::Amendments),
-            Request::Tell(call) => fleet::tell(context, &caller, call).await.map(Reply::RunsRecorded),
+            Request::RecordRuns(call) => fleet::tell(context, &caller, call).await.map(Reply::RunsRecorded),
             Request::PutOrder(call) => fleet::put_order(context, &caller, call).await.map(Reply::OrderAdded),
             Request::ListOrders(call) => fleet::list_orders(context, &caller, &call).await.map(Reply::Orders),
             Request::ListAlerts(call) => fleet::list_alerts(context, &call).await.map(Reply::Alerts),
@@ -144,7 +148,7 @@ impl Requests {
             Request::GetPruning(_) => retention::status(context).await.map(Reply::Pruning),
             Request::ListUsage(call) => retention::list_usage(context, &call).await.map(Reply::Usages),
             Request::Raft(call) => peers::take_raft(context, &caller, &call).await.map(Reply::RaftResponse),
-            Request::Recall(call) => Ok(Reply::Recalled(context.log.recall(call.voter))),
+            Request::GetPromise(call) => Ok(Reply::Recalled(context.log.recall(call.voter))),
             Request::Propose(call) => context.log.take_proposals(call.commands).await.map(Reply::Proposed),
             Request::ReadIndex(_) => context.log.read_index().await.map(Reply::ReadIndexIs),
             Request::Push(call) => context.records.take(call.records).await.map(Reply::Pushed),
@@ -178,12 +182,12 @@ fn is_decided(request: &Request) -> bool {
             | Request::Commit(_)
             | Request::Close(_)
             | Request::Report(_)
-            | Request::Appear(_)
+            | Request::RecordPresence(_)
             | Request::Separate(_)
-            | Request::Keep(_)
-            | Request::Deposit(_)
+            | Request::StoreKeeperKey(_)
+            | Request::DepositKeyRing(_)
             | Request::PutShare(_)
-            | Request::Tell(_)
+            | Request::RecordRuns(_)
     )
 }
 

@@ -7,8 +7,8 @@
 //!
 //! - Level 1: all commands but those of later levels.
 //! - Level 2: `NoteBackup`. The ledger knows of its last backup.
-//! - Level 3: `Deposit`, `Succeed`, `Rotate`, `Offer`, and keysets of later root keys. Keys change.
-//! - Level 4: `UseKeyCertificate`, `Amend`, `Tell`, `Order`, `Alert`. The fleet is looked after.
+//! - Level 3: `DepositKeyRing`, `ReplaceKeys`, `Rotate`, `Offer`, and keysets of later root keys. Keys change.
+//! - Level 4: `UseKeyCertificate`, `AmendPolicies`, `RecordRuns`, `Order`, `Alert`. The fleet is looked after.
 //! - Level 5: `Mark`, `ExpireSnapshots`, `OrderPrune`, `BeginPrune`, `Prune`, `RecordUsage`, `Reindexed`. Snapshots are forgotten, and
 //!   their data is deleted.
 

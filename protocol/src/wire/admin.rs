@@ -21,7 +21,7 @@ pub struct Submit {
 
 /// Hands over a release value.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PutRelease {
+pub struct PutEnrollmentSecret {
     /// Of which token.
     pub token: TokenId,
     /// The value.
@@ -30,7 +30,7 @@ pub struct PutRelease {
     pub expires: UnixMillis,
 }
 
-impl std::fmt::Debug for PutRelease {
+impl std::fmt::Debug for PutEnrollmentSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "PutRelease({:?}, ..)", self.token)
     }
@@ -259,7 +259,7 @@ impl GetRecords {
 
 /// Begins a lost ledger again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Found {
+pub struct BeginRebuild {
     /// A `ledger::Charter`, signed by the root.
     pub charter: Signed,
 }
@@ -329,7 +329,7 @@ pub struct BackupStatus {
 
 /// Asks a node to look at what it works with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Examine {}
+pub struct GetDiagnostics {}
 
 /// What a node found.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

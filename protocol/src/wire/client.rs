@@ -156,7 +156,7 @@ impl SuspectSummary {
 
 /// Asks what could be reused now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Survey {
+pub struct GetView {
     /// Where.
     pub repository: RepositoryId,
 }
@@ -172,7 +172,7 @@ pub struct Report {
 
 /// Says that a machine begins to work as the client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Appear {
+pub struct RecordPresence {
     /// What it says of itself.
     pub presence: Presence,
 }
@@ -186,7 +186,7 @@ pub struct Separate {
 
 /// Shows orchestrators which chunks the caller's snapshots need, and nothing else of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Keep {
+pub struct StoreKeeperKey {
     /// The keeper key (FORMAT.md).
     pub keeper: KeeperKey,
 }

@@ -25,7 +25,7 @@ pub struct PolicyBase {
 
 /// Changes the policies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Amend {
+pub struct AmendPolicies {
     /// The `decided` of its base.
     pub after: Option<Hash>,
     /// A `PolicyIndex`, signed by an admin, whose policies were submitted.
@@ -52,7 +52,7 @@ pub struct Amendment {
 
 /// Says how the caller's runs went.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tell {
+pub struct RecordRuns {
     /// What it says.
     pub report: Box<ClientReport>,
 }
@@ -106,7 +106,7 @@ pub struct TestAlert {
 
 /// Asks where else the callee takes people's commands, if it does not here.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refer {}
+pub struct GetReferral {}
 
 /// Whether a client is protected, as an orchestrator judges it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -58,7 +58,7 @@ pub struct Redeem {
 
 /// Asks for a token's release value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Release {
+pub struct GetEnrollmentSecret {
     /// Which token.
     pub token: TokenId,
 }

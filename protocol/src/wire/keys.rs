@@ -14,7 +14,7 @@ use crate::{
 
 /// Leaves a key ring with the orchestrators.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deposit {
+pub struct DepositKeyRing {
     /// A `decided::Deposition`, signed by the caller's commit key.
     pub deposition: Signed,
 }
@@ -45,7 +45,7 @@ pub struct Predecessor {
 
 /// Gives a client the caller's keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Succeed {
+pub struct ReplaceKeys {
     /// A `decided::Succession`, signed by the client's recovery kit.
     pub succession: Signed,
 }

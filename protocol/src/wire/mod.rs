@@ -125,7 +125,7 @@ calls! {
     /// Redeems a token. From a stranger.
     Redeem => Redeemed(Enrollment),
     /// The release value of a token. From a client that redeemed it.
-    Release => EnrollmentSecret(EnrollmentSecret),
+    GetEnrollmentSecret => EnrollmentSecret(EnrollmentSecret),
     /// The caller has opened its welcome: the use needs no release any more.
     Acknowledge => Acknowledged(()),
     /// The records that a client works by. From a client.
@@ -145,7 +145,7 @@ calls! {
     /// Adds records. From an admin.
     Submit => Submitted(()),
     /// Hands over a token's release value. From an admin, or between orchestrators.
-    PutRelease => EnrollmentSecretStored(()),
+    PutEnrollmentSecret => EnrollmentSecretStored(()),
     /// How the orchestrator sees the cluster. From an admin.
     Status => StatusIs(NodeStatus),
     /// Everyone who is enrolled. From an admin.
@@ -167,14 +167,14 @@ calls! {
     /// The tokens, and what became of them. From an admin.
     ListTokens => Tokens(Page<TokenStatus>),
     /// What the client could reuse now: what it reads by. From a client.
-    Survey => Surveyed(View),
+    GetView => Surveyed(View),
     /// Objects that seem lost or damaged: the callee looks itself, and what it confirms is
     /// doubted. From a client.
     Report => Reported(Vec<ObjectKey>),
     /// What the callee remembers of a voter's promises to it. Between orchestrators.
-    Recall => Recalled(Option<Promise>),
+    GetPromise => Recalled(Option<Promise>),
     /// Begins a lost ledger again. How many of its pieces are there. From an admin.
-    Found => RebuildBegun(u64),
+    BeginRebuild => RebuildBegun(u64),
     /// The next pieces of a ledger that begins again. How many are there then. From an admin.
     Import => Imported(u64),
     /// How the callee itself is: what it finds wrong. From an admin; one that does not take
@@ -186,10 +186,10 @@ calls! {
     /// for a while. From a client.
     Watch => Watched(Option<Vec<SignedRecord>>),
     /// Which levels the callee speaks. From anyone.
-    Speak => Versions(SupportedVersions),
+    GetVersions => Versions(SupportedVersions),
     /// What the callee works with: its disk, and the storages as it reaches them now. From an
     /// admin.
-    Examine => Diagnostics(NodeDiagnostics),
+    GetDiagnostics => Diagnostics(NodeDiagnostics),
     /// Sets back a decided time that is ahead of the clocks. The decided time then. From an
     /// admin.
     SetTime => TimeSet(UnixMillis),
@@ -199,19 +199,19 @@ calls! {
     /// The callee has moved, and this is where the caller reaches it. Between orchestrators.
     Moved => Noted(()),
     /// The caller begins to work. Who else works as the same client. From a client.
-    Appear => PresenceRecorded(Clones),
+    RecordPresence => PresenceRecorded(Clones),
     /// Makes the caller a client of its own. From a client.
     Separate => Separated(Enrollment),
     /// Shows which chunks the caller's snapshots need, and nothing else of them. From a client.
-    Keep => KeeperKeyStored(()),
+    StoreKeeperKey => KeeperKeyStored(()),
     /// What was found of clients' snapshots. From a client, of its own; from an admin, of all.
     ListAttests => Attests(Page<ClientAttest>),
     /// Leaves the caller's key ring with the orchestrators. From a client.
-    Deposit => Deposited(()),
+    DepositKeyRing => Deposited(()),
     /// The client of a recovery kit. From anyone who has that.
     FindClient => FoundClient(Box<Predecessor>),
     /// Gives a client the caller's keys. From anyone who has its recovery kit.
-    Succeed => KeysReplaced(Enrollment),
+    ReplaceKeys => KeysReplaced(Enrollment),
     /// The keys that a client has had, and their key rings. From an admin.
     ListTenures => Tenures(Page<Tenure>),
     /// The secrets that the caller's domain has got since it joined. From a client or a guest.
@@ -225,11 +225,11 @@ calls! {
     /// What the next change of the policies begins with. From an admin.
     GetPolicies => Policies(PolicyBase),
     /// Changes the policies, unless somebody else has since. From an admin.
-    Amend => Amended(()),
+    AmendPolicies => Amended(()),
     /// How the policies were changed, oldest first. From who may look.
     ListAmendments => Amendments(Page<Amendment>),
     /// Says how the caller's runs went. From a client.
-    Tell => RunsRecorded(()),
+    RecordRuns => RunsRecorded(()),
     /// Gives an order. From who may.
     PutOrder => OrderAdded(()),
     /// The orders, and what came of them. From who may look.
@@ -239,7 +239,7 @@ calls! {
     /// Tells a target of something that is no alert. From an admin or an operator.
     TestAlert => Tested(()),
     /// Where else people's commands are taken. From anyone.
-    Refer => Referred(Option<String>),
+    GetReferral => Referred(Option<String>),
     /// A client's snapshots with their marks. From that client, its owner, or who may look.
     ReviewSnapshots => ReviewedSnapshots(SnapshotReview),
     /// Forgets, undeletes, pins or unpins snapshots. From an admin or the machine's owner.

@@ -67,7 +67,7 @@ pub struct Fetch {
 
 /// Asks what the callee remembers of the caller's promises.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recall {
+pub struct GetPromise {
     /// As which voter it made them.
     pub voter: u64,
 }
@@ -94,7 +94,7 @@ pub struct Moved {
 
 /// Asks which levels of the log a node speaks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Speak {}
+pub struct GetVersions {}
 
 /// Which levels of the log a node speaks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -574,7 +574,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         (wire::Adopt { keyset: signed(), root: root().public(), proof: Hash([0x74; 32]) }.into(), Reply::Adopted(())),
         (wire::Redeem { redemption: signed_redemption() }.into(), Reply::Redeemed(enrollment())),
         (
-            wire::Release { token: token_id }.into(),
+            wire::GetEnrollmentSecret { token: token_id }.into(),
             Reply::EnrollmentSecret(wire::EnrollmentSecret { value: RELEASE, terms: terms() }),
         ),
         (wire::Acknowledge { token: token_id }.into(), Reply::Acknowledged(())),
@@ -603,7 +603,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         ),
         (wire::Submit { records: vec![signed()] }.into(), Reply::Submitted(())),
         (
-            wire::PutRelease { token: token_id, value: RELEASE, expires: UnixMillis(5) }.into(),
+            wire::PutEnrollmentSecret { token: token_id, value: RELEASE, expires: UnixMillis(5) }.into(),
             Reply::EnrollmentSecretStored(()),
         ),
         (wire::Status {}.into(), Reply::StatusIs(status)),
@@ -626,16 +626,19 @@ pub fn calls() -> Vec<(Request, Reply)> {
             wire::ListTokens { after: Some(TokenId([0x41; 32])) }.into(),
             Reply::Tokens(wire::Page { items: vec![token_status], more: false }),
         ),
-        (wire::Survey { repository }.into(), Reply::Surveyed(lease().view)),
+        (wire::GetView { repository }.into(), Reply::Surveyed(lease().view)),
         (wire::Report { repository, objects: vec![key] }.into(), Reply::Reported(vec![key])),
-        (wire::Recall { voter: 7 }.into(), Reply::Recalled(Some(wire::Promise { term: 2, candidate: 7, index: 258 }))),
-        (wire::Found { charter: charter() }.into(), Reply::RebuildBegun(3)),
+        (
+            wire::GetPromise { voter: 7 }.into(),
+            Reply::Recalled(Some(wire::Promise { term: 2, candidate: 7, index: 258 })),
+        ),
+        (wire::BeginRebuild { charter: charter() }.into(), Reply::RebuildBegun(3)),
         (wire::Import { from: 3, items: items() }.into(), Reply::Imported(10)),
         (wire::Inspect {}.into(), Reply::Inspected(inspection())),
         (wire::ListAudit { after: 3 }.into(), Reply::Audit(wire::Page { items: audit(), more: true })),
         (wire::Watch { seen: wire::Watch::edition(&[signed()]) }.into(), Reply::Watched(Some(vec![signed()]))),
         (
-            wire::Speak {}.into(),
+            wire::GetVersions {}.into(),
             Reply::Versions(wire::SupportedVersions {
                 levels: ClusterVersions { first: 1, last: 2 },
                 active: Some(1),
@@ -643,7 +646,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
             }),
         ),
         (
-            wire::Examine {}.into(),
+            wire::GetDiagnostics {}.into(),
             Reply::Diagnostics(wire::NodeDiagnostics {
                 disk: Some(wire::DiskSpaceReport { place: "/var/lib/nuthatch".into(), free: 1 << 30, total: 1 << 35 }),
                 unreachable: vec![wire::Unreachable { storage: "main".into(), why: "no answer".into() }],
@@ -656,11 +659,11 @@ pub fn calls() -> Vec<(Request, Reply)> {
         ),
         (wire::Moved { to: "192.0.2.9:7300".into() }.into(), Reply::Noted(())),
         (
-            wire::Appear { presence: presence() }.into(),
+            wire::RecordPresence { presence: presence() }.into(),
             Reply::PresenceRecorded(Clones { others: vec![machine()], at_work: true }),
         ),
         (wire::Separate { separation: separation() }.into(), Reply::Separated(enrollment())),
-        (wire::Keep { keeper: KeeperKey([0x91; 32]) }.into(), Reply::KeeperKeyStored(())),
+        (wire::StoreKeeperKey { keeper: KeeperKey([0x91; 32]) }.into(), Reply::KeeperKeyStored(())),
         (
             wire::ListAttests { after: Some((ClientId([0x31; 16]), repository)), lacking: true }.into(),
             Reply::Attests(wire::Page {

@@ -143,18 +143,18 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
     let is_owner = matches!(standing, Person(Role::Owner(_)));
     let (allowed, whom) = match request {
         // `Adopt` is proved by what is in it, not by who calls.
-        Request::Hello(_) | Request::Adopt(_) | Request::Speak(_) | Request::Refer(_) => (true, "anyone"),
+        Request::Hello(_) | Request::Adopt(_) | Request::GetVersions(_) | Request::GetReferral(_) => (true, "anyone"),
         // A client that lost the answer asks again.
         Request::Redeem(_) => (matches!(standing, Unauthenticated | Client(_)), "enrolling clients"),
-        Request::FindClient(_) | Request::Succeed(_) => {
+        Request::FindClient(_) | Request::ReplaceKeys(_) => {
             (matches!(standing, Unauthenticated | Client(_)), "holders of a recovery kit")
         }
         Request::Configure(_)
         | Request::MintGets(_)
-        | Request::Survey(_)
+        | Request::GetView(_)
         | Request::GetSecrets(_)
         | Request::ListShares(_) => (matches!(standing, Client(_) | Guest(_)), "enrolled clients"),
-        Request::Release(_)
+        Request::GetEnrollmentSecret(_)
         | Request::Acknowledge(_)
         | Request::Watch(_)
         | Request::Grant(_)
@@ -163,12 +163,12 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::Close(_)
         | Request::CheckStorage(_)
         | Request::Report(_)
-        | Request::Appear(_)
+        | Request::RecordPresence(_)
         | Request::Separate(_)
-        | Request::Keep(_)
-        | Request::Deposit(_)
+        | Request::StoreKeeperKey(_)
+        | Request::DepositKeyRing(_)
         | Request::PutShare(_)
-        | Request::Tell(_) => (matches!(standing, Client(_)), "enrolled clients"),
+        | Request::RecordRuns(_) => (matches!(standing, Client(_)), "enrolled clients"),
         Request::ListAttests(_) => {
             (may_look || matches!(standing, Client(_)), "clients, admins, operators and viewers")
         }
@@ -190,29 +190,29 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         Request::Status(_)
         | Request::ListTokens(_)
         | Request::Inspect(_)
-        | Request::Examine(_)
+        | Request::GetDiagnostics(_)
         | Request::ListAmendments(_)
         | Request::GetPruning(_)
         | Request::ListUsage(_)
         | Request::ListAlerts(_) => (may_look, "admins, operators and viewers"),
         Request::Submit(_)
-        | Request::Found(_)
+        | Request::BeginRebuild(_)
         | Request::Import(_)
         | Request::GetPolicies(_)
-        | Request::Amend(_)
+        | Request::AmendPolicies(_)
         | Request::ListAudit(_)
         | Request::SetTime(_)
         | Request::ListTenures(_)
         | Request::OrderPrune(_)
         | Request::Rotate(_) => (matches!(standing, Admin(_)), "admins"),
-        Request::PutRelease(_) => (matches!(standing, Admin(_) | Orchestrator(_)), "admins and orchestrators"),
+        Request::PutEnrollmentSecret(_) => (matches!(standing, Admin(_) | Orchestrator(_)), "admins and orchestrators"),
         Request::Raft(_)
         | Request::Propose(_)
         | Request::ReadIndex(_)
         | Request::Push(_)
         | Request::Reconcile(_)
         | Request::Fetch(_)
-        | Request::Recall(_)
+        | Request::GetPromise(_)
         | Request::Moved(_) => (matches!(standing, Orchestrator(_)), "orchestrators"),
     };
     if allowed {

@@ -106,7 +106,10 @@ impl Scheduler {
         loop {
             let followed = self.news.borrow().clone();
             if let Some(followed) = followed {
-                match self.link.call(wire::Tell { report: Box::new(RunLog::report(&self.env, Some(&followed))) }).await
+                match self
+                    .link
+                    .call(wire::RecordRuns { report: Box::new(RunLog::report(&self.env, Some(&followed))) })
+                    .await
                 {
                     Ok(()) => return,
                     Err(failure) => tracing::warn!(%failure, "cannot send the status report to the orchestrators"),
@@ -378,7 +381,7 @@ impl Scheduler {
                 );
                 let is_known = told.as_ref().is_some_and(|(known, until)| *known == state && now < *until);
                 if is_time && !is_known && self.is_connected() {
-                    let done = self.link.call(wire::Tell { report: Box::new(state.0.clone()) }).await;
+                    let done = self.link.call(wire::RecordRuns { report: Box::new(state.0.clone()) }).await;
                     let done = done.inspect_err(
                         |failure| tracing::debug!(%failure, "cannot send the status report to the orchestrators"),
                     );

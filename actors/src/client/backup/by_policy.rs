@@ -129,7 +129,7 @@ impl Client {
 
     /// Tells the orchestrators how the runs went.
     pub async fn tell_runs(&self) -> Result<(), Failure> {
-        self.link.call(wire::Tell { report: Box::new(RunLog::report(&self.env, self.followed.as_deref())) }).await
+        self.link.call(wire::RecordRuns { report: Box::new(RunLog::report(&self.env, self.followed.as_deref())) }).await
     }
 
     /// What is known to fail is not begun: an action may stop a database for as long as the backup takes.

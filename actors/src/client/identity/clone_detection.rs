@@ -95,7 +95,7 @@ impl Client {
         let marks = Memory::change(&self.env, |memory| (memory.last, *memory.next.get_or_insert(fresh))).await;
         let Some((last, next)) = marks else { return Clones::default() };
         let presence = Presence { last, next, host: name(host) };
-        let company = match self.link.call(wire::Appear { presence }).await {
+        let company = match self.link.call(wire::RecordPresence { presence }).await {
             Ok(company) => company,
             Err(failure) => {
                 tracing::debug!(%failure, "cannot check for clones of this client");

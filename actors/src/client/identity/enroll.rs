@@ -108,7 +108,8 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
 
     if profile.welcome.is_none() {
         let welcome = link.exchange(|peer| async move {
-            let released = peer.call(wire::Release { token: token.id() }, crate::client::REDEEM_TIMEOUT).await?;
+            let released =
+                peer.call(wire::GetEnrollmentSecret { token: token.id() }, crate::client::REDEEM_TIMEOUT).await?;
             // One orchestrator that gives out a wrong value must not keep us out.
             // Nor one that names another domain than the token is for.
             let opened = token.open_welcome(&released.value, &enrollment.domain, &released.terms.welcome);

@@ -97,7 +97,7 @@ impl Client {
         }
         let deposition = Deposition { client, ring, custody, more: Default::default() };
         let deposition = Signed::new(&author.signer, sign::DEPOSITION, codec::encode(&deposition));
-        self.link.call(wire::Deposit { deposition }).await?;
+        self.link.call(wire::DepositKeyRing { deposition }).await?;
         self.deposited.write(|deposited| *deposited = Some(custody));
         Ok(())
     }

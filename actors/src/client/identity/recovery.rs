@@ -178,7 +178,7 @@ async fn finish(env: &Env, mut profile: Profile) -> Result<Option<Enrollment>, F
     let endpoint = Endpoint::bind(env, &next.identity(), any_port(&trust.addresses), false)?;
     let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
     // The old keys are given up for good.
-    let decided = link.call_twice(wire::Succeed { succession }).await;
+    let decided = link.call_twice(wire::ReplaceKeys { succession }).await;
     link.close().await;
     let enrollment = decided?;
     profile.learn(link.trust());

@@ -172,7 +172,7 @@ impl Remains {
     async fn await_cluster_version(&self, operator: &Operator) -> Result<(), Failure> {
         let give_up = operator.env.clock.monotonic() + VERSION_TIMEOUT;
         while self.level >= cluster_version::KEYS_CHANGE
-            && operator.call(wire::Speak {}).await?.active < Some(self.level)
+            && operator.call(wire::GetVersions {}).await?.active < Some(self.level)
         {
             if operator.env.clock.monotonic() >= give_up {
                 return Err(Failure::retry(format!(
@@ -204,7 +204,7 @@ impl Remains {
             more: Default::default(),
         };
         for _ in 0..BEGINNINGS_MAX {
-            match operator.call(wire::Found { charter: charter.sign(root) }).await {
+            match operator.call(wire::BeginRebuild { charter: charter.sign(root) }).await {
                 Err(failure) if failure.code == Code::Invalid => {
                     if Self::is_done(operator).await? {
                         return Ok(charter.items);

@@ -56,7 +56,7 @@ async fn answering(context: &Context) -> BTreeSet<NodeId> {
 /// What the others say that they speak, as far as they answer.
 async fn speeches(context: &Context) -> Vec<(NodeId, wire::SupportedVersions)> {
     let calls = context.peers.others().into_iter().map(|other| async move {
-        let answer = context.peers.call(other.id(), wire::Speak {}, PASS_ON_TIMEOUT).await;
+        let answer = context.peers.call(other.id(), wire::GetVersions {}, PASS_ON_TIMEOUT).await;
         answer.ok().map(|speech| (other.id(), speech))
     });
     futures_util::future::join_all(calls).await.into_iter().flatten().collect()

@@ -109,7 +109,7 @@ pub async fn check_storage(
 }
 
 /// What a client reads by.
-pub async fn survey(context: &Context, caller: &Caller<'_>, call: &wire::Survey) -> Result<View, Failure> {
+pub async fn survey(context: &Context, caller: &Caller<'_>, call: &wire::GetView) -> Result<View, Failure> {
     let client = caller.reads_as()?;
     check_repository(context, &client, &call.repository)?;
     match inventory::in_order(context, &call.repository).await {

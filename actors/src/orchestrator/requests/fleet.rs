@@ -39,7 +39,7 @@ pub async fn policies(context: &Context) -> Result<wire::PolicyBase, Failure> {
 }
 
 /// Has the log decide a policy index, and serves it.
-pub async fn amend(context: &Context, call: wire::Amend) -> Result<(), Failure> {
+pub async fn amend(context: &Context, call: wire::AmendPolicies) -> Result<(), Failure> {
     // Its author may have become an admin just now.
     context.log.admit_newest(context.records.set()).await?;
     decide(context, Command::AmendPolicies { after: call.after, index: call.index }).await?;
@@ -57,7 +57,7 @@ pub async fn list_amendments(
 }
 
 /// Keeps what a client says of its runs, unless that is known.
-pub async fn tell(context: &Context, caller: &Caller<'_>, call: wire::Tell) -> Result<(), Failure> {
+pub async fn tell(context: &Context, caller: &Caller<'_>, call: wire::RecordRuns) -> Result<(), Failure> {
     let client = caller.client()?;
     check_report(&call.report)?;
     await_cluster_version(context, cluster_version::FLEET).await?;

@@ -93,7 +93,11 @@ pub async fn acknowledge(context: &Context, caller: &Caller<'_>, token: TokenId)
 
 /// Keeps a release value here and, from an admin, at a majority: any majority then
 /// has one that can give it out.
-pub async fn put_release(context: &Context, caller: &Caller<'_>, call: wire::PutRelease) -> Result<(), Failure> {
+pub async fn put_release(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: wire::PutEnrollmentSecret,
+) -> Result<(), Failure> {
     if !matches!(caller.standing, Standing::Admin(_)) {
         // Handed over by one that may not have heard yet that nobody needs it.
         return if tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), &call.token) {

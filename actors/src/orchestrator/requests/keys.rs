@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Keeps the caller's key ring.
-pub async fn deposit(context: &Context, caller: &Caller<'_>, call: wire::Deposit) -> Result<(), Failure> {
+pub async fn deposit(context: &Context, caller: &Caller<'_>, call: wire::DepositKeyRing) -> Result<(), Failure> {
     let news = context.log.ledger().read().news_in(&call.deposition)?;
     match news {
         None => Ok(()),
@@ -81,7 +81,7 @@ pub async fn find_client(
 }
 
 /// Gives a client the caller's keys.
-pub async fn succeed(context: &Context, caller: &Caller<'_>, call: wire::Succeed) -> Result<Enrollment, Failure> {
+pub async fn succeed(context: &Context, caller: &Caller<'_>, call: wire::ReplaceKeys) -> Result<Enrollment, Failure> {
     // Anybody may ask this, and the log has other work to do.
     context.log.sync().await?;
     let (keys, enrollment) = {

@@ -57,7 +57,7 @@ fn as_listed(ledger: &Ledger, snapshot: &SnapshotRecord) -> SnapshotRecord {
 }
 
 /// Remembers what shows which chunks the caller's snapshots need.
-pub async fn keep(context: &Context, caller: &Caller<'_>, call: wire::Keep) -> Result<(), Failure> {
+pub async fn keep(context: &Context, caller: &Caller<'_>, call: wire::StoreKeeperKey) -> Result<(), Failure> {
     let client = caller.client()?;
     if context.log.ledger().read().keepers(&client).contains(&call.keeper) {
         return Ok(());

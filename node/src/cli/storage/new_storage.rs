@@ -127,7 +127,7 @@ pub fn name_taken(storage: &Storage) -> CliError {
 /// Nothing starts over that an orchestrator can still read.
 async fn refuse_if_alive(session: &OperatorSession, storage: &Storage) -> Result<(), CliError> {
     let roster = session.operator.roster().await?;
-    let seen = session.operator.ask_each(&roster, wire::Examine {}).await;
+    let seen = session.operator.ask_each(&roster, wire::GetDiagnostics {}).await;
     let reaches = |seen: &wire::NodeDiagnostics| seen.unreachable.iter().all(|one| one.storage != storage.name);
     if !seen.iter().flatten().any(reaches) {
         return Ok(());

@@ -141,17 +141,17 @@ pub fn calls() -> Vec<(Request, Reply)> {
     };
     vec![
         (wire::GetPolicies {}.into(), Reply::Policies(wire::PolicyBase { decided: Some(KEY), index: Some(record()) })),
-        (wire::Amend { after: Some(KEY), index: record() }.into(), Reply::Amended(())),
+        (wire::AmendPolicies { after: Some(KEY), index: record() }.into(), Reply::Amended(())),
         (
             wire::ListAmendments { after: 1 }.into(),
             Reply::Amendments(page(wire::Amendment { entry: 2, at: UnixMillis(1), index: record() })),
         ),
-        (wire::Tell { report: Box::new(report()) }.into(), Reply::RunsRecorded(())),
+        (wire::RecordRuns { report: Box::new(report()) }.into(), Reply::RunsRecorded(())),
         (wire::PutOrder { order: record() }.into(), Reply::OrderAdded(())),
         (wire::ListOrders { only: Some(ORDER), after: None }.into(), Reply::Orders(page(status))),
         (wire::ListAlerts { after: Some(KEY) }.into(), Reply::Alerts(page(alert))),
         (wire::TestAlert { target: "ops".into() }.into(), Reply::Tested(())),
-        (wire::Refer {}.into(), Reply::Referred(Some("10.0.0.1:7301".into()))),
+        (wire::GetReferral {}.into(), Reply::Referred(Some("10.0.0.1:7301".into()))),
     ]
 }
 

@@ -119,9 +119,9 @@ pub fn calls() -> Vec<(Request, Reply)> {
     let tenures = wire::Page { items: vec![tenure()], more: false };
     let secrets = wire::LaterSecrets { generations: Some(record()), index: vec![0xa5; 3] };
     vec![
-        (wire::Deposit { deposition: deposition() }.into(), Reply::Deposited(())),
+        (wire::DepositKeyRing { deposition: deposition() }.into(), Reply::Deposited(())),
         (wire::FindClient { proof }.into(), Reply::FoundClient(Box::new(predecessor))),
-        (wire::Succeed { succession: succession() }.into(), Reply::KeysReplaced(enrollment())),
+        (wire::ReplaceKeys { succession: succession() }.into(), Reply::KeysReplaced(enrollment())),
         (wire::ListTenures { client: CLIENT, after: 1 }.into(), Reply::Tenures(tenures)),
         (wire::GetSecrets {}.into(), Reply::Secrets(secrets)),
         (wire::Rotate { secrets: record() }.into(), Reply::Rotated(record())),

@@ -104,7 +104,7 @@ async fn not_told(
 ) -> anyhow::Result<BTreeSet<ObjectName>> {
     let mut missed = packs.clone();
     for _ in 0..ASKS {
-        let view = me.persist(|| client.link().call(wire::Survey { repository })).await?;
+        let view = me.persist(|| client.link().call(wire::GetView { repository })).await?;
         view.doubted.iter().for_each(|doubted| _ = missed.remove(&doubted.name));
         if missed.is_empty() {
             break;

@@ -114,7 +114,7 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     for _ in 0..BACKUPS {
         person::back_up_until(&me, &mut client, &mut rounds, |_, _| true).await?;
         loop {
-            let view = me.persist(|| client.link().call(wire::Survey { repository })).await.context("survey")?;
+            let view = me.persist(|| client.link().call(wire::GetView { repository })).await.context("survey")?;
             if view.own.is_empty() {
                 ensure!(!view.shared.is_empty(), "nothing is published");
                 me.script().doubted = Some(view.doubted.len());

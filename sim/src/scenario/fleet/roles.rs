@@ -156,7 +156,7 @@ pub async fn reside(mut me: Player<Script>) -> anyhow::Result<()> {
     while me.script().step == Step::Lying {
         let report =
             ClientReport { backup: Some(Run { at: me.env.clock.now(), ..Run::default() }), ..ClientReport::default() };
-        me.persist(|| client.link().call(wire::Tell { report: Box::new(report.clone()) })).await?;
+        me.persist(|| client.link().call(wire::RecordRuns { report: Box::new(report.clone()) })).await?;
         me.env.clock.sleep(Duration::from_secs(5)).await;
     }
     let system = resident(&me).await?;

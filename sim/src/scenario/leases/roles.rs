@@ -236,7 +236,7 @@ impl Client {
         invariant_refused("I10: a list of another's snapshots", self.hand.ask(list).await)?;
         let token = self.me.script().spare.context("a token that is to spare")?;
         let number = self.hand.below(ORCHESTRATORS);
-        let release = self.hand.ask_one(number, wire::Release { token }).await.map(drop);
+        let release = self.hand.ask_one(number, wire::GetEnrollmentSecret { token }).await.map(drop);
         invariant_refused("I5: the release value of another token", release)
     }
 
@@ -354,7 +354,7 @@ impl Client {
     /// Waits until nothing that it committed waits to be published.
     async fn finish(&mut self) -> anyhow::Result<()> {
         self.list().await?;
-        let survey = wire::Survey { repository: self.hand.storage.repository };
+        let survey = wire::GetView { repository: self.hand.storage.repository };
         let view = loop {
             let view = self.hand.ask(survey.clone()).await.context("survey")?;
             if view.own.is_empty() {

@@ -202,7 +202,7 @@ async fn ask_alone(me: &Player<Script>, repository: RepositoryId, client: &Clien
     let answers = [
         peer.call(wire::Grant { repository, lineage, attempt, after: None }, TIMEOUT).await.map(drop),
         peer.call(wire::ListSnapshots { client: None, after: None }, TIMEOUT).await.map(drop),
-        peer.call(wire::Survey { repository }, TIMEOUT).await.map(drop),
+        peer.call(wire::GetView { repository }, TIMEOUT).await.map(drop),
     ];
     // The network may have healed meanwhile.
     if me.script().step == Step::Apart {

@@ -144,7 +144,7 @@ async fn verify(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> 
         person::verify(client, &snapshots, ReadData::All).await?;
     }
     let repository = person::repository(me, client).await?;
-    let view = client.link().call(wire::Survey { repository }).await?;
+    let view = client.link().call(wire::GetView { repository }).await?;
     ensure!(view.doubted.is_empty(), "deleted objects count as damage: {:?}", view.doubted);
     Ok(())
 }

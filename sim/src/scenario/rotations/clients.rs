@@ -132,7 +132,7 @@ async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let custody = Custody { generation: secrets.generation().saturating_sub(1), ..Custody::default() };
     let deposition = Deposition { client: enrollment.client, ring, custody, more: Default::default() };
     let deposition = Signed::new(&author.signer, sign::DEPOSITION, codec::encode(&deposition));
-    me.persist(|| client.link().call(wire::Deposit { deposition: deposition.clone() })).await?;
+    me.persist(|| client.link().call(wire::DepositKeyRing { deposition: deposition.clone() })).await?;
 
     let domain = me.script().domain.0.clone().context("there is a domain")?;
     let (generations, index) = (secrets.generations.clone(), secrets.index.clone());
@@ -148,7 +148,7 @@ async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let endpoint = Endpoint::bind(&me.env, &keys.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     let ask = || async {
         let peer = endpoint.dial(&candidate(0).address, None, Pace::Busy, TIMEOUT).await?;
-        peer.call(wire::Succeed { succession: succession.clone() }, TIMEOUT).await
+        peer.call(wire::ReplaceKeys { succession: succession.clone() }, TIMEOUT).await
     };
     ensure!(me.persist(ask).await.is_err(), "I4: a thief has given a client new keys");
     Ok(())

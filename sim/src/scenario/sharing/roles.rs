@@ -138,7 +138,7 @@ async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<Out
 async fn survey(me: &Player<Script>, client: &Client) -> anyhow::Result<View> {
     let snapshots = me.persist(|| client.snapshots()).await.context("snapshot list")?;
     let repository = snapshots.first().context("a snapshot")?.repository;
-    me.persist(|| client.link().call(wire::Survey { repository })).await.context("survey")
+    me.persist(|| client.link().call(wire::GetView { repository })).await.context("survey")
 }
 
 /// Restores the newest snapshot, and verifies all of them.

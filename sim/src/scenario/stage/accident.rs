@@ -286,7 +286,7 @@ async fn rely_again(me: &Player<Script>, client: &Client, storage: &Storage) -> 
     let store = me.env.storages.store(storage, &founding::credential())?;
     let give_up = me.env.clock.monotonic() + RELIED_WITHIN;
     loop {
-        let view = me.persist(|| client.link().call(wire::Survey { repository: storage.repository })).await?;
+        let view = me.persist(|| client.link().call(wire::GetView { repository: storage.repository })).await?;
         let Ok(there) = store.list("domain").await else {
             me.pause().await;
             continue;

@@ -124,7 +124,7 @@ fn chunks(hand: &Hand, mut content: &[u8]) -> anyhow::Result<Vec<(ChunkId, usize
 /// Says all that a member can say, none of it true or its business, until that is over.
 pub async fn pester<S>(me: &Player<S>, hand: &Hand, other: ClientId, is_over: impl Fn(&S) -> bool) {
     // A client has one, and by a false one nothing could be told of its snapshots.
-    let _ = hand.ask(wire::Keep { keeper: KeeperKey([9; 32]) }).await;
+    let _ = hand.ask(wire::StoreKeeperKey { keeper: KeeperKey([9; 32]) }).await;
     if hand.below(LOOPS_OF) == 0 {
         ask_in_a_loop(hand).await;
     }
@@ -185,7 +185,7 @@ fn untruths(hand: &Hand, lease: Option<&Lease>, other: ClientId) -> Vec<wire::Re
         wire::Hello { agent: "liar".into() }.into(),
         wire::Adopt { keyset: record.clone(), root: signer.public(), proof: Hash(rng.array()) }.into(),
         wire::Redeem { redemption: noise.clone() }.into(),
-        wire::Release { token: TokenId(rng.array()) }.into(),
+        wire::GetEnrollmentSecret { token: TokenId(rng.array()) }.into(),
         wire::Acknowledge { token: TokenId(rng.array()) }.into(),
         wire::Configure {}.into(),
         wire::MintPuts { lease: id, repository, objects: huge.to_vec() }.into(),
@@ -193,16 +193,16 @@ fn untruths(hand: &Hand, lease: Option<&Lease>, other: ClientId) -> Vec<wire::Re
         wire::Commit { repository, commit: facts }.into(),
         wire::ListSnapshots { client: Some(other), after: None }.into(),
         wire::CheckStorage { repository }.into(),
-        wire::Survey { repository: RepositoryId(rng.array()) }.into(),
+        wire::GetView { repository: RepositoryId(rng.array()) }.into(),
         wire::Report { repository, objects: lost }.into(),
-        wire::Appear { presence }.into(),
+        wire::RecordPresence { presence }.into(),
         wire::Separate { separation: noise.clone() }.into(),
-        wire::Keep { keeper: KeeperKey(rng.array()) }.into(),
+        wire::StoreKeeperKey { keeper: KeeperKey(rng.array()) }.into(),
         wire::ListAttests { after: Some((other, repository)), lacking: false }.into(),
         wire::Close { lease: invented }.into(),
-        wire::Deposit { deposition: noise.clone() }.into(),
+        wire::DepositKeyRing { deposition: noise.clone() }.into(),
         wire::FindClient { proof: noise.clone() }.into(),
-        wire::Succeed { succession: noise.clone() }.into(),
+        wire::ReplaceKeys { succession: noise.clone() }.into(),
         wire::GetSecrets {}.into(),
         wire::PutShare { offer: noise.clone() }.into(),
         wire::ListShares {}.into(),
@@ -212,7 +212,7 @@ fn untruths(hand: &Hand, lease: Option<&Lease>, other: ClientId) -> Vec<wire::Re
         wire::Push { records: vec![record] }.into(),
         wire::Propose { commands: vec![Command::CloseLease { client: other, lease: invented }] }.into(),
         wire::Raft { to: 0, message: rng.array::<64>().to_vec() }.into(),
-        wire::Found { charter: noise }.into(),
+        wire::BeginRebuild { charter: noise }.into(),
         wire::GetRecords::about(Vec::new()).into(),
     ]
 }

@@ -137,7 +137,7 @@ async fn healthy_hosts(me: &Player<Script>, roster: &[String]) -> anyhow::Result
     let mut hosts = Vec::new();
     for address in roster {
         let ask = async {
-            endpoint.dial(address, None, Pace::Busy, ASK_TIMEOUT).await?.call(wire::Speak {}, ASK_TIMEOUT).await
+            endpoint.dial(address, None, Pace::Busy, ASK_TIMEOUT).await?.call(wire::GetVersions {}, ASK_TIMEOUT).await
         };
         if !ask.await.is_ok_and(|speech| speech.active.is_some()) {
             hosts.clear();

@@ -128,7 +128,7 @@ async fn ask_more(me: &Player<Script>) -> Result<(), Failure> {
 /// None until all of them answer.
 async fn levels(me: &Player<Script>, operator: &Operator) -> anyhow::Result<Option<Vec<(u8, u8)>>> {
     let roster: Roster = me.persist(|| operator.roster()).await?;
-    let speeches = operator.ask_each(&roster, wire::Speak {}).await;
+    let speeches = operator.ask_each(&roster, wire::GetVersions {}).await;
     let each =
         speeches.into_iter().map(|speech| speech.ok().and_then(|speech| Some((speech.active?, speech.levels.last))));
     Ok(each.collect())

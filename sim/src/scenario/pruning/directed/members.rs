@@ -196,7 +196,7 @@ async fn back_up(me: &Player<Script>, repository: RepositoryId, part_bytes: u64)
         }
     };
     ensure!(outcome.problems.count == 0, "{:?}", outcome.problems);
-    while !me.persist(|| client.link().call(wire::Survey { repository })).await?.own.is_empty() {
+    while !me.persist(|| client.link().call(wire::GetView { repository })).await?.own.is_empty() {
         me.pause().await;
     }
     client.close().await?;
@@ -235,7 +235,7 @@ async fn verify(me: Player<Script>, repository: RepositoryId, deleted: BTreeSet<
         ensure!(error.may_retry(), "I15: {error:#}");
         me.pause().await;
     }
-    let view = me.persist(|| client.link().call(wire::Survey { repository })).await?;
+    let view = me.persist(|| client.link().call(wire::GetView { repository })).await?;
     let suspect = view.doubted.iter().find(|object| deleted.contains(&object.name));
     ensure!(suspect.is_none(), "I16: an object that a prune has deleted counts as damage: {suspect:?}");
     Ok(client.close().await?)

@@ -130,8 +130,8 @@ async fn check_until_stable(
         let roster = session.operator.roster().await?;
         let (inspections, speeches, examinations) = tokio::join!(
             session.operator.ask_each(&roster, wire::Inspect {}),
-            session.operator.ask_each(&roster, wire::Speak {}),
-            session.operator.ask_each(&roster, wire::Examine {}),
+            session.operator.ask_each(&roster, wire::GetVersions {}),
+            session.operator.ask_each(&roster, wire::GetDiagnostics {}),
         );
         let answers = Answers { inspections, speeches, examinations };
         let findings = cluster_health::check(&view(&roster), &answers, session.env().clock.now(), wording);
