@@ -12,7 +12,7 @@ const SOURCES: [(&str, &str); 48] = [
     ("wire/client.rs", include_str!("../../src/wire/client.rs")),
     ("wire/admin.rs", include_str!("../../src/wire/admin.rs")),
     ("wire/peer.rs", include_str!("../../src/wire/peer.rs")),
-    ("record.rs", include_str!("../../src/record.rs")),
+    ("record/mod.rs", include_str!("../../src/record/mod.rs")),
     ("record/payload.rs", include_str!("../../src/record/payload.rs")),
     ("record/keyset.rs", include_str!("../../src/record/keyset.rs")),
     ("record/client_name.rs", include_str!("../../src/record/client_name.rs")),
@@ -54,7 +54,7 @@ const SOURCES: [(&str, &str); 48] = [
     ("wire/retention.rs", include_str!("../../src/wire/retention.rs")),
     ("release.rs", include_str!("../../src/release.rs")),
     ("share.rs", include_str!("../../src/share.rs")),
-    ("control/ledger/parts.rs", include_str!("../../../actors/control/src/ledger/parts.rs")),
+    ("control/ledger/parts/mod.rs", include_str!("../../../actors/control/src/ledger/parts/mod.rs")),
 ];
 
 /// One space between words, so that only the words count.
