@@ -1,4 +1,4 @@
-//! The Raft log on disk: entries and the vote in one redb database. The Raft snapshot (`image`) is in another, so that
+//! The Raft log on disk: entries and the vote in one redb database. The Raft snapshot (`raft_snapshot`) is in another, so that
 //! writing it delays no entry.
 //!
 //! Invariant: what openraft is told to be durable has been through a commit of

@@ -1,7 +1,7 @@
 //! Reads and checks an object that was reported as damaged.
 //!
 //! Invariant: an object is judged bad only by bytes that the storage gave, by its
-//! plain word that there is no such object (`marked` says what that takes), or if it
+//! plain word that there is no such object (`marker_check` says what that takes), or if it
 //! does not give this one again and again, before and after it gives another; a storage that
 //! gives nothing proves nothing.
 

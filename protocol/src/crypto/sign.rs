@@ -28,18 +28,18 @@ pub const KEY_CERTIFICATE: Context = Context("nuthatch v2 authority");
 /// An index object, by its author.
 pub const INDEX: Context = Context("nuthatch v2 index object");
 
-/// The root's word that a lost ledger begins again (`decided::ledger`).
+/// The root's word that a lost ledger begins again (`replicated::ledger`).
 pub const CHARTER: Context = Context("nuthatch v2 charter");
 /// The ledger's own backup, by the orchestrator that wrote it.
 pub const LEDGER: Context = Context("nuthatch v2 ledger backup");
-/// An orchestrator's word for what its program speaks (`decided::levels`).
+/// An orchestrator's word for what its program speaks (`replicated::cluster_version`).
 pub const CLUSTER_VERSIONS: Context = Context("nuthatch v2 levels");
 
 /// The word of a machine that is to be a client of its own, by its new TLS key.
 pub const SEPARATION: Context = Context("nuthatch v2 separation");
 /// What it was before wants that: its old commit key signs the new TLS key.
 pub const WARRANT: Context = Context("nuthatch v2 separation warrant");
-/// The root's word for what time it is (`decided::ledger`).
+/// The root's word for what time it is (`replicated::ledger`).
 pub const TIME: Context = Context("nuthatch v2 time");
 /// A root key's word for the one that follows it (`record::NextRoot`).
 pub const NEXT_ROOT: Context = Context("nuthatch v2 next root");

@@ -174,7 +174,7 @@ impl Payload {
     }
 
     /// Refuses what a later program says that this one must not work without. What the log reads may have such
-    /// extensions only from a level on (`decided::levels`), or replicas would differ.
+    /// extensions only from a level on (`replicated::cluster_version`), or replicas would differ.
     fn understood(&self) -> Result<(), DecodeError> {
         match self {
             Self::Keyset(keyset) => {

@@ -46,7 +46,7 @@ pub enum Act {
     Voters(Vec<NodeId>),
     /// The ledger began again, in this incarnation.
     Rebuilt(u32),
-    /// From now on the log speaks this level (`levels`).
+    /// From now on the log speaks this level (`cluster_version`).
     ClusterVersion(u8),
     /// The decided time was set back to the clocks. Earlier entries keep the date that they
     /// were given.

@@ -180,7 +180,7 @@ pub struct RecordPresence {
 /// Asks to be a client of its own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Separate {
-    /// A `decided::Separation`, signed by the new TLS key.
+    /// A `replicated::Separation`, signed by the new TLS key.
     pub separation: Signed,
 }
 

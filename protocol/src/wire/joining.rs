@@ -52,7 +52,7 @@ pub struct Adopt {
 /// Redeems a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redeem {
-    /// A `decided::Redemption`, signed by the token's key.
+    /// A `replicated::Redemption`, signed by the token's key.
     pub redemption: Signed,
 }
 

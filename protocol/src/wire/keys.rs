@@ -15,14 +15,14 @@ use crate::{
 /// Leaves a key ring with the orchestrators.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DepositKeyRing {
-    /// A `decided::Deposition`, signed by the caller's commit key.
+    /// A `replicated::Deposition`, signed by the caller's commit key.
     pub deposition: Signed,
 }
 
 /// Asks for the client of a recovery kit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindClient {
-    /// A `decided::KitProof`, signed by the kit.
+    /// A `replicated::KitProof`, signed by the kit.
     pub proof: Signed,
 }
 
@@ -46,7 +46,7 @@ pub struct Predecessor {
 /// Gives a client the caller's keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplaceKeys {
-    /// A `decided::Succession`, signed by the client's recovery kit.
+    /// A `replicated::Succession`, signed by the client's recovery kit.
     pub succession: Signed,
 }
 
@@ -88,7 +88,7 @@ pub struct Rotate {
 /// Begins, renews or ends a share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutShare {
-    /// A `decided::Offer`, signed by the caller's commit key.
+    /// A `replicated::Offer`, signed by the caller's commit key.
     pub offer: Signed,
 }
 

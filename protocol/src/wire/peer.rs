@@ -103,6 +103,6 @@ pub struct SupportedVersions {
     pub levels: ClusterVersions,
     /// The level of the log, as far as it has applied it. None if it takes no part in one.
     pub active: Option<u8>,
-    /// Its word for that, a `levels::Statement`, if it takes part in a cluster.
+    /// Its word for that, a `cluster_version::Statement`, if it takes part in a cluster.
     pub statement: Option<Signed>,
 }

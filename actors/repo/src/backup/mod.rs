@@ -1,6 +1,6 @@
 //! The backup job, a pipeline of actors.
 //!
-//! `reader` drives the walk (`scan`) and fills batches; one `sealing` actor for
+//! `reader` drives the walk (`scan`) and fills batches; one `encrypt_worker` actor for
 //! each core compresses and seals them; `writer` puts them in order, has packs,
 //! trees made of them (`assembly`), and gives objects to the `upload`
 //! actors; `root` supervises. They live as long as a lease; what outlives it, the walk with

@@ -274,7 +274,7 @@ impl FallbackIndex {
 
 impl std::fmt::Debug for FallbackIndex {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Attic({:?})", self.client)
+        write!(f, "FallbackIndex({:?})", self.client)
     }
 }
 

@@ -5,7 +5,7 @@
 //! travels on, and whoever asks for it again waits for the one that is under way. Heartbeats
 //! beside it tell that both sides live.
 //!
-//! A voter that lags behind all entries that are left gets the ledger itself (`handover`).
+//! A voter that lags behind all entries that are left gets the ledger itself (`snapshot_transfer`).
 
 mod snapshot_transfer;
 

@@ -40,7 +40,7 @@ pub struct RaftSnapshot(pub Arc<Ledger>);
 
 impl fmt::Debug for RaftSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Image({:?})", self.0.applied())
+        write!(f, "RaftSnapshot({:?})", self.0.applied())
     }
 }
 
