@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::EnvFilter;
 
-use super::commands;
 use super::{
     Cli,
     commands::{Command, node},

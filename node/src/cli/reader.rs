@@ -19,9 +19,10 @@ use tempfile::TempDir;
 
 use crate::{
     cli::{
-        args::{BucketArgs, CredentialArgs, DataArgs},
+        args::DataArgs,
         kit, selection,
         session::{ClientSession, reader_env},
+        storage::args::{BucketArgs, CredentialArgs},
         storage::location::read_source,
     },
     env::RealEnv,

@@ -22,11 +22,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use repo::CancellationToken;
 use tokio::sync::watch;
 
-use self::{
-    run_log::RunLog,
-    scheduler::{self, Scheduler},
-    upgrade::Upgrader,
-};
+use self::{run_log::RunLog, scheduler::Scheduler, upgrade::Upgrader};
 use super::{Client, Profile, policy::Followed};
 use crate::{
     metrics::{Metrics, Page},

@@ -15,7 +15,6 @@ use protocol::{
 };
 use repo::{Context, Keys, RepoError, Segments, Snapshot};
 
-use super;
 use crate::{
     client::{
         Reader, any_port,
@@ -67,7 +66,7 @@ impl Guest {
         let (index, configuration) = fetched.await?;
         let storage = configuration.storage_of(&excerpt.commit.repository)?.clone();
         let domain = Domain { repository: storage.repository, ..configuration.domain };
-        let snapshot = read::record(Snapshot::of_excerpt(&excerpt)?);
+        let snapshot = super::record(Snapshot::of_excerpt(&excerpt)?);
         let objects =
             TicketedObjects::new(env, link.clone(), env.storages.ticketed(&storage)?, storage.repository, None);
         let keys = Keys::of_guest(excerpt, domain, index, env.rng.array())?;
@@ -86,7 +85,7 @@ impl Reader for Guest {
     }
 
     async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
-        read::segments(&self.link, &self.context.clock, snapshot).await
+        super::segments(&self.link, &self.context.clock, snapshot).await
     }
 
     async fn close(self: Box<Self>) -> Result<(), Failure> {

@@ -31,7 +31,6 @@ use repo::{
     RestoreJob, RestoreOptions, RestoreOutcome, Segments, Snapshot, VerifyJob, VerifyReport,
 };
 
-use self::forgotten;
 use super::{Client, JobLimits, damage, identity::clone_detection::Memory};
 use crate::net::Link;
 

@@ -29,7 +29,7 @@ impl Link {
     }
 
     /// Notes what other commands are told from now on. Whether that is new.
-    pub(in crate::client) fn note_told(&self, addresses: &[String]) -> bool {
+    pub(crate) fn note_told(&self, addresses: &[String]) -> bool {
         std::mem::replace(&mut *lock(&self.0.told), addresses.to_vec()) != addresses
     }
 

@@ -22,7 +22,6 @@ use crate::{
         args::DataArgs,
         custody::{self, Owner},
         kit,
-        session::again,
         session::{ClientSession, again, client_env},
         value_parsers::label,
     },

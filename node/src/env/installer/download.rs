@@ -27,9 +27,9 @@ pub struct Download<'a> {
 impl<'a> Download<'a> {
     /// Asks for one of at most so many bytes.
     pub async fn begin(address: &'a str, len_max: u64) -> Result<Self, String> {
-        let (origin, timeout) = (web::origin(address)?, STALL + Duration::from_secs(len_max / BYTES_PER_SEC_MIN));
+        let (origin, total) = (web::origin(address)?, STALL + Duration::from_secs(len_max / BYTES_PER_SEC_MIN));
         let client = web::client(&origin, RedirectPolicy::limited(REDIRECTS_MAX))?;
-        let request = client.get(address).timeout(timeout).total_timeout(timeout);
+        let request = client.get(address).timeout(total).total_timeout(total);
         let response = timeout(STALL, request.send_response_stream()).await.map_err(|_| silent(address))?;
         let response = response.map_err(|error| web::failed(&origin, &error))?;
         match response.status() {

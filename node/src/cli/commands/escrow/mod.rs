@@ -13,6 +13,7 @@ use crate::{
 
 /// Manage escrow: an offline key that can decrypt machines' backups.
 #[derive(Debug, clap::Subcommand)]
+#[allow(missing_docs, reason = "each subcommand's help is at its arguments")]
 pub enum Command {
     Create(create::Args),
     Set(set::Args),

@@ -12,6 +12,7 @@ use crate::{
 
 /// Manage this machine's recovery kit, keys and passphrase.
 #[derive(Debug, clap::Subcommand)]
+#[allow(missing_docs, reason = "each subcommand's help is at its arguments")]
 pub enum Command {
     Export(export::Args),
     Check(check::Args),

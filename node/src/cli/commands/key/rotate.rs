@@ -11,7 +11,6 @@ use crate::{
         args::DataArgs,
         choose, kit,
         new_keys::{self, NewKeysReport, lock_holder},
-        session::again,
         session::{ClientSession, again},
     },
     error::CliError,

@@ -11,6 +11,7 @@ use crate::{
 
 /// Run or maintain an orchestrator, an agent or the built-in storage.
 #[derive(Debug, clap::Subcommand)]
+#[allow(missing_docs, reason = "each subcommand's help is at its arguments")]
 pub enum Command {
     Run(run::Args),
     Vouch(vouch::Args),

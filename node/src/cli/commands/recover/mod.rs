@@ -21,7 +21,6 @@ use crate::{
         kit,
         new_keys::{self, NewKeysReport, lock_holder},
         restore_target::{self, OverwriteMode},
-        session::again,
         session::{ClientSession, absolute, again, client_env},
         value_parsers::address,
     },

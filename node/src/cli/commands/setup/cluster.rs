@@ -27,8 +27,10 @@ use crate::{
         new_cluster::NewCluster,
         root,
         session::OperatorSession,
-        storage::NewStorage,
-        storage::{location::Keys, probe::dangers, read_authorities, read_credential, storages},
+        storage::{
+            NewStorage, args::CredentialArgs, location::Keys, probe::dangers, read_authorities, read_credential,
+            storages,
+        },
         tokens::NewToken,
     },
     env::{DataDir, SystemClock, host_name},

@@ -19,10 +19,11 @@ use self::sources::{SourceArgs, sources};
 use super::describe::{DetailedStats, contents_text};
 use crate::{
     cli::{
-        args::{DataArgs, label},
+        args::DataArgs,
         clones,
         job_result::{FileError, JobFailure, finish, stopped},
-        patterns, policy,
+        patterns, policy_text,
+        value_parsers::label,
     },
     env::host_name,
     error::{CliError, Exit},
@@ -144,7 +145,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         stamina: stamina(&args.retry),
         overrides,
     };
-    let (is_by_policy, overridden) = (request.sources.is_empty(), policy::lines(&request.overrides));
+    let (is_by_policy, overridden) = (request.sources.is_empty(), policy_text::lines(&request.overrides));
     let is_stream = request.stream.is_some();
     let (has_rules, overrides) = (request.rules != Rules::default(), request.overrides.clone());
     let (clock, progress, cancel) =
