@@ -1,6 +1,7 @@
 //! The command line. `commands` has one module for each command, and the other modules are shared between commands.
 
 mod args;
+mod cause;
 mod choose;
 mod clients;
 mod clones;

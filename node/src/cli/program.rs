@@ -9,11 +9,18 @@ use super::{
     Cli,
     commands::{Command, node},
 };
-use crate::{error::CliError, settings::LogLevel, terminal::output::Output};
+use crate::{
+    error::CliError,
+    settings::LogLevel,
+    terminal::{human, output::Output},
+};
 
 /// Runs a parsed command line.
 pub fn run(cli: Cli) -> ExitCode {
     let output = Output::new(cli.json);
+    if !cli.json {
+        human::use_local_time();
+    }
     disable_core_dumps();
     // A node's log follows its configuration.
     let is_node = matches!(cli.command, Command::Node(node::Command::Run(_)));

@@ -1,6 +1,6 @@
 //! Human-readable numbers, sizes and times.
 
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 use comfy_table::{CellAlignment, Row, Table, presets};
 use jiff::{Timestamp, tz::TimeZone};
@@ -8,8 +8,13 @@ use protocol::time::{FileTime, UnixMillis};
 
 use super::text;
 
-/// The time zone of this machine, or of `TZ`.
-static ZONE: LazyLock<TimeZone> = LazyLock::new(|| TimeZone::try_system().unwrap_or(TimeZone::UTC));
+/// The zone in which times are shown. Without one, they have the form `2026-01-31 12:00:00Z`.
+static ZONE: OnceLock<TimeZone> = OnceLock::new();
+
+/// Shows times in the zone of this machine, or of `TZ`, from now on. Output for scripts does not call this.
+pub fn use_local_time() {
+    ZONE.get_or_init(|| TimeZone::try_system().unwrap_or(TimeZone::UTC));
+}
 
 /// `1.2 GB`: three digits at most, in powers of a thousand, as disks are sold.
 pub fn bytes(count: u64) -> String {
@@ -91,14 +96,14 @@ pub fn percent(part: u64, whole: u64) -> String {
     }
 }
 
-/// `2026-01-31 13:00:00 CET`: local time with its zone. JSON output has UTC instead.
+/// `2026-01-31 13:00:00 CET`: see [`use_local_time`].
 pub fn time(at: UnixMillis) -> String {
-    i64::try_from(at.0 / 1000).ok().and_then(|seconds| in_zone(seconds, &ZONE)).unwrap_or_else(|| at.to_string())
+    i64::try_from(at.0 / 1000).ok().and_then(|seconds| in_zone(seconds, ZONE.get()?)).unwrap_or_else(|| at.to_string())
 }
 
 /// The same for a file.
 pub fn file_time(at: FileTime) -> String {
-    in_zone(at.secs, &ZONE).unwrap_or_else(|| at.to_string())
+    ZONE.get().and_then(|zone| in_zone(at.secs, zone)).unwrap_or_else(|| at.to_string())
 }
 
 /// Formats seconds since 1970, unless they lie beyond the year 9999.

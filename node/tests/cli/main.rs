@@ -53,6 +53,7 @@ mod schedules;
 mod setup;
 mod shared;
 mod shares;
+mod short_names;
 mod sources;
 mod spellings;
 mod storage;

@@ -60,6 +60,9 @@ fn orders_are_carried_out_once_and_say_what_came_of_them() {
         file.write_all(&[0; 64]).unwrap();
     }
     let failed = order(&["test-restore", "client:a"]);
-    assert_eq!((failed.code, &failed.json()["clients"][0]["why"]), (1, &json!("stored data is damaged or missing")));
+    assert_eq!(
+        (failed.code, &failed.json()["clients"][0]["why"]),
+        (1, &json!("something that is stored is damaged or missing"))
+    );
     assert!(fleet.operator(&["client", "show", "a"]).well()["concerns"].to_string().contains("check_failed"));
 }

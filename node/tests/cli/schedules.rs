@@ -51,7 +51,7 @@ fn a_machine_follows_its_schedule_waits_where_it_is_to_and_makes_up_once() {
     let in_two_days = UnixMillis(number(&late, "newest_ms")).plus_secs(2 * 86_400);
     let later = control::schedule::civil(&jiff::tz::TimeZone::UTC, in_two_days);
     fleet.set("cluster", &["time_zone=UTC", &format!("windows={}", later.strftime("%a"))]);
-    let waiting = status_once(&fleet, |status| status["waits"] == "the time is outside the policy's backup windows");
+    let waiting = status_once(&fleet, |status| status["waits"] == "it is outside the policy's windows");
     assert!(number(&waiting, "next_run_ms") > number(&waiting["backup"], "at_ms") + 20 * 3_600_000, "{waiting}");
 }
 

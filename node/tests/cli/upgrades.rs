@@ -168,7 +168,7 @@ fn an_upgrade_that_fails_is_taken_back() {
         rollout.script(script);
         rollout.sign(&rollout.next, "key");
         rollout.again(seconds);
-        rollout.fails(details, "rolled back");
+        rollout.fails(details, "taken back");
     }
     rollout.fleet.shown_once("a", |shown| shown["health"] == "upgrade_failed");
 
@@ -196,7 +196,7 @@ fn a_program_that_was_installed_and_keeps_dying_is_taken_back() {
     for _ in 0..=STARTS_MAX {
         rollout.start("");
     }
-    rollout.fails("crashed", "rolled back");
+    rollout.fails("crashed", "taken back");
     assert!(rollout.is_installed(BUILT.as_ref()));
     rollout.assert_works("after");
 }
@@ -207,12 +207,12 @@ fn nothing_is_run_without_the_owners_consent_and_the_release_keys_word_for_each_
     rollout.script("");
     rollout.sign(&rollout.next, "key");
     rollout.again(60);
-    rollout.fails("configuration", "does not allow upgrades");
+    rollout.fails("configuration", "does not let");
 
     rollout.key("thief");
     rollout.sign(&rollout.next, "thief");
     rollout.start("upgrade = true");
-    rollout.fails("not signed with the cluster's release key", "is not signed");
+    rollout.fails("not signed with the cluster's release key", "has not signed");
 
     // What is signed is never served.
     let (signed, release) = (rollout.fleet.path("signed"), Release::name(&rollout.next));
@@ -222,13 +222,13 @@ fn nothing_is_run_without_the_owners_consent_and_the_release_keys_word_for_each_
     rollout.release(&["sign", &rollout.next, &rollout.fleet.file("signed"), "--key", &rollout.fleet.file("key")]);
     fs::rename(signed.join(&release), rollout.fleet.path("www").join(&release)).unwrap();
     rollout.again(61);
-    rollout.fails("does not match its signed hash", "is not signed");
+    rollout.fails("does not match its signed hash", "has not signed");
     rollout.script("# and more");
     rollout.again(62);
-    rollout.fails("larger than expected", "could not be downloaded");
+    rollout.fails("larger than expected", "could not be fetched");
 
     rollout.fleet.rooted(&["release", "trust", "--off", "--yes"]).well();
-    rollout.fails("no release key", "is not signed");
+    rollout.fails("no release key", "has not signed");
     rollout.sign(&rollout.next, "key");
     rollout.assert_works("after");
     assert_eq!(rollout.fleet.acted(), [""; 0]);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use control::{health::words, policy::written_percent};
+use control::policy::written_percent;
 use protocol::{
     record::{Order, Selector, Task},
     replicated::{OrderAnswer, Run},
@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    cli::{args::HomeArgs, choose, selectors::Names, session::OperatorSession},
+    cli::{args::HomeArgs, cause::CauseText, choose, selectors::Names, session::OperatorSession},
     error::{CliError, Exit},
     settings::units::{duration, lifetime},
     terminal::{human, json_help, output::Output, text},
@@ -157,7 +157,7 @@ struct ClientReport {
     name: String,
     client: String,
     state: &'static str,
-    why: Option<&'static str>,
+    why: Option<CauseText>,
     files: Option<u64>,
     problems: Option<u64>,
     details: Option<String>,
@@ -171,7 +171,7 @@ impl OrderReport {
                 name: name.clone(),
                 client: client.to_string(),
                 state: state(answer),
-                why: run.and_then(|run| run.failed).map(|cause| words(cause).0),
+                why: run.and_then(|run| run.failed).map(CauseText),
                 files: run.map(|run| run.files),
                 problems: run.map(|run| run.problems),
                 details: answer.and_then(|answer| session.operator.details(answer.details.as_ref()?)),
@@ -311,7 +311,7 @@ fn print_results(session: &OperatorSession, order: &Order, status: &OrderStatus,
 /// Summarizes a run: the cause of its failure, or the number of files and errors.
 fn outcome(run: Run) -> String {
     match run.failed {
-        Some(cause) => words(cause).0.into(),
+        Some(cause) => CauseText(cause).to_string(),
         None if run.problems > 0 => {
             format!("{}, {}", human::counted(run.files, "file"), human::counted(run.problems, "error"))
         }

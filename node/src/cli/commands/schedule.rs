@@ -10,7 +10,6 @@ use actors::client::{
     is_scheduled,
 };
 use clap::Subcommand;
-use control::health::words;
 use env::Env;
 use protocol::time::UnixMillis;
 use schemars::JsonSchema;
@@ -18,6 +17,7 @@ use serde::Serialize;
 
 use crate::{
     cli::args::DataArgs,
+    cli::cause::CauseText,
     error::{CliError, Exit},
     settings::units::lifetime,
     terminal::{human, json_help, output::Output, text},
@@ -65,7 +65,7 @@ struct StatusReport {
     /// Whether the agent is running.
     resident: bool,
     next_run_ms: Option<u64>,
-    waits: Option<&'static str>,
+    waits: Option<CauseText>,
     paused_ms: Option<u64>,
     backup: Option<RunReport>,
     check: Option<RunReport>,
@@ -75,7 +75,7 @@ struct StatusReport {
 #[derive(Serialize, JsonSchema)]
 struct RunReport {
     at_ms: u64,
-    failed: Option<&'static str>,
+    failed: Option<CauseText>,
     files: u64,
     problems: u64,
     missed: u32,
@@ -86,7 +86,7 @@ struct RunReport {
 struct UpgradeReport {
     version: String,
     due_ms: u64,
-    failed: Option<&'static str>,
+    failed: Option<CauseText>,
     details: Option<String>,
 }
 
@@ -94,7 +94,7 @@ impl RunReport {
     fn new(Finished { run, details }: &Finished) -> Self {
         Self {
             at_ms: run.at.0,
-            failed: run.failed.map(|cause| words(cause).0),
+            failed: run.failed.map(CauseText),
             files: run.files,
             problems: run.problems,
             missed: run.missed,
@@ -150,11 +150,11 @@ fn status(env: &Env, output: Output) {
     let (outlook, paused) =
         (if has_agent { log.outlook } else { Default::default() }, log.paused.filter(|_| log.is_paused(now)));
     let upgrades = upgrade::remembered(&*env.disk);
-    let failure = upgrades.failure().map(|(failed, details)| (words(failed.cause).0, details));
+    let failure = upgrades.failure().map(|(failed, details)| (CauseText(failed.cause), details));
     let report = StatusReport {
         resident: has_agent,
         next_run_ms: outlook.next_run.map(|at| at.0),
-        waits: outlook.waits.map(|cause| words(cause).0),
+        waits: outlook.waits.map(CauseText),
         paused_ms: paused.map(|until| until.0),
         backup: log.backup.as_ref().map(RunReport::new),
         check: log.check.as_ref().map(RunReport::new),

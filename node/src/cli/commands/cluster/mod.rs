@@ -9,7 +9,6 @@ pub mod status;
 
 use actors::operator::Roster;
 use control::cluster_health::{ClusterView, Wording};
-use protocol::time::UnixMillis;
 
 use crate::{
     error::{CliError, Exit},
@@ -45,11 +44,10 @@ fn view(roster: &Roster) -> ClusterView<'_> {
     ClusterView::new(&roster.record, &roster.keyset, &roster.nodes, roster.voters())
 }
 
-/// The formats for messages: times are local in text, and UTC in JSON.
-fn wording(output: Output) -> Wording {
-    let utc: fn(UnixMillis) -> String = |at| at.to_string();
+/// The formats for messages.
+fn wording() -> Wording {
     Wording {
-        time: if output.is_json() { utc } else { human::time },
+        time: human::time,
         span: human::span,
         bytes: human::bytes,
         counted: human::counted,

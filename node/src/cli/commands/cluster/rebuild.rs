@@ -11,7 +11,6 @@ use protocol::{names::ObjectName, record::Storage};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::wording;
 use crate::{
     cli::{
         args::{HomeArgs, RootKeyArgs},
@@ -195,7 +194,7 @@ fn would(remains: &Remains, args: &Args, output: Output) -> Vec<String> {
     let mut would = vec![
         format!(
             "rebuild the cluster as of {}, with {} and {}, as incarnation {}",
-            (wording(output).time)(remains.at),
+            human::time(remains.at),
             human::counted(remains.clients() as u64, "client"),
             human::counted(remains.snapshots() as u64, "snapshot"),
             remains.incarnation
@@ -232,7 +231,7 @@ fn advise(remains: &Remains, known_keyset: u64, output: Output) {
     note(&format!(
         "Clients that were revoked after {} are valid again, so revoke them again. Never restart the lost \
          orchestrators, because they would form a second cluster. Disable the storage credential that they had.",
-        (wording(output).time)(remains.at)
+        human::time(remains.at)
     ));
     if let Some(moved) = &remains.moved {
         note(&format!(

@@ -61,7 +61,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 
 async fn set_time(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
     let roster = session.operator.roster().await?;
-    let (view, wording, now) = (view(&roster), wording(output), session.env().clock.now());
+    let (view, wording, now) = (view(&roster), wording(), session.env().clock.now());
     let (clock, show) = (time::reference_clock(&view, now), wording.time);
     if clock.0.abs_diff(now.0) > limits::CLOCKS_APART_MS_MAX {
         let message = format!("this machine's clock shows {}, but the orchestrators' shows {}", show(now), show(clock));

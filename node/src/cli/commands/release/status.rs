@@ -1,9 +1,6 @@
 //! `release status`, which shows the progress of an upgrade across the fleet.
 
-use control::{
-    health::words,
-    policy::{Layers, Policies, version_of},
-};
+use control::policy::{Layers, Policies, version_of};
 use protocol::{
     replicated::{Cause, ClientReport},
     wire::ClientStatus,
@@ -13,7 +10,7 @@ use semver::Version;
 use serde::Serialize;
 
 use crate::{
-    cli::{args::HomeArgs, session::OperatorSession},
+    cli::{args::HomeArgs, cause::CauseText, session::OperatorSession},
     error::CliError,
     terminal::{human, json_help, output::Output, text},
 };
@@ -44,7 +41,7 @@ struct ClientUpgrade {
     has: Option<String>,
     wanted: Option<String>,
     state: &'static str,
-    cause: Option<&'static str>,
+    cause: Option<CauseText>,
 }
 
 impl ClientUpgrade {
@@ -59,7 +56,7 @@ impl ClientUpgrade {
             has: report.and_then(|report| version_of(&report.agent)).map(|version| version.to_string()),
             wanted: wanted.map(Version::to_string),
             state,
-            cause: cause.map(|cause| words(cause).0),
+            cause: cause.map(CauseText),
         }
     }
 

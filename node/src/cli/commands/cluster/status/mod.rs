@@ -66,7 +66,7 @@ struct Status {
 
 /// Runs `cluster status`. It fails if some or all backups cannot be made now.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let status = OperatorSession::with(&args.home, async |session| gather(session, &wording(output)).await).await?;
+    let status = OperatorSession::with(&args.home, async |session| gather(session, &wording()).await).await?;
     output.result(json::Report::of(&status), || text::render(&status, args.verbose));
     // The text already lists the issues.
     if output.is_json() {
