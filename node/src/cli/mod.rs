@@ -32,12 +32,15 @@ mod value_parsers;
 
 use std::{ffi::OsString, process::ExitCode};
 
-use clap::{FromArgMatches as _, Parser};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 
 pub use self::program::run;
 use crate::{
     error::{CliError, Exit},
-    terminal::output::{self, Output, say},
+    terminal::{
+        json_help,
+        output::{self, Output, say},
+    },
 };
 
 const AFTER_HELP: &str = "\
@@ -83,7 +86,9 @@ pub struct Cli {
 /// Parses the command line. If it is wrong or asks for help, prints the answer and returns the exit code.
 pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> {
     let args: Vec<OsString> = args.into_iter().collect();
-    let matches = commands::help::grouped().try_get_matches_from(&args);
+    // To clap, a request for help is an error. Only then is the complete help needed.
+    let matches = (json_help::without_keys(Cli::command).try_get_matches_from(&args))
+        .or_else(|_| commands::help::grouped().try_get_matches_from(&args));
     matches.and_then(|matches| Cli::from_arg_matches(&matches)).map_err(|error| {
         let wrong = error.use_stderr();
         let output = Output::new(args.iter().any(|arg| arg == "--json"));
@@ -105,8 +110,6 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> 
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
 
     #[test]

@@ -1,5 +1,7 @@
 //! The list of JSON keys in a command's help, derived from the type that the command prints.
 
+use std::cell::Cell;
+
 use schemars::{JsonSchema, generate::SchemaSettings};
 use serde_json::{Map, Value};
 
@@ -8,8 +10,23 @@ const COLUMNS: usize = 78;
 /// The deepest level of nested objects whose keys are listed.
 const DEPTH_MAX: usize = 2;
 
+thread_local! {
+    static IS_SKIPPED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Builds a command line whose help lacks the JSON keys. Deriving them for all commands takes longer than parsing.
+pub fn without_keys(build: impl FnOnce() -> clap::Command) -> clap::Command {
+    IS_SKIPPED.set(true);
+    let command = build();
+    IS_SKIPPED.set(false);
+    command
+}
+
 /// Appends the JSON keys of `T` to a command's help text. `key: {a, b}` is an object and `key: [a, b]` a list of objects.
 pub fn with_keys<T: JsonSchema>(help: &str) -> String {
+    if IS_SKIPPED.get() {
+        return help.into();
+    }
     let settings = SchemaSettings::default().for_serialize().with(|settings| settings.inline_subschemas = true);
     let schema = settings.into_generator().into_root_schema_for::<T>();
     let (mut text, mut column) = (format!("{help}\n\nJSON:"), "JSON:".len());

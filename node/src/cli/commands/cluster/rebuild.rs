@@ -153,7 +153,7 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<(), CliE
         check_lost(env, *admin_seed, &Trust { addresses: remains.addresses(), ..trust.clone() }).await?;
     }
     let plan = Plan::of(&remains, trust.keyset_floor);
-    if !choose::decided(output, args.yes, &would(&remains, args, output), &plan) {
+    if !choose::decided(output, args.yes, &would(&remains, args), &plan) {
         advise(&remains, trust.keyset_floor, output);
         return Ok(());
     }
@@ -189,7 +189,7 @@ async fn check_lost(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<()
     ))
 }
 
-fn would(remains: &Remains, args: &Args, output: Output) -> Vec<String> {
+fn would(remains: &Remains, args: &Args) -> Vec<String> {
     let names: Vec<&str> = args.orchestrators.iter().map(|candidate| candidate.name.as_str()).collect();
     let mut would = vec![
         format!(
