@@ -68,6 +68,15 @@ impl Segments {
         Self { last_resort: true, fallback_index: Some(fallback_index), ..self }
     }
 
+    /// Whether these include every segment of `earlier`.
+    pub fn includes(&self, earlier: &Self) -> bool {
+        earlier.names().is_subset(&self.names())
+    }
+
+    fn names(&self) -> BTreeSet<ObjectName> {
+        self.own.iter().copied().chain(self.shared.iter().map(|segment| segment.name)).collect()
+    }
+
     /// What a client's snapshots in one repository wrote.
     pub fn of_snapshots(snapshots: &[SnapshotRecord], client: &ClientId, repository: &RepositoryId) -> Self {
         let mine = snapshots.iter().filter(|snapshot| snapshot.client == *client && snapshot.repository == *repository);

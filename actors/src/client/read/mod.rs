@@ -34,6 +34,9 @@ use repo::{
 use super::{Client, JobLimits, damage, identity::clone_detection::Memory};
 use crate::net::Link;
 
+/// The number of times that a verification starts again because a prune has overtaken it.
+const VERIFY_REPEATS_MAX: u32 = 2;
+
 /// What a person asks to be restored.
 #[derive(Debug, Clone)]
 pub struct RestoreRequest {
@@ -197,22 +200,36 @@ pub trait Reader: Send + Sync {
         cancel: CancellationToken,
     ) -> Result<VerifyReport, RepoError> {
         let (Some(any), Some(last)) = (snapshots.first(), snapshots.last()) else { return Ok(VerifyReport::default()) };
-        let context = self.reading(last).await?;
-        let distrust = context.distrust.clone();
-        let job = VerifyJob {
-            snapshots: snapshots.iter().map(|snapshot| snapshot.commit.object).collect(),
-            segments: self.segments(any).await?,
-            read,
-            memory_bytes: means.memory_bytes,
-            downloads: means.transfers,
-            cancel: cancel.clone(),
-        };
-        let done = tokio::select! {
-            done = repo::verify(context, job, progress) => done,
-            () = cancel.cancelled() => Err(RepoError::cancelled()),
-        };
-        self.report(any.repository, &distrust.found(), &cancel).await;
-        done
+        let (mut segments, mut repeats) = (self.segments(any).await?, VERIFY_REPEATS_MAX);
+        loop {
+            let context = self.reading(last).await?;
+            let distrust = context.distrust.clone();
+            let job = VerifyJob {
+                snapshots: snapshots.iter().map(|snapshot| snapshot.commit.object).collect(),
+                segments: segments.clone(),
+                read,
+                memory_bytes: means.memory_bytes,
+                downloads: means.transfers,
+                cancel: cancel.clone(),
+            };
+            let done = tokio::select! {
+                done = repo::verify(context, job, progress.clone()) => done,
+                () = cancel.cancelled() => Err(RepoError::cancelled()),
+            };
+            // A prune may have replaced and deleted objects meanwhile. That looks like damage that costs no file.
+            let is_harmless = |report: &VerifyReport| report.damages.iter().all(|it| it.cost == repo::Cost::Nothing);
+            if repeats > 0
+                && done.as_ref().is_ok_and(|report| !report.is_sound() && is_harmless(report))
+                && let Ok(current) = self.segments(any).await
+                && !current.includes(&segments)
+            {
+                tracing::info!("the index was replaced during the verification, which therefore starts again");
+                (segments, repeats) = (current, repeats - 1);
+                continue;
+            }
+            self.report(any.repository, &distrust.found(), &cancel).await;
+            return done;
+        }
     }
 }
 
