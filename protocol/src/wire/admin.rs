@@ -32,7 +32,7 @@ pub struct PutEnrollmentSecret {
 
 impl std::fmt::Debug for PutEnrollmentSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "PutRelease({:?}, ..)", self.token)
+        write!(f, "PutEnrollmentSecret({:?}, ..)", self.token)
     }
 }
 

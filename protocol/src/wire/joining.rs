@@ -74,7 +74,7 @@ pub struct EnrollmentSecret {
 
 impl std::fmt::Debug for EnrollmentSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "ReleaseValue({:?}, ..)", self.terms.token)
+        write!(f, "EnrollmentSecret({:?}, ..)", self.terms.token)
     }
 }
 

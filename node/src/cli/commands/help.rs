@@ -13,12 +13,12 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["demo", "setup", "enroll"]),
     (
         "Back up and restore, on an enrolled machine",
-        &["backup", "snapshots", "ls", "restore", "verify", "forget", "snapshot", "schedule", "share"],
+        &["backup", "snapshots", "ls", "restore", "verify", "snapshot", "schedule", "share"],
     ),
     ("Protect and recover a machine's keys", &["key", "recover", "reconnect", "separate"]),
     (
         "Manage the fleet, as an administrator",
-        &["status", "client", "token", "policy", "order", "alert", "storage", "prune", "domain"],
+        &["status", "client", "token", "policy", "order", "alert", "storage", "forget", "prune", "domain"],
     ),
     ("Run the cluster", &["cluster", "orchestrator", "node", "admin", "person", "audit", "release", "escrow"]),
     ("Other commands", &["help", "version", "completions", "man"]),
