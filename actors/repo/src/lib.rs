@@ -31,7 +31,7 @@ pub use backup::{
     BackupJob, Checkpoint, Journal, NoJournal, Outcome, ProtectedDirs, Rules, StoredPack, Stream, backup, count,
 };
 pub use chunker::Cutter;
-pub use contains::first_containing;
+pub use contains::{PathSearch, search_path};
 pub use context::Context;
 pub use damage::DamagedObjects;
 pub use decrypt::ChunkDecryptor;

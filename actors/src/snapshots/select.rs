@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use control::snapshots::{NoMatch, SnapshotAddress, SnapshotRef, find_by_prefix, find_forgotten, latest_candidates};
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord, time::UnixMillis};
-use repo::RepoError;
+use repo::{PathSearch, RepoError};
 
 use crate::client::Reader;
 
@@ -25,6 +25,17 @@ pub enum Notice {
         path: PathBuf,
         /// The snapshot that `latest` means without the path.
         newest: SnapshotId,
+        /// The selected snapshot.
+        selected: SnapshotId,
+        /// The time of the selected snapshot.
+        at: UnixMillis,
+    },
+    /// An older snapshot was selected, because a newer one holds only a part of the path.
+    PathPartlyInNewer {
+        /// The path of the address.
+        path: PathBuf,
+        /// The newest snapshot that holds a part of it.
+        newer: SnapshotId,
         /// The selected snapshot.
         selected: SnapshotId,
         /// The time of the selected snapshot.
@@ -89,34 +100,44 @@ async fn select_latest(
     let candidates = latest_candidates(snapshots, |snapshot| !is_shared || reader.made(snapshot))?;
     let newest = *candidates.first().ok_or(NoMatch::NoSnapshots)?;
     let Some(path) = &address.path else { return Ok(newest.clone()) };
-    let found = first_containing(reader, &candidates, path).await?;
-    let selected = found.ok_or_else(|| NoMatch::PathNotFound(path.clone()))?;
-    if selected.id != newest.id {
-        notify(Notice::PathOnlyInOlder {
-            path: path.clone(),
-            newest: newest.id,
-            selected: selected.id,
-            at: selected.at,
-        });
+    let (first, selected) = search(reader, &candidates, path).await?;
+    let path = path.clone();
+    if selected.id != first.id {
+        notify(Notice::PathPartlyInNewer { path, newer: first.id, selected: selected.id, at: selected.at });
+    } else if selected.id != newest.id {
+        notify(Notice::PathOnlyInOlder { path, newest: newest.id, selected: selected.id, at: selected.at });
     }
     Ok(selected.clone())
 }
 
-/// The first candidate that contains `path`. Neighbors with the same keys and repository share one search.
-async fn first_containing<'a>(
+/// Returns the first candidate that contains `path`, and the first that backed up all of it, or else the former again.
+/// Neighbors with the same keys and repository share one search.
+async fn search<'a>(
     reader: &mut dyn Reader,
     candidates: &[&'a SnapshotRecord],
     path: &Path,
-) -> Result<Option<&'a SnapshotRecord>, SelectError> {
+) -> Result<(&'a SnapshotRecord, &'a SnapshotRecord), SelectError> {
     let groups: Vec<_> = candidates.chunk_by(|one, next| reader.reads_alike(one, next)).collect();
+    let mut first = None;
     for group in groups {
-        let context = reader.reading(group[0]).await.map_err(SelectError::Access)?;
-        let segments = reader.segments(group[0]).await.map_err(SelectError::Access)?;
-        let objects: Vec<_> = group.iter().map(|snapshot| snapshot.commit.object).collect();
-        let search = Box::pin(repo::first_containing(&context, segments, &objects, path));
-        if let Some(position) = search.await.map_err(SelectError::Search)? {
-            return Ok(Some(group[position]));
+        let found = match search_group(reader, group, path).await {
+            Err(_) if first.is_some() => break,
+            found => found?,
+        };
+        first = first.or(found.first.map(|position| group[position]));
+        if let (Some(first), Some(whole)) = (first, found.whole) {
+            return Ok((first, group[whole]));
         }
     }
-    Ok(None)
+    first.map(|first| (first, first)).ok_or_else(|| NoMatch::PathNotFound(path.to_owned()).into())
+}
+
+async fn search_group(
+    reader: &mut dyn Reader,
+    group: &[&SnapshotRecord],
+    path: &Path,
+) -> Result<PathSearch, SelectError> {
+    let context = reader.reading(group[0]).await.map_err(SelectError::Access)?;
+    let segments = reader.segments(group[0]).await.map_err(SelectError::Access)?;
+    Box::pin(repo::search_path(&context, segments, group, path)).await.map_err(SelectError::Search)
 }

@@ -57,6 +57,14 @@ fn report(notice: Notice, output: Output) {
             selected.short(),
             human::time(at)
         )),
+        Notice::PathPartlyInNewer { path, newer, selected, at } => output.note(&format!(
+            "Note: using snapshot {} from {}, the newest that backed up all of {}. The newer snapshot {} holds only a \
+             part of it; to use that one, give its id.",
+            selected.short(),
+            human::time(at),
+            safe_path(&path),
+            newer.short()
+        )),
     }
 }
 

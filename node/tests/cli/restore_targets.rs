@@ -69,6 +69,27 @@ fn latest_with_a_path_is_the_newest_snapshot_that_contains_it() {
 }
 
 #[test]
+fn latest_with_a_path_prefers_a_snapshot_that_holds_all_of_it() {
+    let fleet = backed_up();
+    let whole = fleet.client("a", &["snapshots"]).well()["snapshots"][0]["id"].clone();
+    let part = fleet.client("a", &["backup", &fleet.file("source/top")]).well()["snapshot"].clone();
+    let done = restore(&fleet, "source", "one", &[]).well();
+    assert_eq!((&done["snapshot"], read(&fleet.path("one/sub/inner"))), (&whole, "inner\n".into()));
+    assert!(done["notes"].to_string().contains("holds only a part"), "{done}");
+    assert_eq!(restore(&fleet, "source/top", "two", &[]).well()["snapshot"], part);
+    // No snapshot holds all of the parent directory.
+    assert_eq!(restore(&fleet, "", "three", &[]).well()["snapshot"], part);
+
+    // A source that is suddenly empty is reported, and stored as an empty directory.
+    put(&fleet.path("disk/file"), "file\n");
+    let both = || fleet.client("a", &["backup", &fleet.file("disk"), &fleet.file("source")]);
+    let mounted = both().well()["snapshot"].clone();
+    fs::remove_file(fleet.path("disk/file")).unwrap();
+    assert_eq!(both().code, 3);
+    assert_eq!(restore(&fleet, "disk", "four", &[]).well()["snapshot"], mounted);
+}
+
+#[test]
 fn a_target_may_hold_other_files_but_none_that_collides() {
     let fleet = backed_up();
     chmod(&fleet.path("source"), 0o755);
