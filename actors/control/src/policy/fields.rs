@@ -246,7 +246,7 @@ fields! {
     /// Keeps the newest snapshot of each of the last N years that have one.
     Machine keep_yearly: u32 = one(parse::keep_count, ["0"]);
     /// Keeps every snapshot within this time before the newest one: 30d, or none.
-    Machine keep_within: Option<Duration> = one(parse::span_or_none, ["none"]) from duration;
+    Machine keep_within: Option<Duration> = one(parse::keep_duration, ["none"]) from keep_duration;
     /// Refuses new backups while the client stores at least this much: a size such as 500GB, or none.
     Machine quota: Option<u64> = one(parse::size_or_none, ["none"]) from size_or_none;
     /// Refuses new backups while the client's whole domain stores at least this much: a size such as 4TB, or none.

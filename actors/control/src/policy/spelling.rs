@@ -32,6 +32,11 @@ pub fn duration(text: &str) -> Result<String, String> {
     }
 }
 
+pub fn keep_duration(text: &str) -> Result<String, String> {
+    values::refuse_minutes(text)?;
+    duration(text)
+}
+
 pub fn size_or_none(text: &str) -> Result<String, String> {
     if is_none(text) { Ok("none".into()) } else { units::size(text).map(units::size_text) }
 }

@@ -132,3 +132,14 @@ proptest! {
         prop_assert_eq!(after.iter().collect::<std::collections::BTreeSet<_>>().len(), after.len());
     }
 }
+
+#[test]
+fn keep_within_refuses_the_m_that_restic_reads_as_months() {
+    let field = Field::named("keep_within").unwrap();
+    for text in ["6m", "120m", "6 M", "2y5m"] {
+        assert!(field.check(&field.normalize(text)).unwrap_err().contains("minutes or months"), "{text}");
+    }
+    for (text, stored) in [("6mo", "180d"), ("6 months", "180d"), ("36h", "36h"), ("none", "none")] {
+        assert_eq!((field.normalize(text).as_str(), field.check(stored)), (stored, Ok(())));
+    }
+}

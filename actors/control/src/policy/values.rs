@@ -216,6 +216,16 @@ pub fn keep_count(text: &str) -> Result<u32, String> {
     }
 }
 
-pub fn span_or_none(text: &str) -> Result<Option<Duration>, String> {
+/// Refuses minutes. To restic, `6m` means six months, and taking it for minutes would expire nearly every snapshot.
+pub fn refuse_minutes(text: &str) -> Result<(), String> {
+    let mut units = text.split(|letter: char| !letter.is_alphabetic());
+    match units.any(|unit| unit.eq_ignore_ascii_case("m")) {
+        true => Err("`m` could mean minutes or months: write `mo` for months, or use hours or days".into()),
+        false => Ok(()),
+    }
+}
+
+pub fn keep_duration(text: &str) -> Result<Option<Duration>, String> {
+    refuse_minutes(text)?;
     (text != "0" && !text.eq_ignore_ascii_case("none")).then(|| positive_span(text)).transpose()
 }
