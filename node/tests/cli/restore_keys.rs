@@ -49,7 +49,7 @@ fn restore_skips_the_data_directory_in_use_and_says_so() {
         assert_keys_survived(&fleet, DATA);
     }
     let only_keys = ["restore", &from, &source, "--overwrite", "always", "--path", "home/data"];
-    fleet.client(DATA, &only_keys).fails(1, "invalid", &["nothing"]);
+    fleet.client(DATA, &only_keys).fails(1, "invalid", &["none of the requested files"]);
 
     // The old keys can still be restored to another place.
     fleet.client(DATA, &["restore", &from, &fleet.file("elsewhere")]).well();

@@ -289,7 +289,7 @@ fn what_cannot_be_read_back_is_no_success() {
     packs.iter().for_each(|pack| fs::remove_file(pack).unwrap());
     let _ = fs::remove_dir_all(fleet.path("c/cache"));
     let done = fleet.client("c", &["restore", "latest", fleet.path("target").to_str().unwrap()]);
-    done.fails(1, "corrupt", &["nothing"]);
+    done.fails(1, "corrupt", &["none of the requested files"]);
     let report = fleet.client("c", &["verify"]);
     report.fails(1, "corrupt", &["found"]);
 }

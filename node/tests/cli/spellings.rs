@@ -34,7 +34,7 @@ fn policies_are_signed_in_the_released_form_and_mistakes_get_a_warning() {
 fn field_aliases_are_listed_and_stored_under_the_released_name() {
     let fleet = Fleet::ready();
     let listed = run(nuthatch().args(["policy", "fields"])).stdout;
-    assert!(listed.contains("Alias: min_version") && listed.contains("Aliases: before_hook, pre_hook"), "{listed}");
+    assert!(listed.contains("accepted as: min_version") && listed.contains("as: before_hook, pre_hook"), "{listed}");
 
     put(
         &fleet.path("policies/cluster.toml"),

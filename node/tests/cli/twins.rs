@@ -28,7 +28,7 @@ fn stopped_and_copied() -> Cluster {
 /// Waits until the status names a copy of `one` at the address of this node.
 #[track_caller]
 fn wait_until_named(cluster: &Cluster, copy: &str) {
-    let said = format!("A copy of the orchestrator one runs at {}", cluster.node(copy).said[0]);
+    let said = format!("A copy of the orchestrator one is running at {}", cluster.node(copy).said[0]);
     cluster.wait_status(|status: &Value| {
         status["problems"] == json!([]) && status["warnings"].to_string().contains(&said)
     });

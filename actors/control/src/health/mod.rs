@@ -283,7 +283,10 @@ impl Case<'_> {
     fn unscheduled(&self) -> Option<HealthIssue> {
         let overdue = self.terms.overdue.filter(|_| !self.terms.values.schedule.is_manual())?;
         let at = self.by_policy.filter(|at| at.plus_secs(overdue.as_secs()) < self.now)?;
-        let text = format!("The last backup by policy was at {}. Later snapshots may cover other paths.", at.utc());
+        let text = format!(
+            "No backup has followed the policy since {}. Later snapshots were made by hand, and may cover other paths.",
+            at.utc()
+        );
         let advice = "Check that the agent is running on the machine. If the machine should back up only by hand, run \
                       `nuthatch policy set client:CLIENT schedule=manual`.";
         Some(self.concern("unscheduled", Severity::Warning, &text, advice))

@@ -161,7 +161,10 @@ pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) 
     let assumed = Rights { all: files.may_set_owner(), own: (0, 0), modes: true, trusts_directories };
     let Way { mut directory, mut swap_risk, mut within, missing } = match open(&**files, target) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
-            return Err(RepoError::invalid(format!("{} or one of its parents is not a directory", target.display())));
+            return Err(RepoError::invalid(format!(
+                "{} or one of its parents is not a directory. To restore a single file, give the directory that it goes into",
+                target.display()
+            )));
         }
         way => way.map_err(fail)?,
     };

@@ -10,7 +10,7 @@ use crate::{
     terminal::{json_help, output::Output, text},
 };
 
-/// Reconnect this machine after all orchestrators have changed address.
+/// Reconnect this machine after all orchestrators have moved.
 ///
 /// If only some orchestrators move, this machine learns their new addresses from the others. If all of them move at
 /// once, give the new address of any one. The machine verifies that orchestrator's key, saves the address, and learns

@@ -286,6 +286,9 @@ fn note_absent_files(outcome: &RestoreOutcome, others: &[SnapshotRecord], output
     if !others.is_empty() {
         let newest = others.iter().take(OTHERS_LISTED_MAX);
         let newest: Vec<_> = newest.map(|it| format!("{} from {}", it.id.short(), human::time(it.at))).collect();
-        output.note(&format!("Note: other paths have snapshots of their own. The newest: {}.", newest.join(", ")));
+        output.note(&format!(
+            "Note: other sources of this machine are in separate snapshots. The newest are: {}.",
+            newest.join(", ")
+        ));
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     terminal::output::Output,
 };
 
-/// Send alerts by email, webhook or command when backups fail or are late.
+/// Send alerts when backups fail or are late.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "the help is the documentation of each variant's arguments")]
 pub enum Command {

@@ -34,7 +34,7 @@ Examples:
   nuthatch key export
   nuthatch key export --page kit.html
 
-In JSON, `earlier` lists the kits of the clients that this machine was before.
+In JSON, `earlier` lists the kits that this machine had before `separate`.
 `storage` is null if no orchestrator answered."))]
 pub struct Args {
     /// Write a printable HTML page, which also has the words as a QR code.

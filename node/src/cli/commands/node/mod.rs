@@ -9,7 +9,7 @@ use crate::{
     terminal::output::Output,
 };
 
-/// Run or maintain an orchestrator, an agent or the built-in storage.
+/// Run an orchestrator, an agent or the built-in storage.
 #[derive(Debug, clap::Subcommand)]
 #[allow(missing_docs, reason = "each subcommand's help is at its arguments")]
 pub enum Command {

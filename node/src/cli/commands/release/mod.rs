@@ -15,7 +15,7 @@ use crate::{
 /// The name of the key in passphrase prompts.
 const KEY_NAME: &str = "the release key";
 
-/// Sign new versions of Nuthatch, so that clients can upgrade by policy.
+/// Sign new versions, so that clients can upgrade by policy.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "the help is the documentation of each variant's arguments")]
 pub enum Command {

@@ -73,7 +73,7 @@ fn details(status: &Status, verbose: bool) -> String {
     let maintenance = if status.may_lose_one {
         "Any one orchestrator can be stopped now, for example for an upgrade."
     } else if quorum::tolerated_failures(status.roster.voters().len()) == 0 {
-        "Backups stop while an orchestrator is down; restoring from the storage needs none. Three tolerate one failure."
+        "If an orchestrator goes down, backups pause until it is back. A cluster of three would keep working."
     } else {
         "Avoid stopping an orchestrator now: the cluster has none to spare."
     };
