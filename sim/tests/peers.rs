@@ -1,4 +1,4 @@
-//! How an orchestrator tells another one's address from a stranger's.
+//! Tests that an orchestrator distinguishes another orchestrator's address from that of an unknown peer.
 
 use std::{
     net::SocketAddr,

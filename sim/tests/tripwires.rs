@@ -1,4 +1,4 @@
-//! What would make a run differ from its seed ends the process instead.
+//! Tests of the tripwires, which abort a run that uses a source of nondeterminism.
 //!
 //! A tripwire aborts, so each of these tests starts itself again and watches.
 

@@ -235,7 +235,7 @@ async fn what_vanishes_is_counted_and_what_breaks_is_named() {
     let outcome = world.backup(SOURCE).await;
     assert_eq!((outcome.stats.vanished, outcome.stats.files), (2, 3));
     let named = |part: &str| outcome.problems.named.iter().find(|problem| problem.reason.contains(part));
-    let named = ["the disk is broken", "lists it", "away?", "length"].map(|part| &*named(part).unwrap().path);
+    let named = ["the disk is broken", "lists it", "is online", "size of 0"].map(|part| &*named(part).unwrap().path);
     assert_eq!(named, ["/src/f3", "/src/na\u{fffd}ve", "/src/nas", "/src/made-when-read"]);
     assert_eq!(outcome.problems.count, 4, "{:?}", outcome.problems);
     world.restore(Some("/src"), "/out").await.unwrap();
