@@ -54,10 +54,10 @@ pub fn describe(channel: &Channel) -> Result<String, String> {
                 .map(|_| format!("{} via {server}", to.join(", ")))
         }
         Channel::Webhook { url, template, .. } => {
-            message::render(template, &message::sample()).and_then(|_| crate::web::origin(url))
+            message::render(template, &message::sample()).and_then(|_| crate::http_client::origin(url))
         }
         Channel::Heartbeat { url, every_secs } => {
-            crate::web::origin(url).map(|origin| format!("{origin}, every {every_secs} s"))
+            crate::http_client::origin(url).map(|origin| format!("{origin}, every {every_secs} s"))
         }
         Channel::Command(name) => control::policy::action(name),
     }

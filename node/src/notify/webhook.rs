@@ -2,12 +2,13 @@
 
 use reqx::prelude::RedirectPolicy;
 
-use crate::web;
+use crate::http_client;
 
 /// Sends a body, or without one fetches the address.
 pub async fn send(url: &str, id: &str, headers: &[(String, String)], body: Option<String>) -> Result<(), String> {
-    let origin = web::origin(url)?;
-    let (client, failed) = (web::client(&origin, RedirectPolicy::none())?, |error| web::failed(&origin, &error));
+    let origin = http_client::origin(url)?;
+    let (client, failed) =
+        (http_client::client(&origin, RedirectPolicy::none())?, |error| http_client::failed(&origin, &error));
     let address = url.replace("{id}", id);
     let mut request = match body {
         None => client.get(address),

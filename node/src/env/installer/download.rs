@@ -7,7 +7,7 @@ use std::time::Duration;
 use reqx::{ResponseStream, prelude::RedirectPolicy};
 use tokio::{io::AsyncReadExt as _, time::timeout};
 
-use crate::web;
+use crate::http_client;
 
 /// How long nothing may arrive.
 const STALL: Duration = Duration::from_secs(30);
@@ -27,11 +27,11 @@ pub struct Download<'a> {
 impl<'a> Download<'a> {
     /// Asks for one of at most so many bytes.
     pub async fn begin(address: &'a str, len_max: u64) -> Result<Self, String> {
-        let (origin, total) = (web::origin(address)?, STALL + Duration::from_secs(len_max / BYTES_PER_SEC_MIN));
-        let client = web::client(&origin, RedirectPolicy::limited(REDIRECTS_MAX))?;
+        let (origin, total) = (http_client::origin(address)?, STALL + Duration::from_secs(len_max / BYTES_PER_SEC_MIN));
+        let client = http_client::client(&origin, RedirectPolicy::limited(REDIRECTS_MAX))?;
         let request = client.get(address).timeout(total).total_timeout(total);
         let response = timeout(STALL, request.send_response_stream()).await.map_err(|_| silent(address))?;
-        let response = response.map_err(|error| web::failed(&origin, &error))?;
+        let response = response.map_err(|error| http_client::failed(&origin, &error))?;
         match response.status() {
             status if status.is_success() => Ok(Self { address, response, left: len_max, piece: vec![0; 64 << 10] }),
             status => Err(format!("{address}: {status}")),
