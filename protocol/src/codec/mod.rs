@@ -43,8 +43,11 @@ pub enum DecodeError {
         /// The newest version known.
         known: u8,
     },
-    /// The bytes are of a draft of the format, from before the first release.
-    #[error("{what} predates the first release: only the program that wrote it can read it")]
+    /// The bytes are in format 1, which predates the first release. Only the importer reads it.
+    #[error(
+        "{what} is in format 1, which predates the first release: import its snapshots into a new cluster with \
+         `nuthatch import nuthatch-v1`"
+    )]
     Draft {
         /// What was being read.
         what: &'static str,
