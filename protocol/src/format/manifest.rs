@@ -108,6 +108,69 @@ pub struct Stats {
     pub vanished: u64,
 }
 
+/// The exclusion rules of a backup, in a form that a program can apply again. This is a skippable extension of the
+/// manifest. If it is present, the snapshot's directories also record their [`Omissions`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exclusions {
+    /// The rules of the command line.
+    pub rules: ExclusionRules,
+    /// The policy's rules at and below some absolute paths, parents first.
+    pub places: Vec<(Blob, ExclusionRules)>,
+    /// Sources that were reached through a symbolic link, each with the path of the link.
+    pub aliases: Vec<(Blob, Blob)>,
+}
+
+impl Exclusions {
+    /// The tag among the extensions of a manifest.
+    pub const TAG: u32 = 16;
+}
+
+/// One set of exclusion rules.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExclusionRules {
+    /// Gitignore patterns.
+    pub patterns: Vec<String>,
+    /// Further patterns, which ignore letter case.
+    pub caseless_patterns: Vec<String>,
+    /// The patterns that take precedence over ignore files.
+    pub overriding: Vec<String>,
+    /// Whether other file systems were excluded.
+    pub one_file_system: bool,
+    /// Whether directories with a cache tag were excluded.
+    pub caches: bool,
+    /// The names of marker files.
+    pub if_present: Vec<Blob>,
+    /// Whether ignore files were disabled.
+    pub no_ignore_files: bool,
+    /// The names of further ignore files.
+    pub ignore_file_names: Vec<Blob>,
+    /// The size limit for files, in bytes.
+    pub largest_file: Option<u64>,
+}
+
+/// The names that a directory had and that its entry in a snapshot lacks, because they were excluded or could not be
+/// read. This is a skippable extension of the directory's entry, and is absent if nothing was omitted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Omissions {
+    /// The names with these digests.
+    Names(Vec<[u8; 8]>),
+    /// Any name may be missing: the directory was not listed, or too many names were omitted.
+    Unknown,
+}
+
+impl Omissions {
+    /// The tag among the extensions of an entry.
+    pub const TAG: u32 = 8;
+    /// The most digests of one directory. They take half of the space for an entry's extensions.
+    pub const NAMES_MAX: usize = 4096;
+
+    /// The digest of a name. Digests have a fixed size, and keep excluded names out of the snapshot.
+    pub fn digest(name: &[u8]) -> [u8; 8] {
+        let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(name).as_bytes();
+        [a, b, c, d, e, f, g, h]
+    }
+}
+
 impl Manifest {
     /// Its bytes, and the nodes of its root, which the commit names.
     pub fn encode(&self) -> (Vec<u8>, Vec<ChunkId>) {

@@ -283,6 +283,12 @@ pub trait Files: Send + Sync {
     /// too many to be looked at.
     fn mapped(&self) -> Option<BTreeSet<u64>>;
 
+    /// Opens the block device at a path that somebody named, following links. It appears as a regular file with the
+    /// size of the device. Anything else is refused.
+    fn block_device(&self, _path: &Path) -> io::Result<Box<dyn SourceFile>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// The user that this process runs as, if that is known.
     fn own_user(&self) -> Option<u32> {
         None
