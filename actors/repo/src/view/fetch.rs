@@ -89,6 +89,11 @@ impl Fetcher {
         Self { context, index, in_flight, requests: Arc::new(Semaphore::new(in_flight)), buffers }
     }
 
+    /// Allocates exactly what each request needs. A small chunk in a cache must not keep a large buffer alive.
+    pub fn without_buffer_pool(self) -> Self {
+        Self { buffers: Arc::new(Buffers::new(0)), ..self }
+    }
+
     /// Fetches these chunks; fails only if the store does not answer.
     pub async fn fetch(&self, refs: &[ChunkRef]) -> Result<Fetched, RepoError> {
         let mut fetched = Fetched::default();

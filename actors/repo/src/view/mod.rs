@@ -1,15 +1,27 @@
-//! A snapshot as a read-only file system, used by restore, `ls`, diff and verify.
+//! A snapshot as a read-only file system, used by restore, `ls`, diff, verify, the mount and the web page.
 
-pub mod fetch;
+pub mod chunk_cache;
+mod extents;
+pub(crate) mod fetch;
+pub mod file;
+pub mod prefetch;
 pub mod snapshot;
 pub mod trees;
 pub mod walk;
 
 use std::{path::Path, sync::Arc};
 
-use protocol::{format::tree::Entry, names::ObjectName};
+use protocol::{
+    codec::blob::Blob,
+    format::tree::{Directory, Entry},
+    names::ObjectName,
+};
 
-use self::{fetch::Fetcher, snapshot::Snapshot, trees::TreeReader};
+use self::{
+    fetch::Fetcher,
+    snapshot::Snapshot,
+    trees::{DirectoryStream, TreeReader},
+};
 use crate::{
     context::Context,
     error::{Kind, RepoError},
@@ -17,20 +29,36 @@ use crate::{
     paths,
 };
 
+/// Requests that the file readers of one view have under way: one for each batch of a full read-ahead window.
+const READS_IN_FLIGHT: usize = 8;
+
+/// A part of a directory, in the order of names.
+#[derive(Debug, Default)]
+pub struct Page {
+    /// The entries.
+    pub entries: Vec<Entry>,
+    /// Whether more entries follow. The next page starts after the last name of this one.
+    pub has_more: bool,
+    /// Set if entries are missing from the page because a part of the directory is damaged.
+    pub damage: Option<RepoError>,
+}
+
 /// Snapshots of one client whose chunks are in the same segments.
 pub struct View {
     context: Context,
-    /// Where chunks are.
-    pub index: Arc<Index>,
-    /// What reads directories.
+    /// Locates chunks.
+    pub(crate) index: Arc<Index>,
+    /// Reads directories.
     pub trees: TreeReader,
+    cache_fetcher: Fetcher,
 }
 
 impl View {
     /// Nothing is read before something is asked.
     pub fn new(context: Context, segments: Segments) -> Self {
         let index = Arc::new(Index::new(context.clone(), segments));
-        Self { trees: TreeReader::new(context.clone(), index.clone()), context, index }
+        let cache_fetcher = Fetcher::new(context.clone(), index.clone(), READS_IN_FLIGHT).without_buffer_pool();
+        Self { trees: TreeReader::new(context.clone(), index.clone()), context, index, cache_fetcher }
     }
 
     /// Opens the snapshot with this commit object. A lost or damaged commit is noted, so that the job reports it.
@@ -52,8 +80,28 @@ impl View {
         found.map(Some).ok_or_else(|| snapshot.lacks(path))
     }
 
-    /// What reads files: so many requests at a time.
-    pub fn fetcher(&self, in_flight: usize) -> Fetcher {
+    /// Returns the entry at an absolute path. The root is always a directory, also if it was not backed up itself.
+    pub async fn lookup(&self, snapshot: &Snapshot, path: &Path) -> Result<Entry, RepoError> {
+        Ok(self.entry(snapshot, path).await?.unwrap_or_else(|| snapshot.manifest.root.clone()))
+    }
+
+    /// Lists up to `limit` entries of a directory whose names follow `after`. Earlier nodes are not read.
+    pub async fn list(&self, directory: Directory, after: Option<Blob>, limit: usize) -> Result<Page, RepoError> {
+        let (mut stream, mut page) = (DirectoryStream::after(directory, after), Page::default());
+        while !page.has_more {
+            match stream.next(&self.trees).await {
+                Ok(None) => break,
+                Ok(Some(_)) if page.entries.len() == limit => page.has_more = true,
+                Ok(Some(entry)) => page.entries.push(entry),
+                Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => page.damage = Some(error),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(page)
+    }
+
+    /// Returns a fetcher that makes up to `in_flight` requests at a time.
+    pub(crate) fn fetcher(&self, in_flight: usize) -> Fetcher {
         Fetcher::new(self.context.clone(), self.index.clone(), in_flight)
     }
 }

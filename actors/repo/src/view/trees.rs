@@ -285,18 +285,29 @@ pub struct DirectoryStream {
     cursor: Cursor<Branch>,
     entries: std::vec::IntoIter<Entry>,
     last: Option<Blob>,
+    /// Names up to and including this one are skipped.
+    after: Option<Blob>,
 }
 
 impl DirectoryStream {
     /// At the first entry.
     pub fn new(directory: Directory) -> Self {
-        Self { cursor: Cursor::new(directory), entries: Vec::new().into_iter(), last: None }
+        Self::after(directory, None)
+    }
+
+    /// Starts at the first entry whose name follows `after`, without reading the nodes before it.
+    pub fn after(directory: Directory, after: Option<Blob>) -> Self {
+        let cursor = Cursor::new(branches_from(directory, after.as_ref()));
+        Self { cursor, entries: Vec::new().into_iter(), last: None, after }
     }
 
     /// The next entry. After a part that cannot be read, the next call goes on behind it.
     pub async fn next(&mut self, trees: &TreeReader) -> Result<Option<Entry>, RepoError> {
         loop {
             if let Some(entry) = self.entries.next() {
+                if self.after.as_ref().is_some_and(|after| *after >= entry.name) {
+                    continue;
+                }
                 if self.last.as_ref().is_some_and(|last| *last >= entry.name) {
                     return Err(RepoError::corrupt("a directory's entries are out of order"));
                 }
@@ -306,8 +317,15 @@ impl DirectoryStream {
             let Some(branch) = self.cursor.next() else { return Ok(None) };
             match trees.names(&branch).await? {
                 Names::Entries(entries) => self.entries = entries.into_iter(),
-                Names::Branches(branches) => self.cursor.enter(branches),
+                Names::Branches(branches) => self.cursor.enter(branches_from(branches, self.after.as_ref())),
             }
         }
     }
+}
+
+/// Drops the branches that hold only names before `name`.
+fn branches_from(mut branches: Vec<Branch>, name: Option<&Blob>) -> Vec<Branch> {
+    let before = name.map_or(0, |name| branches.partition_point(|branch| branch.first <= *name));
+    branches.drain(..before.saturating_sub(1));
+    branches
 }

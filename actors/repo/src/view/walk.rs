@@ -3,7 +3,7 @@
 //! Invariant: no recursion, and of each directory on the way one node is held.
 //! A part of a tree that cannot be read costs what is in it, and the walk goes on behind it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use protocol::{
     format::tree::{Directory, Entry, What},
@@ -43,6 +43,23 @@ impl Walk {
     /// Starts in a directory, which itself is not told.
     pub fn new(path: PathBuf, content: Directory) -> Self {
         Self { stack: vec![DirectoryFrame { path, stream: Some(DirectoryStream::new(content)) }] }
+    }
+
+    /// Starts in the root directory of a snapshot, at the entry that follows the absolute `path` and all below it.
+    pub async fn after(trees: &TreeReader, root: Directory, path: &Path) -> Result<Self, RepoError> {
+        let (mut stack, mut directory, mut parent) = (Vec::new(), root, PathBuf::from("/"));
+        for name in paths::components(path)? {
+            let stream = Some(DirectoryStream::after(directory.clone(), Some(name.clone())));
+            stack.push(DirectoryFrame { path: parent.clone(), stream });
+            parent = paths::join(&parent, &name);
+            if parent == path {
+                break;
+            }
+            let found = trees.find(directory, std::slice::from_ref(&name)).await?;
+            let Some(Entry { what: What::Directory { content }, .. }) = found else { break };
+            directory = content;
+        }
+        Ok(Self { stack })
     }
 
     /// Goes on.

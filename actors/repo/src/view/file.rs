@@ -1,0 +1,175 @@
+//! Reads any range of a file in a snapshot, with read-ahead.
+//!
+//! The read-ahead window grows while reads are sequential and collapses after a seek, so a preview or a random read
+//! fetches little more than it needs. A damaged chunk fails only the reads that touch it.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use protocol::format::{
+    chunk::ChunkRef,
+    content::{Content, Piece},
+};
+
+use crate::{
+    error::{Kind, RepoError},
+    view::{
+        View,
+        chunk_cache::{self, BATCH_BYTES, ChunkCache, Share},
+        extents::Extents,
+    },
+};
+
+/// A read that starts this close to the end of the last one is sequential. The kernel reorders its own read-ahead.
+const REORDER_BYTES_MAX: u64 = 2 << 20;
+/// The read-ahead window is this many times what has been read sequentially.
+const WINDOW_GROWTH: u64 = 4;
+/// Holes are returned in slices of this length.
+const ZEROS_BYTES: usize = 128 << 10;
+static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
+
+/// An open file of a snapshot.
+pub struct FileReader {
+    view: Arc<View>,
+    cache: ChunkCache,
+    extents: Extents,
+    /// The last chunk, which serves small reads even if other readers evict it from the cache.
+    current: Option<(ChunkRef, Result<Bytes, RepoError>)>,
+    /// The offset at which the last read ended.
+    position: u64,
+    /// Bytes read since the last seek.
+    sequential_bytes: u64,
+    /// The offset up to which chunks have been requested.
+    requested: u64,
+    share: Option<Share>,
+}
+
+impl FileReader {
+    /// Opens the content of a file. Nothing is fetched before the first read.
+    pub fn new(view: Arc<View>, cache: ChunkCache, content: Content) -> Self {
+        let extents = Extents::new(content);
+        Self { view, cache, extents, current: None, position: 0, sequential_bytes: 0, requested: 0, share: None }
+    }
+
+    /// Returns the length of the file in bytes.
+    pub fn size(&self) -> u64 {
+        self.extents.size()
+    }
+
+    /// Returns the bytes that follow the last read, at most one chunk of them, or `None` at the end of the file.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, RepoError> {
+        let bytes = self.read_piece(self.position, usize::MAX).await?;
+        Ok((!bytes.is_empty()).then_some(bytes))
+    }
+
+    /// Returns `len` bytes from `offset`, or fewer if the file ends first.
+    pub async fn read_at(&mut self, offset: u64, len: usize) -> Result<Bytes, RepoError> {
+        let len = usize::try_from(self.size().saturating_sub(offset)).map_or(len, |left| left.min(len));
+        let first = self.read_piece(offset, len).await?;
+        if first.len() == len {
+            return Ok(first);
+        }
+        let mut joined = BytesMut::with_capacity(len);
+        joined.extend_from_slice(&first);
+        while joined.len() < len {
+            let more = self.read_piece(offset + joined.len() as u64, len - joined.len()).await?;
+            if more.is_empty() {
+                break;
+            }
+            joined.extend_from_slice(&more);
+        }
+        Ok(joined.freeze())
+    }
+
+    /// Returns the first offset from `offset` on that is not in a hole, like `SEEK_DATA`.
+    pub async fn next_data(&mut self, offset: u64) -> Result<Option<u64>, RepoError> {
+        self.seek(offset, false).await
+    }
+
+    /// Returns the first offset from `offset` on that is in a hole, or else the end of the file, like `SEEK_HOLE`.
+    pub async fn next_hole(&mut self, offset: u64) -> Result<u64, RepoError> {
+        Ok(self.seek(offset, true).await?.unwrap_or(self.size()))
+    }
+
+    /// Returns the bytes of the file that are not in holes. It reads the file's chunk lists, but no data.
+    pub async fn allocated_bytes(&mut self) -> Result<u64, RepoError> {
+        let (mut allocated, mut offset) = (0, 0);
+        while let Some(start) = self.next_data(offset).await? {
+            offset = self.next_hole(start).await?;
+            allocated += offset - start;
+        }
+        Ok(allocated)
+    }
+
+    async fn seek(&mut self, mut offset: u64, wants_hole: bool) -> Result<Option<u64>, RepoError> {
+        while let Some((start, piece)) = self.extents.at(&self.view.trees, offset).await? {
+            if matches!(piece, Piece::Hole(_)) == wants_hole {
+                return Ok(Some(offset));
+            }
+            offset = start.saturating_add(piece.len());
+        }
+        Ok(None)
+    }
+
+    /// Reads up to `len` bytes from the piece that holds `offset`, without copying a chunk.
+    async fn read_piece(&mut self, offset: u64, len: usize) -> Result<Bytes, RepoError> {
+        let Some((start, piece)) = self.extents.at(&self.view.trees, offset).await? else { return Ok(Bytes::new()) };
+        let skip = offset - start;
+        let len = usize::try_from(piece.len() - skip).map_or(len, |left| left.min(len));
+        let len = if matches!(piece, Piece::Hole(_)) { len.min(ZEROS_BYTES) } else { len };
+        if offset.abs_diff(self.position) > REORDER_BYTES_MAX {
+            (self.sequential_bytes, self.requested, self.share) = (0, 0, None);
+        }
+        self.sequential_bytes += len as u64;
+        self.read_ahead(offset).await;
+        let bytes = match piece {
+            Piece::Bytes(inline) => Bytes::from(inline.0).slice(skip as usize..skip as usize + len),
+            Piece::Chunk(chunk) => self.chunk(chunk).await?.slice(skip as usize..skip as usize + len),
+            Piece::Hole(_) => Bytes::from_static(&ZEROS[..len]),
+            Piece::List(_) => return Err(RepoError::internal("a chunk list was not expanded")),
+        };
+        self.position = offset + len as u64;
+        Ok(bytes)
+    }
+
+    async fn chunk(&mut self, chunk: ChunkRef) -> Result<Bytes, RepoError> {
+        if let Some((current, plain)) = &self.current
+            && *current == chunk
+        {
+            return plain.clone();
+        }
+        let plain = self.cache.get(&self.view, &chunk).await;
+        // The kernel retries a failed read page by page, so damage is remembered. An outage is not.
+        let is_final = plain.as_ref().err().is_none_or(|error| error.kind == Kind::Corrupt);
+        self.current = is_final.then(|| (chunk, plain.clone()));
+        plain
+    }
+
+    /// Requests whole batches until the window after `offset` is covered.
+    async fn read_ahead(&mut self, offset: u64) {
+        let mut window = self.sequential_bytes.saturating_mul(WINDOW_GROWTH);
+        if window > BATCH_BYTES {
+            window = window.min(self.share.get_or_insert_with(|| self.cache.share()).window_max());
+        }
+        self.requested = self.requested.max(offset);
+        while self.requested < offset.saturating_add(window).min(self.size()) {
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            while bytes < window.min(BATCH_BYTES) {
+                // A chunk list that cannot be read is reported by the read that needs it.
+                let Ok(Some((start, piece))) = self.extents.at(&self.view.trees, self.requested).await else {
+                    self.requested = u64::MAX;
+                    break;
+                };
+                self.requested = start.saturating_add(piece.len());
+                match piece {
+                    Piece::Chunk(chunk) => {
+                        bytes += chunk_cache::charge(&chunk);
+                        batch.push(chunk);
+                    }
+                    other => bytes = other.len().saturating_add(bytes),
+                }
+            }
+            self.cache.prefetch(&self.view, batch);
+        }
+    }
+}
