@@ -25,7 +25,7 @@ mod problems;
 mod progress;
 mod restore;
 mod verify;
-mod view;
+pub mod view;
 
 pub use backup::{
     BackupJob, Checkpoint, Journal, NoJournal, Outcome, ProtectedDirs, Rules, StoredPack, Stream, backup, count,
@@ -52,4 +52,12 @@ pub use restore::{
 };
 pub use tokio_util::sync::CancellationToken;
 pub use verify::{Cost, Damage, ReadData, VerifyJob, VerifyReport, verify};
-pub use view::snapshot::{Snapshot, show, show_all};
+pub use view::{
+    Page, View,
+    chunk_cache::ChunkCache,
+    file::FileReader,
+    prefetch::PrefetchingWalk,
+    snapshot::{Snapshot, show, show_all},
+    trees::{DirectoryStream, TreeReader},
+    walk::{Event, Walk},
+};
