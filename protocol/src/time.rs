@@ -11,7 +11,19 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UnixMillis(pub u64);
 
+const DAY_MS: u64 = 86_400_000;
+
 impl UnixMillis {
+    /// The start of a UTC day, counted from 1970-01-01.
+    pub fn of_day(day: u32) -> Self {
+        Self(u64::from(day) * DAY_MS)
+    }
+
+    /// The UTC day of this moment, counted from 1970-01-01.
+    pub fn day(self) -> u32 {
+        u32::try_from(self.0 / DAY_MS).unwrap_or(u32::MAX)
+    }
+
     /// This moment, `seconds` later.
     pub const fn plus_secs(self, seconds: u64) -> Self {
         Self(self.0.saturating_add(seconds.saturating_mul(1000)))

@@ -119,6 +119,25 @@ impl CommitObject {
 }
 
 impl CommitBody {
+    /// The extension that marks an imported snapshot and holds its original time.
+    const IMPORTED: u32 = 2;
+
+    /// The original time of the backup, if this commit imports it from elsewhere.
+    pub fn imported(&self) -> Option<UnixMillis> {
+        self.more.read(MAGIC.name, Self::IMPORTED).ok().flatten()
+    }
+
+    /// The same commit, marked as an import if an original time is given. Every part of an import carries the mark.
+    pub fn with_imported(mut self, original: Option<UnixMillis>) -> Self {
+        original.iter().for_each(|original| self.more.set(Self::IMPORTED, original));
+        self
+    }
+
+    /// The time at which the files were backed up, by the client's clock. It is never later than the commit.
+    pub fn taken_at(&self) -> UnixMillis {
+        self.imported().map_or(self.at, |original| original.min(self.at))
+    }
+
     /// Reads a commit of a client that its own authority answers for. Whether the kit which signed that is the
     /// client's, who asks has to know.
     pub fn with_authority(bytes: &[u8], client: &ClientId) -> Result<(Self, KeyCertificate), DecodeError> {

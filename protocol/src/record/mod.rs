@@ -10,6 +10,7 @@
 pub mod reconcile;
 
 mod client_name;
+mod client_settings;
 mod domain;
 mod domain_secrets;
 mod keyset;
@@ -37,10 +38,11 @@ use crate::{
 
 pub use self::{
     client_name::ClientName,
+    client_settings::{AcceptedImports, Silence},
     domain::{Chunker, Codec, Domain, Trust},
     domain_secrets::{AdminSecrets, MemberSecrets},
     keyset::{Admin, Keyset, NodeAddress, Orchestrator, is_address},
-    order::{Order, Task},
+    order::{Order, RestoreSource, Task},
     payload::{Payload, Revocation},
     person::{Person, Role},
     policy::{Layer, Policy, PolicyIndex, Selector, Setting, Value},

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    AdminSecrets, Authors, ClientName, Domain, Keyset, MemberSecrets, NodeAddress, Order, Person, Policy, PolicyIndex,
-    SharedSecret, Storage, Subject, Target, TokenTerms, WHAT, root,
+    AcceptedImports, AdminSecrets, Authors, ClientName, Domain, Keyset, MemberSecrets, NodeAddress, Order, Person,
+    Policy, PolicyIndex, SharedSecret, Silence, Storage, Subject, Target, TokenTerms, WHAT, root,
 };
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
@@ -28,6 +28,10 @@ pub enum Payload {
     AdminSecrets(AdminSecrets),
     /// The name that an admin has given to a client.
     ClientName(ClientName),
+    /// The silence of a client's alerts.
+    Silence(Silence),
+    /// The imported snapshots of a client to which retention applies.
+    AcceptedImports(AcceptedImports),
     /// The end of a client.
     ClientRevocation(Revocation<ClientId>),
     /// The end of a token.
@@ -95,6 +99,8 @@ impl Payload {
             Self::MemberSecrets(secrets) => Subject::MemberSecrets(secrets.client),
             Self::AdminSecrets(secrets) => Subject::AdminSecrets(secrets.domain),
             Self::ClientName(named) => Subject::ClientName(named.client),
+            Self::Silence(silence) => Subject::Silence(silence.client),
+            Self::AcceptedImports(accepted) => Subject::AcceptedImports(accepted.client),
             Self::ClientRevocation(revocation) => Subject::ClientRevocation(revocation.id),
             Self::TokenRevocation(revocation) => Subject::TokenRevocation(revocation.id),
             Self::Secret(secret) => Subject::Secret(secret.id),
@@ -118,6 +124,8 @@ impl Payload {
             Self::MemberSecrets(secrets) => codec::encode(secrets),
             Self::AdminSecrets(secrets) => codec::encode(secrets),
             Self::ClientName(named) => codec::encode(named),
+            Self::Silence(silence) => codec::encode(silence),
+            Self::AcceptedImports(accepted) => codec::encode(accepted),
             Self::ClientRevocation(revocation) => codec::encode(revocation),
             Self::TokenRevocation(revocation) => codec::encode(revocation),
             Self::Secret(secret) => codec::encode(secret),
@@ -153,6 +161,8 @@ impl Payload {
             Subject::MemberSecrets(_) => Self::MemberSecrets(read(body)?),
             Subject::AdminSecrets(_) => Self::AdminSecrets(read(body)?),
             Subject::ClientName(_) => Self::ClientName(read(body)?),
+            Subject::Silence(_) => Self::Silence(read(body)?),
+            Subject::AcceptedImports(_) => Self::AcceptedImports(read(body)?),
             Subject::ClientRevocation(_) => Self::ClientRevocation(read(body)?),
             Subject::TokenRevocation(_) => Self::TokenRevocation(read(body)?),
             Subject::Secret(_) => Self::Secret(read(body)?),
@@ -189,6 +199,8 @@ impl Payload {
             Self::MemberSecrets(secrets) => secrets.more.understood("secrets", &[]),
             Self::AdminSecrets(secrets) => secrets.more.understood("secrets", &[]),
             Self::ClientName(named) => named.more.understood("client name", &[]),
+            Self::Silence(silence) => silence.more.understood("silence", &[]),
+            Self::AcceptedImports(accepted) => accepted.more.understood("accepted imports", &[]),
             Self::ClientRevocation(revocation) => revocation.more.understood("revocation", &[]),
             Self::TokenRevocation(revocation) => revocation.more.understood("revocation", &[]),
             Self::Secret(secret) => secret.more.understood("shared secret", &[]),

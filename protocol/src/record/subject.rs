@@ -40,6 +40,10 @@ pub enum Subject {
     Person(PublicKey),
     /// The name that an admin has given to a client.
     ClientName(ClientId),
+    /// The silence of a client's alerts.
+    Silence(ClientId),
+    /// The imported snapshots of a client to which retention applies.
+    AcceptedImports(ClientId),
     /// The end of a client. Terminal.
     ClientRevocation(ClientId),
     /// The end of a token. Terminal.
@@ -121,6 +125,8 @@ impl Subject {
             Self::Target(id) => (74, SubjectId::of(&id.0)),
             Self::Person(id) => (75, SubjectId::of(&id.0)),
             Self::ClientName(id) => (90, SubjectId::of(&id.0)),
+            Self::Silence(id) => (91, SubjectId::of(&id.0)),
+            Self::AcceptedImports(id) => (92, SubjectId::of(&id.0)),
             Self::ClientRevocation(id) => (128, SubjectId::of(&id.0)),
             Self::TokenRevocation(id) => (130, SubjectId::of(&id.0)),
             Self::Secret(id) => (160, SubjectId::of(&id.to_bytes())),
@@ -169,6 +175,8 @@ impl TryFrom<(u32, Blob)> for Subject {
             74 => Self::Target(Hash(whole(&id)?)),
             75 => Self::Person(PublicKey(whole(&id)?)),
             90 => Self::ClientName(ClientId(whole(&id)?)),
+            91 => Self::Silence(ClientId(whole(&id)?)),
+            92 => Self::AcceptedImports(ClientId(whole(&id)?)),
             128 => Self::ClientRevocation(ClientId(whole(&id)?)),
             130 => Self::TokenRevocation(TokenId(whole(&id)?)),
             160 => match whole(&id).ok().and_then(SecretId::from_bytes) {

@@ -11,6 +11,8 @@
 //! - Level 4: `UseKeyCertificate`, `AmendPolicies`, `RecordRuns`, `Order`, `Alert`. The fleet is looked after.
 //! - Level 5: `Mark`, `ExpireSnapshots`, `OrderPrune`, `BeginPrune`, `Prune`, `RecordUsage`, `Reindexed`. Snapshots are forgotten, and
 //!   their data is deleted.
+//! - Level 6: `CommitImport`, imported snapshots in `ImportItems`, and orders to restore. The ledger keeps the days on
+//!   which backups failed and the space used on each day.
 
 use std::fmt;
 
@@ -32,6 +34,8 @@ pub const KEYS_CHANGE: u8 = 3;
 pub const FLEET: u8 = 4;
 /// The level from which snapshots can be forgotten and pruned.
 pub const RETENTION: u8 = 5;
+/// The level from which there are imported snapshots, orders to restore, and daily history.
+pub const HISTORY: u8 = 6;
 
 /// The levels that a program speaks: all from the first to the last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +48,7 @@ pub struct ClusterVersions {
 
 impl ClusterVersions {
     /// Those of this program.
-    pub const OWN: Self = Self { first: FIRST, last: RETENTION };
+    pub const OWN: Self = Self { first: FIRST, last: HISTORY };
 
     /// Whether this level is one of them.
     pub const fn speaks(&self, level: u8) -> bool {

@@ -291,6 +291,15 @@ pub enum Command {
         #[serde(deserialize_with = "codec::at_most::<{ limits::MARKS_AT_ONCE }, _, _>")]
         segments: Vec<ObjectName>,
     },
+    /// A `Commit` whose object is marked as an import. Level 6.
+    CommitImport {
+        /// The client.
+        client: ClientId,
+        /// The commit; its object was read and checked by the proposer.
+        commit: CommitFacts,
+        /// The original time that the object states.
+        original: UnixMillis,
+    },
 }
 
 impl Command {
@@ -300,6 +309,7 @@ impl Command {
         match self {
             Self::GrantLease { client, .. }
             | Self::Commit { client, .. }
+            | Self::CommitImport { client, .. }
             | Self::RecordPresence { client, .. }
             | Self::SeparateClone { client, .. }
             | Self::StoreKeeperKey { client, .. }
@@ -323,6 +333,8 @@ impl Command {
             | Self::Prune { .. }
             | Self::RecordUsage { .. }
             | Self::Reindexed { .. } => cluster_version::RETENTION,
+            Self::CommitImport { .. } => cluster_version::HISTORY,
+            Self::ImportItems { items, .. } if items.iter().any(Item::is_imported_snapshot) => cluster_version::HISTORY,
             Self::ImportItems { items, .. } if items.iter().any(Item::is_about_retention) => cluster_version::RETENTION,
             Self::ImportItems { items, .. } if items.iter().any(Item::is_about_keys) => cluster_version::KEYS_CHANGE,
             Self::UseKeyCertificate { .. }

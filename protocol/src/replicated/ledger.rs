@@ -136,6 +136,11 @@ impl Item {
     pub fn is_about_retention(&self) -> bool {
         matches!(self, Self::Mark { .. } | Self::Pruned { .. })
     }
+
+    /// Whether it needs level 6.
+    pub fn is_imported_snapshot(&self) -> bool {
+        matches!(self, Self::Snapshot(snapshot) if snapshot.imported().is_some())
+    }
 }
 
 /// A backup of the ledger that a storage took.

@@ -46,6 +46,19 @@ pub struct FailedUpgrade {
 impl ClientReport {
     /// The extension that has a `FailedUpgrade`.
     const UPGRADE: u32 = 2;
+    /// The extension, empty, of a client whose program understands orders to restore.
+    const RESTORE_ORDERS: u32 = 4;
+
+    /// Whether the client's program understands orders to restore. Its configuration may still refuse them.
+    pub fn understands_restore_orders(&self) -> bool {
+        self.more.get(Self::RESTORE_ORDERS).is_some()
+    }
+
+    /// The same report, from a program that understands orders to restore.
+    pub fn with_restore_orders(mut self) -> Self {
+        self.more.set(Self::RESTORE_ORDERS, &());
+        self
+    }
 
     /// Its last upgrade, if that has failed.
     pub fn failed_upgrade(&self) -> Option<FailedUpgrade> {
@@ -136,4 +149,12 @@ impl Cause {
     pub const NOT_INSTALLED: Self = Self(21);
     /// A verification or test restore is under way.
     pub const CHECKING: Self = Self(22);
+    /// The machine's configuration names no directory for ordered restores.
+    pub const NO_RESTORE_DIRECTORY: Self = Self(23);
+    /// No snapshot, or more than one, matches the one that an order names.
+    pub const SNAPSHOT_NOT_FOUND: Self = Self(24);
+    /// The snapshot does not contain the path that an order names.
+    pub const PATH_NOT_FOUND: Self = Self(25);
+    /// Some or all files of an ordered restore could not be written.
+    pub const NOT_RESTORED: Self = Self(26);
 }

@@ -34,6 +34,25 @@ pub struct SnapshotRecord {
 impl SnapshotRecord {
     /// The extension, empty, that a pinned snapshot has in the answer to `ListSnapshots`.
     pub const PINNED: u32 = 2;
+    /// The extension that marks an imported snapshot and holds its original time. Level 6.
+    const IMPORTED: u32 = 4;
+
+    /// The original time of the backup, if it was imported from elsewhere.
+    pub fn imported(&self) -> Option<UnixMillis> {
+        self.more.read("snapshot", Self::IMPORTED).ok().flatten()
+    }
+
+    /// The same record, marked as an import if an original time is given.
+    pub fn with_imported(mut self, original: Option<UnixMillis>) -> Self {
+        original.iter().for_each(|original| self.more.set(Self::IMPORTED, original));
+        self
+    }
+
+    /// The time at which the files were backed up: the original time of an import, and otherwise that of the commit.
+    /// It is never later than the commit, so an import cannot stay the latest snapshot by claiming a future date.
+    pub fn taken_at(&self) -> UnixMillis {
+        self.imported().map_or(self.at, |original| original.min(self.at))
+    }
 
     /// Whether the orchestrator that listed it said that it is pinned.
     pub fn is_pinned(&self) -> bool {

@@ -166,7 +166,7 @@ pub struct ClientStatus {
     pub connected: bool,
     /// How many snapshots it has.
     pub snapshots: u64,
-    /// When its newest complete snapshot was decided.
+    /// When its newest complete snapshot was taken. An import counts with its original time.
     pub newest: Option<UnixMillis>,
     /// Its open lease.
     pub lease: Option<LeaseId>,
@@ -183,6 +183,13 @@ impl ClientStatus {
     pub const RECOVERABLE: u32 = 4;
     /// The extension that has its `Health`.
     pub const HEALTH: u32 = 6;
+    /// The extension that has its `Activity`.
+    pub const ACTIVITY: u32 = 8;
+
+    /// Its size and recent backups. None if the orchestrator runs an older program.
+    pub fn activity(&self) -> Option<super::Activity> {
+        self.more.read("activity", Self::ACTIVITY).ok().flatten()
+    }
 
     /// Whether it is protected. None if it has ended, or the orchestrator is of an older program.
     pub fn health(&self) -> Option<super::Health> {

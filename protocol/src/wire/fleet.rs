@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     codec::extensions::Extensions,
     ids::{ClientId, Hash, OrderId},
-    record::SignedRecord,
+    record::{SignedRecord, Silence},
     replicated::{ClientReport, HealthIssue, OrderAnswer},
     time::UnixMillis,
 };
@@ -127,4 +127,58 @@ pub struct Health {
     pub report: Option<(UnixMillis, ClientReport)>,
     /// What later programs add.
     pub more: Extensions,
+}
+
+impl Health {
+    /// The extension that has a `Silence`.
+    const SILENCE: u32 = 2;
+
+    /// The silence of the client's alerts, if one is in force.
+    pub fn silence(&self) -> Option<Silence> {
+        self.more.read("health", Self::SILENCE).ok().flatten()
+    }
+
+    /// The same health, with the silence that is in force.
+    pub fn with_silence(mut self, silence: Option<&Silence>) -> Self {
+        silence.iter().for_each(|silence| self.more.set(Self::SILENCE, silence));
+        self
+    }
+}
+
+/// A client's size and its backups of the last days. Days are UTC days.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Activity {
+    /// The current day, counted from 1970-01-01.
+    pub today: u32,
+    /// Bit `n` is set if a complete snapshot was taken `n` days before `today`.
+    pub good: u32,
+    /// Bit `n` is set if the client reported a failed backup `n` days before `today`.
+    pub failed: u32,
+    /// The stored bytes that its snapshots need: the last measurement, and all that it has committed since.
+    pub bytes: u64,
+}
+
+/// The backups of one client on one day.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ActivityDay {
+    /// The start of the day.
+    pub start: UnixMillis,
+    /// Whether a complete snapshot was taken.
+    pub good: bool,
+    /// Whether a backup failed. A day can have both.
+    pub failed: bool,
+}
+
+impl Activity {
+    /// The number of days that are covered.
+    pub const DAYS: u32 = 30;
+
+    /// The last `DAYS` days, oldest first.
+    pub fn days(self) -> impl Iterator<Item = ActivityDay> {
+        (0..Self::DAYS).rev().map(move |age| ActivityDay {
+            start: UnixMillis::of_day(self.today.saturating_sub(age)),
+            good: self.good & (1 << age) != 0,
+            failed: self.failed & (1 << age) != 0,
+        })
+    }
 }

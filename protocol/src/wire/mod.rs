@@ -250,6 +250,8 @@ calls! {
     GetPruning => Pruning(PruningStatus),
     /// Each client's usage. From who may look.
     ListUsage => Usages(Page<NamedUsage>),
+    /// A repository's used space on each day, oldest first. From who may look.
+    GetUsageHistory => UsageHistory(Vec<UsageSample>),
 }
 
 /// One page of a list. The next page is asked for with what is last on this one.

@@ -156,3 +156,19 @@ pub struct NamedUsage {
     /// Its quota in bytes.
     pub quota: Option<u64>,
 }
+
+/// Asks for the space that one repository has used over time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetUsageHistory {
+    /// The repository.
+    pub repository: RepositoryId,
+}
+
+/// The space that was used at the end of one UTC day.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UsageSample {
+    /// The start of the day.
+    pub day: UnixMillis,
+    /// Bytes of packs and index segments: the last measurement, and all that was committed since.
+    pub stored: u64,
+}

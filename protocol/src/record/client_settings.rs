@@ -1,0 +1,33 @@
+//! Decisions of an admin about one client: a silence of its alerts, and retention for its imported snapshots.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    codec::extensions::Extensions,
+    ids::{ClientId, LeaseId},
+    time::UnixMillis,
+};
+
+/// Holds back the alerts about one client for a time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Silence {
+    /// The client.
+    pub client: ClientId,
+    /// The end of the silence. A record with 0 ends an earlier silence.
+    pub until: UnixMillis,
+    /// The reason, for people. It may be empty.
+    pub reason: String,
+    /// Room to grow.
+    pub more: Extensions,
+}
+
+/// Lets the retention policy apply to the imported snapshots that an admin has previewed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcceptedImports {
+    /// The client.
+    pub client: ClientId,
+    /// The lease of the last import in the preview. Imports under later leases are not accepted.
+    pub through: LeaseId,
+    /// Room to grow.
+    pub more: Extensions,
+}
