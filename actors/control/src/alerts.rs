@@ -6,9 +6,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use protocol::{
-    ids::Hash,
+    ids::{ClientId, Hash},
     limits,
-    record::{Channel, Payload, Subject, Target},
+    record::{Channel, Payload, Silence, Subject, Target},
     replicated::{Alert, AlertChange, Condition, Severity},
     time::UnixMillis,
 };
@@ -21,10 +21,32 @@ const OVER_SECS: u64 = 7 * 24 * 3600;
 const WAIT_SECS: std::ops::RangeInclusive<u64> = 60..=24 * 3600;
 /// The kinds that mean, if they are critical, that nobody can tell who is late.
 const HIDING: [&str; 3] = ["unfounded", "orchestrator_down", "clocks"];
+/// The kinds that a silence does not hold back: they are about the stored snapshots, which a machine's absence does not
+/// explain, and waiting can make the loss permanent.
+pub const NEVER_SILENCED: [&str; 4] = ["damaged", "unfounded", "forgotten", "copied"];
 /// Targets that one alert names.
 const NOTIFIED_MAX: usize = 16;
 
 impl RecordSet {
+    /// The silence of a client's alerts, if one is in force at `now`.
+    pub fn silence(&self, client: &ClientId, now: UnixMillis) -> Option<&Silence> {
+        match self.winner(&Subject::Silence(*client))?.payload() {
+            Payload::Silence(silence) if now < silence.until => Some(silence),
+            _ => None,
+        }
+    }
+
+    /// Whether a silence holds back the alert about a condition.
+    pub fn is_silenced(&self, condition: &Condition, now: UnixMillis) -> bool {
+        condition.client.is_some_and(|client| self.silence(&client, now).is_some())
+            && !NEVER_SILENCED.contains(&condition.concern.kind.as_str())
+    }
+
+    /// Whether a silence keeps targets from hearing of an alert. They still hear that one is over.
+    pub fn holds_back(&self, alert: &Alert, now: UnixMillis) -> bool {
+        alert.over.is_none() && self.is_silenced(&alert.condition, now)
+    }
+
     /// Where alerts and heartbeats go.
     pub fn targets(&self) -> impl Iterator<Item = (&Target, &Channel)> {
         let all = Subject::Target(Hash([0; 32]))..=Subject::Target(Hash([u8::MAX; 32]));
@@ -63,7 +85,7 @@ pub fn is_owed(target: &Target, alert: &Alert) -> bool {
 }
 
 /// What has to change for the ledger's alerts to be of these conditions, which are by their keys. Of the kinds that are
-/// `unknown` just now none is over.
+/// `unknown` just now none is over. A silence opens no alert, and does not resolve one that is open.
 pub fn changes(
     ledger: &Ledger,
     records: &RecordSet,
@@ -81,6 +103,7 @@ pub fn changes(
         }
         changes.extend(match (holds, alert.over) {
             (Some(same), None) if same == alert.condition => None,
+            (Some(condition), _) if records.is_silenced(&condition, now) => None,
             (Some(condition), _) => Some(AlertChange::Holds(condition)),
             (None, None) => {
                 (!unknown.contains(&alert.condition.concern.kind.as_str())).then_some(AlertChange::Over(*key))
@@ -91,7 +114,7 @@ pub fn changes(
             }
         });
     }
-    let mut new: Vec<Condition> = holding.into_values().collect();
+    let mut new: Vec<Condition> = holding.into_values().filter(|it| !records.is_silenced(it, now)).collect();
     new.sort_by_key(|condition| std::cmp::Reverse(condition.concern.severity));
     changes.extend(new.into_iter().take(room).map(AlertChange::Holds));
     changes

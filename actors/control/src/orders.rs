@@ -4,9 +4,9 @@
 //! keep an order back, and neither make one up nor hand it to another.
 
 use protocol::{
-    ids::{OrderId, PublicKey},
+    ids::{ClientId, OrderId, PublicKey},
     limits,
-    record::{Order, Payload, Record},
+    record::{Order, Payload, Record, Task},
     replicated::{Enrollment, OrderAnswer},
     time::UnixMillis,
 };
@@ -25,10 +25,17 @@ pub fn answer<'a>(ledger: &'a Ledger, enrollment: &Enrollment, order: &OrderId) 
     ledger.reported(&enrollment.client)?.report.answers.iter().find(|answer| answer.order == *order)
 }
 
+/// Whether a client's last report came from a program that does not understand orders to restore.
+pub fn is_too_old_to_restore(ledger: &Ledger, client: &ClientId) -> bool {
+    ledger.reported(client).is_some_and(|reported| !reported.report.understands_restore_orders())
+}
+
 /// The orders that a client is told of: of those that have not expired, first the unanswered, admins', and the newest.
 pub fn told<'a>(ledger: &'a Ledger, enrollment: &Enrollment, member: &Member, now: UnixMillis) -> Vec<&'a KeptOrder> {
     let mut told: Vec<_> =
         ledger.orders().filter(|kept| now < kept.order.expires && kept.is_for(enrollment, member)).collect();
+    // An older client never answers an order that it cannot read, so those would crowd out the others.
+    told.retain(|kept| kept.order.task != Task::Restore || !is_too_old_to_restore(ledger, &enrollment.client));
     told.sort_by_key(|kept| {
         (answer(ledger, enrollment, &kept.order.id).is_none(), ledger.is_admin(&kept.record.head.author), kept.at)
     });

@@ -7,8 +7,9 @@ use protocol::{
     crypto::encryption::EncryptedBox,
     failure::Failure,
     ids::{ClientId, OrderId},
-    record::{Orchestrator, Order, Payload, Person, Record, Selector, Target, Task, Version},
-    replicated::{Alert, DETAILS},
+    record::{Orchestrator, Order, Payload, Person, Record, RestoreSource, Selector, Silence, Target, Task, Version},
+    replicated::{Alert, DETAILS, cluster_version},
+    time::UnixMillis,
     wire,
 };
 
@@ -17,10 +18,40 @@ use super::Operator;
 impl Operator {
     /// Gives an order, which waits so long for who is away.
     pub async fn order(&self, to: Selector, task: Task, waits: Duration) -> Result<Order, Failure> {
+        self.give(self.new_order(to, task, waits)).await
+    }
+
+    /// Orders a client to restore files into the directory that its configuration names.
+    pub async fn order_restore(
+        &self,
+        client: ClientId,
+        source: &RestoreSource,
+        waits: Duration,
+    ) -> Result<Order, Failure> {
+        self.require_history_version("ordering a restore").await?;
+        self.give(self.new_order(Selector::Client(client), Task::Restore, waits).with_restore_source(source)).await
+    }
+
+    fn new_order(&self, to: Selector, task: Task, waits: Duration) -> Order {
         let (id, given) = (OrderId(self.env.rng.array()), self.env.clock.now());
-        let order = Order { id, to, task, given, expires: given.plus_secs(waits.as_secs()), more: Default::default() };
+        Order { id, to, task, given, expires: given.plus_secs(waits.as_secs()), more: Default::default() }
+    }
+
+    async fn give(&self, order: Order) -> Result<Order, Failure> {
         self.call(wire::PutOrder { order: self.sign(Version::default(), Payload::Order(order.clone())) }).await?;
         Ok(order)
+    }
+
+    /// Holds back the alerts about a client until a time. `None` ends the silence.
+    pub async fn silence(&self, client: ClientId, until: Option<UnixMillis>, reason: &str) -> Result<(), Failure> {
+        self.require_history_version("silencing alerts").await?;
+        let (until, reason, more) = (until.unwrap_or_default(), reason.into(), Default::default());
+        self.submit(vec![Payload::Silence(Silence { client, until, reason, more })]).await
+    }
+
+    /// Fails unless all orchestrators understand what came with cluster version 6. `what` names the operation.
+    pub(super) async fn require_history_version(&self, what: &str) -> Result<(), Failure> {
+        self.link.require_cluster_version(&*self.env.clock, cluster_version::HISTORY, what).await
     }
 
     /// The orders, or one; and what came of them.

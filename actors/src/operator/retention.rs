@@ -2,8 +2,9 @@
 
 use protocol::{
     failure::{Code, Failure},
-    ids::{ClientId, RepositoryId, SnapshotId},
+    ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
     limits,
+    record::{AcceptedImports, Payload},
     replicated::{MarkAction, MarkStatement, PruneAction, PruneStatement},
     wire,
 };
@@ -41,6 +42,11 @@ impl Operator {
         Ok(())
     }
 
+    /// Lets retention apply to a client's imports up to the one under the lease `through`.
+    pub async fn accept_imports(&self, client: ClientId, through: LeaseId) -> Result<(), Failure> {
+        self.submit(vec![Payload::AcceptedImports(AcceptedImports { client, through, more: Default::default() })]).await
+    }
+
     /// The state of pruning in every storage.
     pub async fn pruning(&self) -> Result<wire::PruningStatus, Failure> {
         self.call(wire::GetPruning {}).await
@@ -59,6 +65,16 @@ impl Operator {
                 Err(failure) if failure.code == Code::Superseded && attempts < ATTEMPTS_MAX => {}
                 done => return done,
             }
+        }
+    }
+
+    /// The space that a storage has used on each UTC day up to today, oldest first, for at most 400 days. It is empty
+    /// until the first backup or measurement at cluster version 6.
+    pub async fn usage_history(&self, repository: RepositoryId) -> Result<Vec<wire::UsageSample>, Failure> {
+        match self.call(wire::GetUsageHistory { repository }).await {
+            // An older orchestrator does not know the call.
+            Err(failure) if failure.code == Code::Invalid => Ok(Vec::new()),
+            answer => answer,
         }
     }
 

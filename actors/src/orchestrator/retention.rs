@@ -86,5 +86,6 @@ async fn read_date(context: &Context, snapshot: &SnapshotRecord) -> Result<Optio
     };
     let keys = context.log.ledger().read().commit_keys(&snapshot.client);
     let body = CommitObject::open(&bytes, &keys).ok();
-    Ok(body.filter(|body| body.facts(snapshot.commit.object) == snapshot.commit).map(|body| body.at))
+    let body = body.filter(|body| body.imported() == snapshot.imported());
+    Ok(body.filter(|body| body.facts(snapshot.commit.object) == snapshot.commit).map(|body| body.taken_at()))
 }

@@ -62,6 +62,23 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
         ),
         Cause::TAKEN_BACK => ("the new version did not work and was rolled back", DIAGNOSE),
         Cause::NOT_INSTALLED => ("the new version could not be installed", DIAGNOSE),
+        Cause::NO_RESTORE_DIRECTORY => (
+            "the machine does not allow ordered restores",
+            "On the machine, set `restore_dir` under [client] in the configuration file, for example to \
+             \"/var/lib/nuthatch-restores\", and restart the agent. Then repeat the order.",
+        ),
+        Cause::SNAPSHOT_NOT_FOUND => (
+            "the client has no such snapshot, or several match",
+            "`nuthatch snapshot retention CLIENT` lists its snapshots.",
+        ),
+        Cause::PATH_NOT_FOUND => (
+            "the snapshot does not contain the path",
+            "Check the spelling, or name an earlier snapshot. `nuthatch snapshot retention CLIENT` lists them.",
+        ),
+        Cause::NOT_RESTORED => (
+            "files could not be restored",
+            "Check that `restore_dir` on the machine is writable and has free space. The agent's log has the details.",
+        ),
         _ => ("an error occurred on the machine", DIAGNOSE),
     }
 }

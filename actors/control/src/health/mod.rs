@@ -189,7 +189,7 @@ impl Judge {
                 .map(|it| (ledger.corrected(it.at), ClientReport { answers: Vec::new(), ..it.report.clone() })),
             more: Default::default(),
         };
-        Some((health, terms))
+        Some((health.with_silence(records.silence(client, now)), terms))
     }
 
     fn terms(&mut self, selection: Option<&Selection<'_>>) -> Arc<Terms> {
@@ -221,7 +221,8 @@ fn is_of_policy(report: &ClientReport) -> bool {
 /// When a snapshot was made, if several complete ones were after it.
 fn overtaken(ledger: &Ledger, client: &ClientId, id: SnapshotId) -> Option<UnixMillis> {
     ledger.snapshot_newest(client).filter(|newest| newest.id != id)?;
-    let complete = ledger.snapshots(client).into_iter().rev().filter(|snapshot| snapshot.commit.complete);
+    let complete =
+        ledger.snapshots(client).into_iter().rev().filter(|it| it.commit.complete && it.imported().is_none());
     complete.skip(2).find(|snapshot| snapshot.id == id).map(|snapshot| ledger.corrected(snapshot.at))
 }
 
@@ -246,15 +247,20 @@ impl Case<'_> {
 
     fn late(&self) -> Option<HealthIssue> {
         let overdue = self.terms.overdue?;
-        let since = self.protection.newest.unwrap_or(self.joined);
+        // An import does not show that the machine backs up, so it can make it late but cannot end that.
+        let Protection { newest, newest_own, .. } = self.protection;
+        let since = newest.unwrap_or(self.joined).min(newest_own.unwrap_or(self.joined));
         if self.now <= since.plus_secs(overdue.as_secs()) {
             return None;
         }
         let allowed = duration_text(overdue);
-        let text = match self.protection.newest {
+        let mut text = match newest_own.or(newest.filter(|imported| *imported == since)) {
             Some(newest) => format!("The last backup was at {}; the age limit is {allowed}.", newest.utc()),
             None => format!("The client enrolled at {} and has made no backup within {allowed}.", self.joined.utc()),
         };
+        if newest > Some(since) {
+            text += " Later snapshots were imported, and do not count.";
+        }
         let failed = self.report.and_then(|report| report.backup?.failed).filter(|_| !self.has_recovered);
         let is_scheduled = self.report.is_some_and(|report| report.next_run.is_some());
         let silent = self.heard.filter(|at| is_scheduled && at.plus_secs(2 * REPORT_INTERVAL.as_secs()) < self.now);

@@ -85,8 +85,11 @@ pub struct Unattested {
 /// What a client would get back.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Protection {
-    /// When its newest snapshot was decided that is complete and not known to lack anything, by right clocks.
+    /// When its newest snapshot was taken that is complete and not known to lack anything, by right clocks. An import
+    /// counts with its original time.
     pub newest: Option<UnixMillis>,
+    /// The same without imports.
+    pub newest_own: Option<UnixMillis>,
     /// Whether all that this needs was found to be there.
     pub is_present: bool,
     /// How many of its snapshots lack something.
@@ -230,7 +233,7 @@ impl Ledger {
             let lacking = self.lacking(holder, repository);
             protection.lacking += lacking.len() as u64;
             for snapshot in chain.visible().rev().filter(|snapshot| snapshot.commit.complete) {
-                let at = Some(self.time.corrected(snapshot.at));
+                let at = Some(self.time.corrected(snapshot.at).min(snapshot.taken_at()));
                 if lacking.iter().any(|lacking| lacking.snapshot == snapshot.id) {
                     newest_lacking = newest_lacking.max(at);
                     continue;
@@ -243,7 +246,11 @@ impl Ledger {
                     protection.is_present =
                         attest.is_some_and(|it| counts(it) && it.through >= snapshot.commit.sequence);
                 }
-                break;
+                // Whatever was committed before the newest backup was also taken before it.
+                if snapshot.imported().is_none() {
+                    protection.newest_own = protection.newest_own.max(at);
+                    break;
+                }
             }
         }
         Protection { is_behind: newest_lacking > protection.newest, ..protection }

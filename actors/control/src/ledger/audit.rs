@@ -1,7 +1,8 @@
 //! The audit trail: who did what, and when.
 //!
 //! Invariant: an entry is never changed. Of very many, the oldest go. A record is entered
-//! only if the root or an admin in force signed it, and once, however often it is told.
+//! only if the root or an admin in force signed it, and once, however often it is told. An order
+//! to restore is entered whoever was allowed to give it.
 
 use std::collections::VecDeque;
 
@@ -45,9 +46,15 @@ impl Ledger {
             let admin = admins.into_iter().find(|admin| admin.key == *record.author() && !is_keyset);
             admin.ok_or_else(|| Failure::denied("this record is not signed by an authorized key"))?.name.clone()
         };
-        if self.is_recent(record.hash()) {
-            return Ok(());
+        if !self.is_recent(record.hash()) {
+            self.enter_signed(&record, name);
         }
+        Ok(())
+    }
+
+    /// Enters a record under the name of its author, whose role the caller has checked.
+    pub(super) fn enter_signed(&mut self, record: &Record, name: String) {
+        let signed = record.signed();
         let short = signed.head.body.len() + signed.body.0.len() <= limits::AUDIT_RECORD_BYTES_MAX;
         self.enter(Act::Signed {
             author: *record.author(),
@@ -57,7 +64,6 @@ impl Ledger {
             hash: *record.hash(),
             record: short.then(|| signed.clone()),
         });
-        Ok(())
     }
 
     /// Enters who votes, if that has changed. For whoever applies the log.

@@ -28,6 +28,7 @@ impl Ledger {
     /// What was asked under an authority, if that is the client's of now.
     pub(super) fn unwrap(&self, authority: u64, command: &Blob) -> Result<Command, Failure> {
         let command: Command = codec::decode("command", &command.0).map_err(refused)?;
+        self.check_level(&command)?;
         let client =
             command.caller().ok_or_else(|| Failure::invalid("this command is not one that a client can request"))?;
         match self.enrollment(&client).is_some_and(|enrollment| enrollment.authority == authority) {

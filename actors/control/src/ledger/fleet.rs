@@ -10,8 +10,8 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, Hash, OrderId, SnapshotId},
     limits,
-    record::{Order, Payload, Record, SignedRecord, Task, Version},
-    replicated::{Alert, AlertChange, ClientReport},
+    record::{Order, Payload, Record, Selector, SignedRecord, Task, Version},
+    replicated::{Alert, AlertChange, ClientReport, cluster_version},
     time::UnixMillis,
     wire::Amendment,
 };
@@ -23,6 +23,8 @@ use super::{Ledger, refused};
 const ORDER_SHOWN_SECS: u64 = 7 * 24 * 3600;
 /// Bytes of an order's record: each goes to many clients.
 const ORDER_BYTES_MAX: usize = 1024;
+/// Bytes of the path in an order to restore, which goes to one client. The audit trail has room for such an order.
+pub const RESTORE_PATH_BYTES_MAX: usize = 1024;
 
 /// What is about no client alone. Each is shared with a copy of the ledger until it changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -97,7 +99,13 @@ impl Ledger {
     pub(super) fn tell(&mut self, client: &ClientId, report: &ClientReport) -> Result<(), Failure> {
         check_report(report)?;
         let (at, newest) = (self.decided(), self.snapshot_newest(client).map(|newest| newest.id));
-        let reported = &mut self.holder(client)?.reported;
+        let today = (self.level() >= cluster_version::HISTORY).then(|| self.time.clock().day());
+        let holder = self.holder(client)?;
+        let is_news = holder.reported.as_ref().is_none_or(|known| known.report.backup != report.backup);
+        if let Some(today) = today.filter(|_| is_news && report.backup.is_some_and(|run| run.failed.is_some())) {
+            holder.failed_days.add(today);
+        }
+        let reported = &mut holder.reported;
         let same = reported.as_ref().filter(|known| known.report.backup == report.backup);
         let failing = report
             .backup
@@ -117,15 +125,16 @@ impl Ledger {
     pub(super) fn order(&mut self, signed: &SignedRecord, person: Option<&SignedRecord>) -> Result<(), Failure> {
         let open = |signed: &SignedRecord| Record::open(signed.clone(), &self.cluster).map_err(refused);
         let (record, person, now) = (open(signed)?, person.map(open).transpose()?, self.time.clock());
-        let (Payload::Order(order), true) = (record.payload(), signed.len_max() <= ORDER_BYTES_MAX) else {
-            return Err(Failure::invalid("this record is not a valid order"));
+        let order = match record.payload() {
+            Payload::Order(order) if self.is_valid_order(order, signed.len_max()) => order,
+            _ => return Err(Failure::invalid("this record is not a valid order")),
         };
         let is_let = |word: &Record| match word.payload() {
             Payload::Person(person) => person.key == *record.author() && person.may_order(&order.to, now),
             _ => false,
         };
-        if !self.is_admin(record.author()) && !person.is_some_and(|word| self.is_admin(word.author()) && is_let(&word))
-        {
+        let person = person.filter(|word| self.is_admin(word.author()) && is_let(word));
+        if !self.is_admin(record.author()) && person.is_none() {
             return Err(Failure::denied("the signer of this order is not allowed to give it"));
         }
         if let Some(known) = self.fleet.orders.get(&order.id) {
@@ -151,7 +160,26 @@ impl Ledger {
         }
         let at = self.time.decided();
         orders.insert(order.id, Arc::new(KeptOrder { at, order: order.clone(), record: signed.clone() }));
+        if order.task == Task::Restore {
+            let name = self.admin_name(record.author()).or_else(|| match person.as_ref()?.payload() {
+                Payload::Person(person) => Some(person.name.clone()),
+                _ => None,
+            });
+            self.enter_signed(&record, name.unwrap_or_default());
+        }
         Ok(())
+    }
+
+    /// Whether an order of `len` bytes is well-formed. Programs below level 6 cannot read an order to restore, so until
+    /// then it is refused in the same way as they refuse it.
+    fn is_valid_order(&self, order: &Order, len: usize) -> bool {
+        if order.task != Task::Restore {
+            return len <= ORDER_BYTES_MAX;
+        }
+        self.level() >= cluster_version::HISTORY
+            && matches!(order.to, Selector::Client(_))
+            && order.restore_source().is_some()
+            && len <= ORDER_BYTES_MAX + RESTORE_PATH_BYTES_MAX
     }
 
     /// The orders, by their ids.

@@ -122,8 +122,9 @@ impl Chain {
         self.snapshots.values().next_back()
     }
 
+    /// The newest complete snapshot that is not an import.
     pub fn newest_whole(&self) -> Option<&SnapshotRecord> {
-        self.visible().rev().find(|snapshot| snapshot.commit.complete)
+        self.visible().rev().find(|snapshot| snapshot.commit.complete && snapshot.imported().is_none())
     }
 
     /// The leases under which the packs were stored that segments of this one name.
@@ -195,7 +196,13 @@ impl Ledger {
         let is_whole = |snapshot: &&SnapshotRecord| !hollow.contains(&snapshot.id);
         let newest_first = || chain.visible().rev().filter(is_whole);
         let of_lineage = || newest_first().filter(|snapshot| snapshot.commit.lineage == *lineage);
-        let base = of_lineage().next().or_else(|| newest_first().next());
+        // A new lineage builds on the machine's own backups if it can: only they have its inode numbers.
+        let own = || newest_first().find(|snapshot| snapshot.imported().is_none());
+        let latest_import = || {
+            let complete = newest_first().filter(|snapshot| snapshot.commit.complete);
+            complete.max_by_key(|snapshot| (snapshot.taken_at(), snapshot.commit.sequence))
+        };
+        let base = of_lineage().next().or_else(|| own().or_else(latest_import));
         let lease = OpenLease {
             id,
             client: *client,
@@ -227,8 +234,13 @@ impl Ledger {
         Ok(granted)
     }
 
-    /// Makes a commit object a snapshot and ends its lease.
-    pub(super) fn commit(&mut self, client: &ClientId, commit: &CommitFacts) -> Result<SnapshotId, Failure> {
+    /// Makes a commit object a snapshot and ends its lease. An import has an `original` time.
+    pub(super) fn commit(
+        &mut self,
+        client: &ClientId,
+        commit: &CommitFacts,
+        original: Option<UnixMillis>,
+    ) -> Result<SnapshotId, Failure> {
         let id = SnapshotId(commit.object.hash.0);
         let lease = match self.open_lease(&commit.lease) {
             Some(lease) if lease.client == *client => lease,
@@ -265,13 +277,14 @@ impl Ledger {
             adopted,
             more: Default::default(),
         };
-        chain.snapshots.insert(commit.sequence, snapshot);
+        chain.snapshots.insert(commit.sequence, snapshot.with_imported(original));
         let is_counted = self.level() >= cluster_version::RETENTION;
         let reuse = self.reuse.entry((repository, domain)).or_default();
         reuse.wrote(client, &commit.segments);
         if is_counted {
             reuse.measured.committed = reuse.measured.committed.saturating_add(commit.bytes_stored);
         }
+        self.sample_usage(repository, domain);
         Ok(id)
     }
 

@@ -21,6 +21,14 @@ use super::{Client, Ledger, lease::Chain, refused, time::Time};
 /// A statement that was applied, with the record that gave its author the owner role.
 pub(super) type Statement = (Signed, Option<SignedRecord>);
 
+/// A lineage, and whether its imports or its ordinary snapshots are meant. A client chooses its lineages, so it could
+/// put both into one; neither kind may then displace the other.
+type Series = (LineageId, bool);
+
+fn series(snapshot: &SnapshotRecord) -> Series {
+    (snapshot.commit.lineage, snapshot.imported().is_some())
+}
+
 /// Facts about a client that hold back expiry and purging.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Holds {
@@ -42,14 +50,14 @@ impl Chain {
     }
 
     /// The sequence number of each lineage's newest complete snapshot that is not forgotten.
-    fn newest_complete(&self) -> BTreeMap<LineageId, u64> {
+    fn newest_complete(&self) -> BTreeMap<Series, u64> {
         let complete = self.visible().filter(|snapshot| snapshot.commit.complete);
-        complete.map(|snapshot| (snapshot.commit.lineage, snapshot.commit.sequence)).collect()
+        complete.map(|snapshot| (series(snapshot), snapshot.commit.sequence)).collect()
     }
 
     /// Whether a later complete snapshot of the same lineage follows this one.
-    fn is_followed(&self, sequence: u64, newest: &BTreeMap<LineageId, u64>) -> bool {
-        let lineage = self.snapshots.get(&sequence).map(|snapshot| snapshot.commit.lineage);
+    fn is_followed(&self, sequence: u64, newest: &BTreeMap<Series, u64>) -> bool {
+        let lineage = self.snapshots.get(&sequence).map(series);
         lineage.and_then(|lineage| newest.get(&lineage)).is_some_and(|newest| *newest > sequence)
     }
 }
@@ -297,7 +305,7 @@ impl Ledger {
                 return true;
             }
             let complete = chain.snapshots.values().filter(|snapshot| snapshot.commit.complete);
-            let newest = complete.map(|snapshot| (snapshot.commit.lineage, snapshot.commit.sequence)).collect();
+            let newest = complete.map(|snapshot| (series(snapshot), snapshot.commit.sequence)).collect();
             chain.snapshots.iter().all(|(sequence, snapshot)| {
                 let marks = (before.and_then(|marks| marks.get(sequence)), chain.marks.get(sequence));
                 let actions = actions.get(&snapshot.id).map_or(&[][..], Vec::as_slice);

@@ -20,6 +20,7 @@ mod cluster_version;
 mod continuity;
 pub mod difference;
 mod fleet;
+mod history;
 mod key_rings;
 mod keysets;
 mod lease;
@@ -48,7 +49,8 @@ use audit::Audit;
 use clones::Machines;
 use cluster_version::Later;
 use fleet::Fleet;
-pub use fleet::{KeptOrder, Reported, check_report};
+pub use fleet::{KeptOrder, RESTORE_PATH_BYTES_MAX, Reported, check_report};
+use history::{FailedDays, UsageDays};
 use keysets::Admitted;
 pub use lease::OpenLease;
 use lease::{Chain, Wish};
@@ -113,6 +115,8 @@ pub struct Ledger {
     fleet: Fleet,
     /// The instructions about pruning each storage.
     prune_orders: BTreeMap<RepositoryId, PruneOrders>,
+    /// The space that each domain has used in each repository over time.
+    usage_days: BTreeMap<(RepositoryId, DomainId), Arc<UsageDays>>,
 }
 
 /// One enrolled client.
@@ -138,13 +142,29 @@ struct Client {
     statements: BTreeMap<u64, marks::Statement>,
     /// Facts that hold back the expiry of its snapshots.
     holds: Holds,
+    /// The recent days on which its backups failed.
+    failed_days: FailedDays,
 }
 
 impl Client {
     /// One that has nothing yet.
     fn new(enrollment: Enrollment, welcomed: bool) -> Self {
         let (chains, machines, keeping, tenures, custody, shares, reported, statements, holds) = Default::default();
-        Self { enrollment, welcomed, chains, machines, keeping, tenures, custody, shares, reported, statements, holds }
+        let failed_days = FailedDays::default();
+        Self {
+            enrollment,
+            welcomed,
+            chains,
+            machines,
+            keeping,
+            tenures,
+            custody,
+            shares,
+            reported,
+            statements,
+            holds,
+            failed_days,
+        }
     }
 }
 
@@ -178,6 +198,7 @@ impl Ledger {
             key_changes: 0,
             fleet: Fleet::default(),
             prune_orders: BTreeMap::new(),
+            usage_days: BTreeMap::new(),
         }
     }
 
@@ -227,7 +248,10 @@ impl Ledger {
             Command::GrantLease { client, repository, lineage, attempt, after } => {
                 self.grant(place, Wish { client, repository, lineage, attempt, after }).map(Applied::Granted)
             }
-            Command::Commit { client, commit } => self.commit(client, commit).map(Applied::Committed),
+            Command::Commit { client, commit } => self.commit(client, commit, None).map(Applied::Committed),
+            Command::CommitImport { client, commit, original } => {
+                self.commit(client, commit, Some(*original)).map(Applied::Committed)
+            }
             Command::CloseLease { client, lease } => self.close(place, client, lease).map(|()| Applied::Closed),
             Command::AcknowledgeToken { client, token } => {
                 self.acknowledge(client, token).map(|()| Applied::Acknowledged)
@@ -416,7 +440,18 @@ impl Ledger {
         self.clients.keys().map(|client| self.snapshots_count(client) as u64).sum()
     }
 
-    /// The newest complete snapshot of a client.
+    /// The time at which a client's newest complete snapshot was taken. An import counts with its original time.
+    pub fn last_taken(&self, client: &ClientId) -> Option<UnixMillis> {
+        let of_chain = |chain: &Chain| {
+            // Imports that were committed before the newest backup were also taken before it.
+            let own = chain.newest_whole();
+            let later = chain.visible().rev().take_while(|it| own.is_none_or(|own| own.id != it.id));
+            later.filter(|it| it.commit.complete).chain(own).map(SnapshotRecord::taken_at).max()
+        };
+        self.chains(client).filter_map(of_chain).max()
+    }
+
+    /// The newest complete snapshot of a client that is not an import.
     pub fn snapshot_newest(&self, client: &ClientId) -> Option<&SnapshotRecord> {
         self.chains(client).filter_map(Chain::newest_whole).max_by_key(|snapshot| (snapshot.at, snapshot.commit.lease))
     }

@@ -49,6 +49,7 @@ impl Ledger {
                 if let Ok(usage) = result {
                     let blocked = usage.blocked.as_deref().map(bounded);
                     reuse.measured.usage = Some(Usage { blocked, ..**usage });
+                    self.sample_usage(*repository, *domain);
                 }
             }
         }

@@ -2,6 +2,9 @@
 //!
 //! Invariant: a snapshot expires only if two evaluations agree. One uses the ledger's dates, which only a leader
 //! controls. The other uses the dates in the signed commits, which only the client controls.
+//!
+//! The client alone states the original time of an import. So an import neither expires nor displaces anything until an
+//! admin has accepted it, and it never displaces an ordinary snapshot.
 
 mod rules;
 #[cfg(test)]
@@ -11,8 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     failure::Failure,
-    ids::{ClientId, RepositoryId, SnapshotId},
+    ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
     limits,
+    record::{Payload, Subject},
     replicated::{Expiry, Forgotten, ForgottenBy, Mark, SnapshotRecord},
     time::UnixMillis,
 };
@@ -25,6 +29,8 @@ use crate::{
 
 /// The prefix of the policy fields for retention.
 const FIELD_PREFIX: &str = "keep_";
+/// The override by which a preview treats all imports as accepted. It is not a policy field.
+pub const ACCEPT_IMPORTS: &str = "accept_imports";
 /// The age up to which an audit checks purged snapshots, in seconds: after it, the storage has let their data go.
 const AUDITED_SECS: u64 = 15 * 86_400;
 
@@ -43,6 +49,16 @@ pub fn is_field(name: &str) -> bool {
     name.starts_with(FIELD_PREFIX)
 }
 
+impl RecordSet {
+    /// The last lease whose imports an admin has accepted for retention.
+    pub fn accepted_imports(&self, client: &ClientId) -> Option<LeaseId> {
+        match self.winner(&Subject::AcceptedImports(*client))?.payload() {
+            Payload::AcceptedImports(accepted) => Some(accepted.through),
+            _ => None,
+        }
+    }
+}
+
 /// One client's snapshots and retention rules, copied out of the ledger.
 #[derive(Debug, Clone)]
 pub struct History {
@@ -58,6 +74,8 @@ pub struct History {
     pub snapshots: Vec<(SnapshotRecord, Option<Mark>)>,
     lacking: BTreeSet<SnapshotId>,
     shared: BTreeSet<SnapshotId>,
+    /// The last lease whose imports are accepted.
+    accepted: Option<LeaseId>,
 }
 
 impl History {
@@ -82,7 +100,12 @@ impl History {
             )));
         }
         let mut values = resolved.values();
+        let mut accepted = records.accepted_imports(client);
         for (name, text) in overrides {
+            if name == ACCEPT_IMPORTS {
+                accepted = Some(LeaseId { incarnation: u32::MAX, index: u64::MAX });
+                continue;
+            }
             if !is_relevant(name) {
                 return Err(Failure::invalid(format!("{name} has no effect on retention: give keep_* or time_zone")));
             }
@@ -101,6 +124,7 @@ impl History {
             snapshots: present.map(|it| (dated(it), ledger.mark_of(it))).collect(),
             lacking,
             shared: ledger.shared_snapshots(client, now),
+            accepted,
         })
     }
 
@@ -112,7 +136,7 @@ impl History {
     /// The reasons for keeping each judged snapshot. One without any expires.
     pub fn reasons(&self, signed: &SignedDates) -> BTreeMap<SnapshotId, BTreeSet<Reason>> {
         let judged = || self.judged().map(|(snapshot, _)| snapshot);
-        let by_ledger = self.evaluate(judged(), |it| Some(it.at), &self.lacking);
+        let by_ledger = self.evaluate(judged(), |it| Some(it.taken_at()), &self.lacking);
         let mut by_client = self.evaluate(judged(), |it| signed.get(&it.id).copied(), &BTreeSet::new());
         let reasons = self.judged().map(|(snapshot, mark)| {
             let mut reasons = by_ledger.get(&snapshot.id).cloned().unwrap_or_default();
@@ -167,7 +191,8 @@ impl History {
             return Vec::new();
         }
         let all = self.audited(now).map(|(snapshot, _)| snapshot);
-        let kept = self.evaluate(all, |it| Some(signed.get(&it.id).copied().unwrap_or(it.at)), &BTreeSet::new());
+        let kept =
+            self.evaluate(all, |it| Some(signed.get(&it.id).copied().unwrap_or(it.taken_at())), &BTreeSet::new());
         let is_checked = |it: &Forgotten| is_expired(it) || it.by == ForgottenBy::Policy(self.policy);
         let expired =
             self.audited(now).filter(|(_, mark)| mark.as_ref().and_then(Mark::forgotten).is_some_and(is_checked));
@@ -175,22 +200,30 @@ impl History {
         ids.filter(|id| kept.get(id).is_some_and(|reasons| !reasons.is_empty())).collect()
     }
 
-    /// Applies the rules to each repository and lineage. Snapshots without a date are left out.
+    /// Applies the rules to each repository and lineage, and apart from each other to its imports and its ordinary
+    /// snapshots. Snapshots without a date are left out.
     fn evaluate<'a>(
         &self,
         snapshots: impl Iterator<Item = &'a SnapshotRecord>,
         date: impl Fn(&SnapshotRecord) -> Option<UnixMillis>,
         lacking: &BTreeSet<SnapshotId>,
     ) -> BTreeMap<SnapshotId, BTreeSet<Reason>> {
-        let mut lineages: BTreeMap<(RepositoryId, _), (Vec<SnapshotId>, Vec<Dated>)> = BTreeMap::new();
+        let mut lineages: BTreeMap<(RepositoryId, _, bool), (Vec<SnapshotId>, Vec<Dated>)> = BTreeMap::new();
+        let mut unaccepted = Vec::new();
         for snapshot in snapshots {
+            let is_import = snapshot.imported().is_some();
+            if is_import && Some(snapshot.commit.lease) > self.accepted {
+                unaccepted.push((snapshot.id, BTreeSet::from([Reason::Imported])));
+                continue;
+            }
             let Some(at) = date(snapshot) else { continue };
-            let (ids, dated) = lineages.entry((snapshot.repository, snapshot.commit.lineage)).or_default();
+            let (ids, dated) = lineages.entry((snapshot.repository, snapshot.commit.lineage, is_import)).or_default();
             let (sequence, is_complete) = (snapshot.commit.sequence, snapshot.commit.complete);
             ids.push(snapshot.id);
             dated.push(Dated { sequence, at, is_complete, is_lacking: lacking.contains(&snapshot.id) });
         }
-        lineages.into_values().flat_map(|(ids, dated)| ids.into_iter().zip(self.keep.reasons(&dated))).collect()
+        let judged = lineages.into_values().flat_map(|(ids, dated)| ids.into_iter().zip(self.keep.reasons(&dated)));
+        judged.chain(unaccepted).collect()
     }
 }
 

@@ -70,6 +70,8 @@ pub enum Reason {
     Unreadable,
     /// Retention is paused for this client.
     Held,
+    /// It is imported, and no admin has accepted that retention applies to it.
+    Imported,
 }
 
 impl fmt::Display for Reason {
@@ -92,6 +94,7 @@ impl fmt::Display for Reason {
             Self::ClientClock => "kept by the client's clock",
             Self::Unreadable => "commit cannot be read",
             Self::Held => "retention is paused",
+            Self::Imported => "imported",
         })
     }
 }

@@ -460,6 +460,6 @@ fn work_of(task: Task) -> Option<Work> {
         Task::BackUp => Some(Work::Backup),
         Task::Verify(percent) => Some(Work::Check(Check::Verify(percent))),
         Task::TestRestore => Some(Work::Check(Check::Restore)),
-        Task::Pause(_) | Task::Resume | Task::Diagnose => None,
+        Task::Pause(_) | Task::Resume | Task::Diagnose | Task::Restore => None,
     }
 }

@@ -4,6 +4,7 @@
 //! signed, no older than any seen before, names its key. Calls are made so that
 //! repeating them at another orchestrator loses and repeats nothing.
 
+mod cluster_version;
 mod reachability;
 mod roster;
 mod trust;

@@ -193,6 +193,9 @@ impl Remains {
         if remains.items.iter().any(Item::is_about_retention) {
             remains.level = remains.level.max(cluster_version::RETENTION);
         }
+        if remains.items.iter().any(Item::is_imported_snapshot) {
+            remains.level = remains.level.max(cluster_version::HISTORY);
+        }
         remains.incarnation = remains
             .incarnation
             .checked_add(1)

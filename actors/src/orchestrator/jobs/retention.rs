@@ -3,9 +3,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use control::{Ledger, retention};
+use control::{Ledger, RecordSet, retention};
 use protocol::{
-    ids::{ClientId, Hash},
+    ids::{ClientId, Hash, LeaseId},
     record::Subject,
     replicated::cluster_version,
 };
@@ -25,6 +25,7 @@ const AT_ONCE: usize = 500;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Inputs {
     policies: Option<Hash>,
+    accepted_imports: Option<LeaseId>,
     visible: usize,
     expired: usize,
     statements: u64,
@@ -32,9 +33,10 @@ struct Inputs {
 }
 
 impl Inputs {
-    fn of(ledger: &Ledger, client: &ClientId, policies: Option<Hash>) -> Self {
+    fn of((records, ledger): (&RecordSet, &Ledger), client: &ClientId, policies: Option<Hash>) -> Self {
         Self {
             policies,
+            accepted_imports: records.accepted_imports(client),
             visible: ledger.snapshots_count(client),
             expired: ledger.forgotten(client).filter(|it| retention::is_expired(it)).count(),
             statements: ledger.statements(client),
@@ -83,10 +85,10 @@ async fn due(context: &Context, evaluated: &Evaluated) -> Vec<(ClientId, Inputs)
     loop {
         let before = after;
         {
-            let ledger = context.log.ledger().read();
+            let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
             for client in ledger.enrollments_after(before).take(AT_ONCE).map(|enrollment| enrollment.client) {
                 after = Some(client);
-                let inputs = Inputs::of(&ledger, &client, policies);
+                let inputs = Inputs::of((&records, &ledger), &client, policies);
                 let is_current = evaluated.get(&client).is_some_and(|(last, next)| *last == inputs && now < *next);
                 if !is_current && (has_rules && inputs.visible > 1 || inputs.expired > 0) {
                     due.push((client, inputs));

@@ -114,6 +114,7 @@ pub async fn list_clients(
         if let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) {
             status.more.set(wire::ClientStatus::HEALTH, &health);
         }
+        status.more.set(wire::ClientStatus::ACTIVITY, &ledger.activity(&enrollment.client, now));
         status
     };
     let is_shown = |enrollment: &&Enrollment| caller.owns().is_none_or(|own| own == enrollment.client);

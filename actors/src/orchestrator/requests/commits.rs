@@ -8,7 +8,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::{ClientId, SnapshotId},
     limits,
-    replicated::{Applied, Command},
+    replicated::{Applied, Command, cluster_version},
     wire,
 };
 use tokio::sync::Semaphore;
@@ -17,7 +17,7 @@ use crate::{
     consensus::unexpected,
     orchestrator::{
         context::Context,
-        requests::{Busy, Caller, checked, not_here_yet},
+        requests::{Busy, Caller, await_cluster_version, checked, not_here_yet},
     },
 };
 
@@ -78,7 +78,14 @@ pub async fn commit(
     };
     let expected = check::Expected { client: &client, repository: &call.repository, claimed: &call.commit };
     check::agree(expected, &read)?;
-    match caller.propose(context, Command::Commit { client, commit: call.commit }).await? {
+    let command = match read.imported {
+        None => Command::Commit { client, commit: call.commit },
+        Some(original) => {
+            await_cluster_version(context, cluster_version::HISTORY).await?;
+            Command::CommitImport { client, commit: call.commit, original }
+        }
+    };
+    match caller.propose(context, command).await? {
         Applied::Committed(snapshot) => Ok(snapshot),
         other => Err(unexpected(&other)),
     }

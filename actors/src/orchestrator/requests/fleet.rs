@@ -10,7 +10,7 @@ use control::{
 use env::notifier::Notice;
 use protocol::{
     failure::Failure,
-    record::{Channel, Selector, Subject},
+    record::{Channel, Order, Payload, Record, Selector, SignedRecord, Subject, Task},
     replicated::{Alert, Command, Condition, Enrollment, HealthIssue, Severity, cluster_version},
     wire,
 };
@@ -79,11 +79,30 @@ pub async fn put_order(context: &Context, caller: &Caller<'_>, call: wire::PutOr
     if call.order.head.author != caller.incoming.caller {
         return Err(Failure::denied("an order must be sent by the person who signed it"));
     }
+    check_restore_order(context, &call.order).await?;
     let person =
         context.records.set().read().winner(&Subject::Person(caller.incoming.caller)).map(|word| word.signed().clone());
     context.log.admit_newest(context.records.set()).await?;
     decide(context, Command::AddOrder { order: call.order, person }).await?;
     context.tell_fleet();
+    Ok(())
+}
+
+/// Refuses an order to restore that its client would never answer.
+async fn check_restore_order(context: &Context, signed: &SignedRecord) -> Result<(), Failure> {
+    let record = context.records.set().read().open(signed.clone());
+    let Ok(Payload::Order(Order { task: Task::Restore, to: Selector::Client(client), .. })) =
+        record.as_ref().map(Record::payload)
+    else {
+        return Ok(());
+    };
+    await_cluster_version(context, cluster_version::HISTORY).await?;
+    if orders::is_too_old_to_restore(&context.log.ledger().read(), client) {
+        return Err(Failure::invalid(
+            "this client's version of nuthatch does not support ordered restores: upgrade it on the machine, and \
+             restart its agent",
+        ));
+    }
     Ok(())
 }
 

@@ -129,3 +129,10 @@ pub async fn list_usage(context: &Context, call: &wire::ListUsage) -> Result<wir
     });
     Ok(wire::Page::of(rows))
 }
+
+/// The space that one repository has used on each day.
+pub async fn usage_history(context: &Context, call: &wire::GetUsageHistory) -> Result<Vec<wire::UsageSample>, Failure> {
+    context.log.sync().await?;
+    let now = context.now();
+    Ok(context.log.ledger().read().usage_history(&call.repository, now))
+}

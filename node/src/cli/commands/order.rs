@@ -276,6 +276,7 @@ fn task_name(task: Task) -> &'static str {
         Task::Verify(_) => "verify",
         Task::TestRestore => "test-restore",
         Task::Diagnose => "diagnose",
+        Task::Restore => "restore",
     }
 }
 

@@ -194,6 +194,7 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::ListAmendments(_)
         | Request::GetPruning(_)
         | Request::ListUsage(_)
+        | Request::GetUsageHistory(_)
         | Request::ListAlerts(_) => (may_look, "admins, operators and viewers"),
         Request::Submit(_)
         | Request::BeginRebuild(_)

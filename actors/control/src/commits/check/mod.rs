@@ -11,6 +11,7 @@ use protocol::{
     format::commit::{CommitFacts, CommitObject},
     ids::{ClientId, LeaseId, LineageId, PublicKey, RepositoryId, Sha256, SnapshotId},
     names::ObjectName,
+    time::UnixMillis,
 };
 
 /// What was read from a commit object, its form and signature already checked.
@@ -34,6 +35,8 @@ pub struct ReadCommit {
     pub complete: bool,
     /// The index segments it names; `None` if commits of its format name none.
     pub segments: Option<Vec<ObjectName>>,
+    /// Its original time, if it is an import.
+    pub imported: Option<UnixMillis>,
 }
 
 impl ReadCommit {
@@ -49,6 +52,7 @@ impl ReadCommit {
             previous: body.previous,
             lineage: body.lineage,
             complete: body.complete,
+            imported: body.imported(),
             segments: Some(body.segments),
         })
     }

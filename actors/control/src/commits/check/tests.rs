@@ -15,6 +15,7 @@ fn case() -> (CommitFacts, ReadCommit) {
         lineage: claimed.lineage,
         complete: claimed.complete,
         segments: Some(claimed.segments.clone()),
+        imported: None,
     };
     (claimed, read)
 }

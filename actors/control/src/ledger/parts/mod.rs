@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     Client, Ledger,
+    history::FailedDays,
     keysets::Admitted,
     lease::Chain,
     marks::Holds,
@@ -68,6 +69,8 @@ pub enum PartKey {
     Alert(Hash),
     /// The instructions about pruning a storage. Level 5.
     PruneOrders(RepositoryId),
+    /// The space that a domain has used in a repository over time. Level 6.
+    UsageDays(RepositoryId, DomainId),
 }
 
 /// What there is of a client.
@@ -97,6 +100,8 @@ pub enum OfClient {
     Holds,
     /// Its measured usage in a repository. Level 5.
     Usage(RepositoryId),
+    /// The recent days on which its backups failed. Level 6.
+    FailedDays,
 }
 
 /// What there is of what is shared. Objects are divided by the first byte of their SHA-256, lost leases by that of
@@ -163,7 +168,10 @@ impl Ledger {
             .chain(each(before.map(|before| &before.fleet.alerts), &self.fleet.alerts, PartKey::Alert));
         let first = changed(of_cluster, self.of_cluster()).into_iter().chain(tokens);
         let prune_orders = each(before.map(|before| &before.prune_orders), &self.prune_orders, PartKey::PruneOrders);
-        first.chain(clients).chain(reuse).chain(of_keys).chain(fleet).chain(prune_orders)
+        let usage_days = each(before.map(|before| &before.usage_days), &self.usage_days, |(repository, domain)| {
+            PartKey::UsageDays(repository, domain)
+        });
+        first.chain(clients).chain(reuse).chain(of_keys).chain(fleet).chain(prune_orders).chain(usage_days)
     }
 
     /// Takes a part of another ledger. All of them make an empty one equal to that, if those of a client come in order.
@@ -219,6 +227,8 @@ impl Ledger {
             PartKey::Client(id, OfClient::Usage(repository)) => {
                 self.chain_mut(&id, &repository)?.usage = Some(read(bytes)?)
             }
+            PartKey::Client(id, OfClient::FailedDays) => self.client_mut(&id)?.failed_days = read(bytes)?,
+            PartKey::UsageDays(repository, domain) => _ = self.usage_days.insert((repository, domain), read(bytes)?),
             PartKey::PruneOrders(repository) => _ = self.prune_orders.insert(repository, read(bytes)?),
             PartKey::Amendment(entry) => _ = self.fleet.amendments.insert(entry, read(bytes)?),
             PartKey::Order(id) => _ = self.fleet.orders.insert(id, read(bytes)?),
@@ -277,6 +287,7 @@ impl Client {
             reported,
             statements,
             holds,
+            failed_days,
         } = self;
         let enrollment = codec::encode(&(enrollment, welcomed, machines));
         let mut parts = Parts::from([(PartKey::Client(id, OfClient::Enrollment), enrollment)]);
@@ -290,6 +301,8 @@ impl Client {
         parts.extend(reported.iter().map(|reported| part(OfClient::Reported, codec::encode(reported))));
         parts.extend(statements.iter().map(|(number, it)| part(OfClient::Statement(*number), codec::encode(it))));
         parts.extend((*holds != Holds::default()).then(|| part(OfClient::Holds, codec::encode(holds))));
+        let has_failed = *failed_days != FailedDays::default();
+        parts.extend(has_failed.then(|| part(OfClient::FailedDays, codec::encode(failed_days))));
         for (repository, Chain { lease, snapshots, left, attempts, marks, usage }) in chains {
             let marks = marks.iter().map(|mark| (mark.0 / MARKS_PER_PART, mark));
             parts.extend(encoded(gathered(marks), |number| PartKey::Client(id, OfClient::Marks(*repository, number))));

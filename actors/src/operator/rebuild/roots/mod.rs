@@ -101,6 +101,7 @@ pub async fn find(
     let mut roots = Roots::default();
     let mut candidates: BTreeMap<ClientId, Vec<CommitFacts>> = BTreeMap::new();
     let mut made: BTreeMap<ObjectName, UnixMillis> = BTreeMap::new();
+    let mut imported: BTreeMap<ObjectName, UnixMillis> = BTreeMap::new();
     let mut later: Vec<(String, ObjectName, &Enrollment)> = Vec::new();
     for (path, _) in store.list("client").await.map_err(unusable)? {
         let Some(key) = path.parse::<ObjectKey>().ok().filter(|key| key.name.lease.incarnation <= last) else {
@@ -152,6 +153,7 @@ pub async fn find(
                 let is_own = body.segments.iter().all(|segment| segment.lease == name.lease);
                 if (body.client, body.repository, body.domain, body.lease) == its && is_own {
                     made.insert(*name, body.at);
+                    imported.extend(body.imported().map(|original| (*name, original)));
                     candidates.entry(enrollment.client).or_default().push(body.facts(*name));
                 }
             }
@@ -180,9 +182,10 @@ pub async fn find(
             // The client's clock may have been wrong.
             let at = made.get(&commit.object).map_or(latest, |made| latest.max(*made)).min(clock.now());
             latest = at;
+            let original = imported.get(&commit.object).copied();
             let found =
                 SnapshotRecord { id, client, repository, at, epoch: 0, commit, adopted, more: Default::default() };
-            roots.items.push(Item::Snapshot(found));
+            roots.items.push(Item::Snapshot(found.with_imported(original)));
             roots.items.extend(own);
             roots.snapshots += 1;
             roots.gained.insert((client, repository));

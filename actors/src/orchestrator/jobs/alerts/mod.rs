@@ -303,9 +303,12 @@ impl Watch {
     }
 
     async fn tell(&self, target: &Target, channel: &Channel) -> Result<(), String> {
-        let owed = |(_, alert): (&Hash, &Alert)| alerts::is_owed(target, alert).then(|| alert.clone());
-        let mut owed: Vec<Alert> =
-            self.context.log.ledger().read().alerts(None).filter_map(owed).take(NOTICE_MAX).collect();
+        let mut owed: Vec<Alert> = {
+            let now = self.context.now();
+            let (records, ledger) = (self.context.records.set().read(), self.context.log.ledger().read());
+            let owed = ledger.alerts(None).map(|(_, alert)| alert).filter(|alert| alerts::is_owed(target, alert));
+            owed.filter(|alert| !records.holds_back(alert, now)).take(NOTICE_MAX).cloned().collect()
+        };
         if owed.is_empty() && !matches!(channel, Channel::Heartbeat { .. }) {
             return Ok(());
         }

@@ -64,7 +64,7 @@ impl Watch {
             let (holding, took) = self.critical(&mut state.sightings, time).await;
             state.of_clients.note(holding, rank, (began, time));
             state.of_clients.name_as(&context.log.ledger().read());
-            self.send_reminders(&mut state.of_clients, |_| true).await;
+            self.send_reminders(&mut state.of_clients, |it| !context.records.set().read().holds_back(it, time)).await;
             rest = rest.max(took * REST_FACTOR);
         }
         state.next_look = context.env.clock.monotonic() + rest;
@@ -146,7 +146,7 @@ impl Watch {
         Some(unowned(me.name, concern))
     }
 
-    async fn send_reminders(&self, reminders: &mut Reminders, which: fn(&Alert) -> bool) {
+    async fn send_reminders(&self, reminders: &mut Reminders, which: impl Fn(&Alert) -> bool + Sync) {
         let now = self.context.env.clock.monotonic();
         for (target, channel) in self.targets() {
             let owed: Vec<Alert> =
@@ -180,7 +180,11 @@ impl Watch {
             bytes => bytes.ok()?,
         };
         let expected = check::Expected { client, repository: &snapshot.repository, claimed: &snapshot.commit };
-        let agrees = ReadCommit::of(&bytes, &keys).and_then(|read| check::agree(expected, &read));
+        // The ledger has this snapshot as an ordinary one, so a commit that is marked as an import contradicts it.
+        let Some(read) = ReadCommit::of(&bytes, &keys).ok().filter(|read| read.imported.is_none()) else {
+            return Some(unfounded);
+        };
+        let agrees = check::agree(expected, &read);
         Some(if agrees.is_ok() { genuine } else { unfounded })
     }
 }

@@ -1,0 +1,89 @@
+//! Daily history for the fleet overview: the days with good and failed backups, and the space used. Level 6.
+//!
+//! Good days follow from the snapshots. Failed days and used space are kept here, and are in no backup of the ledger.
+//! Days are UTC days.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use protocol::{
+    ids::{ClientId, DomainId, RepositoryId},
+    replicated::cluster_version,
+    time::UnixMillis,
+    wire::{Activity, UsageSample},
+};
+use serde::{Deserialize, Serialize};
+
+use super::Ledger;
+
+/// Days of used space that are kept: a year can be compared with the month before it, in about 3 kB per domain.
+const USAGE_DAYS_MAX: u32 = 400;
+
+/// The stored bytes of one domain in one repository, for each day on which they changed.
+pub(super) type UsageDays = BTreeMap<u32, u64>;
+
+/// The recent days on which a client's backups failed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FailedDays {
+    /// The day of the last failure.
+    last: u32,
+    /// Bit `n` stands for the day `n` days before `last`.
+    bits: u32,
+}
+
+impl FailedDays {
+    /// The bits, counted back from `today`. That is before `last` only if the clocks were set back.
+    fn as_of(self, today: u32) -> u32 {
+        let shifted = match today.checked_sub(self.last) {
+            Some(age) => self.bits.checked_shl(age),
+            None => self.bits.checked_shr(self.last - today),
+        };
+        shifted.unwrap_or(0) & ((1 << Activity::DAYS) - 1)
+    }
+
+    pub fn add(&mut self, today: u32) {
+        *self = Self { last: today, bits: self.as_of(today) | 1 };
+    }
+}
+
+impl Ledger {
+    /// A client's size, and the days up to `now` on which its backups succeeded or failed. Forgotten snapshots count,
+    /// so that retention does not make gaps.
+    pub fn activity(&self, client: &ClientId, now: UnixMillis) -> Activity {
+        let today = now.day();
+        let age = |at: UnixMillis| today.saturating_sub(self.corrected(at).day());
+        let recent = self
+            .chains(client)
+            .flat_map(|chain| chain.snapshots.values().rev().take_while(|it| age(it.at) < Activity::DAYS));
+        let ages = recent.filter(|it| it.commit.complete).map(|it| age(it.taken_at()));
+        let good = ages.filter(|age| *age < Activity::DAYS).fold(0, |bits, age| bits | (1 << age));
+        let failed = self.clients.get(client).map_or(0, |holder| holder.failed_days.as_of(today));
+        Activity { today, good, failed, bytes: self.bytes_of_client(client) }
+    }
+
+    /// Records the space that a domain uses now as today's figure.
+    pub(super) fn sample_usage(&mut self, repository: RepositoryId, domain: DomainId) {
+        let is_kept = self.level() >= cluster_version::HISTORY;
+        let Some(reuse) = self.reuse.get(&(repository, domain)).filter(|_| is_kept) else { return };
+        let (stored, then) = reuse.usage().map_or((0, 0), |usage| (usage.stored, usage.committed));
+        let stored = stored.saturating_add(reuse.measured.committed.saturating_sub(then));
+        let today = self.time.clock().day();
+        let days = Arc::make_mut(self.usage_days.entry((repository, domain)).or_default());
+        // Later days come from clocks that were wrong.
+        days.retain(|day, _| *day < today);
+        days.insert(today, stored);
+        if days.len() > USAGE_DAYS_MAX as usize {
+            days.pop_first();
+        }
+    }
+
+    /// The space that all domains used in a repository on each day up to `now`, oldest first.
+    pub fn usage_history(&self, repository: &RepositoryId, now: UnixMillis) -> Vec<UsageSample> {
+        let domains = || self.usage_days.iter().filter(|((it, _), _)| it == repository).map(|(_, days)| days);
+        let Some(first) = domains().filter_map(|days| days.keys().next().copied()).min() else { return Vec::new() };
+        let sample = |day: u32| {
+            let stored = domains().filter_map(|days| days.range(..=day).next_back()).map(|(_, stored)| *stored);
+            UsageSample { day: UnixMillis::of_day(day), stored: stored.fold(0, u64::saturating_add) }
+        };
+        (first.max(now.day().saturating_sub(USAGE_DAYS_MAX - 1))..=now.day()).map(sample).collect()
+    }
+}
