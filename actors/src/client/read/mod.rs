@@ -360,6 +360,7 @@ pub(super) fn record(snapshot: Snapshot) -> SnapshotRecord {
         adopted: Vec::new(),
         more: Default::default(),
     }
+    .with_imported(snapshot.commit.imported())
 }
 
 /// What orchestrators found of the snapshots of whoever asks, or of everybody's if that is an admin.

@@ -232,6 +232,11 @@ fn described(record: &Record, first: bool) -> (&'static str, String) {
         }
         Payload::TokenRevocation(ended) => ("token revoked", format!("{}{}", ended.id.short(), because(&ended.reason))),
         Payload::ClientName(named) => ("client renamed", format!("{} to {}", named.client.short(), named.name)),
+        Payload::Silence(it) if it.until.0 == 0 => ("silence ended", it.client.short()),
+        Payload::Silence(it) => {
+            ("alerts silenced", format!("{} until {}{}", it.client.short(), it.until.utc(), because(&it.reason)))
+        }
+        Payload::AcceptedImports(it) => ("imports accepted", it.client.short()),
         Payload::ClientRevocation(ended) => {
             ("client revoked", format!("{}{}", ended.id.short(), because(&ended.reason)))
         }
@@ -239,9 +244,14 @@ fn described(record: &Record, first: bool) -> (&'static str, String) {
         Payload::Target(target) if target.channel.is_none() => ("target removed", target.name.clone()),
         Payload::Target(target) => ("target set", target.name.clone()),
         Payload::Person(it) => ("role given", format!("{}: {}", it.name, person::role(it))),
-        Payload::Address(_) | Payload::Policy(_) | Payload::Order(_) | Payload::Unknown(..) => {
-            subject_only(&record.subject())
-        }
+        Payload::Order(order) => match (&order.to, order.restore_source()) {
+            (protocol::record::Selector::Client(client), Some(source)) => {
+                let path = String::from_utf8_lossy(&source.path.0);
+                ("restore ordered", format!("{}:{path} on {}", source.snapshot, client.short()))
+            }
+            _ => subject_only(&record.subject()),
+        },
+        Payload::Address(_) | Payload::Policy(_) | Payload::Unknown(..) => subject_only(&record.subject()),
     }
 }
 
@@ -258,6 +268,8 @@ fn subject_only(subject: &Subject) -> (&'static str, String) {
         Subject::Token(id) => ("token signed", id.short()),
         Subject::TokenRevocation(id) => ("token revoked", id.short()),
         Subject::ClientName(id) => ("client renamed", id.short()),
+        Subject::Silence(id) => ("alerts silenced", id.short()),
+        Subject::AcceptedImports(id) => ("imports accepted", id.short()),
         Subject::ClientRevocation(id) => ("client revoked", id.short()),
         Subject::Address(node) => ("orchestrator moved", node.short()),
         Subject::Policies => ("policies changed", String::new()),
