@@ -1,13 +1,13 @@
 //! The list of a client's snapshots, each with its manifest and state.
 
-use control::snapshots::DataState;
+use control::snapshots::{DataState, SnapshotFilter, in_time_order};
 use protocol::replicated::SnapshotRecord;
 use repo::{RepoError, Snapshot};
 
 use crate::client::Reader;
 
 /// One snapshot of a listing.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ListedSnapshot {
     /// The ledger's record.
     pub record: SnapshotRecord,
@@ -21,15 +21,25 @@ pub struct ListedSnapshot {
     pub data: DataState,
 }
 
-/// Describes `snapshots`, the result of [`Reader::snapshots`], followed by the `uncommitted` ones that a storage shows.
+impl ListedSnapshot {
+    /// Whether `latest` can mean this snapshot: it is complete, committed, and not a clone's.
+    pub fn can_be_latest(&self) -> bool {
+        self.record.commit.complete && self.is_committed && self.is_own
+    }
+}
+
+/// Describes `snapshots`, the result of [`Reader::snapshots`], in the order in which they were taken, followed by the
+/// `uncommitted` ones that a storage shows. Snapshots that do not match `filter` are left out.
 ///
-/// A snapshot whose manifest cannot be read is listed with its error.
+/// A snapshot whose manifest cannot be read is listed with its error, because its tags and sources are unknown.
 pub async fn list(
     reader: &mut dyn Reader,
     snapshots: &[SnapshotRecord],
     uncommitted: &[SnapshotRecord],
+    filter: &SnapshotFilter,
 ) -> Result<Vec<ListedSnapshot>, RepoError> {
-    let records = [snapshots, uncommitted].concat();
+    let records = in_time_order(snapshots).into_iter().chain(uncommitted);
+    let records: Vec<_> = records.filter(|record| filter.accepts_time(record)).cloned().collect();
     let contents = reader.show_all(&records).await?;
     let (attests, is_shared) = (reader.attests().await, reader.is_shared());
     let listed = records.into_iter().zip(contents).map(|(record, contents)| ListedSnapshot {
@@ -39,5 +49,5 @@ pub async fn list(
         record,
         contents,
     });
-    Ok(listed.collect())
+    Ok(listed.filter(|it| it.contents.as_ref().ok().is_none_or(|it| filter.accepts_manifest(&it.manifest))).collect())
 }

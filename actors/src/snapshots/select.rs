@@ -1,24 +1,28 @@
 //! Resolution of a snapshot address to one snapshot.
 //!
-//! An id prefix is looked up directly. `latest` is resolved in `select_latest`, in three steps: list the candidates,
-//! newest first; narrow them by criteria that need the storage; take the first. A new criterion is a field of
-//! `SnapshotAddress` and a filter in that function.
+//! An id prefix is looked up directly. `latest~N` is resolved in three steps: list the complete snapshots, newest
+//! first; narrow them by the filter and the path; skip N of them.
 
 use std::path::{Path, PathBuf};
 
-use control::snapshots::{NoMatch, SnapshotAddress, SnapshotRef, find_by_prefix, find_forgotten, latest_candidates};
+use control::snapshots::{
+    NoMatch, SnapshotAddress, SnapshotFilter, SnapshotRef, find_by_prefix, find_forgotten, in_time_order,
+    latest_candidates,
+};
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord, time::UnixMillis};
 use repo::{PathSearch, RepoError};
 
 use crate::client::Reader;
 
-/// A fact that the user should know about the resolution of `latest`.
+/// A fact that the user should know about the selection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Notice {
     /// The newest complete snapshot was skipped, because a clone of this machine created it.
     SkippedClone(SnapshotId),
     /// This machine has no record of creating the newest complete snapshot, although no clone is known.
     UnknownOrigin(SnapshotId),
+    /// The filter had no effect, because the snapshot was named by its id.
+    FilterIgnored(SnapshotId),
     /// An older snapshot was selected, because the newest does not contain the path.
     PathOnlyInOlder {
         /// The path of the address.
@@ -65,49 +69,102 @@ impl From<NoMatch> for SelectError {
 /// `snapshots` is the result of [`Reader::snapshots`], so that a caller can resolve many addresses against one listing.
 /// The `uncommitted` ones that a storage shows can be selected only by id. `notify` may be called even if the selection
 /// then fails. A reader learns of new clones through [`Reader::company`], so call that before resolving `latest`.
+///
+/// `filter` narrows the meaning of `latest`. An id is selected whether it matches or not.
 pub async fn select(
     reader: &mut dyn Reader,
     snapshots: &[SnapshotRecord],
     uncommitted: &[SnapshotRecord],
     address: &SnapshotAddress,
+    filter: &SnapshotFilter,
     notify: &mut (dyn FnMut(Notice) + Send),
 ) -> Result<SnapshotRecord, SelectError> {
-    match &address.snapshot {
-        SnapshotRef::Latest => select_latest(reader, snapshots, address, notify).await,
-        SnapshotRef::IdPrefix(prefix) => match find_by_prefix(snapshots.iter().chain(uncommitted), prefix) {
-            Err(NoMatch::UnknownId(_)) => {
-                let forgotten = reader.forgotten().await.unwrap_or_default();
-                Ok(find_forgotten(&forgotten, prefix)?.clone())
+    let steps = match &address.snapshot {
+        SnapshotRef::Latest => 0,
+        SnapshotRef::BeforeLatest(steps) => *steps,
+        SnapshotRef::IdPrefix(prefix) => {
+            let selected = match find_by_prefix(snapshots.iter().chain(uncommitted), prefix) {
+                Err(NoMatch::UnknownId(_)) => {
+                    let forgotten = reader.forgotten().await.unwrap_or_default();
+                    find_forgotten(&forgotten, prefix)?.clone()
+                }
+                found => found?.clone(),
+            };
+            if !filter.is_empty() {
+                notify(Notice::FilterIgnored(selected.id));
             }
-            found => Ok(found?.clone()),
-        },
+            return Ok(selected);
+        }
+    };
+    let (candidates, unreadable) = candidates(reader, snapshots, filter, notify).await?;
+    match (count_back(reader, &candidates, address.path.as_deref(), steps, notify).await, unreadable) {
+        (Err(SelectError::NoMatch(_)), Some(error)) => Err(SelectError::Search(error)),
+        (selected, _) => Ok(selected?.clone()),
     }
 }
 
-async fn select_latest(
+/// The snapshots that `latest` can mean, newest first.
+///
+/// If the filter needs a manifest that cannot be read, the list ends there and the error is returned with it. Skipping
+/// that snapshot could silently select older data.
+async fn candidates<'a>(
     reader: &mut dyn Reader,
-    snapshots: &[SnapshotRecord],
-    address: &SnapshotAddress,
+    snapshots: &'a [SnapshotRecord],
+    filter: &SnapshotFilter,
     notify: &mut (dyn FnMut(Notice) + Send),
-) -> Result<SnapshotRecord, SelectError> {
+) -> Result<(Vec<&'a SnapshotRecord>, Option<RepoError>), SelectError> {
     let is_shared = reader.is_shared();
-    if let Some(newest) = snapshots.iter().rfind(|snapshot| snapshot.commit.complete)
+    if let Some(newest) = in_time_order(snapshots).into_iter().rfind(|it| it.commit.complete && filter.accepts_time(it))
         && !reader.made(newest)
     {
         notify(if is_shared { Notice::SkippedClone(newest.id) } else { Notice::UnknownOrigin(newest.id) });
     }
     // A cloned machine must not get the files of its clone.
-    let candidates = latest_candidates(snapshots, |snapshot| !is_shared || reader.made(snapshot))?;
-    let newest = *candidates.first().ok_or(NoMatch::NoSnapshots)?;
-    let Some(path) = &address.path else { return Ok(newest.clone()) };
-    let (first, selected) = search(reader, &candidates, path).await?;
-    let path = path.clone();
-    if selected.id != first.id {
-        notify(Notice::PathPartlyInNewer { path, newer: first.id, selected: selected.id, at: selected.at });
-    } else if selected.id != newest.id {
-        notify(Notice::PathOnlyInOlder { path, newest: newest.id, selected: selected.id, at: selected.at });
+    let mut candidates = latest_candidates(snapshots, |snapshot| !is_shared || reader.made(snapshot))?;
+    candidates.retain(|snapshot| filter.accepts_time(snapshot));
+    if !filter.needs_manifest() {
+        return Ok((candidates, None));
     }
-    Ok(selected.clone())
+    let records: Vec<SnapshotRecord> = candidates.iter().copied().cloned().collect();
+    let contents = reader.show_all(&records).await.map_err(SelectError::Access)?;
+    let mut matching = Vec::new();
+    for (candidate, contents) in candidates.into_iter().zip(contents) {
+        match contents {
+            Ok(snapshot) if filter.accepts_manifest(&snapshot.manifest) => matching.push(candidate),
+            Ok(_) => {}
+            Err(error) => return Ok((matching, Some(error))),
+        }
+    }
+    Ok((matching, None))
+}
+
+/// Goes back `steps` from the newest candidate. With a path, only the candidates that contain it count.
+async fn count_back<'a>(
+    reader: &mut dyn Reader,
+    candidates: &[&'a SnapshotRecord],
+    path: Option<&Path>,
+    steps: usize,
+    notify: &mut (dyn FnMut(Notice) + Send),
+) -> Result<&'a SnapshotRecord, SelectError> {
+    let newest = *candidates.first().ok_or(NoMatch::FilteredOut)?;
+    let Some(path) = path else {
+        return Ok(candidates.get(steps).copied().ok_or(NoMatch::TooFewSnapshots { available: candidates.len() })?);
+    };
+    let (first, mut selected) = search(reader, candidates, path).await?;
+    for available in 1..=steps {
+        let older = candidates.iter().position(|it| it.id == selected.id).map_or(candidates.len(), |at| at + 1);
+        selected = match search(reader, &candidates[older..], path).await {
+            Err(SelectError::NoMatch(_)) => return Err(NoMatch::TooFewSnapshots { available }.into()),
+            found => found?.1,
+        };
+    }
+    let (path, at) = (path.to_owned(), selected.taken_at());
+    if steps == 0 && selected.id != first.id {
+        notify(Notice::PathPartlyInNewer { path, newer: first.id, selected: selected.id, at });
+    } else if steps == 0 && selected.id != newest.id {
+        notify(Notice::PathOnlyInOlder { path, newest: newest.id, selected: selected.id, at });
+    }
+    Ok(selected)
 }
 
 /// Returns the first candidate that contains `path`, and the first that backed up all of it, or else the former again.

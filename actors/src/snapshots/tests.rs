@@ -1,7 +1,7 @@
 //! Tests of selection and listing, with a reader that has records and no storage.
 
 use async_trait::async_trait;
-use control::snapshots::{DataState, NoMatch, SnapshotAddress};
+use control::snapshots::{DataState, NoMatch, SnapshotAddress, SnapshotFilter};
 use protocol::{
     failure::Failure,
     format::commit::CommitFacts,
@@ -93,10 +93,19 @@ impl Reader for FakeReader {
     }
 }
 
-async fn resolve(mut reader: FakeReader, text: &str) -> (Result<SnapshotId, SelectError>, Vec<Notice>) {
+async fn resolve(reader: FakeReader, text: &str) -> (Result<SnapshotId, SelectError>, Vec<Notice>) {
+    resolve_with(reader, text, SnapshotFilter::default()).await
+}
+
+async fn resolve_with(
+    mut reader: FakeReader,
+    text: &str,
+    filter: SnapshotFilter,
+) -> (Result<SnapshotId, SelectError>, Vec<Notice>) {
     let (snapshots, address) = (reader.snapshots().await.unwrap(), SnapshotAddress::parse(text));
     let mut notices = Vec::new();
-    let selected = select(&mut reader, &snapshots, &[snapshot(3)], &address, &mut |notice| notices.push(notice)).await;
+    let selected =
+        select(&mut reader, &snapshots, &[snapshot(3)], &address, &filter, &mut |notice| notices.push(notice)).await;
     (selected.map(|snapshot| snapshot.id), notices)
 }
 
@@ -143,7 +152,8 @@ async fn only_latest_with_a_path_reads_the_storage() {
 #[tokio::test]
 async fn listing_reports_the_state_of_each_snapshot_even_if_it_is_unreadable() {
     let mut reader = FakeReader { is_shared: true, foreign: vec![id(2)] };
-    let listed = list(&mut reader, &[snapshot(1), snapshot(2)], &[snapshot(3)]).await.unwrap();
+    let listed =
+        list(&mut reader, &[snapshot(1), snapshot(2)], &[snapshot(3)], &SnapshotFilter::default()).await.unwrap();
     assert!(listed.iter().all(|it| it.contents.is_err()));
     let states: Vec<_> = listed.iter().map(|it| (it.record.id, it.is_committed, it.is_own, it.data)).collect();
     assert_eq!(
@@ -154,4 +164,36 @@ async fn listing_reports_the_state_of_each_snapshot_even_if_it_is_unreadable() {
             (id(3), false, true, DataState::Unchecked),
         ]
     );
+}
+
+#[tokio::test]
+async fn latest_counts_back_among_the_snapshots_that_match() {
+    assert_eq!(resolve(FakeReader::default(), "latest~1").await.0.unwrap(), id(1));
+    let (found, _) = resolve(FakeReader::default(), "latest~2").await;
+    assert!(matches!(found, Err(SelectError::NoMatch(NoMatch::TooFewSnapshots { available: 2 }))), "{found:?}");
+
+    let until = |time| SnapshotFilter { until: Some(UnixMillis(time)), ..SnapshotFilter::default() };
+    assert_eq!(resolve_with(FakeReader::default(), "latest", until(1)).await.0.unwrap(), id(1));
+    let (found, _) = resolve_with(FakeReader::default(), "latest", until(0)).await;
+    assert!(matches!(found, Err(SelectError::NoMatch(NoMatch::FilteredOut))), "{found:?}");
+    let (found, notices) = resolve_with(FakeReader::default(), "02", until(0)).await;
+    assert_eq!((found.unwrap(), notices), (id(2), vec![Notice::FilterIgnored(id(2))]));
+}
+
+#[tokio::test]
+async fn tag_filter_does_not_skip_a_snapshot_whose_manifest_is_unreadable() {
+    let tagged = SnapshotFilter { tags: vec!["daily".into()], ..SnapshotFilter::default() };
+    let (found, _) = resolve_with(FakeReader::default(), "latest", tagged).await;
+    assert!(matches!(found, Err(SelectError::Search(_))), "{found:?}");
+}
+
+#[tokio::test]
+async fn imports_are_ordered_by_their_original_time_and_others_by_their_commits() {
+    let clock_set_back = SnapshotRecord { at: UnixMillis(4), ..snapshot(6) };
+    let all = [snapshot(1), snapshot(5), clock_set_back, snapshot(7).with_imported(Some(UnixMillis(2)))];
+    let (mut reader, filter) = (FakeReader::default(), SnapshotFilter::default());
+    let listed = list(&mut reader, &all, &[], &filter).await.unwrap();
+    assert_eq!(listed.iter().map(|it| it.record.id).collect::<Vec<_>>(), [id(1), id(7), id(5), id(6)]);
+    let latest = select(&mut reader, &all, &[], &SnapshotAddress::parse("latest"), &filter, &mut drop::<Notice>).await;
+    assert_eq!(latest.unwrap().id, id(6));
 }

@@ -6,8 +6,11 @@ use std::{
     sync::Arc,
 };
 
-use actors::client::{Guest, Reader, RingOpener, StorageReader};
-use control::snapshots::SnapshotAddress;
+use actors::{
+    client::{Guest, Reader, RingOpener, StorageReader},
+    snapshots::Catalog,
+};
+use control::snapshots::{SnapshotAddress, SnapshotFilter};
 use env::Env;
 use protocol::{
     record::{Storage, StorageCredential},
@@ -20,7 +23,8 @@ use tempfile::TempDir;
 use crate::{
     cli::{
         args::DataArgs,
-        kit, selection,
+        clones, kit,
+        selection::{self, FilterArgs},
         session::{ClientSession, reader_env},
         storage::args::{BucketArgs, CredentialArgs},
         storage::location::read_source,
@@ -44,6 +48,8 @@ pub struct ReadArgs {
     /// Read a shared snapshot. FILE holds the output of `nuthatch share create`; `-` reads it from standard input.
     #[arg(long, value_name = "FILE", conflicts_with = "endpoint", help_heading = "Location")]
     share_file: Option<PathBuf>,
+    #[command(flatten)]
+    filter: FilterArgs,
     #[command(flatten)]
     storage: FromStorageArgs,
 }
@@ -90,8 +96,17 @@ pub struct ReaderSession {
     real: RealEnv,
     /// The reader.
     pub reader: Box<dyn Reader>,
+    filter: SnapshotFilter,
     gaps: ChainGaps,
     /// An empty stand-in for the data directory, when reading with a kit or a share.
+    _scratch: Option<TempDir>,
+}
+
+/// An open catalog of a client's snapshots.
+pub struct CatalogSession {
+    real: RealEnv,
+    /// The snapshots that match the options.
+    pub catalog: Arc<Catalog>,
     _scratch: Option<TempDir>,
 }
 
@@ -109,12 +124,24 @@ impl ReadArgs {
         self.storage.endpoint.is_some()
     }
 
+    /// Opens the reader that the options select, and lists the snapshots that match them.
+    pub async fn open_catalog(&self, output: Output) -> Result<CatalogSession, CliError> {
+        Box::pin(self.open(output)).await?.into_catalog().await
+    }
+
     /// Opens the reader that the options select.
     pub async fn open(&self, output: Output) -> Result<ReaderSession, CliError> {
+        let filter = self.filter.resolve()?;
         let (location, share) = (self.storage.location()?, self.share_file.as_deref().map(read_share).transpose()?);
         if location.is_none() && share.is_none() {
             let (real, client) = ClientSession::open(&self.data.path()?).await?.into_parts();
-            return Ok(ReaderSession { real, reader: Box::new(client), gaps: ChainGaps::default(), _scratch: None });
+            return Ok(ReaderSession {
+                real,
+                reader: Box::new(client),
+                filter,
+                gaps: ChainGaps::default(),
+                _scratch: None,
+            });
         }
         let source = match location {
             Some((address, options)) => Some(read_source(address, &options).await?),
@@ -144,7 +171,7 @@ impl ReadArgs {
         match opened {
             Ok((gaps, reader)) => {
                 gaps.report(output);
-                Ok(ReaderSession { real, reader, gaps, _scratch: scratch })
+                Ok(ReaderSession { real, reader, filter, gaps, _scratch: scratch })
             }
             Err(error) => {
                 real.close().await;
@@ -224,7 +251,25 @@ impl ReaderSession {
         address: impl Into<SnapshotAddress>,
         output: Output,
     ) -> Result<SnapshotRecord, CliError> {
-        selection::resolve(&mut *self.reader, &self.gaps.uncommitted, &address.into(), output).await
+        selection::resolve(&mut *self.reader, &self.gaps.uncommitted, &address.into(), &self.filter, output).await
+    }
+
+    /// The conditions that the options put on snapshots.
+    pub fn filter(&self) -> &SnapshotFilter {
+        &self.filter
+    }
+
+    /// Hands the reader to a catalog, and lists the snapshots. On an error, the session is closed.
+    pub async fn into_catalog(self) -> Result<CatalogSession, CliError> {
+        let Self { real, reader, filter, gaps, _scratch } = self;
+        clones::warn(&*reader).await;
+        let catalog = Arc::new(Catalog::new(reader, gaps.uncommitted, filter, real.env().clock.clone()));
+        let session = CatalogSession { real, catalog, _scratch };
+        let listed = session.catalog.refresh().await;
+        match listed {
+            Ok(_) => Ok(session),
+            Err(error) => session.close(Err(error.into())).await,
+        }
     }
 
     /// Commits that reached the storage and that the orchestrators never accepted.
@@ -255,6 +300,22 @@ impl ReaderSession {
     /// Closes the session and returns `done`. An error in `done` takes precedence over an error in closing.
     pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
         let closed = self.reader.close().await;
+        self.real.close().await;
+        let done = done?;
+        closed?;
+        Ok(done)
+    }
+}
+
+impl CatalogSession {
+    /// The environment.
+    pub fn env(&self) -> &Env {
+        self.real.env()
+    }
+
+    /// Closes the session and returns `done`. An error in `done` takes precedence over an error in closing.
+    pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
+        let closed = self.catalog.close().await;
         self.real.close().await;
         let done = done?;
         closed?;

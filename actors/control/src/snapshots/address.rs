@@ -7,15 +7,24 @@ use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, path::PathBuf};
 pub enum SnapshotRef {
     /// `latest`: the newest complete snapshot.
     Latest,
+    /// `latest~N`: the Nth complete snapshot before `latest`. N is at least 1.
+    BeforeLatest(usize),
     /// The first digits of an id, in lower case. Text that is not hexadecimal matches no snapshot.
     IdPrefix(String),
 }
 
 impl From<&str> for SnapshotRef {
     fn from(text: &str) -> Self {
-        match text.to_ascii_lowercase() {
-            text if text == "latest" => Self::Latest,
-            text => Self::IdPrefix(text),
+        let text = text.to_ascii_lowercase();
+        let steps = match text.strip_prefix("latest") {
+            Some("") => Some(0),
+            Some("~") => Some(1),
+            suffix => suffix.and_then(|suffix| suffix.strip_prefix('~')?.parse().ok()),
+        };
+        match steps {
+            Some(0) => Self::Latest,
+            Some(steps) => Self::BeforeLatest(steps),
+            None => Self::IdPrefix(text),
         }
     }
 }

@@ -4,6 +4,7 @@
 //! adds the steps that read from the storage.
 
 mod address;
+mod filter;
 mod forget;
 mod select;
 mod state;
@@ -12,6 +13,7 @@ mod tests;
 
 pub use self::{
     address::{SnapshotAddress, SnapshotRef},
+    filter::{SnapshotFilter, in_time_order},
     forget::{ForgetSelection, leaves_no_complete_snapshot},
     select::{
         NoMatch, STRICT_PREFIX_DIGITS_MIN, find_by_prefix, find_forgotten, find_reviewed, latest_candidates,

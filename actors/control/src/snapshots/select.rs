@@ -9,6 +9,8 @@ use protocol::{
     wire::ReviewedSnapshot,
 };
 
+use super::filter::in_time_order;
+
 /// The digits of an id that are needed to forget, undelete or pin a snapshot. A shorter prefix could be a typing error.
 pub const STRICT_PREFIX_DIGITS_MIN: usize = 4;
 
@@ -21,6 +23,13 @@ pub enum NoMatch {
     OnlyPartial {
         /// The newest partial snapshot.
         newest: SnapshotId,
+    },
+    /// There are snapshots, but no complete one matches the filter.
+    FilteredOut,
+    /// `latest~N` goes back further than the oldest snapshot that it can mean.
+    TooFewSnapshots {
+        /// The number of snapshots that it can mean, which is at least 1.
+        available: usize,
     },
     /// No complete snapshot contains this path.
     PathNotFound(PathBuf),
@@ -53,7 +62,7 @@ pub fn latest_candidates(
     snapshots: &[SnapshotRecord],
     is_eligible: impl Fn(&SnapshotRecord) -> bool,
 ) -> Result<Vec<&SnapshotRecord>, NoMatch> {
-    let eligible = snapshots.iter().rev().filter(|snapshot| is_eligible(snapshot));
+    let eligible = in_time_order(snapshots).into_iter().rev().filter(|snapshot| is_eligible(snapshot));
     let (complete, partial): (Vec<_>, Vec<_>) = eligible.partition(|snapshot| snapshot.commit.complete);
     if !complete.is_empty() {
         return Ok(complete);
@@ -110,11 +119,12 @@ fn only_match<'a, T>(
 
 /// The newest complete snapshot of each set of source paths other than that of `selected`, newest first.
 pub fn newest_of_other_lineages(snapshots: Vec<SnapshotRecord>, selected: &SnapshotRecord) -> Vec<SnapshotRecord> {
-    let others =
-        snapshots.into_iter().filter(|other| other.commit.complete && other.commit.lineage != selected.commit.lineage);
+    let others = in_time_order(&snapshots)
+        .into_iter()
+        .filter(|other| other.commit.complete && other.commit.lineage != selected.commit.lineage);
     let by_lineage: BTreeMap<_, _> = others.map(|other| (other.commit.lineage, other)).collect();
-    let mut newest: Vec<_> = by_lineage.into_values().collect();
-    newest.sort_by_key(|snapshot| Reverse(snapshot.at));
+    let mut newest: Vec<_> = by_lineage.into_values().cloned().collect();
+    newest.sort_by_key(|snapshot| Reverse(snapshot.taken_at()));
     newest
 }
 

@@ -6,17 +6,15 @@
 pub(crate) mod forgotten;
 pub(super) mod from_storage;
 pub(super) mod guest;
+mod restore;
 pub(super) mod shares;
 
 use std::{
-    ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use env::Clock;
 use protocol::{
     failure::Failure,
@@ -27,10 +25,11 @@ use protocol::{
     wire,
 };
 use repo::{
-    CancellationToken, Change, Context, DiffJob, DiffSummary, Kind, ListJob, Objects, Progress, ReadData, RepoError,
-    RestoreJob, RestoreOptions, RestoreOutcome, Segments, Snapshot, VerifyJob, VerifyReport,
+    CancellationToken, Change, Context, DiffJob, DiffSummary, ListJob, Progress, ReadData, RepoError, RestoreOptions,
+    RestoreOutcome, Segments, Snapshot, VerifyJob, VerifyReport,
 };
 
+pub(crate) use self::restore::PreparedRestore;
 use super::{Client, JobLimits, damage, identity::clone_detection::Memory};
 use crate::net::Link;
 
@@ -142,26 +141,9 @@ pub trait Reader: Send + Sync {
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<RestoreOutcome, RepoError> {
-        let mut context = self.reading(&request.snapshot).await?;
-        let (objects, clock) = (context.objects.clone(), context.clock.clone());
-        context.objects = Arc::new(RetryingObjects { objects, clock, progress: progress.clone() });
-        let (repository, distrust) = (request.snapshot.repository, context.distrust.clone());
-        self.damaged(repository).into_iter().for_each(|key| distrust.tell(key));
-        let job = RestoreJob {
-            segments: self.segments(&request.snapshot).await?,
-            snapshot: request.snapshot.commit.object,
-            path: request.path,
-            target: request.target,
-            options: request.options,
-            memory_bytes: request.means.memory_bytes,
-            downloads: request.means.transfers,
-            cancel: cancel.clone(),
-        };
-        let done = tokio::select! {
-            done = repo::restore(context, job, progress) => done,
-            () = cancel.cancelled() => Err(RepoError::cancelled()),
-        };
-        self.report(repository, &distrust.found(), &cancel).await;
+        let repository = request.snapshot.repository;
+        let (done, found) = PreparedRestore::new(self, request, cancel.clone()).await?.run(progress).await;
+        self.report(repository, &found, &cancel).await;
         done
     }
 
@@ -230,49 +212,6 @@ pub trait Reader: Send + Sync {
             self.report(any.repository, &distrust.found(), &cancel).await;
             return done;
         }
-    }
-}
-
-/// How long a restore waits for what does not answer, as backups do: it may take days, and nobody sits there to
-/// begin it again.
-const TIMEOUT: Duration = Duration::from_secs(3600);
-const PAUSE: Duration = Duration::from_secs(10);
-
-/// Waits for objects that cannot be read now.
-struct RetryingObjects {
-    objects: Arc<dyn Objects>,
-    clock: Arc<dyn Clock>,
-    progress: Arc<Progress>,
-}
-
-#[async_trait]
-impl Objects for RetryingObjects {
-    async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
-        self.objects.put(key, body).await
-    }
-
-    async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
-        let give_up = self.clock.monotonic() + TIMEOUT;
-        let mut waited = false;
-        loop {
-            match self.objects.get(key, range.clone()).await {
-                Err(error) if error.kind == Kind::Retry && self.clock.monotonic() < give_up => {
-                    self.progress.wait_for(Some(error.told()));
-                    waited = true;
-                    self.clock.sleep(PAUSE).await;
-                }
-                done => {
-                    if waited {
-                        self.progress.wait_for(None);
-                    }
-                    return done;
-                }
-            }
-        }
-    }
-
-    async fn gone(&self, objects: &[repo::ExpectedObject]) -> Result<Vec<repo::ExpectedObject>, RepoError> {
-        self.objects.gone(objects).await
     }
 }
 

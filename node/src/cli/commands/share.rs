@@ -41,7 +41,7 @@ Examples:
 
 In JSON, `share` is null if --output is given."))]
 pub struct CreateArgs {
-    /// The snapshot (an id prefix or `latest`), and optionally an absolute path in it.
+    /// The snapshot (an id prefix, `latest` or `latest~N`), and optionally an absolute path in it.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
     source: SnapshotAddress,
     /// Move the share to each later backup of the same sources.
@@ -53,6 +53,8 @@ pub struct CreateArgs {
     /// Write the share to a new file that only you can read.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
+    #[command(flatten)]
+    filter: selection::FilterArgs,
     #[command(flatten)]
     data: DataArgs,
 }
@@ -126,12 +128,13 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
     if let Some(existing) = args.output.as_deref().filter(|path| path.exists()) {
         return Err(CliError::invalid(format!("{} already exists: give a new file name", safe_path(existing))));
     }
+    let filter = args.filter.resolve()?;
     let mut session = args.data.open().await?;
     let lifetime_ms = u64::try_from(args.expires.as_millis()).unwrap_or(u64::MAX);
     let expires = UnixMillis(session.env().clock.now().0.saturating_add(lifetime_ms));
     let path = args.source.path.clone().unwrap_or_else(|| PathBuf::from("/"));
     let made = async {
-        let snapshot = selection::resolve(&mut session.client, &[], &args.source, output).await?;
+        let snapshot = selection::resolve(&mut session.client, &[], &args.source, &filter, output).await?;
         let new = NewShare { snapshot: snapshot.clone(), path: path.clone(), follows: args.follow, expires };
         Ok((snapshot.id, session.client.share(new).await?))
     };

@@ -104,7 +104,8 @@ async fn list(args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
     let listed = async {
         let clones = clones::warn(&*session.reader).await.others;
         let records = session.reader.snapshots().await?;
-        Ok((clones, snapshots::list(&mut *session.reader, &records, &uncommitted).await?))
+        let filter = session.filter().clone();
+        Ok((clones, snapshots::list(&mut *session.reader, &records, &uncommitted, &filter).await?))
     }
     .await;
     let (clones, listed) = session.close(listed).await?;

@@ -1,14 +1,17 @@
 //! Command-line parsing of snapshot addresses, and the wording for the outcome of `actors::snapshots::select`.
 
+mod filter;
+
 use actors::{
     client::Reader,
     snapshots::{self, Notice, SelectError},
 };
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use control::snapshots::{NoMatch, STRICT_PREFIX_DIGITS_MIN, SnapshotAddress, SnapshotRef};
+use control::snapshots::{NoMatch, STRICT_PREFIX_DIGITS_MIN, SnapshotAddress, SnapshotFilter, SnapshotRef};
 use protocol::replicated::SnapshotRecord;
 use repo::{Kind, RepoError};
 
+pub use self::filter::FilterArgs;
 use crate::{
     cli::clones,
     error::CliError,
@@ -25,18 +28,32 @@ pub async fn resolve(
     reader: &mut dyn Reader,
     uncommitted: &[SnapshotRecord],
     address: &SnapshotAddress,
+    filter: &SnapshotFilter,
     output: Output,
 ) -> Result<SnapshotRecord, CliError> {
     let all = reader.snapshots().await?;
-    if address.snapshot == SnapshotRef::Latest {
+    if !matches!(address.snapshot, SnapshotRef::IdPrefix(_)) {
         clones::warn(reader).await;
     }
     let mut notify = |notice| report(notice, output);
-    snapshots::select(reader, &all, uncommitted, address, &mut notify).await.map_err(|error| match error {
-        SelectError::NoMatch(reason) => reason.into(),
-        SelectError::Access(error) => error.into(),
-        SelectError::Search(error) => unreadable(error),
+    snapshots::select(reader, &all, uncommitted, address, filter, &mut notify).await.map_err(|error| match error {
+        SelectError::NoMatch(NoMatch::PathNotFound(path)) if !filter.is_empty() => CliError::not_found(format!(
+            "{} is not in any complete snapshot that matches the options",
+            safe_path(&path)
+        ))
+        .hint("`nuthatch versions PATH` shows the snapshots that contain a path."),
+        error => error.into(),
     })
+}
+
+impl From<SelectError> for CliError {
+    fn from(error: SelectError) -> Self {
+        match error {
+            SelectError::NoMatch(reason) => reason.into(),
+            SelectError::Access(error) => error.into(),
+            SelectError::Search(error) => unreadable(error),
+        }
+    }
 }
 
 fn report(notice: Notice, output: Output) {
@@ -50,6 +67,10 @@ fn report(notice: Notice, output: Output) {
              copy, or a clone made the snapshot. `nuthatch snapshot list` shows the other snapshots",
             id.short()
         ),
+        Notice::FilterIgnored(id) => output.note(&format!(
+            "Note: --at, --since, --tag and --source apply only to `latest`, and not to the id {}.",
+            id.short()
+        )),
         Notice::PathOnlyInOlder { path, newest, selected, at } => output.note(&format!(
             "Note: {} is not in the newest snapshot, {}. The newest snapshot that contains it is {} from {}.",
             safe_path(&path),
@@ -92,10 +113,22 @@ impl From<NoMatch> for CliError {
                     newest.short()
                 ))
             }
-            NoMatch::PathNotFound(path) => {
-                Self::not_found(format!("{} is not in any complete snapshot", safe_path(&path)))
-                    .hint("`nuthatch snapshot list` shows the paths that were backed up.")
+            NoMatch::FilteredOut => Self::not_found("no complete snapshot matches the options")
+                .hint("`nuthatch snapshot list` shows the time, tags and source paths of each snapshot."),
+            NoMatch::TooFewSnapshots { available: 1 } => {
+                Self::not_found("there is only one matching snapshot, and it is `latest`")
             }
+            NoMatch::TooFewSnapshots { available } => Self::not_found(format!(
+                "there are only {available} matching snapshots, and the oldest is latest~{}",
+                available.saturating_sub(1)
+            )),
+            NoMatch::PathNotFound(path) => Self::not_found(format!(
+                "{} is not in any complete snapshot",
+                safe_path(&path)
+            ))
+            .hint(
+                "`nuthatch snapshot list` shows the paths that were backed up, and `nuthatch find NAME` searches them.",
+            ),
             NoMatch::UnknownId(prefix) => {
                 Self::not_found(format!("this machine has no snapshot {prefix:?}")).hint(match prefix.contains(':') {
                     true => "This command does not take SNAPSHOT:PATH. Give the path as a separate argument.",

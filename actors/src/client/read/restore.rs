@@ -1,0 +1,95 @@
+//! A restore that no longer needs its reader, and that waits for a storage that does not answer.
+
+use std::{ops::Range, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use env::Clock;
+use protocol::names::ObjectKey;
+use repo::{CancellationToken, Context, Kind, Objects, Progress, RepoError, RestoreJob, RestoreOutcome};
+
+use super::{Reader, RestoreRequest};
+
+/// A restore job with its keys and index segments.
+pub(crate) struct PreparedRestore {
+    context: Context,
+    job: RestoreJob,
+}
+
+impl PreparedRestore {
+    pub async fn new<R: Reader + ?Sized>(
+        reader: &mut R,
+        request: RestoreRequest,
+        cancel: CancellationToken,
+    ) -> Result<Self, RepoError> {
+        let context = reader.reading(&request.snapshot).await?;
+        reader.damaged(request.snapshot.repository).into_iter().for_each(|key| context.distrust.tell(key));
+        let job = RestoreJob {
+            segments: reader.segments(&request.snapshot).await?,
+            snapshot: request.snapshot.commit.object,
+            path: request.path,
+            target: request.target,
+            options: request.options,
+            memory_bytes: request.means.memory_bytes,
+            downloads: request.means.transfers,
+            cancel,
+        };
+        Ok(Self { context, job })
+    }
+
+    /// Returns the outcome, and the objects that were found missing or damaged.
+    pub async fn run(self, progress: Arc<Progress>) -> (Result<RestoreOutcome, RepoError>, Vec<ObjectKey>) {
+        let Self { mut context, job } = self;
+        let (objects, clock) = (context.objects.clone(), context.clock.clone());
+        context.objects = Arc::new(RetryingObjects { objects, clock, progress: progress.clone() });
+        let (distrust, cancel) = (context.distrust.clone(), job.cancel.clone());
+        let done = tokio::select! {
+            done = repo::restore(context, job, progress) => done,
+            () = cancel.cancelled() => Err(RepoError::cancelled()),
+        };
+        (done, distrust.found())
+    }
+}
+
+/// How long a restore waits for what does not answer, as backups do: it may take days, and nobody sits there to
+/// begin it again.
+const TIMEOUT: Duration = Duration::from_secs(3600);
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// Waits for objects that cannot be read now.
+struct RetryingObjects {
+    objects: Arc<dyn Objects>,
+    clock: Arc<dyn Clock>,
+    progress: Arc<Progress>,
+}
+
+#[async_trait]
+impl Objects for RetryingObjects {
+    async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
+        self.objects.put(key, body).await
+    }
+
+    async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
+        let give_up = self.clock.monotonic() + TIMEOUT;
+        let mut waited = false;
+        loop {
+            match self.objects.get(key, range.clone()).await {
+                Err(error) if error.kind == Kind::Retry && self.clock.monotonic() < give_up => {
+                    self.progress.wait_for(Some(error.told()));
+                    waited = true;
+                    self.clock.sleep(PAUSE).await;
+                }
+                done => {
+                    if waited {
+                        self.progress.wait_for(None);
+                    }
+                    return done;
+                }
+            }
+        }
+    }
+
+    async fn gone(&self, objects: &[repo::ExpectedObject]) -> Result<Vec<repo::ExpectedObject>, RepoError> {
+        self.objects.gone(objects).await
+    }
+}

@@ -1,0 +1,83 @@
+//! Searches through all snapshots of a [`Catalog`], by name or for the versions of one path.
+
+use std::path::{Path, PathBuf};
+
+use protocol::ids::SnapshotId;
+use repo::{CancellationToken, FoundPath, NamePattern, RepoError, Search, Version};
+
+use super::{Catalog, ListedSnapshot, Listing};
+
+/// The result of [`find`] or [`versions`].
+#[derive(Debug)]
+pub struct Findings {
+    /// The snapshots that were searched, oldest first. [`Version::snapshots`] holds positions in this list.
+    pub listing: Listing,
+    /// The matching paths in order, each with its distinct versions, newest first.
+    pub paths: Vec<FoundPath>,
+    /// Whether more paths match than the limit allows. The versions of those in `paths` are still complete.
+    pub is_truncated: bool,
+    /// The snapshots and directories that could not be searched.
+    pub unreadable: Vec<Unreadable>,
+}
+
+/// A directory, or a whole snapshot, that could not be searched.
+#[derive(Debug)]
+pub struct Unreadable {
+    /// The newest snapshot that is affected.
+    pub snapshot: SnapshotId,
+    /// The directory, which is `/` for a whole snapshot.
+    pub path: PathBuf,
+    /// The reason.
+    pub error: RepoError,
+}
+
+impl Findings {
+    /// The snapshots that contain a version, oldest first.
+    pub fn snapshots_of<'a>(&'a self, version: &'a Version) -> impl DoubleEndedIterator<Item = &'a ListedSnapshot> {
+        version.snapshots.iter().filter_map(|position| self.listing.get(position))
+    }
+
+    /// The snapshot to restore a version from: the newest complete one of this machine, or else the newest.
+    pub fn source_of<'a>(&'a self, version: &'a Version) -> Option<&'a ListedSnapshot> {
+        self.snapshots_of(version).rfind(|it| it.can_be_latest()).or_else(|| self.snapshots_of(version).next_back())
+    }
+}
+
+/// Finds up to `limit` paths that match `pattern`, at or below the absolute path `under`, in all snapshots.
+///
+/// Newer snapshots are searched first, so the limit favors their paths. All states of a directory count as one version.
+pub async fn find(
+    catalog: &Catalog,
+    pattern: NamePattern,
+    under: &Path,
+    limit: usize,
+    cancel: &CancellationToken,
+) -> Result<Findings, RepoError> {
+    run(catalog, Search::by_pattern(pattern, under, limit)?, cancel).await
+}
+
+/// Finds the distinct versions of the absolute `path` in all snapshots. The result has one path, or none.
+pub async fn versions(catalog: &Catalog, path: &Path, cancel: &CancellationToken) -> Result<Findings, RepoError> {
+    run(catalog, Search::by_path(path)?, cancel).await
+}
+
+async fn run(catalog: &Catalog, search: Search, cancel: &CancellationToken) -> Result<Findings, RepoError> {
+    let searched = cancel.run_until_cancelled(Box::pin(search_all(catalog, search))).await;
+    searched.unwrap_or_else(|| Err(RepoError::cancelled()))
+}
+
+async fn search_all(catalog: &Catalog, mut search: Search) -> Result<Findings, RepoError> {
+    let (listing, mut unreadable) = (catalog.snapshots(), Vec::new());
+    for position in (0..listing.len()).rev() {
+        let ListedSnapshot { record, contents, .. } = &listing[position];
+        let failures = match contents {
+            Ok(snapshot) => {
+                let view = catalog.view(record).await?;
+                search.add(&view, snapshot, position).await?
+            }
+            Err(error) => vec![(PathBuf::from("/"), error.clone())],
+        };
+        unreadable.extend(failures.into_iter().map(|(path, error)| Unreadable { snapshot: record.id, path, error }));
+    }
+    Ok(Findings { listing, is_truncated: search.is_truncated(), paths: search.finish(), unreadable })
+}
