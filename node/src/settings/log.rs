@@ -2,6 +2,33 @@
 
 use tracing::level_filters::LevelFilter;
 
+/// Modules that have been renamed or split since the program of format 1, with the modules that now write their
+/// messages. Log directives name modules, so old configuration files still use the old names.
+const RENAMED: [(&str, &[&str]); 19] = [
+    ("actors::log", &["actors::consensus"]),
+    ("actors::client::journal", &["actors::client::backup::journal"]),
+    ("actors::client::link", &["actors::net::link"]),
+    ("actors::client::objects", &["actors::client::ticketed_objects"]),
+    ("actors::orchestrator::archivist", &["actors::orchestrator::jobs::ledger_backup"]),
+    ("actors::orchestrator::clerk", &["actors::orchestrator::jobs::upkeep"]),
+    (
+        "actors::orchestrator::desk",
+        &["actors::orchestrator::requests", "actors::orchestrator::audit", "actors::orchestrator::jobs::roster"],
+    ),
+    ("actors::orchestrator::desk::acts", &["actors::orchestrator::audit"]),
+    ("actors::orchestrator::desk::damage", &["actors::orchestrator::requests::damage_reports"]),
+    ("actors::orchestrator::desk::roster", &["actors::orchestrator::jobs::roster"]),
+    ("actors::orchestrator::verifier", &["actors::orchestrator::index"]),
+    ("actors::orchestrator::verifier::own", &["actors::orchestrator::index::own_segments"]),
+    ("node::cli::input", &["node::terminal::input"]),
+    ("node::storage", &["node::s3_server"]),
+    ("node::storage::draft", &["node::s3_server::temp_file"]),
+    ("node::storage::face", &["node::s3_server::handlers"]),
+    ("node::storage::gate", &["node::s3_server::admission"]),
+    ("repo::backup::recover", &["repo::backup::adopt_packs"]),
+    ("repo::fetch", &["repo::view::fetch"]),
+];
+
 /// The result of reading a log level.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LogLevel {
@@ -18,7 +45,7 @@ impl LogLevel {
     /// the `default` level beside it, and a warning. It is not refused, because a node must keep starting after an
     /// upgrade.
     pub fn read(text: &str, default: &str) -> Self {
-        let (mut directives, mut has_level, mut unknown) = (Vec::new(), false, None);
+        let (mut directives, mut has_level, mut unknown) = (Vec::<String>::new(), false, None);
         for directive in text.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
             let (target, name) = directive.rsplit_once('=').unwrap_or(("", directive));
             directives.push(match (target.trim(), level(name.trim())) {
@@ -35,6 +62,9 @@ impl LogLevel {
                 }
             });
         }
+        // They come first, so that a directive for the current name wins.
+        let mut directives: Vec<String> =
+            directives.iter().flat_map(|directive| renamed(directive)).chain(directives.iter().cloned()).collect();
         let unknown = unknown.filter(|_| !has_level);
         if unknown.is_some() || directives.is_empty() {
             directives.insert(0, default.into());
@@ -46,6 +76,16 @@ impl LogLevel {
         });
         Self { directives: directives.join(","), warning }
     }
+}
+
+/// Returns the same directive for each current name of its module, if the module has been renamed.
+fn renamed(directive: &str) -> Vec<String> {
+    // Submodules follow their parents in the table, so the last match is the most specific.
+    let found = RENAMED.iter().rev().find_map(|(old, current)| {
+        let rest = directive.strip_prefix(old).filter(|rest| rest.is_empty() || rest.starts_with([':', '=', '[']))?;
+        Some(current.iter().map(|name| format!("{name}{rest}")).collect())
+    });
+    found.unwrap_or_default()
 }
 
 /// Returns the name in `tracing` of a level, which may be written as in syslog and other programs.
@@ -79,6 +119,29 @@ mod tests {
             ("error,actors", "error,actors"),
         ] {
             assert_eq!(LogLevel::read(text, "info"), LogLevel { directives: directives.into(), warning: None });
+        }
+    }
+
+    #[test]
+    fn old_module_names_also_select_the_current_modules() {
+        for (text, directives) in [
+            ("info,actors::log=debug", "actors::consensus=debug,info,actors::log=debug"),
+            ("actors::log::store=off", "actors::consensus::store=off,actors::log::store=off"),
+            ("node::storage::gate=trace", "node::s3_server::admission=trace,node::storage::gate=trace"),
+            ("actors::logic=debug", "actors::logic=debug"),
+        ] {
+            assert_eq!(LogLevel::read(text, "info").directives, directives);
+        }
+    }
+
+    #[test]
+    fn renamed_modules_point_to_modules_that_exist() {
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        for name in RENAMED.iter().flat_map(|(_, current)| *current) {
+            let (package, module) = name.split_once("::").unwrap();
+            let package = if package == "repo" { "actors/repo" } else { package };
+            let path = root.join(package).join("src").join(module.replace("::", "/"));
+            assert!(path.is_dir() || path.with_extension("rs").is_file(), "{name}");
         }
     }
 

@@ -34,7 +34,7 @@ fn value<'a>(unit: &'a str, key: &str) -> Option<&'a str> {
 #[test]
 fn units_run_commands_that_there_are_with_examples_that_fit() {
     let units = units();
-    assert_eq!(units.len(), 3, "{units:?}");
+    assert_eq!(units.len(), 5, "{units:?}");
     for (name, unit) in units.iter().filter(|(name, _)| name.ends_with(".service")) {
         let command = value(unit, "ExecStart").unwrap();
         let words: Vec<OsString> = command.split(' ').map(OsString::from).collect();

@@ -14,7 +14,7 @@ use crate::{
 /// an agent. The log goes to standard error.
 ///
 /// Until it belongs to a cluster, an orchestrator also prints `code CODE`. Pass the code as HOST:PORT#CODE to `cluster
-/// init`, `orchestrator add` or `cluster rebuild`.
+/// init`, `orchestrator add` or `cluster rebuild`. Its last line is `key HEX`, its public key.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Example:

@@ -156,6 +156,8 @@ fn nodes(status: &Status) -> Vec<Node<'_>> {
 struct Process<'a> {
     agent: &'a str,
     readiness: &'static str,
+    /// The earlier name of `readiness`.
+    seat: &'static str,
     incarnation: u32,
 }
 
@@ -167,7 +169,7 @@ impl<'a> Process<'a> {
             Readiness::Removed => "removed",
             Readiness::Unfit => "unfit",
         };
-        Self { agent: &inspection.agent, readiness, incarnation: inspection.incarnation }
+        Self { agent: &inspection.agent, readiness, seat: readiness, incarnation: inspection.incarnation }
     }
 }
 
@@ -207,6 +209,8 @@ struct Replica {
     clock_ms: u64,
     segments_waiting: u64,
     objects_doubted: u64,
+    /// The earlier name of `objects_doubted`.
+    objects_condemned: u64,
 }
 
 impl Replica {
@@ -224,6 +228,7 @@ impl Replica {
             clock_ms: status.clock.0,
             segments_waiting: status.segments_waiting,
             objects_doubted: status.objects_doubted,
+            objects_condemned: status.objects_doubted,
         }
     }
 }
