@@ -6,6 +6,7 @@ mod edit;
 mod explain;
 mod fields;
 mod history;
+mod import_kopia;
 mod list;
 mod set;
 pub mod tag;
@@ -39,6 +40,7 @@ pub enum Command {
     #[command(alias = "import")]
     Apply(directory::ApplyArgs),
     Export(directory::ExportArgs),
+    ImportKopia(import_kopia::Args),
 }
 
 /// Runs a `policy` subcommand.
@@ -56,6 +58,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Rollback(args) => history::rollback(args, output).await?,
         Command::Apply(args) => directory::apply(args, output).await?,
         Command::Export(args) => directory::export(args, output).await?,
+        Command::ImportKopia(args) => import_kopia::run(&args, output)?,
     }
     Ok(Exit::Success)
 }

@@ -1,0 +1,265 @@
+//! Conversion of Kopia's policies to one layer for the cluster and one for each host.
+//!
+//! Kopia schedules and retains each source separately, while Nuthatch does so for a whole machine. A host therefore gets
+//! the union of its sources' schedules and the highest of their retention counts.
+//!
+//! Invariant: every setting is either converted or reported, and no retention count becomes lower.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+use control::policy;
+use protocol::record::{Layer, Setting, Value};
+
+use super::{
+    export::{Effective, Export, Files, Scheduling, Target},
+    findings::Findings,
+    patterns::{self, Base},
+};
+
+type Settings = BTreeMap<String, Setting>;
+
+const KEEP_FIELDS: [&str; 6] = ["keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly"];
+/// The one default exclusion that a source keeps, because it covers the data of Nuthatch's own services.
+const OWN_DATA: &str = "/var/lib/nuthatch*";
+
+/// The contents of one policy file.
+pub struct Converted {
+    /// `None` for the cluster's policy.
+    pub host: Option<String>,
+    pub layer: Layer,
+    pub findings: Findings,
+}
+
+/// Converts all policies. The cluster's comes first.
+pub fn convert(export: &Export) -> Vec<Converted> {
+    let cluster = convert_cluster(export);
+    let hosts: BTreeSet<&str> = export.0.keys().map(|target| &*target.host).filter(|host| !host.is_empty()).collect();
+    let hosts: Vec<_> = hosts.into_iter().map(|host| convert_host(export, host, &cluster.layer.settings)).collect();
+    [cluster].into_iter().chain(hosts).collect()
+}
+
+fn convert_cluster(export: &Export) -> Converted {
+    let (target, mut findings) = (Target::default(), Findings::default());
+    match export.0.get(&target) {
+        Some(policy) => findings.add_unconverted(&target, policy),
+        None => findings.add(&target, "policy", "The export has no global policy, so Kopia's defaults were assumed."),
+    }
+    let global = [(&target, export.effective(&target))];
+    let files = &global[0].1.files;
+    let mut settings = file_settings(files, &target, &mut findings);
+    settings.extend(retention(&global, &mut findings));
+    settings.extend(run_settings(&global, &mut findings));
+    let exclude = patterns::convert(&files.ignore, Base::Unknown, &target, &mut findings);
+    settings.extend((!exclude.is_empty()).then(|| list("exclude", false, exclude)));
+    findings.add(
+        &target,
+        "sources",
+        "The export names only the sources that have a policy of their own. Compare `sources` with `kopia snapshot list \
+         --all`. A machine without `sources` backs up Nuthatch's default paths, with its default exclusions.",
+    );
+    Converted { host: None, layer: Layer { settings, paths: BTreeMap::new() }, findings }
+}
+
+fn convert_host(export: &Export, host: &str, cluster: &Settings) -> Converted {
+    let (machine, mut findings) = (Target::host(host), Findings::default());
+    let (mut accounts, mut paths) = (vec![&machine], Vec::new());
+    let following = export.0.range(machine.clone()..);
+    for (target, policy) in following.take_while(|(target, _)| target.host == host) {
+        findings.add_unconverted(target, policy);
+        if target.path.is_empty() {
+            accounts.extend((*target != machine).then_some(target));
+        } else if policy::field("sources").and_then(|field| field.check(&target.path)).is_err() {
+            findings.add(target, "policy", "The policy was not converted, because this is not an absolute Unix path.");
+        } else {
+            paths.push(target);
+        }
+    }
+    let (sources, subdirectories): (Vec<&Target>, Vec<&Target>) =
+        paths.iter().partition(|target| is_source(export, target, &paths, &mut findings));
+
+    let files = export.effective(&machine).files;
+    let mut settings = file_settings(&files, &machine, &mut findings);
+    let inherited = settings.clone();
+    settings.extend(retention(&resolve(export, &[&accounts[..], &sources[..]].concat()), &mut findings));
+    let mut scheduled = resolve(export, if sources.is_empty() { &accounts } else { &sources });
+    if scheduled.iter().any(|(_, source)| !source.scheduling.manual) {
+        for (target, _) in scheduled.extract_if(.., |(_, source)| source.scheduling.manual) {
+            let message =
+                "Manual sources are left out of `sources`. Back them up with `nuthatch snapshot create PATH`.";
+            findings.add(target, "scheduling.manual", message);
+        }
+    }
+    settings.extend(run_settings(&scheduled, &mut findings));
+    if !sources.is_empty() {
+        let mut paths: BTreeSet<String> = scheduled.iter().map(|(target, _)| target.path.clone()).collect();
+        // Kopia may have backed up a subdirectory separately, for example because it is another file system.
+        let inner = subdirectories.iter().map(|target| target.path.clone());
+        let inner: Vec<_> = inner.filter(|path| paths.iter().any(|outer| Path::new(path).starts_with(outer))).collect();
+        paths.extend(inner);
+        settings.extend([list("sources", true, paths.into_iter().collect())]);
+    }
+    settings.retain(|name, setting| cluster.get(name) != Some(setting));
+    if files.ignore != export.effective(&Target::default()).files.ignore {
+        // In Kopia the host's rules replace the global ones.
+        let add = patterns::convert(&files.ignore, Base::Unknown, &machine, &mut findings);
+        let remove = match cluster.get("exclude").map(|setting| &setting.value) {
+            Some(Value::List { add: global, .. }) => {
+                global.iter().filter(|rule| !add.contains(rule)).cloned().collect()
+            }
+            _ => Vec::new(),
+        };
+        settings.insert("exclude".into(), Setting { value: Value::List { replace: false, remove, add }, fixed: false });
+    }
+    for user in accounts.iter().skip(1).filter(|user| export.effective(user).files != files) {
+        let message = "A policy cannot select a user, so these rules apply only to the user's sources in this file.";
+        findings.add(user, "files", message);
+    }
+    let paths = path_sections(export, &sources, &subdirectories, &inherited, &mut findings);
+    findings.0.sort_by(|one, other| one.target.cmp(&other.target));
+    Converted { host: Some(host.into()), layer: Layer { settings, paths }, findings }
+}
+
+fn resolve<'a>(export: &Export, targets: &[&'a Target]) -> Vec<(&'a Target, Effective)> {
+    targets.iter().map(|target| (*target, export.effective(target))).collect()
+}
+
+/// The export does not say whether a path inside another is backed up separately. It is taken to be if it has a
+/// schedule or retention of its own.
+fn is_source(export: &Export, target: &Target, all: &[&Target], findings: &mut Findings) -> bool {
+    let contains = |outer: &&&Target| outer.path != target.path && Path::new(&target.path).starts_with(&outer.path);
+    let Some(outer) = all.iter().filter(|outer| outer.user == target.user).find(contains) else { return true };
+    let is_source = export.0.get(target).is_some_and(|policy| {
+        policy.scheduling != Scheduling::default() || policy.retention.counts().iter().any(Option::is_some)
+    });
+    let message = match is_source {
+        true => {
+            format!("It is a source of its own, so only its own rules apply there, and not those of {}.", outer.path)
+        }
+        false => format!("It is inside the source {}, whose ignore rules also apply there.", outer.path),
+    };
+    findings.add(target, "sources", message);
+    is_source
+}
+
+/// The `[path]` sections of a host. A section leaves out the values that it inherits from the machine's settings.
+fn path_sections(
+    export: &Export,
+    sources: &[&Target],
+    subdirectories: &[&Target],
+    machine: &Settings,
+    findings: &mut Findings,
+) -> BTreeMap<String, Settings> {
+    let mut sections = BTreeMap::new();
+    for target in sources.iter().chain(subdirectories) {
+        let (mut files, is_source) = (export.effective(target).files, sources.contains(target));
+        if let Some(policy) = export.0.get(*target).filter(|_| !is_source) {
+            // Inside a source, Kopia adds a directory's rules to those above it, and does not inherit this switch.
+            (files.ignore, files.one_file_system) = (policy.files.ignore.clone(), policy.files.one_file_system);
+        }
+        let base = if is_source { Base::Source(&target.path) } else { Base::Subdirectory(&target.path) };
+        let mut exclude = patterns::convert(&files.ignore, base, target, findings);
+        exclude.extend((is_source && Path::new("/var/lib").starts_with(&target.path)).then(|| OWN_DATA.to_owned()));
+        let mut settings = file_settings(&files, target, findings);
+        settings.extend((is_source || !exclude.is_empty()).then(|| list("exclude", is_source, exclude)));
+        if sections.get(&target.path).is_some_and(|other| *other != settings) {
+            let message = "Another user has different rules for this path, so nothing is excluded there.";
+            findings.add(target, "files", message);
+            settings = file_settings(&Files { ignore_cache_dirs: Some(false), ..Files::default() }, target, findings);
+            settings.extend([list("exclude", true, Vec::new())]);
+        }
+        sections.insert(target.path.clone(), settings);
+    }
+    let complete = sections.clone();
+    for (path, settings) in &mut sections {
+        let outer = Path::new(path).ancestors().skip(1).find_map(|outer| complete.get(outer.to_str()?));
+        settings.retain(|name, setting| name == "exclude" || outer.unwrap_or(machine).get(name) != Some(setting));
+    }
+    sections.retain(|_, settings| !settings.is_empty());
+    sections
+}
+
+/// The settings that can be set for a path, except for `exclude`.
+fn file_settings(files: &Files, target: &Target, findings: &mut Findings) -> Settings {
+    let mut names = files.ignore_dot_files.clone();
+    names.retain(|name| is_valid("ignore_file_names", name, (target, "files.ignoreDotFiles"), findings));
+    let largest = if files.max_file_size == 0 { "none".into() } else { format!("{}B", files.max_file_size) };
+    Settings::from([
+        list("ignore_file_names", true, names),
+        one("exclude_caches", files.ignore_cache_dirs.unwrap_or(true)),
+        one("one_file_system", files.one_file_system.unwrap_or(false)),
+        one("largest_file", largest),
+    ])
+}
+
+fn retention(targets: &[(&Target, Effective)], findings: &mut Findings) -> Settings {
+    let highest: [u64; 6] =
+        std::array::from_fn(|rule| targets.iter().map(|(_, target)| target.keep[rule]).max().unwrap_or(u64::MAX));
+    for (target, _) in targets.iter().filter(|(target, policy)| policy.keep != highest && !target.user.is_empty()) {
+        let message = "Retention applies to the whole machine, so the highest counts of all its policies are used.";
+        findings.add(target, "retention", message);
+    }
+    let count = |count: u64| if count >= u64::from(u32::MAX) { "unlimited".into() } else { count.to_string() };
+    KEEP_FIELDS.into_iter().zip(highest).map(|(field, highest)| one(field, count(highest))).collect()
+}
+
+/// The fields `schedule` and `file_errors` for sources that are backed up in one run.
+fn run_settings(sources: &[(&Target, Effective)], findings: &mut Findings) -> Settings {
+    let schedules: Vec<_> =
+        sources.iter().map(|(target, source)| schedule(&source.scheduling, target, findings)).collect();
+    let union: BTreeSet<&str> = schedules.iter().flatten().map(String::as_str).collect();
+    let is_strict = sources.iter().any(|(_, source)| source.ignores_errors != [true; 2]);
+    for ((target, source), own) in sources.iter().zip(&schedules) {
+        if own.len() != union.len() {
+            let message = "A machine backs up all its sources in one run, so this one follows their combined \
+                           schedules. keep_last then covers a shorter time.";
+            findings.add(target, "scheduling", message);
+        } else if own.is_empty() {
+            let message = "There is no schedule, so the agent backs up daily. Set schedule = \"manual\" if cron or a \
+                           timer starts the backups.";
+            findings.add(target, "scheduling", message);
+        }
+        if is_strict && source.ignores_errors != [false; 2] {
+            let message = "file_errors applies to all files and directories of a machine, so any error fails the run.";
+            findings.add(target, "errorHandling", message);
+        }
+    }
+    let schedule = if union.is_empty() { "daily".into() } else { Vec::from_iter(union).join("; ") };
+    Settings::from([one("schedule", schedule), one("file_errors", if is_strict { "fail" } else { "warn" })])
+}
+
+/// The parts of a schedule.
+fn schedule(scheduling: &Scheduling, target: &Target, findings: &mut Findings) -> BTreeSet<String> {
+    if scheduling.manual {
+        return BTreeSet::from(["manual".into()]);
+    }
+    let interval = Some(scheduling.interval_seconds).filter(|seconds| *seconds > 0).map(|seconds| {
+        let units = [(86_400, 'd'), (3600, 'h'), (60, 'm')];
+        let (length, unit) = units.into_iter().find(|(length, _)| seconds % length == 0).unwrap_or((1, 's'));
+        format!("every {}{unit}", seconds / length)
+    });
+    let times = scheduling.time_of_day.iter().map(|time| format!("{:02}:{:02}", time.hour, time.min));
+    let lines = scheduling.cron.iter().filter_map(|line| line.split('#').next()).map(str::trim);
+    let cron = lines
+        .filter(|line| !line.is_empty())
+        .map(|line| if line.starts_with('@') { line.to_owned() } else { format!("cron {line}") });
+    let parts = interval.into_iter().chain(times).chain(cron);
+    let normalized = parts.map(|part| policy::field("schedule").map(|field| field.normalize(&part)).unwrap_or(part));
+    normalized.filter(|part| is_valid("schedule", part, (target, "scheduling"), findings)).collect()
+}
+
+/// Whether a field accepts a value. If not, that is reported for the target and the setting of `origin`.
+fn is_valid(field: &str, value: &str, origin: (&Target, &str), findings: &mut Findings) -> bool {
+    let checked = policy::field(field).and_then(|field| field.check(value));
+    checked.map_err(|why| findings.add(origin.0, origin.1, format!("{value:?} was left out: {why}."))).is_ok()
+}
+
+fn one(field: &str, value: impl ToString) -> (String, Setting) {
+    (field.into(), Setting { value: Value::One(value.to_string()), fixed: false })
+}
+
+fn list(field: &str, replace: bool, add: Vec<String>) -> (String, Setting) {
+    (field.into(), Setting { value: Value::List { replace, remove: Vec::new(), add }, fixed: false })
+}

@@ -1,0 +1,214 @@
+//! The JSON that `kopia policy export` writes, and Kopia's rules of inheritance.
+//!
+//! The export maps each target to the settings that were defined for it. Settings that are not declared here are kept
+//! in `other`, so that they can be reported.
+
+use std::{collections::BTreeMap, fmt, path::Path};
+
+use serde::Deserialize;
+use serde_json::Value;
+
+pub type Other = BTreeMap<String, Value>;
+
+/// The scope of a policy. An empty part matches everything, so the default is the global policy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Target {
+    pub host: String,
+    pub path: String,
+    pub user: String,
+}
+
+impl Target {
+    /// Reads `(global)`, `@HOST`, `USER@HOST` or `USER@HOST:PATH`.
+    fn parse(text: &str) -> Option<Self> {
+        if text == "(global)" {
+            return Some(Self::default());
+        }
+        let (account, path) = text.split_once(':').unwrap_or((text, ""));
+        let (user, host) = account.rsplit_once('@').filter(|(_, host)| !host.is_empty())?;
+        Some(Self { host: host.into(), path: path.into(), user: user.into() })
+    }
+
+    pub fn host(name: &str) -> Self {
+        Self { host: name.into(), ..Self::default() }
+    }
+
+    /// This target and those that it inherits from, the most specific first.
+    fn ancestors(&self) -> Vec<Self> {
+        let paths = Path::new(&self.path).ancestors().filter_map(Path::to_str);
+        let mut all: Vec<Self> = paths.chain([""]).map(|path| Self { path: path.into(), ..self.clone() }).collect();
+        all.extend([Self::host(&self.host), Self::default()]);
+        all.dedup();
+        all
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&*self.host, &*self.path) {
+            ("", _) => f.write_str("(global)"),
+            (host, "") => write!(f, "{}@{host}", self.user),
+            (host, path) => write!(f, "{}@{host}:{path}", self.user),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Policy {
+    pub retention: Retention,
+    pub files: Files,
+    pub error_handling: ErrorHandling,
+    pub scheduling: Scheduling,
+    no_parent: bool,
+    #[serde(flatten)]
+    pub other: Other,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Retention {
+    keep_latest: Option<u64>,
+    keep_hourly: Option<u64>,
+    keep_daily: Option<u64>,
+    keep_weekly: Option<u64>,
+    keep_monthly: Option<u64>,
+    keep_annual: Option<u64>,
+    #[serde(flatten)]
+    pub other: Other,
+}
+
+impl Retention {
+    /// The counts from latest to annual.
+    pub fn counts(&self) -> [Option<u64>; 6] {
+        [self.keep_latest, self.keep_hourly, self.keep_daily, self.keep_weekly, self.keep_monthly, self.keep_annual]
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Files {
+    pub ignore: Vec<String>,
+    pub ignore_dot_files: Vec<String>,
+    pub ignore_cache_dirs: Option<bool>,
+    pub max_file_size: u64,
+    pub one_file_system: Option<bool>,
+    #[serde(flatten)]
+    pub other: Other,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ErrorHandling {
+    ignore_file_errors: Option<bool>,
+    ignore_directory_errors: Option<bool>,
+    #[serde(flatten)]
+    pub other: Other,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Scheduling {
+    pub interval_seconds: u64,
+    pub time_of_day: Vec<TimeOfDay>,
+    no_parent_time_of_day: bool,
+    pub manual: bool,
+    pub cron: Vec<String>,
+    #[serde(flatten)]
+    pub other: Other,
+}
+
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+pub struct TimeOfDay {
+    pub hour: u8,
+    pub min: u8,
+}
+
+/// The settings that apply to a target, with everything that it inherits.
+pub struct Effective {
+    /// The counts from latest to annual. `u64::MAX` means that there is no limit.
+    pub keep: [u64; 6],
+    pub files: Files,
+    pub scheduling: Scheduling,
+    /// Whether errors are ignored for files, and for directories.
+    pub ignores_errors: [bool; 2],
+}
+
+/// All policies of a repository.
+pub struct Export(pub BTreeMap<Target, Policy>);
+
+impl Export {
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let named: BTreeMap<String, Value> = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        if named.is_empty() {
+            return Err("it has no policies".into());
+        }
+        let policy = |(name, policy): (String, Value)| {
+            let target = Target::parse(&name).ok_or_else(|| format!("{name:?} is not the target of a policy"))?;
+            Ok((target, serde_json::from_value(policy).map_err(|error| format!("the policy of {name}: {error}"))?))
+        };
+        named.into_iter().map(policy).collect::<Result<_, String>>().map(Self)
+    }
+
+    /// Resolves a target as Kopia does: the most specific value wins, also for lists, and only times of day accumulate.
+    pub fn effective(&self, target: &Target) -> Effective {
+        let (mut chain, defaults) = (Vec::new(), defaults());
+        for policy in target.ancestors().iter().filter_map(|target| self.0.get(target)).chain([&defaults]) {
+            chain.push(policy);
+            if policy.no_parent {
+                break;
+            }
+        }
+        let flag = |get: fn(&Policy) -> Option<bool>| chain.iter().find_map(|policy| get(policy));
+        let number = |get: fn(&Policy) -> u64| chain.iter().map(|policy| get(policy)).find(|n| *n != 0).unwrap_or(0);
+        let list = |get: fn(&Policy) -> &Vec<String>| {
+            chain.iter().map(|policy| get(policy)).find(|list| !list.is_empty()).cloned().unwrap_or_default()
+        };
+        let mut keep: [u64; 6] =
+            std::array::from_fn(|rule| chain.iter().find_map(|policy| policy.retention.counts()[rule]).unwrap_or(0));
+        if keep == [0; 6] {
+            keep[0] = u64::MAX;
+        }
+        let mut time_of_day = Vec::new();
+        for policy in &chain {
+            time_of_day.extend(policy.scheduling.time_of_day.iter().cloned());
+            if policy.scheduling.no_parent_time_of_day {
+                break;
+            }
+        }
+        Effective {
+            keep,
+            files: Files {
+                ignore: list(|policy| &policy.files.ignore),
+                ignore_dot_files: list(|policy| &policy.files.ignore_dot_files),
+                ignore_cache_dirs: flag(|policy| policy.files.ignore_cache_dirs),
+                max_file_size: number(|policy| policy.files.max_file_size),
+                one_file_system: flag(|policy| policy.files.one_file_system),
+                other: Other::new(),
+            },
+            scheduling: Scheduling {
+                interval_seconds: number(|policy| policy.scheduling.interval_seconds),
+                time_of_day,
+                manual: chain.iter().any(|policy| policy.scheduling.manual),
+                cron: list(|policy| &policy.scheduling.cron),
+                ..Scheduling::default()
+            },
+            ignores_errors: [
+                flag(|policy| policy.error_handling.ignore_file_errors).unwrap_or(false),
+                flag(|policy| policy.error_handling.ignore_directory_errors).unwrap_or(false),
+            ],
+        }
+    }
+}
+
+/// The settings that Kopia applies below the global policy.
+fn defaults() -> Policy {
+    let [keep_latest, keep_hourly, keep_daily, keep_weekly, keep_monthly, keep_annual] =
+        [10, 48, 7, 4, 24, 3].map(Some);
+    let other = Other::new();
+    Policy {
+        retention: Retention { keep_latest, keep_hourly, keep_daily, keep_weekly, keep_monthly, keep_annual, other },
+        files: Files { ignore_dot_files: vec![".kopiaignore".into()], ..Files::default() },
+        ..Policy::default()
+    }
+}

@@ -1,0 +1,98 @@
+//! The list of Kopia's settings that were not converted, or that work differently after the conversion.
+
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::export::{Policy, Target};
+
+/// One setting that the operator has to review.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct Finding {
+    /// The target of Kopia's policy.
+    pub target: String,
+    /// The name of the setting in Kopia's JSON.
+    pub setting: String,
+    pub message: String,
+}
+
+/// The findings for one policy file, without repetitions.
+#[derive(Debug, Default)]
+pub struct Findings(pub Vec<Finding>);
+
+impl Findings {
+    pub fn add(&mut self, target: &Target, setting: &str, message: impl Into<String>) {
+        let finding = Finding { target: target.to_string(), setting: setting.into(), message: message.into() };
+        if !self.0.contains(&finding) {
+            self.0.push(finding);
+        }
+    }
+
+    /// Adds every setting of a policy that the conversion does not read, unless it has Kopia's default value.
+    pub fn add_unconverted(&mut self, target: &Target, policy: &Policy) {
+        for (section, other) in [
+            ("retention.", &policy.retention.other),
+            ("files.", &policy.files.other),
+            ("errorHandling.", &policy.error_handling.other),
+            ("scheduling.", &policy.scheduling.other),
+            ("", &policy.other),
+        ] {
+            other.iter().for_each(|(name, value)| self.add_value(target, &format!("{section}{name}"), value));
+        }
+    }
+
+    /// The JSON parser limits the depth of this recursion.
+    fn add_value(&mut self, target: &Target, setting: &str, value: &Value) {
+        match value {
+            // A script may hold a password, so an action's text is not repeated.
+            Value::Object(_) if setting.starts_with("actions.") => self.add(
+                target,
+                setting,
+                "The action was not converted and will not run. Install it on the machine as a hook in \
+                 /etc/nuthatch/actions, and name it in the field `before` or `after`.",
+            ),
+            Value::Object(fields) => {
+                fields.iter().for_each(|(name, value)| self.add_value(target, &format!("{setting}.{name}"), value));
+            }
+            Value::Null => {}
+            _ if default_of(setting).as_ref() == Some(value) => {}
+            _ => self.add(target, setting, format!("The value {value} was not converted. {}", reason(setting))),
+        }
+    }
+}
+
+/// The value that a new Kopia repository has, if the setting needs no attention with it.
+fn default_of(setting: &str) -> Option<Value> {
+    Some(match setting {
+        "retention.ignoreIdenticalSnapshots" | "files.noParentIgnore" | "files.noParentDotFiles" => json!(false),
+        "errorHandling.ignoreUnknownTypes" | "scheduling.runMissed" => json!(true),
+        "compression.compressorName" => json!("none"),
+        "metadataCompression.compressorName" => json!("zstd-fastest"),
+        "logging.directories.snapshotted" | "logging.directories.ignored" | "logging.entries.ignored" => json!(5),
+        "logging.entries.snapshotted" | "logging.entries.cacheHit" | "logging.entries.cacheMiss" => json!(0),
+        "osSnapshots.volumeShadowCopy.enable" => json!(0),
+        "upload.maxParallelSnapshots" => json!(1),
+        "upload.parallelUploadAboveSize" => json!(2_u64 << 30),
+        _ => return None,
+    })
+}
+
+fn reason(setting: &str) -> &'static str {
+    match setting.split_once('.').unwrap_or((setting, "")) {
+        ("retention", "ignoreIdenticalSnapshots") => {
+            "Every run makes a snapshot, so unchanged snapshots count towards keep_last."
+        }
+        ("files", "noParentIgnore" | "noParentDotFiles") => {
+            "A list that is empty still inherits, as it does in Kopia. Check the lists in the converted file."
+        }
+        ("errorHandling", "ignoreUnknownTypes") => "Pipes, sockets and devices are backed up.",
+        ("scheduling", "runMissed") => "The agent always catches up once after missed runs.",
+        ("compression" | "metadataCompression" | "splitter", _) => {
+            "Nuthatch always compresses with zstd, and cuts chunks of about 1 MiB."
+        }
+        ("osSnapshots", _) => "Use a hook to make a file system snapshot.",
+        ("upload", _) => "A machine runs one backup at a time, and the field `transfers` sets its parallel uploads.",
+        ("logging", _) => "The log level is set in the machine's configuration.",
+        _ => "This version of Nuthatch does not know the setting.",
+    }
+}

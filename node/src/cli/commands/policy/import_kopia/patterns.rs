@@ -1,0 +1,86 @@
+//! Conversion of Kopia's ignore rules to the patterns of the field `exclude`.
+//!
+//! Both follow gitignore. However, Kopia anchors a rule that contains a slash at the directory that is backed up, while
+//! `exclude` anchors it at the root directory. Braces are also ordinary characters in Kopia.
+
+use control::policy;
+use repo::Rules;
+
+use super::{export::Target, findings::Findings};
+
+/// The directory to which a list of rules belongs.
+#[derive(Clone, Copy)]
+pub enum Base<'a> {
+    /// Every source of a machine or of the cluster.
+    Unknown,
+    /// One source.
+    Source(&'a str),
+    /// A directory inside a source.
+    Subdirectory(&'a str),
+}
+
+/// Converts a list of rules, and reports those that cannot be converted.
+pub fn convert(rules: &[String], base: Base<'_>, target: &Target, findings: &mut Findings) -> Vec<String> {
+    let mut patterns: Vec<String> = Vec::new();
+    for rule in rules.iter().filter(|rule| !rule.trim().is_empty()) {
+        match convert_rule(rule, base) {
+            Ok(pattern) => {
+                // The last match decides, and a policy would keep only the first of two equal patterns.
+                patterns.retain(|earlier| *earlier != pattern);
+                patterns.push(pattern);
+            }
+            // Without its exception, an earlier rule would exclude files that Kopia backed up.
+            Err(why) if rule.trim_start().starts_with('!') => {
+                let message = format!("The exception {rule:?} and the rules before it were left out: {why}.");
+                findings.add(target, "files.ignore", message);
+                patterns.clear();
+            }
+            Err(why) => findings.add(target, "files.ignore", format!("The rule {rule:?} was left out: {why}.")),
+        }
+    }
+    patterns
+}
+
+fn convert_rule(rule: &str, base: Base<'_>) -> Result<String, String> {
+    let rule = if rule.ends_with("\\ ") { rule.trim_start() } else { rule.trim() };
+    let (sign, glob) = rule.strip_prefix('!').map_or(("", rule), |rest| ("!", rest));
+    if glob.contains("[:") {
+        return Err("character classes such as [[:digit:]] are not supported".into());
+    }
+    let glob = escape_braces(glob);
+    let is_anchored = glob.strip_suffix('/').unwrap_or(&glob).contains('/') && !glob.starts_with("**/");
+    let prefix = |path: &str| repo::escape_pattern(path.trim_end_matches('/'));
+    let glob = match base {
+        Base::Unknown if is_anchored => {
+            return Err("Kopia applies it relative to each source, so it is written only in the [path] sections of \
+                        sources that have a policy"
+                .into());
+        }
+        Base::Source(path) | Base::Subdirectory(path) if is_anchored => {
+            format!("{}/{}", prefix(path), glob.trim_start_matches('/'))
+        }
+        // The rule must not match the directory itself.
+        Base::Subdirectory(path) => format!("{}/**/{}", prefix(path), glob.trim_start_matches("**/")),
+        _ if glob.starts_with(['#', '~']) => format!("\\{glob}"),
+        _ => glob,
+    };
+    let pattern = format!("{sign}{glob}");
+    policy::field("exclude")?.check(&pattern)?;
+    Rules { patterns: vec![pattern.clone()], ..Rules::default() }.check().map_err(|error| error.message)?;
+    Ok(pattern)
+}
+
+fn escape_braces(glob: &str) -> String {
+    let (mut escaped, mut follows_backslash, mut is_in_class) = (String::new(), false, false);
+    for character in glob.chars() {
+        match character {
+            _ if follows_backslash => {}
+            '[' | ']' => is_in_class = character == '[',
+            '{' | '}' if !is_in_class => escaped.push('\\'),
+            _ => {}
+        }
+        follows_backslash = character == '\\' && !follows_backslash;
+        escaped.push(character);
+    }
+    escaped
+}
