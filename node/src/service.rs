@@ -1,7 +1,8 @@
 //! The node process behind `nuthatch node run`: it runs the configured roles until a signal stops it.
 //!
 //! Invariant: stdout carries only the lines that others rely on, each once:
-//! `listening on ADDRESS`, `key HEX`, `serving http[s]://ADDRESS`, `client ID`, `metrics URL`, `reported PROGRAM`.
+//! `listening on ADDRESS`, `code CODE`, `serving http[s]://ADDRESS`, `client ID`, `metrics URL`, `key HEX`,
+//! `reported PROGRAM`.
 
 use std::{
     net::SocketAddr,
@@ -222,6 +223,10 @@ async fn serve(
             bound.map_err(|error| CliError::invalid(format!("cannot serve metrics on {address}: {error}")))?;
         lines.push(format!("metrics http://{address}/metrics"));
         listener = Some(bound);
+    }
+    if settings.roles.contains(&RoleName::Orchestrator) {
+        // This line is the last, because scripts read the others by their position.
+        lines.push(format!("key {}", actors::identity::Identity::load_or_create(&*env.disk, &*env.rng)?.key()));
     }
     let measured = async {
         match &listener {

@@ -69,7 +69,7 @@ struct ExportReport {
 const KINDS: [&str; 3] = ["domain", "tag", "client"];
 
 /// The relative path of the file for the policy `who`.
-fn file_of(who: &str) -> PathBuf {
+pub(super) fn file_of(who: &str) -> PathBuf {
     let escaped = |name: &str| name.replace('%', "%25").replace('/', "%2F");
     who.split_once(':')
         .map_or_else(|| "cluster.toml".into(), |(kind, name)| format!("{kind}/{}.toml", escaped(name)).into())
