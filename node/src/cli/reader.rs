@@ -1,6 +1,7 @@
 //! Read access to a client's snapshots: through the orchestrators, directly from a storage, or through a share.
 
 use std::{
+    collections::BTreeSet,
     ops::RangeInclusive,
     path::{Path, PathBuf},
     sync::Arc,
@@ -122,6 +123,16 @@ impl ReadArgs {
     /// Whether the snapshots are read directly from a storage.
     pub fn is_from_storage(&self) -> bool {
         self.storage.endpoint.is_some()
+    }
+
+    /// Whether the snapshot is read through a share.
+    pub fn is_share(&self) -> bool {
+        self.share_file.is_some()
+    }
+
+    /// Whether an option narrows the snapshots.
+    pub fn is_filtered(&self) -> bool {
+        self.filter.resolve().is_ok_and(|filter| !filter.is_empty())
     }
 
     /// Opens the reader that the options select, and lists the snapshots that match them.
@@ -257,6 +268,16 @@ impl ReaderSession {
     /// The conditions that the options put on snapshots.
     pub fn filter(&self) -> &SnapshotFilter {
         &self.filter
+    }
+
+    /// Those of `snapshots` that meet these conditions, or that may meet them and cannot be read.
+    pub async fn narrow(&mut self, mut snapshots: Vec<SnapshotRecord>) -> Result<Vec<SnapshotRecord>, CliError> {
+        if !self.filter.is_empty() {
+            let listed = actors::snapshots::list(&mut *self.reader, &snapshots, &[], &self.filter).await?;
+            let ids: BTreeSet<_> = listed.iter().map(|it| it.record.id).collect();
+            snapshots.retain(|snapshot| ids.contains(&snapshot.id));
+        }
+        Ok(snapshots)
     }
 
     /// Hands the reader to a catalog, and lists the snapshots. On an error, the session is closed.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use actors::client::JobLimits;
-use control::snapshots::{SnapshotRef, partition_current};
+use control::snapshots::{NoMatch, SnapshotRef, partition_current};
 use protocol::replicated::SnapshotRecord;
 use repo::{CancellationToken, Cost, Damage, Progress, ReadData, VerifyReport};
 use schemars::JsonSchema;
@@ -43,7 +43,7 @@ Examples:
 If damage is found, the exit code is 1 and `ok` is false. In JSON, `cost` says
 what a damaged object makes unrestorable: nothing, files or snapshot."))]
 pub struct Args {
-    /// The snapshot: an id prefix or `latest`. Default: all snapshots.
+    /// The snapshot: an id prefix, `latest` or `latest~N`. Default: all snapshots that match the options.
     #[arg(value_name = "SNAPSHOT")]
     snapshot: Option<SnapshotRef>,
     /// Also download and decrypt all data.
@@ -148,8 +148,15 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 async fn verify(session: &mut ReaderSession, args: &Args, output: Output) -> Result<Exit, CliError> {
     let (snapshots, skipped) = match &args.snapshot {
         Some(snapshot) => (vec![session.resolve(snapshot.clone(), output).await?], Vec::new()),
-        None => partition_current(session.reader.snapshots().await?),
+        None => {
+            let all = session.reader.snapshots().await?;
+            partition_current(session.narrow(all).await?)
+        }
     };
+    let is_filtered = !session.filter().is_empty();
+    if is_filtered && snapshots.is_empty() {
+        return Err(NoMatch::FilteredOut.into());
+    }
     let (clock, progress, cancel) =
         (session.env().clock.clone(), Arc::new(Progress::default()), CancellationToken::new());
     let started = clock.monotonic();
@@ -158,7 +165,7 @@ async fn verify(session: &mut ReaderSession, args: &Args, output: Output) -> Res
         session.reader.verify(&snapshots, args.data_to_read(), JobLimits::default(), progress.clone(), cancel.clone());
     let done = follow(output, clock.clone(), shown, &progress, &cancel, Box::pin(job)).await?;
     let mut found = done.map_err(stopped("verification", "Nothing was changed. You can run it again at any time."))?;
-    if args.snapshot.is_none() {
+    if args.snapshot.is_none() && !is_filtered {
         session.lost().for_each(|damage| found.add(damage));
     }
     let seconds = (clock.monotonic() - started).as_secs_f64();

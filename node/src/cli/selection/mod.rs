@@ -113,7 +113,7 @@ impl From<NoMatch> for CliError {
                     newest.short()
                 ))
             }
-            NoMatch::FilteredOut => Self::not_found("no complete snapshot matches the options")
+            NoMatch::FilteredOut => Self::not_found("no complete snapshot matches --at, --since, --tag and --source")
                 .hint("`nuthatch snapshot list` shows the time, tags and source paths of each snapshot."),
             NoMatch::TooFewSnapshots { available: 1 } => {
                 Self::not_found("there is only one matching snapshot, and it is `latest`")

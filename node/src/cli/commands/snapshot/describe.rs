@@ -6,7 +6,7 @@ use protocol::{
     codec::blob::Blob,
     format::{
         manifest::{Manifest, Stats},
-        tree::What,
+        tree::{Entry, What},
     },
     replicated::{Forgotten, ForgottenBy, SnapshotRecord},
 };
@@ -16,11 +16,16 @@ use serde::Serialize;
 
 use crate::terminal::{human, text::safe_path};
 
+/// The width of the source paths in a list. A snapshot can have thousands, which `snapshot show` prints in full.
+const PATHS_CHARS_MAX: usize = 60;
+
 /// The keys that come from the ledger's record of a snapshot.
 #[derive(Serialize, JsonSchema)]
 pub struct RecordInfo {
     id: String,
     at_ms: u64,
+    taken_ms: u64,
+    imported: bool,
     complete: bool,
     bytes_stored: u64,
 }
@@ -30,6 +35,8 @@ impl RecordInfo {
         Self {
             id: record.id.to_string(),
             at_ms: record.at.0,
+            taken_ms: record.taken_at().0,
+            imported: record.imported().is_some(),
             complete: record.commit.complete,
             bytes_stored: record.commit.bytes_stored,
         }
@@ -108,6 +115,39 @@ impl DetailedStats {
     }
 }
 
+/// The keys that describe a file or directory in a snapshot.
+#[derive(Serialize, JsonSchema)]
+pub struct EntryInfo {
+    kind: &'static str,
+    mode: u32,
+    uid: u32,
+    gid: u32,
+    size: Option<u64>,
+    mtime_s: i64,
+    mtime_ns: u32,
+    birth_s: Option<i64>,
+    flags: u32,
+    target: Option<String>,
+}
+
+impl EntryInfo {
+    pub fn new(entry: &Entry) -> Self {
+        let attributes = &entry.attributes;
+        Self {
+            kind: kind(&entry.what).0,
+            mode: attributes.mode,
+            uid: attributes.uid,
+            gid: attributes.gid,
+            size: size(&entry.what),
+            mtime_s: attributes.mtime.secs,
+            mtime_ns: attributes.mtime.nanos,
+            birth_s: attributes.birth.map(|birth| birth.secs),
+            flags: entry.flags,
+            target: if let What::Symlink { target } = &entry.what { Some(lossy(target)) } else { None },
+        }
+    }
+}
+
 /// The contents of a snapshot in one line.
 pub fn contents_text(stats: &Stats) -> String {
     let mut text = format!(
@@ -127,9 +167,27 @@ pub fn contents_text(stats: &Stats) -> String {
     text
 }
 
-/// The source paths of a snapshot in one line.
+/// The source paths of a snapshot in one short line.
 pub fn paths_text(manifest: &Manifest) -> String {
-    manifest.paths.iter().map(escaped).collect::<Vec<_>>().join(" ")
+    abbreviate(manifest.paths.iter().map(escaped), " ", PATHS_CHARS_MAX)
+}
+
+/// Joins the first items, as far as they fit into `width` characters, and counts the rest. The first is always whole.
+pub fn abbreviate(mut items: impl ExactSizeIterator<Item = String>, separator: &str, width: usize) -> String {
+    let mut text = items.next().unwrap_or_default();
+    while let Some(item) = items.next() {
+        let longer = format!("{text}{separator}{item}");
+        if longer.chars().count() > width {
+            return format!("{text} and {} more", human::count(items.len() as u64 + 1));
+        }
+        text = longer;
+    }
+    text
+}
+
+/// The labels that apply, each in parentheses.
+pub fn labels(labels: &[(bool, &str)]) -> String {
+    labels.iter().filter(|(applies, _)| *applies).map(|(_, label)| format!(" ({label})")).collect()
 }
 
 /// The state of a forgotten snapshot.
@@ -174,4 +232,18 @@ pub fn kind(what: &What) -> (&'static str, char) {
 /// The size of an entry, if it is a regular file.
 pub fn size(what: &What) -> Option<u64> {
     if let What::File { len, .. } = what { Some(*len) } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_lists_are_cut_after_a_whole_item() {
+        let short = |count: usize, width| abbreviate((0..count).map(|number| format!("/srv/{number}")), " ", width);
+        assert_eq!(short(2, 13), "/srv/0 /srv/1");
+        assert_eq!(short(3000, 13), "/srv/0 /srv/1 and 2,998 more");
+        assert_eq!(short(2, 1), "/srv/0 and 1 more");
+        assert_eq!(short(0, 13), "");
+    }
 }

@@ -26,10 +26,10 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = help())]
 pub struct Args {
-    /// The first snapshot: an id prefix or `latest`.
+    /// The first snapshot: an id prefix, `latest` or `latest~N`.
     #[arg(value_name = "BEFORE")]
     before: SnapshotRef,
-    /// The second snapshot: an id prefix or `latest`.
+    /// The second snapshot: an id prefix, `latest` or `latest~N`.
     #[arg(value_name = "AFTER")]
     after: SnapshotRef,
     /// The absolute path in the snapshots to compare.
@@ -43,7 +43,7 @@ fn help() -> String {
     let help = json_help::with_keys::<ChangeInfo>(
         "\
 Examples:
-  nuthatch snapshot diff 3fa9 latest
+  nuthatch snapshot diff latest~1 latest
   nuthatch snapshot diff 3fa9 latest /etc
 
 With --json, each change is one object on its own line. `change` is added,

@@ -182,7 +182,7 @@ fn show(args: &Args, choices: &[Choice], output: Output) {
         let mut rows = vec![["ID", "TIME", "ADDED", "CLIENT"].map(String::from).to_vec()];
         rows.extend(all().take(LISTED_MAX).map(|(client, it)| {
             let name = if it.commit.complete { client.name.clone() } else { format!("{} (partial)", client.name) };
-            vec![it.id.short(), human::time(it.at), human::bytes(it.commit.bytes_stored), name]
+            vec![it.id.short(), human::time(it.taken_at()), human::bytes(it.commit.bytes_stored), name]
         }));
         let more = if count > LISTED_MAX { format!("and {} more\n", count - LISTED_MAX) } else { String::new() };
         let counted = human::counted(count as u64, "snapshot");

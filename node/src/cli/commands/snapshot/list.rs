@@ -1,5 +1,7 @@
 //! The `snapshot list` command.
 
+use std::collections::BTreeSet;
+
 use actors::snapshots::{self, ListedSnapshot};
 use control::snapshots::DataState;
 use protocol::replicated::{Forgotten, Machine, SnapshotRecord};
@@ -7,12 +9,15 @@ use repo::Snapshot;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::describe::{RecordInfo, SnapshotInfo, forgotten_text, paths_text};
+use super::describe::{RecordInfo, SnapshotInfo, abbreviate, forgotten_text, labels, paths_text};
 use crate::{
     cli::{clones, reader::ReadArgs},
     error::{CliError, Exit},
     terminal::{human, json_help, output::Output},
 };
+
+/// The width of the tags in the table. `snapshot show` prints all of them.
+const TAGS_CHARS_MAX: usize = 30;
 
 /// List this machine's snapshots, oldest first.
 ///
@@ -28,11 +33,14 @@ pub struct Args {
 }
 
 fn help() -> String {
-    let help =
-        json_help::with_keys::<Report>("Examples:\n  nuthatch snapshot list\n  nuthatch snapshot list --forgotten");
+    let help = json_help::with_keys::<Report>(
+        "Examples:\n  nuthatch snapshot list\n  nuthatch snapshot list --tag daily --since 2w\n  nuthatch snapshot list --forgotten",
+    );
     json_help::with_keys::<ForgottenReport>(&format!(
         "{help}
 
+`taken_ms` is the time of the backup. It is earlier than `at_ms`, the time
+of the commit, if the snapshot was imported.
 `state` is the result of the orchestrators' check for missing data: stored
 (not checked yet), present, or lacking (`lacks` chunks are missing).
 `machines` lists clones that use this client's keys; `own` is false for their
@@ -119,19 +127,25 @@ async fn list(args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
     let machine = |it: Machine| OtherMachine { host: it.host, since_ms: it.since.0, seen_ms: it.seen.0 };
     let machines = clones.into_iter().map(machine).collect();
     let report = Report { snapshots: listed.iter().map(item).collect(), missing, damaged, machines };
-    output.result(report, || text(&listed, args.is_from_storage()));
+    output.result(report, || text(&listed, args));
     Ok(note_damage(&listed, output))
 }
 
-fn text(listed: &[ListedSnapshot], is_from_storage: bool) -> String {
+fn text(listed: &[ListedSnapshot], args: &ReadArgs) -> String {
+    if listed.is_empty() && args.is_filtered() {
+        return "No snapshot matches the options.".into();
+    }
     if listed.is_empty() {
         return "There are no snapshots yet. Create one with `nuthatch snapshot create PATH`.".into();
     }
-    let mut rows = vec![["ID", "TIME", "FILES", "SIZE", "STORED", "PATHS"].map(String::from).to_vec()];
+    let mut rows = vec![["ID", "TIME", "FILES", "SIZE", "STORED", "TAGS", "PATHS"].map(String::from).to_vec()];
     rows.extend(listed.iter().map(row));
+    if rows[1..].iter().all(|row| row[5].is_empty()) {
+        rows.iter_mut().for_each(|row| drop(row.remove(5)));
+    }
     let table = human::columns(&rows, &[2, 3, 4]);
     // Only orchestrators check for missing data, and a finding gets a note of its own.
-    if is_from_storage || listed.iter().any(|it| it.data.missing_chunks() > 0) {
+    if args.is_from_storage() || listed.iter().any(|it| it.data.missing_chunks() > 0) {
         return table;
     }
     match listed.iter().filter(|it| it.data == DataState::Unchecked).count() as u64 {
@@ -149,6 +163,7 @@ fn row(listed: &ListedSnapshot) -> Vec<String> {
             let (stats, mut paths) = (&manifest.stats, paths_text(manifest));
             paths += &labels(&[
                 (!record.commit.complete, "partial"),
+                (record.imported().is_some(), "imported"),
                 (record.is_pinned(), "pinned"),
                 (!listed.is_committed, "interrupted"),
                 (stats.problems > 0, &human::counted(stats.problems, "error")),
@@ -157,12 +172,9 @@ fn row(listed: &ListedSnapshot) -> Vec<String> {
         }
     };
     paths += &labels(&[(!listed.is_own, "by another machine"), (listed.data.missing_chunks() > 0, "data missing")]);
-    vec![record.id.short(), human::time(record.at), files, size, human::bytes(record.commit.bytes_stored), paths]
-}
-
-/// The labels that apply, each in parentheses.
-fn labels(labels: &[(bool, &str)]) -> String {
-    labels.iter().filter(|(applies, _)| *applies).map(|(_, label)| format!(" ({label})")).collect()
+    let tags = listed.contents.as_ref().map(|it| abbreviate(it.manifest.tags.iter().cloned(), ",", TAGS_CHARS_MAX));
+    let (time, stored) = (human::time(record.taken_at()), human::bytes(record.commit.bytes_stored));
+    vec![record.id.short(), time, files, size, stored, tags.unwrap_or_default(), paths]
 }
 
 /// Reports the snapshots that are unreadable or have missing data, and returns the exit code.
@@ -188,11 +200,18 @@ fn note_damage(listed: &[ListedSnapshot], output: Output) -> Exit {
 }
 
 async fn list_forgotten(args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
-    let session = args.open(output).await?;
-    let forgotten = session.reader.forgotten().await.map_err(CliError::from);
-    let mut forgotten = session.close(forgotten).await?;
-    // The ledger remembers every purged snapshot for ever, and nothing can be done about those.
-    forgotten.retain(|(_, details)| details.is_none_or(|it| it.purged.is_none()));
+    let mut session = args.open(output).await?;
+    let forgotten = async {
+        let mut forgotten = session.reader.forgotten().await?;
+        // The ledger remembers every purged snapshot for ever, and nothing can be done about those.
+        forgotten.retain(|(_, details)| details.is_none_or(|it| it.purged.is_none()));
+        let records = forgotten.iter().map(|(record, _)| record.clone()).collect();
+        let matching: BTreeSet<_> = session.narrow(records).await?.iter().map(|record| record.id).collect();
+        forgotten.retain(|(record, _)| matching.contains(&record.id));
+        Ok(forgotten)
+    }
+    .await;
+    let forgotten = session.close(forgotten).await?;
     let item = |(record, details): &(SnapshotRecord, Option<Forgotten>)| ForgottenItem {
         record: RecordInfo::new(record),
         purged: details.is_none(),
@@ -200,12 +219,13 @@ async fn list_forgotten(args: &ReadArgs, output: Output) -> Result<Exit, CliErro
     };
     output.result(ForgottenReport { snapshots: forgotten.iter().map(item).collect() }, || {
         if forgotten.is_empty() {
-            return "No snapshot is forgotten.".into();
+            let scope = if args.is_filtered() { " that matches the options" } else { "" };
+            return format!("No snapshot{scope} is forgotten.");
         }
         let mut rows = vec![["ID", "TIME", "STORED", "STATE"].map(String::from).to_vec()];
         rows.extend(forgotten.iter().map(|(record, details)| {
             let state = details.as_ref().map_or_else(|| "purged; its data may be gone".into(), forgotten_text);
-            vec![record.id.short(), human::time(record.at), human::bytes(record.commit.bytes_stored), state]
+            vec![record.id.short(), human::time(record.taken_at()), human::bytes(record.commit.bytes_stored), state]
         }));
         human::columns(&rows, &[2])
     });

@@ -7,7 +7,7 @@ use protocol::format::tree::{Entry, What};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::describe::{escaped, kind, lossy, size};
+use super::describe::{EntryInfo, escaped, kind, size};
 use crate::{
     cli::{json_lines::json_line, reader::ReadArgs},
     error::{CliError, Exit},
@@ -20,15 +20,16 @@ use crate::{
 
 /// List the files in a snapshot.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<EntryInfo>("\
+#[command(after_long_help = json_help::with_keys::<Item>("\
 Examples:
   nuthatch snapshot ls latest
   nuthatch snapshot ls 3fa9 /etc --recursive
+  nuthatch snapshot ls latest /etc --at yesterday
 
 With --json, each file is one object on its own line. In `path` and `target`,
 bytes that are not UTF-8 are replaced."))]
 pub struct Args {
-    /// The snapshot: an id prefix or `latest`.
+    /// The snapshot: an id prefix, `latest` or `latest~N`.
     #[arg(value_name = "SNAPSHOT")]
     snapshot: SnapshotRef,
     /// The absolute path in the snapshot to list.
@@ -42,37 +43,10 @@ pub struct Args {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct EntryInfo {
+struct Item {
     path: String,
-    kind: &'static str,
-    mode: u32,
-    uid: u32,
-    gid: u32,
-    size: Option<u64>,
-    mtime_s: i64,
-    mtime_ns: u32,
-    birth_s: Option<i64>,
-    flags: u32,
-    target: Option<String>,
-}
-
-impl EntryInfo {
-    fn new(path: &Path, entry: &Entry) -> Self {
-        let attributes = &entry.attributes;
-        Self {
-            path: path.to_string_lossy().into_owned(),
-            kind: kind(&entry.what).0,
-            mode: attributes.mode,
-            uid: attributes.uid,
-            gid: attributes.gid,
-            size: size(&entry.what),
-            mtime_s: attributes.mtime.secs,
-            mtime_ns: attributes.mtime.nanos,
-            birth_s: attributes.birth.map(|birth| birth.secs),
-            flags: entry.flags,
-            target: if let What::Symlink { target } = &entry.what { Some(lossy(target)) } else { None },
-        }
-    }
+    #[serde(flatten)]
+    entry: EntryInfo,
 }
 
 /// Runs `snapshot ls`.
@@ -81,7 +55,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let listed = async {
         let record = session.resolve(args.snapshot, output).await?;
         let mut visit = |path: &Path, entry: &Entry| match output.is_json() {
-            true => json_line(EntryInfo::new(path, entry)),
+            true => json_line(Item { path: path.to_string_lossy().into_owned(), entry: EntryInfo::new(entry) }),
             false => line(&entry_text(path, entry)),
         };
         session.reader.ls(&record, args.path, args.recursive, &mut visit).await?;

@@ -1,7 +1,7 @@
 //! The `snapshot` commands.
 
 pub mod create;
-mod describe;
+pub(crate) mod describe;
 mod diff;
 pub mod forget;
 pub mod list;

@@ -131,7 +131,7 @@ fn tables(review: &SnapshotReview) -> String {
         lineages.entry((snapshot.record.repository, snapshot.record.commit.lineage)).or_default().push(snapshot);
     }
     let mut lineages: Vec<Vec<&ReviewedSnapshot>> = lineages.into_values().collect();
-    lineages.sort_by_key(|snapshots| snapshots.last().map(|last| last.record.at));
+    lineages.sort_by_key(|snapshots| snapshots.last().map(|last| last.record.taken_at()));
     let mut text = String::new();
     for (number, snapshots) in (1..).zip(&lineages) {
         let mut rows = vec![["ID", "TIME", "ADDED", "STATE", "REASON"].map(String::from).to_vec()];
@@ -157,7 +157,7 @@ fn row(snapshot: &ReviewedSnapshot) -> Vec<String> {
     };
     vec![
         record.id.short(),
-        human::time(record.at),
+        human::time(record.taken_at()),
         human::bytes(record.commit.bytes_stored),
         RetentionState::of(snapshot).name().into(),
         reason,

@@ -6,7 +6,7 @@ use repo::Snapshot;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::describe::{DetailedStats, SnapshotInfo, contents_text, paths_text};
+use super::describe::{DetailedStats, SnapshotInfo, contents_text, escaped};
 use crate::{
     cli::{job_result::FileError, reader::ReadArgs},
     error::{CliError, Exit},
@@ -20,7 +20,7 @@ Examples:
   nuthatch snapshot show latest
   nuthatch snapshot show 3fa9"))]
 pub struct Args {
-    /// The snapshot: an id prefix or `latest`.
+    /// The snapshot: an id prefix, `latest` or `latest~N`.
     #[arg(value_name = "SNAPSHOT")]
     snapshot: SnapshotRef,
     #[command(flatten)]
@@ -74,12 +74,18 @@ fn text(record: &SnapshotRecord, Snapshot { id, manifest, commit, .. }: &Snapsho
         ("Snapshot", id.to_string()),
         ("Time", format!("{}, took {}", human::time(manifest.started), human::seconds(seconds))),
         ("Machine", manifest.host.clone()),
-        ("Paths", paths_text(manifest)),
+    ];
+    let paths = manifest.paths.iter().enumerate();
+    rows.extend(paths.map(|(number, path)| (if number == 0 { "Paths" } else { "" }, escaped(path))));
+    rows.extend([
         ("Contents", contents_text(stats)),
         ("Stored", format!("{} for {} of new data", human::bytes(stats.bytes_stored), human::bytes(stats.bytes_new))),
         ("Previous", commit.previous.map_or_else(|| "none".into(), |previous| previous.short())),
         ("Written by", manifest.program.clone()),
-    ];
+    ]);
+    if record.imported().is_some() {
+        rows[1].1 = format!("{}, imported at {}", human::time(record.taken_at()), human::time(record.at));
+    }
     if !manifest.description.is_empty() {
         rows.insert(1, ("Description", manifest.description.clone()));
     }

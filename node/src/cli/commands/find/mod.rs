@@ -1,0 +1,179 @@
+//! The `find` command.
+
+pub(super) mod report;
+
+use std::path::PathBuf;
+
+use actors::snapshots::{self, Findings};
+use repo::{CancellationToken, FoundPath, NamePattern, Version};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use self::report::{Searched, VersionInfo};
+use super::snapshot::describe::kind;
+use crate::{
+    cli::{json_lines::json_line, reader::ReadArgs, session::absolute},
+    error::{CliError, Exit},
+    terminal::{
+        human, json_help,
+        output::{Output, line},
+        text::safe_path,
+    },
+};
+
+/// The number of paths that a search holds in memory without `--limit`. Each takes about 500 bytes.
+const PATHS_MAX: usize = 1_000_000;
+
+/// Search all snapshots for files by name.
+///
+/// A plain word matches every name that contains it, and ignores case unless it has a capital letter. A glob with *, ?,
+/// [abc] or {a,b} must match the whole name. A pattern with a slash matches the end of a path, or the whole path if it
+/// starts with a slash; ** stands for any number of directories. A trailing slash matches only directories.
+///
+/// Each distinct version of a file is printed once, with the newest snapshot that has it. The exit code is 0 even if
+/// nothing matches, and 3 if some snapshots could not be searched completely.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = help())]
+pub struct Args {
+    /// A part of a name, or a glob. Quote a glob, so that the shell does not expand it.
+    pattern: String,
+    /// Ignore case.
+    #[arg(long, short)]
+    ignore_case: bool,
+    /// Also show the type, mode, owner and modification time.
+    #[arg(long, short)]
+    long: bool,
+    /// Search only in this directory.
+    #[arg(long, value_name = "DIR")]
+    under: Option<PathBuf>,
+    /// Show at most this many paths, preferring those in newer snapshots.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    limit: Option<u32>,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+fn help() -> String {
+    let help = json_help::with_keys::<Match>(
+        "\
+Examples:
+  nuthatch find invoice
+  nuthatch find -i '*.{jpg,png}' --under ~/pictures --long
+  nuthatch find 'nginx/**/*.conf' --at 2026-01-31
+
+With --json, each version is one object on its own line. `snapshot` is the
+one to restore from, and `snapshots` lists all that have this version.",
+    );
+    json_help::with_keys::<Report>(&format!("{help}\n\nThe last line has the totals:"))
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Match {
+    path: String,
+    #[serde(flatten)]
+    version: VersionInfo,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    paths: usize,
+    versions: usize,
+    truncated: bool,
+    #[serde(flatten)]
+    searched: Searched,
+}
+
+/// Runs `find`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let pattern =
+        NamePattern::parse(&args.pattern, args.ignore_case).map_err(|error| CliError::usage(error.message))?;
+    let under = args.under.as_deref().map_or_else(|| Ok(PathBuf::from("/")), absolute)?;
+    let limit = args.limit.map_or(PATHS_MAX, |limit| limit as usize);
+    let session = args.read.open_catalog(output).await?;
+    let found = snapshots::find(&session.catalog, pattern, &under, limit, &CancellationToken::new()).await;
+    let found = session.close(found.map_err(CliError::from)).await?;
+    report::require_snapshots(&found, &args.read)?;
+
+    print_matches(&found, args.long, output);
+    let versions = found.paths.iter().map(|path| path.versions.len()).sum();
+    let searched = Searched::new(&found);
+    output.object(Report { paths: found.paths.len(), versions, truncated: found.is_truncated, searched });
+    output.status(&summary(&found, versions, &args));
+    let exit = report::note_unreadable(&found, output);
+    if !found.is_truncated {
+        return Ok(exit);
+    }
+    output.note(&format!("Note: more paths match. Narrow the search, or raise --limit above {limit}."));
+    Ok(if args.limit.is_some() { exit } else { Exit::FileErrors })
+}
+
+fn print_matches(found: &Findings, long: bool, output: Output) {
+    let mut table = Table { long, time_width: 0 };
+    if let Some(first) = found.listing.first().filter(|_| !output.is_json() && !found.paths.is_empty()) {
+        // The abbreviation of the time zone may be one letter longer in summer.
+        table.time_width = human::time(first.record.taken_at()).len() + 1;
+        let (main, details) =
+            (["SNAPSHOT", "LAST BACKUP", "SNAPSHOTS", "SIZE", "PATH"], ["MODE", "UID", "GID", "MODIFIED"]);
+        line(&table.row(main.map(String::from), details.map(String::from)));
+    }
+    for path in &found.paths {
+        for version in &path.versions {
+            let is_written = match output.is_json() {
+                true => json_line(Match {
+                    path: path.path.to_string_lossy().into_owned(),
+                    version: VersionInfo::new(found, version),
+                }),
+                false => line(&table.version(found, path, version)),
+            };
+            if !is_written {
+                return;
+            }
+        }
+    }
+}
+
+/// Columns of fixed width, so that a million rows need not be formatted before the first is printed.
+struct Table {
+    long: bool,
+    time_width: usize,
+}
+
+impl Table {
+    fn version(&self, found: &Findings, path: &FoundPath, version: &Version) -> String {
+        let (source, attributes) = (found.source_of(version), &version.entry.attributes);
+        let main = [
+            source.map(|it| it.record.id.short()).unwrap_or_default(),
+            source.map(|it| human::time(it.record.taken_at())).unwrap_or_default(),
+            human::count(version.snapshots.count() as u64),
+            report::size_text(version),
+            format!("{}{}", safe_path(&path.path), report::suffix(found, version)),
+        ];
+        let details = || {
+            let mode = format!("{}{:04o}", kind(&version.entry.what).1, attributes.mode);
+            [mode, attributes.uid.to_string(), attributes.gid.to_string(), human::file_time(attributes.mtime)]
+        };
+        self.row(main, if self.long { details() } else { Default::default() })
+    }
+
+    fn row(&self, [id, time, count, size, path]: [String; 5], [mode, uid, gid, modified]: [String; 4]) -> String {
+        let width = self.time_width;
+        let details =
+            if self.long { format!("{mode:<5} {uid:>5} {gid:>5}  {modified:<width$} ") } else { String::new() };
+        format!("{id:<8}  {time:<width$} {count:>9} {size:>10}  {details}{path}")
+    }
+}
+
+fn summary(found: &Findings, versions: usize, args: &Args) -> String {
+    let snapshots = human::counted(found.listing.len() as u64, "snapshot");
+    let Some((path, version)) = found.paths.first().and_then(|it| Some((&it.path, it.versions.first()?))) else {
+        let may_be_case = !args.ignore_case && args.pattern.chars().any(|it| it.is_uppercase() || "*?[{/".contains(it));
+        let advice = if may_be_case { " Add -i to ignore case." } else { "" };
+        return format!("Nothing in {snapshots} matches {:?}.{advice}", args.pattern);
+    };
+    format!(
+        "\nFound {} of {} in {snapshots}. To get one back, give its snapshot and path:\n{}",
+        human::counted(versions as u64, "version"),
+        human::counted(found.paths.len() as u64, "path"),
+        report::restore_commands(found, path, version, &args.read)
+    )
+}

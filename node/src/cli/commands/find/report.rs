@@ -1,0 +1,148 @@
+//! The parts of their output that `find` and `versions` have in common.
+
+use std::{os::unix::ffi::OsStrExt as _, path::Path};
+
+use actors::snapshots::Findings;
+use control::snapshots::NoMatch;
+use protocol::format::tree::What;
+use repo::Version;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    cli::{
+        commands::snapshot::describe::{EntryInfo, escaped, labels, size},
+        reader::ReadArgs,
+    },
+    error::{CliError, Exit},
+    terminal::{
+        human,
+        output::Output,
+        text::{safe, safe_path, word},
+    },
+};
+
+/// The number of unreadable directories that are printed. JSON output has more.
+const UNREADABLE_PRINTED_MAX: usize = 10;
+
+/// One version of a path.
+#[derive(Serialize, JsonSchema)]
+pub struct VersionInfo {
+    snapshot: Option<String>,
+    snapshots: Vec<String>,
+    first_taken_ms: Option<u64>,
+    last_taken_ms: Option<u64>,
+    #[serde(flatten)]
+    entry: EntryInfo,
+}
+
+impl VersionInfo {
+    pub fn new(found: &Findings, version: &Version) -> Self {
+        let times = || found.snapshots_of(version).map(|it| it.record.taken_at().0);
+        Self {
+            snapshot: found.source_of(version).map(|it| it.record.id.to_string()),
+            snapshots: found.snapshots_of(version).map(|it| it.record.id.to_string()).collect(),
+            first_taken_ms: times().next(),
+            last_taken_ms: times().next_back(),
+            entry: EntryInfo::new(&version.entry),
+        }
+    }
+}
+
+/// The extent of a search.
+#[derive(Serialize, JsonSchema)]
+pub struct Searched {
+    snapshots_searched: usize,
+    unreadable: Vec<UnreadableInfo>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct UnreadableInfo {
+    snapshot: String,
+    path: String,
+    reason: String,
+}
+
+impl Searched {
+    pub fn new(found: &Findings) -> Self {
+        let unreadable = found.unreadable.iter().map(|it| UnreadableInfo {
+            snapshot: it.snapshot.to_string(),
+            path: it.path.to_string_lossy().into_owned(),
+            reason: it.error.told(),
+        });
+        Self { snapshots_searched: found.listing.len(), unreadable: unreadable.collect() }
+    }
+}
+
+/// Fails if there was nothing to search, which must not look as if the file had never been backed up.
+pub fn require_snapshots(found: &Findings, read: &ReadArgs) -> Result<(), CliError> {
+    match (found.listing.is_empty(), read.is_filtered()) {
+        (false, _) => Ok(()),
+        (true, true) => Err(NoMatch::FilteredOut.into()),
+        (true, false) => Err(NoMatch::NoSnapshots.into()),
+    }
+}
+
+/// Reports what could not be searched, and returns the exit code.
+pub fn note_unreadable(found: &Findings, output: Output) -> Exit {
+    if found.unreadable.is_empty() {
+        return Exit::Success;
+    }
+    for it in found.unreadable.iter().take(UNREADABLE_PRINTED_MAX) {
+        output.note(&format!("{}:{}: {}", it.snapshot.short(), safe_path(&it.path), safe(&it.error.told())));
+    }
+    output
+        .note("The results may be incomplete, because parts of some snapshots cannot be read. Run `nuthatch verify`.");
+    Exit::FileErrors
+}
+
+/// The size of a file, or a dash for anything else.
+pub fn size_text(version: &Version) -> String {
+    size(&version.entry.what).map_or_else(|| "-".into(), human::bytes)
+}
+
+/// The text after a path: a slash or a link target, and warnings about the snapshot that is offered.
+pub fn suffix(found: &Findings, version: &Version) -> String {
+    let kind = match &version.entry.what {
+        What::Directory { .. } => "/".into(),
+        What::Symlink { target } => format!(" -> {}", escaped(target)),
+        _ => String::new(),
+    };
+    format!("{kind}{}", source_labels(found, version))
+}
+
+/// Warnings about the snapshot that is offered for a version, each in parentheses.
+pub fn source_labels(found: &Findings, version: &Version) -> String {
+    let Some(source) = found.source_of(version) else { return String::new() };
+    labels(&[
+        (!source.record.commit.complete, "in a partial snapshot"),
+        (!source.is_committed, "in an interrupted snapshot"),
+        (!source.is_own, "by another machine"),
+    ])
+}
+
+/// The commands that bring a version back, indented and ready to be copied into a shell.
+pub fn restore_commands(found: &Findings, path: &Path, version: &Version, read: &ReadArgs) -> String {
+    let id = found.source_of(version).map(|it| it.record.id.short()).unwrap_or_default();
+    let address = format!("{id}:{}", shell_word(path));
+    let inherited = std::env::var_os("NUTHATCH_DATA_DIR");
+    let data_dir = read.data.data_dir.as_deref().filter(|path| Some(path.as_os_str()) != inherited.as_deref());
+    let data_dir = data_dir.map(|path| format!(" --data-dir {}", shell_word(path))).unwrap_or_default();
+    let mut text = format!("  nuthatch restore {address} ./restored{data_dir}");
+    if matches!(version.entry.what, What::File { .. }) {
+        text += &format!("\n  nuthatch dump {address}{data_dir} | less");
+    }
+    if read.is_from_storage() {
+        text += "\nAdd --from-storage and its options as in this command.";
+    } else if read.is_share() {
+        text += "\nAdd --share-file as in this command.";
+    }
+    text
+}
+
+fn shell_word(path: &Path) -> String {
+    match path.to_str() {
+        Some(text) => word(text).into_owned(),
+        None => format!("$'{}'", path.as_os_str().as_bytes().escape_ascii()),
+    }
+}

@@ -1,0 +1,108 @@
+//! The `versions` command.
+
+use std::path::{Path, PathBuf};
+
+use actors::snapshots::{self, Findings, ListedSnapshot};
+use protocol::format::tree::What;
+use repo::{CancellationToken, Version};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    find::report::{self, Searched, VersionInfo},
+    snapshot::describe::{escaped, kind},
+};
+use crate::{
+    cli::{reader::ReadArgs, session::absolute},
+    error::{CliError, Exit},
+    terminal::{
+        human, json_help,
+        output::Output,
+        text::{safe_path, word},
+    },
+};
+
+/// List the distinct versions of a file, newest first.
+///
+/// Snapshots in which the file has the same content share one line, even if its owner, mode or times differ. A
+/// directory has a new version whenever anything below it changes. The exit code is 3 if some snapshots could not be
+/// searched.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch versions /etc/nginx/nginx.conf
+  nuthatch versions thesis.tex --since 2w
+
+In JSON, `snapshot` is the one to restore from, and `snapshots` lists all
+that have this version."))]
+pub struct Args {
+    /// The file or directory, which need not exist any more. A relative path starts at the current directory.
+    path: PathBuf,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    path: String,
+    versions: Vec<VersionInfo>,
+    #[serde(flatten)]
+    searched: Searched,
+}
+
+/// Runs `versions`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let path = absolute(&args.path)?;
+    let session = args.read.open_catalog(output).await?;
+    let found = snapshots::versions(&session.catalog, &path, &CancellationToken::new()).await;
+    let found = session.close(found.map_err(CliError::from)).await?;
+    report::require_snapshots(&found, &args.read)?;
+    let versions = found.paths.first().map_or(&[][..], |it| &it.versions[..]);
+    let Some(newest) = versions.first() else {
+        report::note_unreadable(&found, output);
+        return Err(not_found(&found, &path));
+    };
+    let result = Report {
+        path: path.to_string_lossy().into_owned(),
+        versions: versions.iter().map(|version| VersionInfo::new(&found, version)).collect(),
+        searched: Searched::new(&found),
+    };
+    output.result(result, || table(&found, versions));
+    output.status(&format!(
+        "To get a version back, give its snapshot:\n{}",
+        report::restore_commands(&found, &path, newest, &args.read)
+    ));
+    Ok(report::note_unreadable(&found, output))
+}
+
+fn not_found(found: &Findings, path: &Path) -> CliError {
+    let snapshots = human::counted(found.listing.len() as u64, "snapshot");
+    let code = if found.unreadable.is_empty() { "not_found" } else { "corrupt" };
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    CliError::new(code, format!("{} was not found in {snapshots}", safe_path(path)))
+        .hint(format!("To search other directories for its name, run: nuthatch find -- {}", word(&name)))
+}
+
+fn table(found: &Findings, versions: &[Version]) -> String {
+    let time = |snapshot: Option<&ListedSnapshot>| snapshot.map(|it| human::time(it.record.taken_at()));
+    let mut rows = vec![
+        ["SNAPSHOT", "MODIFIED", "SIZE", "SNAPSHOTS", "FIRST BACKUP", "LAST BACKUP", ""].map(String::from).to_vec(),
+    ];
+    for version in versions {
+        let kind = match &version.entry.what {
+            What::File { .. } => String::new(),
+            What::Symlink { target } => format!("-> {}", escaped(target)),
+            other => kind(other).0.replace('_', " "),
+        };
+        rows.push(vec![
+            found.source_of(version).map(|it| it.record.id.short()).unwrap_or_default(),
+            human::file_time(version.entry.attributes.mtime),
+            report::size_text(version),
+            human::count(version.snapshots.count() as u64),
+            time(found.snapshots_of(version).next()).unwrap_or_default(),
+            time(found.snapshots_of(version).next_back()).unwrap_or_default(),
+            format!("{kind}{}", report::source_labels(found, version)).trim_start().to_owned(),
+        ]);
+    }
+    human::columns(&rows, &[2, 3])
+}
