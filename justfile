@@ -48,6 +48,11 @@ ledger *ARGS:
     cargo build --profile dist -p node
     cargo run --profile dist -p benches --bin ledger -- {{ARGS}}
 
+# The commands that read snapshots: `just everyday find --files 100000`.
+everyday *ARGS:
+    cargo build --profile dist -p node
+    cargo run --profile dist -p benches --bin everyday -- {{ARGS}}
+
 # Backup, prune and restore on MinIO, SeaweedFS, Garage, `rclone serve s3` and Ceph RGW: `just storages garage`.
 storages *SERVERS:
     .ci/storages {{SERVERS}}

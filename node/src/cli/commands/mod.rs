@@ -10,6 +10,7 @@ pub mod demo;
 pub mod domain;
 pub mod enroll;
 pub mod escrow;
+pub mod find;
 pub mod help;
 pub mod key;
 pub mod man;
@@ -31,6 +32,7 @@ pub mod storage;
 pub mod token;
 pub mod verify;
 pub mod version;
+pub mod versions;
 
 use clap::Subcommand;
 
@@ -52,6 +54,8 @@ pub enum Command {
     Snapshots(snapshot::list::Args),
     #[command(about = "List the files in a snapshot. Short for `snapshot ls`")]
     Ls(snapshot::ls::Args),
+    Find(find::Args),
+    Versions(versions::Args),
     Restore(restore::Args),
     Verify(verify::Args),
     #[command(about = "Forget snapshots. Short for `snapshot forget`")]
@@ -116,6 +120,8 @@ impl Command {
             Self::Backup(args) => Box::pin(snapshot::create::run(args, output)).await,
             Self::Snapshots(args) => Box::pin(snapshot::list::run(args, output)).await,
             Self::Ls(args) => Box::pin(snapshot::ls::run(args, output)).await,
+            Self::Find(args) => Box::pin(find::run(args, output)).await,
+            Self::Versions(args) => Box::pin(versions::run(args, output)).await,
             Self::Restore(args) => Box::pin(restore::run(args, output)).await,
             Self::Verify(args) => Box::pin(verify::run(args, output)).await,
             Self::Forget(args) => Box::pin(snapshot::forget::run(args, output)).await,
