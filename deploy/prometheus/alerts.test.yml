@@ -25,3 +25,20 @@ tests:
             exp_annotations:
               summary: The cluster has no leader, so backups are blocked
               description: "For details and next steps, run `nuthatch cluster status`."
+  - interval: 1m
+    input_series:
+      # A silence holds back that the client is late, but not that its data is damaged.
+      - series: 'nuthatch_client_concern{client="3fa9", name="ada", kind="silenced", severity="info"}'
+        values: "1x20"
+      - series: 'nuthatch_client_concern{client="3fa9", name="ada", kind="late", severity="critical"}'
+        values: "1x20"
+      - series: 'nuthatch_client_concern{client="3fa9", name="ada", kind="damaged", severity="critical"}'
+        values: "1x20"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: NuthatchClientNotProtected
+        exp_alerts:
+          - exp_labels: { client: "3fa9", name: ada, kind: damaged, severity: critical }
+            exp_annotations:
+              summary: "ada is not protected: damaged"
+              description: "For the cause and next steps, run `nuthatch client show 3fa9`."

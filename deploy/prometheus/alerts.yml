@@ -4,14 +4,21 @@ groups:
   - name: nuthatch
     rules:
       - alert: NuthatchClientNotProtected
-        expr: max by (client, name, kind) (nuthatch_client_concern{severity="critical"})
+        # `nuthatch alert silence` holds back every kind but those about the stored snapshots.
+        expr: >-
+          max by (client, name, kind) (
+            nuthatch_client_concern{severity="critical"} unless on (client) nuthatch_client_concern{kind="silenced"}
+            or nuthatch_client_concern{severity="critical", kind=~"damaged|unfounded|forgotten|copied"})
         for: 5m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.name }} is not protected: {{ $labels.kind }}"
           description: "For the cause and next steps, run `nuthatch client show {{ $labels.client }}`."
       - alert: NuthatchClientNeedsALook
-        expr: max by (client, name, kind) (nuthatch_client_concern{severity="warning"})
+        expr: >-
+          max by (client, name, kind) (
+            nuthatch_client_concern{severity="warning"} unless on (client) nuthatch_client_concern{kind="silenced"}
+            or nuthatch_client_concern{severity="warning", kind=~"damaged|unfounded|forgotten|copied"})
         for: 1h
         labels: { severity: warning }
         annotations:

@@ -28,11 +28,12 @@ impl Issue {
     }
 }
 
-/// The health issues that need attention, the worst first. If there are many, the last item counts the rest.
+/// The health issues that need attention, the worst first, and then the silences, so that none is forgotten. If there
+/// are many, the last item counts the rest.
 pub fn issues(clients: &[ClientStatus]) -> Vec<Issue> {
     let mut all: Vec<(&str, HealthIssue)> = Vec::new();
     for (client, health) in clients.iter().filter_map(|client| Some((client, client.health()?))) {
-        let serious = health.concerns.into_iter().filter(|concern| concern.severity > Severity::Info);
+        let serious = health.concerns.into_iter().filter(|it| it.severity > Severity::Info || it.kind == "silenced");
         all.extend(serious.map(|concern| (client.enrollment.name.as_str(), concern)));
     }
     all.sort_by_key(|(_, concern)| Reverse(concern.severity));

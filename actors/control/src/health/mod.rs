@@ -13,6 +13,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use protocol::{
     ids::{ClientId, Hash, SnapshotId},
+    record::Silence,
     replicated::{Cause, ClientReport, Enrollment, ForgottenBy, HealthIssue, Severity},
     time::UnixMillis,
     wire::Health,
@@ -28,7 +29,7 @@ use crate::{
 };
 
 /// The kinds of concerns about clients, and then those about the cluster.
-pub const KINDS: [&str; 24] = [
+pub const KINDS: [&str; 25] = [
     "late",
     "damaged",
     "unfounded",
@@ -45,6 +46,7 @@ pub const KINDS: [&str; 24] = [
     "forgotten",
     "policy",
     "paused",
+    "silenced",
     "missed",
     "behind",
     "orchestrator_down",
@@ -175,6 +177,8 @@ impl Judge {
                 advice,
             ));
         }
+        let silence = records.silence(client, now);
+        concerns.extend(silence.map(|silence| case.silenced(silence)));
         concerns.sort_by_key(|concern| {
             (std::cmp::Reverse(concern.severity), KINDS.iter().position(|kind| *kind == concern.kind))
         });
@@ -189,7 +193,7 @@ impl Judge {
                 .map(|it| (ledger.corrected(it.at), ClientReport { answers: Vec::new(), ..it.report.clone() })),
             more: Default::default(),
         };
-        Some((health.with_silence(records.silence(client, now)), terms))
+        Some((health.with_silence(silence), terms))
     }
 
     fn terms(&mut self, selection: Option<&Selection<'_>>) -> Arc<Terms> {
@@ -296,6 +300,12 @@ impl Case<'_> {
         let advice = "Check that the agent is running on the machine. If the machine should back up only by hand, run \
                       `nuthatch policy set client:CLIENT schedule=manual`.";
         Some(self.concern("unscheduled", Severity::Warning, &text, advice))
+    }
+
+    fn silenced(&self, silence: &Silence) -> HealthIssue {
+        let reason = if silence.reason.is_empty() { String::new() } else { format!(" ({})", silence.reason) };
+        let text = format!("Alerts are silenced until {}{reason}.", silence.until.utc());
+        self.concern("silenced", Severity::Info, &text, "To end the silence, run `nuthatch alert unsilence CLIENT`.")
     }
 
     fn damaged(&self) -> Option<HealthIssue> {

@@ -2,6 +2,7 @@
 
 mod add;
 mod list;
+mod silence;
 mod targets;
 
 use clap::Subcommand;
@@ -23,6 +24,10 @@ pub enum Command {
     #[command(alias = "ls")]
     List(list::Args),
     Test(targets::TestArgs),
+    #[command(alias = "mute")]
+    Silence(silence::Args),
+    #[command(alias = "unmute")]
+    Unsilence(silence::EndArgs),
 }
 
 /// Runs an `alert` subcommand.
@@ -32,6 +37,8 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Remove(args) => targets::remove(args, output).await?,
         Command::Targets(args) => targets::list(args, output).await?,
         Command::List(args) => list::run(args, output).await?,
+        Command::Silence(args) => silence::begin(args, output).await?,
+        Command::Unsilence(args) => silence::end(args, output).await?,
         Command::Test(args) => return targets::test(args, output).await,
     }
     Ok(Exit::Success)
