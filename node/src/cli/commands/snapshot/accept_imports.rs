@@ -1,0 +1,56 @@
+//! The part of `snapshot retention` that lets the retention policy apply to imported snapshots.
+
+use control::retention::{ACCEPT_IMPORTS, Reason};
+use protocol::{ids::ClientId, wire::SnapshotReview};
+
+use crate::{cli::session::OperatorSession, error::CliError, terminal::human};
+
+/// The options that accept imported snapshots.
+#[derive(Debug, clap::Args)]
+pub struct AcceptArgs {
+    /// Preview retention for the imported snapshots too, by their original times. They never expire until this is
+    /// confirmed with --yes, and later imports have to be accepted again.
+    #[arg(long)]
+    pub accept_imports: bool,
+    /// Apply --accept-imports. Only an admin may. Expired snapshots can be undeleted for seven days.
+    #[arg(short, long, requires = "accept_imports")]
+    pub yes: bool,
+}
+
+impl AcceptArgs {
+    /// Fetches the review with these policy overrides, and accepts the imports in it if that was confirmed. Also returns
+    /// the sentence that says what was changed, or what the next step is.
+    pub async fn review(
+        &self,
+        session: &OperatorSession,
+        client: ClientId,
+        mut overrides: Vec<(String, String)>,
+    ) -> Result<(SnapshotReview, String), CliError> {
+        if self.yes && !overrides.is_empty() {
+            return Err(CliError::usage("--yes accepts imports under the current policy, so it takes no FIELD=VALUE")
+                .hint("Change the policy first, with `nuthatch policy set`."));
+        }
+        let current = session.operator.review_snapshots(client, Some(overrides.clone())).await?;
+        let reason = Reason::Imported.to_string();
+        let waiting = current.snapshots.items.iter().filter(|it| it.keep.iter().flatten().any(|it| *it == reason));
+        let leases: Vec<_> = waiting.map(|it| it.record.commit.lease).collect();
+        let imports = human::counted(leases.len() as u64, "imported snapshot");
+        let command = format!("nuthatch snapshot retention {} --accept-imports", client.short());
+        let Some(through) = leases.into_iter().max() else {
+            let none = if self.accept_imports { "No imported snapshot is waiting to be accepted. " } else { "" };
+            return Ok((current, format!("{none}This command changed nothing.")));
+        };
+        if !self.accept_imports {
+            let next = format!("Retention does not apply to {imports} yet. For a preview, run: {command}");
+            return Ok((current, format!("This command changed nothing.\n{next}")));
+        }
+        overrides.push((ACCEPT_IMPORTS.into(), "true".into()));
+        let preview = session.operator.review_snapshots(client, Some(overrides)).await?;
+        if !self.yes {
+            let next = format!("To let retention apply to {imports}, run: {command} --yes");
+            return Ok((preview, format!("This command changed nothing.\n{next}")));
+        }
+        session.operator.accept_imports(client, through).await?;
+        Ok((preview, format!("It now applies to {imports} as well.")))
+    }
+}
