@@ -206,7 +206,8 @@ async fn serve(
                 } else {
                     AgentDuties::None
                 };
-                let told = AgentSettings { refresh: settings.client_refresh, duty, metrics: metrics.clone() };
+                let (refresh, restore_dir) = (settings.client_refresh, settings.client_restore_dir.clone());
+                let told = AgentSettings { refresh, duty, restore_dir, metrics: metrics.clone() };
                 let (id, role) = client::agent(env, told)?;
                 lines.push(format!("client {id}"));
                 roles.push(role);

@@ -3,6 +3,8 @@
 //! Invariant: a client does only what an admin has signed for it, or somebody whom an admin lets; an orchestrator can
 //! keep an order back, and neither make one up nor hand it to another.
 
+use std::path::{Component, Path};
+
 use protocol::{
     ids::{ClientId, OrderId, PublicKey},
     limits,
@@ -11,7 +13,11 @@ use protocol::{
     time::UnixMillis,
 };
 
-use crate::{Ledger, RecordSet, ledger::KeptOrder, policy::Member};
+use crate::{
+    Ledger, RecordSet,
+    ledger::{KeptOrder, RESTORE_PATH_BYTES_MAX},
+    policy::Member,
+};
 
 impl KeptOrder {
     /// Whether it is for a client.
@@ -23,6 +29,24 @@ impl KeptOrder {
 /// What a client has said of an order.
 pub fn answer<'a>(ledger: &'a Ledger, enrollment: &Enrollment, order: &OrderId) -> Option<&'a OrderAnswer> {
     ledger.reported(&enrollment.client)?.report.answers.iter().find(|answer| answer.order == *order)
+}
+
+/// The name of the subdirectory that an order to restore creates: the UTC date of the order, and its short id.
+pub fn restore_directory_name(order: &Order) -> String {
+    format!("{:.10}-{}", order.given.to_string(), order.id.short())
+}
+
+/// Refuses a path that an order to restore cannot name. Both the operator and the client check it.
+pub fn check_restore_path(path: &Path) -> Result<(), String> {
+    if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
+        Err("the path must be absolute, as it is on the client, and must not contain `..`".into())
+    } else if path.file_name().is_none() {
+        Err("an order cannot restore a whole snapshot: name a file or directory in it".into())
+    } else if path.as_os_str().len() > RESTORE_PATH_BYTES_MAX {
+        Err(format!("the path is longer than {RESTORE_PATH_BYTES_MAX} bytes: name a directory above it"))
+    } else {
+        Ok(())
+    }
 }
 
 /// Whether a client's last report came from a program that does not understand orders to restore.

@@ -63,6 +63,8 @@ pub struct Settings {
     pub client_schedule: bool,
     /// Whether its policy may install programs. None: if the machine is the company's.
     pub client_upgrade: Option<bool>,
+    /// The directory below which orders may restore files. Without one, such orders are refused.
+    pub client_restore_dir: Option<PathBuf>,
     /// Where an orchestrator takes people's commands, UDP; if not at `listen`.
     pub admin_listen: Option<SocketAddr>,
     /// Where metrics are served, TCP.
@@ -133,6 +135,7 @@ struct ClientFile {
     refresh: Option<Span>,
     schedule: Option<Switch>,
     upgrade: Option<Switch>,
+    restore_dir: Option<PathBuf>,
 }
 
 #[derive(Default, Deserialize)]
@@ -212,6 +215,15 @@ impl Settings {
         if let Some(address) = file.address.as_ref().filter(|address| !is_address(address)) {
             return Err(format!("address = {address:?} is not HOST:PORT"));
         }
+        match &file.client.restore_dir {
+            Some(dir) if !dir.is_absolute() => {
+                return Err(format!("client.restore_dir = {dir:?} is not an absolute path"));
+            }
+            Some(dir) if dir.starts_with(&file.data_dir) => {
+                return Err("client.restore_dir is inside data_dir, which only the agent may read: move it".into());
+            }
+            _ => {}
+        }
         let is_only_client = roles == [RoleName::Client];
         if upgrade == Some(true) && !is_only_client {
             return Err(
@@ -222,6 +234,7 @@ impl Settings {
             storage,
             client_upgrade: if is_only_client { upgrade } else { Some(false) },
             client_refresh,
+            client_restore_dir: file.client.restore_dir,
             client_schedule: file.client.schedule.is_none_or(|switch| switch.0),
             admin_listen: file.admin_listen,
             metrics_listen: file.metrics_listen,
@@ -303,6 +316,7 @@ mod tests {
             "refresh",
             "schedule",
             "upgrade",
+            "restore_dir",
             "admin_listen",
             "metrics_listen",
             "dir",
@@ -341,6 +355,8 @@ mod tests {
             ("data_dir = \"x\"\nroles = [\"orchestrator\"]", "absolute"),
             ("data_dir = \"/x\"\nroles = [\"orchestrator\"]\naddress = \"one\"", "HOST:PORT"),
             ("data_dir = \"/x\"\nroles = []", "empty"),
+            ("data_dir = \"/x\"\nroles = [\"client\"]\n[client]\nrestore_dir = \"back\"", "absolute"),
+            ("data_dir = \"/x\"\nroles = [\"client\"]\n[client]\nrestore_dir = \"/x/back\"", "inside data_dir"),
             ("data_dir = \"/x\"\nroles = [\"client\", \"orchestrator\"]\n[client]\nupgrade = true", "other roles"),
             ("data_dir = \"/x\"\nroles = [\"client\", \"client\"]", "twice"),
             ("data_dir = \"/x\"\nroles = [\"king\"]", "king"),

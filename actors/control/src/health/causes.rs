@@ -77,7 +77,8 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
         ),
         Cause::NOT_RESTORED => (
             "files could not be restored",
-            "Check that `restore_dir` on the machine is writable and has free space. The agent's log has the details.",
+            "Check that `restore_dir` on the machine has free space, and that only the agent's user can write to it. \
+             The agent's log has the details.",
         ),
         _ => ("an error occurred on the machine", DIAGNOSE),
     }

@@ -23,8 +23,10 @@ use super::{Ledger, refused};
 const ORDER_SHOWN_SECS: u64 = 7 * 24 * 3600;
 /// Bytes of an order's record: each goes to many clients.
 const ORDER_BYTES_MAX: usize = 1024;
-/// Bytes of the path in an order to restore, which goes to one client. The audit trail has room for such an order.
+/// Bytes of the path in an order to restore, which goes to one client.
 pub const RESTORE_PATH_BYTES_MAX: usize = 1024;
+// The audit trail keeps such an order whole.
+const _: () = assert!(ORDER_BYTES_MAX + RESTORE_PATH_BYTES_MAX <= limits::AUDIT_RECORD_BYTES_MAX);
 
 /// What is about no client alone. Each is shared with a copy of the ledger until it changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

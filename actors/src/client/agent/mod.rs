@@ -5,12 +5,13 @@
 //!
 //! Invariant: it is one of very many: what all of them do on the same occasion, each does at a random moment.
 
+mod ordered_restore;
 pub mod run_log;
 mod scheduler;
 mod snapshot_check;
 pub mod upgrade;
 
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use env::Env;
 use protocol::{
@@ -44,6 +45,8 @@ pub struct AgentSettings {
     pub refresh: Duration,
     /// What it does.
     pub duty: AgentDuties,
+    /// The directory below which orders may restore files. Without one, such orders are refused.
+    pub restore_dir: Option<PathBuf>,
     /// Where it says how its runs went.
     pub metrics: Metrics,
 }
@@ -106,7 +109,7 @@ impl Actor for Agent {
         let client = Client::open(&env, Pace::Idle)?;
         let (link, tasks) = (client.link().clone(), Tasks::new());
         let ((told, news), stop, stopped) = (watch::channel(None), CancellationToken::new(), CancellationToken::new());
-        let scheduler = Scheduler::new(env.clone(), link.clone(), news, stop.clone());
+        let scheduler = Scheduler::new(env.clone(), link.clone(), news, stop.clone(), settings.restore_dir.clone());
         let working = stopped.clone().drop_guard();
         let (is_scheduled, end, has_ended) =
             (matches!(settings.duty, AgentDuties::Schedule(_)), stop.clone(), stopped.clone());

@@ -179,6 +179,8 @@ impl RunLog {
             answers: log.answers.clone(),
             more: Default::default(),
         };
-        report.with_failed_upgrade(upgrade::remembered(&*env.disk).failure().map(|(failed, _)| failed))
+        report
+            .with_restore_orders()
+            .with_failed_upgrade(upgrade::remembered(&*env.disk).failure().map(|(failed, _)| failed))
     }
 }

@@ -4,6 +4,7 @@
 //! own. An order is on disk as begun before it is, so it is carried out once at most.
 
 use std::{
+    path::PathBuf,
     pin::pin,
     sync::{
         Arc,
@@ -63,18 +64,32 @@ pub struct Scheduler {
     changed: Notify,
     /// To upgrade: after each, orchestrators may have the report of another program.
     attempts: AtomicU32,
+    /// The directory below which orders may restore files.
+    restore_dir: Option<PathBuf>,
 }
 
 /// What takes long.
-#[derive(Debug, Clone, Copy)]
-enum Work {
+#[derive(Clone, Copy)]
+enum Work<'a> {
     Backup,
     Check(Check),
+    Restore(&'a Order),
+}
+
+/// The form in which the log names it.
+impl std::fmt::Debug for Work<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Backup => f.write_str("Backup"),
+            Self::Check(check) => write!(f, "Check({check:?})"),
+            Self::Restore(order) => write!(f, "Restore({})", order.id.short()),
+        }
+    }
 }
 
 impl Scheduler {
-    pub fn new(env: Env, link: Link, news: News, stop: CancellationToken) -> Self {
-        Self { env, link, news, stop, changed: Notify::new(), attempts: AtomicU32::new(0) }
+    pub fn new(env: Env, link: Link, news: News, stop: CancellationToken, restore_dir: Option<PathBuf>) -> Self {
+        Self { env, link, news, stop, changed: Notify::new(), attempts: AtomicU32::new(0), restore_dir }
     }
 
     /// Works until it is stopped, and then until the actions after a backup have run.
@@ -176,7 +191,7 @@ impl Scheduler {
         let (log, now, values) = (RunLog::load(&self.env), self.env.clock.now(), followed.layers.resolve().values());
         let (client, zone) = (&followed.member.client, self.env.host.time_zone());
         let (backups, verifications) = (values.backups(client, zone.clone()), values.verifications(client, zone));
-        let ordered = open_orders(followed, &log, now).find_map(|(order, _)| Some((order, work_of(order.task)?)));
+        let ordered = open_orders(followed, &log, now).find_map(|(order, _)| Some((order, work_of(order)?)));
         // One that cannot be noted, as on a full disk, keeps no scheduled run waiting.
         if let Some((order, work)) = ordered.filter(|_| self.is_connected())
             && self.note(|log| log.begin(order)).await == Some(true)
@@ -234,7 +249,7 @@ impl Scheduler {
         due.filter(|_| !is_due).map_or(POLL_INTERVAL, |due| POLL_INTERVAL.min(Duration::from_millis(due.since(now))))
     }
 
-    async fn carry_out(&self, order: &Order, work: Work) -> Duration {
+    async fn carry_out(&self, order: &Order, work: Work<'_>) -> Duration {
         tracing::info!(order = order.id.short(), "executing an order");
         let performed = self.perform(work, false).await;
         let pause = if performed.is_some() { Duration::ZERO } else { HINDERED };
@@ -248,7 +263,7 @@ impl Scheduler {
 
     /// Does something, and stops it if the policy wants a scheduled run to wait, or somebody pauses. None if it was not begun.
     /// With it, how long to wait then.
-    async fn perform(&self, work: Work, is_scheduled: bool) -> Option<(Finished, Duration)> {
+    async fn perform(&self, work: Work<'_>, is_scheduled: bool) -> Option<(Finished, Duration)> {
         let (cancel, paused) = (self.stop.child_token(), RunLog::load(&self.env).paused);
         let mut performed = pin!(self.perform_until(work, cancel.clone()));
         let hindered = async {
@@ -290,7 +305,11 @@ impl Scheduler {
         }
     }
 
-    async fn perform_until(&self, work: Work, cancel: CancellationToken) -> Result<(Finished, Duration), RepoError> {
+    async fn perform_until(
+        &self,
+        work: Work<'_>,
+        cancel: CancellationToken,
+    ) -> Result<(Finished, Duration), RepoError> {
         let mut client = Client::open(&self.env, Pace::Busy)?;
         let performed = match work {
             Work::Backup => {
@@ -322,6 +341,9 @@ impl Scheduler {
                     self.note(|log| log.check = Some(checked.clone())).await;
                 }
                 Ok((checked, Duration::ZERO))
+            }
+            Work::Restore(order) => {
+                Ok((client.restore_ordered(order, self.restore_dir.as_deref(), &cancel).await, Duration::ZERO))
             }
         };
         client.close().await?;
@@ -398,7 +420,7 @@ impl Scheduler {
 
     async fn carry_out_at_once(&self, followed: &Followed) {
         let (log, now) = (RunLog::load(&self.env), self.env.clock.now());
-        for (order, author) in open_orders(followed, &log, now).filter(|(order, _)| work_of(order.task).is_none()) {
+        for (order, author) in open_orders(followed, &log, now).filter(|(order, _)| work_of(order).is_none()) {
             let details = (order.task == Task::Diagnose).then(|| self.diagnose(&log, author)).flatten();
             self.note(|log| {
                 let pause = match order.task {
@@ -455,11 +477,12 @@ fn open_orders<'a>(
     followed.orders.iter().filter(move |(order, _)| now < order.expires && !log.has_begun(&order.id))
 }
 
-fn work_of(task: Task) -> Option<Work> {
-    match task {
+fn work_of(order: &Order) -> Option<Work<'_>> {
+    match order.task {
         Task::BackUp => Some(Work::Backup),
         Task::Verify(percent) => Some(Work::Check(Check::Verify(percent))),
         Task::TestRestore => Some(Work::Check(Check::Restore)),
-        Task::Pause(_) | Task::Resume | Task::Diagnose | Task::Restore => None,
+        Task::Restore => Some(Work::Restore(order)),
+        Task::Pause(_) | Task::Resume | Task::Diagnose => None,
     }
 }

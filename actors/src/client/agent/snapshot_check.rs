@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use control::snapshots::in_time_order;
 use env::{
     Files,
     files::{LOCKS, SourceFile},
@@ -35,11 +36,12 @@ pub enum Check {
 }
 
 impl Client {
-    /// Looks at the newest complete snapshot.
+    /// Looks at the newest complete snapshot. An import counts with its original time.
     pub async fn check(&mut self, check: Check, cancel: &CancellationToken) -> Finished {
         let mut finished = Finished::at(self.env.clock.now());
         let done = async {
-            let Some(newest) = self.snapshots().await?.into_iter().rfind(|snapshot| snapshot.commit.complete) else {
+            let snapshots = self.snapshots().await?;
+            let Some(newest) = in_time_order(&snapshots).into_iter().rfind(|it| it.commit.complete).cloned() else {
                 finished.fail(Cause::NO_SNAPSHOT, "there is no snapshot yet");
                 return Ok(());
             };

@@ -160,7 +160,12 @@ impl Fleet {
                 let before = drive.0.replaced();
                 let (_, role) = agent(
                     &env,
-                    AgentSettings { refresh: REFRESH, duty: AgentDuties::None, metrics: Default::default() },
+                    AgentSettings {
+                        refresh: REFRESH,
+                        duty: AgentDuties::None,
+                        restore_dir: None,
+                        metrics: Default::default(),
+                    },
                 )?;
                 let system = System::start(&env, vec![role]).await?;
                 let began = Instant::now();

@@ -133,7 +133,12 @@ async fn add(me: &Player<Script>, operator: &Operator, item: String) -> anyhow::
 pub async fn resident(me: &Player<Script>) -> anyhow::Result<System> {
     let (_, role) = agent(
         &me.env,
-        AgentSettings { refresh: REFRESH, duty: AgentDuties::Schedule(None), metrics: Default::default() },
+        AgentSettings {
+            refresh: REFRESH,
+            duty: AgentDuties::Schedule(None),
+            restore_dir: None,
+            metrics: Default::default(),
+        },
     )?;
     Ok(System::start(&me.env, vec![role]).await?)
 }

@@ -49,8 +49,10 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
 pub async fn reside(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
     person::join(&me, &token.to_text(), &format!("resident {}", me.info.node)).await?;
-    let (_, role) =
-        agent(&me.env, AgentSettings { refresh: REFRESH, duty: AgentDuties::None, metrics: Default::default() })?;
+    let (_, role) = agent(
+        &me.env,
+        AgentSettings { refresh: REFRESH, duty: AgentDuties::None, restore_dir: None, metrics: Default::default() },
+    )?;
     let _system = System::start(&me.env, vec![role]).await?;
     let domain = me.told(|script| script.domain.clone()).await;
     let subject = Subject::Domain(domain.id);

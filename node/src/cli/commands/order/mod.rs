@@ -1,5 +1,7 @@
 //! `nuthatch order`: one-time instructions to clients, and their results.
 
+mod restore;
+
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -23,7 +25,7 @@ use crate::{
 const POLL_FIRST: Duration = Duration::from_millis(250);
 const POLL_MAX: Duration = Duration::from_secs(3);
 
-/// Tell clients to back up, pause, verify or send diagnostics now.
+/// Tell clients to back up, pause, verify or restore files now.
 ///
 /// Each client runs an order at most once. A client that is offline runs it when it reconnects, unless the order has
 /// expired.
@@ -59,6 +61,19 @@ Example:
 Example:
   nuthatch order test-restore client:ada --wait 5m"))]
     TestRestore(OrderArgs),
+    /// Have a client restore a file or directory on its own machine.
+    ///
+    /// The client restores into a new subdirectory of the `restore_dir` in its configuration, never in place, and
+    /// refuses the order without that setting. Only the owner of the restored path can open the subdirectory. You learn
+    /// the number of restored files, and nothing of their content.
+    ///
+    /// The order is recorded in the audit log with its path, which the orchestrators can read.
+    #[command(after_long_help = json_help::with_keys::<ResultReport>("\
+Examples:
+  nuthatch order restore ada /home/ada/report.odt --wait 5m
+  nuthatch order restore ada latest~1:/home/ada/Documents
+  nuthatch order restore ada 3fa9c2d1:/home/ada/report.odt"))]
+    Restore(restore::Args),
     /// Fetch the details of one client's recent errors.
     ///
     /// The details include file names, so the client encrypts them to your key.
@@ -88,14 +103,21 @@ pub struct OrderArgs {
     /// The clients that receive the order: cluster, domain:NAME, tag:NAME or client:NAME.
     #[arg(value_name = "WHO")]
     who: String,
+    #[command(flatten)]
+    timing: Timing,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+/// The times for which an order is valid, and for which the command waits.
+#[derive(Debug, clap::Args)]
+struct Timing {
     /// Clients that have not started the order within this time skip it. The maximum is 30d.
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = lifetime)]
     expires: Duration,
     /// How long this command waits for results. The order stays in effect afterwards.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     wait: Duration,
-    #[command(flatten)]
-    home: HomeArgs,
 }
 
 /// The arguments of `order pause`.
@@ -150,6 +172,8 @@ struct OrderReport {
     failed: u64,
     waiting: u64,
     clients: Vec<ClientReport>,
+    /// The source and destination, for an order to restore.
+    restore: Option<restore::Report>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -186,6 +210,7 @@ impl OrderReport {
             failed: status.failed,
             waiting: status.waiting,
             clients: clients.collect(),
+            restore: restore::Report::of(order),
         }
     }
 }
@@ -197,6 +222,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Show(args) => {
             return OperatorSession::with(&args.home, async |it| show(it, args, output).await).await;
         }
+        Command::Restore(args) => return restore::run(args, output).await,
         Command::BackUp(args) => (args, Task::BackUp, None),
         Command::Resume(args) => (args, Task::Resume, None),
         Command::TestRestore(args) => (args, Task::TestRestore, None),
@@ -218,12 +244,24 @@ async fn give(session: &OperatorSession, args: &OrderArgs, task: Task, output: O
     } else {
         args.who.clone()
     };
-    let (to, clock) = (Names::new(session).parse(&who).await?, &session.env().clock);
+    let to = Names::new(session).parse(&who).await?;
     if task == Task::Diagnose && !matches!(to, Selector::Client(_)) {
         return Err(CliError::usage("`order diagnose` works on one client at a time").hint("Write client:NAME."));
     }
-    let order = session.operator.order(to, task, args.expires).await?;
-    let (give_up, mut pause) = (clock.monotonic().saturating_add(args.wait), POLL_FIRST);
+    let order = session.operator.order(to, task, args.timing.expires).await?;
+    await_results(session, &order, &who, args.timing.wait, output).await
+}
+
+/// Waits until all clients have answered or `wait` is over, and prints the results.
+async fn await_results(
+    session: &OperatorSession,
+    order: &Order,
+    who: &str,
+    wait: Duration,
+    output: Output,
+) -> Result<Exit, CliError> {
+    let clock = &session.env().clock;
+    let (give_up, mut pause) = (clock.monotonic().saturating_add(wait), POLL_FIRST);
     loop {
         let found = session.operator.orders(Some(order.id)).await?.pop();
         let (_, status) = found.ok_or_else(|| {
@@ -234,7 +272,7 @@ async fn give(session: &OperatorSession, args: &OrderArgs, task: Task, output: O
                 .hint("`nuthatch client list` lists the clients and their tags."));
         }
         if status.waiting == 0 || clock.monotonic() >= give_up {
-            return Ok(print_results(session, &order, &status, output));
+            return Ok(print_results(session, order, &status, output));
         }
         clock.sleep(pause).await;
         pause = POLL_MAX.min(pause * 3 / 2);
@@ -289,7 +327,7 @@ fn print_results(session: &OperatorSession, order: &Order, status: &OrderStatus,
     let id = order.id.short();
     let report = ResultReport { ok: status.failed == 0, order: OrderReport::new(session, order, status) };
     output.result(&report, || {
-        let OrderReport { task, done, failed, waiting, clients, .. } = &report.order;
+        let OrderReport { task, done, failed, waiting, clients, restore, .. } = &report.order;
         let rows = status.clients.iter().map(|(_, name, answer)| {
             let outcome = answer.as_ref().map(|answer| outcome(answer.run)).unwrap_or_default();
             vec![text::safe(name).into(), state(answer.as_ref()).into(), outcome]
@@ -297,8 +335,12 @@ fn print_results(session: &OperatorSession, order: &Order, status: &OrderStatus,
         let table = human::columns(&rows.collect::<Vec<_>>(), &[]);
         let details = clients.iter().filter_map(|client| client.details.as_deref()).flat_map(str::lines);
         let details: String = details.map(|line| format!("\n{}", text::safe(line))).collect();
-        format!("Order {id} ({task}): {done} done, {failed} failed, {waiting} waiting.\n{table}{details}")
+        let restore = restore.as_ref().map(|restore| restore.text(status)).unwrap_or_default();
+        format!("Order {id} ({task}): {done} done, {failed} failed, {waiting} waiting.\n{table}{details}{restore}")
     });
+    if order.task == Task::Restore {
+        restore::advice(status).iter().for_each(|advice| output.note(advice));
+    }
     if status.waiting > 0 && session.env().clock.now() < order.expires {
         let expires = if output.is_json() { order.expires.to_string() } else { human::time(order.expires) };
         output.note(&format!(
