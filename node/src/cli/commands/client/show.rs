@@ -39,6 +39,7 @@ struct Snapshot {
     id: String,
     at_ms: u64,
     complete: bool,
+    imported: bool,
     bytes_stored: u64,
 }
 
@@ -52,7 +53,8 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     .await?;
     let snapshot = |it: &SnapshotRecord| Snapshot {
         id: it.id.to_string(),
-        at_ms: it.at.0,
+        at_ms: it.taken_at().0,
+        imported: it.imported().is_some(),
         complete: it.commit.complete,
         bytes_stored: it.commit.bytes_stored,
     };
@@ -104,9 +106,10 @@ fn snapshot_table(snapshots: &[SnapshotRecord]) -> String {
         return String::new();
     }
     let mut rows = vec![["SNAPSHOT", "TIME", "STORED", ""].map(String::from).to_vec()];
-    rows.extend(snapshots.iter().rev().map(|snapshot| {
-        let partial = if snapshot.commit.complete { "" } else { "partial" };
-        vec![snapshot.id.short(), human::time(snapshot.at), human::bytes(snapshot.commit.bytes_stored), partial.into()]
+    rows.extend(control::snapshots::in_time_order(snapshots).into_iter().rev().map(|it| {
+        let notes = [it.imported().map(|_| "imported"), (!it.commit.complete).then_some("partial")];
+        let notes = notes.into_iter().flatten().collect::<Vec<_>>().join(", ");
+        vec![it.id.short(), human::time(it.taken_at()), human::bytes(it.commit.bytes_stored), notes]
     }));
     human::columns(&rows, &[2])
 }

@@ -39,6 +39,7 @@ pub(super) struct Summary {
     reported_ms: Option<u64>,
     policy: Option<u64>,
     agent: Option<String>,
+    silenced_until_ms: Option<u64>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -95,6 +96,7 @@ impl Summary {
             reported_ms: report.map(|(at, _)| at.0),
             policy: report.map(|(_, report)| report.policy),
             agent: report.map(|(_, report)| report.agent.clone()),
+            silenced_until_ms: health.and_then(Health::silence).map(|silence| silence.until.0),
         }
     }
 }
@@ -117,7 +119,8 @@ pub(super) fn health_cells(client: &ClientStatus, now: UnixMillis) -> [String; 3
     let newest = newest.map(|(at, assurance)| format!("{} ago, {assurance}", human::roughly(now.since(at))));
     let next = next_run(&health)
         .map(|at| if at > now { format!("in {}", human::roughly(at.since(now))) } else { "due".into() });
-    [Some(verdict(&health).into()), newest, next].map(|cell| cell.unwrap_or_else(|| "-".into()))
+    let silenced = if health.silence().is_some() { ", silenced" } else { "" };
+    [Some(format!("{}{silenced}", verdict(&health))), newest, next].map(|cell| cell.unwrap_or_else(|| "-".into()))
 }
 
 /// The client's tags, including the changes that its own policy makes.

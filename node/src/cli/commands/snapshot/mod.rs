@@ -1,5 +1,6 @@
 //! The `snapshot` commands.
 
+mod accept_imports;
 pub mod create;
 pub(crate) mod describe;
 mod diff;

@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
+    accept_imports::AcceptArgs,
     describe::{RecordInfo, forgotten_text},
     review::{ClientArgs, client},
 };
@@ -22,18 +23,22 @@ use crate::{
 
 /// Show which snapshots the retention policy keeps, and why.
 ///
-/// With FIELD=VALUE, it shows what would happen if the policy had those values. Nothing is changed.
+/// With FIELD=VALUE, it shows what would happen if the policy had those values. Nothing is changed, except by
+/// `--accept-imports --yes`.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
   nuthatch snapshot retention laptop
   nuthatch snapshot retention laptop keep_daily=7 keep_monthly=12
+  nuthatch snapshot retention laptop --accept-imports
 
 A snapshot's state is keep, expire, expired or forgotten."))]
 pub struct Args {
     /// The client, and then any keep_* fields or time_zone. Default: the client on this machine.
     #[arg(value_name = "CLIENT|FIELD=VALUE")]
     words: Vec<String>,
+    #[command(flatten)]
+    accept: AcceptArgs,
     #[command(flatten)]
     whose: ClientArgs,
 }
@@ -71,9 +76,9 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         .map(|(field, value)| (control::policy::Field::stored_name(field).to_owned(), value.to_owned()))
         .collect();
     let is_trial = !overrides.is_empty();
-    let (client, mut review) = OperatorSession::with(&args.whose.home, async |session| {
+    let (client, (mut review, closing)) = OperatorSession::with(&args.whose.home, async |session| {
         let client = client(session, name.map(String::as_str), &args.whose.data).await?;
-        let review = session.operator.review_snapshots(client.client, Some(overrides)).await?;
+        let review = args.accept.review(session, client.client, overrides).await?;
         Ok((client, review))
     })
     .await?;
@@ -100,10 +105,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let hold =
             review.hold.as_ref().map(|hold| format!("\nNothing expires at present: {hold}.")).unwrap_or_default();
         let (kept, expiring) = (human::counted(kept, "snapshot"), human::count(expiring));
-        format!(
-            "{rules}{hold}\n{}\nRetention keeps {kept}, and lets {expiring} expire. This command changed nothing.",
-            tables(&review)
-        )
+        format!("{rules}{hold}\n{}\nRetention keeps {kept}, and lets {expiring} expire. {closing}", tables(&review))
     });
     Ok(Exit::Success)
 }
