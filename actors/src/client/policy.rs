@@ -14,7 +14,9 @@ use protocol::{
     ids::PublicKey,
     record::{Layer, Order, Selector},
 };
-use repo::{Progress, Rules};
+use repo::{Progress, RepoError, Rules, Wildcard};
+
+use super::BackupRequest;
 
 /// Links that are followed from a source.
 const LINKS_MAX: usize = 8;
@@ -60,6 +62,7 @@ pub fn places(layers: &Layers, adjust: impl Fn(Resolved) -> Resolved) -> Vec<(Pa
             caches: values.exclude_caches,
             if_present: values.exclude_if_present.into_iter().map(OsString::from).collect(),
             no_ignore_files: !values.ignore_files,
+            ignore_file_names: values.ignore_file_names.into_iter().map(OsString::from).collect(),
             largest_file: values.largest_file,
             ..Rules::default()
         }
@@ -78,35 +81,94 @@ pub(super) fn override_patterns(overrides: &Layer) -> Vec<String> {
 #[derive(Debug, Default)]
 pub(super) struct Sources {
     /// What is there. Of a link, what it leads to: whoever names `/home` means the homes.
-    pub found: Vec<PathBuf>,
+    found: Vec<PathBuf>,
     /// The sources that are symbolic links: the target of each, and the link.
-    pub aliases: Vec<(PathBuf, PathBuf)>,
+    aliases: Vec<(PathBuf, PathBuf)>,
     /// Of each that cannot be backed up, why not.
     pub missing: Vec<String>,
+    /// The names that identify the lineage: each literal path that was found, and each wildcard that has matched.
+    lineage: Vec<PathBuf>,
+    /// The policy's exclusions.
+    places: Vec<(PathBuf, Rules)>,
 }
 
 impl Sources {
     /// Looks for them. Blocks.
-    pub fn find(files: &dyn Files, resolved: &Resolved, progress: &Progress) -> Self {
-        let mut sources = Self::default();
-        for item in resolved.items("sources") {
-            progress.access(Some(item.text.as_ref()));
-            match follow(files, item.text.as_ref()) {
-                Ok(Some(path)) => {
-                    if path != Path::new(&item.text) {
-                        sources.aliases.push((path.clone(), item.text.clone().into()));
+    pub fn find(files: &dyn Files, layers: &Layers, progress: &Progress) -> Self {
+        let mut sources = Self { places: places(layers, |resolved| resolved), ..Self::default() };
+        for item in layers.resolve().items("sources") {
+            let (text, literal) = (&item.text, Path::new(&item.text));
+            progress.access(Some(literal));
+            let wildcard = Wildcard::parse(text);
+            match (follow(files, literal), wildcard) {
+                // The literal path cannot be examined if a directory on the way may not be searched.
+                (_, Some(wildcard)) if files.look(literal).is_err() => sources.expand(files, text, &wildcard),
+                (Ok(Some(path)), wildcard) => {
+                    if wildcard.is_some_and(|it| it.expand(files).paths.iter().any(|other| other != literal)) {
+                        progress.warn(format!(
+                            "The source {text} exists under exactly that name, so the other paths that it matches are \
+                             not backed up."
+                        ));
                     }
-                    sources.found.push(path);
+                    sources.lineage.push(path.clone());
+                    sources.add(path, literal);
                 }
-                Ok(None) if item.origin == Origin::Default => {}
-                Ok(None) => sources.missing.push(format!("{} does not exist", item.text)),
-                Err(why) => sources.missing.push(format!("{} {why}", item.text)),
+                (Ok(None), _) if item.origin == Origin::Default => {}
+                (Ok(None), _) => sources.missing.push(format!("{text} does not exist")),
+                (Err(why), _) => sources.missing.push(format!("{text} {why}")),
             }
         }
         progress.access(None);
         sources.found.sort();
         sources.found.dedup();
         sources
+    }
+
+    /// Makes them the sources of a request, with the policy's exclusions. Fails if there are none.
+    pub fn apply(self, request: &mut BackupRequest) -> Result<(), RepoError> {
+        if self.found.is_empty() {
+            let why = format!("none of the policy's sources exists on this machine: {}", self.missing.join("; "));
+            return Err(RepoError::invalid(why.trim_end_matches(": ")));
+        }
+        request.sources = self.found;
+        request.rules.places = self.places;
+        request.rules.aliases = self.aliases;
+        request.rules.lineage = Some(self.lineage);
+        Ok(())
+    }
+
+    fn add(&mut self, path: PathBuf, named: &Path) {
+        if path != named {
+            self.aliases.push((path.clone(), named.into()));
+        }
+        self.found.push(path);
+    }
+
+    /// Adds the matches of a wildcard. Nobody has named them, so the policy's patterns can exclude them.
+    ///
+    /// A wildcard without a match is left out of the lineage, as a missing path is. Otherwise the snapshots of a
+    /// machine whose disk is not mounted would make those with its data expire.
+    fn expand(&mut self, files: &dyn Files, text: &str, wildcard: &Wildcard) {
+        let (mut expansion, before) = (wildcard.expand(files), self.found.len());
+        if expansion.paths.is_empty() && expansion.errors.is_empty() {
+            self.missing.push(format!("{text} matches nothing"));
+        }
+        self.missing.extend(expansion.errors.iter().map(|error| format!("{text}: {error}")));
+        let rules = Rules { places: self.places.clone(), ..Rules::default() };
+        let is_dir = |path: &Path| files.look(path).is_ok_and(|found| found.kind == Kind::Directory);
+        // The backup reports malformed patterns.
+        let _ = rules.drop_excluded(wildcard.base(), &mut expansion.paths, is_dir);
+        for matched in expansion.paths {
+            match follow(files, &matched) {
+                Ok(Some(path)) => self.add(path, &matched),
+                Ok(None) => {}
+                Err(why) => self.missing.push(format!("{} {why}", matched.display())),
+            }
+        }
+        if self.found.len() > before {
+            // The prefix keeps it apart from the lineage of the literal path.
+            self.lineage.push(format!("wildcard:{text}").into());
+        }
     }
 }
 

@@ -179,17 +179,20 @@ const LEFT_OUT: [&str; 13] = [
 ];
 
 fields! {
-    /// Absolute paths to back up. A missing path fails the run, unless it is one of the defaults.
+    /// Absolute paths to back up, which may contain the wildcards *, ? and [a-z]. A path that is missing or matches
+    /// nothing fails the run, unless it is one of the defaults.
     Machine sources: Vec<PathBuf> = list(parse::path, ["/etc", "/home", "/opt", "/root", "/srv", "/usr/local", "/var"])
-        from path;
+        from path since "0.2.0" if parse::has_wildcard;
     /// Patterns to exclude, as in gitignore: /path is absolute, others match at any depth, and ! includes again.
     Path exclude: Vec<String> = list(parse::pattern, LEFT_OUT);
     /// Excludes the contents of directories that contain a file with one of these names.
     Path exclude_if_present: Vec<String> = list(parse::file_name, []);
     /// Excludes the contents of directories that contain a CACHEDIR.TAG file.
     Path exclude_caches: bool = one(parse::switch, ["true"]) from switch;
-    /// Applies the exclude patterns in .nuthatchignore files.
+    /// Applies the exclude patterns in .nuthatchignore files, and in those of ignore_file_names.
     Path ignore_files: bool = one(parse::switch, ["true"]) from switch;
+    /// The names of further ignore files, such as .kopiaignore. In one directory, .nuthatchignore takes precedence.
+    Path ignore_file_names: Vec<String> = list(parse::file_name, []) since "0.2.0";
     /// Excludes other file systems that are mounted below a source.
     Path one_file_system: bool = one(parse::switch, ["false"]) from switch;
     /// Excludes files larger than this size, such as 4GB. With none, there is no limit.

@@ -114,6 +114,11 @@ pub fn path(text: &str) -> Result<PathBuf, String> {
     }
 }
 
+/// Whether a source is expanded on machines that do not have it as a literal path.
+pub fn has_wildcard(text: &str) -> bool {
+    text.contains(['*', '?', '['])
+}
+
 /// A pattern as it is tried on absolute paths.
 pub fn pattern(text: &str) -> Result<String, String> {
     let (sign, rest) = text.strip_prefix('!').map_or(("", text), |rest| ("!", rest));

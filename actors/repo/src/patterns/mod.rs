@@ -6,6 +6,7 @@
 mod syntax;
 #[cfg(test)]
 mod tests;
+mod wildcard;
 
 use std::{
     path::Path,
@@ -15,7 +16,10 @@ use std::{
 use globset::{GlobSet, GlobSetBuilder};
 use protocol::limits;
 
-pub use self::syntax::{Dialect, Pattern, Route, escape_pattern};
+pub use self::{
+    syntax::{Dialect, Pattern, Route, escape_pattern},
+    wildcard::{Expansion, Wildcard},
+};
 use crate::error::RepoError;
 
 /// The number of unmatched patterns that one warning names.
@@ -46,14 +50,20 @@ impl Patterns {
 
     /// Compiles patterns from the command line or a policy. Blank lines and comments are skipped.
     pub fn parse(texts: &[String]) -> Result<Self, RepoError> {
+        Self::parse_mixed(texts, &[])
+    }
+
+    /// Compiles patterns as [`Self::parse`] does, followed by patterns that ignore letter case.
+    pub fn parse_mixed(exact: &[String], caseless: &[String]) -> Result<Self, RepoError> {
+        let texts = [exact, caseless].concat();
         let (count_max, bytes_max) = (limits::EXCLUDES_MAX, limits::EXCLUDES_BYTES_MAX);
         if texts.len() > count_max || texts.iter().map(String::len).sum::<usize>() > bytes_max {
             return Err(RepoError::invalid(format!("there are more than {count_max} patterns or {bytes_max} bytes")));
         }
         let mut list = Vec::new();
-        for text in texts {
+        for (index, text) in texts.iter().enumerate() {
             let refuse = |reason| RepoError::invalid(format!("the pattern {text:?} cannot be used: {reason}"));
-            list.extend(Pattern::parse(text, Dialect::Option).map_err(refuse)?);
+            list.extend(Pattern::parse_cased(text, Dialect::Option, index >= exact.len()).map_err(refuse)?);
         }
         Self::new(list).map_err(|reason| RepoError::invalid(format!("the patterns cannot be used: {reason}")))
     }
@@ -86,6 +96,12 @@ impl Patterns {
     pub fn decide(&self, matches: impl IntoIterator<Item = usize>) -> Option<&Pattern> {
         let last = matches.into_iter().inspect(|index| self.matched[*index].store(true, Ordering::Relaxed)).max();
         last.map(|index| &self.list[index])
+    }
+
+    /// A warning for each pattern that has not matched any path and is probably written in another program's syntax.
+    pub fn mistakes(&self) -> impl Iterator<Item = String> {
+        let unused = self.list.iter().zip(&self.matched).filter(|(_, matched)| !matched.load(Ordering::Relaxed));
+        unused.filter_map(|(it, _)| Some(format!("The pattern '{}' matches nothing: {}.", it.text, it.pitfall()?)))
     }
 
     /// The quoted texts of the selected patterns that have not matched any path, or `None` if there are none.

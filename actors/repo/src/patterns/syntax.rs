@@ -40,6 +40,11 @@ pub struct Pattern {
 impl Pattern {
     /// Parses a line. A blank line or a comment is `None`.
     pub fn parse(text: &str, dialect: Dialect) -> Result<Option<Self>, String> {
+        Self::parse_cased(text, dialect, false)
+    }
+
+    /// Parses a line into a pattern that may ignore letter case.
+    pub(super) fn parse_cased(text: &str, dialect: Dialect, ignores_case: bool) -> Result<Option<Self>, String> {
         let line = trim_end(text, dialect);
         let (is_negated, body) = line.strip_prefix('!').map_or((false, line), |body| (true, body));
         if body.is_empty() || line.starts_with('#') {
@@ -51,7 +56,7 @@ impl Pattern {
             body = body.strip_suffix('\\').filter(|_| is_directory_only).unwrap_or(body);
             compile(body)?;
         }
-        let mut glob = translate(body.strip_prefix('/').unwrap_or(body), dialect)?;
+        let mut glob = translate(body.strip_prefix('/').unwrap_or(body), dialect, ignores_case)?;
         if glob.is_empty() || glob.ends_with('/') {
             glob.push(NEVER);
         } else if !body.contains('/') {
@@ -60,13 +65,25 @@ impl Pattern {
             // It matches everything inside a directory, but not the directory.
             glob.push_str("/*");
         }
-        let (glob, is_rooted) = (compile(&glob)?, body.starts_with('/'));
+        let (glob, is_rooted) = (compile_cased(&glob, ignores_case)?, body.starts_with('/'));
         Ok(Some(Self { text: text.into(), is_negated, is_rooted, is_directory_only, glob }))
     }
 
     /// Whether it names a place, as `/tmp` and `docs/old` do, instead of matching at any depth.
     pub fn is_path(&self) -> bool {
         !self.glob.glob().starts_with("**/")
+    }
+
+    /// Explains a spelling that is valid, but means something else in other programs.
+    pub fn pitfall(&self) -> Option<&'static str> {
+        let mut letters = self.text.chars();
+        while let Some(letter) = letters.next() {
+            if letter == '\\' && letters.next().is_some_and(|next| next.is_alphanumeric() || "*._".contains(next)) {
+                return Some("a backslash escapes the next character; separate directories with /");
+            }
+        }
+        let is_list = self.text.contains([',', ';']) && !self.text.contains('{');
+        is_list.then_some("commas and semicolons do not separate patterns; give each pattern separately")
     }
 
     /// Whether it spells out an absolute directory, without wildcards, and continues below it.
@@ -113,8 +130,13 @@ pub fn escape_pattern(path: &str) -> String {
 }
 
 fn compile(glob: &str) -> Result<Glob, String> {
-    let built =
-        GlobBuilder::new(glob).literal_separator(true).backslash_escape(true).allow_unclosed_class(true).build();
+    compile_cased(glob, false)
+}
+
+fn compile_cased(glob: &str, ignores_case: bool) -> Result<Glob, String> {
+    let mut builder = GlobBuilder::new(glob);
+    builder.literal_separator(true).backslash_escape(true).allow_unclosed_class(true);
+    let built = builder.case_insensitive(ignores_case).build();
     built.map_err(|error| error.kind().to_string())
 }
 
@@ -146,7 +168,7 @@ enum Token {
     Glob(String),
 }
 
-fn translate(body: &str, dialect: Dialect) -> Result<String, String> {
+fn translate(body: &str, dialect: Dialect, ignores_case: bool) -> Result<String, String> {
     let (mut tokens, mut rest) = (Vec::new(), body.chars());
     // For each open brace: its position, followed by the positions of its commas.
     let mut groups: Vec<Vec<usize>> = Vec::new();
@@ -196,6 +218,10 @@ fn translate(body: &str, dialect: Dialect) -> Result<String, String> {
     let mut glob = String::new();
     for token in tokens {
         match token {
+            // `globset` folds the case of ASCII letters only.
+            Token::Literal(letter) if ignores_case && !letter.is_ascii() => {
+                glob.push_str(&format!("{{{letter},{},{}}}", letter.to_lowercase(), letter.to_uppercase()));
+            }
             Token::Literal(letter) => push_literal(&mut glob, letter),
             Token::Glob(text) => glob.push_str(&text),
         }

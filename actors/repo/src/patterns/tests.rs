@@ -72,3 +72,39 @@ fn unmatched_path_patterns_are_named() {
     excludes(&list, "a");
     assert_eq!(list.unmatched(Pattern::is_path).unwrap(), "'/b', 'c/d'");
 }
+
+#[test]
+fn caseless_patterns_ignore_case_and_come_last() {
+    let list = Patterns::parse_mixed(&["*.O".into()], &["*.jpg".into(), "/Ärger".into(), "!keep.*".into()]).unwrap();
+    for (path, expected) in [
+        ("a.O", Some(true)),
+        ("a.o", None),
+        ("x/A.JpG", Some(true)),
+        ("äRGER", Some(true)),
+        ("Arger", None),
+        ("KEEP.O", Some(false)),
+    ] {
+        assert_eq!(excludes(&list, path), expected, "{path}");
+    }
+}
+
+#[test]
+fn foreign_syntax_is_reported_if_it_matches_nothing() {
+    let list = patterns(&["docs\\a.txt", "*.tmp,*.iso", "Smith, J", "*.{a,b}", "my\\ file", "\\#x"]).unwrap();
+    excludes(&list, "Smith, J");
+    let mistakes: Vec<String> = list.mistakes().collect();
+    assert_eq!(mistakes.len(), 2, "{mistakes:?}");
+    assert!(mistakes[0].contains("backslash") && mistakes[1].contains("commas"), "{mistakes:?}");
+}
+
+#[test]
+fn wildcard_covers_its_matches_and_their_contents() {
+    assert!(Wildcard::parse("/home/ann").is_none());
+    let wildcard = Wildcard::parse("/home/*/Doc[su]").unwrap();
+    assert_eq!(wildcard.base(), Path::new("/home"));
+    for (path, expected) in
+        [("/home/ann/Docs", true), ("/home/.x/Docu/a", true), ("/home/ann", false), ("/home/a/b/Docs", false)]
+    {
+        assert_eq!(wildcard.covers(path.as_ref()), expected, "{path}");
+    }
+}

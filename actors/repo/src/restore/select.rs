@@ -123,6 +123,7 @@ impl Chooser {
             );
             return Err(RepoError::new(Kind::NotFound, message));
         }
+        self.exclude.mistakes().for_each(|warning| progress.warn(warning));
         for (option, patterns) in [("include", unmatched), ("exclude", self.exclude.unmatched(Pattern::is_path))] {
             if let Some(patterns) = patterns {
                 progress.warn(format!("Nothing in the restored part of the snapshot matches --{option} {patterns}."));

@@ -121,8 +121,9 @@ fn pitfall(field: &str, text: &str) -> Option<&'static str> {
         "schedule" | "verify" if text.split(';').any(has_times_after_day) => Some(
             "after a day, a comma separates minutes, as in systemd. For two times of day, write mon 08:00; mon 20:00.",
         ),
-        "sources" if text.contains(['*', '?']) => {
-            Some("a source is a literal path, and wildcards are not expanded. Name the directory above, or each path.")
+        "sources" if text.contains("**") => Some("in a source, ** matches one name only, as * does."),
+        "exclude" if text.split('\\').skip(1).any(|rest| rest.starts_with(char::is_alphanumeric)) => {
+            Some("a backslash escapes the next character. Separate directories with /.")
         }
         "sources" if !text.contains(",/") && !text.contains(", /") => None,
         "bandwidth" | "windows" => None,

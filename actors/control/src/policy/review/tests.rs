@@ -121,7 +121,8 @@ fn valid_values_that_are_probably_mistakes_get_a_warning() {
         ("bandwidth=10Mb/s", "bytes per second"),
         ("exclude=*.iso,*.tmp", "one item"),
         ("sources=/etc,/srv", "one item"),
-        ("sources=/home/*/Documents", "wildcards"),
+        ("sources=/home/**/Documents", "one name only"),
+        ("exclude=docs\\a.txt", "backslash"),
         ("schedule=mon 08:00,20:00", "separates minutes"),
     ] {
         let layer = layer(&[change]);
@@ -152,6 +153,17 @@ fn settings_without_a_released_form_require_a_newer_client() {
     };
     assert_eq!(needed(&["nice=1", "sources=/old", "transfers=2"], &[]), ["nice 0.2.0"]);
     assert_eq!(needed(&["nice=1", "sources=/new", "sources=/old"], &["nice=1", "sources=/new"]), ["sources 0.2.0"]);
+}
+
+#[test]
+fn wildcard_sources_and_ignore_file_names_require_a_newer_client() {
+    let needed =
+        |changes: &[&str]| -> Vec<_> { requirements(&layer(changes), None).iter().map(|it| it.field).collect() };
+    assert_eq!(needed(&["sources=/home"]), [""; 0]);
+    assert_eq!(
+        needed(&["sources=/home/*/Documents", "ignore_file_names=.kopiaignore"]),
+        ["ignore_file_names", "sources"]
+    );
 }
 
 #[test]

@@ -1,0 +1,98 @@
+//! Source paths with wildcards. Each component is matched by itself, as in a shell, but `*` also matches hidden names.
+
+use std::{
+    ffi::OsString,
+    io,
+    path::{Path, PathBuf},
+};
+
+use env::Files;
+use globset::GlobMatcher;
+
+use super::{Dialect, Pattern};
+
+/// The most paths that one source may match. A snapshot lists each of them in its manifest.
+const MATCHES_MAX: usize = 10_000;
+
+/// An absolute path in which some components contain `*`, `?` or `[...]`.
+pub struct Wildcard {
+    /// The directory above the first such component.
+    base: PathBuf,
+    components: Vec<Component>,
+}
+
+enum Component {
+    Literal(OsString),
+    Glob(GlobMatcher),
+}
+
+/// The result of matching a wildcard against the file system.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Expansion {
+    /// The paths that match, sorted.
+    pub paths: Vec<PathBuf>,
+    /// A clause for each reason why matches may be missing.
+    pub errors: Vec<String>,
+}
+
+impl Wildcard {
+    /// Parses an absolute path. Returns `None` if it has no wildcard. A malformed component is taken literally.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (mut base, mut components) = (PathBuf::from("/"), Vec::new());
+        for name in text.split('/').filter(|name| !name.is_empty()) {
+            let pattern = name.contains(['*', '?', '[']).then(|| Pattern::parse(&format!("/{name}"), Dialect::Option));
+            match pattern {
+                Some(Ok(Some(pattern))) => components.push(Component::Glob(pattern.glob.compile_matcher())),
+                _ if components.is_empty() => base.push(name),
+                _ => components.push(Component::Literal(name.into())),
+            }
+        }
+        (!components.is_empty()).then_some(Self { base, components })
+    }
+
+    /// The directory above the first component with a wildcard.
+    pub fn base(&self) -> &Path {
+        &self.base
+    }
+
+    /// Whether an absolute path is a match, or lies below one.
+    pub fn covers(&self, path: &Path) -> bool {
+        let Ok(below) = path.strip_prefix(&self.base) else { return false };
+        let mut names = below.iter();
+        self.components.iter().all(|component| {
+            names.next().is_some_and(|name| match component {
+                Component::Literal(literal) => literal == name,
+                Component::Glob(glob) => glob.is_match(name),
+            })
+        })
+    }
+
+    /// Finds the paths that match. Blocks.
+    pub fn expand(&self, files: &dyn Files) -> Expansion {
+        let is_absent =
+            |error: &io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
+        let (mut paths, mut errors) = (vec![self.base.clone()], Vec::new());
+        for component in &self.components {
+            for parent in std::mem::take(&mut paths) {
+                match component {
+                    Component::Literal(name) => paths.push(parent.join(name)),
+                    Component::Glob(glob) => match files.directory(&parent).and_then(|directory| directory.names()) {
+                        Ok(names) => {
+                            paths.extend(names.iter().filter(|name| glob.is_match(name)).map(|name| parent.join(name)));
+                        }
+                        Err(error) if is_absent(&error) => {}
+                        Err(error) => errors.push(format!("cannot list {}: {error}", parent.display())),
+                    },
+                }
+                if paths.len() > MATCHES_MAX {
+                    let error = format!("more than {MATCHES_MAX} paths match; name the directory above them instead");
+                    return Expansion { paths: Vec::new(), errors: vec![error] };
+                }
+            }
+        }
+        // A path that cannot be examined stays, so that the backup reports it.
+        paths.retain(|path| !files.look(path).is_err_and(|error| is_absent(&error)));
+        paths.sort();
+        Expansion { paths, errors }
+    }
+}
