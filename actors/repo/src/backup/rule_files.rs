@@ -4,7 +4,7 @@
 //! Otherwise one user could exclude the files of another. A file that does not count is reported.
 
 use std::{
-    ffi::OsStr,
+    ffi::{OsStr, OsString},
     io::{self, Read as _},
     path::{Path, PathBuf},
 };
@@ -12,16 +12,16 @@ use std::{
 use env::files::{Directory, Kind, Metadata, Name, Names, SourceFile, Xattr};
 use protocol::limits;
 
-use super::rules::Rules;
+use super::{matcher::Matcher, rules::Rules};
 use crate::{
     paths,
     patterns::{Dialect, IsDirectory, Pattern, Patterns},
 };
 
 /// The name of a file whose lines are patterns for the directory that it is in.
-pub const IGNORE_FILE: &str = ".nuthatchignore";
+const IGNORE_FILE: &str = ".nuthatchignore";
 /// A file of this name marks a cache if it starts with the signature (Cache Directory Tagging Specification).
-const CACHE_TAG: &str = "CACHEDIR.TAG";
+pub const CACHE_TAG: &str = "CACHEDIR.TAG";
 const CACHE_SIGNATURE: &[u8] = b"Signature: 8a477f597d28d172789f06886806bc55";
 const UNTRUSTED: &str = "users other than the directory's owner can write to it or replace it";
 
@@ -29,23 +29,49 @@ const UNTRUSTED: &str = "users other than the directory's owner can write to it 
 pub struct IgnoreFile {
     /// The directory that the patterns are relative to.
     pub directory: PathBuf,
+    /// The name of the file.
+    pub name: OsString,
     /// The length of the file in bytes.
     pub len: usize,
     patterns: Patterns,
 }
 
 impl IgnoreFile {
-    /// Reads the ignore file of a directory. Also returns a message for each line that cannot be used.
-    pub fn read(path: &Path, directory: &dyn Directory, metadata: &Metadata) -> io::Result<(Self, Vec<String>)> {
-        let mut file = directory.file(Name::new(IGNORE_FILE)?)?;
+    /// The names of the ignore files that count in a directory. A later one takes precedence.
+    pub fn names(matcher: &Matcher, path: &Path) -> Vec<OsString> {
+        if matcher.rules_at(path).any(|rules| rules.no_ignore_files) {
+            return Vec::new();
+        }
+        let mut names = Vec::new();
+        for name in matcher.rules_at(path).flat_map(|rules| &rules.ignore_file_names) {
+            if name != IGNORE_FILE && !names.contains(name) {
+                names.push(name.clone());
+            }
+        }
+        names.push(IGNORE_FILE.into());
+        names
+    }
+
+    /// Reads an ignore file of the directory at `path`. Also returns a message for each line that cannot be used.
+    pub fn read(
+        path: &Path,
+        name: &OsStr,
+        directory: &dyn Directory,
+        metadata: &Metadata,
+    ) -> io::Result<(Self, Vec<String>)> {
+        let mut file = directory.file(Name::new(name)?)?;
         if !is_trusted(&file.metadata()?, || file.xattrs(), directory, metadata) {
             return Err(io::Error::other(UNTRUSTED));
         }
-        let bytes = head(&mut *file, limits::EXCLUDES_BYTES_MAX + 1)?;
+        Self::parse(path, name, &head(&mut *file, limits::EXCLUDES_BYTES_MAX + 1)?)
+    }
+
+    /// Parses the content of such a file.
+    pub fn parse(path: &Path, name: &OsStr, bytes: &[u8]) -> io::Result<(Self, Vec<String>)> {
         if bytes.len() > limits::EXCLUDES_BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is too large for an ignore file"));
         }
-        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
         let (mut list, mut errors) = (Vec::new(), Vec::new());
         for (number, line) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
             if number > limits::EXCLUDES_MAX {
@@ -62,7 +88,12 @@ impl IgnoreFile {
             }
         }
         let patterns = Patterns::new(list).map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))?;
-        Ok((Self { directory: path.into(), len: bytes.len(), patterns }, errors))
+        Ok((Self { directory: path.into(), name: name.into(), len: bytes.len(), patterns }, errors))
+    }
+
+    /// The path of the file.
+    pub fn path(&self) -> PathBuf {
+        self.directory.join(&self.name)
     }
 
     /// The pattern that decides on an absolute path below the directory.

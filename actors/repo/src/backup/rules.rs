@@ -1,6 +1,6 @@
 //! The exclusion rules of a backup, as the command line and the policy give them. `matcher` applies them.
 //!
-//! Rules are not part of a lineage: a backup with other rules still builds on the previous one.
+//! Exclusions are not part of a lineage: a backup with other exclusions still builds on the previous one.
 
 use std::{
     ffi::OsString,
@@ -11,7 +11,7 @@ use super::{
     matcher::{Matcher, Source},
     protected::ProtectedDirs,
 };
-use crate::error::RepoError;
+use crate::{error::RepoError, patterns::Pattern};
 
 /// The exclusion rules of a backup, or of one place in a policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,6 +19,8 @@ pub struct Rules {
     /// Gitignore patterns. Those of a backup are relative to each outermost source, and one that starts with `/` also
     /// matches as an absolute path. Those of a place are relative to the root directory.
     pub patterns: Vec<String>,
+    /// Patterns of a backup that ignore letter case. They follow `patterns`.
+    pub caseless_patterns: Vec<String>,
     /// The patterns of a place that take precedence over ignore files: fixed by an admin, or given with `--set`.
     pub overriding: Vec<String>,
     /// Excludes other file systems than that of the source. A mount point is kept as an empty directory.
@@ -27,14 +29,20 @@ pub struct Rules {
     pub caches: bool,
     /// Excludes the content of a directory that has one of these marker files, except for the marker.
     pub if_present: Vec<OsString>,
-    /// Disables files named `.nuthatchignore`.
+    /// Disables all ignore files.
     pub no_ignore_files: bool,
+    /// The names of ignore files besides `.nuthatchignore`.
+    pub ignore_file_names: Vec<OsString>,
     /// Excludes files that are longer than this, in bytes.
     pub largest_file: Option<u64>,
     /// The policy's rules at and below some paths, parents first. The deepest place applies.
     pub places: Vec<(PathBuf, Rules)>,
     /// Sources that were reached through a symbolic link, each with the path of the link. Rules apply under both.
     pub aliases: Vec<(PathBuf, PathBuf)>,
+    /// Sources that are block devices, or links to them. Each is stored as a regular file with the device's content.
+    pub devices: Vec<PathBuf>,
+    /// The names that identify the lineage in place of the sources, which wildcards may have selected.
+    pub lineage: Option<Vec<PathBuf>>,
     /// Directories that are excluded whatever the other rules say.
     pub protected: ProtectedDirs,
 }
@@ -49,17 +57,19 @@ impl Rules {
     /// same way, unless it finds an ignore file.
     pub fn pattern_on(&self, source: &Path, path: &Path, is_dir: bool) -> Result<Option<(bool, String)>, RepoError> {
         let matcher = Matcher::new(self)?;
-        let sources: [Source; 1] = [matcher.source(source, &[])];
-        let steps: Vec<&Path> = path.ancestors().take_while(|above| *above != source).collect();
-        let mut decided = None;
-        for step in steps.into_iter().rev() {
-            decided = matcher.decide(step, &|| is_dir || step != path, &sources, None);
-            if decided.is_some_and(|pattern| !pattern.is_negated) {
-                // A backup does not enter an excluded directory.
-                break;
-            }
-        }
-        Ok(decided.map(|pattern| (!pattern.is_negated, pattern.text.clone())))
+        Ok(decide_within(&matcher, source, path, is_dir).map(|pattern| (!pattern.is_negated, pattern.text.clone())))
+    }
+
+    /// Removes the paths that a pattern would exclude from a backup of `source`, which contains them.
+    pub fn drop_excluded(
+        &self,
+        source: &Path,
+        paths: &mut Vec<PathBuf>,
+        is_dir: impl Fn(&Path) -> bool,
+    ) -> Result<(), RepoError> {
+        let matcher = Matcher::new(self)?;
+        paths.retain(|path| decide_within(&matcher, source, path, is_dir(path)).is_none_or(|it| it.is_negated));
+        Ok(())
     }
 
     /// For people: the patterns, and the rest as options of the command line.
@@ -72,6 +82,8 @@ impl Rules {
         ];
         all.extend(options.iter().filter(|(asked, _)| *asked).map(|(_, option)| (*option).into()));
         all.extend(self.if_present.iter().map(|name| format!("--exclude-if-present {}", name.to_string_lossy())));
+        all.extend(self.caseless_patterns.iter().map(|pattern| format!("--iexclude {pattern}")));
+        all.extend(self.ignore_file_names.iter().map(|name| format!("ignore_file_names={}", name.to_string_lossy())));
         all.extend(self.largest_file.map(|bytes| format!("largest_file={bytes}B")));
         let mut above = Vec::new();
         for (path, rules) in &self.places {
@@ -82,4 +94,18 @@ impl Rules {
         }
         all
     }
+}
+
+fn decide_within<'a>(matcher: &'a Matcher, source: &Path, path: &Path, is_dir: bool) -> Option<&'a Pattern> {
+    let sources: [Source; 1] = [matcher.source(source, &[])];
+    let steps: Vec<&Path> = path.ancestors().take_while(|above| *above != source).collect();
+    let mut decided = None;
+    for step in steps.into_iter().rev() {
+        decided = matcher.decide(step, &|| is_dir || step != path, &sources, None);
+        if decided.is_some_and(|pattern| !pattern.is_negated) {
+            // A backup does not enter an excluded directory.
+            break;
+        }
+    }
+    decided
 }

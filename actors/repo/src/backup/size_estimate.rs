@@ -4,6 +4,7 @@
 //! cannot see, and works in steps: it ends soon when nobody waits for it any more.
 
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -17,7 +18,7 @@ use env::{
 use super::{
     matcher::{Matcher, Source},
     protected::Identities,
-    rule_files::{self, IGNORE_FILE, IgnoreFile},
+    rule_files::{self, IgnoreFile},
     rules::Rules,
     sources::prepare,
 };
@@ -39,7 +40,8 @@ pub async fn count(
     let (seen, paths, rules) = (files.clone(), sources.to_vec(), rules.clone());
     let prepared = run_blocking(blocking, move || prepare(&*seen, &paths, &rules, &Progress::default())).await;
     let Ok((matcher, protected)) = prepared else { return };
-    let is_outer = |source: &&PathBuf| !sources.iter().any(|other| other != *source && source.starts_with(other));
+    let all: BTreeSet<&Path> = sources.iter().map(PathBuf::as_path).collect();
+    let is_outer = |source: &&PathBuf| !source.ancestors().skip(1).any(|above| all.contains(above));
     let sources = sources.iter().filter(is_outer).cloned().collect();
     let mut count = Count { files, matcher, protected, sources, source: None, open: Vec::new(), bytes: 0 };
     while !(count.sources.is_empty() && count.open.is_empty()) {
@@ -71,7 +73,7 @@ struct DirectoryFrame {
     device: u64,
     names: Names,
     next: usize,
-    ignore_file: Option<IgnoreFile>,
+    ignore_files: Vec<IgnoreFile>,
 }
 
 impl Count {
@@ -113,10 +115,10 @@ impl Count {
         if rules().any(|rules| rule_files::marker(rules, (&*directory, &metadata, &names), &|_, _| ()).is_some()) {
             return None;
         }
-        let has_patterns = names.has(IGNORE_FILE.as_ref()) && !rules().any(|rules| rules.no_ignore_files);
-        let read = has_patterns.then(|| IgnoreFile::read(&path, &*directory, &metadata).ok()).flatten();
-        let ignore_file = read.map(|(file, _)| file);
-        self.open.push(DirectoryFrame { path, directory, device: metadata.device, names, next: 0, ignore_file });
+        let present = IgnoreFile::names(&self.matcher, &path).into_iter().filter(|name| names.has(name));
+        let read = present.filter_map(|name| IgnoreFile::read(&path, &name, &*directory, &metadata).ok());
+        let ignore_files = read.map(|(file, _)| file).collect();
+        self.open.push(DirectoryFrame { path, directory, device: metadata.device, names, next: 0, ignore_files });
         Some(())
     }
 
@@ -125,7 +127,8 @@ impl Count {
         let name = Name::last_of(path).ok()?;
         let cached_dir = || here.look_cached(name).ok().filter(|found| found.kind == Kind::Directory);
         let is_dir = || cached_dir().is_some();
-        let ignored = self.open.iter().rev().find_map(|level| level.ignore_file.as_ref()?.decide(path, &is_dir));
+        let ignore_files = self.open.iter().flat_map(|level| &level.ignore_files);
+        let ignored = ignore_files.rev().find_map(|file| file.decide(path, &is_dir));
         let decided = self.matcher.decide(path, &is_dir, self.source.as_slice(), ignored);
         let device = self.open.first()?.device;
         let is_excluded_mount = || {

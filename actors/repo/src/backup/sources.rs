@@ -3,12 +3,16 @@
 use std::{io, path::PathBuf};
 
 use env::{Files, files};
+use protocol::limits;
 
 use super::{matcher::Matcher, protected::Identities, rules::Rules, scan::describe};
 use crate::{
     error::{Kind, RepoError},
     progress::Progress,
 };
+
+/// The manifest lists the sources. The rest of its space is for exclusions, problems, volumes and owners.
+const SOURCES_BYTES_MAX: usize = limits::MANIFEST_BYTES_MAX / 2;
 
 /// Compiles the rules for these sources, and identifies the protected directories.
 pub fn prepare(
@@ -28,6 +32,13 @@ pub fn prepare(
 
 /// Fails if none of the sources can be backed up.
 pub fn check(files: &dyn Files, sources: &[PathBuf], rules: &Rules, progress: &Progress) -> Result<(), RepoError> {
+    if sources.iter().map(|source| source.as_os_str().len() + 2).sum::<usize>() > SOURCES_BYTES_MAX {
+        return Err(RepoError::invalid(format!(
+            "the paths to back up are longer than {} MiB in total: name their directories instead, or make several \
+             snapshots",
+            SOURCES_BYTES_MAX >> 20
+        )));
+    }
     let protected = identify(files, rules)?;
     let refusal = |source: &PathBuf| {
         progress.access(Some(source));

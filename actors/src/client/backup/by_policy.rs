@@ -8,13 +8,13 @@ use std::sync::Arc;
 use control::policy::{FileErrors, Layers, Values};
 use env::{Env, host::Hook, run_blocking};
 use protocol::{failure::Failure, replicated::Cause, wire};
-use repo::{CancellationToken, Kind, Outcome, Progress, RepoError};
+use repo::{CancellationToken, DryRunOutcome, FindingListener, Kind, Outcome, Progress, RepoError};
 
 use super::{lock, stall};
 use crate::client::{
     BackupRequest, Client, Configuration,
     agent::run_log::{Finished, Owed, RunLog},
-    policy::{self, Sources},
+    policy::Sources,
 };
 
 /// A backup by policy that was begun.
@@ -108,6 +108,30 @@ impl Client {
         Ok(PolicyRun { finished, made: made.map_err(|(_, error)| error), is_noted })
     }
 
+    /// Lists what a backup would store and exclude: of the request's sources, or else of the policy's. It takes no
+    /// lock and no lease, and runs no hook. Also returns a message for each of the policy's sources that is missing.
+    pub async fn dry_run(
+        &mut self,
+        mut request: BackupRequest,
+        listener: FindingListener,
+        progress: Arc<Progress>,
+        cancel: CancellationToken,
+    ) -> Result<(DryRunOutcome, Vec<String>), RepoError> {
+        let configuration = self.configure_with_retries(&request.stamina, &progress, &cancel).await?;
+        let mut missing = Vec::new();
+        if request.sources.is_empty() {
+            let layers = configuration.followed.with(&request.overrides);
+            let sources = find_sources(&self.env, &layers, &progress, &cancel).await?;
+            missing.clone_from(&sources.missing);
+            sources.apply(&mut request)?;
+        }
+        let (request, _) = self.under_policy(&configuration, request).await?;
+        let whose = (&self.enrollment.client, &configuration.storage.repository);
+        let context = self.context(&configuration, whose, None)?;
+        let outcome = repo::dry_run(context, request.sources, request.rules, listener, progress, cancel).await?;
+        Ok((outcome, missing))
+    }
+
     /// Reports that a backup of named paths has just stored no content. The orchestrators cannot see into a snapshot,
     /// and would otherwise count the client as protected by it. Nothing is reported while a backup by policy does
     /// protect the client. The next snapshot ends the health issue.
@@ -182,24 +206,28 @@ impl Client {
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<Outcome, Failed> {
-        let (env, files, resolved) = (self.env.clone(), self.env.files.clone(), layers.resolve());
-        let watched = progress.clone();
-        let look = run_blocking(&*env.blocking, move || Sources::find(&*files, &resolved, &watched));
-        let Sources { found, aliases, missing } = tokio::select! {
-            biased;
-            () = cancel.cancelled() => return Err(failed(RepoError::cancelled())),
-            sources = look => sources,
-            never = stall::warn(&*env.clock, &progress) => match never {},
-        };
-        if found.is_empty() {
-            let why = format!("none of the policy's sources exists on this machine: {}", missing.join("; "));
-            return Err((Cause::SOURCE_MISSING, RepoError::invalid(why.trim_end_matches(": "))));
-        }
+        let sources = find_sources(&self.env, layers, &progress, &cancel).await.map_err(failed)?;
+        let missing = sources.missing.clone();
+        sources.apply(&mut request).map_err(|error| (Cause::SOURCE_MISSING, error))?;
         missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
-        request.sources = found;
-        request.rules.places = policy::places(layers, |resolved| resolved);
-        request.rules.aliases = aliases;
         self.back_up_in_turn(request, progress, cancel).await.map_err(failed)
+    }
+}
+
+/// Looks for the sources that the policy names.
+async fn find_sources(
+    env: &Env,
+    layers: &Layers,
+    progress: &Arc<Progress>,
+    cancel: &CancellationToken,
+) -> Result<Sources, RepoError> {
+    let (files, layers, watched) = (env.files.clone(), layers.clone(), progress.clone());
+    let look = run_blocking(&*env.blocking, move || Sources::find(&*files, &layers, &watched));
+    tokio::select! {
+        biased;
+        () = cancel.cancelled() => Err(RepoError::cancelled()),
+        sources = look => Ok(sources),
+        never = stall::warn(&*env.clock, progress) => match never {},
     }
 }
 

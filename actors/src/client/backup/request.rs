@@ -177,7 +177,7 @@ impl Client {
     }
 
     /// A request with what the policy adds to it. Of paths that a person names, nothing is left out by default.
-    async fn under_policy(
+    pub(super) async fn under_policy(
         &self,
         configuration: &Configuration,
         mut request: BackupRequest,

@@ -5,6 +5,7 @@
 //! other end. A new file is readable by its owner only until it is finished.
 
 mod attributes;
+mod block_device;
 mod creation_check;
 mod descriptors;
 mod directory;
@@ -23,11 +24,14 @@ use std::{
     sync::Arc,
 };
 
-use ::env::{Files, files::Directory};
+use ::env::{
+    Files,
+    files::{Directory, SourceFile},
+};
 use nix::unistd::{Gid, Group, Uid, User};
 use rustix::thread::CapabilitySet;
 
-use self::{descriptors::Descriptors, directory::HostDirectory};
+use self::{block_device::BlockDevice, descriptors::Descriptors, directory::HostDirectory};
 
 /// All file systems that this process sees.
 #[derive(Debug)]
@@ -56,6 +60,10 @@ impl Default for HostFiles {
 impl Files for HostFiles {
     fn directory(&self, path: &Path) -> io::Result<Arc<dyn Directory>> {
         Ok(Arc::new(HostDirectory::start(open_path::start(path)?, self.descriptors.clone())))
+    }
+
+    fn block_device(&self, path: &Path) -> io::Result<Box<dyn SourceFile>> {
+        Ok(Box::new(BlockDevice::open(path)?))
     }
 
     fn may_set_owner(&self) -> bool {

@@ -12,21 +12,30 @@ use super::{Scanner, describe, frame::Within};
 use crate::{
     backup::{
         protected::Protection,
-        rule_files::{self, IGNORE_FILE, IgnoreFile},
+        rule_files::{self, IgnoreFile},
     },
     patterns::{IsDirectory, Pattern},
 };
 
 /// The total length of the ignore files that apply at one path. Compiled patterns take ten times as much memory.
 const PATTERNS_BYTES_MAX: usize = 4 * limits::EXCLUDES_BYTES_MAX;
+/// The reason why the contents of a mount point are excluded.
+pub(super) const OTHER_FILE_SYSTEM: &str = "it is another file system";
 
 impl Scanner {
-    /// The sorted names in a directory that are to be visited. The next frame must be that of this directory.
-    pub(super) fn list(&mut self, path: &Path, directory: &dyn Directory, metadata: &Metadata) -> io::Result<Names> {
+    /// The sorted names in a directory that are to be visited, and whether those are all of its names. The next
+    /// frame must be that of this directory.
+    pub(super) fn list(
+        &mut self,
+        path: &Path,
+        directory: &dyn Directory,
+        metadata: &Metadata,
+    ) -> io::Result<(Names, bool)> {
         if self.is_other_device(metadata) && (self.is_one_file_system(path) || directory.is_virtual().unwrap_or(false))
         {
             self.skipped.excluded += 1;
-            return Ok(Names::default());
+            self.report_emptied(path, None, OTHER_FILE_SYSTEM);
+            return Ok((Names::default(), false));
         }
         let mut names = directory.names()?;
         names.sort();
@@ -36,14 +45,18 @@ impl Scanner {
         };
         let listing = (directory, metadata, &names);
         let marker = self.matcher.rules_at(path).find_map(|rules| rule_files::marker(rules, listing, &report));
-        if let Some(marker) = marker.map(ToOwned::to_owned) {
+        let marker = marker.map(ToOwned::to_owned);
+        if let Some(marker) = &marker {
             self.skipped.excluded += names.len() as u64 - 1;
-            names = [&*marker].into_iter().collect();
+            let reason = format!("it contains {}", marker.to_string_lossy());
+            let others: Names = names.iter().filter(|name| *name != marker.as_os_str()).collect();
+            self.report_emptied(path, Some((directory, &others)), &reason);
+            names = [marker].into_iter().collect();
         }
-        if names.has(IGNORE_FILE.as_ref()) && !self.matcher.rules_at(path).any(|rules| rules.no_ignore_files) {
-            self.read_ignore_file(path, directory, metadata);
+        for name in IgnoreFile::names(&self.matcher, path).iter().filter(|name| names.has(name)) {
+            self.read_ignore_file(path, name, directory, metadata);
         }
-        Ok(names)
+        Ok((names, marker.is_none()))
     }
 
     /// Whether a directory is on another file system than its source. Files are not compared, because an overlay shows
@@ -64,10 +77,10 @@ impl Scanner {
         here.look_cached(Name::last_of(path).ok()?).ok().filter(|metadata| self.is_other_device(metadata))
     }
 
-    fn read_ignore_file(&mut self, above: &Path, directory: &dyn Directory, metadata: &Metadata) {
-        let path = above.join(IGNORE_FILE);
+    fn read_ignore_file(&mut self, above: &Path, name: &OsStr, directory: &dyn Directory, metadata: &Metadata) {
+        let path = above.join(name);
         let held: usize = self.ignore_files.iter().map(|(_, file)| file.len).sum();
-        match IgnoreFile::read(above, directory, metadata) {
+        match IgnoreFile::read(above, name, directory, metadata) {
             Ok((file, _)) if held + file.len > PATTERNS_BYTES_MAX => {
                 self.problem(
                     &path,
@@ -89,8 +102,8 @@ impl Scanner {
         }
     }
 
-    /// Whether a pattern excludes an entry of the directory being walked.
-    pub(super) fn is_excluded_by_pattern(&self, here: &dyn Directory, path: &Path) -> bool {
+    /// The reason, if a pattern excludes an entry of the directory being walked.
+    pub(super) fn exclusion_by_pattern(&self, here: &dyn Directory, path: &Path) -> Option<String> {
         let look = || Name::last_of(path).and_then(|name| here.look_cached(name));
         let is_dir = LazyCell::new(|| look().is_ok_and(|found| found.kind == Kind::Directory));
         let ignored = self.nearest_ignore_pattern(path, &|| *is_dir);
@@ -100,21 +113,40 @@ impl Scanner {
         {
             self.progress.warn(format!(
                 "{}: the pattern '{}' is overruled by '{}' from the command line or a fixed policy.",
-                file.directory.join(IGNORE_FILE).display(),
+                file.path().display(),
                 overruled.text,
                 decided.text
             ));
         }
-        decided.is_some_and(|pattern| !pattern.is_negated)
+        let pattern = decided.filter(|pattern| !pattern.is_negated)?;
+        Some(match ignored.filter(|(_, own)| std::ptr::eq(*own, pattern)) {
+            Some((file, _)) => format!("it matches '{}' in {}", pattern.text, file.path().display()),
+            None if self.matcher.command_line().list().iter().any(|own| std::ptr::eq(own, pattern)) => {
+                format!("it matches '{}' on the command line", pattern.text)
+            }
+            None => format!("it matches '{}' in the policy", pattern.text),
+        })
     }
 
-    /// Whether an entry of the directory being walked is excluded by its size or identity.
-    pub(super) fn is_excluded_by_metadata(&self, here: &dyn Directory, path: &Path, metadata: &Metadata) -> bool {
+    /// The reason, if an entry of the directory being walked is excluded by its size or identity.
+    pub(super) fn exclusion_by_metadata(
+        &self,
+        here: &dyn Directory,
+        path: &Path,
+        metadata: &Metadata,
+    ) -> Option<String> {
         let protection = self.protected.of_entry(here, path, metadata);
         if protection == Some(Protection::Storage) {
             self.progress.warn(format!("{} is excluded: {}.", path.display(), Protection::Storage.reason()));
         }
-        protection.is_some() || metadata.kind == Kind::File && self.matcher.is_too_large(path, metadata.len)
+        let is_too_large = metadata.kind == Kind::File && self.matcher.is_too_large(path, metadata.len);
+        let reason = protection.map(Protection::reason);
+        reason.or(is_too_large.then_some("it is larger than the policy's largest_file")).map(Into::into)
+    }
+
+    /// Whether a path is a source whose block device is to be read.
+    pub(super) fn is_device(&self, path: &Path) -> bool {
+        self.matcher.rules().devices.iter().any(|device| device == path)
     }
 
     /// Whether the ignore files alone would exclude a path.
@@ -139,7 +171,7 @@ impl Scanner {
         let open = self.stack.len();
         self.within.pop_if(|within| within.depth > open);
         self.sources.truncate(self.within.len());
-        self.ignore_files.pop_if(|(depth, _)| *depth > open);
+        self.ignore_files.truncate(self.ignore_files.partition_point(|(depth, _)| *depth <= open));
     }
 
     /// Reports a source as a problem if it is protected, and returns whether it is.
@@ -148,8 +180,9 @@ impl Scanner {
         protection.inspect(|protection| self.problem(path, protection.reason())).is_some()
     }
 
-    /// Warns of path patterns on the command line that the whole walk has not matched.
+    /// Warns of patterns on the command line that the whole walk has not matched, if they name a path or look mistaken.
     pub(super) fn report_unmatched(&self) {
+        self.matcher.command_line().mistakes().for_each(|warning| self.progress.warn(warning));
         if let Some(patterns) = self.matcher.unmatched() {
             self.progress.warn(format!("Nothing in the sources matches the exclude pattern {patterns}."));
         }

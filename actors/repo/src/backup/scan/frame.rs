@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, ffi::OsStr, os::unix::ffi::OsStrExt as _, sync:
 use env::files::{Directory, Names};
 use protocol::codec::blob::Blob;
 
+use super::omissions::Omitted;
 use crate::{
     backup::{parent::Parents, plan::Plan},
     paths,
@@ -20,12 +21,13 @@ pub struct Frame {
     pub parents: Parents,
     /// Names that were listed, and by which nothing was found.
     pub unfound: Vec<Blob>,
+    pub omitted: Omitted,
 }
 
 impl Frame {
     /// At the first name.
     pub fn new(directory: Option<Arc<dyn Directory>>, waiting: Waiting, parents: Parents) -> Self {
-        Self { directory, is_left_out: false, waiting, parents, unfound: Vec::new() }
+        Self { directory, is_left_out: false, waiting, parents, unfound: Vec::new(), omitted: Omitted::default() }
     }
 }
 

@@ -8,10 +8,12 @@
 //! nobody can read again, fails as a whole.
 
 mod appended;
+mod dry_run;
 mod exclusions;
 mod frame;
 mod hard_links;
 mod mapped_files;
+mod omissions;
 mod previous_chunks;
 mod read_file;
 mod unchanged_files;
@@ -40,13 +42,17 @@ use protocol::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub use self::volumes::Volumes;
 use self::{
+    dry_run::Dry,
     frame::{Frame, Within},
     hard_links::Links,
     mapped_files::Settling,
     read_file::Open,
     unchanged_files::Taking,
+};
+pub use self::{
+    dry_run::{DryRunOutcome, Finding, FindingListener, dry_run},
+    volumes::Volumes,
 };
 use crate::{
     backup::{
@@ -155,12 +161,17 @@ pub struct Scanner {
     filling: Batch,
     filled: usize,
     ended: bool,
+    dry: Option<Dry>,
     wind_up: CancellationToken,
 }
 
 impl Scanner {
     /// At the start of the walk.
     pub fn new(arguments: ScannerArguments) -> Self {
+        Self::with(arguments, None)
+    }
+
+    fn with(arguments: ScannerArguments, dry: Option<Dry>) -> Self {
         let ScannerArguments { files, clock, keys, cutter, buffers, progress, plan, parents, .. } = arguments;
         let mut scanner = Self {
             files,
@@ -187,6 +198,7 @@ impl Scanner {
             filling: empty_batch(0),
             filled: 0,
             ended: false,
+            dry,
             wind_up: arguments.wind_up,
         };
         scanner.start(plan, parents);
@@ -359,6 +371,12 @@ impl Scanner {
     }
 
     fn item(&mut self, item: Item, more_len: usize) {
+        if let Item::Enter(entry) | Item::Read { entry, .. } | Item::Whole { entry, .. } | Item::Link(entry) = &item {
+            self.report_stored(entry, matches!(item, Item::Link(_)));
+            if let Some(frame) = self.stack.last_mut() {
+                frame.omitted.stored();
+            }
+        }
         self.filling.items.push(item);
         self.filling.items_len += ITEM_LEN + more_len;
     }

@@ -113,7 +113,11 @@ impl Scanner {
 
     fn try_reading(&mut self, path: PathBuf, name: Blob, former: PreviousChunks, retries_left: u32) {
         let began = self.clock.now();
-        let opened = self.here().and_then(|here| here.file(paths::name(&name)?));
+        let is_device = self.is_device(&path);
+        let opened = match is_device {
+            true => self.files.block_device(&path),
+            false => self.here().and_then(|here| here.file(paths::name(&name)?)),
+        };
         let opened = opened.and_then(|file| file.metadata().map(|metadata| (file, metadata)));
         let (file, metadata) = match opened {
             Ok(opened) => opened,
@@ -126,7 +130,11 @@ impl Scanner {
         if metadata.len > limits::FILE_BYTES_MAX {
             return self.problem(&path, "it exceeds the maximum file size");
         }
-        let settled = self.settling.is_settled(&*self.files, &*self.clock, &metadata, began);
+        if self.dry.is_some() {
+            return self.pretend_read(name, &metadata);
+        }
+        // The times of a device node do not follow its content.
+        let settled = !is_device && self.settling.is_settled(&*self.files, &*self.clock, &metadata, began);
         let is_busy = metadata.ctime.secs.saturating_add(BUSY_SECS) >= (began.0 / 1000).cast_signed();
         let retries_left = if is_busy && metadata.len > RETRY_BYTES_MAX { 0 } else { retries_left };
         let digest = (retries_left == 0).then(Box::default);

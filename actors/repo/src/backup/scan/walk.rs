@@ -11,6 +11,7 @@ use protocol::{
     codec::blob::Blob,
     format::{
         list::Cursor,
+        manifest::Omissions,
         tree::{self, Entry, What},
     },
     limits,
@@ -18,6 +19,7 @@ use protocol::{
 
 use super::{
     Need, Scanner, Step, describe,
+    exclusions::OTHER_FILE_SYSTEM,
     frame::{Frame, NamedSource, Waiting},
     unchanged_files::{Taking, unchanged},
     xattrs_len,
@@ -40,6 +42,7 @@ const AWAY: &str = "it cannot be opened; check that its disk or file server is o
 impl Scanner {
     /// Opens the root directory.
     pub(super) fn start(&mut self, plan: Plan, parents: Vec<tree::Directory>) {
+        let mut is_whole = true;
         let (directory, waiting) = if plan.is_source {
             let path = self.path.clone();
             let listed = self.files.directory(&path).and_then(|directory| {
@@ -48,7 +51,8 @@ impl Scanner {
                 Ok((self.list(&path, &*directory, &metadata)?, directory, metadata))
             });
             match listed {
-                Ok((names, directory, metadata)) => {
+                Ok(((names, has_all), directory, metadata)) => {
+                    is_whole = has_all;
                     let xattrs = self.xattrs(&path, directory.xattrs());
                     let (attributes, flags) = (self.attributes(&metadata), directory.flags());
                     self.item(Item::Root(Entry { attributes, flags, xattrs, ..Entry::default() }), 0);
@@ -56,6 +60,7 @@ impl Scanner {
                 }
                 Err(error) => {
                     self.problem(&path, describe(&error));
+                    is_whole = false;
                     (None, Waiting::named(plan.names))
                 }
             }
@@ -63,6 +68,14 @@ impl Scanner {
             (None, Waiting::named(plan.names))
         };
         self.stack.push(Frame::new(directory, waiting, Parents::new(parents)));
+        self.note_listing(is_whole);
+    }
+
+    /// Records whether the walk visits all names of the directory that it has just entered.
+    fn note_listing(&mut self, is_whole: bool) {
+        if let Some(frame) = self.stack.last_mut().filter(|_| !is_whole) {
+            frame.omitted.set_unknown();
+        }
     }
 
     /// The directory being walked.
@@ -86,14 +99,17 @@ impl Scanner {
             Before::Needs(branch) => return Some(Step::Need(Need::Names(branch))),
         };
         let told = frame.waiting.pass(&name);
+        frame.omitted.visit(&name);
         let path = paths::join(&self.path, &name);
         self.progress.access(Some(&path));
         let here = self.here();
         let is_named = told.as_ref().is_some_and(|told| told.plan.is_source || !told.is_listed);
-        let is_excluded = !is_named && here.as_ref().is_ok_and(|here| self.is_excluded_by_pattern(&**here, &path));
+        let listed = here.as_ref().ok().filter(|_| !is_named);
+        let exclusion = listed.and_then(|here| self.exclusion_by_pattern(&**here, &path));
         if let (Ok(here), None) = (&here, &told) {
-            if is_excluded {
+            if let Some(reason) = &exclusion {
                 self.skipped.excluded += 1;
+                self.report_excluded(&**here, &path, reason);
                 return None;
             }
             if let Some(metadata) = self.excluded_mount(&**here, &path) {
@@ -107,13 +123,16 @@ impl Scanner {
                 self.visit_named(&*here, path, name, plan, metadata, before);
             }
             (Ok((here, metadata)), told) => {
-                let is_left_out = is_excluded || self.is_excluded_by_metadata(&*here, &path, &metadata);
-                self.skipped.excluded += u64::from(is_left_out);
-                match told.map(|told| told.plan) {
+                let exclusion = exclusion.or_else(|| self.exclusion_by_metadata(&*here, &path, &metadata));
+                self.skipped.excluded += u64::from(exclusion.is_some());
+                match (told.map(|told| told.plan), exclusion) {
                     // It leads to a source, which is walked all the same.
-                    Some(plan) if is_left_out => self.visit_named(&*here, path, name, plan, metadata, before),
-                    None if is_left_out => {}
-                    plan => self.visit(&*here, path, name, plan.unwrap_or_default(), metadata, before),
+                    (Some(plan), Some(reason)) => {
+                        self.report_emptied(&path, None, &reason);
+                        self.visit_named(&*here, path, name, plan, metadata, before);
+                    }
+                    (None, Some(reason)) => self.report_excluded(&*here, &path, &reason),
+                    (plan, None) => self.visit(&*here, path, name, plan.unwrap_or_default(), metadata, before),
                 }
             }
             (Err(error), Some(NamedSource { plan, .. })) => {
@@ -159,7 +178,10 @@ impl Scanner {
     /// Closes the directory being walked.
     fn leave(&mut self) {
         self.tell_unfound();
-        self.stack.pop();
+        if let Some(omissions) = self.stack.pop().and_then(|frame| frame.omitted.finish()) {
+            let len = if let Omissions::Names(digests) = &omissions { size_of_val(&digests[..]) } else { 0 };
+            self.item(Item::Omitted(omissions), len);
+        }
         self.drop_closed_rules();
         if self.stack.is_empty() {
             self.report_unmatched();
@@ -186,6 +208,9 @@ impl Scanner {
         if plan.is_source {
             if self.refuse_protected(&path) {
                 return;
+            }
+            if self.is_device(&path) {
+                return self.start_reading(path, name, before);
             }
             // `/name/*` leaves out all of it as well.
             let is_apart = is_left_out || self.is_ignored(&path.join(ANY_NAME), true);
@@ -215,6 +240,8 @@ impl Scanner {
         if let Some(frame) = self.stack.last_mut() {
             frame.is_left_out = is_left_out;
         }
+        // Outside the sources nothing is expected to be complete.
+        self.note_listing(self.within.is_empty());
     }
 
     fn visit(
@@ -299,16 +326,16 @@ impl Scanner {
         }
         let listed = self.list(&path, &*directory, &metadata);
         let is_listed = listed.is_ok();
-        let names = match listed {
+        let (names, has_all) = match listed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return self.unopened(path, plan, &error),
             Err(error) => {
                 self.problem(
                     &path,
                     format!("cannot list the directory, so nothing in it is backed up: {}", describe(&error)),
                 );
-                Names::default()
+                (Names::default(), false)
             }
-            Ok(names) => names,
+            Ok(listed) => listed,
         };
         // Told until there is something again: to a machine that backs up by itself, nobody listens each time.
         let (attributes, flags) = (self.attributes_at(&path, &metadata), directory.flags());
@@ -330,14 +357,17 @@ impl Scanner {
         let xattrs = self.xattrs(&path, directory.xattrs());
         let entry = Entry { name, attributes, unsettled, flags, xattrs, ..Entry::default() };
         self.enter(path, Some(directory), entry, Waiting::listed(names, plan.names), before);
+        self.note_listing(has_all && !unsettled);
     }
 
     /// Stores an excluded mount point as an empty directory, without opening it.
     fn mount_point(&mut self, path: PathBuf, name: Blob, metadata: &Metadata) {
         if self.fits(&path) {
             self.skipped.excluded += 1;
+            self.report_emptied(&path, None, OTHER_FILE_SYSTEM);
             let entry = Entry { name, attributes: self.attributes_at(&path, metadata), ..Entry::default() };
             self.enter(path, None, entry, Waiting::named(Default::default()), Vec::new());
+            self.note_listing(false);
         }
     }
 

@@ -1,5 +1,7 @@
 //! The `snapshot create` command, which backs up the given paths or the sources of the policy.
 
+mod dry_run;
+mod files_from;
 mod sources;
 mod stream;
 
@@ -10,6 +12,7 @@ use actors::client::{
     policy::{Followed, places},
 };
 use control::policy::{Change, Resolved};
+use env::Clock;
 use protocol::record::{Layer, Selector};
 use repo::{CancellationToken, Outcome, Progress, Rules};
 use schemars::JsonSchema;
@@ -48,11 +51,42 @@ use crate::{
 /// admins have set still apply, but its sources, hooks and default exclusions do not. Options on the command line
 /// override the policy for this run.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<Report>("\
+#[command(after_long_help = help())]
+pub struct Args {
+    /// A description to store with the snapshot.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    description: String,
+    /// Add a tag to the snapshot. Can be repeated. Tags do not keep a snapshot from expiring; `snapshot pin` does.
+    #[arg(long = "tag", value_name = "TAG", value_parser = label)]
+    tags: Vec<String>,
+    /// Override a policy field for this run, with the syntax of `policy set`.
+    #[arg(long = "set", value_name = "FIELD=VALUE", value_parser = Change::parse)]
+    overrides: Vec<Change>,
+    /// List what would be backed up and what would be excluded, with reasons and sizes. No file content is read,
+    /// nothing is stored, and no hook runs.
+    #[arg(long, short = 'n', conflicts_with_all = ["stdin", "stdin_from_command", "take_over"])]
+    dry_run: bool,
+    /// Print only warnings and errors. With --dry-run, print the totals without the list.
+    #[arg(long, short = 'q')]
+    quiet: bool,
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    retry: RetryArgs,
+    #[command(flatten)]
+    data: DataArgs,
+}
+
+fn help() -> String {
+    let help = json_help::with_keys::<Report>(
+        "\
 Examples:
   nuthatch snapshot create
   nuthatch snapshot create --set bandwidth=none --set before=
   nuthatch snapshot create /home /etc
+  nuthatch snapshot create /home --iexclude '*.iso' --dry-run
+  nuthatch snapshot create --files-from paths.txt --quiet
+  nuthatch snapshot create --read-special /dev/vg0/vm-snapshot
   nuthatch snapshot create /srv --description 'before the upgrade' --tag keep
   nuthatch snapshot create / --one-file-system --exclude-caches \\
     --exclude '*.tmp' --exclude /var/cache --exclude '!important.tmp'
@@ -69,23 +103,16 @@ Patterns use gitignore syntax, relative to each PATH:
 A leading ~/, $HOME/ or ./ is expanded. A PATH inside another PATH is never
 excluded, and patterns are relative to the outer one. A .nuthatchignore file
 holds patterns for its directory; --exclude takes precedence over it. The
-client's data directory is never backed up."))]
-pub struct Args {
-    #[command(flatten)]
-    source: SourceArgs,
-    /// A description to store with the snapshot.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    description: String,
-    /// Add a tag to the snapshot. Can be repeated. Tags do not keep a snapshot from expiring; `snapshot pin` does.
-    #[arg(long = "tag", value_name = "TAG", value_parser = label)]
-    tags: Vec<String>,
-    /// Override a policy field for this run, with the syntax of `policy set`.
-    #[arg(long = "set", value_name = "FIELD=VALUE", value_parser = Change::parse)]
-    overrides: Vec<Change>,
-    #[command(flatten)]
-    retry: RetryArgs,
-    #[command(flatten)]
-    data: DataArgs,
+client's data directory is never backed up.",
+    );
+    let help = json_help::with_keys::<dry_run::PlannedPath>(&format!(
+        "{help}
+
+--dry-run prints one line for each path: + include, or - exclude with the
+reason. With --json, each line is an object, and `action` is one of these
+two words."
+    ));
+    json_help::with_keys::<dry_run::DryRunReport>(&format!("{help}\n\nThe last object of a dry run has the totals."))
 }
 
 /// The options for concurrent backups, outages and checkpoints.
@@ -148,12 +175,18 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let (is_by_policy, overridden) = (request.sources.is_empty(), policy_text::lines(&request.overrides));
     let is_stream = request.stream.is_some();
     let (has_rules, overrides) = (request.rules != Rules::default(), request.overrides.clone());
-    let (clock, progress, cancel) =
-        (session.env().clock.clone(), Arc::new(Progress::new(!output.is_json())), CancellationToken::new());
+    let (clock, progress, cancel) = (
+        session.env().clock.clone(),
+        Arc::new(Progress::new(!output.is_json() && !args.quiet)),
+        CancellationToken::new(),
+    );
     session.client.link().try_for(args.retry.retry_for);
+    if args.dry_run {
+        let done = Box::pin(dry_run::run(&mut session.client, clock, request, args.quiet, output)).await;
+        return session.close(done).await;
+    }
     clones::warn(&session.client).await;
     let started = clock.monotonic();
-    let shown = Shown { verb: "backing up", moved: "stored", bytes_total: None };
     let mut finished = None;
     let backup = Box::pin(async {
         if !is_by_policy {
@@ -168,11 +201,11 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         finished = Some(ran.finished);
         ran.made
     });
-    let done = follow(output, clock.clone(), shown, &progress, &cancel, backup).await;
+    let done = follow_backup((!args.quiet).then_some(output), clock.clone(), &progress, &cancel, backup).await;
     let done = done.and_then(|done| {
         done.map_err(stopped("backup", "Existing snapshots are unchanged. Run the backup again to resume it."))
     });
-    if let Some(followed) = session.client.followed() {
+    if let Some(followed) = session.client.followed().filter(|_| !args.quiet) {
         note_policy(&followed, &overrides, is_by_policy, has_rules, output);
     }
     progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", text::safe(warning))));
@@ -203,7 +236,10 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
             .as_ref()
             .map(|(cause, details)| JobFailure::new("invalid", format!("a snapshot was made, but {cause}: {details}"))),
     };
-    output.result(report, || outcome_text(&outcome, seconds));
+    match args.quiet {
+        true => output.object(report),
+        false => output.result(report, || outcome_text(&outcome, seconds)),
+    }
     if !has_kit && !is_in_escrow {
         output.note(
             "No recovery kit has been saved. If this machine is lost, its backups cannot be decrypted. Save one with \
@@ -216,6 +252,19 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         return Ok(Exit::Failed);
     }
     Ok(finish(&outcome.problems, "could not be backed up", output))
+}
+
+/// Runs a job that Ctrl-C cancels, and shows its progress if there is an output for that.
+async fn follow_backup<F: Future>(
+    output: Option<Output>,
+    clock: Arc<dyn Clock>,
+    progress: &Progress,
+    cancel: &CancellationToken,
+    job: F,
+) -> Result<F::Output, CliError> {
+    let shown = Shown { verb: "backing up", moved: "stored", bytes_total: None };
+    // The output for scripts shows no progress.
+    follow(output.unwrap_or(Output::new(true)), clock, shown, progress, cancel, job).await
 }
 
 /// The policy layer that the --set options form for this run.

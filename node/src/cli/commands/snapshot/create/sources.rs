@@ -3,9 +3,12 @@
 use std::{
     ffi::{OsStr, OsString},
     io::{self, IsTerminal as _},
-    os::unix::ffi::OsStrExt as _,
+    os::unix::{ffi::OsStrExt as _, fs::FileTypeExt as _},
     path::{Path, PathBuf},
-    sync::mpsc::{RecvTimeoutError, sync_channel},
+    sync::{
+        atomic::{AtomicUsize, Ordering},
+        mpsc::{RecvTimeoutError, sync_channel},
+    },
     time::Duration,
 };
 
@@ -13,7 +16,7 @@ use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValuePa
 use env::Clock;
 use repo::{Rules, Stream};
 
-use super::stream;
+use super::{files_from::ListArgs, stream};
 use crate::{
     cli::{patterns, session::absolute},
     error::CliError,
@@ -35,6 +38,11 @@ pub struct SourceArgs {
     // The usual parser for paths refuses an empty word, which is a valid argument of a command.
     #[arg(value_name = "PATH", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     paths: Vec<PathBuf>,
+    #[command(flatten)]
+    lists: ListArgs,
+    /// Read each PATH that is a block device, or a link to one, and store its content as a regular file.
+    #[arg(long, conflicts_with_all = ["stdin", "stdin_from_command"])]
+    read_special: bool,
     /// Make a snapshot even if the stream is empty, or if every PATH is a pipe, a device or a symbolic link.
     #[arg(long)]
     allow_empty: bool,
@@ -51,6 +59,9 @@ struct RuleArgs {
     /// Exclude files that match this gitignore pattern. Can be repeated; the last matching pattern decides.
     #[arg(long = "exclude", short = 'e', value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     exclude: Vec<String>,
+    /// Like --exclude, but ignores letter case. These patterns are applied after those of --exclude.
+    #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
+    iexclude: Vec<String>,
     /// Read exclude patterns from a file, one per line. They are applied before those of --exclude.
     #[arg(long, value_name = "FILE")]
     exclude_file: Vec<PathBuf>,
@@ -63,7 +74,7 @@ struct RuleArgs {
     /// Stay on the file system of each PATH. Mount points below it are stored as empty directories.
     #[arg(long, short = 'x')]
     one_file_system: bool,
-    /// Do not apply the patterns in .nuthatchignore files.
+    /// Do not apply the patterns in .nuthatchignore files, or in those of the policy's ignore_file_names.
     #[arg(long)]
     no_ignore_files: bool,
 }
@@ -101,14 +112,18 @@ pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<So
             return Err(CliError::usage("--stdin-filename names a stream, but no stream was given")
                 .hint("Add --stdin to back up standard input, or --stdin-from-command to run a command."));
         }
-        let look = |path: &PathBuf| naming_stall(path, || Source::find(path));
-        let found: Vec<Source> = args.paths.iter().map(look).collect::<Result<_, _>>()?;
+        let given = [args.paths, args.lists.paths()?].concat();
+        if given.is_empty() && args.read_special {
+            return Err(CliError::usage("--read-special needs a PATH").hint("Name the block device to back up."));
+        }
+        let found = naming_stalls(&given, |path| Source::find(path, args.read_special))?;
         check_content(&found, args.allow_empty, output)?;
         let paths: Vec<PathBuf> = found.iter().map(|source| source.path.clone()).collect();
+        let devices = found.iter().filter(|source| source.is_device).map(|source| source.path.clone()).collect();
         let aliases: Vec<_> = found.into_iter().filter_map(|source| Some((source.path, source.link?))).collect();
         // The sources of a backup by policy are not known yet.
         let roots = paths.iter().map(PathBuf::as_path).chain(paths.is_empty().then_some(Path::new("/")));
-        let rules = Rules { aliases, ..rules(args.rules, &roots.collect::<Vec<_>>())? };
+        let rules = Rules { aliases, devices, ..rules(args.rules, &roots.collect::<Vec<_>>())? };
         return Ok(Sources { paths, rules, stream: None });
     }
     let (rules, stdin_filename) = (rules(args.rules, &[])?, stdin_filename.unwrap_or_else(|| "stdin".into()));
@@ -142,11 +157,13 @@ struct Source {
     link: Option<PathBuf>,
     /// A message that says why no content is stored for it, if that is so.
     no_content: Option<String>,
+    /// Whether it is a block device whose content is read.
+    is_device: bool,
 }
 
 impl Source {
     /// A symbolic link is backed up as a link, unless it is written with a trailing slash.
-    fn find(given: &Path) -> Result<Self, CliError> {
+    fn find(given: &Path, reads_devices: bool) -> Result<Self, CliError> {
         if given.as_os_str().is_empty() {
             return Err(
                 CliError::usage("a path to back up is empty").hint("Check whether a shell variable is not set.")
@@ -159,7 +176,12 @@ impl Source {
             link = Some(std::mem::replace(&mut path, target));
         }
         let shown = safe_path(&path);
+        let is_device = reads_devices && path.metadata().is_ok_and(|found| found.file_type().is_block_device());
         let no_content = match std::fs::symlink_metadata(&path) {
+            _ if is_device => None,
+            Ok(found) if found.file_type().is_block_device() => Some(format!(
+                "{shown} is a block device, and a backup does not read it. To back up its content, add --read-special"
+            )),
             Ok(found) if found.is_symlink() => Some(format!(
                 "{shown} is a symbolic link, and a backup does not follow it. To back up its target, add a \
                  slash: {shown}/"
@@ -171,7 +193,7 @@ impl Source {
             // The backup reports a path that cannot be read.
             _ => None,
         };
-        Ok(Self { path, link, no_content })
+        Ok(Self { path, link, no_content, is_device })
     }
 }
 
@@ -186,18 +208,26 @@ fn check_content(sources: &[Source], allow_empty: bool, output: Output) -> Resul
     Ok(())
 }
 
-/// Runs a blocking lookup of a path, and names the path on stderr if its file system does not respond.
-fn naming_stall<T>(path: &Path, lookup: impl FnOnce() -> T) -> T {
+/// Runs a blocking lookup of each path, and names a path on stderr if its file system does not respond.
+fn naming_stalls<T>(paths: &[PathBuf], lookup: impl Fn(&Path) -> Result<T, CliError>) -> Result<Vec<T>, CliError> {
     let (running, ended) = sync_channel::<()>(0);
+    let current = &AtomicUsize::new(0);
     std::thread::scope(|scope| {
         // Without the thread only the message is lost.
         let _ = std::thread::Builder::new().spawn_scoped(scope, move || {
-            if ended.recv_timeout(STALL_AFTER) == Err(RecvTimeoutError::Timeout) {
-                say(&format!("{} does not respond, and the backup is waiting for it.", safe_path(path)));
+            let (mut before, mut named) = (0, None);
+            while ended.recv_timeout(STALL_AFTER) == Err(RecvTimeoutError::Timeout) {
+                let now = current.load(Ordering::Relaxed);
+                if let Some(path) = paths.get(now).filter(|_| now == before && named != Some(now)) {
+                    say(&format!("{} does not respond, and the backup is waiting for it.", safe_path(path)));
+                    named = Some(now);
+                }
+                before = now;
             }
         });
         let _running = running;
-        lookup()
+        let numbered = paths.iter().enumerate().inspect(|(index, _)| current.store(*index, Ordering::Relaxed));
+        numbered.map(|(_, path)| lookup(path)).collect()
     })
 }
 
@@ -211,6 +241,7 @@ fn rules(args: RuleArgs, roots: &[&Path]) -> Result<Rules, CliError> {
     patterns.extend(args.exclude);
     let rules = Rules {
         patterns: patterns::expand(&patterns, roots)?,
+        caseless_patterns: patterns::expand(&args.iexclude, roots)?,
         one_file_system: args.one_file_system,
         caches: args.exclude_caches,
         if_present: args.exclude_if_present,

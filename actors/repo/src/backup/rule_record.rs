@@ -1,0 +1,73 @@
+//! Converts the rules of a backup to and from the form in which its manifest records them.
+
+use std::{ffi::OsString, path::PathBuf};
+
+use protocol::{
+    codec::{self, blob::Blob, extensions::Extensions},
+    format::manifest::{ExclusionRules, Exclusions, Manifest},
+};
+
+use super::rules::Rules;
+use crate::{error::RepoError, paths};
+
+/// Longer rules are not recorded, because all extensions of a manifest must fit in 64 KiB.
+const RECORD_BYTES_MAX: usize = 48 << 10;
+
+impl Rules {
+    /// The extensions of the manifest of a backup with these rules.
+    pub(crate) fn extensions(&self) -> Extensions {
+        let blob = |path: &PathBuf| paths::blob(path.as_os_str());
+        let record = Exclusions {
+            rules: self.record(),
+            places: self.places.iter().map(|(path, rules)| (blob(path), rules.record())).collect(),
+            aliases: self.aliases.iter().map(|(source, alias)| (blob(source), blob(alias))).collect(),
+        };
+        let mut extensions = Extensions::default();
+        if codec::encode(&record).len() <= RECORD_BYTES_MAX {
+            extensions.set(Exclusions::TAG, &record);
+        }
+        extensions
+    }
+
+    /// The rules that a manifest records, if it records any.
+    pub(crate) fn of_manifest(manifest: &Manifest) -> Result<Option<Self>, RepoError> {
+        let record = manifest.more.read::<Exclusions>("exclusions", Exclusions::TAG);
+        let record = record.map_err(|error| RepoError::decoding("the snapshot's exclusion rules", error))?;
+        let path = |path: &Blob| PathBuf::from(paths::os(path));
+        Ok(record.map(|Exclusions { rules, places, aliases }| Self {
+            places: places.into_iter().map(|(place, rules)| (path(&place), Self::of_record(rules))).collect(),
+            aliases: aliases.iter().map(|(source, alias)| (path(source), path(alias))).collect(),
+            ..Self::of_record(rules)
+        }))
+    }
+
+    fn record(&self) -> ExclusionRules {
+        let blobs = |names: &[OsString]| names.iter().map(|name| paths::blob(name)).collect();
+        ExclusionRules {
+            patterns: self.patterns.clone(),
+            caseless_patterns: self.caseless_patterns.clone(),
+            overriding: self.overriding.clone(),
+            one_file_system: self.one_file_system,
+            caches: self.caches,
+            if_present: blobs(&self.if_present),
+            no_ignore_files: self.no_ignore_files,
+            ignore_file_names: blobs(&self.ignore_file_names),
+            largest_file: self.largest_file,
+        }
+    }
+
+    fn of_record(record: ExclusionRules) -> Self {
+        Self {
+            patterns: record.patterns,
+            caseless_patterns: record.caseless_patterns,
+            overriding: record.overriding,
+            one_file_system: record.one_file_system,
+            caches: record.caches,
+            if_present: record.if_present.iter().map(paths::os).collect(),
+            no_ignore_files: record.no_ignore_files,
+            ignore_file_names: record.ignore_file_names.iter().map(paths::os).collect(),
+            largest_file: record.largest_file,
+            ..Self::default()
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! `snapshot create --dry-run`, which lists what a backup would store and exclude.
+
+use std::sync::Arc;
+
+use actors::client::{BackupRequest, Client};
+use env::Clock;
+use repo::{CancellationToken, DryRunOutcome, Finding, FindingListener, Progress};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    cli::{
+        job_result::{FileError, JobFailure, finish, stopped},
+        json_lines::json_line,
+    },
+    error::{CliError, Exit},
+    terminal::{
+        human,
+        output::{Output, line},
+        text::{safe, safe_path},
+    },
+};
+
+/// One line of a dry run.
+#[derive(Serialize, JsonSchema)]
+pub struct PlannedPath {
+    action: &'static str,
+    path: String,
+    directory: bool,
+    bytes: Option<u64>,
+    reason: Option<String>,
+}
+
+/// The totals of a dry run.
+#[derive(Serialize, JsonSchema)]
+pub struct DryRunReport {
+    dry_run: bool,
+    files: u64,
+    directories: u64,
+    others: u64,
+    bytes_source: u64,
+    excluded: u64,
+    bytes_excluded: u64,
+    problems: u64,
+    problem_list: Vec<FileError>,
+    #[serde(flatten)]
+    failure: Option<JobFailure>,
+}
+
+/// Runs the dry run. It ends with the exit code that the backup would have.
+pub async fn run(
+    client: &mut Client,
+    clock: Arc<dyn Clock>,
+    request: BackupRequest,
+    is_quiet: bool,
+    output: Output,
+) -> Result<Exit, CliError> {
+    let (progress, cancel) = (Arc::new(Progress::default()), CancellationToken::new());
+    let listener: FindingListener = Arc::new(move |finding: &Finding| {
+        if !is_quiet {
+            print(finding, output);
+        }
+    });
+    let job = Box::pin(client.dry_run(request, listener, progress.clone(), cancel.clone()));
+    // The listing shows the progress.
+    let done = super::follow_backup(None, clock, &progress, &cancel, job).await?;
+    let (outcome, missing) = done.map_err(stopped("dry run", "Nothing was written."))?;
+    let failure = format!("a run would count as failed: {}", missing.join("; "));
+    let report = DryRunReport {
+        dry_run: true,
+        files: outcome.files,
+        directories: outcome.directories,
+        others: outcome.others,
+        bytes_source: outcome.bytes,
+        excluded: outcome.excluded,
+        bytes_excluded: outcome.bytes_excluded,
+        problems: outcome.problems.count,
+        problem_list: FileError::list(&outcome.problems.named),
+        failure: (!missing.is_empty()).then(|| JobFailure::new("invalid", failure)),
+    };
+    output.result(report, || summary(&outcome));
+    progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", safe(warning))));
+    let exit = finish(&outcome.problems, "could not be backed up", output);
+    if missing.is_empty() {
+        return Ok(exit);
+    }
+    output.note("\nThe run would count as failed, because a source of the policy is missing:");
+    missing.iter().for_each(|reason| output.note(&format!("  {}", safe(reason))));
+    Ok(Exit::Failed)
+}
+
+fn print(finding: &Finding, output: Output) {
+    let Finding { path, is_directory, bytes, excluded } = finding;
+    // A failed write is reported when the command ends.
+    if output.is_json() {
+        json_line(PlannedPath {
+            action: if excluded.is_some() { "exclude" } else { "include" },
+            path: path.to_string_lossy().into_owned(),
+            directory: *is_directory,
+            bytes: *bytes,
+            reason: excluded.clone(),
+        });
+        return;
+    }
+    let slash = if *is_directory && path.parent().is_some() { "/" } else { "" };
+    let (size, path) = (bytes.map(human::bytes).unwrap_or_default(), safe_path(path));
+    line(&match excluded {
+        None => format!("+ {size:>10}  {path}{slash}"),
+        Some(reason) => format!("- {size:>10}  {path}{slash}: {}", safe(reason)),
+    });
+}
+
+fn summary(outcome: &DryRunOutcome) -> String {
+    format!(
+        "Would back up {}, {} {} and {}: {} before deduplication and compression\n\
+         Would exclude {}: {}\nThis was a dry run. Nothing was stored.",
+        human::counted(outcome.files, "file"),
+        human::count(outcome.directories),
+        if outcome.directories == 1 { "directory" } else { "directories" },
+        human::counted(outcome.others, "other item"),
+        human::bytes(outcome.bytes),
+        human::counted(outcome.excluded, "item"),
+        human::bytes(outcome.bytes_excluded),
+    )
+}

@@ -1,0 +1,71 @@
+//! Reads the lists of paths for `--files-from` and `--files-from-raw`.
+
+use std::{
+    ffi::OsStr,
+    io,
+    os::unix::ffi::OsStrExt as _,
+    path::{Path, PathBuf},
+};
+
+use crate::{error::CliError, terminal::text::safe_path, text_file};
+
+/// The longest list. A snapshot cannot name more sources than fit in it.
+const LIST_BYTES_MAX: u64 = 16 << 20;
+
+/// The options that read paths from files.
+#[derive(Debug, clap::Args)]
+pub struct ListArgs {
+    /// Read further PATHs from a file, one per line, or from standard input with -. Blank lines and lines that start
+    /// with # are skipped; wildcards are not expanded. Can be repeated.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["stdin", "stdin_from_command"])]
+    files_from: Vec<PathBuf>,
+    /// Like --files-from, but each path ends with a NUL byte, as `find -print0` writes it.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["stdin", "stdin_from_command"])]
+    files_from_raw: Vec<PathBuf>,
+}
+
+impl ListArgs {
+    /// The paths of all lists. An empty list is an error: without any path, the policy's sources would be backed up.
+    pub fn paths(&self) -> Result<Vec<PathBuf>, CliError> {
+        let lists = self.files_from.iter().map(|file| (file, false));
+        let mut all = Vec::new();
+        for (file, is_raw) in lists.chain(self.files_from_raw.iter().map(|file| (file, true))) {
+            let bytes = match file == Path::new("-") {
+                true => text_file::read_bounded(io::stdin().lock(), LIST_BYTES_MAX),
+                false => text_file::read_bytes(file, LIST_BYTES_MAX),
+            };
+            let paths = bytes.and_then(|bytes| parse(&bytes, is_raw));
+            let paths = paths.map_err(|error| CliError::file("read", file, &error))?;
+            if paths.is_empty() {
+                return Err(CliError::invalid(format!("the list {} names no paths", safe_path(file)))
+                    .hint("Check the command that writes it."));
+            }
+            all.extend(paths);
+        }
+        Ok(all)
+    }
+}
+
+fn parse(bytes: &[u8], is_raw: bool) -> io::Result<Vec<PathBuf>> {
+    if is_raw {
+        let paths = bytes.split(|byte| *byte == 0).filter(|path| !path.is_empty());
+        return Ok(paths.map(|path| OsStr::from_bytes(path).into()).collect());
+    }
+    let advice = |error| io::Error::other(format!("{error} (--files-from-raw reads any names, separated by NUL)"));
+    let text = text_file::decode(bytes).map_err(advice)?;
+    Ok(text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')).map(Into::into).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_literal_paths_and_raw_lists_take_any_byte() {
+        let lines = parse(b"# comment\r\n/a b \r\n\r\n*.txt\r\n", false).unwrap();
+        assert_eq!(lines, ["/a b ", "*.txt"].map(PathBuf::from));
+        let raw = parse(b"#a\nb\0\xff\0", true).unwrap();
+        assert_eq!(raw, [OsStr::new("#a\nb"), OsStr::from_bytes(b"\xff")].map(PathBuf::from));
+        assert!(parse(b"/a\0/b\0", false).unwrap_err().to_string().contains("--files-from-raw"));
+    }
+}
