@@ -11,6 +11,7 @@ mod case_sensitivity;
 mod compare;
 mod copy;
 mod data_dirs;
+mod delete;
 mod destination;
 mod file;
 mod hard_links;
@@ -37,7 +38,12 @@ use env::files::{Attributes, BEGUN, BEGUN_DIRECTORY, Kind, Metadata};
 use protocol::{limits, names::ObjectName};
 use tokio_util::sync::CancellationToken;
 
-pub use self::{data_dirs::DataDirGuard, privileges::Left, select::Selection};
+pub use self::{
+    data_dirs::DataDirGuard,
+    delete::{DeletionOutcome, DeletionPlan, plan_deletion},
+    privileges::Left,
+    select::Selection,
+};
 use crate::{context::Context, error::RepoError, index::Segments, problems::Problems, progress::Progress};
 
 /// What becomes of what is there already.

@@ -20,6 +20,7 @@ use crate::{
         json_lines::json_line,
         patterns,
         reader::{ReadArgs, ReaderSession},
+        restore_delete::{Deletion, DeletionReport},
         restore_summary::{self, RestoreStats},
         restore_target::{self, OverwriteMode},
         selection::{address_parser, unreadable},
@@ -46,8 +47,8 @@ const OTHERS_LISTED_MAX: usize = 5;
 /// as /mnt/home/ann does for /home/ann. DEST may contain other files, and may be a symbolic link to a directory.
 ///
 /// If a file to be restored already exists, nothing is restored unless you pass --overwrite. Then only the differences
-/// are downloaded and written. Files that are not in the snapshot are never touched. To resume an interrupted restore,
-/// use --overwrite if-changed.
+/// are downloaded and written. Files that are not in the snapshot are kept, unless you pass --delete. To resume an
+/// interrupted restore, use --overwrite if-changed.
 ///
 /// A file that can be restored only in part is named NAME.nuthatch-damaged. Owners, devices and attributes that you
 /// lack the privileges to restore are skipped and reported. The data directory in use is never written to.
@@ -84,17 +85,27 @@ pub struct Args {
     /// List what would be restored, without writing anything.
     #[arg(long)]
     dry_run: bool,
+    /// Also delete what the snapshot lacks. Without --yes, this only previews the restore and the deletions.
+    ///
+    /// Paths that the backup excluded, would exclude or could not read are spared, as are other file systems, data
+    /// directories, storages and everything outside the backed-up paths. Nothing is deleted if the restore has errors.
+    #[arg(long)]
+    delete: bool,
+    /// Restore and delete, instead of previewing.
+    #[arg(long, requires = "delete")]
+    yes: bool,
     #[command(flatten)]
     read: ReadArgs,
 }
 
 fn help() -> String {
-    let help = json_help::with_keys::<Report>(
+    let help = json_help::with_keys::<Report<'_>>(
         "\
 Examples:
   nuthatch restore latest /tmp/restored
   nuthatch restore latest:/home/ann/letters /tmp/letters
   nuthatch restore 3fa9:/etc /etc --overwrite if-changed --dry-run
+  nuthatch restore 3fa9:/srv/www /srv/www --overwrite if-changed --delete
   nuthatch restore latest /tmp/some --include '/home/*/docs/' \\
     --exclude '*.iso'
 
@@ -111,16 +122,19 @@ Without orchestrators, using a copy of the keys or a typed recovery kit:
 
 --dry-run first prints one line for each path: + make, M replace, U adjust
 (metadata only) or = keep. With --json, each line is an object, and `deed`
-is one of these four words."
+is one of these four words. A preview of --delete adds - delete and ! spare,
+the latter with a `reason`."
     ))
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Report {
+struct Report<'a> {
     snapshot: String,
     complete: bool,
     #[serde(flatten)]
     stats: RestoreStats,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deletion: Option<&'a DeletionReport>,
     #[serde(flatten)]
     failure: Option<JobFailure>,
 }
@@ -139,6 +153,7 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
         return Err(CliError::usage("the path in the snapshot is not absolute")
             .hint("Write it as `nuthatch snapshot ls SNAPSHOT --recursive` shows it."));
     }
+    args.dry_run |= args.delete && !args.yes;
     let start = args.source.path.clone().unwrap_or_else(|| "/".into());
     args.include = patterns::expand(&args.include, &[&target, &start])?;
     args.exclude = patterns::expand(&args.exclude, &[&target, &start])?;
@@ -162,11 +177,27 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
         false => Vec::new(),
     };
     output.status(&format!("Snapshot {} from {}", id.short(), human::time(snapshot.at)));
-    let (outcome, seconds, progress) = run_job(session, args, snapshot, target, output).await?;
+    let (path, options) = (args.source.path.clone(), options(args, output));
+    let request = RestoreRequest { snapshot, path, target: target.into(), options, means: JobLimits::default() };
+    let deletion = match args.delete {
+        true => Some(Deletion::plan(&mut *session.reader, &request, output).await?),
+        false => None,
+    };
+    let (outcome, seconds, progress) = run_job(session, args, request, output).await?;
+    let deletion = match deletion {
+        Some(deletion) if args.dry_run => Some(deletion.preview(output)),
+        Some(deletion) => Some(deletion.execute(&outcome, output).await?),
+        None => None,
+    };
     let failure = failure(&outcome);
     let has_failed = failure.is_some();
-    let report =
-        Report { snapshot: id.to_string(), complete, stats: restore_summary::json(&outcome, seconds), failure };
+    let report = Report {
+        snapshot: id.to_string(),
+        complete,
+        stats: restore_summary::json(&outcome, seconds),
+        deletion: deletion.as_ref(),
+        failure,
+    };
     output.result(report, || {
         let verdict = match (has_failed, args.dry_run) {
             (true, _) => "Nothing could be restored from",
@@ -174,7 +205,8 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
             (false, false) => "Restored",
         };
         let stats = restore_summary::text(&outcome, seconds);
-        format!("{verdict} snapshot {} to {}\n{stats}", id.short(), safe_path(target))
+        let deleted = deletion.as_ref().map(|deletion| format!("\n{}", deletion.text())).unwrap_or_default();
+        format!("{verdict} snapshot {} to {}\n{stats}{deleted}", id.short(), safe_path(target))
     });
     progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", safe(warning))));
     restore_summary::left(&outcome, output);
@@ -189,29 +221,36 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
             id.short()
         ));
     }
-    Ok(if has_failed { Exit::Failed } else { exit })
+    let deletion_exit = deletion.map_or(Exit::Success, |deletion| deletion.finish(output));
+    if args.delete && !args.yes {
+        // The advice names the id, because `latest` may be another snapshot by then.
+        output
+            .note(&format!("Nothing was changed. To restore and delete, name snapshot {} and add --yes.", id.short()));
+    }
+    Ok(match exit {
+        _ if has_failed => Exit::Failed,
+        Exit::Success => deletion_exit,
+        exit => exit,
+    })
 }
 
 /// Checks the target and runs the restore job. Returns its outcome, its duration in seconds and its final progress.
 async fn run_job(
     session: &mut ReaderSession,
     args: &Args,
-    snapshot: SnapshotRecord,
-    target: &Path,
+    mut request: RestoreRequest,
     output: Output,
 ) -> Result<(RestoreOutcome, f64, Arc<Progress>), CliError> {
-    let (id, options, env) = (snapshot.id, options(args, output), session.env().clone());
+    let (id, env) = (request.snapshot.id, session.env().clone());
     // The total size is known in advance only for a whole snapshot.
-    let is_whole = args.source.path.is_none() && options.selection == Selection::default();
-    let bytes_total = match session.reader.show(&snapshot).await {
+    let is_whole = args.source.path.is_none() && request.options.selection == Selection::default();
+    let bytes_total = match session.reader.show(&request.snapshot).await {
         Ok(shown) => is_whole.then_some(shown.manifest.stats.bytes_source),
         Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => return Err(unreadable(error)),
         // The restore itself waits for a storage that is offline.
         Err(_) => None,
     };
-    let path = args.source.path.clone();
-    let mut request = RestoreRequest { snapshot, path, target: target.into(), options, means: JobLimits::default() };
-    if args.overwrite.is_none() && restore_target::is_occupied(&env, target).await {
+    if args.overwrite.is_none() && restore_target::is_occupied(&env, &request.target).await {
         restore_target::refuse_collisions(&env, &mut *session.reader, request.clone(), output).await?;
         request.options.overwrite = Overwrite::Never;
     }

@@ -1,0 +1,90 @@
+//! Applies the rules of an earlier backup to other files, to find those that it would not have stored.
+//!
+//! Invariant: it excludes at least what the walk would. Ignore files and markers count whoever owns them, and an ignore
+//! file never includes again what another rule excludes.
+
+use std::{
+    ffi::{OsStr, OsString},
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use env::{
+    Files,
+    files::{Directory, Kind, Metadata, Name, Names},
+};
+use protocol::limits;
+
+use super::{
+    matcher::Matcher,
+    rule_files::{CACHE_TAG, IgnoreFile, head},
+    rules::Rules,
+};
+use crate::error::RepoError;
+
+/// The total length of the ignore files that apply at one path: twice the walk's limit, as each has two versions.
+const IGNORE_BYTES_MAX: usize = 8 * limits::EXCLUDES_BYTES_MAX;
+
+/// The compiled rules of a snapshot.
+pub struct Replay(Matcher);
+
+/// The ignore files that apply in a directory.
+#[derive(Clone, Default)]
+pub struct IgnoreFiles(Vec<Arc<IgnoreFile>>);
+
+impl IgnoreFiles {
+    /// Adds the ignore file with this name and content in the directory at `path`.
+    pub fn add(&mut self, path: &Path, name: &OsStr, bytes: &[u8]) -> io::Result<()> {
+        if self.0.iter().map(|file| file.len).sum::<usize>() + bytes.len() > IGNORE_BYTES_MAX {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.0.push(Arc::new(IgnoreFile::parse(path, name, bytes)?.0));
+        Ok(())
+    }
+
+    /// Adds an ignore file of an open directory, which stands for `path`. Blocks.
+    pub fn read(&mut self, path: &Path, name: &OsStr, directory: &dyn Directory) -> io::Result<()> {
+        let mut file = directory.file(Name::new(name)?)?;
+        self.add(path, name, &head(&mut *file, limits::EXCLUDES_BYTES_MAX + 1)?)
+    }
+}
+
+impl Replay {
+    /// Compiles the rules of a backup of `sources`. Blocks.
+    pub fn new<'a>(
+        files: &dyn Files,
+        sources: impl Iterator<Item = &'a PathBuf>,
+        rules: &Rules,
+    ) -> Result<Self, RepoError> {
+        let mut matcher = Matcher::new(rules)?;
+        sources.for_each(|source| matcher.resolve_links(files, source));
+        Ok(Self(matcher))
+    }
+
+    /// The names of the ignore files that count in a directory.
+    pub fn ignore_file_names(&self, path: &Path) -> Vec<OsString> {
+        IgnoreFile::names(&self.0, path)
+    }
+
+    /// The marker file among the sorted names of a directory.
+    pub fn marker<'a>(&'a self, path: &'a Path, names: &Names) -> Option<&'a OsStr> {
+        let markers = |rules: &'a Rules| {
+            rules.if_present.iter().map(OsString::as_os_str).chain(rules.caches.then_some(OsStr::new(CACHE_TAG)))
+        };
+        self.0.rules_at(path).flat_map(markers).find(|name| names.has(name))
+    }
+
+    /// The reason why a pattern excludes a path below the outermost source `source`.
+    pub fn exclusion(&self, source: &Path, ignore_files: &IgnoreFiles, path: &Path, is_dir: bool) -> Option<String> {
+        let (sources, is_dir) = ([self.0.source(source, &[])], || is_dir);
+        let ignored = ignore_files.0.iter().filter_map(|file| file.decide(path, &is_dir));
+        let mut decided = [None].into_iter().chain(ignored.map(Some)).filter_map(|ignored| self.0.decide(path, &is_dir, &sources, ignored));
+        decided.find(|pattern| !pattern.is_negated).map(|pattern| format!("it matches the exclusion '{}'", pattern.text))
+    }
+
+    /// Whether a size limit excludes a file.
+    pub fn is_too_large(&self, path: &Path, found: &Metadata) -> bool {
+        found.kind == Kind::File && self.0.is_too_large(path, found.len)
+    }
+}

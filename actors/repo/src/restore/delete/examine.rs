@@ -1,0 +1,412 @@
+//! Walks the target beside the snapshot, and decides for each name that the snapshot lacks whether it is deleted.
+//!
+//! Everything here blocks. The walk stops at each directory that the snapshot has too, until that has been read.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::{OsStr, OsString},
+    io,
+    ops::Bound,
+    os::unix::ffi::OsStrExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use env::{
+    Files,
+    files::{Directory, Kind, Metadata, Name, Names},
+};
+use protocol::{
+    format::{manifest::Omissions, tree::Entry},
+    limits,
+};
+
+use super::{DeletionPlan, Fingerprint, STEPS_MAX, Step, own_directories};
+use crate::{
+    backup::rule_replay::{IgnoreFiles, Replay},
+    error::RepoError,
+    restore::{
+        DataDirGuard,
+        select::{Chooser, Verdict},
+    },
+};
+
+const OTHER_FILE_SYSTEM: &str = "it is another file system";
+const UNREADABLE_RULES: &str = "an ignore file above it cannot be read";
+
+/// The facts that hold for the whole walk.
+pub struct Scope {
+    /// The path in the snapshot that the target stands for.
+    pub start: PathBuf,
+    /// The sources of the backup that lie above or below `start`.
+    pub sources: BTreeSet<PathBuf>,
+    pub replay: Replay,
+    pub chooser: Chooser,
+    pub data_dirs: DataDirGuard,
+    /// Relative to the target.
+    pub mount_points: BTreeSet<PathBuf>,
+}
+
+/// A directory of the snapshot.
+pub struct Stored {
+    /// Its names, with the entry of each subdirectory.
+    pub entries: BTreeMap<OsString, Option<Box<Entry>>>,
+    /// The digests of the names that the backup omitted, or `None` if any name may be among them.
+    pub omitted: Option<BTreeSet<[u8; 8]>>,
+    /// The names and contents of its ignore files.
+    pub ignore_files: Vec<(OsString, Bytes)>,
+}
+
+/// The path and entry of the directory of the snapshot that must be read before the walk resumes.
+pub type Wanted = Option<(PathBuf, Entry)>;
+
+/// The state that a directory passes on to its subdirectories.
+#[derive(Clone, Default)]
+struct Inherited {
+    /// The outermost source at or above it. Nothing is deleted outside the sources.
+    source: Option<PathBuf>,
+    /// The device of the innermost source, or of the target.
+    device: u64,
+    ignore_files: IgnoreFiles,
+    /// The reason why nothing is deleted from here down to the next source.
+    hold: Option<String>,
+    /// Whether the restore's patterns select it.
+    is_chosen: bool,
+}
+
+/// An open directory of the target.
+struct Frame {
+    directory: Arc<dyn Directory>,
+    /// Its path below the target, and below the start in the snapshot.
+    relative: PathBuf,
+    inherited: Inherited,
+    /// `None` if the snapshot lacks the directory.
+    stored: Option<Stored>,
+    /// The reason why nothing is deleted directly in it.
+    hold: Option<&'static str>,
+    names: Names,
+    next: usize,
+    /// Ignore files that the snapshot lacks. They stay if anything is spared, which they may have caused.
+    deferred: Vec<(OsString, Fingerprint)>,
+    /// The number of spared paths and of steps before it was entered.
+    spared_before: u64,
+    steps_before: usize,
+    /// Whether it is to be removed: the snapshot lacks it, and so far all of its contents are deleted.
+    is_doomed: bool,
+}
+
+/// The walk.
+pub struct Examiner {
+    files: Arc<dyn Files>,
+    scope: Scope,
+    plan: DeletionPlan,
+    /// What the directories above the start pass on.
+    above: Inherited,
+    stack: Vec<Frame>,
+}
+
+impl Examiner {
+    /// Before the start.
+    pub fn new(files: Arc<dyn Files>, scope: Scope, plan: DeletionPlan) -> Self {
+        Self { files, scope, plan, above: Inherited::default(), stack: Vec::new() }
+    }
+
+    /// Whether a path of the snapshot is a source or lies in one.
+    pub fn is_in_source(&self, path: &Path) -> bool {
+        path.ancestors().any(|above| self.scope.sources.contains(above))
+    }
+
+    /// The names of the ignore files that count in a directory of the snapshot.
+    pub fn ignore_file_names(&self, path: &Path) -> Vec<OsString> {
+        self.scope.replay.ignore_file_names(path)
+    }
+
+    /// Takes the ignore files of a directory between the source and the start. The present ones count as well, as far
+    /// as the target has the same parents as the start.
+    pub fn pass_through(mut self, path: &Path, stored: &Stored) -> Self {
+        let mut above = std::mem::take(&mut self.above);
+        above.source.get_or_insert_with(|| path.into());
+        let below = self.scope.start.strip_prefix(path).unwrap_or(path);
+        let present =
+            self.plan.target.ancestors().nth(below.iter().count()).filter(|_| self.plan.target.ends_with(below));
+        let directory = present.and_then(|present| self.files.directory(present).ok());
+        self.add_ignore_files(&mut above, path, directory.as_deref(), Some(stored));
+        self.above = above;
+        self
+    }
+
+    /// Opens the target, for which the snapshot has `stored`, and walks on.
+    pub fn start(mut self, stored: Stored) -> io::Result<(Self, Wanted)> {
+        let directory = match self.files.directory(&self.plan.target) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((self, None)),
+            opened => opened?,
+        };
+        let found = directory.metadata()?;
+        self.plan.identity = (found.device, found.inode);
+        let inherited = Inherited { device: found.device, ..std::mem::take(&mut self.above) };
+        self.push(directory, PathBuf::new(), inherited, false);
+        Ok(self.resume(stored))
+    }
+
+    /// Continues in the directory that was wanted.
+    pub fn resume(mut self, stored: Stored) -> (Self, Wanted) {
+        self.list(Some(stored));
+        while let Some(mut frame) = self.stack.pop().filter(|_| self.plan.steps.len() <= STEPS_MAX) {
+            let Some(name) = frame.names.get(frame.next).map(OsStr::to_owned) else {
+                self.leave(frame);
+                continue;
+            };
+            frame.next += 1;
+            let decision = self.decide(&mut frame, &name);
+            let relative = frame.relative.join(&name);
+            let subdirectory = self.apply(&mut frame, name, decision);
+            self.stack.push(frame);
+            if let Some(Subdirectory { directory, identity, inherited, entry, is_doomed }) = subdirectory {
+                let (name, path) = (relative.file_name().unwrap_or_default().into(), self.in_snapshot(&relative));
+                self.push(directory, relative, inherited, is_doomed);
+                self.plan.steps.push(Step::Enter(name, identity));
+                match entry {
+                    Some(entry) => return (self, Some((path, *entry))),
+                    None => self.list(None),
+                }
+            }
+        }
+        (self, None)
+    }
+
+    /// The plan, once nothing more is wanted.
+    pub fn finish(self) -> Result<DeletionPlan, RepoError> {
+        if self.plan.steps.len() > STEPS_MAX {
+            return Err(RepoError::invalid(
+                "--delete would remove too many paths at once. Nothing was changed. Restore one subdirectory at a time",
+            ));
+        }
+        Ok(self.plan)
+    }
+
+    fn in_snapshot(&self, relative: &Path) -> PathBuf {
+        self.scope.start.iter().chain(relative).collect()
+    }
+
+    fn in_target(&self, relative: &Path) -> PathBuf {
+        self.plan.target.iter().chain(relative).collect()
+    }
+
+    fn push(&mut self, directory: Arc<dyn Directory>, relative: PathBuf, inherited: Inherited, is_doomed: bool) {
+        let (stored, hold, names, next, deferred) = Default::default();
+        let (spared_before, steps_before) = (self.plan.spared, self.plan.steps.len());
+        self.stack.push(Frame {
+            directory,
+            relative,
+            inherited,
+            stored,
+            hold,
+            names,
+            next,
+            deferred,
+            spared_before,
+            steps_before,
+            is_doomed,
+        });
+    }
+
+    /// Lists the directory that was entered last, and finds the rules that apply in it.
+    fn list(&mut self, stored: Option<Stored>) {
+        let Some(mut frame) = self.stack.pop() else { return };
+        let path = self.in_snapshot(&frame.relative);
+        let is_source = self.scope.sources.contains(&path);
+        if is_source {
+            frame.inherited.source.get_or_insert_with(|| path.clone());
+            frame.inherited.hold.take_if(|reason| reason != UNREADABLE_RULES);
+        }
+        let listed = match &stored {
+            Some(stored) if frame.inherited.source.is_none() => Ok(stored.entries.keys().collect()),
+            _ => frame.directory.names(),
+        };
+        match listed {
+            Ok(names) => frame.names = names,
+            Err(error) => self.fail(&mut frame, None, &error),
+        }
+        frame.names.sort();
+        let is_listed = frame.inherited.source.is_some();
+        let own = own_directories::recognize(&*frame.directory, is_listed.then_some(&frame.names));
+        let marker = self.scope.replay.marker(&path, &frame.names).filter(|_| is_listed);
+        let marked = marker.map(|name| format!("{} excludes the directory", name.to_string_lossy()));
+        if let Some(reason) = own.map(String::from).or(marked.clone().filter(|_| stored.is_none())) {
+            self.plan.spare(self.in_target(&frame.relative), reason);
+            (frame.names, frame.is_doomed) = (Names::default(), false);
+        } else if is_listed {
+            frame.inherited.hold = frame.inherited.hold.take().or(marked);
+            self.add_ignore_files(&mut frame.inherited, &path, Some(&*frame.directory), stored.as_ref());
+            frame.hold = stored.as_ref().and_then(|stored| doubt(&frame, stored, is_source));
+        }
+        frame.stored = stored;
+        self.stack.push(frame);
+    }
+
+    fn add_ignore_files(
+        &self,
+        to: &mut Inherited,
+        path: &Path,
+        present: Option<&dyn Directory>,
+        stored: Option<&Stored>,
+    ) {
+        let mut is_known = true;
+        for (name, bytes) in stored.iter().flat_map(|stored| &stored.ignore_files) {
+            is_known &= to.ignore_files.add(path, name, bytes).is_ok();
+        }
+        if let Some(directory) = present {
+            for name in self.ignore_file_names(path) {
+                let read = to.ignore_files.read(path, &name, directory);
+                is_known &= read.err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound);
+            }
+        }
+        if !is_known {
+            to.hold = Some(UNREADABLE_RULES.into());
+        }
+    }
+
+    /// Decides on one name of a directory.
+    fn decide(&self, frame: &mut Frame, name: &OsStr) -> io::Result<Decision> {
+        let entry = match frame.stored.as_mut().and_then(|stored| stored.entries.get_mut(name)) {
+            // The restore deals with it.
+            Some(None) => return Ok(Decision::Ignore),
+            Some(entry) => entry.take(),
+            None => None,
+        };
+        let (relative, valid_name) = (frame.relative.join(name), Name::new(name)?);
+        let (path, above) = (self.in_snapshot(&relative), &frame.inherited);
+        // The cached attributes do not touch a mount that hangs.
+        let cached = frame.directory.look_cached(valid_name)?;
+        let is_dir = cached.kind == Kind::Directory;
+        let (verdict, is_chosen) = self.scope.chooser.look(&relative, is_dir, above.is_chosen);
+        if verdict == Verdict::Out || entry.is_some() && !is_dir {
+            return Ok(Decision::Ignore);
+        }
+        let mut following = self.scope.sources.range::<Path, _>((Bound::Included(&*path), Bound::Unbounded));
+        let leads_to_source = entry.is_some() && following.next().is_some_and(|source| source.starts_with(&path));
+        let is_mount = is_dir && cached.device != above.device || self.scope.mount_points.contains(&relative);
+        if is_mount && !leads_to_source {
+            return Ok(Decision::Spare(OTHER_FILE_SYSTEM.into()));
+        }
+        let found = frame.directory.look(valid_name)?;
+        if self.scope.data_dirs.find(&found).is_some() {
+            return Ok(Decision::Spare("it is the data directory in use".into()));
+        }
+        let excluded = |source: &Path| self.scope.replay.exclusion(source, &above.ignore_files, &path, is_dir);
+        let mut hold = above.hold.clone().or_else(|| above.source.as_deref().and_then(excluded));
+        if entry.is_none() {
+            let omitted = frame.stored.as_ref().and_then(|stored| stored.omitted.as_ref());
+            let reason = match () {
+                () if omitted.is_some_and(|omitted| omitted.contains(&Omissions::digest(name.as_bytes()))) => {
+                    Some("the backup excluded it or could not read it")
+                }
+                () if self.scope.replay.is_too_large(&path, &found) => Some("it exceeds the backup's size limit"),
+                () => frame.hold,
+            };
+            if let Some(reason) = hold.or(reason.map(String::from)) {
+                return Ok(Decision::Spare(reason));
+            }
+            if !is_dir {
+                return Ok(Decision::Remove(Fingerprint::of(&found)));
+            }
+            hold = None;
+        }
+        if self.stack.len() >= limits::TREE_DEPTH_MAX - 1 || path.as_os_str().len() > limits::PATH_BYTES_MAX {
+            return Ok(Decision::Spare("it is nested too deeply to be backed up".into()));
+        }
+        let directory = frame.directory.directory(valid_name)?;
+        // Opening it may have mounted something.
+        let Metadata { device, inode, .. } = directory.metadata()?;
+        if device != above.device && !leads_to_source {
+            return Ok(Decision::Spare(OTHER_FILE_SYSTEM.into()));
+        }
+        if is_mount || device != above.device {
+            // It only leads to a source. If it is one, the hold ends there.
+            hold = hold.or(Some("it is on another file system".into()));
+        }
+        let inherited = Inherited { device, hold, is_chosen, ..above.clone() };
+        let is_doomed = entry.is_none() && verdict == Verdict::In;
+        Ok(Decision::Enter(Subdirectory { directory, identity: (device, inode), inherited, entry, is_doomed }))
+    }
+
+    /// Adds a decision to the plan, and returns the directory to be entered, if any.
+    fn apply(&mut self, frame: &mut Frame, name: OsString, decision: io::Result<Decision>) -> Option<Subdirectory> {
+        match decision {
+            Ok(Decision::Enter(subdirectory)) => return Some(subdirectory),
+            Ok(Decision::Remove(file))
+                if self.ignore_file_names(&self.in_snapshot(&frame.relative)).contains(&name) =>
+            {
+                frame.deferred.push((name, file));
+            }
+            Ok(Decision::Remove(file)) => self.plan.steps.push(Step::Remove(name, file)),
+            Ok(Decision::Spare(reason)) => {
+                self.plan.spare(self.in_target(&frame.relative.join(name)), reason);
+                frame.is_doomed = false;
+            }
+            Ok(Decision::Ignore) => frame.is_doomed = false,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => frame.is_doomed = false,
+            Err(error) => self.fail(frame, Some(&name), &error),
+        }
+        None
+    }
+
+    fn fail(&mut self, frame: &mut Frame, name: Option<&OsStr>, error: &io::Error) {
+        let mut path = self.in_target(&frame.relative);
+        path.extend(name);
+        self.plan.problems.add(&path, format!("it cannot be examined: {error}"));
+        frame.is_doomed = false;
+    }
+
+    fn leave(&mut self, mut frame: Frame) {
+        let has_spared = self.plan.spared > frame.spared_before;
+        for (name, file) in std::mem::take(&mut frame.deferred) {
+            match has_spared {
+                true => {
+                    self.plan.spare(self.in_target(&frame.relative.join(name)), "it may exclude files that are kept")
+                }
+                false => self.plan.steps.push(Step::Remove(name, file)),
+            }
+        }
+        let Some(parent) = self.stack.last_mut() else { return };
+        parent.is_doomed &= frame.is_doomed;
+        if !frame.is_doomed && self.plan.steps.len() == frame.steps_before + 1 {
+            // Nothing happens in it.
+            self.plan.steps.pop();
+        } else {
+            self.plan.steps.push(Step::Leave { remove: frame.is_doomed });
+        }
+    }
+}
+
+enum Decision {
+    /// It is in the snapshot, or outside the selection.
+    Ignore,
+    Spare(String),
+    Remove(Fingerprint),
+    Enter(Subdirectory),
+}
+
+struct Subdirectory {
+    directory: Arc<dyn Directory>,
+    identity: (u64, u64),
+    inherited: Inherited,
+    /// Its entry in the snapshot.
+    entry: Option<Box<Entry>>,
+    is_doomed: bool,
+}
+
+/// The reason why the names that a stored directory lacks cannot be taken for new ones.
+fn doubt(frame: &Frame, stored: &Stored, is_source: bool) -> Option<&'static str> {
+    let is_found = |name: &OsString| Name::new(name).and_then(|name| frame.directory.look_cached(name)).is_ok();
+    if stored.omitted.is_none() {
+        Some("the backup did not store all of its directory")
+    } else if is_source && stored.entries.is_empty() {
+        Some("its directory is an empty source, which may not have been mounted during the backup")
+    } else if stored.entries.keys().any(|name| !frame.names.has(name) && is_found(name)) {
+        Some("the file system lists names in another spelling than the snapshot")
+    } else {
+        None
+    }
+}

@@ -1,0 +1,234 @@
+//! Deletes what a restored snapshot lacks. `plan_deletion` examines the target before the restore, and
+//! [`DeletionPlan::execute`] deletes after it, so a preview and a real run decide on the same state of the files.
+//!
+//! Invariant: a path is deleted only if the backup listed its directory, did not omit it, and would have stored it.
+//! Everything is reached from the open target by single names, so no symbolic link is followed.
+
+mod examine;
+mod execute;
+mod own_directories;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsString,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use env::files::{FileTime, Kind, Metadata};
+use protocol::{
+    format::{
+        manifest::Omissions,
+        tree::{Entry, What},
+    },
+    limits,
+};
+
+use self::examine::{Examiner, Scope, Stored};
+pub use self::execute::DeletionOutcome;
+use super::{DataDirGuard, RestoreJob, select::Chooser};
+use crate::{
+    backup::{Rules, rule_replay::Replay},
+    context::Context,
+    error::RepoError,
+    paths,
+    problems::Problems,
+    view::{View, chunk_cache::ChunkCache, file::FileReader, snapshot::Snapshot, trees::DirectoryStream},
+};
+
+/// The most steps of a plan, which is held in memory at about 100 bytes for each.
+const STEPS_MAX: usize = 2_000_000;
+/// The number of spared paths that a plan names. The rest are counted.
+const SPARED_NAMED_MAX: usize = 10_000;
+
+/// The cache for the chunks of ignore files, which are at most 1 MiB long.
+const CACHE_BYTES: u64 = 8 << 20;
+
+/// The paths of a target that a snapshot lacks.
+#[derive(Debug, Default)]
+pub struct DeletionPlan {
+    target: PathBuf,
+    /// The device and inode of the target.
+    identity: (u64, u64),
+    /// A depth-first walk from the target.
+    steps: Vec<Step>,
+    /// The number of paths that are kept although the snapshot lacks them. A directory counts as one.
+    pub spared: u64,
+    /// The first of those paths, each with the reason.
+    pub spared_named: Vec<(PathBuf, String)>,
+    /// The paths that could not be examined, and are therefore kept.
+    pub problems: Problems,
+}
+
+#[derive(Debug)]
+enum Step {
+    /// Opens the directory with this name, device and inode.
+    Enter(OsString, (u64, u64)),
+    /// Removes something other than a directory.
+    Remove(OsString, Fingerprint),
+    /// Closes the directory, and possibly removes it.
+    Leave { remove: bool },
+}
+
+/// The attributes that show whether a file was replaced or written to. Removing another hard link changes its ctime.
+#[derive(Debug, PartialEq, Eq)]
+struct Fingerprint {
+    kind: Kind,
+    device: u64,
+    inode: u64,
+    len: u64,
+    mtime: FileTime,
+}
+
+impl Fingerprint {
+    fn of(found: &Metadata) -> Self {
+        Self { kind: found.kind, device: found.device, inode: found.inode, len: found.len, mtime: found.mtime }
+    }
+
+    fn bytes(&self) -> u64 {
+        if self.kind == Kind::File { self.len } else { 0 }
+    }
+}
+
+impl DeletionPlan {
+    /// Shows each path to be deleted, a directory after its contents, and returns what deleting them would come to.
+    pub fn preview(&self, mut visit: impl FnMut(&Path, bool)) -> DeletionOutcome {
+        let (mut path, mut outcome) = (self.target.clone(), DeletionOutcome::default());
+        for step in &self.steps {
+            match step {
+                Step::Enter(name, _) => path.push(name),
+                Step::Remove(name, file) => {
+                    visit(&path.join(name), false);
+                    outcome.add(file.bytes());
+                }
+                Step::Leave { remove } => {
+                    if *remove {
+                        visit(&path, true);
+                        outcome.add(0);
+                    }
+                    path.pop();
+                }
+            }
+        }
+        outcome
+    }
+
+    fn spare(&mut self, path: PathBuf, reason: impl Into<String>) {
+        self.spared += 1;
+        if self.spared_named.len() < SPARED_NAMED_MAX {
+            self.spared_named.push((path, reason.into()));
+        }
+    }
+}
+
+/// Finds what is to be deleted after the restore `job`, and changes nothing. `mount_points` are relative to the target:
+/// a bind mount cannot be recognized by its device.
+pub async fn plan_deletion(
+    context: Context,
+    job: RestoreJob,
+    mount_points: BTreeSet<PathBuf>,
+) -> Result<DeletionPlan, RepoError> {
+    let cancel = job.cancel.clone();
+    let planned = cancel.run_until_cancelled(Box::pin(plan(context, job, mount_points))).await;
+    planned.unwrap_or_else(|| Err(RepoError::cancelled()))
+}
+
+async fn plan(context: Context, job: RestoreJob, mount_points: BTreeSet<PathBuf>) -> Result<DeletionPlan, RepoError> {
+    let view = Arc::new(View::new(context.clone(), job.segments.clone()));
+    let snapshot = view.snapshot(job.snapshot).await?;
+    let rules = rules_of(&snapshot, context.keys.excerpt.is_some())?;
+    let start: PathBuf = job.path.as_deref().unwrap_or(Path::new("/")).components().collect();
+    let entry = view.lookup(&snapshot, &start).await?;
+    if !matches!(entry.what, What::Directory { .. }) {
+        return Err(RepoError::invalid(format!("--delete needs a directory, and {} is not one", start.display())));
+    }
+    let sources = snapshot.manifest.paths.iter().map(|path| PathBuf::from(paths::os(path)));
+    let sources: BTreeSet<PathBuf> = sources.filter(|it| it.starts_with(&start) || start.starts_with(it)).collect();
+    let chooser = Chooser::new(&job.options.selection, Some(&start), &job.target)?;
+    let (files, target, data_dirs) = (context.files.clone(), job.target.clone(), job.options.data_dirs.clone());
+    let top = start.clone();
+    let prepare = move || {
+        let data_dirs = DataDirGuard::new(&*files, &data_dirs);
+        data_dirs.check_target(&*files, &target)?;
+        own_directories::check_target(&*files, &target)?;
+        let replay = Replay::new(&*files, sources.iter(), &rules)?;
+        let plan = DeletionPlan { target, ..DeletionPlan::default() };
+        let scope = Scope { start: top, sources, replay, chooser, data_dirs, mount_points };
+        Ok::<_, RepoError>(Examiner::new(files, scope, plan))
+    };
+    let mut examiner = context.run(prepare).await?;
+    let reader = StoredReader { view, cache: ChunkCache::new(CACHE_BYTES) };
+
+    // The ignore files between the source and the start apply as well.
+    let mut above: Vec<&Path> = start.ancestors().skip(1).filter(|path| examiner.is_in_source(path)).collect();
+    while let Some(path) = above.pop() {
+        let entry = reader.view.lookup(&snapshot, path).await?;
+        let (stored, path) = (reader.read(entry, examiner.ignore_file_names(path)).await?, path.to_owned());
+        examiner = context.run(move || examiner.pass_through(&path, &stored)).await;
+    }
+    let stored = reader.read(entry, examiner.ignore_file_names(&start)).await?;
+    let unreadable = |error: io::Error| RepoError::invalid(format!("cannot open {}: {error}", job.target.display()));
+    let (mut examiner, mut next) = context.run(move || examiner.start(stored)).await.map_err(unreadable)?;
+    while let Some((path, entry)) = next {
+        let stored = reader.read(entry, examiner.ignore_file_names(&path)).await?;
+        (examiner, next) = context.run(move || examiner.resume(stored)).await;
+    }
+    examiner.finish()
+}
+
+/// The rules of the backup that made a snapshot. Fails if the snapshot does not show what that backup left out.
+fn rules_of(snapshot: &Snapshot, is_share: bool) -> Result<Rules, RepoError> {
+    let manifest = &snapshot.manifest;
+    let has_omitted = !manifest.excludes.is_empty() || manifest.stats.excluded > 0 || manifest.stats.problems > 0;
+    let reason = match Rules::of_manifest(manifest)? {
+        _ if !snapshot.commit.complete => "it is partial, so it lacks files that its backup had not reached",
+        _ if snapshot.commit.imported().is_some() => "it was imported, so its exclusions are unknown",
+        _ if is_share => "a share does not show its exclusions",
+        Some(rules) => return Ok(rules),
+        None if !has_omitted => return Ok(Rules::default()),
+        None => {
+            "its backup had exclusions or unreadable files, and the snapshot does not record them in full (it is older \
+             than Nuthatch 0.2.0, or its rules are very long)"
+        }
+    };
+    Err(RepoError::invalid(format!(
+        "--delete cannot be used with snapshot {}: {reason}. Nothing was changed. Restore without --delete, or into an \
+         empty directory",
+        snapshot.id.short()
+    )))
+}
+
+/// Reads directories of the snapshot. Any damage is an error, because a name could hide in it.
+struct StoredReader {
+    view: Arc<View>,
+    cache: ChunkCache,
+}
+
+impl StoredReader {
+    async fn read(&self, directory: Entry, ignore_file_names: Vec<OsString>) -> Result<Stored, RepoError> {
+        let omissions = directory.more.read::<Omissions>("omissions", Omissions::TAG);
+        // A record of a later version may mean anything.
+        let omitted = match omissions.unwrap_or(Some(Omissions::Unknown)) {
+            _ if directory.unsettled => None,
+            Some(Omissions::Unknown) => None,
+            Some(Omissions::Names(digests)) => Some(digests.into_iter().collect()),
+            None => Some(BTreeSet::new()),
+        };
+        let mut stored = Stored { entries: BTreeMap::new(), omitted, ignore_files: Vec::new() };
+        let What::Directory { content } = directory.what else { return Ok(stored) };
+        let mut stream = DirectoryStream::new(content);
+        while let Some(entry) = stream.next(&self.view.trees).await? {
+            let name = paths::os(&entry.name);
+            if let What::File { len, content } = &entry.what
+                && ignore_file_names.contains(&name)
+                && *len <= limits::EXCLUDES_BYTES_MAX as u64
+            {
+                let mut file = FileReader::new(self.view.clone(), self.cache.clone(), content.clone());
+                stored.ignore_files.push((name.clone(), file.read_at(0, *len as usize).await?));
+            }
+            stored.entries.insert(name, matches!(entry.what, What::Directory { .. }).then(|| Box::new(entry)));
+        }
+        Ok(stored)
+    }
+}

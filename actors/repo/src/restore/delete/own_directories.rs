@@ -1,0 +1,54 @@
+//! Recognizes Nuthatch's own directories by their contents, so that no restore deletes keys or backups. They may belong
+//! to another node than this one, so their paths are not known. A false match only keeps files. Everything here blocks.
+
+use std::path::Path;
+
+use env::{
+    Files,
+    files::{Directory, Kind, Name, Names},
+};
+use protocol::{format::marker, limits, names::MARKER};
+
+use crate::{error::RepoError, paths};
+
+/// The reason why nothing in a directory may be deleted. Its sorted `names`, if known, save system calls.
+pub fn recognize(directory: &dyn Directory, names: Option<&Names>) -> Option<&'static str> {
+    let has = |name: &str, kind: Kind| {
+        names.is_none_or(|names| names.has(name.as_ref()))
+            && Name::new(name).and_then(|name| directory.look(name)).is_ok_and(|found| found.kind == kind)
+    };
+    let has_files =
+        |key: &str, companions: &[&str]| has(key, Kind::File) && companions.iter().any(|name| has(name, Kind::File));
+    let is_marker = |name: &str| {
+        let mut bytes = vec![0; limits::MARKER_BYTES_MAX];
+        let read = Name::new(name).and_then(|name| directory.file(name)?.read(&mut bytes));
+        read.is_ok_and(|len| marker::decode(&bytes[..len]).is_ok())
+    };
+    // The built-in storage appends `=` to the name of each object.
+    let markers = [MARKER.to_owned(), format!("{MARKER}=")];
+    if has("buckets", Kind::Directory) && has("drafts", Kind::Directory) || has("storage-id", Kind::File) {
+        Some("it belongs to a built-in storage")
+    } else if markers.iter().any(|name| has(name, Kind::File) && is_marker(name)) {
+        Some("it belongs to a Nuthatch repository")
+    } else if has_files("client", &["enroll", "presence", "profile", "reserve"])
+        || has_files("identity", &["adoption-code", "cluster", "records"])
+    {
+        Some("it belongs to a Nuthatch data directory")
+    } else if has_files("cluster.json", &["admin.json", "root.json"]) {
+        Some("it holds the keys of a Nuthatch admin")
+    } else {
+        None
+    }
+}
+
+/// Refuses a target that is such a directory or lies inside one.
+pub fn check_target(files: &dyn Files, target: &Path) -> Result<(), RepoError> {
+    let real = paths::resolve_parents(files, &target.join("_"));
+    match real.ancestors().skip(1).find_map(|path| recognize(&*files.directory(path).ok()?, None)) {
+        Some(reason) => Err(RepoError::invalid(format!(
+            "--delete cannot be used in {}: {reason}. Nothing was changed",
+            target.display()
+        ))),
+        None => Ok(()),
+    }
+}
