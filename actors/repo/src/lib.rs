@@ -29,7 +29,8 @@ mod verify;
 pub mod view;
 
 pub use backup::{
-    BackupJob, Checkpoint, Journal, NoJournal, Outcome, ProtectedDirs, Rules, StoredPack, Stream, backup, count,
+    BackupJob, Checkpoint, DryRunOutcome, Finding, FindingListener, Journal, NoJournal, Outcome, ProtectedDirs, Rules,
+    StoredPack, Stream, backup, count, dry_run,
 };
 pub use chunker::Cutter;
 pub use contains::{PathSearch, search_path};
@@ -45,12 +46,12 @@ pub use index::{FallbackIndex, ListedPack, Segments};
 pub use keys::{Author, Keys};
 pub use ls::{ListJob, ls};
 pub use objects::{ExpectedObject, Objects, not_found};
-pub use patterns::escape_pattern;
+pub use patterns::{Expansion, Wildcard, escape_pattern};
 pub use problems::{Problem, Problems};
 pub use progress::{Access, Progress, Tally};
 pub use restore::{
-    DataDirGuard, Left, Listing, Overwrite, RestoreAction, RestoreJob, RestoreOptions, RestoreOutcome, Selection,
-    restore,
+    DataDirGuard, DeletionOutcome, DeletionPlan, Left, Listing, Overwrite, RestoreAction, RestoreJob, RestoreOptions,
+    RestoreOutcome, Selection, plan_deletion, restore,
 };
 pub use tokio_util::sync::CancellationToken;
 pub use verify::{Cost, Damage, ReadData, VerifyJob, VerifyReport, verify};

@@ -18,6 +18,7 @@ mod policy_text;
 mod program;
 mod protection;
 mod reader;
+mod restore_delete;
 mod restore_summary;
 mod restore_target;
 mod root;

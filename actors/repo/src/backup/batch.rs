@@ -20,6 +20,8 @@ pub enum Item {
     Root(Entry),
     /// A directory begins. It is unsettled if something is missing in it: its disk may not be mounted.
     Enter(Entry),
+    /// The directory that ends next lacks these names.
+    Omitted(protocol::format::manifest::Omissions),
     /// The directory ends.
     Leave,
     /// The next chunk of the batch is the next of the file being read.

@@ -49,7 +49,18 @@ impl Matcher {
     pub fn new(rules: &Rules) -> Result<Self, RepoError> {
         let places =
             rules.places.iter().map(|(_, rules)| Patterns::parse(&rules.patterns)).collect::<Result<_, _>>()?;
-        Ok(Self { rules: rules.clone(), command_line: Patterns::parse(&rules.patterns)?, places })
+        let command_line = Patterns::parse_mixed(&rules.patterns, &rules.caseless_patterns)?;
+        Ok(Self { rules: rules.clone(), command_line, places })
+    }
+
+    /// The rules that were compiled.
+    pub fn rules(&self) -> &Rules {
+        &self.rules
+    }
+
+    /// The patterns of the command line.
+    pub fn command_line(&self) -> &Patterns {
+        &self.command_line
     }
 
     /// Makes the rules apply under the real path of a source as well, if a parent of it is a symbolic link. Blocks.

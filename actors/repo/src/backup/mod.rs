@@ -25,6 +25,8 @@ mod plan;
 mod protected;
 mod reader;
 mod rule_files;
+mod rule_record;
+pub(crate) mod rule_replay;
 mod rules;
 mod scan;
 mod segments;
@@ -66,6 +68,7 @@ pub use self::{
     journal::{Journal, NoJournal, StoredPack},
     protected::ProtectedDirs,
     rules::Rules,
+    scan::{DryRunOutcome, Finding, FindingListener, dry_run},
     size_estimate::count,
     stream::Stream,
 };

@@ -79,8 +79,13 @@ impl Replay {
     pub fn exclusion(&self, source: &Path, ignore_files: &IgnoreFiles, path: &Path, is_dir: bool) -> Option<String> {
         let (sources, is_dir) = ([self.0.source(source, &[])], || is_dir);
         let ignored = ignore_files.0.iter().filter_map(|file| file.decide(path, &is_dir));
-        let mut decided = [None].into_iter().chain(ignored.map(Some)).filter_map(|ignored| self.0.decide(path, &is_dir, &sources, ignored));
-        decided.find(|pattern| !pattern.is_negated).map(|pattern| format!("it matches the exclusion '{}'", pattern.text))
+        let mut decided = [None]
+            .into_iter()
+            .chain(ignored.map(Some))
+            .filter_map(|ignored| self.0.decide(path, &is_dir, &sources, ignored));
+        decided
+            .find(|pattern| !pattern.is_negated)
+            .map(|pattern| format!("it matches the exclusion '{}'", pattern.text))
     }
 
     /// Whether a size limit excludes a file.

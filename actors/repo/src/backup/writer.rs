@@ -365,7 +365,7 @@ impl WriterState {
             users,
             groups,
             problems: problems.for_manifest(),
-            more: Extensions::default(),
+            more: job.rules.extensions(),
             root,
         };
         let (manifest, nodes) =

@@ -22,7 +22,7 @@ use protocol::{
         chunk::ChunkRef,
         content::{self, Piece},
         list::ListBuilder,
-        manifest::Stats,
+        manifest::{Omissions, Stats},
         node::{Needs, Node},
         tree::{Branch, Entry, NodeBuilder, What},
     },
@@ -196,6 +196,11 @@ impl Assembly {
                 }
             }
             Item::Enter(entry) => self.directories.push(Directory { entry, ..Directory::default() }),
+            Item::Omitted(omissions) => {
+                if let Some(directory) = self.directories.last_mut() {
+                    directory.entry.more.set(Omissions::TAG, &omissions);
+                }
+            }
             Item::Leave => {
                 let directory =
                     self.directories.pop().ok_or_else(|| RepoError::internal("the directory stack is empty"))?;

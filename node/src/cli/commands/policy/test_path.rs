@@ -4,7 +4,7 @@ use std::path::Path;
 
 use actors::client::policy::places;
 use control::policy::{Item, Layers, Origin};
-use repo::Rules;
+use repo::{Rules, Wildcard};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -69,14 +69,17 @@ fn evaluate(
     size: Option<u64>,
 ) -> Result<(bool, String, Option<Origin>), CliError> {
     let resolved = layers.resolve_at(path);
-    let sources = resolved.items("sources").iter().filter(|source| path.starts_with(&source.text));
+    let wildcard = |source: &Item| Wildcard::parse(&source.text).filter(|wildcard| wildcard.covers(path));
+    let covers = |source: &&Item| path.starts_with(&source.text) || wildcard(source).is_some();
+    let sources = resolved.items("sources").iter().filter(covers);
     let Some(source) = sources.max_by_key(|source| source.text.len()) else {
         return Ok((false, format!("it is in none of the sources ({})", resolved.texts("sources").join(" ")), None));
     };
     let by_rule =
         |field: &str, item: &Item, included| (included, format!("{field}={}", item.text), Some(item.origin.clone()));
     let rules = Rules { places: places(layers, |resolved| resolved), ..Rules::default() };
-    let by_pattern = rules.pattern_on(source.text.as_ref(), path, is_dir)?.and_then(|(is_out, pattern)| {
+    let base = wildcard(source).map_or_else(|| source.text.clone().into(), |wildcard| wildcard.base().to_owned());
+    let by_pattern = rules.pattern_on(&base, path, is_dir)?.and_then(|(is_out, pattern)| {
         path.ancestors().map(|above| layers.resolve_at(above)).find_map(|there| {
             let index = there.values().exclude.iter().rposition(|known| *known == pattern)?;
             Some(by_rule("exclude", there.items("exclude").get(index)?, !is_out))
