@@ -150,6 +150,15 @@ impl OperatorSession {
 
     /// Says goodbye, keeps what was learnt of the orchestrators, and passes on how it went.
     pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
+        let kept = self.disconnect().await;
+        self.real.close().await;
+        let done = done?;
+        kept?;
+        Ok(done)
+    }
+
+    /// Closes the connection and saves the orchestrators' addresses, for a session that has several users.
+    pub async fn disconnect(&self) -> Result<(), CliError> {
         let learnt = self.operator.trust();
         let kept = self.home.admin().and_then(|(_, cluster)| {
             let known = cluster.trust()?;
@@ -157,10 +166,7 @@ impl OperatorSession {
             if new { self.home.save_cluster(&cluster.name, &learnt) } else { Ok(()) }
         });
         self.operator.close().await;
-        self.real.close().await;
-        let done = done?;
-        kept?;
-        Ok(done)
+        Ok(kept?)
     }
 }
 

@@ -1,6 +1,9 @@
 //! The `audit` command: the audit log of the cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use protocol::{
     ids::{ClusterId, NodeId},
@@ -58,17 +61,45 @@ struct Signature {
     verified: Option<bool>,
 }
 
+/// The audit log, with the names that its entries refer to.
+pub(super) struct Log {
+    cluster: ClusterId,
+    names: BTreeMap<NodeId, String>,
+    entries: Vec<AuditEntry>,
+}
+
+impl Log {
+    pub(super) async fn fetch(session: &OperatorSession) -> Result<Self, CliError> {
+        let cluster = ClusterId::of_root(&session.operator.trust().root);
+        let (keyset, entries) = (session.operator.keyset().await?.1, session.operator.audit().await?);
+        let names = keyset.orchestrators.iter().map(|node| (node.id(), node.name.clone())).collect();
+        Ok(Self { cluster, names, entries })
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Describes the entries in a range, and checks only their signatures.
+    fn describe(&self, range: Range<usize>) -> Vec<Entry<'_>> {
+        let subject = |entry: &AuditEntry| match &entry.act {
+            Act::Signed { subject, .. } => Some(*subject),
+            _ => None,
+        };
+        let mut seen = self.entries[..range.start].iter().filter_map(subject).collect();
+        self.entries[range].iter().map(|entry| Entry::of(entry, &self.cluster, &self.names, &mut seen)).collect()
+    }
+
+    /// The table's rows for a range of entries that is counted from the newest.
+    pub(super) fn newest_rows(&self, range: Range<usize>) -> Vec<Vec<String>> {
+        self.describe(self.count() - range.end..self.count() - range.start).iter().rev().map(Entry::row).collect()
+    }
+}
+
 /// Runs `audit`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let (cluster, keyset, entries) = OperatorSession::with(&args.home, async |session| {
-        let cluster = ClusterId::of_root(&session.operator.trust().root);
-        Ok((cluster, session.operator.keyset().await?.1, session.operator.audit().await?))
-    })
-    .await?;
-    let names: BTreeMap<NodeId, String> =
-        keyset.orchestrators.iter().map(|node| (node.id(), node.name.clone())).collect();
-    let mut seen = BTreeSet::new();
-    let entries: Vec<Entry<'_>> = entries.iter().map(|entry| Entry::of(entry, &cluster, &names, &mut seen)).collect();
+    let log = OperatorSession::with(&args.home, Log::fetch).await?;
+    let entries = log.describe(0..log.count());
     output.result(Report { entries: entries.iter().map(Entry::json).collect() }, || {
         if entries.is_empty() {
             return "The audit log is empty.".into();

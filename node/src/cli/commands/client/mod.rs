@@ -4,7 +4,7 @@ mod list;
 mod rename;
 mod revoke;
 mod show;
-mod summary;
+pub(super) mod summary;
 
 pub use self::list::list_text;
 use crate::{

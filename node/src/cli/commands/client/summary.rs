@@ -106,7 +106,7 @@ fn assurance(health: &Health) -> Option<&'static str> {
     health.newest.map(|_| if health.is_present { "present" } else { "stored" })
 }
 
-fn next_run(health: &Health) -> Option<UnixMillis> {
+pub fn next_run(health: &Health) -> Option<UnixMillis> {
     health.report.as_ref()?.1.next_run
 }
 
@@ -124,11 +124,11 @@ pub(super) fn health_cells(client: &ClientStatus, now: UnixMillis) -> [String; 3
 }
 
 /// The client's tags, including the changes that its own policy makes.
-pub(super) fn tags(client: &ClientStatus) -> Vec<String> {
+pub fn tags(client: &ClientStatus) -> Vec<String> {
     client.health().map_or_else(|| client.enrollment.tags.clone(), |health| health.tags)
 }
 
-pub(super) fn state(client: &ClientStatus) -> &'static str {
+pub fn state(client: &ClientStatus) -> &'static str {
     match (client.revoked, client.lease, client.connected) {
         (true, ..) if client.is_ended() => "revoked",
         (true, ..) => "keys revoked",
@@ -139,7 +139,7 @@ pub(super) fn state(client: &ClientStatus) -> &'static str {
     }
 }
 
-pub(super) fn owner(client: &ClientStatus) -> &'static str {
+pub fn owner(client: &ClientStatus) -> &'static str {
     match client.custody().unwrap_or_default().ownership {
         Ownership::Personal => "personal",
         Ownership::Company => "company",

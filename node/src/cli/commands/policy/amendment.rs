@@ -10,6 +10,7 @@ use control::policy::{self, Layers, Policies};
 use protocol::{
     failure::{Code, Failure},
     record::{Layer, Selector, Value as Given},
+    replicated::Enrollment,
 };
 use repo::Rules;
 use schemars::JsonSchema;
@@ -55,15 +56,28 @@ pub struct AmendReport {
 /// The settings that were removed from and added to one policy.
 #[derive(Serialize, JsonSchema)]
 pub struct Difference {
-    who: String,
-    removed: Vec<String>,
-    added: Vec<String>,
+    pub who: String,
+    pub removed: Vec<String>,
+    pub added: Vec<String>,
+}
+
+/// The effect that a change had, or would have.
+pub struct Outcome<'a> {
+    /// The revision that is in force.
+    pub number: u64,
+    pub before: Policies,
+    pub after: Policies,
+    pub changes: Vec<Difference>,
+    /// The clients whose policies differ, if the cluster could list them.
+    pub affected: Option<Vec<&'a Enrollment>>,
+    pub warnings: Vec<String>,
 }
 
 /// A policy change in progress.
 pub struct Amendment<'a> {
     session: &'a OperatorSession,
-    args: &'a AmendArgs,
+    message: &'a str,
+    is_dry: bool,
     /// Resolves the names in selectors.
     pub names: Names<'a>,
     known: Known,
@@ -81,9 +95,14 @@ impl<'a> Amendment<'a> {
         if !args.dry_run {
             session.operator.policy_base().await.map_err(repeat)?;
         }
+        Self::new(session, args.message.as_deref().unwrap_or_default(), args.dry_run).await
+    }
+
+    /// Starts a change or a dry run, without checking for a quorum.
+    pub async fn new(session: &'a OperatorSession, message: &'a str, is_dry: bool) -> Result<Self, CliError> {
         let storages = storages(session).await?;
         let targets = session.operator.targets().await?.into_iter().map(|target| target.name).collect();
-        Ok(Self { session, args, names: Names::new(session), known: Known { storages, targets } })
+        Ok(Self { session, message, is_dry, names: Names::new(session), known: Known { storages, targets } })
     }
 
     /// Changes one policy.
@@ -109,21 +128,29 @@ impl<'a> Amendment<'a> {
         change: impl Fn(&Policies) -> Result<Policies, Failure> + Sync,
         output: Output,
     ) -> Result<(), CliError> {
+        self.print(self.apply(&change).await, output)
+    }
+
+    /// Checks the change and, unless this is a dry run, commits it. Prints nothing.
+    pub async fn apply(
+        &self,
+        change: &(dyn Fn(&Policies) -> Result<Policies, Failure> + Sync),
+    ) -> Result<Outcome<'_>, Failure> {
         let known = &self.known;
         let mut checked =
             |before: &Policies| change(before).and_then(|after| check(before, &after, known).map(|()| after));
-        self.make(Revision::Of(&mut checked), output).await
+        self.make(Revision::Of(&mut checked)).await
     }
 
     /// Replaces all policies, even if the current ones cannot be read.
     pub async fn replace(&self, policies: Policies, output: Output) -> Result<(), CliError> {
         check(&self.session.operator.policies().await.unwrap_or_default().1, &policies, &self.known)?;
-        self.make(Revision::All(policies), output).await
+        self.print(self.make(Revision::All(policies)).await, output)
     }
 
-    async fn make(&self, revision: Revision<'_>, output: Output) -> Result<(), CliError> {
-        let (operator, is_dry) = (&self.session.operator, self.args.dry_run);
-        let Amended { number, before, after } = if is_dry {
+    async fn make(&self, revision: Revision<'_>) -> Result<Outcome<'_>, Failure> {
+        let operator = &self.session.operator;
+        let Amended { number, before, after } = if self.is_dry {
             let (number, before) = operator.policies().await?;
             let after = match revision {
                 Revision::Of(change) => change(&before)?,
@@ -131,15 +158,24 @@ impl<'a> Amendment<'a> {
             };
             Amended { number, before, after }
         } else {
-            operator.amend(self.args.message.as_deref().unwrap_or_default(), revision).await.map_err(repeat)?
+            operator.amend(self.message, revision).await?
         };
         let changes = differences(&self.names, &before, &after).await;
         // The count reveals a mistyped tag, which affects no client.
         let clients = self.names.clients().await.ok();
         let affected = clients.map(|all| {
             let active = all.iter().filter(|client| !client.is_ended()).map(|client| &client.enrollment);
-            active.filter(|client| Layers::of(&before, client) != Layers::of(&after, client)).count() as u64
+            active.filter(|client| Layers::of(&before, client) != Layers::of(&after, client)).collect()
         });
+        let warnings = warnings::about_change(&before, &after, clients);
+        Ok(Outcome { number, before, after, changes, affected, warnings })
+    }
+
+    fn print(&self, outcome: Result<Outcome<'_>, Failure>, output: Output) -> Result<(), CliError> {
+        let is_dry = self.is_dry;
+        let Outcome { number, changes, affected, warnings, .. } =
+            outcome.map_err(|failure| if is_dry { failure.into() } else { repeat(failure) })?;
+        let affected = affected.map(|clients| clients.len() as u64);
         let report = AmendReport { acted: !is_dry && !changes.is_empty(), number, changes, clients: affected };
         output.result(&report, || {
             if report.changes.is_empty() {
@@ -153,7 +189,7 @@ impl<'a> Amendment<'a> {
             };
             differences_text(&report.changes) + &summary
         });
-        warnings::report(&warnings::about_change(&before, &after, clients), output);
+        warnings::report(&warnings, output);
         Ok(())
     }
 }

@@ -73,11 +73,16 @@ impl ClientPolicies {
     async fn find(session: &OperatorSession, wanted: &str) -> Result<Self, CliError> {
         let (names, (number, policies)) = (Names::new(session), session.operator.policies().await?);
         let enrollment = &clients::among(names.clients().await?, wanted)?.enrollment;
-        let (layers, mut who) = (Layers::of(&policies, enrollment), Vec::new());
+        Ok(Self::new(&names, enrollment.name.clone(), number, Layers::of(&policies, enrollment)).await)
+    }
+
+    /// Looks up the names of the layers.
+    pub async fn new(names: &Names<'_>, name: String, number: u64, layers: Layers) -> Self {
+        let mut who = Vec::new();
         for (selector, _) in &layers.layers {
             who.push(names.show(selector).await);
         }
-        Ok(Self { name: enrollment.name.clone(), number, layers, who })
+        Self { name, number, layers, who }
     }
 
     /// Names the source of a setting.

@@ -30,18 +30,16 @@ struct HistoryReport {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct RevisionReport {
-    number: u64,
-    at_ms: u64,
-    by: String,
-    message: String,
+pub struct RevisionReport {
+    pub number: u64,
+    pub at_ms: u64,
+    pub by: String,
+    pub message: String,
 }
 
-pub async fn history(args: HistoryArgs, output: Output) -> Result<(), CliError> {
-    let (amendments, (_, keyset)) = OperatorSession::with(&args.home, async |session| {
-        Ok((session.operator.amendments().await?, session.operator.keyset().await?))
-    })
-    .await?;
+/// Lists the revisions, oldest first.
+pub async fn revisions(session: &OperatorSession) -> Result<Vec<RevisionReport>, CliError> {
+    let (amendments, (_, keyset)) = (session.operator.amendments().await?, session.operator.keyset().await?);
     let author = |key: PublicKey| match keyset.admins.iter().find(|admin| admin.key == key) {
         Some(admin) => admin.name.clone(),
         None => format!("{} (no admin)", key.short()),
@@ -52,7 +50,11 @@ pub async fn history(args: HistoryArgs, output: Output) -> Result<(), CliError> 
         by: author(amendment.index.head.author),
         message: index.message,
     });
-    let report = HistoryReport { changes: changes.collect() };
+    Ok(changes.collect())
+}
+
+pub async fn history(args: HistoryArgs, output: Output) -> Result<(), CliError> {
+    let report = HistoryReport { changes: OperatorSession::with(&args.home, revisions).await? };
     output.result(&report, || {
         if report.changes.is_empty() {
             return "No policy changes are recorded.".into();
@@ -141,7 +143,7 @@ pub async fn rollback(args: RollbackArgs, output: Output) -> Result<(), CliError
 }
 
 /// Returns the policies of a revision, and the key that signed them.
-async fn revision(session: &OperatorSession, number: u64) -> Result<(Policies, Option<PublicKey>), CliError> {
+pub async fn revision(session: &OperatorSession, number: u64) -> Result<(Policies, Option<PublicKey>), CliError> {
     match session.operator.amendments().await?.iter().rfind(|(_, index)| index.number == number) {
         Some((amendment, index)) => Ok((session.operator.policies_of(index).await?, Some(amendment.index.head.author))),
         None if number == 0 => Ok((Policies::new(), None)),

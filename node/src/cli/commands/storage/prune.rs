@@ -103,8 +103,8 @@ struct ScheduleReport {
     scheduled: bool,
 }
 
-/// The state of the storage that was named, or of the only one.
-pub(super) async fn named(session: &OperatorSession, name: Option<&str>) -> Result<StoragePruning, CliError> {
+/// Returns the state of the named storage, or of the only one.
+pub(crate) async fn named(session: &OperatorSession, name: Option<&str>) -> Result<StoragePruning, CliError> {
     let all = session.operator.pruning().await?.storages;
     match (name, &all[..]) {
         (Some(name), _) => {

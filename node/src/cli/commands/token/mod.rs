@@ -185,7 +185,7 @@ async fn revoke(session: &OperatorSession, args: &RevokeArgs, output: Output) ->
     Ok(())
 }
 
-fn state(token: &TokenStatus, now: UnixMillis) -> &'static str {
+pub(super) fn state(token: &TokenStatus, now: UnixMillis) -> &'static str {
     if token.revoked {
         "revoked"
     } else if token.redeemed >= token.uses {

@@ -66,7 +66,7 @@ struct Status {
 
 /// Runs `cluster status`. It fails if some or all backups cannot be made now.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let status = OperatorSession::with(&args.home, async |session| gather(session, &wording()).await).await?;
+    let status = OperatorSession::with(&args.home, gather).await?;
     output.result(json::Report::of(&status), || text::render(&status, args.verbose));
     // The text already lists the issues.
     if output.is_json() {
@@ -83,8 +83,9 @@ fn line(finding: &Finding) -> String {
     safe(&finding.to_string()).into_owned()
 }
 
-async fn gather(session: &OperatorSession, wording: &Wording) -> Result<Status, CliError> {
-    let (roster, answers, mut findings) = check_until_stable(session, wording).await?;
+/// Runs all health checks of the cluster, without those of its clients.
+pub(crate) async fn check_cluster(session: &OperatorSession) -> Result<(Roster, Answers, Findings), CliError> {
+    let (roster, answers, mut findings) = check_until_stable(session, &wording()).await?;
     // The status is most needed when little answers, so a failure here is no reason to withhold it.
     if let (Ok(domains), Ok(storages)) = tokio::join!(domain::domains(session), storage::storages(session)) {
         findings.check_has_storage(&storages);
@@ -92,6 +93,22 @@ async fn gather(session: &OperatorSession, wording: &Wording) -> Result<Status, 
             [domain::shared_names(&domains), storage::shared_names(&storages), storage::weaknesses(&storages)];
         warnings.into_iter().flatten().for_each(|warning| findings.warn(Kind::Reported, warning, ""));
     }
+    Ok((roster, answers, findings))
+}
+
+/// Says whether an orchestrator can be stopped now.
+pub fn maintenance_advice(roster: &Roster, findings: &Findings) -> &'static str {
+    if quorum::may_lose_one(&view(roster), findings) {
+        "Any one orchestrator can be stopped now, for example for an upgrade."
+    } else if quorum::tolerated_failures(roster.voters().len()) == 0 {
+        "If an orchestrator goes down, backups pause until it is back. A cluster of three would keep working."
+    } else {
+        "Avoid stopping an orchestrator now: the cluster has none to spare."
+    }
+}
+
+async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
+    let (roster, answers, mut findings) = check_cluster(session).await?;
     let (mut clients, mut pruning) = (None, None);
     // Without a quorum, these calls would wait for one.
     if findings.can_commit() {

@@ -1,9 +1,9 @@
 //! The text output of `cluster status`.
 
 use actors::operator::Roster;
-use control::cluster_health::{Coverage, Verdict, quorum};
+use control::cluster_health::{Coverage, Verdict};
 
-use super::Status;
+use super::{Status, maintenance_advice};
 use crate::{
     cli::{commands::orchestrator, protection, storage},
     terminal::{human, text::safe},
@@ -70,13 +70,7 @@ fn orchestrators(roster: &Roster, verbose: bool) -> String {
 }
 
 fn details(status: &Status, verbose: bool) -> String {
-    let maintenance = if status.may_lose_one {
-        "Any one orchestrator can be stopped now, for example for an upgrade."
-    } else if quorum::tolerated_failures(status.roster.voters().len()) == 0 {
-        "If an orchestrator goes down, backups pause until it is back. A cluster of three would keep working."
-    } else {
-        "Avoid stopping an orchestrator now: the cluster has none to spare."
-    };
+    let maintenance = maintenance_advice(&status.roster, &status.findings);
     let mut lines = vec![maintenance.to_owned()];
     if let Some((at, backup)) = status.answers.ledger_backup().and_then(|backup| Some((backup.at?, backup))) {
         let (clients, snapshots) =
