@@ -1,4 +1,4 @@
-//! The time that `client list` takes to turn the orchestrators' answer into its table.
+//! The time that `client list` and the fleet page take to turn the orchestrators' answer into their tables.
 #![allow(missing_docs, reason = "a benchmark")]
 
 use std::hint::black_box;
@@ -9,7 +9,7 @@ use protocol::{
     ids::{ClientId, DomainId, EncryptionKey, PublicKey, TokenId},
     replicated::{ClientKeys, Enrollment},
     time::UnixMillis,
-    wire::{ClientStatus, Health},
+    wire::{Activity, ClientStatus, Health},
 };
 
 const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
@@ -45,6 +45,8 @@ fn client(number: u64) -> ClientStatus {
     let (lacking, overdue_secs, concerns, report, more) = Default::default();
     let health = Health { tags, newest, is_present: true, lacking, overdue_secs, concerns, report, more };
     status.more.set(ClientStatus::HEALTH, &health);
+    let activity = Activity { today: NOW.day(), good: 0x3fff_ffdf, failed: 0x20, bytes: number << 20 };
+    status.more.set(ClientStatus::ACTIVITY, &activity);
     status
 }
 
@@ -61,5 +63,17 @@ fn client_list(criterion: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, client_list);
+fn fleet_page(criterion: &mut Criterion) {
+    let mut group = criterion.benchmark_group("fleet_page");
+    group.sampling_mode(SamplingMode::Flat).sample_size(10);
+    let clients: Vec<_> = (0..10_000).map(client).collect();
+    for (name, search) in [("all", ""), ("search", "sales 77")] {
+        group.bench_function(BenchmarkId::new(name, clients.len()), |bencher| {
+            bencher.iter(|| node::cli::commands::web::fleet_html(black_box(&clients), search, NOW));
+        });
+    }
+    group.finish();
+}
+
+criterion_group!(benches, client_list, fleet_page);
 criterion_main!(benches);
