@@ -10,7 +10,7 @@ use crate::{
 
 /// The headings of the top-level help, and the commands under each.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Get started", &["demo", "setup", "enroll"]),
+    ("Get started", &["demo", "setup", "enroll", "web"]),
     (
         "Back up and restore, on an enrolled machine",
         &["backup", "snapshots", "ls", "find", "versions", "restore", "verify", "snapshot", "schedule", "share"],

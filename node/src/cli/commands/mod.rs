@@ -33,6 +33,7 @@ pub mod token;
 pub mod verify;
 pub mod version;
 pub mod versions;
+pub mod web;
 
 use clap::Subcommand;
 
@@ -48,6 +49,7 @@ pub enum Command {
     Demo(demo::Args),
     Setup(Box<setup::Args>),
     Enroll(enroll::Args),
+    Web(web::Args),
     #[command(about = "Back up now. Short for `snapshot create`")]
     Backup(snapshot::create::Args),
     #[command(about = "List this machine's snapshots. Short for `snapshot list`")]
@@ -117,6 +119,7 @@ impl Command {
             Self::Demo(args) => Box::pin(demo::run(args, output)).await,
             Self::Setup(args) => Box::pin(setup::run(*args, output)).await,
             Self::Enroll(args) => Box::pin(enroll::run(args, output)).await,
+            Self::Web(args) => Box::pin(web::run(args, output)).await,
             Self::Backup(args) => Box::pin(snapshot::create::run(args, output)).await,
             Self::Snapshots(args) => Box::pin(snapshot::list::run(args, output)).await,
             Self::Ls(args) => Box::pin(snapshot::ls::run(args, output)).await,

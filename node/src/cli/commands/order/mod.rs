@@ -306,7 +306,7 @@ async fn list(session: &OperatorSession, output: Output) -> Result<Exit, CliErro
     Ok(Exit::Success)
 }
 
-fn task_name(task: Task) -> &'static str {
+pub(super) fn task_name(task: Task) -> &'static str {
     match task {
         Task::BackUp => "back-up",
         Task::Pause(_) => "pause",
@@ -352,7 +352,7 @@ fn print_results(session: &OperatorSession, order: &Order, status: &OrderStatus,
 }
 
 /// Summarizes a run: the cause of its failure, or the number of files and errors.
-fn outcome(run: Run) -> String {
+pub(super) fn outcome(run: Run) -> String {
     match run.failed {
         Some(cause) => CauseText(cause).to_string(),
         None if run.problems > 0 => {

@@ -1,11 +1,11 @@
 //! `nuthatch policy`: the settings that say what clients back up, when, and where to.
 
-mod amendment;
+pub(super) mod amendment;
 mod directory;
 mod edit;
-mod explain;
+pub(super) mod explain;
 mod fields;
-mod history;
+pub(super) mod history;
 mod import_kopia;
 mod list;
 mod set;
