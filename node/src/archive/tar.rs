@@ -1,0 +1,237 @@
+//! The POSIX (PAX) tar encoder. Extended headers carry whatever does not fit a ustar header, under the keywords that
+//! GNU tar and libarchive use.
+
+use std::{collections::BTreeMap, io, os::unix::ffi::OsStrExt as _, path::Path};
+
+use protocol::{
+    format::{
+        manifest::Owner,
+        tree::{Entry, What, Xattr},
+    },
+    time::FileTime,
+};
+use repo::view::{HardLinks, LinkRelation};
+use tar::{EntryType, Header};
+
+use super::{Added, Encoder};
+
+const BLOCK_BYTES: usize = 512;
+/// The length of a ustar header's fields for the name and the link target.
+const NAME_FIELD_BYTES: usize = 100;
+/// The largest values of the octal fields of 8 and 12 bytes.
+const SHORT_FIELD_MAX: u64 = 0o7777777;
+const LONG_FIELD_MAX: u64 = 0o77777777777;
+
+pub(super) struct TarEncoder {
+    output: Vec<u8>,
+    users: BTreeMap<u32, String>,
+    groups: BTreeMap<u32, String>,
+    links: HardLinks,
+    /// Bytes of the current file that are still to come, and the zeros that then fill its last block.
+    remaining: u64,
+    padding: usize,
+}
+
+/// The records of one extended header.
+#[derive(Default)]
+struct Records(Vec<u8>);
+
+impl Records {
+    /// Adds `LENGTH KEY=VALUE\n`, where the length counts its own digits.
+    fn add(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        let (key, value) = (key.as_ref(), value.as_ref());
+        let digits = |number: usize| number.ilog10() as usize + 1;
+        let rest = key.len() + value.len() + 3;
+        let len = rest + digits(rest + digits(rest));
+        self.0.extend_from_slice(&[format!("{len} ").as_bytes(), key, b"=", value, b"\n"].concat());
+    }
+
+    /// Returns the value for a numeric field of the header, and adds a record if `value` does not fit there.
+    fn number(&mut self, key: &str, value: u64, max: u64) -> u64 {
+        if value > max {
+            self.add(key, value.to_string());
+        }
+        value.min(max)
+    }
+
+    /// Fills a name field of the header, and adds a record unless the field is enough.
+    fn name(&mut self, key: &str, name: &[u8], field: &mut [u8; NAME_FIELD_BYTES]) {
+        let len = name.len().min(field.len());
+        field[..len].copy_from_slice(&name[..len]);
+        let is_utf8 = str::from_utf8(name).is_ok();
+        if len < name.len() && !is_utf8 {
+            self.add("hdrcharset", "BINARY");
+        }
+        if len < name.len() || is_utf8 && !name.is_ascii() {
+            self.add(key, name);
+        }
+    }
+
+    fn xattr(&mut self, xattr: &Xattr) {
+        let mut key = b"SCHILY.xattr.".to_vec();
+        for byte in &xattr.name.0 {
+            match byte {
+                b'=' => key.extend_from_slice(b"%3D"),
+                b'%' => key.extend_from_slice(b"%25"),
+                other => key.push(*other),
+            }
+        }
+        self.add(key, &xattr.value.0);
+        let acl_key = match &*xattr.name.0 {
+            b"system.posix_acl_access" => "SCHILY.acl.access",
+            b"system.posix_acl_default" => "SCHILY.acl.default",
+            _ => return,
+        };
+        if let Some(text) = acl_text(&xattr.value.0) {
+            self.add(acl_key, text);
+        }
+    }
+}
+
+impl TarEncoder {
+    pub fn new(users: &[Owner], groups: &[Owner]) -> Self {
+        let names = |owners: &[Owner]| {
+            let named = owners.iter().filter_map(|it| Some((it.id, String::from_utf8(it.name.0.clone()).ok()?)));
+            named.collect::<BTreeMap<_, _>>()
+        };
+        let (users, groups) = (names(users), names(groups));
+        Self { output: Vec::new(), users, groups, links: HardLinks::default(), remaining: 0, padding: 0 }
+    }
+
+    fn extended_header(&mut self, len: usize) {
+        const NAME: &[u8] = b"././@PaxHeader";
+        let mut header = Header::new_ustar();
+        header.as_old_mut().name[..NAME.len()].copy_from_slice(NAME);
+        header.set_entry_type(EntryType::XHeader);
+        header.set_mode(0o644);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(len as u64);
+        header.set_cksum();
+        self.output.extend_from_slice(header.as_bytes());
+    }
+
+    fn zeros(&mut self, len: usize) {
+        self.output.resize(self.output.len() + len, 0);
+    }
+}
+
+impl Encoder for TarEncoder {
+    fn add(&mut self, path: &Path, entry: &Entry) -> io::Result<Added> {
+        let attributes = &entry.attributes;
+        let (mut kind, mut size, mut target, device) = match &entry.what {
+            What::File { len, .. } => (EntryType::Regular, *len, Vec::new(), 0),
+            What::Directory { .. } => (EntryType::Directory, 0, Vec::new(), 0),
+            What::Symlink { target } => (EntryType::Symlink, 0, target.0.clone(), 0),
+            What::Fifo => (EntryType::Fifo, 0, Vec::new(), 0),
+            What::CharDevice { rdev } => (EntryType::Char, 0, Vec::new(), *rdev),
+            What::BlockDevice { rdev } => (EntryType::Block, 0, Vec::new(), *rdev),
+            What::Socket | What::Other => return Ok(Added::Unsupported),
+        };
+        let mut name = path.as_os_str().as_bytes().to_vec();
+        if kind == EntryType::Directory {
+            name.push(b'/');
+        } else if let LinkRelation::Further(first) = self.links.relate(path, attributes, &entry.what) {
+            (kind, size, target) = (EntryType::Link, 0, first.path().as_os_str().as_bytes().to_vec());
+        }
+
+        let (mut header, mut records) = (Header::new_ustar(), Records::default());
+        header.set_entry_type(kind);
+        records.name("path", &name, &mut header.as_old_mut().name);
+        records.name("linkpath", &target, &mut header.as_old_mut().linkname);
+        header.set_mode(attributes.mode & 0o7777);
+        header.set_size(records.number("size", size, LONG_FIELD_MAX));
+        header.set_uid(records.number("uid", attributes.uid.into(), SHORT_FIELD_MAX));
+        header.set_gid(records.number("gid", attributes.gid.into(), SHORT_FIELD_MAX));
+        if let Some(user) = self.users.get(&attributes.uid)
+            && header.set_username(user).is_err()
+        {
+            records.add("uname", user);
+        }
+        if let Some(group) = self.groups.get(&attributes.gid)
+            && header.set_groupname(group).is_err()
+        {
+            records.add("gname", group);
+        }
+        let seconds = attributes.mtime.secs.clamp(0, LONG_FIELD_MAX.cast_signed());
+        header.set_mtime(seconds.cast_unsigned());
+        if attributes.mtime != (FileTime { secs: seconds, nanos: 0 }) {
+            records.add("mtime", decimal_time(attributes.mtime));
+        }
+        header.set_device_major(rustix::fs::major(device))?;
+        header.set_device_minor(rustix::fs::minor(device))?;
+        header.set_cksum();
+        entry.xattrs.iter().for_each(|xattr| records.xattr(xattr));
+
+        if !records.0.is_empty() {
+            self.extended_header(records.0.len());
+            self.output.extend_from_slice(&records.0);
+            self.zeros(padding(records.0.len() as u64));
+        }
+        self.output.extend_from_slice(header.as_bytes());
+        (self.remaining, self.padding) = (size, padding(size));
+        Ok(if size > 0 { Added::NeedsContent } else { Added::Whole })
+    }
+
+    fn write(&mut self, content: &[u8]) -> io::Result<()> {
+        let remaining = self.remaining.checked_sub(content.len() as u64);
+        self.remaining = remaining.ok_or_else(|| io::Error::other("a file is longer than its header says"))?;
+        self.output.extend_from_slice(content);
+        if self.remaining == 0 {
+            let padding = std::mem::take(&mut self.padding);
+            self.zeros(padding);
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self) -> io::Result<()> {
+        self.zeros(2 * BLOCK_BYTES);
+        Ok(())
+    }
+
+    /// GNU tar accepts an archive that ends between two entries, so the output ends in a header without its data.
+    fn abort(&mut self) {
+        if self.remaining == 0 {
+            self.extended_header(BLOCK_BYTES);
+        }
+    }
+
+    fn buffered(&self) -> usize {
+        self.output.len()
+    }
+
+    fn take(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.output)
+    }
+}
+
+fn padding(len: u64) -> usize {
+    (len.wrapping_neg() % BLOCK_BYTES as u64) as usize
+}
+
+/// Formats a time as decimal seconds. Before 1970 the fraction counts backwards too.
+pub(super) fn decimal_time(time: FileTime) -> String {
+    let nanos = i128::from(time.secs) * 1_000_000_000 + i128::from(time.nanos);
+    let (sign, nanos) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs());
+    format!("{sign}{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000)
+}
+
+/// Converts a POSIX ACL from Linux's binary form to the text that `tar --acls` reads, with numeric ids.
+pub(super) fn acl_text(binary: &[u8]) -> Option<String> {
+    let (entries, []) = binary.strip_prefix(&2u32.to_le_bytes())?.as_chunks::<8>() else { return None };
+    let lines = entries.iter().map(|&[tag, _, permissions, _, a, b, c, d]| {
+        let id = u32::from_le_bytes([a, b, c, d]);
+        let subject = match tag {
+            0x01 => "user:".to_owned(),
+            0x02 => format!("user:{id}"),
+            0x04 => "group:".to_owned(),
+            0x08 => format!("group:{id}"),
+            0x10 => "mask:".to_owned(),
+            0x20 => "other:".to_owned(),
+            _ => return None,
+        };
+        let flag = |bit: u8, letter: char| if permissions & bit == 0 { '-' } else { letter };
+        Some(format!("{subject}:{}{}{}\n", flag(4, 'r'), flag(2, 'w'), flag(1, 'x')))
+    });
+    lines.collect()
+}

@@ -1,0 +1,95 @@
+//! Tests of the encoders. `tests/cli/mount.rs` checks whole archives with GNU tar.
+
+use std::{
+    ffi::OsStr,
+    io::{Cursor, Read as _},
+    os::unix::ffi::OsStrExt as _,
+    path::Path,
+};
+
+use protocol::{
+    codec::blob::Blob,
+    format::tree::{Attributes, Entry, What},
+    time::FileTime,
+};
+
+use super::{
+    Added, Encoder,
+    tar::{TarEncoder, acl_text, decimal_time},
+    zip::ZipEncoder,
+};
+
+fn file(len: u64) -> Entry {
+    let attributes = Attributes { mode: 0o4755, uid: 4_000_000_000, links: 1, ..Attributes::default() };
+    Entry::new(Blob::default(), attributes, What::File { len, content: Vec::new() })
+}
+
+fn add_hello(encoder: &mut dyn Encoder, name: &[u8]) {
+    assert_eq!(encoder.add(Path::new(OsStr::from_bytes(name)), &file(5)).unwrap(), Added::NeedsContent);
+    encoder.write(b"hello").unwrap();
+}
+
+#[test]
+fn tar_keeps_names_of_every_length_and_large_ids() {
+    // The lengths cross the end of the name field and the point where a record's length gains a digit.
+    let names: Vec<Vec<u8>> = (95..105).chain(985..1000).map(|len| vec![0xff; len]).collect();
+    let mut encoder = TarEncoder::new(&[], &[]);
+    names.iter().for_each(|name| add_hello(&mut encoder, name));
+    encoder.finish().unwrap();
+    let mut archive = ::tar::Archive::new(Cursor::new(encoder.take()));
+    let read = archive.entries().unwrap().map(|entry| {
+        let entry = entry.unwrap();
+        assert_eq!((entry.header().uid().unwrap(), entry.size()), (4_000_000_000, 5));
+        entry.path_bytes().into_owned()
+    });
+    assert_eq!(read.collect::<Vec<_>>(), names);
+}
+
+#[test]
+fn a_tar_archive_that_fails_between_entries_is_invalid() {
+    let mut encoder = TarEncoder::new(&[], &[]);
+    add_hello(&mut encoder, b"first");
+    encoder.abort();
+    let mut archive = ::tar::Archive::new(Cursor::new(encoder.take()));
+    assert!(archive.entries().unwrap().any(|entry| entry.is_err()));
+}
+
+#[test]
+fn only_a_finished_zip_archive_opens() {
+    let (mut finished, mut aborted) = (ZipEncoder::new(), ZipEncoder::new());
+    add_hello(&mut finished, b"caf\xe9");
+    add_hello(&mut aborted, b"caf\xe9");
+    finished.finish().unwrap();
+    aborted.abort();
+    assert!(::zip::ZipArchive::new(Cursor::new(aborted.take())).is_err());
+
+    let mut archive = ::zip::ZipArchive::new(Cursor::new(finished.take())).unwrap();
+    let (mut member, mut text) = (archive.by_index(0).unwrap(), String::new());
+    member.read_to_string(&mut text).unwrap();
+    assert_eq!((member.name_raw(), member.unix_mode(), &*text), (&b"caf\xe9"[..], Some(0o100755), "hello"));
+}
+
+#[test]
+fn zip_keeps_directories_of_any_name() {
+    let mut encoder = ZipEncoder::new();
+    for name in [&b"plain"[..], b"caf\xe9"] {
+        assert_eq!(encoder.add(Path::new(OsStr::from_bytes(name)), &Entry::default()).unwrap(), Added::Whole);
+    }
+    encoder.finish().unwrap();
+    let mut archive = ::zip::ZipArchive::new(Cursor::new(encoder.take())).unwrap();
+    assert_eq!(archive.by_index(0).unwrap().name_raw(), b"plain/");
+    assert_eq!(archive.by_index(1).unwrap().name_raw(), b"caf\xe9/");
+}
+
+#[test]
+fn times_before_1970_count_backwards() {
+    assert_eq!(decimal_time(FileTime { secs: 1, nanos: 5 }), "1.000000005");
+    assert_eq!(decimal_time(FileTime { secs: -1, nanos: 250_000_000 }), "-0.750000000");
+}
+
+#[test]
+fn acls_become_text() {
+    let binary = [2, 0, 0, 0, 1, 0, 6, 0, 255, 255, 255, 255, 2, 0, 5, 0, 232, 3, 0, 0];
+    assert_eq!(acl_text(&binary).as_deref(), Some("user::rw-\nuser:1000:r-x\n"));
+    assert_eq!(acl_text(&binary[..10]), None);
+}

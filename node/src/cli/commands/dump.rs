@@ -1,0 +1,239 @@
+//! The `dump` command.
+
+use std::{
+    fs::File,
+    io::{self, IsTerminal as _, Write as _},
+    os::fd::AsFd as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use control::snapshots::SnapshotAddress;
+use protocol::{
+    format::tree::{Entry, What},
+    replicated::SnapshotRecord,
+};
+use repo::{CancellationToken, RepoError, View};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    archive::{Export, Format},
+    cli::{
+        job_result::{self, FileError},
+        reader::{ReadArgs, ReaderSession},
+        selection,
+    },
+    error::{CliError, Exit},
+    terminal::{
+        human, json_help,
+        output::{self, Output},
+        signals::StopSignals,
+        text::safe_path,
+    },
+};
+
+/// The longest file that is shown on a terminal. It is read whole, to check that it is text.
+const TERMINAL_BYTES_MAX: u64 = 4 << 20;
+const REDIRECT_HINT: &str = "Redirect the output to a file or a program, or use --target FILE.";
+
+/// Write a file, or a directory as tar or zip, to standard output.
+///
+/// Names in an archive start with the last component of PATH. If anything cannot be read, the command stops with exit
+/// code 1, and tar and unzip reject the output. The exit code is 3 if entries were left out because the format cannot
+/// hold them.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch dump latest:/etc/hosts
+  nuthatch dump latest:/db.sql | psql
+  nuthatch dump 3fa9:/srv/www | ssh web2 tar -x -C /srv
+  nuthatch dump latest:/home/ada/photos --target photos.zip
+
+--json needs --target, because standard output carries the data otherwise."))]
+pub struct Args {
+    /// The snapshot, and the absolute path in it. Without a path, the whole snapshot is written.
+    #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
+    address: SnapshotAddress,
+    /// Write an archive. Default for a directory: tar, or zip if the target's name ends in `.zip`.
+    #[arg(long, short, value_name = "FORMAT")]
+    archive: Option<Format>,
+    /// Write to this new file instead of standard output. It appears only when it is complete.
+    #[arg(long, short, value_name = "FILE")]
+    target: Option<PathBuf>,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    snapshot: String,
+    path: String,
+    target: String,
+    archive: Option<&'static str>,
+    entries: u64,
+    bytes: u64,
+    skipped: u64,
+    problems: Vec<FileError>,
+}
+
+/// Runs `dump`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    match &args.target {
+        None if output.is_json() => {
+            return Err(CliError::usage("--json and the data cannot share standard output").hint("Add --target FILE."));
+        }
+        Some(target) if target.symlink_metadata().is_ok() => {
+            return Err(CliError::invalid(format!("{} already exists: choose another name", safe_path(target))));
+        }
+        _ => {}
+    }
+    let mut session = Box::pin(args.read.open(output)).await?;
+    let done = Box::pin(select_and_dump(&args, &mut session, output)).await;
+    session.close(done).await
+}
+
+async fn select_and_dump(args: &Args, session: &mut ReaderSession, output: Output) -> Result<Exit, CliError> {
+    let record = session.resolve(args.address.clone(), output).await?;
+    let context = session.reader.reading(&record).await?;
+    let damaged = context.distrust.clone();
+    session.reader.damaged(record.repository).into_iter().for_each(|key| damaged.tell(key));
+    let view = Arc::new(View::new(context, session.reader.segments(&record).await?));
+    let done = Box::pin(dump(args, view, &record, output)).await;
+    // The next backup then stores the damaged data again.
+    session.reader.report(record.repository, &damaged.found(), &CancellationToken::new()).await;
+    done
+}
+
+async fn dump(args: &Args, view: Arc<View>, record: &SnapshotRecord, output: Output) -> Result<Exit, CliError> {
+    let path = args.address.path.as_deref().unwrap_or(Path::new("/"));
+    let snapshot = view.snapshot(record.commit.object).await.map_err(selection::unreadable)?;
+    let entry = view.lookup(&snapshot, path).await?;
+    let format = choose_format(args, path, &entry)?;
+    let is_shown = args.target.is_none() && io::stdout().is_terminal();
+    if is_shown {
+        check_for_terminal(path, &entry, format)?;
+    }
+    let mut export = Export::of_entry(view, &snapshot, path, entry, format)?;
+    match &args.target {
+        Some(target) => write_file(&mut export, target).await?,
+        None if is_shown => show(&mut export, path).await?,
+        None => {
+            if !write_stdout(&mut export).await? {
+                return Ok(Exit::Failed);
+            }
+        }
+    }
+
+    let summary = export.summary();
+    if let Some(target) = &args.target {
+        let report = Report {
+            snapshot: record.id.to_string(),
+            path: path.to_string_lossy().into_owned(),
+            target: target.to_string_lossy().into_owned(),
+            archive: format.map(Format::extension),
+            entries: summary.entries,
+            bytes: summary.bytes,
+            skipped: summary.skipped.count + summary.sockets,
+            problems: FileError::list(&summary.skipped.named),
+        };
+        output.result(report, || {
+            format!(
+                "Wrote {} from snapshot {} to {}.",
+                human::bytes(summary.bytes),
+                record.id.short(),
+                safe_path(target)
+            )
+        });
+    }
+    if format.is_some() && !record.commit.complete {
+        output.note(&format!("Note: snapshot {} is partial, so the archive may lack files.", record.id.short()));
+    }
+    if summary.sockets > 0 {
+        output.note(&format!(
+            "Note: {} left out; archives cannot hold sockets.",
+            human::counted(summary.sockets, "socket")
+        ));
+    }
+    Ok(job_result::finish(&summary.skipped, "left out", output))
+}
+
+/// Returns the archive format, or `None` for the content of a file.
+fn choose_format(args: &Args, path: &Path, entry: &Entry) -> Result<Option<Format>, CliError> {
+    let extension = args.target.as_deref().and_then(Path::extension);
+    let is_zip = extension.is_some_and(|extension| extension.eq_ignore_ascii_case("zip"));
+    match (&entry.what, args.archive) {
+        (_, Some(format)) => Ok(Some(format)),
+        (What::File { .. }, None) => Ok(None),
+        (What::Directory { .. }, None) => Ok(Some(if is_zip { Format::Zip } else { Format::Tar })),
+        (What::Symlink { target }, None) => Err(CliError::invalid(format!(
+            "{} is a symbolic link to {}",
+            safe_path(path),
+            safe_path(&*String::from_utf8_lossy(&target.0))
+        ))
+        .hint("Give the path that it points to, or add --archive tar for the link itself.")),
+        (_, None) => Err(CliError::invalid(format!("{} is a special file, which has no content", safe_path(path)))
+            .hint("Add --archive tar for the file itself.")),
+    }
+}
+
+fn check_for_terminal(path: &Path, entry: &Entry, format: Option<Format>) -> Result<(), CliError> {
+    let reason = match (format, &entry.what) {
+        (Some(format), _) => format!("a {} archive cannot be written to a terminal", format.extension()),
+        (None, What::File { len, .. }) if *len > TERMINAL_BYTES_MAX => {
+            format!("{} has {}, which is too much for a terminal", safe_path(path), human::bytes(*len))
+        }
+        _ => return Ok(()),
+    };
+    Err(CliError::usage(reason).hint(REDIRECT_HINT))
+}
+
+/// Prints a text file on the terminal, with its control characters escaped.
+async fn show(export: &mut Export, path: &Path) -> Result<(), CliError> {
+    let mut content = Vec::new();
+    while let Some(bytes) = export.next().await? {
+        content.extend_from_slice(&bytes);
+    }
+    if content.contains(&0) {
+        return Err(CliError::usage(format!("{} is a binary file", safe_path(path))).hint(REDIRECT_HINT));
+    }
+    if !content.is_empty() {
+        output::line(&String::from_utf8_lossy(&content).replace("\r\n", "\n"));
+    }
+    Ok(())
+}
+
+/// Returns false if the reader closed the pipe. As with `cat`, that is a failure without a message.
+async fn write_stdout(export: &mut Export) -> Result<bool, CliError> {
+    let failed = |error| CliError::file("write to", Path::new("standard output"), &error);
+    // `Stdout` would search the data for line ends.
+    let mut stdout = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(failed)?);
+    while let Some(bytes) = export.next().await.map_err(incomplete)? {
+        // Blocking is harmless here: the runtime's workers keep reading ahead.
+        match stdout.write_all(&bytes) {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(false),
+            written => written.map_err(failed)?,
+        }
+    }
+    Ok(true)
+}
+
+/// Writes to a temporary file, which gets the target's name once it is complete and is removed otherwise.
+async fn write_file(export: &mut Export, target: &Path) -> Result<(), CliError> {
+    let failed = |error| CliError::file("write", target, &error);
+    let mut signals = StopSignals::listen().map_err(failed)?;
+    let directory = target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let mut file = tempfile::Builder::new().prefix(".nuthatch-dump-").tempfile_in(directory).map_err(failed)?;
+    let stopped = || CliError::cancelled("the dump was stopped, and no file was written");
+    while let Some(bytes) = signals.guard(export.next()).await.ok_or_else(stopped)?? {
+        file.as_file_mut().write_all(&bytes).map_err(failed)?;
+    }
+    file.as_file().sync_all().map_err(failed)?;
+    file.persist_noclobber(target).map(drop).map_err(|error| failed(error.error))
+}
+
+fn incomplete(error: RepoError) -> CliError {
+    let error = CliError::from(error);
+    let hint = format!("The output is incomplete. {}", error.hint.as_deref().unwrap_or_default());
+    error.hint(hint.trim_end())
+}
