@@ -18,7 +18,8 @@ pub struct Problems {
 }
 
 impl Problems {
-    pub(crate) fn add(&mut self, path: &Path, reason: impl Into<String>) {
+    /// Counts a problem, and lists it if there is room.
+    pub fn add(&mut self, path: &Path, reason: impl Into<String>) {
         self.count += 1;
         if self.named.len() < limits::PROBLEMS_NAMED_MAX {
             self.named.push(Problem { path: path.to_string_lossy().into_owned(), reason: reason.into() });

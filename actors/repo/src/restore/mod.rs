@@ -14,7 +14,7 @@ mod data_dirs;
 mod delete;
 mod destination;
 mod file;
-mod hard_links;
+pub(crate) mod hard_links;
 mod owners;
 mod plan;
 mod prepare;

@@ -13,7 +13,19 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["demo", "setup", "enroll", "web"]),
     (
         "Back up and restore, on an enrolled machine",
-        &["backup", "snapshots", "ls", "find", "versions", "restore", "verify", "snapshot", "schedule", "share"],
+        &[
+            "backup",
+            "snapshots",
+            "ls",
+            "find",
+            "versions",
+            "restore",
+            "dump",
+            "verify",
+            "snapshot",
+            "schedule",
+            "share",
+        ],
     ),
     ("Protect and recover a machine's keys", &["key", "recover", "reconnect", "separate"]),
     (

@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod completions;
 pub mod demo;
 pub mod domain;
+pub mod dump;
 pub mod enroll;
 pub mod escrow;
 pub mod find;
@@ -59,6 +60,7 @@ pub enum Command {
     Find(find::Args),
     Versions(versions::Args),
     Restore(restore::Args),
+    Dump(dump::Args),
     Verify(verify::Args),
     #[command(about = "Forget snapshots. Short for `snapshot forget`")]
     Forget(snapshot::forget::Args),
@@ -126,6 +128,7 @@ impl Command {
             Self::Find(args) => Box::pin(find::run(args, output)).await,
             Self::Versions(args) => Box::pin(versions::run(args, output)).await,
             Self::Restore(args) => Box::pin(restore::run(args, output)).await,
+            Self::Dump(args) => Box::pin(dump::run(args, output)).await,
             Self::Verify(args) => Box::pin(verify::run(args, output)).await,
             Self::Forget(args) => Box::pin(snapshot::forget::run(args, output)).await,
             Self::Snapshot(command) => Box::pin(snapshot::run(command, output)).await,
