@@ -835,3 +835,16 @@ proptest! {
         prop_assert_eq!(read_entries(&node(std::slice::from_ref(&entry)), name.as_bytes()).unwrap(), vec![entry]);
     }
 }
+
+#[test]
+fn import_mark_is_signed_and_never_dates_a_snapshot_into_the_future() {
+    let signer = Signer::from_seed(&[4; 32]);
+    let read = |original: Option<u64>| {
+        let sealed = CommitObject::seal(&commit().with_imported(original.map(UnixMillis)), &signer);
+        CommitObject::open(&sealed, &[signer.public()]).unwrap()
+    };
+    assert_eq!(protocol::codec::encode(&read(Some(7)).more), [1, 2, 1, 7], "extension 2, which old readers skip");
+    assert_eq!((read(None).imported(), read(Some(7)).imported()), (None, Some(UnixMillis(7))));
+    let taken = [None, Some(7), Some(u64::MAX)].map(|original| read(original).taken_at());
+    assert_eq!(taken, [commit().at, UnixMillis(7), commit().at]);
+}

@@ -294,6 +294,31 @@ mod tests {
     }
 
     #[test]
+    fn silence_opens_no_alert_and_resolves_none() {
+        let mut ledger = testing::enrolled(1);
+        testing::raise(&mut ledger);
+        let mut records = RecordSet::new(testing::cluster(), testing::key(ROOT));
+        let silence =
+            Silence { client: client(0), until: UnixMillis(9), reason: String::new(), more: Default::default() };
+        records.insert_all([testing::keyset(1), testing::record(ADMINS[0], 0, Payload::Silence(silence))]);
+        let changed = |ledger: &Ledger, condition: Condition, now| {
+            changes(ledger, &records, [(condition.key(), condition)].into(), &[], UnixMillis(now))
+        };
+        let mut damaged = late("*");
+        damaged.concern.kind = "damaged".into();
+        let other_client = Condition { client: Some(client(1)), ..late("*") };
+        assert_eq!([late("*"), damaged, other_client].map(|it| changed(&ledger, it, 8).len()), [0, 1, 1]);
+
+        let opened = changed(&ledger, late("*"), 9);
+        apply(&mut ledger, 9, Command::UpdateAlerts { changes: opened }).unwrap();
+        assert_eq!(changed(&ledger, late("*"), 8), []);
+        let open = ledger.alerts(None).next().unwrap().1;
+        let over = Alert { over: Some(UnixMillis(8)), ..open.clone() };
+        let held = [(open, 8), (open, 9), (&over, 8)].map(|(alert, now)| records.holds_back(alert, UnixMillis(now)));
+        assert_eq!(held, [true, false, false]);
+    }
+
+    #[test]
     fn what_gets_worse_is_told_again_and_stays_so_for_who_has_heard() {
         let (mut ledger, ops) = (testing::enrolled(1), target(Matcher::default()));
         testing::raise(&mut ledger);

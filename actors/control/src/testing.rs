@@ -275,10 +275,15 @@ pub fn policy_records(number: u64, policies: &crate::policy::Policies) -> Vec<Re
 
 /// Takes a ledger to the last level.
 pub fn raise(ledger: &mut Ledger) {
+    raise_to(ledger, protocol::replicated::cluster_version::ClusterVersions::OWN.last);
+}
+
+/// Takes a ledger to a level.
+pub fn raise_to(ledger: &mut Ledger, last: u8) {
     use protocol::replicated::cluster_version::{ClusterVersions, Statement};
     let statement = Statement { cluster: cluster(), levels: ClusterVersions::OWN, more: Default::default() };
     let statements: Vec<_> = ORCHESTRATORS.iter().map(|node| statement.sign(&signer(*node))).collect();
-    for level in ledger.level() + 1..=ClusterVersions::OWN.last {
+    for level in ledger.level() + 1..=last {
         apply(ledger, 1, Command::RaiseVersion { level, statements: statements.clone() }).unwrap();
     }
 }

@@ -6,7 +6,7 @@ use protocol::{crypto::sign, limits, wire};
 const DOCUMENT: &str = include_str!("../../WIRE.md");
 
 /// The sources whose types travel.
-const SOURCES: [(&str, &str); 48] = [
+const SOURCES: [(&str, &str); 49] = [
     ("wire/mod.rs", include_str!("../../src/wire/mod.rs")),
     ("wire/joining.rs", include_str!("../../src/wire/joining.rs")),
     ("wire/client.rs", include_str!("../../src/wire/client.rs")),
@@ -16,6 +16,7 @@ const SOURCES: [(&str, &str); 48] = [
     ("record/payload.rs", include_str!("../../src/record/payload.rs")),
     ("record/keyset.rs", include_str!("../../src/record/keyset.rs")),
     ("record/client_name.rs", include_str!("../../src/record/client_name.rs")),
+    ("record/client_settings.rs", include_str!("../../src/record/client_settings.rs")),
     ("record/domain.rs", include_str!("../../src/record/domain.rs")),
     ("record/storage.rs", include_str!("../../src/record/storage.rs")),
     ("record/secret.rs", include_str!("../../src/record/secret.rs")),

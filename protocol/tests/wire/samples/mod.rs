@@ -1,6 +1,7 @@
 //! Samples of every wire message, made from fixed keys and numbers.
 
 mod fleet;
+mod history;
 mod keys;
 mod retention;
 
@@ -156,7 +157,7 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
             }),
         ),
     ];
-    [first, keys::payloads(), fleet::payloads()].concat()
+    [first, keys::payloads(), fleet::payloads(), history::payloads()].concat()
 }
 
 pub fn record_of(payload: Payload) -> Record {
@@ -258,7 +259,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Keep", Command::StoreKeeperKey { client, keeper: KeeperKey([0x91; 32]) }),
         ("Attest", Command::RecordAttest { client, repository: RepositoryId([0x22; 16]), attest: attest() }),
     ];
-    [first, keys::commands(), fleet::commands(), retention::commands()].concat()
+    [first, keys::commands(), fleet::commands(), retention::commands(), history::commands()].concat()
 }
 
 fn doubt() -> Suspect {
@@ -672,7 +673,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
             }),
         ),
     ];
-    [first, keys::calls(), fleet::calls(), retention::calls()].concat()
+    [first, keys::calls(), fleet::calls(), retention::calls(), history::calls()].concat()
 }
 
 pub fn envelope(request: Request) -> Envelope {
@@ -707,7 +708,7 @@ pub fn all() -> Vec<(String, Vec<u8>)> {
     for (name, outcome) in outcomes() {
         add("outcome", name, codec::encode(&outcome));
     }
-    for (name, bytes) in keys::others().into_iter().chain(fleet::others()).chain(retention::others()) {
+    for (name, bytes) in [keys::others(), fleet::others(), retention::others(), history::others()].concat() {
         add("keys", name, bytes);
     }
     for (name, failure) in failures() {

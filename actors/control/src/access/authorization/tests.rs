@@ -151,6 +151,7 @@ fn table() -> Vec<(Request, &'static str)> {
         (OrderPrune { statement: signed.head.clone() }.into(), "A"),
         (GetPruning {}.into(), "AVU"),
         (ListUsage { repository, after: None }.into(), "AVU"),
+        (protocol::wire::GetUsageHistory { repository }.into(), "AVU"),
     ]
 }
 

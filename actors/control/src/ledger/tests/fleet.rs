@@ -1,10 +1,11 @@
 //! Changes of the policies, reports and orders.
 
 use protocol::{
+    codec::blob::Blob,
     ids::OrderId,
     limits,
-    record::{Order, Person, PolicyIndex, Role, Selector, SignedRecord, Task},
-    replicated::ClientReport,
+    record::{Order, Person, PolicyIndex, RestoreSource, Role, Selector, SignedRecord, Subject, Task},
+    replicated::{ClientReport, audit::Act},
 };
 
 use super::{keys::decide, *};
@@ -83,4 +84,43 @@ fn who_owns_a_machine_gives_orders_to_that_alone_and_not_without_end() {
     others.for_each(|kept| std::sync::Arc::make_mut(kept).at.0 += 1);
     let told = crate::orders::told(&later, enrollment, &member, UnixMillis(2));
     assert_eq!((told.len(), told[0].order.id), (limits::ANSWERS_MAX, OrderId([201; 16])));
+}
+
+fn restore_order(to: Selector) -> Command {
+    let (id, given, expires) = (OrderId([1; 16]), UnixMillis(1), UnixMillis(50));
+    let source = RestoreSource { snapshot: "latest".into(), path: Blob(vec![b'a'; RESTORE_PATH_BYTES_MAX]) };
+    let order = Order { id, to, task: Task::Restore, given, expires, more: Default::default() };
+    let order = record(80, 0, Payload::Order(order.with_restore_source(&source))).signed().clone();
+    let (name, role) = ("helpdesk".into(), Some(Role::Operator));
+    let person = Person { key: key(80), name, role, expires: UnixMillis(99), more: Default::default() };
+    Command::AddOrder { order, person: Some(record(ADMINS[0], 0, Payload::Person(person)).signed().clone()) }
+}
+
+#[test]
+fn restore_order_needs_version_6_and_one_client_and_is_audited() {
+    let (mut ledger, order) = (enrolled(1), restore_order(Selector::Client(client(0))));
+    raise_to(&mut ledger, 5);
+    assert_eq!(code(decide(&mut ledger, order.clone())), Code::Invalid);
+    raise(&mut ledger);
+    assert_eq!(code(decide(&mut ledger, restore_order(Selector::Cluster))), Code::Invalid);
+    decide(&mut ledger, order.clone()).unwrap();
+    decide(&mut ledger, order).unwrap();
+    let audited = ledger.audit(0).filter_map(|entry| match &entry.act {
+        Act::Signed { name, subject: Subject::Order(_), record: Some(_), .. } => Some(name.as_str()),
+        _ => None,
+    });
+    assert_eq!(audited.collect::<Vec<_>>(), ["helpdesk"]);
+}
+
+#[test]
+fn older_client_is_not_told_of_restore_orders() {
+    let mut ledger = ledger();
+    decide(&mut ledger, restore_order(Selector::Client(client(0)))).unwrap();
+    let told = [ClientReport::default(), ClientReport::default().with_restore_orders()].map(|report| {
+        decide(&mut ledger, Command::RecordRuns { client: client(0), report: Box::new(report) }).unwrap();
+        let enrollment = ledger.enrollment(&client(0)).unwrap();
+        let member = crate::policy::Member { client: client(0), domain: enrollment.domain, tags: Vec::new() };
+        crate::orders::told(&ledger, enrollment, &member, UnixMillis(2)).len()
+    });
+    assert_eq!(told, [0, 1]);
 }

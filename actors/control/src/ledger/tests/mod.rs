@@ -4,6 +4,8 @@ mod cluster_version;
 mod continuity;
 mod events;
 mod fleet;
+mod history;
+mod imports;
 mod keys;
 mod pack_sources;
 mod rebuild;

@@ -1,0 +1,154 @@
+//! Imported snapshots: their mark, and their effect on parents, health and retention.
+
+use std::collections::BTreeSet;
+
+use protocol::{
+    failure::Code,
+    ids::{AttemptId, LeaseId, SnapshotId},
+    record::{AcceptedImports, Layer, Payload, Selector},
+    replicated::{Applied, Command, Expiry, Lease, cluster_version, ledger::Item},
+    time::UnixMillis,
+};
+
+use super::code;
+use crate::{
+    Ledger, RecordSet,
+    health::Judge,
+    policy::Change,
+    retention::{ACCEPT_IMPORTS, History, SignedDates},
+    testing::*,
+};
+
+const DAY: u64 = 86_400_000;
+
+fn ledger() -> Ledger {
+    let mut ledger = enrolled(1);
+    raise(&mut ledger);
+    ledger
+}
+
+fn lease(ledger: &mut Ledger, lineage_number: u8) -> Lease {
+    let mut attempt = [0; 16];
+    attempt[..8].copy_from_slice(&ledger.applied().unwrap().to_le_bytes());
+    let (client, repository, lineage) = (client(0), repository(1), lineage(lineage_number));
+    let grant = Command::GrantLease { client, repository, lineage, attempt: AttemptId(attempt), after: None };
+    let now = ledger.decided().0;
+    let Ok(Applied::Granted(lease)) = apply(ledger, now, grant) else { panic!("no lease") };
+    lease
+}
+
+/// Commits a snapshot on a day, as an import if it has an original day.
+fn commit(ledger: &mut Ledger, lineage: u8, day: u64, original: Option<u64>) -> SnapshotId {
+    let (client, commit) = (client(0), commit_of(&lease(ledger, lineage), true));
+    let id = SnapshotId(commit.object.hash.0);
+    let command = match original {
+        Some(original) => Command::CommitImport { client, commit, original: UnixMillis(original * DAY) },
+        None => Command::Commit { client, commit },
+    };
+    apply(ledger, day * DAY, command).unwrap();
+    id
+}
+
+fn records(settings: &[&str]) -> RecordSet {
+    let changes: Vec<Change> = settings.iter().map(|text| Change::parse(text).unwrap()).collect();
+    let mut layer = Layer::default();
+    Change::apply_all(&changes, &mut layer, None, None);
+    let mut records = RecordSet::new(cluster(), key(ROOT));
+    records.insert(keyset(1));
+    records.insert_all(policy_records(1, &[(Selector::Cluster, layer)].into()));
+    records
+}
+
+fn accept(records: &mut RecordSet, through: LeaseId) {
+    let accepted = AcceptedImports { client: client(0), through, more: Default::default() };
+    records.insert(record(ADMINS[0], 1, Payload::AcceptedImports(accepted)));
+}
+
+/// The sequence numbers of the snapshots that retention lets expire.
+fn expiring(records: &RecordSet, ledger: &Ledger, overrides: &[(String, String)]) -> Vec<u64> {
+    let history = History::of((records, ledger), &client(0), overrides, UnixMillis(1000 * DAY)).unwrap();
+    let signed: SignedDates = history.snapshots.iter().map(|(it, _)| (it.id, it.taken_at())).collect();
+    history.expiries(&signed).into_iter().flat_map(|expiry| expiry.expire).collect()
+}
+
+fn is_late(ledger: &Ledger, day: u64) -> bool {
+    let enrollment = ledger.enrollment(&client(0)).unwrap();
+    let (health, _) = Judge::default().health(&records(&[]), ledger, enrollment, UnixMillis(day * DAY)).unwrap();
+    health.concerns.iter().any(|concern| concern.kind == "late")
+}
+
+#[test]
+fn import_needs_cluster_version_6() {
+    let mut ledger = enrolled(1);
+    let commit = commit_of(&lease(&mut ledger, 1), true);
+    let import = Command::CommitImport { client: client(0), commit, original: UnixMillis(0) };
+    assert_eq!(code(apply(&mut ledger, 1, import.clone())), Code::Invalid);
+    raise(&mut ledger);
+    apply(&mut ledger, 1, import).unwrap();
+    assert_eq!(Stored::new(&ledger).read().snapshots(&client(0))[0].imported(), Some(UnixMillis(0)));
+    let items: Vec<Item> = ledger.items().collect();
+    assert_eq!(Command::ImportItems { from: 0, items }.level(), cluster_version::HISTORY, "also in a rebuild");
+}
+
+#[test]
+fn new_lineage_builds_on_the_latest_import_only_without_an_own_backup() {
+    let mut ledger = ledger();
+    let [latest, _] = [50, 20].map(|original| commit(&mut ledger, 1, 100, Some(original)));
+    assert_eq!(lease(&mut ledger, 2).parent.map(|parent| parent.id), Some(latest));
+    let own = commit(&mut ledger, 2, 100, None);
+    commit(&mut ledger, 1, 101, Some(60));
+    assert_eq!(lease(&mut ledger, 3).parent.map(|parent| parent.id), Some(own));
+}
+
+#[test]
+fn import_never_ends_lateness() {
+    let mut ledger = ledger();
+    commit(&mut ledger, 0, 90, None);
+    commit(&mut ledger, 1, 100, Some(20));
+    assert_eq!(ledger.protection(&client(0)).newest, Some(UnixMillis(90 * DAY)));
+    assert_eq!(ledger.last_taken(&client(0)), Some(UnixMillis(90 * DAY)));
+    // A date in the future counts as the time of the commit.
+    commit(&mut ledger, 1, 100, Some(999));
+    commit(&mut ledger, 1, 100, Some(30));
+    assert_eq!(ledger.protection(&client(0)).newest, Some(UnixMillis(100 * DAY)));
+    assert_eq!(ledger.last_taken(&client(0)), Some(UnixMillis(100 * DAY)));
+    assert!(is_late(&ledger, 100));
+    commit(&mut ledger, 0, 100, None);
+    assert!(!is_late(&ledger, 100));
+}
+
+#[test]
+fn imports_expire_by_original_time_once_accepted() {
+    let (mut ledger, mut records) = (ledger(), records(&["keep_daily=2"]));
+    for original in [30, 10, 20, 40] {
+        commit(&mut ledger, 1, 100, Some(original));
+    }
+    assert_eq!(expiring(&records, &ledger, &[]), [0; 0]);
+    assert_eq!(expiring(&records, &ledger, &[(ACCEPT_IMPORTS.into(), "true".into())]), [2, 3], "the preview");
+    accept(&mut records, ledger.snapshots(&client(0))[3].commit.lease);
+    assert_eq!(expiring(&records, &ledger, &[]), [2, 3]);
+    // Malware can invent days for its imports, so later ones must not displace the accepted ones.
+    for original in 50..55 {
+        commit(&mut ledger, 1, 101, Some(original));
+    }
+    assert_eq!(expiring(&records, &ledger, &[]), [2, 3]);
+}
+
+#[test]
+fn imports_in_an_ordinary_lineage_displace_none_of_its_snapshots() {
+    let (mut ledger, mut records) = (ledger(), records(&["keep_daily=2"]));
+    commit(&mut ledger, 0, 10, None);
+    commit(&mut ledger, 0, 11, None);
+    for original in 12..16 {
+        commit(&mut ledger, 0, 20, Some(original));
+    }
+    accept(&mut records, LeaseId { incarnation: u32::MAX, index: 0 });
+    assert_eq!(expiring(&records, &ledger, &[]), [3, 4]);
+
+    // The ledger itself refuses to expire the newest ordinary snapshot, although imports follow it.
+    let expiry =
+        Expiry { client: client(0), repository: repository(1), policy: 0, expire: vec![2, 3], restore: vec![] };
+    apply(&mut ledger, 20 * DAY, Command::ExpireSnapshots { expiry }).unwrap();
+    let visible: BTreeSet<u64> = ledger.snapshots(&client(0)).iter().map(|it| it.commit.sequence).collect();
+    assert_eq!(visible, BTreeSet::from([1, 2, 4, 5, 6]));
+}

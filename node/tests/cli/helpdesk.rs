@@ -1,0 +1,94 @@
+//! Tests of ordered restores and of silenced alerts.
+
+use std::{
+    fs,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    path::PathBuf,
+};
+
+use serde_json::Value;
+
+use super::{
+    agent::eventually,
+    fleet::{Fleet, Node, put},
+    people::key_of,
+};
+
+/// The user who owns the restored file, if the test runs as root.
+const OTHER_USER: u32 = 4321;
+
+#[test]
+fn ordered_restore_writes_only_below_the_configured_directory() {
+    let fleet = Fleet::ready().with_source(&["schedule=manual"]);
+    fleet.enroll("a", &fleet.token(&[])).well();
+    for role in ["operator", "viewer"] {
+        fleet.operator(&["person", "add", role, &key_of(&fleet, role), "--role", role]).well();
+    }
+    let (file, directory) = (fleet.file("source/letters/one"), fleet.file("source/letters"));
+    put(file.as_ref(), "first draft");
+    let first = fleet.back_up("a").well()["snapshot"].as_str().unwrap().to_owned();
+    put(file.as_ref(), "second draft");
+    // Only root may give a file away.
+    let _ = std::os::unix::fs::chown(&file, Some(OTHER_USER), None);
+    fleet.back_up("a").well();
+    put(file.as_ref(), "current");
+    let order = |source: &str| fleet.admin("operator", &["order", "restore", "a", source, "--wait", "2m"]);
+
+    let agent = fleet.resident("a");
+    let refused = order(&file);
+    assert!(refused.code == 1 && refused.stderr.contains("set `restore_dir`"), "{refused:?}");
+    drop(agent);
+
+    let (config, base) = (fleet.path("a.toml"), fleet.path("restores"));
+    put(&config, &format!("{}restore_dir = {base:?}\n", fs::read_to_string(&config).unwrap()));
+    let _agent = Node::start(&config, &["client "]);
+    let restore = |source: &str| -> PathBuf {
+        let done = order(source);
+        assert!(!done.stdout.contains("draft"), "{done:?}");
+        base.join(done.well()["restore"]["directory"].as_str().unwrap())
+    };
+    let (latest, earlier) = (restore(&file), restore(&format!("{first}:{directory}")));
+    assert_eq!(fs::read_to_string(latest.join("one")).unwrap(), "second draft");
+    assert_eq!(fs::read_to_string(earlier.join("letters/one")).unwrap(), "first draft");
+    let (private, original) = (fs::metadata(&latest).unwrap(), fs::metadata(&file).unwrap());
+    assert_eq!((private.mode() & 0o7777, private.uid()), (0o700, original.uid()));
+
+    let why = |source: &str| order(source).json()["clients"][0]["why"].clone();
+    assert_eq!(why(&format!("{directory}/none")), "the snapshot does not contain the path");
+    assert_eq!(why(&format!("{first}:{directory}/none")), "the snapshot does not contain the path");
+    assert_eq!(why(&format!("latest~5:{file}")), "the client has no such snapshot, or several match");
+    fs::set_permissions(&base, fs::Permissions::from_mode(0o777)).unwrap();
+    assert_eq!(why(&file), "files could not be restored", "anybody could swap the subdirectory");
+    order(&format!("{directory}/../letters")).fails(2, "usage", &["`..`"]);
+    fleet.admin("viewer", &["order", "restore", "a", &file]).fails(1, "denied", &[]);
+    assert_eq!(fs::read_dir(&base).unwrap().count(), 2);
+    assert_eq!(fs::read_to_string(&file).unwrap(), "current");
+    let audit = fleet.operator(&["audit"]).well().to_string();
+    assert!(audit.contains("restore ordered") && audit.contains(&file), "{audit}");
+}
+
+#[test]
+fn silenced_client_raises_no_alert_until_the_silence_ends() {
+    let fleet = Fleet::ready();
+    let token = fleet.token(&["--uses", "2"]);
+    ["away", "here"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
+    fleet.operator(&["alert", "add", "ops", "--command", "page"]).well();
+    fleet.operator(&["alert", "silence", "away", "--for", "2y"]).fails(2, "usage", &["one year"]);
+    let silenced = fleet.operator(&["alert", "silence", "away", "--for", "2w", "--reason", "on holiday"]).well();
+    fleet.set("cluster", &["overdue=1s"]);
+    let late = || -> Vec<Value> {
+        let listed = fleet.operator(&["alert", "list"]).well();
+        let late = listed["alerts"].as_array().unwrap().iter().filter(|alert| alert["kind"] == "late");
+        late.map(|alert| alert["about"].clone()).collect()
+    };
+    // The silenced client enrolled first, so it is late by the time that the other one is.
+    assert_eq!(eventually(late, |late| !late.is_empty()), ["here"]);
+    let shown = fleet.operator(&["client", "show", "away"]).well();
+    assert!(shown["health"] == "late" && shown["silenced_until_ms"] == silenced["silenced_until_ms"], "{shown}");
+    let status = fleet.operator(&["cluster", "status"]).json();
+    assert!(status["concerns"].to_string().contains("on holiday"), "{status}");
+
+    fleet.operator(&["alert", "unsilence", "away"]).well();
+    eventually(late, |late| late.len() == 2);
+    assert!(fleet.operator(&["client", "show", "away"]).well()["silenced_until_ms"].is_null());
+}
