@@ -20,6 +20,7 @@ mod encrypted_keys;
 mod escrow;
 mod exclusions;
 mod fleet;
+mod helpdesk;
 mod hostile;
 mod interrupted;
 mod json_keys;
