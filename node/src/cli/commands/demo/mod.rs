@@ -10,6 +10,7 @@ mod report;
 mod sample;
 mod stage;
 mod storage;
+mod web;
 
 use std::path::PathBuf;
 
@@ -27,21 +28,31 @@ use crate::{
 ///
 /// DIR is only read. The files that change between the two backups are in a small directory of the demo's own, which is
 /// backed up together with DIR.
+///
+/// With --web, the demo instead enrolls five machines with a few backups each, of which one is late, and prints a link
+/// to their web page. Ctrl-C stops the fleet and removes it.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<JsonReport<'_>>("\
 Examples:
   nuthatch demo
   nuthatch demo /usr/share
   nuthatch demo /usr/share --keep --json
+  nuthatch demo --web
 
 Only with --keep does the JSON have work_dir, home, data_dir, restored,
-objects and pids."))]
+objects and pids. With --web, the JSON is that of `nuthatch web`."))]
 pub struct Args {
     /// The directory to back up. Default: a generated sample tree of about 100 MB.
     dir: Option<PathBuf>,
     /// Leave the cluster running at the end, and print how to use it.
     #[arg(long)]
     keep: bool,
+    /// Run a small fleet and serve its web page until Ctrl-C.
+    #[arg(long, conflicts_with_all = ["dir", "keep"])]
+    web: bool,
+    /// The port of the web page on 127.0.0.1. Default: any free port.
+    #[arg(long, requires = "web")]
+    port: Option<u16>,
     /// The demo's working directory, which must be empty or not exist. Default: a new temporary directory.
     #[arg(long, value_name = "DIR")]
     work_dir: Option<PathBuf>,
@@ -54,6 +65,11 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let mut signals = StopSignals::listen()
         .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
     let mut stage = stage::Stage::open(&args).await?;
+    if args.web {
+        let served = Box::pin(web::run(&mut stage, args.port.unwrap_or(0), &mut signals, output)).await;
+        let ended = stage.end(false).await;
+        return served.and(ended).map(|_| Exit::Success);
+    }
     let played = signals.guard(Box::pin(play::play(&args, output, &mut stage))).await;
     let played = played.unwrap_or_else(|| Err(CliError::cancelled("the demo was interrupted and has cleaned up")));
     let keep = args.keep && played.is_ok();

@@ -42,12 +42,13 @@ use crate::{
     },
 };
 
-const DOMAIN: &str = "demo";
+/// The domain of the demo's clients.
+pub const DOMAIN: &str = "demo";
 const STEPS: u32 = 8;
 /// After which time a file that was changed is taken to have stopped changing, and a little more.
 const SETTLES: Duration = Duration::from_millis(2200);
 /// Long enough for the longest demo.
-const TOKEN_LASTS: Duration = Duration::from_secs(3600);
+pub const TOKEN_LASTS: Duration = Duration::from_secs(3600);
 
 /// Plays it.
 pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Report, CliError> {
@@ -75,7 +76,8 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
             format!("starting three orchestrators as separate processes; the storage is {}", storage.endpoint)
         }
     });
-    let token = set_up(stage).await?;
+    let new = NewToken { domain: DOMAIN, uses: 1, lasts: TOKEN_LASTS, tags: &[], name: "demo" };
+    let token = set_up(stage, async |session| Ok(new.make(session).await?.0)).await?;
     let sources: Vec<PathBuf> = own.iter().cloned().chain([extra.clone()]).collect();
 
     step("enrolling a client with a single-use token");
@@ -153,8 +155,11 @@ fn below(target: &Path, source: &Path) -> PathBuf {
     target.join(source.strip_prefix("/").unwrap_or(source))
 }
 
-/// Cluster, storage, domain, token: what an operator does once.
-async fn set_up(stage: &mut Stage) -> Result<Token, CliError> {
+/// Creates the cluster with its storage and its domain, and then runs `then` as its operator.
+pub async fn set_up<T>(
+    stage: &mut Stage,
+    then: impl AsyncFnOnce(&OperatorSession) -> Result<T, CliError>,
+) -> Result<T, CliError> {
     let candidates = stage.start_orchestrators().await?;
     let access = stage.start_storage().await?;
     let home = stage.path("home");
@@ -167,8 +172,7 @@ async fn set_up(stage: &mut Stage) -> Result<Token, CliError> {
         NewStorage::new(access.storage, access.credential).add(&session).await?;
         stage.stores();
         session.create_domain(DOMAIN, "demo", Trust::Trusting, Cipher::Aes256Gcm).await?;
-        let new = NewToken { domain: DOMAIN, uses: 1, lasts: TOKEN_LASTS, tags: &[], name: "demo" };
-        Ok(new.make(&session).await?.0)
+        then(&session).await
     }
     .await;
     session.close(made).await

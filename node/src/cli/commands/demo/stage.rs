@@ -38,6 +38,7 @@ pub struct Stage {
     keep: bool,
     orchestrators: Vec<Orchestrator>,
     storage: Option<Process>,
+    agents: Vec<Process>,
     /// The S3 that is used instead of a storage of the demo's own.
     elsewhere: Option<StorageAccess>,
     /// Whether something was stored there.
@@ -113,6 +114,7 @@ impl Stage {
             keep: args.keep,
             orchestrators: Vec::new(),
             storage: None,
+            agents: Vec::new(),
             elsewhere,
             stored: false,
         })
@@ -177,6 +179,14 @@ impl Stage {
         Ok(StorageAccess { storage: storage(endpoint, BUCKET, "repository".into()), credential })
     }
 
+    /// Starts the agent of the client that is enrolled in `data_dir`.
+    pub async fn start_agent(&mut self, name: &str, data_dir: &Path) -> Result<(), CliError> {
+        let config = format!("data_dir = {}\nroles = [\"client\"]\n", quoted(data_dir));
+        let path = self.write(&format!("agent-{name}.toml"), &config)?;
+        self.agents.push(Process::start(name, &path, self.keep, ["client "]).await?.0);
+        Ok(())
+    }
+
     /// Kills the orchestrator of this name, as a power cut would. Returns its name
     /// and address; None if there is none, or it is gone already.
     pub fn kill_orchestrator(&mut self, name: &str) -> Result<Option<(String, SocketAddr)>, CliError> {
@@ -196,9 +206,8 @@ impl Stage {
         if keep {
             return self.leave().await.map(Some);
         }
-        for process in
-            self.orchestrators.iter_mut().map(|orchestrator| &mut orchestrator.process).chain(&mut self.storage)
-        {
+        let orchestrators = self.orchestrators.iter_mut().map(|orchestrator| &mut orchestrator.process);
+        for process in self.agents.iter_mut().chain(orchestrators).chain(&mut self.storage) {
             process.end().await;
         }
         if let Some(elsewhere) = self.elsewhere.as_ref().filter(|_| self.stored)

@@ -1,0 +1,178 @@
+//! `nuthatch demo --web`: a small fleet on this machine, and its web page.
+//!
+//! The fleet is made with the commands that an operator and the machines' owners would run, so the page shows real
+//! state. Every policy names sources in the demo's directory, and none of this machine's own files are read.
+
+mod machines;
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use tokio::{io::AsyncWriteExt as _, process::Command, time::Instant};
+
+use self::machines::{Change, LATE, MACHINES, Machine, OWN};
+use super::{
+    play::{DOMAIN, TOKEN_LASTS, set_up},
+    stage::Stage,
+};
+use crate::{
+    cli::{
+        commands::web::{Options, Server, serve},
+        tokens::NewToken,
+    },
+    error::CliError,
+    terminal::{output::Output, signals::StopSignals},
+};
+
+/// The age at which the late machine's backup is overdue. It is so short that nobody has to wait for it.
+const LATE_AFTER: Duration = Duration::from_secs(3);
+/// The tags, each with the settings of its policy.
+const TAGS: [(&str, [&str; 2]); 2] =
+    [("laptop", ["schedule=every 4h", "overdue=5d"]), ("server", ["schedule=02:00", "overdue=30h"])];
+
+/// Starts the fleet, and serves its page until a signal arrives.
+pub async fn run(stage: &mut Stage, port: u16, signals: &mut StopSignals, output: Output) -> Result<(), CliError> {
+    let started = signals.guard(Box::pin(start_fleet(stage, output))).await;
+    started.unwrap_or_else(|| Err(CliError::cancelled("the demo was interrupted and has cleaned up")))?;
+    let options = Options { home: Some(stage.path("home")), data_dir: Some(data_dir(stage, OWN)), port };
+    let server = Server::start(options).await?;
+    output.status(&format!(
+        "\nThe fleet is running. {LATE} is switched off and late, and the Restore page shows {OWN}.\n\
+         The machines' files are in {}. Stopping the demo removes everything.",
+        stage.path("files").display()
+    ));
+    serve(server, output, signals.next()).await
+}
+
+/// Sets up one machine at a time. All at once, they could starve the orchestrators on a busy computer.
+async fn start_fleet(stage: &mut Stage, output: Output) -> Result<(), CliError> {
+    output.status("[1/3] starting three orchestrators and a storage");
+    let tokens = set_up(stage, async |session| {
+        let mut tokens = Vec::new();
+        for (tag, _) in TAGS {
+            let uses = MACHINES.iter().filter(|machine| machine.tag == tag).count() as u32;
+            let (name, tags) = (format!("{tag}s"), [tag.to_owned()]);
+            let new = NewToken { domain: DOMAIN, uses, lasts: TOKEN_LASTS, tags: &tags, name: &name };
+            tokens.push((tag, new.make(session).await?.0.to_text()));
+        }
+        Ok(tokens)
+    })
+    .await?;
+
+    output.status(&format!("[2/3] enrolling {} machines and setting their policies", MACHINES.len()));
+    for (tag, token) in &tokens {
+        for machine in MACHINES.iter().filter(|machine| machine.tag == *tag) {
+            enroll(stage, machine, token).await?;
+        }
+    }
+    set_policies(stage).await?;
+
+    output.status("[3/3] making the first backups and starting the agents");
+    let mut overdue = Instant::now();
+    for machine in &MACHINES {
+        back_up(stage, machine).await?;
+        if machine.name == LATE {
+            overdue = Instant::now() + LATE_AFTER;
+        } else {
+            let data_dir = data_dir(stage, machine.name);
+            stage.start_agent(machine.name, &data_dir).await?;
+        }
+    }
+    tokio::time::sleep_until(overdue).await;
+    Ok(())
+}
+
+fn data_dir(stage: &Stage, machine: &str) -> PathBuf {
+    stage.path("clients").join(machine)
+}
+
+fn source(stage: &Stage, machine: &str) -> PathBuf {
+    stage.path("files").join(machine)
+}
+
+/// Enrolls a machine and confirms its recovery kit.
+async fn enroll(stage: &Stage, machine: &Machine, token: &str) -> Result<(), CliError> {
+    let directory = data_dir(stage, machine.name);
+    let location = ("--data-dir", directory.as_path());
+    nuthatch(&["enroll", "--no-start", "--name", machine.name], location, token.as_bytes()).await?;
+    let kit = nuthatch(&["key", "export"], location, b"").await?;
+    nuthatch(&["key", "check"], location, &kit).await.map(drop)
+}
+
+/// Changes the policies one at a time, because concurrent changes conflict.
+async fn set_policies(stage: &Stage) -> Result<(), CliError> {
+    let home = stage.path("home");
+    let set = async |layer: &str, message: &str, settings: &[&str]| {
+        let arguments = [&["policy", "set", layer, "--message", message][..], settings].concat();
+        nuthatch(&arguments, ("--home", home.as_path()), b"").await.map(drop)
+    };
+    let all_files = format!("sources={}", stage.path("files").display());
+    set("cluster", "Defaults for all machines", &["--preset", "retention", &all_files, "on_battery=run"]).await?;
+    for (tag, settings) in TAGS {
+        set(&format!("tag:{tag}"), &format!("Schedule for {tag}s"), &settings).await?;
+    }
+    let deadline = format!("overdue={}s", LATE_AFTER.as_secs());
+    for Machine { name, .. } in &MACHINES {
+        let sources = format!("sources={}", source(stage, name).display());
+        let mut settings = vec![sources.as_str()];
+        settings.extend((*name == LATE).then_some(deadline.as_str()));
+        set(&format!("client:{name}"), &format!("Sources of {name}"), &settings).await?;
+    }
+    Ok(())
+}
+
+/// Makes all backups of a machine.
+async fn back_up(stage: &Stage, machine: &Machine) -> Result<(), CliError> {
+    let (source, directory) = (source(stage, machine.name), data_dir(stage, machine.name));
+    for changes in machine.history {
+        let changed = changes.iter().try_for_each(|change| apply(&source, change));
+        changed.map_err(|error| CliError::file("write to", &source, &error))?;
+        nuthatch(&["backup"], ("--data-dir", directory.as_path()), b"").await?;
+    }
+    Ok(())
+}
+
+#[allow(clippy::disallowed_methods, reason = "the demo changes its sample files as their owners would")]
+fn apply(source: &Path, change: &Change) -> io::Result<()> {
+    let write = |name: &str, content: &[u8]| {
+        let path = source.join(name);
+        fs::create_dir_all(path.parent().unwrap_or(source))?;
+        fs::write(path, content)
+    };
+    match *change {
+        Change::Write(name, content) => write(name, content),
+        Change::Fill(name, len) => {
+            let mut content = vec![0; len];
+            blake3::Hasher::new().update(name.as_bytes()).finalize_xof().fill(&mut content);
+            write(name, &content)
+        }
+        Change::Delete(name) => fs::remove_file(source.join(name)),
+    }
+}
+
+/// Runs a command of this program with `input` on its standard input, and returns its standard output.
+async fn nuthatch(arguments: &[&str], (flag, directory): (&str, &Path), input: &[u8]) -> Result<Vec<u8>, CliError> {
+    let failed = |reason: &dyn std::fmt::Display| {
+        CliError::new("internal", format!("the demo's command `nuthatch {}` failed: {reason}", arguments.join(" ")))
+    };
+    let mut command = Command::new(std::env::current_exe().map_err(|error| failed(&error))?);
+    command
+        .args(arguments)
+        .arg(flag)
+        .arg(directory)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    // In a group of its own, Ctrl-C reaches only the demo, which then ends the command.
+    let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(|error| failed(&error))?;
+    if let Some(mut stdin) = child.stdin.take() {
+        // A command that exits without reading its input says why.
+        let _ = stdin.write_all(input).await;
+    }
+    let done = child.wait_with_output().await.map_err(|error| failed(&error))?;
+    if done.status.success() { Ok(done.stdout) } else { Err(failed(&String::from_utf8_lossy(&done.stderr).trim())) }
+}
