@@ -81,8 +81,14 @@ pub fn text(outcome: &RestoreOutcome, seconds: f64) -> String {
 
 /// Prints one note for each kind of path or metadata that the restore skipped or changed.
 pub fn left(outcome: &RestoreOutcome, output: Output) {
+    notes(outcome).iter().for_each(|note| output.note(note));
+}
+
+/// The notes that [`left`] prints.
+pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
+    let mut notes = Vec::new();
     for path in &outcome.skipped_data_dirs {
-        output.note(&format!(
+        notes.push(format!(
             "Note: {} was skipped, because it is the data directory in use. This machine keeps its current keys.",
             safe_path(path)
         ));
@@ -93,41 +99,42 @@ pub fn left(outcome: &RestoreOutcome, output: Output) {
             0 => String::new(),
             count => format!(" The setuid and setgid bits of {} were dropped.", human::counted(count, "file")),
         };
-        output.note(&format!(
+        notes.push(format!(
             "You now own {} that had another owner or group, because only root may set owners.{set_ids}",
             human::counted(left.owners, "item")
         ));
     }
     if outcome.renumbered > 0 {
-        output.note(&format!(
+        notes.push(format!(
             "Ownership was restored by name for {} with a different numeric id on this machine. To keep the numeric \
              ids, use --numeric-owners.",
             human::counted(outcome.renumbered, "owner")
         ));
     }
     if outcome.mistaken > 0 {
-        output.note(&format!(
+        notes.push(format!(
             "The snapshot has {} unknown on this machine, where other users or groups have the same numeric ids. \
              Those now own the files, without setuid and setgid bits.",
             human::counted(outcome.mistaken, "owner")
         ));
     }
     if outcome.copied > 0 {
-        output.note(&format!(
+        notes.push(format!(
             "Copies were made in place of {}, which the destination does not support.",
             human::counted(outcome.copied, "hard link")
         ));
     }
     if left.xattrs > 0 {
-        output.note(&format!(
+        notes.push(format!(
             "The restore skipped {} that only root may set.",
             human::counted(left.xattrs, "extended attribute")
         ));
     }
     if left.locks > 0 {
-        output.note(&format!(
+        notes.push(format!(
             "The immutable or append-only flag (chattr +i, +a) was not restored on {}, because only root may set it.",
             human::counted(left.locks, "item")
         ));
     }
+    notes
 }

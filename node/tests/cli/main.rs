@@ -9,6 +9,7 @@ mod alerts;
 mod alone;
 mod attest;
 mod bad_input;
+mod browser;
 mod clocks;
 mod cluster;
 mod copied;

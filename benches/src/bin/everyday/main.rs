@@ -11,6 +11,7 @@
 )]
 
 mod find;
+mod folder;
 mod site;
 mod tree;
 
@@ -25,10 +26,12 @@ use clap::Parser;
 #[command(name = "everyday")]
 enum Command {
     Find(find::Arguments),
+    Folder(folder::Arguments),
 }
 
 fn main() -> ExitCode {
     match Command::parse() {
         Command::Find(arguments) => find::run(&arguments),
+        Command::Folder(arguments) => folder::run(&arguments),
     }
 }
