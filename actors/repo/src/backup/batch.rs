@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, ops::Range};
 
 use protocol::{
     codec::blob::Blob,
-    format::{chunk::ChunkRef, tree::Entry},
+    format::{chunk::ChunkRef, content::Content, tree::Entry},
 };
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -50,6 +50,17 @@ pub enum Item {
     },
     /// A further name of a file that came before; the content is that file's.
     Link(Entry),
+    /// The imported file being read ends. Its content is what was gathered, or else this. It gets its names later.
+    ImportedContent(Content),
+    /// A name of an imported file.
+    ImportedName {
+        /// The entry, without content.
+        entry: Entry,
+        /// The position of its `ImportedContent` among all of the import.
+        content: usize,
+        /// False for the further names of a file with hard links.
+        is_first: bool,
+    },
     /// So much was passed over since this was said last.
     Skipped(Skipped),
 }

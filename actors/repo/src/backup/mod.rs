@@ -15,6 +15,7 @@ mod assembly;
 mod batch;
 mod checkpoint;
 mod encrypt_worker;
+mod import;
 mod journal;
 mod known_chunks;
 mod matcher;
@@ -65,6 +66,7 @@ use self::{
 };
 pub use self::{
     checkpoint::Checkpoint,
+    import::{EntrySource, ImportEntry, ImportKind, ImportMetadata, ImportOrigin},
     journal::{Journal, NoJournal, StoredPack},
     protected::ProtectedDirs,
     rules::Rules,
@@ -90,7 +92,7 @@ pub struct BackupJob {
     pub sources: Vec<PathBuf>,
     /// What is left out of them.
     pub rules: Rules,
-    /// What is backed up in their place; then the only source is the path it is stored under.
+    /// A stream or an import that is stored in their place. The sources then only name its content.
     pub stream: Option<Stream>,
     /// The right to write, what may be reused, and the parent snapshot.
     pub lease: Lease,
@@ -303,13 +305,13 @@ async fn begin(
         known,
         wind_up: job.wind_up.clone(),
     };
-    let stream = job.stream.clone();
+    let (stream, sources) = (job.stream.clone(), job.sources.clone());
     // Even its start lists a directory, so it is made on a thread.
     let scanner = context
         .run(move || {
             let mut scanner = Scanner::new(scanning);
             if let Some(stream) = stream {
-                scanner.read_first(stream.name(), stream.take()?)?;
+                stream.start(&mut scanner, sources)?;
             }
             Ok::<_, RepoError>(scanner)
         })

@@ -1,4 +1,4 @@
-//! A stream that is backed up as the content of one file.
+//! Input that can be read only once: a stream that becomes the content of one file, or the entries of an import.
 //!
 //! Invariant: it is read once, from its start to its end, or the backup fails: what is
 //! left of a broken stream looks like a whole file, and must not become a snapshot.
@@ -7,19 +7,31 @@ use std::{
     ffi::OsString,
     fmt,
     os::unix::ffi::OsStringExt as _,
+    path::PathBuf,
     sync::{Arc, Mutex, PoisonError},
 };
 
 use env::files::SourceFile;
 use protocol::{codec::blob::Blob, format::tree};
 
+use super::{
+    import::{EntrySource, Import, ImportOrigin},
+    scan::Scanner,
+};
 use crate::error::RepoError;
 
-/// The stream, and the name of the file in the root directory that it becomes.
+/// Input that a backup stores instead of walking its sources.
 #[derive(Clone)]
 pub struct Stream {
-    name: Blob,
-    source: Arc<Mutex<Option<Box<dyn SourceFile>>>>,
+    /// `None` once reading has begun.
+    unread: Arc<Mutex<Option<Input>>>,
+    import: Option<Arc<Import>>,
+}
+
+enum Input {
+    /// The content of the file with this name in the root directory.
+    File(Blob, Box<dyn SourceFile>),
+    Import(Arc<Import>),
 }
 
 impl Stream {
@@ -30,22 +42,43 @@ impl Stream {
         if tree::check_name(&name.0).is_err() {
             return Err(RepoError::invalid(format!("{name:?} is not a valid file name")));
         }
-        Ok(Self { name, source: Arc::new(Mutex::new(Some(source))) })
+        Ok(Self { unread: Arc::new(Mutex::new(Some(Input::File(name, source)))), import: None })
     }
 
-    pub(crate) fn name(&self) -> Blob {
-        self.name.clone()
+    /// The entries of a snapshot that is imported.
+    ///
+    /// The job's sources are the absolute paths that the original was made from. Entries that are relative to them are
+    /// moved there. If the job has no sources, the topmost entries become the snapshot's sources.
+    pub fn import(origin: ImportOrigin, entries: Box<dyn EntrySource>) -> Self {
+        let import = Import::new(origin, entries);
+        Self { unread: Arc::new(Mutex::new(Some(Input::Import(import.clone())))), import: Some(import) }
     }
 
-    /// The stream itself, which is there once.
-    pub(crate) fn take(&self) -> Result<Box<dyn SourceFile>, RepoError> {
-        let source = self.source.lock().unwrap_or_else(PoisonError::into_inner).take();
-        source.ok_or_else(|| RepoError::invalid("the stream was already partly read and cannot be read a second time"))
+    /// The origin of the snapshot, if this is an import.
+    pub fn import_origin(&self) -> Option<&ImportOrigin> {
+        self.import.as_ref().map(|import| &import.origin)
+    }
+
+    pub(super) fn as_import(&self) -> Option<&Arc<Import>> {
+        self.import.as_ref()
+    }
+
+    /// Hands the input to a new scanner. This succeeds once.
+    pub(super) fn start(&self, scanner: &mut Scanner, sources: Vec<PathBuf>) -> Result<(), RepoError> {
+        let unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        match unread {
+            Some(Input::File(name, source)) => scanner.read_first(name, source),
+            Some(Input::Import(import)) => {
+                scanner.import(import, sources);
+                Ok(())
+            }
+            None => Err(RepoError::invalid("the stream was already partly read and cannot be read a second time")),
+        }
     }
 }
 
 impl fmt::Debug for Stream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Stream").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("Stream").field("import", &self.import_origin()).finish_non_exhaustive()
     }
 }

@@ -23,7 +23,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 
 use crate::{
     backup::{
-        BackupJob, Outcome,
+        BackupJob, Outcome, Stream,
         adopt_packs::Recovered,
         assembly::{Assembled, Assembly, Owners},
         batch::EncryptedBatch,
@@ -346,20 +346,23 @@ impl WriterState {
         let expected = |it: &StoredPack| ExpectedObject { key: keys.pack(it.pack.name), len: Some(it.pack.len.into()) };
         let stored: Vec<_> = self.packs.iter().map(expected).chain(self.segments.iter().copied()).collect();
         recheck::recheck(&self.context, &stored).await?;
-        let files = self.context.files.clone();
-        let (users, groups) = self.context.run(move || names(&*files, &owners)).await;
+        let import = job.stream.as_ref().and_then(Stream::as_import);
+        let (files, imported) = (self.context.files.clone(), import.cloned());
+        let look_up = move || imported.map_or_else(|| names(&*files, &owners), |import| import.names(&owners));
+        let (users, groups) = self.context.run(look_up).await;
+        let sources = import.and_then(|import| import.sources.get()).unwrap_or(&job.sources);
         stats.bytes_stored = self.bytes_stored;
         stats.packs = (self.packs.len() - self.packs_left) as u64;
         let finished = self.context.clock.now();
         let manifest = Manifest {
             host: job.host.clone(),
-            paths: job.sources.iter().map(|path| paths::blob(path.as_os_str())).collect(),
+            paths: sources.iter().map(|path| paths::blob(path.as_os_str())).collect(),
             started: job.started,
             finished,
             description: job.description.clone(),
             tags: job.tags.clone(),
             excludes: job.rules.describe(),
-            program: job.program.clone(),
+            program: import.map_or_else(|| job.program.clone(), |import| import.origin.program(&job.program)),
             stats,
             volumes,
             users,
@@ -390,7 +393,8 @@ impl WriterState {
             own: keys.secrets.own.number,
             manifest: Blob(manifest),
             more: Extensions::default(),
-        };
+        }
+        .with_imported(import.map(|import| import.origin.taken_at));
         let bytes = Bytes::from(CommitObject::seal(&body, keys.signer()?));
         let name = upload::name(&self.context, job.lease.id, bytes.clone()).await;
         self.context.objects.put(keys.commit(name), bytes).await?;

@@ -29,9 +29,14 @@ impl Assembly {
         Ok(Assembled { root, stats, volumes, owners, held, problems, complete: self.complete, ready })
     }
 
-    /// Makes a node of what there is of the file that is being read: nothing else says yet that it is needed.
+    /// Makes a node of what there is of the file that is being read, and of an import's files: nothing else says yet
+    /// that it is needed.
     fn hold(&mut self) -> Result<Option<ChunkId>, RepoError> {
-        let needs = Needs::of(self.file.waiting());
+        if self.complete {
+            return Ok(None);
+        }
+        self.hold_imported()?;
+        let needs = Needs::of(self.file.waiting().chain(self.imported.held.waiting()));
         if needs == Needs::default() {
             return Ok(None);
         }
@@ -58,7 +63,7 @@ impl Assembly {
             needs.chunks.extend_from_slice(&open.chunks);
         }
         let nodes = self.directories.iter().flat_map(|directory| directory.content.waiting());
-        for (reference, is_node) in nodes.chain(self.file.waiting()) {
+        for (reference, is_node) in nodes.chain(self.file.waiting()).chain(self.imported.references()) {
             if is_node { &mut needs.nodes } else { &mut needs.chunks }.push(reference.id);
         }
         needs

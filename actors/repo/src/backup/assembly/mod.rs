@@ -4,6 +4,7 @@
 //! Invariant: it takes batches in the order of the walk, so the same source gives
 //! the same trees and order of chunks, however the work was scheduled.
 
+mod imported;
 mod lease_change;
 
 use std::{
@@ -30,6 +31,7 @@ use protocol::{
     limits,
 };
 
+use self::imported::ImportedContents;
 use crate::{
     backup::{
         batch::{EncryptedBatch, EncryptedChunk, Item},
@@ -107,6 +109,7 @@ pub struct Assembly {
     /// What the file that is being read has so far.
     file: ListBuilder<Piece>,
     links: BTreeMap<(u32, u64), Linked>,
+    imported: ImportedContents,
     owners: Owners,
     /// Of the part that has come to its end.
     volumes: Vec<Blob>,
@@ -144,6 +147,7 @@ impl Assembly {
             directories: vec![Directory::default()],
             file: ListBuilder::default(),
             links: BTreeMap::new(),
+            imported: ImportedContents::default(),
             owners: Owners::default(),
             volumes: Vec::new(),
             data: OpenPack::new(probe::limit(Limit::PackBytes, limits::PACK_BYTES_TARGET)),
@@ -216,6 +220,8 @@ impl Assembly {
             Item::Read { entry, linked } => self.end_file(entry, linked)?,
             Item::Whole { entry, linked } => self.whole(entry, linked)?,
             Item::Link(entry) => self.link(entry)?,
+            Item::ImportedContent(inline) => self.keep_imported(inline)?,
+            Item::ImportedName { entry, content, is_first } => self.name_imported(entry, content, is_first)?,
             Item::Skipped(skipped) => {
                 self.stats.excluded += skipped.excluded;
                 self.stats.vanished += skipped.vanished;

@@ -1,0 +1,113 @@
+//! Tests of the tree that an import collects.
+
+use std::path::{Path, PathBuf};
+
+use protocol::{format::tree::Entry, time::UnixMillis};
+
+use super::{ImportEntry, ImportKind, ImportMetadata, Tree, Visit, Walk};
+use crate::{error::RepoError, paths};
+
+/// Parses `dir/`, `link=target` or `file`.
+fn entry(text: &str) -> ImportEntry {
+    let (path, kind) = match text.split_once('=') {
+        Some((path, target)) => (path, ImportKind::HardLink(target.into())),
+        None if text.ends_with('/') => (text, ImportKind::Directory),
+        None => (text, ImportKind::File { len: 1, holes: Vec::new() }),
+    };
+    ImportEntry { path: path.into(), kind, metadata: ImportMetadata { mode: 0o40700, ..ImportMetadata::default() } }
+}
+
+#[derive(Debug)]
+struct Imported {
+    /// Directories as `PATH MODE`, and files as `PATH #CONTENT xLINKS`.
+    lines: Vec<String>,
+    sources: Vec<PathBuf>,
+    problems: Vec<PathBuf>,
+}
+
+fn import(entries: &[&str], sources: &[&str]) -> Result<Imported, RepoError> {
+    let (mut tree, mut problems) = (Tree::new(UnixMillis(0)), Vec::new());
+    for text in entries {
+        problems.extend(tree.add(entry(text))?.into_iter().map(|(path, _)| path));
+    }
+    let (mut walk, _, sources) = Walk::start(tree, &sources.iter().map(PathBuf::from).collect::<Vec<_>>())?;
+    let (mut lines, mut path) = (Vec::new(), PathBuf::from("/"));
+    loop {
+        match walk.step()? {
+            Visit::Enter(Entry { name, attributes, .. }) => {
+                path = paths::join(&path, &name);
+                lines.push(format!("{} {:o}", path.display(), attributes.mode));
+            }
+            Visit::File { entry: Entry { name, attributes, .. }, content, .. } => {
+                lines.push(format!("{} #{content} x{}", paths::join(&path, &name).display(), attributes.links));
+            }
+            Visit::Leave if path.pop() => {}
+            Visit::Leave | Visit::Other(_) => return Ok(Imported { lines, sources, problems }),
+        }
+    }
+}
+
+#[test]
+fn entries_are_sorted_and_missing_parents_are_created() {
+    let imported = import(&["b/z", "./a/deep/f", "/b/y", "b/"], &[]).unwrap();
+    assert_eq!(imported.lines, ["/a 755", "/a/deep 755", "/a/deep/f #1 x1", "/b 700", "/b/y #2 x1", "/b/z #0 x1"]);
+    assert_eq!(imported.sources, ["/a/deep/f", "/b"].map(PathBuf::from));
+}
+
+#[test]
+fn a_hard_link_keeps_the_content_that_its_target_had() {
+    let imported = import(&["early=z", "a", "b=a", "c=b", "a", "z", "z=z"], &[]).unwrap();
+    assert_eq!(imported.lines, ["/a #1 x1", "/b #0 x2", "/c #0 x2", "/early #2 x2", "/z #2 x2"]);
+}
+
+#[test]
+fn a_later_entry_replaces_one_of_another_type() {
+    let imported = import(&["a/", "a/f", "a", "b", "b/", "b/f"], &[]).unwrap();
+    assert_eq!(imported.lines, ["/a #1 x1", "/b 700", "/b/f #3 x1"]);
+    assert!(imported.problems.is_empty());
+}
+
+#[test]
+fn a_file_that_is_also_a_parent_is_reported_in_either_order() {
+    for entries in [["a", "a/f"], ["a/f", "a"]] {
+        let imported = import(&entries, &[]).unwrap();
+        assert_eq!(imported.problems, [Path::new("a")]);
+        assert!(imported.lines[1].starts_with("/a/f "), "{imported:?}");
+    }
+}
+
+#[test]
+fn invalid_entries_fail_the_import() {
+    for (entries, reason) in [
+        (&["a/../../b"][..], "could leave the root"),
+        (&["a=../b"], "could leave the root"),
+        (&["."], "names the root"),
+        (&["a\0b"], "contains a NUL"),
+        (&["a=b"], "target of a hard link"),
+        (&["a=b", "b=a"], "target of a hard link"),
+        (&["d/", "a=d"], "target of a hard link"),
+    ] {
+        let error = import(entries, &[]).unwrap_err();
+        assert!(error.message.contains(reason), "{entries:?}: {error}");
+    }
+}
+
+#[test]
+fn relative_sources_move_to_their_absolute_paths() {
+    for entries in [&["home/ann/work/f"][..], &["ann/work/f"], &["work/", "work/f"], &["f"]] {
+        let imported = import(entries, &["/home/ann/work"]).unwrap();
+        assert_eq!(imported.lines.last().unwrap(), "/home/ann/work/f #0 x1");
+        assert_eq!(imported.sources, [Path::new("/home/ann/work")]);
+    }
+    let same_name_inside = import(&["work/f", "other"], &["/work"]).unwrap();
+    assert_eq!(same_name_inside.lines, ["/work 755", "/work/other #1 x1", "/work/work 755", "/work/work/f #0 x1"]);
+    let mixed = import(&["etc/", "work/"], &["/etc", "/home/ann/work"]).unwrap();
+    assert_eq!(mixed.sources, ["/etc", "/work"].map(PathBuf::from));
+}
+
+#[test]
+fn many_derived_sources_become_their_common_parent() {
+    let files: Vec<String> = (0..100).map(|number| format!("srv/www/{number}")).collect();
+    let imported = import(&files.iter().map(String::as_str).collect::<Vec<_>>(), &[]).unwrap();
+    assert_eq!(imported.sources, [Path::new("/srv/www")]);
+}

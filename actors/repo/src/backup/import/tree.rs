@@ -1,0 +1,300 @@
+//! The names and attributes of an import, collected in memory from entries that come in any order.
+//!
+//! Like a file system, the tree is a table of inodes in which directories map names to inodes. A hard link is a second
+//! name for an inode, so it keeps its content when the first name is replaced.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Component, Path, PathBuf},
+};
+
+use protocol::{
+    codec::blob::Blob,
+    format::tree::{self, What, Xattr},
+    limits,
+    time::{FileTime, UnixMillis},
+};
+
+use super::{ImportEntry, ImportKind, ImportMetadata};
+use crate::{error::RepoError, paths};
+
+/// An import with more entries is refused: their metadata would take tens of gigabytes of memory.
+const ENTRIES_MAX: usize = 100_000_000;
+/// The longest chain of hard links to later entries that is followed. It ends a cycle.
+const LINK_CHAIN_MAX: usize = 40;
+/// If the sources are derived from the entries and there are more than this, their common parent is the source.
+const DERIVED_SOURCES_MAX: usize = 64;
+/// The file error for a name that is both a parent of other entries and something other than a directory.
+const IS_PARENT: &str = "other entries are below it, so it was imported as a directory";
+
+/// A file, directory or other object, with one or more names.
+pub(super) struct Inode {
+    pub(super) metadata: ImportMetadata,
+    pub(super) body: Body,
+}
+
+pub(super) enum Body {
+    Directory {
+        children: BTreeMap<Blob, usize>,
+        /// Whether it exists only because there are entries below it.
+        is_implied: bool,
+    },
+    File {
+        len: u64,
+        /// The position of its content among the files that were read.
+        content: usize,
+    },
+    /// A hard link to a path that had no entry yet.
+    Link(PathBuf),
+    Other(What),
+}
+
+/// The entries so far.
+pub struct Tree {
+    pub(super) inodes: Vec<Inode>,
+    pub(super) root: usize,
+    files: usize,
+    /// The modification time of implied directories.
+    taken_at: FileTime,
+}
+
+impl Tree {
+    /// An empty tree for a snapshot of this time.
+    pub fn new(taken_at: UnixMillis) -> Self {
+        let taken_at = FileTime { secs: (taken_at.0 / 1000).cast_signed(), nanos: 0 };
+        let mut tree = Self { inodes: Vec::new(), root: 0, files: 0, taken_at };
+        tree.root = tree.implied_directory();
+        tree
+    }
+
+    /// Adds an entry, and returns the file errors that it causes. The caller stores the content of every file.
+    pub fn add(&mut self, entry: ImportEntry) -> Result<Vec<(PathBuf, String)>, RepoError> {
+        let ImportEntry { path, kind, mut metadata } = entry;
+        let body = match kind {
+            ImportKind::Problem(reason) => return Ok(vec![(path, reason)]),
+            ImportKind::File { len, .. } => {
+                self.files += 1;
+                Body::File { len, content: self.files - 1 }
+            }
+            ImportKind::Directory => Body::Directory { children: BTreeMap::new(), is_implied: false },
+            ImportKind::HardLink(target) => Body::Link(target),
+            ImportKind::Symlink(target) => Body::Other(What::Symlink { target: paths::blob(&target) }),
+            ImportKind::Fifo => Body::Other(What::Fifo),
+            ImportKind::Socket => Body::Other(What::Socket),
+            ImportKind::CharDevice(rdev) => Body::Other(What::CharDevice { rdev }),
+            ImportKind::BlockDevice(rdev) => Body::Other(What::BlockDevice { rdev }),
+        };
+        if self.inodes.len() >= ENTRIES_MAX {
+            return Err(refuse(&path, "is one entry more than an import can have"));
+        }
+        let (mut names, mut problems) = (components(&path)?, Vec::new());
+        metadata.mode &= 0o7777;
+        if !normalize(&mut metadata.xattrs) {
+            problems.push((path.clone(), "its extended attributes are too large or invalid, and were left out".into()));
+        }
+        let name = names.pop();
+        let parent = self.make_directories(&names, &mut problems);
+        let existing = name.as_ref().map_or(Some(parent), |name| self.child(parent, name));
+        if let Some(Inode { metadata: old, body: Body::Directory { is_implied, .. } }) =
+            existing.map(|inode| &mut self.inodes[inode])
+        {
+            if matches!(body, Body::Directory { .. }) {
+                (*old, *is_implied) = (metadata, false);
+                return Ok(problems);
+            }
+            if *is_implied && name.is_some() {
+                problems.push((path, IS_PARENT.into()));
+                return Ok(problems);
+            }
+        }
+        let name = name.ok_or_else(|| refuse(&path, "names the root but is not a directory"))?;
+        let linked = match &body {
+            Body::Link(target) => self.find(&components(target)?).filter(|inode| self.children(*inode).is_none()),
+            _ => None,
+        };
+        let inode = linked.unwrap_or_else(|| self.push(Inode { metadata, body }));
+        self.insert(parent, name, inode);
+        Ok(problems)
+    }
+
+    /// Resolves the hard links to later entries, and returns the number of names of each inode.
+    pub(super) fn count_names(&mut self) -> Result<Vec<u32>, RepoError> {
+        let (mut counts, mut waiting) = (vec![0_u32; self.inodes.len()], vec![self.root]);
+        while let Some(directory) = waiting.pop() {
+            let mut resolved = Vec::new();
+            for (name, &child) in self.children(directory).into_iter().flatten() {
+                let inode = self.resolve(child)?;
+                counts[inode] = counts[inode].saturating_add(1);
+                if inode != child {
+                    resolved.push((name.clone(), inode));
+                } else if self.children(inode).is_some() {
+                    waiting.push(inode);
+                }
+            }
+            resolved.into_iter().for_each(|(name, inode)| self.insert(directory, name, inode));
+        }
+        Ok(counts)
+    }
+
+    fn resolve(&self, mut inode: usize) -> Result<usize, RepoError> {
+        let Body::Link(first) = &self.inodes[inode].body else { return Ok(inode) };
+        for _ in 0..LINK_CHAIN_MAX {
+            match &self.inodes[inode].body {
+                Body::Link(target) => match self.find(&components(target)?) {
+                    Some(found) => inode = found,
+                    None => break,
+                },
+                Body::Directory { .. } => break,
+                Body::File { .. } | Body::Other(_) => return Ok(inode),
+            }
+        }
+        Err(refuse(first, "is the target of a hard link but is missing or a directory"))
+    }
+
+    /// Moves the entries to the sources that they were read from, and returns the snapshot's sources.
+    ///
+    /// Other programs store a relative source under its relative name: `/home/ann/work` may appear as `work`, or its
+    /// content directly in the root. The tree moves below the shortest prefix that puts every entry in a source or on
+    /// the way to one. If there is no such prefix, or no source, the tree stays and the sources are derived from it.
+    pub(super) fn align(&mut self, sources: &[PathBuf]) -> Result<Vec<PathBuf>, RepoError> {
+        let split: Vec<Vec<Blob>> = sources.iter().map(|source| components(source)).collect::<Result<_, _>>()?;
+        let Some(first) = split.first() else { return Ok(self.derive_sources()) };
+        let mut shared = (0..=first.len()).take_while(|&len| split.iter().all(|it| it.starts_with(&first[..len])));
+        let Some(len) = shared.find(|&len| self.is_within(split.iter().map(|it| &it[len..]).collect())) else {
+            return Ok(self.derive_sources());
+        };
+        for name in first[..len].iter().rev() {
+            let parent = self.implied_directory();
+            self.insert(parent, name.clone(), self.root);
+            self.root = parent;
+        }
+        Ok(sources.to_vec())
+    }
+
+    /// Whether every entry is in one of these sources, or is a directory on the way to one.
+    fn is_within(&self, sources: BTreeSet<&[Blob]>) -> bool {
+        let parents: BTreeSet<&[Blob]> = sources.iter().flat_map(|&it| (0..it.len()).map(move |n| &it[..n])).collect();
+        let mut waiting: Vec<(Vec<Blob>, usize)> = vec![(Vec::new(), self.root)];
+        while let Some((path, inode)) = waiting.pop() {
+            if sources.contains(path.as_slice()) {
+                continue;
+            }
+            let Some(children) = self.children(inode).filter(|_| parents.contains(path.as_slice())) else {
+                return false;
+            };
+            for (name, &child) in children {
+                waiting.push((path.iter().chain([name]).cloned().collect(), child));
+            }
+        }
+        true
+    }
+
+    /// The topmost entries that are not implied.
+    fn derive_sources(&self) -> Vec<PathBuf> {
+        let (mut sources, mut waiting) = (Vec::new(), vec![(PathBuf::from("/"), self.root)]);
+        let mut common = PathBuf::from("/");
+        while let Some((path, inode)) = waiting.pop() {
+            if sources.is_empty() && waiting.is_empty() {
+                common.clone_from(&path);
+            }
+            match &self.inodes[inode].body {
+                Body::Directory { children, is_implied: true } if !children.is_empty() => {
+                    if sources.len() + waiting.len() + children.len() > DERIVED_SOURCES_MAX {
+                        return vec![common];
+                    }
+                    waiting.extend(children.iter().rev().map(|(name, &child)| (paths::join(&path, name), child)));
+                }
+                _ => sources.push(path),
+            }
+        }
+        sources
+    }
+
+    /// Returns the directory at this path, and creates those that are missing.
+    fn make_directories(&mut self, names: &[Blob], problems: &mut Vec<(PathBuf, String)>) -> usize {
+        let mut directory = self.root;
+        for (depth, name) in names.iter().enumerate() {
+            let existing = self.child(directory, name);
+            if let Some(child) = existing.filter(|child| self.children(*child).is_some()) {
+                directory = child;
+                continue;
+            }
+            if existing.is_some() {
+                problems.push((names[..=depth].iter().map(paths::os).collect(), IS_PARENT.into()));
+            }
+            let child = self.implied_directory();
+            self.insert(directory, name.clone(), child);
+            directory = child;
+        }
+        directory
+    }
+
+    fn implied_directory(&mut self) -> usize {
+        let metadata = ImportMetadata { mode: 0o755, mtime: self.taken_at, ..ImportMetadata::default() };
+        self.push(Inode { metadata, body: Body::Directory { children: BTreeMap::new(), is_implied: true } })
+    }
+
+    fn push(&mut self, inode: Inode) -> usize {
+        self.inodes.push(inode);
+        self.inodes.len() - 1
+    }
+
+    fn insert(&mut self, directory: usize, name: Blob, inode: usize) {
+        if let Body::Directory { children, .. } = &mut self.inodes[directory].body {
+            children.insert(name, inode);
+        }
+    }
+
+    fn children(&self, inode: usize) -> Option<&BTreeMap<Blob, usize>> {
+        if let Body::Directory { children, .. } = &self.inodes[inode].body { Some(children) } else { None }
+    }
+
+    fn child(&self, directory: usize, name: &Blob) -> Option<usize> {
+        self.children(directory)?.get(name).copied()
+    }
+
+    fn find(&self, names: &[Blob]) -> Option<usize> {
+        names.iter().try_fold(self.root, |directory, name| self.child(directory, name))
+    }
+}
+
+/// The error for an entry that cannot be part of a snapshot.
+fn refuse(path: &Path, reason: &str) -> RepoError {
+    RepoError::invalid(format!("the entry {path:?} {reason}, so no snapshot was created"))
+}
+
+/// Splits a path into names, and refuses one that leaves the root or that a snapshot cannot hold.
+fn components(path: &Path) -> Result<Vec<Blob>, RepoError> {
+    let mut names = Vec::new();
+    for component in path.components() {
+        match component {
+            Component::RootDir | Component::CurDir => {}
+            Component::Normal(name) => names.push(paths::blob(name)),
+            Component::ParentDir | Component::Prefix(_) => {
+                return Err(refuse(path, "contains \"..\" and could leave the root"));
+            }
+        }
+    }
+    if names.len() >= limits::TREE_DEPTH_MAX || path.as_os_str().len() >= limits::PATH_BYTES_MAX {
+        return Err(refuse(&path.iter().take(4).collect::<PathBuf>().join("..."), "has too long a path"));
+    }
+    if names.iter().any(|name| tree::check_name(&name.0).is_err()) {
+        return Err(refuse(path, "has a name that is too long or contains a NUL"));
+    }
+    Ok(names)
+}
+
+/// Sorts extended attributes and keeps the last of each name. Returns false, and clears them, if a tree cannot hold
+/// them.
+fn normalize(xattrs: &mut Vec<Xattr>) -> bool {
+    xattrs.reverse();
+    xattrs.sort_by(|a, b| a.name.cmp(&b.name));
+    xattrs.dedup_by(|a, b| a.name == b.name);
+    let is_valid = xattrs.iter().all(|xattr| !xattr.name.0.is_empty() && !xattr.name.0.contains(&0))
+        && xattrs.iter().map(Xattr::len).sum::<usize>() <= limits::XATTRS_BYTES_MAX;
+    if !is_valid {
+        xattrs.clear();
+    }
+    xattrs.shrink_to_fit();
+    is_valid
+}
