@@ -1,0 +1,180 @@
+//! `nuthatch import borg`, which reads a Borg 1 repository through `borg list` and `borg export-tar`.
+
+use std::{
+    collections::BTreeSet,
+    ffi::{OsStr, OsString},
+    io::{self, BufRead},
+    os::unix::ffi::OsStrExt as _,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use async_trait::async_trait;
+use env::Env;
+use repo::EntrySource;
+use serde::Deserialize;
+
+use super::{
+    archive::{Archive, problem},
+    history::{self, History, HistoryArgs, OldSnapshot, Report},
+    program::{self, ProgramArgs},
+};
+use crate::{
+    error::{CliError, Exit},
+    terminal::{json_help, output::Output},
+};
+
+/// An archive with more sources was made from a list of files. Their common parent is recorded instead.
+const SOURCES_MAX: usize = 64;
+/// The file error for a file that `borg check --repair` has patched.
+const BROKEN: &str = "Borg has lost some of its data, and exports zeros in its place";
+
+/// Import the archives of a Borg repository.
+///
+/// Runs Borg 1.2 or 1.4, which must be installed, and stores each archive with its original time, host and paths, oldest
+/// first. Its name and comment become the description. The repository is only read, and is not locked: do not run `borg
+/// compact` meanwhile. Run the command again to continue an interrupted import or to add new archives.
+///
+/// Borg finds its repository and passphrase as usual. Set BORG_PASSCOMMAND or BORG_PASSPHRASE, or it asks for the
+/// passphrase twice for each archive.
+///
+/// Borg's export leaves out extended attributes, ACLs and file flags, stores holes as zeros, and cuts times to seconds.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch import borg --repo /srv/borg --dry-run
+  nuthatch import borg --repo ssh://backup@nas/./web1
+  nuthatch import borg --repo /srv/borg --snapshot web1-2026-01-31"))]
+pub struct Args {
+    /// The Borg repository. The default is BORG_REPO.
+    #[arg(long, short, value_name = "REPOSITORY")]
+    repo: Option<OsString>,
+    #[command(flatten)]
+    program: ProgramArgs,
+    #[command(flatten)]
+    history: HistoryArgs,
+}
+
+/// Runs `import borg`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    history::run(&args, &args.history, output).await
+}
+
+/// The output of `borg list --json`.
+#[derive(Deserialize)]
+struct List {
+    archives: Vec<Listed>,
+}
+
+#[derive(Deserialize)]
+struct Listed {
+    id: String,
+    name: String,
+    start: String,
+    hostname: String,
+    comment: String,
+}
+
+impl Args {
+    fn borg(&self, words: &[&str]) -> Command {
+        let mut command = self.program.command("borg");
+        if let Some(repo) = &self.repo {
+            command.env("BORG_REPO", repo);
+        }
+        // Borg prints local times without their offset.
+        command.env("TZ", "UTC").arg("--bypass-lock").args(words);
+        command
+    }
+}
+
+#[async_trait(?Send)]
+impl History for Args {
+    fn program(&self) -> &'static str {
+        "borg"
+    }
+
+    fn losses(&self) -> Option<&'static str> {
+        Some(
+            "Borg's export leaves out extended attributes, ACLs and file flags, stores holes as zeros, and cuts times \
+             to seconds.",
+        )
+    }
+
+    async fn list(&self, env: &Env) -> Result<Vec<OldSnapshot>, CliError> {
+        let list: List = program::list(env, self.borg(&["list", "--json", "--format", "{hostname}{comment}"])).await?;
+        let convert = |it: Listed| -> Result<OldSnapshot, CliError> {
+            Ok(OldSnapshot {
+                id: it.id,
+                taken_at: program::time(&it.start).or_else(|_| program::time(&format!("{}Z", it.start)))?,
+                host: it.hostname,
+                description: if it.comment.is_empty() {
+                    it.name.clone()
+                } else {
+                    format!("{}: {}", it.name, it.comment)
+                },
+                name: it.name,
+                ..OldSnapshot::default()
+            })
+        };
+        list.archives.into_iter().map(convert).collect()
+    }
+
+    async fn open(&self, env: &Env, snapshot: &mut OldSnapshot) -> Result<Box<dyn EntrySource>, CliError> {
+        // Borg expands placeholders such as {now} in the name of an archive.
+        let archive = format!("::{}", snapshot.name.replace('{', "{{").replace('}', "}}"));
+        let items = self.borg(&["list", "--format", "{health}/{bpath}{NUL}", &archive]);
+        let survey = program::read(env, items, survey).await?;
+        snapshot.sources = survey.sources.into_iter().collect();
+        let export = program::export(env, self.borg(&["export-tar", &archive, "-"])).await?;
+        let broken = survey.broken.into_iter().map(|path| problem(path, BROKEN.into()));
+        Ok(Box::new(Archive::export(export).starting_with(broken.collect())))
+    }
+}
+
+/// The facts about an archive that its export does not have, or has too late.
+#[derive(Debug, Default)]
+struct Survey {
+    /// Borg does not record its sources, and they determine the lineage before the export is read.
+    sources: BTreeSet<PathBuf>,
+    /// Files with lost data.
+    broken: Vec<PathBuf>,
+}
+
+/// Reads items of the form `HEALTH/PATH`. A directory precedes its content, so a source is an item outside all others.
+fn survey(items: impl BufRead) -> io::Result<Survey> {
+    let mut survey = Survey::default();
+    for item in items.split(0) {
+        let item = item?;
+        let slash = item.iter().position(|byte| *byte == b'/');
+        let (health, path) = item.split_at(slash.ok_or_else(|| io::Error::other("cannot understand Borg's list"))?);
+        let path: PathBuf = Path::new(OsStr::from_bytes(path)).components().collect();
+        if health == b"broken" {
+            survey.broken.push(path.clone());
+        }
+        if path.ancestors().any(|parent| survey.sources.contains(parent)) {
+            continue;
+        }
+        survey.sources.retain(|source| !source.starts_with(&path));
+        survey.sources.insert(path.clone());
+        if survey.sources.len() > SOURCES_MAX {
+            let common = path.ancestors().find(|parent| survey.sources.iter().all(|it| it.starts_with(parent)));
+            survey.sources = common.map(Path::to_owned).into_iter().collect();
+        }
+    }
+    Ok(survey)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sources_are_the_outermost_items() {
+        let found = survey(&b"healthy/etc\0broken/etc/a\0healthy/srv/www\0healthy/srv/www/b\0"[..]).unwrap();
+        assert_eq!(Vec::from_iter(found.sources), ["/etc", "/srv/www"].map(PathBuf::from));
+        assert_eq!(found.broken, [Path::new("/etc/a")]);
+        assert_eq!(Vec::from_iter(survey(&b"healthy/.\0healthy/a\0"[..]).unwrap().sources), [Path::new("/")]);
+        let files: String = (0..200).map(|number| format!("healthy/srv/{number}\0")).collect();
+        assert_eq!(Vec::from_iter(survey(files.as_bytes()).unwrap().sources), [Path::new("/srv")]);
+    }
+}

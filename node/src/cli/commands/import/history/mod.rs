@@ -1,0 +1,217 @@
+//! Imports the history of another backup program: lists its snapshots, skips those that were imported before, and
+//! streams the others through the importer, oldest first.
+//!
+//! The importer keeps no state of its own. Each imported snapshot records its origin, so a later run continues where an
+//! interrupted one stopped.
+
+mod plan;
+mod report;
+
+use std::{path::PathBuf, time::Duration};
+
+use actors::client::{Client, Reader as _};
+use async_trait::async_trait;
+use env::Env;
+use protocol::{limits, replicated::cluster_version, time::UnixMillis};
+use repo::{CancellationToken, EntrySource, ImportOrigin, Outcome};
+
+use self::plan::{Item, State};
+pub use self::report::Report;
+use super::store::{Import, store, until_stopped};
+use crate::{
+    cli::{args::DataArgs, job_result::finish},
+    error::{CliError, Exit},
+    terminal::{
+        human,
+        output::{Output, say},
+        text::safe,
+    },
+};
+
+/// The import stops after this many failures in a row, because the cause is then not in the snapshots.
+const FAILURES_IN_A_ROW_MAX: u32 = 3;
+/// The time between two checks of the daily limit.
+const LIMIT_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The snapshots of another backup program, or of an older format. Nothing is ever written to it.
+#[async_trait(?Send)]
+pub trait History {
+    /// The name of the subcommand, such as `restic`. Imported snapshots record it, so it must never change.
+    fn program(&self) -> &'static str;
+
+    /// A sentence that says what an import does not carry over, if anything.
+    fn losses(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Lists the complete snapshots, in any order.
+    async fn list(&self, env: &Env) -> Result<Vec<OldSnapshot>, CliError>;
+
+    /// Starts to read a snapshot. It may fill in the sources if the list did not have them.
+    async fn open(&self, env: &Env, snapshot: &mut OldSnapshot) -> Result<Box<dyn EntrySource>, CliError>;
+}
+
+/// A snapshot in a [`History`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OldSnapshot {
+    /// Its full id, which is the same in every run.
+    pub id: String,
+    /// The name that its program shows, such as a short id or the name of an archive.
+    pub name: String,
+    /// The time at which it was taken.
+    pub taken_at: UnixMillis,
+    /// The machine that it was taken on.
+    pub host: String,
+    /// The absolute paths that it was made from.
+    pub sources: Vec<PathBuf>,
+    /// Its tags.
+    pub tags: Vec<String>,
+    /// Its description.
+    pub description: String,
+    /// The length of all of its files, if the list says.
+    pub bytes: Option<u64>,
+}
+
+impl OldSnapshot {
+    /// The name under which an imported snapshot records this one.
+    fn origin(&self, program: &str) -> String {
+        format!("{program} snapshot {}", self.id)
+    }
+}
+
+/// The options that all imports of a history share.
+#[derive(Debug, clap::Args)]
+pub struct HistoryArgs {
+    /// Import only the snapshots of this host. Can be repeated.
+    #[arg(long = "host", value_name = "HOST", conflicts_with = "all_hosts")]
+    hosts: Vec<String>,
+    /// Import the snapshots of all hosts into this client.
+    #[arg(long)]
+    all_hosts: bool,
+    /// Import only this snapshot, even if an earlier import of it was forgotten. Can be repeated.
+    #[arg(long = "snapshot", value_name = "ID")]
+    snapshots: Vec<String>,
+    /// List what would be imported, and change nothing.
+    #[arg(long, short = 'n')]
+    dry_run: bool,
+    /// Exit at the daily limit of snapshots, instead of waiting until the import can continue.
+    #[arg(long)]
+    no_wait: bool,
+    /// The client that receives the snapshots.
+    #[command(flatten)]
+    pub data: DataArgs,
+}
+
+/// Imports a history, and prints a [`Report`].
+pub async fn run(history: &dyn History, args: &HistoryArgs, output: Output) -> Result<Exit, CliError> {
+    let mut session = args.data.open().await?;
+    let (env, cancel) = (session.env().clone(), CancellationToken::new());
+    let mut driver = Driver { history, args, env, client: &mut session.client, output, cancel: cancel.clone() };
+    let done = until_stopped(output, &cancel, Box::pin(driver.import_all())).await;
+    let (items, stop) = session.close(done).await?;
+    let exit = report::print(history.program(), &items, stop.as_ref(), args.dry_run, output);
+    let is_relevant = |item: &Item| args.dry_run || matches!(item.state, State::Imported(_));
+    if let Some(losses) = history.losses().filter(|_| items.iter().any(is_relevant)) {
+        output.note(losses);
+    }
+    Ok(exit)
+}
+
+struct Driver<'a> {
+    history: &'a dyn History,
+    args: &'a HistoryArgs,
+    env: Env,
+    client: &'a mut Client,
+    output: Output,
+    cancel: CancellationToken,
+}
+
+impl Driver<'_> {
+    /// Returns each snapshot with its result, and the reason if the import stopped early.
+    async fn import_all(&mut self) -> Result<(Vec<Item>, Option<CliError>), CliError> {
+        let cancel = self.cancel.clone();
+        let mut items = cancel.run_until_cancelled(Box::pin(self.plan())).await.ok_or_else(interrupted)??;
+        if self.args.dry_run {
+            return Ok((items, None));
+        }
+        let pending: Vec<&mut Item> = items.iter_mut().filter(|item| matches!(item.state, State::Pending)).collect();
+        let (count, mut failures, mut stop) = (pending.len(), 0, None);
+        for (index, item) in pending.into_iter().enumerate() {
+            let waited = cancel.run_until_cancelled(Box::pin(self.wait_for_daily_limit(count - index))).await;
+            if let Err(error) = waited.unwrap_or_else(|| Err(interrupted())) {
+                stop = Some(error);
+                break;
+            }
+            let OldSnapshot { name, taken_at, .. } = &item.snapshot;
+            self.output.status(&format!("[{}/{count}] {} of {}", index + 1, safe(name), human::time(*taken_at)));
+            match Box::pin(self.import(&mut item.snapshot)).await {
+                Ok(outcome) => {
+                    finish(&outcome.problems, "could not be imported completely", self.output);
+                    (item.state, failures) = (State::Imported(Box::new(outcome)), 0);
+                }
+                Err(_) if cancel.is_cancelled() => stop = Some(interrupted()),
+                // Only these can be due to one snapshot. Any other error would recur with the next.
+                Err(error) if matches!(error.code, "invalid" | "corrupt" | "not_found") => {
+                    self.output.status(&format!("failed: {error}"));
+                    (item.state, failures) = (State::Failed(error), failures + 1);
+                    if failures == FAILURES_IN_A_ROW_MAX && index + 1 < count {
+                        let message = format!("the import stopped after {failures} failures in a row");
+                        stop = Some(CliError::invalid(message).hint("Use --snapshot to import the others."));
+                    }
+                }
+                Err(error) => stop = Some(error),
+            }
+            if stop.is_some() {
+                break;
+            }
+        }
+        Ok((items, stop))
+    }
+
+    async fn plan(&mut self) -> Result<Vec<Item>, CliError> {
+        self.client.link().require_cluster_version(&*self.env.clock, cluster_version::HISTORY, "an import").await?;
+        let listed = self.history.list(&self.env).await?;
+        let selected = plan::select(listed, self.args)?;
+        let earlier = plan::earlier_imports(self.client).await?;
+        Ok(plan::compare(self.history.program(), selected, earlier, !self.args.snapshots.is_empty()))
+    }
+
+    async fn import(&mut self, snapshot: &mut OldSnapshot) -> Result<Outcome, CliError> {
+        let opened = self.cancel.run_until_cancelled(self.history.open(&self.env, snapshot)).await;
+        let entries = opened.ok_or_else(interrupted)??;
+        let (program, OldSnapshot { taken_at, host, sources, tags, description, bytes, .. }) =
+            (self.history.program(), snapshot.clone());
+        let origin = ImportOrigin { taken_at, name: snapshot.origin(program), series: program.into() };
+        let import = Import { origin, entries, host, sources, tags, description, bytes };
+        store(self.client, self.env.clock.clone(), import, &self.cancel, self.output).await
+    }
+
+    /// Returns once the client may make another snapshot without using up what its backups need.
+    async fn wait_for_daily_limit(&mut self, left: usize) -> Result<(), CliError> {
+        let mut committed: Vec<UnixMillis> = self.client.snapshots().await?.iter().map(|record| record.at).collect();
+        committed.extend(self.client.forgotten().await?.iter().map(|(record, _)| record.at));
+        let clock = self.env.clock.clone();
+        let Some(resume_at) = plan::blocked_until(committed, clock.now()) else { return Ok(()) };
+        let message = format!(
+            "a client may make {} snapshots a day, and {} of those are left for its backups. The import of the \
+             remaining {} can continue at {}",
+            human::count(limits::SNAPSHOTS_A_DAY_MAX as u64),
+            plan::BACKUPS_RESERVED,
+            human::counted(left as u64, "snapshot"),
+            human::time(resume_at),
+        );
+        if self.args.no_wait {
+            return Err(CliError::new("retry", message).hint("Run the same command again then."));
+        }
+        say(&format!("waiting: {message} (Ctrl-C to stop)"));
+        // The wall clock decides, because a sleep does not count the time that the machine is suspended.
+        while clock.now() < resume_at {
+            clock.sleep(LIMIT_CHECK_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
+
+fn interrupted() -> CliError {
+    CliError::cancelled("the import was stopped").hint("Run the same command again to continue.")
+}

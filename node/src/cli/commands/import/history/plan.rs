@@ -1,0 +1,186 @@
+//! Decides which snapshots of a history are imported, and when the daily limit allows the next.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use actors::client::{Client, Reader as _};
+use protocol::{ids::SnapshotId, limits, replicated::SnapshotRecord, time::UnixMillis};
+use repo::{ImportOrigin, Kind, Outcome};
+
+use super::{HistoryArgs, OldSnapshot};
+use crate::{error::CliError, terminal::text::safe};
+
+/// An import leaves this many of a day's snapshots to the client's backups: enough for one every 15 minutes.
+pub const BACKUPS_RESERVED: usize = 100;
+/// The shortest prefix of an id that `--snapshot` accepts.
+const PREFIX_LEN_MIN: usize = 4;
+
+/// A snapshot of the history, and what became of it.
+pub struct Item {
+    pub snapshot: OldSnapshot,
+    pub state: State,
+}
+
+/// The state of a snapshot of the history.
+pub enum State {
+    /// It has yet to be imported.
+    Pending,
+    /// This run imported it.
+    Imported(Box<Outcome>),
+    /// An earlier run imported it as this snapshot.
+    Present(SnapshotId),
+    /// An earlier run imported it as this snapshot, which was forgotten since.
+    Forgotten(SnapshotId),
+    /// This run could not import it.
+    Failed(CliError),
+}
+
+/// The client's complete imports.
+#[derive(Default)]
+pub struct EarlierImports {
+    by_origin: BTreeMap<String, SnapshotId>,
+    /// Forgotten imports by their original time, which the ledger keeps after their manifests are gone.
+    forgotten: BTreeMap<UnixMillis, Vec<SnapshotId>>,
+}
+
+/// Finds the client's imports, and reads their origins from their manifests.
+pub async fn earlier_imports(client: &mut Client) -> Result<EarlierImports, CliError> {
+    let is_import = |record: &SnapshotRecord| record.imported().is_some() && record.commit.complete;
+    let mut records = client.snapshots().await?;
+    records.retain(is_import);
+    let mut earlier = EarlierImports::default();
+    for (record, shown) in records.iter().zip(client.show_all(&records).await?) {
+        match shown {
+            Ok(snapshot) => {
+                let origin = ImportOrigin::name_in(&snapshot.manifest.program);
+                earlier.by_origin.extend(origin.map(|origin| (origin.to_owned(), record.id)));
+            }
+            // It cannot be restored either, so its original is imported again.
+            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    for (record, _) in client.forgotten().await?.iter().filter(|(record, _)| is_import(record)) {
+        earlier.forgotten.entry(record.taken_at()).or_default().push(record.id);
+    }
+    Ok(earlier)
+}
+
+/// Applies `--host` and `--snapshot`, and sorts oldest first.
+pub fn select(mut listed: Vec<OldSnapshot>, args: &HistoryArgs) -> Result<Vec<OldSnapshot>, CliError> {
+    let hosts: BTreeSet<String> = listed.iter().map(|snapshot| snapshot.host.clone()).collect();
+    let host_list = hosts.iter().map(|host| safe(host)).collect::<Vec<_>>().join(", ");
+    if listed.is_empty() {
+        return Err(CliError::not_found("the repository has no snapshots to import"));
+    }
+    if let Some(unknown) = args.hosts.iter().find(|host| !hosts.contains(*host)) {
+        return Err(CliError::not_found(format!("the repository has no snapshots of the host {}", safe(unknown)))
+            .hint(format!("Its hosts are: {host_list}.")));
+    }
+    if hosts.len() > 1 && args.hosts.is_empty() && args.snapshots.is_empty() && !args.all_hosts {
+        return Err(CliError::usage(format!("the repository has snapshots of several hosts: {host_list}")).hint(
+            "An imported snapshot belongs to the client that imports it. Choose this machine's with --host, or use \
+             --all-hosts.",
+        ));
+    }
+    listed.retain(|snapshot| args.hosts.is_empty() || args.hosts.contains(&snapshot.host));
+    let named = args.snapshots.iter().map(|name| find(&listed, name)).collect::<Result<BTreeSet<_>, _>>()?;
+    listed.retain(|snapshot| named.is_empty() || named.contains(&snapshot.id));
+    listed.sort_by(|a, b| (a.taken_at, &a.id).cmp(&(b.taken_at, &b.id)));
+    Ok(listed)
+}
+
+/// Returns the id of the one snapshot that has this name, or else this prefix of an id.
+fn find(listed: &[OldSnapshot], name: &str) -> Result<String, CliError> {
+    let mut found: Vec<_> = listed.iter().filter(|snapshot| snapshot.name == name).collect();
+    if found.is_empty() && name.len() >= PREFIX_LEN_MIN {
+        found.extend(listed.iter().filter(|snapshot| snapshot.id.starts_with(name)));
+    }
+    match found[..] {
+        [snapshot] => Ok(snapshot.id.clone()),
+        [] => Err(CliError::not_found(format!("there is no snapshot {} to import", safe(name)))
+            .hint("Use --dry-run without --snapshot to list them.")),
+        _ => Err(CliError::usage(format!("{} matches several snapshots: give more of the id", safe(name)))),
+    }
+}
+
+/// Finds the state of each snapshot. Forgotten imports are repeated only if the user named them.
+pub fn compare(program: &str, selected: Vec<OldSnapshot>, mut earlier: EarlierImports, are_named: bool) -> Vec<Item> {
+    let item = |snapshot: OldSnapshot| {
+        let state = match earlier.by_origin.get(&snapshot.origin(program)) {
+            Some(id) => State::Present(*id),
+            None if are_named => State::Pending,
+            None => earlier
+                .forgotten
+                .get_mut(&snapshot.taken_at)
+                .and_then(Vec::pop)
+                .map_or(State::Pending, State::Forgotten),
+        };
+        Item { snapshot, state }
+    };
+    selected.into_iter().map(item).collect()
+}
+
+/// The time until which a client that committed snapshots at these times has to pause its import, if it has to.
+pub fn blocked_until(mut committed: Vec<UnixMillis>, now: UnixMillis) -> Option<UnixMillis> {
+    committed.sort_unstable();
+    let oldest_that_counts = committed.iter().nth_back(limits::SNAPSHOTS_A_DAY_MAX - BACKUPS_RESERVED - 1)?;
+    Some(oldest_that_counts.plus_secs(86_400)).filter(|until| *until > now)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    fn snapshot(id: &str, host: &str, taken_at: u64) -> OldSnapshot {
+        let (name, taken_at) = (format!("name-{id}"), UnixMillis(taken_at));
+        OldSnapshot { id: id.into(), name, taken_at, host: host.into(), ..OldSnapshot::default() }
+    }
+
+    fn selected(words: &[&str]) -> Result<Vec<String>, String> {
+        #[derive(Parser)]
+        struct Line {
+            #[command(flatten)]
+            args: HistoryArgs,
+        }
+        let args = Line::parse_from([&["import"], words].concat()).args;
+        let listed = vec![snapshot("aaaa1", "web", 3), snapshot("aaaa2", "db", 2), snapshot("bbbb1", "web", 1)];
+        Ok(select(listed, &args).map_err(|error| error.message)?.into_iter().map(|it| it.id).collect())
+    }
+
+    #[test]
+    fn snapshots_are_filtered_and_sorted_oldest_first() {
+        assert_eq!(selected(&["--all-hosts"]).unwrap(), ["bbbb1", "aaaa2", "aaaa1"]);
+        assert_eq!(selected(&["--host", "web"]).unwrap(), ["bbbb1", "aaaa1"]);
+        assert_eq!(selected(&["--snapshot", "name-aaaa2", "--snapshot", "bbbb"]).unwrap(), ["bbbb1", "aaaa2"]);
+        assert!(selected(&[]).unwrap_err().contains("several hosts: db, web"));
+        assert!(selected(&["--host", "mail"]).unwrap_err().contains("no snapshots of the host mail"));
+        assert!(selected(&["--snapshot", "aaaa"]).unwrap_err().contains("matches several"));
+        assert!(selected(&["--snapshot", "cccc"]).unwrap_err().contains("no snapshot cccc"));
+    }
+
+    #[test]
+    fn snapshots_of_the_same_time_are_told_apart() {
+        let states = |are_named| {
+            let mut earlier = EarlierImports::default();
+            earlier.by_origin.insert("restic snapshot b".into(), SnapshotId([1; 32]));
+            earlier.forgotten.insert(UnixMillis(5), vec![SnapshotId([2; 32])]);
+            compare("restic", ["a", "b", "c"].map(|id| snapshot(id, "web", 5)).to_vec(), earlier, are_named)
+                .into_iter()
+                .map(|item| item.state)
+                .collect::<Vec<_>>()
+        };
+        assert!(matches!(states(false)[..], [State::Forgotten(_), State::Present(_), State::Pending]));
+        assert!(matches!(states(true)[..], [State::Pending, State::Present(_), State::Pending]));
+    }
+
+    #[test]
+    fn the_daily_limit_leaves_room_for_backups() {
+        let allowed = (limits::SNAPSHOTS_A_DAY_MAX - BACKUPS_RESERVED) as u64;
+        let committed = |count: u64| (1..=count).rev().map(UnixMillis).collect();
+        assert_eq!(blocked_until(committed(allowed - 1), UnixMillis(5000)), None);
+        assert_eq!(blocked_until(committed(allowed), UnixMillis(5000)), Some(UnixMillis(86_400_001)));
+        assert_eq!(blocked_until(committed(allowed), UnixMillis(86_400_001)), None);
+    }
+}

@@ -1,0 +1,200 @@
+//! `nuthatch import kopia`, which reads a repository through `kopia snapshot list` and `kopia restore --mode=tar`.
+//!
+//! Kopia's tar output differs from other archives in three ways. Its names are relative to the source, and the source
+//! itself has no entry, or one with an empty name if it is a file. Its modes are Go's `FileMode`, which has the setuid,
+//! setgid and sticky bits in other places.
+
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    io,
+    path::PathBuf,
+    process::{Command, Stdio},
+};
+
+use async_trait::async_trait;
+use env::Env;
+use jiff::Timestamp;
+use protocol::time::FileTime;
+use repo::{EntrySource, ImportEntry, ImportKind, ImportMetadata};
+use serde::Deserialize;
+
+use super::{
+    archive::Archive,
+    history::{self, History, HistoryArgs, OldSnapshot, Report},
+    program::{self, ProgramArgs},
+};
+use crate::{
+    error::{CliError, Exit},
+    terminal::{json_help, output::Output},
+};
+
+/// Import the snapshots of a Kopia repository.
+///
+/// Runs Kopia, which must be installed and connected to its repository or server, and stores each complete snapshot with
+/// its original time, host, path, tags and description, oldest first. The repository is only read. Run the command
+/// again to continue an interrupted import or to add new snapshots.
+///
+/// Kopia uses the password that it saved when it connected, or KOPIA_PASSWORD.
+///
+/// Kopia's export rounds times to seconds. Pins become tags, and do not keep a snapshot from expiring.
+///
+/// This command was written from Kopia's source code and has not been tested with a real Kopia. Compare a restore with
+/// Kopia's own before you delete the old repository.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch import kopia --dry-run
+  nuthatch import kopia --host web1
+  nuthatch import kopia -- --config-file /root/kopia/repository.config"))]
+pub struct Args {
+    #[command(flatten)]
+    program: ProgramArgs,
+    #[command(flatten)]
+    history: HistoryArgs,
+}
+
+/// Runs `import kopia`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    history::run(&Kopia { program: &args.program, roots: RefCell::default() }, &args.history, output).await
+}
+
+/// An element of `kopia snapshot list --json`.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Listed {
+    id: String,
+    source: Source,
+    start_time: String,
+    #[serde(default)]
+    description: String,
+    /// The reason why the snapshot is only a checkpoint.
+    incomplete: Option<String>,
+    root_entry: Option<Root>,
+    stats: Option<Stats>,
+    tags: Option<BTreeMap<String, String>>,
+    pins: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+struct Source {
+    host: String,
+    path: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Stats {
+    total_size: Option<u64>,
+}
+
+/// The source's own attributes. Kopia omits those that are zero.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Root {
+    #[serde(rename = "type")]
+    kind: String,
+    /// An octal number.
+    mode: String,
+    mtime: String,
+    uid: u32,
+    gid: u32,
+}
+
+impl Root {
+    /// The entry that the export lacks, if the source is a directory.
+    fn entry(&self) -> Option<ImportEntry> {
+        let nanos = self.mtime.parse::<Timestamp>().map_or(0, Timestamp::as_nanosecond);
+        let mtime =
+            FileTime { secs: nanos.div_euclid(1_000_000_000) as i64, nanos: nanos.rem_euclid(1_000_000_000) as u32 };
+        let mode = u32::from_str_radix(&self.mode, 8).unwrap_or(0);
+        let metadata = ImportMetadata { mode, uid: self.uid, gid: self.gid, mtime, ..ImportMetadata::default() };
+        (self.kind == "d").then(|| ImportEntry { path: PathBuf::new(), kind: ImportKind::Directory, metadata })
+    }
+}
+
+struct Kopia<'a> {
+    program: &'a ProgramArgs,
+    /// The root directories from the list, by snapshot id.
+    roots: RefCell<BTreeMap<String, ImportEntry>>,
+}
+
+impl Kopia<'_> {
+    fn kopia(&self, words: &[&str]) -> Command {
+        let mut command = self.program.command("kopia");
+        // By default Kopia uploads its logs to the repository, and may start maintenance after a command. Older
+        // versions know the first variable by the second name.
+        command.env("KOPIA_DISABLE_REPOSITORY_LOG", "true").env("KOPIA_DISABLE_INTERNAL_LOG", "true");
+        command.env("KOPIA_CHECK_FOR_UPDATES", "false").args(["--no-auto-maintenance", "--no-progress"]).args(words);
+        // It would print a password prompt to standard output, where nobody sees it.
+        command.stdin(Stdio::null());
+        command
+    }
+}
+
+#[async_trait(?Send)]
+impl History for Kopia<'_> {
+    fn program(&self) -> &'static str {
+        "kopia"
+    }
+
+    fn losses(&self) -> Option<&'static str> {
+        Some("Kopia's export rounds times to seconds. Pins become tags, and do not keep a snapshot from expiring.")
+    }
+
+    async fn list(&self, env: &Env) -> Result<Vec<OldSnapshot>, CliError> {
+        let listed: Vec<Listed> = program::list(env, self.kopia(&["snapshot", "list", "--all", "--json"])).await?;
+        let mut snapshots = Vec::new();
+        for it in listed.into_iter().filter(|it| it.incomplete.as_deref().is_none_or(str::is_empty)) {
+            let tag = |(key, value): (String, String)| format!("{}:{value}", key.strip_prefix("tag:").unwrap_or(&key));
+            let pins = it.pins.into_iter().flatten().map(|pin| format!("pin:{pin}"));
+            let root = it.root_entry.and_then(|root| root.entry());
+            self.roots.borrow_mut().extend(root.map(|root| (it.id.clone(), root)));
+            snapshots.push(OldSnapshot {
+                name: it.id.chars().take(8).collect(),
+                id: it.id,
+                taken_at: program::time(&it.start_time)?,
+                host: it.source.host,
+                sources: vec![program::source(&it.source.path)],
+                tags: it.tags.into_iter().flatten().map(tag).chain(pins).collect(),
+                description: it.description,
+                bytes: it.stats.and_then(|stats| stats.total_size),
+            });
+        }
+        Ok(snapshots)
+    }
+
+    async fn open(&self, env: &Env, snapshot: &mut OldSnapshot) -> Result<Box<dyn EntrySource>, CliError> {
+        let restore = self.kopia(&["restore", "--mode=tar", &snapshot.id, "/dev/stdout"]);
+        let archive = Archive::export(program::export(env, restore).await?);
+        let root = self.roots.borrow().get(&snapshot.id).cloned();
+        let source = snapshot.sources.first().cloned().unwrap_or_default();
+        Ok(Box::new(Export { archive: archive.starting_with(root.into_iter().collect()), source }))
+    }
+}
+
+/// Kopia's tar output, with absolute paths and Unix modes.
+struct Export {
+    archive: Archive,
+    source: PathBuf,
+}
+
+impl EntrySource for Export {
+    fn next_entry(&mut self) -> io::Result<Option<ImportEntry>> {
+        Ok(self.archive.next_entry()?.map(|mut entry| {
+            entry.path = self.source.join(&entry.path);
+            entry.metadata.mode = unix_mode(entry.metadata.mode);
+            entry
+        }))
+    }
+
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.archive.read(buffer)
+    }
+}
+
+/// Converts Go's `FileMode`.
+fn unix_mode(mode: u32) -> u32 {
+    let bit = |go: u32, unix: u32| if mode & (1 << go) == 0 { 0 } else { unix };
+    (mode & 0o7777) | bit(23, 0o4000) | bit(22, 0o2000) | bit(20, 0o1000)
+}

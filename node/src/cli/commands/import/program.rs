@@ -1,0 +1,120 @@
+//! Runs another backup program and reads its output.
+//!
+//! The program inherits the environment and standard error, so its own settings, password prompts and messages work.
+//!
+//! Invariant: its output ends well only if it exits with 0.
+
+use std::{
+    ffi::OsString,
+    io::{self, BufRead as _, BufReader, Read},
+    path::{Path, PathBuf},
+    process::{Child, ChildStdout, Command, Stdio},
+};
+
+use env::{Env, run_blocking};
+use jiff::Timestamp;
+use protocol::time::UnixMillis;
+use serde::de::DeserializeOwned;
+
+use crate::{error::CliError, terminal::text::safe_path};
+
+/// The longest list of snapshots that is read. It is enough for about a million.
+const LIST_BYTES_MAX: u64 = 1 << 30;
+
+/// The options that say how the other program is run.
+#[derive(Debug, clap::Args)]
+pub struct ProgramArgs {
+    /// Run this executable instead of the one on the PATH.
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// Global options for the program, after `--`.
+    #[arg(last = true, value_name = "OPTIONS")]
+    options: Vec<OsString>,
+}
+
+impl ProgramArgs {
+    /// A command for the program of this name, with the user's options.
+    pub fn command(&self, name: &str) -> Command {
+        let mut command = Command::new(self.program.as_deref().unwrap_or(Path::new(name)));
+        command.args(&self.options);
+        command
+    }
+}
+
+/// The standard output of a program. Dropping it ends the program.
+pub struct Running {
+    name: String,
+    child: Child,
+    output: ChildStdout,
+}
+
+impl Read for Running {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = self.output.read(buffer)?;
+        if len > 0 || buffer.is_empty() {
+            return Ok(len);
+        }
+        match self.child.wait()? {
+            status if status.success() => Ok(0),
+            status => Err(io::Error::other(format!("{} failed ({status}); see its message above", self.name))),
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // Both fail only if it has already ended.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Starts a program, and passes its output to `read` on a thread that may block.
+pub async fn read<T: Send + 'static>(
+    env: &Env,
+    mut command: Command,
+    read: impl FnOnce(BufReader<Running>) -> io::Result<T> + Send + 'static,
+) -> Result<T, CliError> {
+    let name = safe_path(command.get_program());
+    let mut child = command.stdout(Stdio::piped()).spawn().map_err(|error| {
+        CliError::invalid(format!("cannot run {name}: {error}")).hint("Install it, or give its path with --program.")
+    })?;
+    let output = child.stdout.take().ok_or_else(|| CliError::new("internal", format!("{name} has no output")))?;
+    let running = BufReader::new(Running { name, child, output });
+    run_blocking(&*env.blocking, move || read(running)).await.map_err(|error| CliError::invalid(error.to_string()))
+}
+
+/// Starts an export and waits for its first bytes, so that a password prompt comes before the progress bar.
+pub async fn export(env: &Env, command: Command) -> Result<BufReader<Running>, CliError> {
+    read(env, command, |mut output| {
+        output.fill_buf()?;
+        Ok(output)
+    })
+    .await
+}
+
+/// Runs a program that prints a list of snapshots as JSON.
+pub async fn list<T: DeserializeOwned + Send + 'static>(env: &Env, command: Command) -> Result<T, CliError> {
+    let name = safe_path(command.get_program());
+    read(env, command, move |output| {
+        let mut json = Vec::new();
+        output.take(LIST_BYTES_MAX).read_to_end(&mut json)?;
+        serde_json::from_slice(&json)
+            .map_err(|error| io::Error::other(format!("cannot understand the list that {name} printed: {error}")))
+    })
+    .await
+}
+
+/// Parses an RFC 3339 time in a list.
+pub fn time(text: &str) -> Result<UnixMillis, CliError> {
+    let millis = text.parse::<Timestamp>().ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
+    millis.map(UnixMillis).ok_or_else(|| CliError::invalid(format!("a snapshot has the invalid time {text:?}")))
+}
+
+/// Converts a source in a list to an absolute path. As in restic, `C:\Users` from Windows becomes `/C/Users`.
+pub fn source(text: &str) -> PathBuf {
+    match text.starts_with('/') {
+        true => text.into(),
+        false => Path::new("/").join(text.replacen(':', "", 1).replace('\\', "/").trim_start_matches('/')),
+    }
+}

@@ -1,0 +1,80 @@
+//! Stores one imported snapshot, with progress and cancellation.
+
+use std::{path::PathBuf, pin::pin, sync::Arc};
+
+use actors::client::{BackupRequest, Client, Contention, RetryPolicy};
+use env::Clock;
+use repo::{CancellationToken, EntrySource, ImportOrigin, Outcome, Progress, Stream};
+
+use crate::{
+    cli::job_result::stopped,
+    error::CliError,
+    terminal::{
+        output::Output,
+        progress::{Shown, watch},
+        signals::StopSignals,
+    },
+};
+
+/// A snapshot that is ready to be read.
+pub struct Import {
+    pub origin: ImportOrigin,
+    pub entries: Box<dyn EntrySource>,
+    pub host: String,
+    /// The absolute paths that it was made from. Without any, they are derived from the entries.
+    pub sources: Vec<PathBuf>,
+    pub tags: Vec<String>,
+    pub description: String,
+    /// The length of all of its files, if that is known.
+    pub bytes: Option<u64>,
+}
+
+/// Makes a snapshot of an import. It waits for a running backup of this client, and for the orchestrators' rate limit.
+pub async fn store(
+    client: &mut Client,
+    clock: Arc<dyn Clock>,
+    import: Import,
+    cancel: &CancellationToken,
+    output: Output,
+) -> Result<Outcome, CliError> {
+    let Import { origin, entries, host, sources, tags, description, bytes } = import;
+    let me = format!("an import in process {}", std::process::id());
+    let request = BackupRequest {
+        sources,
+        stream: Some(Stream::import(origin, entries)),
+        description,
+        tags,
+        stamina: RetryPolicy { me, contention: Contention::Wait, ..RetryPolicy::default() },
+        ..BackupRequest::by_policy(host)
+    };
+    let progress = Arc::new(Progress::new(!output.is_json()));
+    let shown = Shown { verb: "importing", moved: "stored", bytes_total: bytes.filter(|bytes| *bytes > 0) };
+    let backup = Box::pin(client.backup(request, progress.clone(), cancel.clone()));
+    let done = watch(output, clock, shown, &progress, backup).await;
+    done.map_err(stopped("import", "Run the same command again. It reuses the data that was already uploaded."))
+}
+
+/// Runs a job, and cancels it on Ctrl-C. A second Ctrl-C does not wait for it to end.
+pub async fn until_stopped<T>(
+    output: Output,
+    cancel: &CancellationToken,
+    job: impl Future<Output = Result<T, CliError>>,
+) -> Result<T, CliError> {
+    let mut signals = StopSignals::listen()
+        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
+    let mut job = pin!(job);
+    loop {
+        tokio::select! {
+            // Ctrl-C also ends the export program, and that must not be reported as its failure.
+            biased;
+            () = signals.next() => {
+                if cancel.is_cancelled() {
+                    return Err(CliError::cancelled("aborted by a second signal"));
+                }
+                output.status("stopping (press Ctrl-C again to abort immediately)");
+                cancel.cancel();
+            }
+            done = &mut job => return done,
+        }
+    }
+}

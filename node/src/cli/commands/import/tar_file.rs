@@ -1,0 +1,155 @@
+//! `nuthatch import tar`, which stores a tar archive as a snapshot.
+
+use std::{
+    fs::File,
+    io::{self, IsTerminal as _},
+    path::{Path, PathBuf},
+    time::UNIX_EPOCH,
+};
+
+use protocol::time::UnixMillis;
+use repo::{CancellationToken, ImportOrigin};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    archive::Archive,
+    store::{Import, store, until_stopped},
+};
+use crate::{
+    cli::{
+        args::DataArgs,
+        job_result::{FileError, finish},
+        session::absolute,
+        since::Since,
+        value_parsers::label,
+    },
+    env::host_name,
+    error::{CliError, Exit},
+    terminal::{human, json_help, output::Output, text::safe_path},
+};
+
+/// Store a tar archive as a snapshot.
+///
+/// The snapshot has the archive's files with their owners, modes, times, links, extended attributes, ACLs and holes. It
+/// shares their data with ordinary backups of the same files. Nothing is extracted to disk.
+///
+/// The archive must not be compressed: pipe it through the program that decompresses it. A truncated or damaged archive,
+/// or a name that contains `..`, is an error and makes no snapshot. The exit code is 3 if an attribute of some file
+/// could not be imported.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch import tar etc.tar
+  nuthatch import tar www.tar --source /srv/www --time 2024-03-01 --tag old
+  gzip -dc home.tar.gz | nuthatch import tar - --time '2023-12-31 23:00'"))]
+pub struct Args {
+    /// The archive, or - for standard input.
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// The time of the backup: 2024-03-01, "2024-03-01 14:30", or a duration ago such as 3d.
+    ///
+    /// A time is local unless it ends with Z or an offset. The default is the modification time of FILE, or the current
+    /// time for a pipe.
+    #[arg(long, value_name = "TIME", value_parser = Since::parse)]
+    time: Option<Since>,
+    /// The machine that the archive was made on. The default is this one.
+    #[arg(long, value_name = "HOST", value_parser = label)]
+    host: Option<String>,
+    /// The path that the archive was made from. Can be repeated.
+    ///
+    /// Names in the archive that are relative to it, or to one of its parents, are stored under the full path. Retention
+    /// treats imports with the same host and sources as one series.
+    #[arg(long = "source", value_name = "PATH")]
+    sources: Vec<PathBuf>,
+    /// Add a tag to the snapshot. Can be repeated.
+    #[arg(long = "tag", value_name = "TAG", value_parser = label)]
+    tags: Vec<String>,
+    /// A description to store with the snapshot.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    description: String,
+    #[command(flatten)]
+    data: DataArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    snapshot: String,
+    taken_ms: u64,
+    files: u64,
+    directories: u64,
+    bytes_source: u64,
+    bytes_stored: u64,
+    problems: u64,
+    problem_list: Vec<FileError>,
+}
+
+/// Runs `import tar`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let sources = args.sources.iter().map(|path| absolute(path)).collect::<Result<Vec<_>, _>>()?;
+    let (archive, modified) = open(&args.file)?;
+    let mut session = args.data.open().await?;
+    let (clock, cancel) = (session.env().clock.clone(), CancellationToken::new());
+    let now = clock.now();
+    let taken_at = match args.time.map(|time| time.resolve(now)) {
+        Some(Ok(time)) => time,
+        Some(Err(_)) => {
+            return session.close(Err(CliError::usage(format!("--time is in the future; it is now {now}")))).await;
+        }
+        None => modified.unwrap_or(now).min(now),
+    };
+    let origin = ImportOrigin {
+        taken_at,
+        name: format!("tar archive {}", safe_path(&args.file)),
+        // Archives of unknown sources may have nothing in common, so retention must not keep one in place of another.
+        series: if sources.is_empty() { format!("tar {}", now.0) } else { "tar".into() },
+    };
+    let (host, tags, description) = (args.host.unwrap_or_else(host_name), args.tags, args.description);
+    let import = Import { origin, entries: Box::new(archive), host, sources, tags, description, bytes: None };
+    let done =
+        until_stopped(output, &cancel, Box::pin(store(&mut session.client, clock, import, &cancel, output))).await;
+    let outcome = session.close(done).await?;
+    let stats = outcome.stats;
+    let report = Report {
+        snapshot: outcome.snapshot.to_string(),
+        taken_ms: taken_at.0,
+        files: stats.files,
+        directories: stats.directories,
+        bytes_source: stats.bytes_source,
+        bytes_stored: stats.bytes_stored,
+        problems: outcome.problems.count,
+        problem_list: FileError::list(&outcome.problems.named),
+    };
+    output.result(report, || {
+        format!(
+            "Snapshot {} of {}\nImported {} ({}), stored {}",
+            outcome.snapshot.short(),
+            human::time(taken_at),
+            human::counted(stats.files, "file"),
+            human::bytes(stats.bytes_source),
+            human::bytes(stats.bytes_stored),
+        )
+    });
+    Ok(finish(&outcome.problems, "could not be imported completely", output))
+}
+
+/// Opens the archive, and returns its modification time if it is a regular file.
+#[allow(clippy::disallowed_methods, reason = "the archive is a file or pipe of the real machine")]
+fn open(path: &Path) -> Result<(Archive, Option<UnixMillis>), CliError> {
+    if path == Path::new("-") {
+        if io::stdin().is_terminal() {
+            return Err(CliError::usage("standard input is a terminal").hint("Pipe an archive in, or name its file."));
+        }
+        return Ok((Archive::new(io::stdin()), None));
+    }
+    let cannot_read = |error: io::Error| CliError::file("read", path, &error);
+    let file = File::open(path).map_err(cannot_read)?;
+    let metadata = file.metadata().map_err(cannot_read)?;
+    if metadata.is_dir() {
+        return Err(CliError::invalid(format!("{} is a directory, not an archive", safe_path(path)))
+            .hint("Back it up with `nuthatch backup`."));
+    }
+    let modified = metadata.modified().ok().filter(|_| metadata.is_file());
+    let millis = modified.and_then(|time| u64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok());
+    Ok((Archive::new(file), millis.map(UnixMillis)))
+}
