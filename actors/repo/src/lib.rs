@@ -29,8 +29,9 @@ mod verify;
 pub mod view;
 
 pub use backup::{
-    BackupJob, Checkpoint, DryRunOutcome, Finding, FindingListener, Journal, NoJournal, Outcome, ProtectedDirs, Rules,
-    StoredPack, Stream, backup, count, dry_run,
+    BackupJob, Checkpoint, DryRunOutcome, EntrySource, Finding, FindingListener, ImportEntry, ImportKind,
+    ImportMetadata, ImportOrigin, Journal, NoJournal, Outcome, ProtectedDirs, Rules, StoredPack, Stream, backup, count,
+    dry_run,
 };
 pub use chunker::Cutter;
 pub use contains::{PathSearch, search_path};

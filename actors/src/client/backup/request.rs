@@ -8,9 +8,12 @@ use protocol::{
     failure::Code,
     ids::{AttemptId, LeaseId},
     record::Layer,
+    replicated::cluster_version,
     wire,
 };
-use repo::{CancellationToken, DamagedObjects, Kind, Outcome, Progress, ProtectedDirs, RepoError, Rules, Stream};
+use repo::{
+    CancellationToken, DamagedObjects, ImportOrigin, Kind, Outcome, Progress, ProtectedDirs, RepoError, Rules, Stream,
+};
 
 use super::{
     PERSIST_PAUSE, Run,
@@ -33,7 +36,7 @@ pub struct BackupRequest {
     pub sources: Vec<PathBuf>,
     /// What is left out of them.
     pub rules: Rules,
-    /// What is backed up in their place; then the only source is the path it is stored under.
+    /// A stream or an import that is stored in their place. The sources then only name its content.
     pub stream: Option<Stream>,
     /// The machine's name.
     pub host: String,
@@ -54,6 +57,17 @@ impl BackupRequest {
     pub fn by_policy(host: String) -> Self {
         let (sources, rules, stream, description, tags, means, stamina, overrides) = Default::default();
         Self { sources, rules, stream, host, description, tags, means, stamina, overrides }
+    }
+
+    /// The origin of the snapshot, if this is an import.
+    fn import_origin(&self) -> Option<&ImportOrigin> {
+        self.stream.as_ref().and_then(Stream::import_origin)
+    }
+
+    /// The paths that determine the lineage. An import adds one that no backup can have, because it contains NULs.
+    fn lineage_paths(&self) -> Vec<PathBuf> {
+        let series = self.import_origin().map(|origin| format!("import\0{}\0{}", origin.series, self.host).into());
+        self.rules.lineage.as_ref().unwrap_or(&self.sources).iter().cloned().chain(series).collect()
     }
 }
 
@@ -128,6 +142,11 @@ impl Client {
     ) -> Result<Outcome, RepoError> {
         let (env, stamina) = (self.env.clone(), request.stamina.clone());
         let started = env.clock.now();
+        let is_import = request.import_origin().is_some();
+        if is_import {
+            // An older orchestrator would take the import for a new backup, and retention would expire its history.
+            self.link.require_cluster_version(&*env.clock, cluster_version::HISTORY, "an import").await?;
+        }
         let mut moves = 0;
         loop {
             let configuration = self.configure_with_retries(&stamina, &progress, &cancel).await?;
@@ -169,7 +188,10 @@ impl Client {
             }
             run.report(damage::BRIEF_TIMEOUT).await;
             drop(run);
-            if let Ok(outcome) = &done {
+            // A share that follows the newest snapshot must not move to old files.
+            if let Ok(outcome) = &done
+                && !is_import
+            {
                 self.renew_shares(&outcome.snapshot).await;
             }
             return done;
@@ -190,7 +212,7 @@ impl Client {
             self.tell_runs().await?;
             values.check_version(Some(AGENT))?;
         }
-        if request.rules.places.is_empty() {
+        if request.rules.places.is_empty() && request.import_origin().is_none() {
             request.rules.places = policy::places(&layers, Resolved::without_default_exclusions);
         }
         let overriding = policy::override_patterns(&request.overrides);
@@ -237,7 +259,7 @@ impl Client {
         request: &BackupRequest,
         after: Option<LeaseId>,
     ) -> Result<wire::Grant, RepoError> {
-        let lineage = self.keys(configuration, &self.enrollment.client)?.lineage(&request.sources);
+        let lineage = self.keys(configuration, &self.enrollment.client)?.lineage(&request.lineage_paths());
         let attempt = AttemptId(self.env.rng.array());
         Ok(wire::Grant { repository: configuration.storage.repository, lineage, attempt, after })
     }

@@ -23,6 +23,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "dump",
             "verify",
             "snapshot",
+            "import",
             "schedule",
             "share",
         ],

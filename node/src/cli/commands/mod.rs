@@ -13,6 +13,7 @@ pub mod enroll;
 pub mod escrow;
 pub mod find;
 pub mod help;
+pub mod import;
 pub mod key;
 pub mod man;
 pub mod node;
@@ -66,6 +67,8 @@ pub enum Command {
     Forget(snapshot::forget::Args),
     #[command(subcommand)]
     Snapshot(snapshot::Command),
+    #[command(subcommand)]
+    Import(import::Command),
     #[command(subcommand)]
     Schedule(schedule::Command),
     #[command(subcommand)]
@@ -132,6 +135,7 @@ impl Command {
             Self::Verify(args) => Box::pin(verify::run(args, output)).await,
             Self::Forget(args) => Box::pin(snapshot::forget::run(args, output)).await,
             Self::Snapshot(command) => Box::pin(snapshot::run(command, output)).await,
+            Self::Import(command) => Box::pin(import::run(command, output)).await,
             Self::Schedule(command) => Box::pin(schedule::run(command, output)).await,
             Self::Share(command) => Box::pin(share::run(command, output)).await,
             Self::Key(command) => Box::pin(key::run(command, output)).await,

@@ -12,6 +12,7 @@ mod dry_run;
 mod exclusions;
 mod frame;
 mod hard_links;
+mod imported;
 mod mapped_files;
 mod omissions;
 mod previous_chunks;
@@ -46,6 +47,7 @@ use self::{
     dry_run::Dry,
     frame::{Frame, Within},
     hard_links::Links,
+    imported::Importing,
     mapped_files::Settling,
     read_file::Open,
     unchanged_files::Taking,
@@ -151,6 +153,7 @@ pub struct Scanner {
     /// The ignore files of the open directories, deepest last, each with the number of frames at its directory.
     ignore_files: Vec<(usize, IgnoreFile)>,
     open: Option<Open>,
+    importing: Option<Importing>,
     taking: Option<Taking>,
     links: Links,
     volumes: Volumes,
@@ -188,6 +191,7 @@ impl Scanner {
             sources: Vec::new(),
             ignore_files: Vec::new(),
             open: None,
+            importing: None,
             taking: None,
             links: Links::default(),
             volumes: arguments.volumes,
@@ -247,6 +251,10 @@ impl Scanner {
                 || self.filling.items.len() >= probe::limit(Limit::BatchItems, limits::BATCH_ITEMS_MAX)
             {
                 return Step::Batch(self.end_batch(0));
+            } else if self.importing.is_some() {
+                if let Some(step) = self.import_next() {
+                    return step;
+                }
             } else if let Some(step) = self.walk() {
                 return step;
             }

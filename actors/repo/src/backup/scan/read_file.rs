@@ -103,6 +103,12 @@ impl Open {
         let open = Self::new(path, name, stream, metadata, false);
         Ok(Self { is_stream: true, ..open })
     }
+
+    /// A file of an import. Like a stream it is read once, but its length is known.
+    pub(super) fn imported(file: Box<dyn SourceFile>, metadata: Metadata) -> Self {
+        let open = Self::new(PathBuf::new(), Blob::default(), file, metadata, true);
+        Self { is_stream: true, former: Some(PreviousChunks::default()), ..open }
+    }
 }
 
 impl Scanner {
@@ -331,6 +337,11 @@ impl Scanner {
     fn store_file(&mut self, mut open: Open, change: Change) {
         let content = self.short(&open).unwrap_or_default();
         self.cut(&mut open, true);
+        if self.importing.is_some() {
+            let len = content.iter().map(|piece| piece.len() as usize).sum();
+            self.item(Item::ImportedContent(content), len);
+            return self.progress.files.add(1);
+        }
         let xattrs = open.file.xattrs();
         if change == Change::Modified {
             self.problem(&open.path, "it changed while it was being read; the backup contains the data as it was read");
