@@ -231,7 +231,8 @@ impl Home {
         let found = serde_json::from_slice::<Versioned>(&bytes).map_err(damaged)?.version;
         if found < VERSION {
             return Err(Failure::invalid(format!(
-                "{}/{name} is from before the first release: only the program that wrote it can read it",
+                "{}/{name} is in format 1, which predates the first release: set up a new cluster, and import each \
+                 client's snapshots with `nuthatch import nuthatch-v1`",
                 self.place()
             )));
         }

@@ -14,6 +14,7 @@ use ::env::{Blocking, ObjectStore, run_blocking, store::StoreError};
 use async_trait::async_trait;
 use bytes::Bytes;
 use protocol::{
+    codec::DecodeError,
     format::marker,
     ids::Sha256,
     limits,
@@ -74,7 +75,8 @@ fn find_repositories(top: &Path) -> Vec<PathBuf> {
 fn suffix_in(root: &Path) -> Option<&'static str> {
     let is_marked = |suffix: &&str| {
         let read = read(&root.join(format!("{MARKER}{suffix}")), 0..limits::MARKER_BYTES_MAX as u64);
-        read.is_ok_and(|bytes| marker::decode(&bytes).is_ok())
+        // A repository in format 1 is found too, because it can be imported.
+        read.is_ok_and(|bytes| matches!(marker::decode(&bytes), Ok(_) | Err(DecodeError::Draft { .. })))
     };
     SUFFIXES.into_iter().find(is_marked).or_else(|| {
         let mut files = Vec::new();

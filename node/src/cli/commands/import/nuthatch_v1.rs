@@ -1,0 +1,131 @@
+//! `import nuthatch-v1`, which imports the snapshots that a client stored in format 1.
+
+use std::{
+    ffi::OsStr,
+    os::unix::ffi::OsStrExt as _,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+};
+
+use async_trait::async_trait;
+use env::{Env, Storages as _};
+use protocol::time::UnixMillis;
+use repo::EntrySource;
+use tokio::{runtime::Handle, sync::OnceCell};
+
+use super::history::{self, History, HistoryArgs, OldSnapshot, Report};
+use crate::{
+    cli::storage::{args::BucketArgs, location::read_source},
+    env::SystemClock,
+    error::{CliError, Exit},
+    format1::{Chunks, Entries, Keys, Snapshot, Snapshots, Storage},
+    s3::S3Storages,
+    terminal::{json_help, output::Output},
+    text_file,
+};
+
+/// A key file has less than a kilobyte. The limit only stops a wrong file from filling the memory.
+const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
+/// The tag of a snapshot that holds only a part of a backup.
+const PARTIAL: &str = "partial";
+
+/// Import the snapshots of Nuthatch's format 1.
+///
+/// Format 1 was written before release 0.1.0. Enroll the machine in a new cluster with a new data directory, and then
+/// run this command. It needs no old orchestrator, and writes neither to the old storage nor to the old data directory.
+///
+/// Everything that is read is authenticated. A snapshot that needs damaged data is not imported, and the exit code is
+/// 1. If the commit of a snapshot is damaged or missing, so that it cannot be listed, the exit code is 3.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch import nuthatch-v1 /var/lib/nuthatch-v1 --from-storage /mnt/old
+  nuthatch import nuthatch-v1 /var/lib/nuthatch-v1 \\
+      --from-storage s3://backups/old --credentials-file credentials"))]
+pub struct Args {
+    /// The old client's data directory, or a copy of the file `client` from it.
+    #[arg(value_name = "OLD_DATA_DIR")]
+    old_data: PathBuf,
+    /// The old storage: an address as for `storage add`, or a directory.
+    ///
+    /// An address needs a credential that can get and list objects. A directory, which is that of the built-in storage
+    /// or a copy of a bucket, needs none.
+    #[arg(long, alias = "endpoint", value_name = "URL|DIR")]
+    from_storage: String,
+    #[command(flatten)]
+    bucket: BucketArgs,
+    #[command(flatten)]
+    history: HistoryArgs,
+}
+
+struct OldRepository {
+    storage: Storage,
+    keys: Arc<Keys>,
+    snapshots: Snapshots,
+    /// The tables of the packs, which are read when the first snapshot is opened.
+    chunks: OnceCell<Arc<Mutex<Chunks>>>,
+}
+
+pub async fn run(args: &Args, output: Output) -> Result<Exit, CliError> {
+    let keys = Arc::new(read_keys(&args.old_data)?);
+    let (location, credential) = Box::pin(read_source(&args.from_storage, &args.bucket)).await?;
+    // The store has its own threads, because one of the backup's threads waits for it.
+    let store = S3Storages::standalone()?.with_directories().store(&location, &credential)?;
+    let storage = Storage::new(store, Arc::new(SystemClock::new()));
+    let snapshots = Snapshots::read(&storage, &keys).await?;
+    let repository = OldRepository { storage, keys, snapshots, chunks: OnceCell::new() };
+    let exit = Box::pin(history::run(&repository, &args.history, output)).await;
+    let Snapshots { readable, lost } = &repository.snapshots;
+    if readable.iter().any(|snapshot| !snapshot.is_complete) {
+        output.note(&format!(
+            "Snapshots with the tag `{PARTIAL}` hold only a part of a long or interrupted backup. If one is the newest, \
+             `latest` selects it."
+        ));
+    }
+    lost.iter().for_each(|why| output.note(&format!("Warning: a snapshot cannot be imported: {why}.")));
+    exit.map(|exit| if exit == Exit::Success && !lost.is_empty() { Exit::FileErrors } else { exit })
+}
+
+fn read_keys(old_data: &Path) -> Result<Keys, CliError> {
+    let path = if old_data.is_dir() { old_data.join(Keys::FILE) } else { old_data.into() };
+    let bytes = text_file::read_bytes(&path, KEY_FILE_BYTES_MAX).map_err(|error| {
+        CliError::file("read", &path, &error).hint("Name the old client's data directory, which holds its keys.")
+    })?;
+    Ok(Keys::decode(&path.to_string_lossy(), &bytes)?)
+}
+
+fn describe(Snapshot { id, is_complete, manifest, .. }: &Snapshot) -> OldSnapshot {
+    OldSnapshot {
+        id: id.clone(),
+        name: id.chars().take(8).collect(),
+        // A part must not become newer than the complete snapshot of the same backup.
+        taken_at: UnixMillis(manifest.started_ms.saturating_sub(u64::from(!is_complete))),
+        host: manifest.host.clone(),
+        sources: manifest.paths.iter().map(|path| OsStr::from_bytes(&path.0).into()).collect(),
+        tags: manifest.tags.iter().cloned().chain((!is_complete).then(|| PARTIAL.to_owned())).collect(),
+        description: manifest.description.clone(),
+        bytes: Some(manifest.bytes),
+    }
+}
+
+#[async_trait(?Send)]
+impl History for OldRepository {
+    fn program(&self) -> &'static str {
+        "nuthatch-v1"
+    }
+
+    async fn list(&self, _: &Env) -> Result<Vec<OldSnapshot>, CliError> {
+        Ok(self.snapshots.readable.iter().map(describe).collect())
+    }
+
+    async fn open(&self, _: &Env, wanted: &mut OldSnapshot) -> Result<Box<dyn EntrySource>, CliError> {
+        let snapshot = self.snapshots.readable.iter().find(|snapshot| snapshot.id == wanted.id);
+        let snapshot = snapshot.ok_or_else(|| CliError::not_found(format!("there is no snapshot {}", wanted.name)))?;
+        let read_tables = || async {
+            let chunks = Chunks::open(self.storage.clone(), self.keys.clone()).await;
+            chunks.map(|chunks| Arc::new(Mutex::new(chunks)))
+        };
+        let chunks = self.chunks.get_or_try_init(read_tables).await?;
+        Ok(Box::new(Entries::new(snapshot, chunks.clone(), Handle::current())))
+    }
+}
