@@ -1,0 +1,242 @@
+//! Restores the stored cluster of each format, which the program that released the format wrote.
+//!
+//! `tests/samples/make` makes the samples and describes their contents.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    path::{Path, PathBuf},
+};
+
+use data_encoding::HEXLOWER;
+use protocol::ids::Sha256;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::fleet::{Done, Fleet, Node, nuthatch, put, run};
+
+/// The directory that the samples' snapshots hold.
+const SOURCE: &str = "srv/source";
+/// The addresses in the samples' records. Only one test may listen on them.
+const ORCHESTRATOR: &str = "127.78.0.1:17300";
+const STORAGE: &str = "127.78.0.1:19300";
+
+/// An unpacked sample.
+struct Sample {
+    dir: TempDir,
+    snapshots: Vec<Value>,
+}
+
+impl Sample {
+    fn unpack(format: u8) -> Self {
+        let archive = format!("{}/tests/samples/format-{format}.tar.zst", env!("CARGO_MANIFEST_DIR"));
+        let dir = tempfile::tempdir().unwrap();
+        tar::Archive::new(zstd::Decoder::new(fs::File::open(archive).unwrap()).unwrap()).unpack(&dir).unwrap();
+        let snapshots = serde_json::from_slice(&fs::read(dir.path().join("snapshots.json")).unwrap()).unwrap();
+        Self { dir, snapshots }
+    }
+
+    fn file(&self, name: &str) -> String {
+        self.dir.path().join(name).to_str().unwrap().to_owned()
+    }
+
+    /// Runs a command in the sample's directory.
+    fn run(&self, line: &str) -> Done {
+        run(nuthatch().current_dir(&self.dir).args(line.split(' ')).arg("--json"))
+    }
+
+    fn start_storage(&self, listen: &str) -> Node {
+        let [data, access, secret, config] =
+            ["storage", "access", "secret", "storage.toml"].map(|name| self.file(name));
+        let text = format!(
+            "data_dir = {data:?}\nroles = [\"storage\"]\n[storage]\nlisten = {listen:?}\nbucket = \"bucket\"\n\
+             access_key_file = {access:?}\nsecret_key_file = {secret:?}\n"
+        );
+        put(Path::new(&config), &text);
+        Node::start(Path::new(&config), &["serving "])
+    }
+
+    /// The stored objects whose path contains `part`, the smallest first.
+    fn objects(&self, part: &str) -> Vec<PathBuf> {
+        let mut objects = below(&self.dir.path().join("storage/objects/buckets"));
+        objects.retain(|path| path.is_file() && path.to_str().unwrap().contains(part));
+        objects.sort_by_key(|path| path.metadata().unwrap().len());
+        objects
+    }
+
+    /// Fails unless `target` holds exactly the files of a snapshot.
+    #[track_caller]
+    fn assert_restored(&self, number: usize, target: &Path) {
+        let (root, expected) = (target.join(SOURCE), self.snapshots[number]["files"].as_object().unwrap());
+        let paths = below(&root);
+        assert_eq!(paths.len(), expected.len());
+        for path in paths {
+            let mut expected =
+                expected[&HEXLOWER.encode(path.strip_prefix(&root).unwrap().as_os_str().as_bytes())].clone();
+            let found = describe(&path);
+            if !rustix::process::geteuid().is_root() {
+                expected["owner"] = found["owner"].clone();
+            }
+            assert_eq!(found, expected, "{path:?}");
+        }
+        let metadata = |name: &str| root.join(name).metadata().unwrap();
+        assert_eq!(metadata("small").ino(), metadata("deep/hard link").ino());
+        assert!(metadata("sparse").blocks() * 512 < metadata("sparse").len() / 2, "the holes were filled");
+    }
+}
+
+/// All paths below a directory.
+fn below(root: &Path) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(root).unwrap().map(Result::unwrap) {
+        if entry.file_type().unwrap().is_dir() {
+            paths.extend(below(&entry.path()));
+        }
+        paths.push(entry.path());
+    }
+    paths
+}
+
+fn describe(path: &Path) -> Value {
+    let found = path.symlink_metadata().unwrap();
+    let content = match found.is_file() {
+        true => fs::read(path).unwrap(),
+        false => fs::read_link(path).unwrap_or_default().into_os_string().into_encoded_bytes(),
+    };
+    let (mut names, mut value) = ([0_u8; 1024], [0_u8; 4096]);
+    let len = rustix::fs::llistxattr(path, &mut names[..]).unwrap();
+    let mut xattrs = BTreeMap::new();
+    for name in str::from_utf8(&names[..len]).unwrap().split('\0').filter(|name| name.starts_with("user.")) {
+        let len = rustix::fs::lgetxattr(path, name, &mut value[..]).unwrap();
+        xattrs.insert(name, HEXLOWER.encode(&value[..len]));
+    }
+    json!({
+        "mode": found.mode(),
+        "owner": [found.uid(), found.gid()],
+        "mtime": [found.mtime(), found.mtime_nsec()],
+        "links": if found.is_file() { found.nlink() } else { 0 },
+        "sha256": Sha256::of(&content).to_string(),
+        "xattrs": xattrs,
+    })
+}
+
+#[test]
+fn the_current_format_has_a_sample() {
+    assert_eq!(Sample::unpack(protocol::format::VERSION).snapshots.len(), 2);
+}
+
+#[test]
+fn format_2_restores_from_the_storage_with_the_kit_or_the_keys() {
+    let sample = Sample::unpack(2);
+    for (number, keys) in ["--kit-file kit", "--data-dir client"].into_iter().enumerate() {
+        let id = sample.snapshots[number]["id"].as_str().unwrap();
+        sample.run(&format!("restore {id} {number} --from-storage storage {keys}")).well();
+        sample.assert_restored(number, &sample.dir.path().join(number.to_string()));
+    }
+}
+
+#[test]
+fn format_2_runs_with_its_old_data_directories() {
+    let sample = Sample::unpack(2);
+    let config = PathBuf::from(sample.file("orchestrator.toml"));
+    let data = sample.file("orchestrator");
+    put(&config, &format!("data_dir = {data:?}\nroles = [\"orchestrator\"]\nlisten = {ORCHESTRATOR:?}\n"));
+    // An orchestrator distrusts a data directory that has been copied.
+    sample.run("node vouch --config orchestrator.toml").well();
+    let _nodes = (sample.start_storage(STORAGE), Node::start(&config, &["listening on "]));
+
+    sample.run("restore latest restored --data-dir client").well();
+    sample.assert_restored(1, &sample.dir.path().join("restored"));
+    sample.run(&format!("snapshot create {} --data-dir client", sample.file("snapshots.json"))).well();
+    let verified = sample.run("verify --read-data --data-dir client").well();
+    assert_eq!((&verified["snapshots"], &verified["damages"]), (&json!(3), &json!(0)), "{verified}");
+    // The admin key signs, and the passphrase opens the root key.
+    sample.run("policy set cluster nice=5 --home home").well();
+    let key = protocol::crypto::sign::Signer::from_seed(&[7; 32]).public();
+    sample.run(&format!("admin add second {key} --home home --passphrase-file passphrase")).well();
+
+    let status = sample.run("cluster status --home home").json();
+    let node = &status["orchestrators"][0];
+    assert_eq!((&node["seat"], &node["objects_condemned"]), (&json!("open"), &json!(0)), "{status}");
+}
+
+#[test]
+fn an_orchestrator_prints_its_key_last() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = dir.path().join("node.toml");
+    let data = dir.path().join("data");
+    put(&config, &format!("data_dir = {data:?}\nroles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n"));
+    let node = Node::start(&config, &["listening on ", "code ", "key "]);
+    node.said[2].parse::<protocol::ids::PublicKey>().unwrap();
+}
+
+/// A new cluster with the client `a`.
+fn new_cluster() -> Fleet {
+    let fleet = Fleet::ready();
+    fleet.enroll("a", &fleet.token(&[])).well();
+    fleet
+}
+
+fn import(fleet: &Fleet, sample: &Sample, storage: &[&str]) -> Done {
+    fleet.client("a", &[&["import", "nuthatch-v1", &sample.file("client"), "--from-storage"], storage].concat())
+}
+
+fn listed(fleet: &Fleet) -> Vec<Value> {
+    fleet.client("a", &["snapshot", "list"]).well()["snapshots"].as_array().unwrap().clone()
+}
+
+#[test]
+fn format_1_is_imported_and_restores_identically() {
+    let (sample, fleet) = (Sample::unpack(1), new_cluster());
+    sample.run("snapshot list --data-dir client").fails(1, "corrupt", &["nuthatch import nuthatch-v1"]);
+    let storage = sample.start_storage("127.0.0.1:0");
+    let (address, access, secret) =
+        (format!("{}/bucket/fleet", storage.said[0]), sample.file("access"), sample.file("secret"));
+    import(&fleet, &sample, &[&address, "--access-key-file", &access, "--secret-key-file", &secret]).well();
+    drop(storage);
+    // A second run finds nothing new, also by another way to the same objects.
+    import(&fleet, &sample, &[&sample.file("storage")]).well();
+
+    let imported = listed(&fleet);
+    assert_eq!(imported.len(), 2, "{imported:?}");
+    for (number, (new, old)) in imported.iter().zip(&sample.snapshots).enumerate() {
+        let id = new["id"].as_str().unwrap();
+        let shown = fleet.client("a", &["snapshot", "show", id]).well();
+        for (key, old_key) in [("taken_ms", "started_ms"), ("description", "description"), ("tags", "tags")] {
+            assert_eq!(shown[key], old[old_key], "{key}: {shown}");
+        }
+        assert_eq!((&shown["host"], &shown["paths"]), (&json!("sample"), &json!([format!("/{SOURCE}")])));
+        let target = format!("restored-{number}");
+        fleet.client("a", &["restore", id, &fleet.file(&target)]).well();
+        sample.assert_restored(number, &fleet.path(&target));
+    }
+}
+
+#[test]
+fn damage_in_format_1_is_reported_and_not_imported() {
+    let (sample, fleet) = (Sample::unpack(1), new_cluster());
+    let fails = |words: &[&str]| {
+        let done = import(&fleet, &sample, &[&sample.file("storage")]);
+        assert!(done.code != 0 && words.iter().all(|word| done.stdout.contains(word)), "{done:?}");
+    };
+    let flip = |path: &Path| {
+        let mut bytes = fs::read(path).unwrap();
+        bytes[20] ^= 1;
+        fs::write(path, bytes).unwrap();
+    };
+    // Only the second snapshot needs the smallest pack.
+    let pack = &sample.objects("/pack/")[0];
+    flip(pack);
+    fails(&["is damaged", "/srv/source/"]);
+    let imported = listed(&fleet);
+    assert_eq!(imported.iter().map(|snapshot| &snapshot["tags"]).collect::<Vec<_>>(), [&json!(["first"])]);
+    flip(pack);
+
+    let first = &sample.objects(sample.snapshots[0]["id"].as_str().unwrap())[0];
+    flip(first);
+    fails(&["its bytes do not match its name"]);
+    assert_eq!(listed(&fleet).len(), 2);
+    fs::remove_file(first).unwrap();
+    fails(&["is missing from the storage"]);
+}
