@@ -8,6 +8,7 @@ mod child;
 pub mod cli;
 pub mod env;
 pub mod error;
+mod format1;
 pub mod home;
 mod http_client;
 mod metrics;

@@ -21,6 +21,7 @@ mod encrypted_keys;
 mod escrow;
 mod exclusions;
 mod fleet;
+mod formats;
 mod helpdesk;
 mod hostile;
 mod interrupted;

@@ -4,6 +4,7 @@ mod archive;
 mod borg;
 mod history;
 mod kopia;
+mod nuthatch_v1;
 mod program;
 mod restic;
 mod store;
@@ -22,6 +23,8 @@ pub enum Command {
     Borg(borg::Args),
     Kopia(kopia::Args),
     Tar(tar_file::Args),
+    #[command(name = "nuthatch-v1")]
+    NuthatchV1(Box<nuthatch_v1::Args>),
 }
 
 /// Runs an `import` command.
@@ -30,6 +33,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Restic(args) => Box::pin(restic::run(args, output)).await,
         Command::Borg(args) => Box::pin(borg::run(args, output)).await,
         Command::Kopia(args) => Box::pin(kopia::run(args, output)).await,
+        Command::NuthatchV1(args) => Box::pin(nuthatch_v1::run(&args, output)).await,
         Command::Tar(args) => Box::pin(tar_file::run(args, output)).await,
     }
 }
