@@ -7,6 +7,7 @@ use std::{
 };
 
 use actors::client::{Client, JobLimits, Reader as _, RestoreRequest};
+use control::snapshots::in_time_order;
 use env::Env;
 use protocol::replicated::SnapshotRecord;
 use repo::{CancellationToken, Kind, Progress, RestoreOptions, RestoreOutcome, Selection};
@@ -40,10 +41,11 @@ pub struct RestoredSnapshot {
 pub async fn newest(client: &Client) -> Result<Vec<SnapshotRecord>, CliError> {
     // Those of a client that it was a copy of are under other keys.
     let is_own = |snapshot: &SnapshotRecord| snapshot.commit.complete && snapshot.client == client.enrollment().client;
-    let all = client.snapshots().await?.into_iter().filter(is_own);
-    let newest: BTreeMap<_, _> = all.map(|snapshot| (snapshot.commit.lineage, snapshot)).collect();
-    let mut newest: Vec<SnapshotRecord> = newest.into_values().collect();
-    newest.sort_by_key(|snapshot| snapshot.commit.lease);
+    let all = client.snapshots().await?;
+    let own = in_time_order(all.iter().filter(|snapshot| is_own(snapshot)));
+    let last: BTreeMap<_, _> = own.iter().map(|snapshot| (snapshot.commit.lineage, snapshot.id)).collect();
+    let newest: Vec<SnapshotRecord> =
+        own.into_iter().filter(|it| last.get(&it.commit.lineage) == Some(&it.id)).cloned().collect();
     match newest.is_empty() {
         false => Ok(newest),
         true => Err(CliError::not_found("this client has no complete snapshot, so nothing was restored")
@@ -117,7 +119,7 @@ impl Files<'_> {
         let (mut restored, mut exit) = (Vec::new(), Exit::Success);
         let selection = Selection { except: back, ..Selection::default() };
         for snapshot in self.snapshots.clone() {
-            let (id, at) = (snapshot.id, snapshot.at);
+            let (id, at) = (snapshot.id, snapshot.taken_at());
             let (outcome, seconds) = self.restore(snapshot, selection.clone()).await?;
             self.output.note(&format!(
                 "Snapshot {} from {}: {}",
