@@ -7,6 +7,7 @@
     reason = "all of this is tests, their helpers included"
 )]
 
+mod catalog;
 mod disk;
 mod identity;
 mod profile;

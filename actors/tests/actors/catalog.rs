@@ -1,0 +1,242 @@
+//! Tests of the catalog of snapshots and of searches through it, on real backups in memory.
+
+#[path = "../../repo/tests/support/mod.rs"]
+mod support;
+
+use std::{
+    path::Path,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use actors::{
+    client::Reader,
+    snapshots::{self, Catalog, Findings},
+};
+use async_trait::async_trait;
+use env::Clock;
+use protocol::{
+    failure::Failure,
+    ids::{ClientId, RepositoryId},
+    replicated::SnapshotRecord,
+    time::UnixMillis,
+};
+use repo::{CancellationToken, Context, Kind, NamePattern, RepoError, Search, Segments};
+
+use self::support::World;
+
+/// Stands in for the orchestrators, and for the passing of time.
+#[derive(Default)]
+struct Cluster {
+    records: Mutex<Vec<SnapshotRecord>>,
+    is_down: AtomicBool,
+    seconds: AtomicU64,
+}
+
+#[async_trait]
+impl Clock for Cluster {
+    fn now(&self) -> UnixMillis {
+        UnixMillis(0)
+    }
+
+    fn monotonic(&self) -> Duration {
+        Duration::from_secs(self.seconds.load(SeqCst))
+    }
+
+    async fn sleep(&self, _: Duration) {}
+}
+
+struct MemoryReader(Arc<Cluster>, Context);
+
+#[async_trait]
+impl Reader for MemoryReader {
+    async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
+        Ok(self.0.records.lock().unwrap().clone())
+    }
+
+    async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
+        match self.0.is_down.load(SeqCst) {
+            true => Err(RepoError::new(Kind::Retry, "no orchestrator answers")),
+            false => Ok(Context { distrust: Arc::default(), ..self.1.clone() }),
+        }
+    }
+
+    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+        Ok(Segments::of_snapshots(&self.0.records.lock().unwrap(), &snapshot.client, &snapshot.repository))
+    }
+
+    async fn close(self: Box<Self>) -> Result<(), Failure> {
+        Ok(())
+    }
+}
+
+struct Machine {
+    world: World,
+    cluster: Arc<Cluster>,
+    catalog: Catalog,
+}
+
+impl Machine {
+    fn new() -> Self {
+        let (world, cluster) = (World::new(), Arc::new(Cluster::default()));
+        let reader = Box::new(MemoryReader(cluster.clone(), world.context.clone()));
+        Self { catalog: Catalog::new(reader, Vec::new(), Default::default(), cluster.clone()), world, cluster }
+    }
+
+    /// Backs up `/src`, empties the cache, and refreshes the catalog.
+    async fn back_up(&mut self) -> SnapshotRecord {
+        let outcome = Box::pin(self.world.backup(&["/src"])).await;
+        let record = SnapshotRecord {
+            id: outcome.snapshot,
+            client: ClientId([1; 16]),
+            repository: RepositoryId([1; 16]),
+            at: UnixMillis(outcome.facts.sequence),
+            epoch: 0,
+            commit: outcome.facts,
+            adopted: Vec::new(),
+            more: Default::default(),
+        };
+        self.cluster.records.lock().unwrap().push(record.clone());
+        self.world.cache.pages.lock().unwrap().clear();
+        self.catalog.refresh().await.unwrap();
+        record
+    }
+
+    async fn find(&self, pattern: &str, under: &str, limit: usize) -> Findings {
+        let pattern = NamePattern::parse(pattern, false).unwrap();
+        snapshots::find(&self.catalog, pattern, Path::new(under), limit, &CancellationToken::new()).await.unwrap()
+    }
+}
+
+/// Each version as its path and the positions of its snapshots.
+fn summary(found: &Findings) -> Vec<String> {
+    let versions = found.paths.iter().flat_map(|path| path.versions.iter().map(move |version| (&path.path, version)));
+    versions.map(|(path, it)| format!("{} {:?}", path.display(), it.snapshots.iter().collect::<Vec<_>>())).collect()
+}
+
+/// Three snapshots, in which one file changes and changes back, one is deleted, and one only changes its mode.
+async fn three_snapshots() -> Machine {
+    let mut machine = Machine::new();
+    let files = machine.world.files.clone();
+    for path in ["/src/a/gone.txt", "/src/b/edited.txt", "/src/c/deep/same.txt", "/src/c/other.bin"] {
+        files.write(path, "first");
+    }
+    machine.back_up().await;
+    files.unlink("/src/a/gone.txt");
+    files.write("/src/b/edited.txt", "the second");
+    machine.back_up().await;
+    files.write("/src/b/edited.txt", "first");
+    files.change("/src/c/deep/same.txt", |metadata| (metadata.mode, metadata.ctime.secs) = (0o600, 7));
+    machine.back_up().await;
+    machine
+}
+
+#[tokio::test]
+async fn matches_are_grouped_by_content() {
+    let machine = three_snapshots().await;
+    let edited = ["/src/b/edited.txt [0, 2]", "/src/b/edited.txt [1]"];
+    let all = ["/src/a/gone.txt [0]", edited[0], edited[1], "/src/c/deep/same.txt [0, 1, 2]"];
+    assert_eq!(summary(&machine.find("*.txt", "/", 10).await), all);
+    assert_eq!(summary(&machine.find("*.txt", "/src/b", 10).await), edited);
+    assert_eq!(summary(&machine.find("/src/b/*", "/", 10).await), edited);
+    assert!(machine.find("/src/b/*", "/src/c", 10).await.paths.is_empty());
+    assert_eq!(summary(&machine.find("deep", "/", 10).await), ["/src/c/deep [0, 1, 2]"]);
+
+    let cancel = CancellationToken::new();
+    let versions = async |path: &str| snapshots::versions(&machine.catalog, Path::new(path), &cancel).await;
+    assert_eq!(summary(&versions("/src/b/edited.txt").await.unwrap()), edited);
+    assert_eq!(summary(&versions("/src/a").await.unwrap()), ["/src/a [1, 2]", "/src/a [0]"]);
+    assert!(versions("/src/b/edited.txt/below").await.unwrap().paths.is_empty());
+    cancel.cancel();
+    assert_eq!(versions("/src/a").await.unwrap_err().kind, Kind::Cancelled);
+}
+
+#[tokio::test]
+async fn limit_keeps_all_versions_of_the_paths_that_it_allows() {
+    let machine = three_snapshots().await;
+    let found = machine.find("*.txt", "/", 1).await;
+    assert_eq!(summary(&found), ["/src/b/edited.txt [0, 2]", "/src/b/edited.txt [1]"]);
+    assert!(found.is_truncated);
+    assert!(!machine.find("*.txt", "/", 3).await.is_truncated);
+}
+
+#[tokio::test]
+async fn shared_subtrees_are_read_once() {
+    let mut machine = Machine::new();
+    for directory in 0..50 {
+        machine.world.files.write(format!("/src/d{directory}/file"), format!("{directory}"));
+    }
+    for number in 0..4000 {
+        machine.world.files.write(format!("/src/many/with-a-rather-long-name-{number:06}"), format!("{number}"));
+    }
+    machine.back_up().await;
+    for round in 0..3 {
+        machine.world.files.write(format!("/src/d{round}/file"), "changed");
+        machine.back_up().await;
+    }
+    let nodes_read = async |mut search: Search| {
+        let mut counts = Vec::new();
+        for (position, listed) in machine.catalog.snapshots().iter().enumerate() {
+            let (view, before) = (machine.catalog.view(&listed.record).await.unwrap(), search.nodes_read());
+            search.add(&view, listed.contents.as_ref().unwrap(), position).await.unwrap();
+            counts.push(search.nodes_read() - before);
+        }
+        (counts, search.finish())
+    };
+    let everything = Search::by_pattern(NamePattern::parse("*", false).unwrap(), Path::new("/"), 5000).unwrap();
+    let (counts, found) = nodes_read(everything).await;
+    // Each later snapshot costs `/`, `/src` and the directory that changed.
+    assert!(counts[0] > 53 && counts[1..] == [3, 3, 3], "{counts:?}");
+    assert_eq!(found.len(), 2 + 2 * 50 + 4000);
+
+    let (counts, found) =
+        nodes_read(Search::by_path(Path::new("/src/many/with-a-rather-long-name-003000")).unwrap()).await;
+    assert!(counts[0] <= 4 && counts[1..] == [2, 2, 2], "{counts:?}");
+    assert_eq!(found[0].versions[0].snapshots.count(), 4);
+}
+
+#[tokio::test]
+async fn damaged_snapshot_is_reported_and_the_others_are_searched() {
+    let mut machine = Machine::new();
+    machine.world.files.write("/src/file", "first");
+    machine.back_up().await;
+    let intact = machine.world.objects.paths("/pack/");
+    machine.world.files.write("/src/file", "the second");
+    let damaged = machine.back_up().await;
+    for pack in machine.world.objects.paths("/pack/").iter().filter(|pack| !intact.contains(pack)) {
+        machine.world.objects.remove(pack);
+    }
+    let found = machine.find("file", "/", 10).await;
+    assert_eq!(summary(&found), ["/src/file [0]"]);
+    assert_eq!(found.unreadable.iter().map(|it| it.snapshot).collect::<Vec<_>>(), [damaged.id]);
+}
+
+#[tokio::test]
+async fn view_is_shared_until_it_is_old_or_lacks_a_snapshot() {
+    let mut machine = Machine::new();
+    machine.world.files.write("/src/file", "first");
+    let first = machine.back_up().await;
+    let before_backup = machine.catalog.view(&first).await.unwrap();
+    machine.world.files.write("/src/file", "the second");
+    let second = machine.back_up().await;
+    let Machine { catalog, cluster, .. } = &machine;
+    assert_eq!(catalog.latest().unwrap().record.id, second.id);
+    let view = catalog.view(&second).await.unwrap();
+    assert!(!Arc::ptr_eq(&view, &before_backup));
+    catalog.refresh().await.unwrap();
+    assert!(Arc::ptr_eq(&view, &catalog.view(&first).await.unwrap()));
+
+    cluster.seconds.fetch_add(3600, SeqCst);
+    cluster.is_down.store(true, SeqCst);
+    assert!(catalog.refresh().await.is_err() && catalog.snapshots().len() == 2);
+    assert!(Arc::ptr_eq(&view, &catalog.view(&first).await.unwrap()), "an outage keeps the old view");
+    cluster.seconds.fetch_add(3600, SeqCst);
+    cluster.is_down.store(false, SeqCst);
+    assert!(!Arc::ptr_eq(&view, &catalog.view(&first).await.unwrap()));
+
+    catalog.close().await.unwrap();
+    assert!(catalog.view(&first).await.is_err());
+}
