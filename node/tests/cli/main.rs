@@ -20,6 +20,7 @@ mod empty;
 mod encrypted_keys;
 mod escrow;
 mod exclusions;
+mod finding;
 mod fleet;
 mod formats;
 mod helpdesk;

@@ -55,7 +55,7 @@ const OTHERS_LISTED_MAX: usize = 5;
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = help())]
 pub struct Args {
-    /// The snapshot (an id prefix or `latest`), and optionally an absolute path in it.
+    /// The snapshot (an id prefix, `latest` or `latest~N`), and optionally an absolute path in it.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = address_parser())]
     source: SnapshotAddress,
     /// The directory to restore into. It is created if it does not exist.
@@ -176,7 +176,7 @@ async fn restore(session: &mut ReaderSession, args: &Args, target: &Path, output
         true => newest_of_other_lineages(session.reader.snapshots().await?, &snapshot),
         false => Vec::new(),
     };
-    output.status(&format!("Snapshot {} from {}", id.short(), human::time(snapshot.at)));
+    output.status(&format!("Snapshot {} from {}", id.short(), human::time(snapshot.taken_at())));
     let (path, options) = (args.source.path.clone(), options(args, output));
     let request = RestoreRequest { snapshot, path, target: target.into(), options, means: JobLimits::default() };
     let deletion = match args.delete {
@@ -324,7 +324,8 @@ fn note_absent_files(outcome: &RestoreOutcome, others: &[SnapshotRecord], output
     }
     if !others.is_empty() {
         let newest = others.iter().take(OTHERS_LISTED_MAX);
-        let newest: Vec<_> = newest.map(|it| format!("{} from {}", it.id.short(), human::time(it.at))).collect();
+        let newest: Vec<_> =
+            newest.map(|it| format!("{} from {}", it.id.short(), human::time(it.taken_at()))).collect();
         output.note(&format!(
             "Note: other sources of this machine are in separate snapshots. The newest are: {}.",
             newest.join(", ")
