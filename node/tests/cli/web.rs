@@ -1,0 +1,223 @@
+//! Tests of `nuthatch web` over plain HTTP: the security layer, roles, and the operator's actions.
+
+use std::{
+    io::{BufRead as _, BufReader, Lines, Read as _, Write as _},
+    net::TcpStream,
+    process::{Child, ChildStdout, Stdio},
+};
+
+use serde_json::{Value, json};
+
+use super::{
+    fleet::{Fleet, nuthatch, put, run},
+    people::key_of,
+};
+
+#[derive(Debug)]
+struct Reply {
+    status: u16,
+    head: String,
+    body: String,
+}
+
+impl Reply {
+    fn header(&self, name: &str) -> &str {
+        self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).unwrap_or_default()
+    }
+
+    /// The text between two marks in the body.
+    #[track_caller]
+    fn between(&self, before: &str, after: &str) -> &str {
+        let rest = self.body.split_once(before).unwrap_or_else(|| panic!("no {before:?} in {self:?}")).1;
+        rest.split_once(after).unwrap().0
+    }
+
+    #[track_caller]
+    fn is(self, status: u16, texts: &[&str]) -> Self {
+        assert!(self.status == status && texts.iter().all(|text| self.body.contains(text)), "{texts:?}: {self:?}");
+        self
+    }
+}
+
+/// A running `nuthatch web` for an operator's directory, with one session.
+struct Web {
+    child: Child,
+    lines: Lines<BufReader<ChildStdout>>,
+    host: String,
+    base: String,
+    cookie: String,
+}
+
+impl Web {
+    fn start(fleet: &Fleet, home: &str) -> Self {
+        let mut command = nuthatch();
+        command.args(["web", "--json", "--home", &fleet.file(home), "--data-dir", &fleet.file("not-enrolled")]);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let mut web = Self { child, lines, host: String::new(), base: String::new(), cookie: String::new() };
+        let link = web.read_link();
+        let opened = web.send(&format!("GET {link}"), &[("host", &web.host)], "").is(303, &[]);
+        web.base = opened.header("location").trim_end_matches('/').into();
+        web.cookie = opened.header("set-cookie").split(';').next().unwrap().into();
+        web
+    }
+
+    /// Returns the path of the next link that the server prints.
+    fn read_link(&mut self) -> String {
+        let report: Value = serde_json::from_str(&self.lines.next().unwrap().unwrap()).unwrap();
+        assert_eq!([&report["ok"], &report["fleet"], &report["restore"]], [&json!(true), &json!(true), &json!(false)]);
+        self.host = format!("127.0.0.1:{}", report["port"]);
+        report["url"].as_str().unwrap().strip_prefix(&format!("http://{}", self.host)).unwrap().into()
+    }
+
+    fn send(&self, request: &str, headers: &[(&str, &str)], body: &str) -> Reply {
+        let mut text = format!("{request} HTTP/1.1\r\nconnection: close\r\ncontent-length: {}\r\n", body.len());
+        text.extend(headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")));
+        text += &format!("content-type: application/x-www-form-urlencoded\r\n\r\n{body}");
+        let (mut stream, mut reply) = (TcpStream::connect(&self.host).unwrap(), String::new());
+        stream.write_all(text.as_bytes()).unwrap();
+        stream.read_to_string(&mut reply).unwrap();
+        let (head, body) = reply.split_once("\r\n\r\n").unwrap();
+        Reply { status: head.split(' ').nth(1).unwrap().parse().unwrap(), head: head.into(), body: body.into() }
+    }
+
+    fn get(&self, path: &str) -> Reply {
+        self.send(&format!("GET {}{path}", self.base), &[("host", &self.host), ("cookie", &self.cookie)], "")
+    }
+
+    fn post(&self, path: &str, form: &[(&str, &str)]) -> Reply {
+        let origin = format!("http://{}", self.host);
+        let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();
+        let headers = [("host", &*self.host), ("cookie", &*self.cookie), ("origin", &*origin)];
+        self.send(&format!("POST {}{path}", self.base), &headers, &body)
+    }
+
+    /// The `digest` input of the editor for the cluster's policy.
+    fn policy_digest(&self) -> String {
+        self.get("/policies/edit?who=cluster").is(200, &[]).between("name=\"digest\" value=\"", "\"").into()
+    }
+}
+
+impl Drop for Web {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn token_count(fleet: &Fleet) -> usize {
+    fleet.operator(&["token", "list"]).well()["tokens"].as_array().unwrap().len()
+}
+
+#[test]
+fn only_the_browser_that_opened_the_link_is_served() {
+    let fleet = Fleet::ready();
+    let nowhere = ["web", "--json", "--home", &fleet.file("none"), "--data-dir", &fleet.file("none")];
+    run(nuthatch().args(nowhere)).fails(1, "not_found", &["nothing to show"]);
+
+    let mut web = Web::start(&fleet, "home");
+    web.child.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
+    let link = format!("GET {}", web.read_link());
+    let (host, cookie) = (("host", &*web.host), ("cookie", &*web.cookie));
+    let opened = web.send(&link, &[host], "").is(303, &[]);
+    assert!(opened.header("set-cookie").contains(&format!("; Path={}/; HttpOnly", web.base)));
+
+    let page = web.get("/fleet").is(200, &["No machine is enrolled yet"]);
+    let policy = page.header("content-security-policy");
+    assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
+    assert_eq!([page.header("x-content-type-options"), page.header("cache-control")], ["nosniff", "no-store"]);
+
+    let (show, create) = (format!("GET {}/fleet", web.base), format!("POST {}/tokens", web.base));
+    let form = "domain=laptops";
+    for (refused, status) in [
+        (web.send(&link, &[host], ""), 401),
+        (web.send("GET /", &[host, cookie], ""), 401),
+        (web.send("GET /fleet", &[host, cookie], ""), 401),
+        (web.send(&show, &[host], ""), 401),
+        (web.send(&show, &[host, ("cookie", "nuthatch=wrong")], ""), 401),
+        (web.send(&show, &[("host", "rebound.example"), cookie], ""), 403),
+        (web.send(&show, &[host, cookie, ("sec-fetch-site", "same-site"), ("sec-fetch-dest", "iframe")], ""), 403),
+        (web.send(&create, &[host, cookie], form), 403),
+        (web.send(&create, &[host, cookie, ("origin", "http://127.0.0.1:1")], form), 403),
+    ] {
+        assert!(refused.status == status && !format!("{refused:?}").contains(&web.base), "{refused:?}");
+    }
+    assert_eq!(token_count(&fleet), 0);
+    // An SSH tunnel may use another port.
+    web.send(&create, &[("host", "localhost:1"), cookie, ("origin", "http://localhost:1")], form).is(200, &[]);
+    assert_eq!(token_count(&fleet), 1);
+}
+
+#[test]
+fn each_role_has_the_rights_of_its_commands() {
+    let fleet = Fleet::ready().with_source(&["schedule=manual"]);
+    let token = fleet.token(&["--uses", "2"]);
+    ["a", "b"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
+    let people = [("viewer", &[][..]), ("operator", &[]), ("owner", &["--client", "a"])].map(|(role, more)| {
+        fleet.operator(&[&["person", "add", role, &key_of(&fleet, role), "--role", role], more].concat()).well();
+        Web::start(&fleet, role)
+    });
+    for (path, statuses) in [
+        ("/fleet", [200, 200, 200]),
+        ("/fleet/a", [200, 200, 200]),
+        ("/fleet/b", [200, 200, 404]),
+        ("/storage", [200, 200, 403]),
+        ("/storage/orchestrators", [200, 200, 403]),
+        ("/storage/alerts", [200, 200, 403]),
+        ("/storage/audit", [403, 403, 403]),
+        ("/tokens", [200, 200, 403]),
+    ] {
+        assert_eq!(people.each_ref().map(|web| web.get(path).status), statuses, "{path}");
+    }
+    for (path, form, statuses) in [
+        ("/fleet/a", ("action", "backup"), [403, 303, 303]),
+        ("/fleet/b", ("action", "pause"), [403, 303, 404]),
+        ("/fleet/a", ("action", "silence"), [403, 403, 403]),
+        ("/tokens", ("domain", "laptops"), [403, 403, 403]),
+    ] {
+        assert_eq!(people.each_ref().map(|web| web.post(path, &[form]).status), statuses, "{path} {form:?}");
+    }
+    assert_eq!(fleet.operator(&["order", "list"]).well()["orders"].as_array().unwrap().len(), 3);
+
+    let digest = people[1].policy_digest();
+    let edit = |action| people[1].post("/policies/edit", &[("digest", &digest), ("set.nice", "1"), ("action", action)]);
+    edit("preview").is(200, &["Affects 2 machines"]);
+    edit("save").is(403, &["Only admins can change policies."]);
+}
+
+#[test]
+fn an_admin_previews_and_saves_a_policy_and_manages_tokens() {
+    let fleet = Fleet::ready().with_source(&["schedule=manual"]);
+    let web = Web::start(&fleet, "home");
+    let form = [("name", "<i>new</i>"), ("domain", "laptops"), ("uses", "2"), ("tags", "<u>x</u>")];
+    let created = web.post("/tokens", &form).is(200, &["nuthatch token create"]);
+    fleet.enroll("a", created.between("id=\"new-token\">", "<")).well();
+    web.post("/tokens", &[("domain", "laptops"), ("expires", "soon")]).is(400, &["value=\"soon\""]);
+    let id = fleet.operator(&["token", "list"]).well()["tokens"][0]["id"].as_str().unwrap().to_owned();
+    web.post("/tokens/revoke", &[("token", &id)]).is(303, &[]);
+    assert_eq!(fleet.operator(&["token", "list"]).well()["tokens"][0]["state"], "revoked");
+
+    for number in 0..3 {
+        put(&fleet.path("source/note"), &number.to_string());
+        fleet.back_up("a").well();
+    }
+    let digest = web.policy_digest();
+    let edit = |keep: &str, action: &str| {
+        web.post("/policies/edit", &[("digest", &digest), ("set.keep_last", keep), ("action", action)])
+    };
+    let settings = || fleet.operator(&["policy", "get", "cluster"]).well()["settings"].to_string();
+    edit("many", "preview").is(400, &["keep_last cannot be", "value=\"many\""]);
+    let texts = ["Affects 1 machine", "2 snapshots would be forgotten", "nuthatch policy set cluster keep_last=1"];
+    edit("1", "preview").is(200, &texts);
+    assert!(!settings().contains("keep_last"));
+    edit("1", "save").is(303, &[]);
+    assert!(settings().contains("keep_last=1") && settings().contains("schedule=manual"));
+    // The form is now out of date, and must not overwrite the newer policy.
+    edit("2", "save").is(409, &[]);
+    web.get("/policies/history").is(200, &["+ keep_last=1"]);
+
+    for path in ["/fleet", "/fleet/a", "/storage", "/storage/audit", "/policies/edit?who=client:a", "/tokens"] {
+        let body = web.get(path).is(200, &[]).body;
+        assert!(!body.contains("<i>") && !body.contains("<u>"), "{path}");
+    }
+}
