@@ -67,3 +67,4 @@ mod twins;
 mod undelete;
 mod upgrades;
 mod usage;
+mod web;
