@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::{Deref, DerefMut},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -34,11 +35,29 @@ pub type Listing = Arc<[ListedSnapshot]>;
 /// A client's snapshots, and the views that read them. All methods can be called concurrently.
 pub struct Catalog {
     /// `None` after [`Catalog::close`]. The lock is never held while trees or files are read for a view.
-    reader: tokio::sync::Mutex<Option<Box<dyn Reader>>>,
+    reader: tokio::sync::Mutex<Option<BoxedReader>>,
     uncommitted: Vec<SnapshotRecord>,
     filter: SnapshotFilter,
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
+}
+
+/// A catalog's reader. The compiler cannot prove a future `Send` that holds a mapped guard of a `Box<dyn Reader>`,
+/// because of the trait object's lifetime, so this type hides it.
+pub struct BoxedReader(Box<dyn Reader>);
+
+impl Deref for BoxedReader {
+    type Target = dyn Reader;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.0
+    }
+}
+
+impl DerefMut for BoxedReader {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut *self.0
+    }
 }
 
 #[derive(Default)]
@@ -84,7 +103,13 @@ impl Catalog {
         filter: SnapshotFilter,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        Self { reader: tokio::sync::Mutex::new(Some(reader)), uncommitted, filter, clock, state: Mutex::default() }
+        Self {
+            reader: tokio::sync::Mutex::new(Some(BoxedReader(reader))),
+            uncommitted,
+            filter,
+            clock,
+            state: Mutex::default(),
+        }
     }
 
     /// Lists the snapshots again. If that fails, the previous listing stays in use.
@@ -211,13 +236,13 @@ impl Catalog {
     }
 
     /// The reader, for short calls. Refreshes and new views wait until the guard is dropped.
-    pub async fn reader(&self) -> Result<MappedMutexGuard<'_, Box<dyn Reader>>, RepoError> {
+    pub async fn reader(&self) -> Result<MappedMutexGuard<'_, BoxedReader>, RepoError> {
         tokio::sync::MutexGuard::try_map(self.reader.lock().await, Option::as_mut).map_err(|_| RepoError::cancelled())
     }
 
     /// Reports the damage that the views found, so that the next backup stores that data again, and closes the reader.
     pub async fn close(&self) -> Result<(), Failure> {
-        let Some(reader) = self.reader.lock().await.take() else { return Ok(()) };
+        let Some(BoxedReader(reader)) = self.reader.lock().await.take() else { return Ok(()) };
         let mut state = std::mem::take(&mut *self.state());
         for group in std::mem::take(&mut state.groups) {
             state.retire(&group);
