@@ -1,6 +1,8 @@
 //! Tests of exclusion rules, and of backups of streams.
 #![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
 
+#[path = "rules/delete.rs"]
+mod delete;
 mod support;
 
 use std::collections::BTreeSet;
