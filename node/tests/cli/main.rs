@@ -19,6 +19,7 @@ mod deploy;
 mod empty;
 mod encrypted_keys;
 mod escrow;
+mod everyday;
 mod exclusions;
 mod finding;
 mod fleet;
