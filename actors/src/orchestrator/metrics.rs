@@ -137,7 +137,7 @@ fn clients(context: &Context, page: &mut Page) {
             let info =
                 [who[0], who[1], ("domain", domain.map_or("", |it| &it.name)), ("tags", &tags), ("agent", agent)];
             page.gauge("client_info", "A client that is expected to back up; the value is always 1.", &info, Some(1));
-            let help = "Commit time of the client's newest complete snapshot that has no known missing data.";
+            let help = "Time of the client's newest complete snapshot that has no known missing data.";
             page.time("client_last_success_timestamp_seconds", help, &who, health.newest);
             page.gauge(
                 "client_overdue_after_seconds",

@@ -1,17 +1,21 @@
-//! Tests of ordered restores and of silenced alerts.
+//! Tests of ordered restores, silenced alerts, and the retention of imported snapshots.
 
 use std::{
     fs,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::PathBuf,
+    process::Command,
 };
 
 use serde_json::Value;
 
 use super::{
     agent::eventually,
-    fleet::{Fleet, Node, put},
+    cluster::Cluster,
+    fleet::{Done, Fleet, Node, put},
+    kits::{by_kit, keep},
     people::key_of,
+    rebuild::{NAMES, keep_ledger_backups, ledger_backups, rebuild},
 };
 
 /// The user who owns the restored file, if the test runs as root.
@@ -91,4 +95,47 @@ fn silenced_client_raises_no_alert_until_the_silence_ends() {
     fleet.operator(&["alert", "unsilence", "away"]).well();
     eventually(late, |late| late.len() == 2);
     assert!(fleet.operator(&["client", "show", "away"]).well()["silenced_until_ms"].is_null());
+}
+
+/// A key of each snapshot in a command's output, by the time at which the snapshots were taken.
+fn by_time(done: &Done, key: &str) -> Vec<Value> {
+    let mut snapshots = done.well()["snapshots"].as_array().unwrap().clone();
+    snapshots.sort_by_key(|snapshot| snapshot["taken_ms"].as_u64());
+    snapshots.iter().map(|snapshot| snapshot[key].clone()).collect()
+}
+
+#[test]
+fn imports_keep_their_mark_through_a_rebuild_and_expire_only_once_accepted() {
+    let mut cluster = Cluster::of_three();
+    let fleet = &cluster.fleet;
+    fleet.enroll("a", &fleet.token(&[])).well();
+    keep(fleet, "a", "kit");
+    fleet.set("cluster", &["keep_daily=2"]);
+    put(&fleet.path("source/note"), "worth keeping");
+    let archive = fleet.file("old.tar");
+    assert!(Command::new("tar").args(["-cf", &archive, "-C", &fleet.file("source"), "."]).status().unwrap().success());
+    cluster.wait_status(|status| status["backup"]["clients"] == 1);
+    let early = ledger_backups(fleet);
+    for day in [2, 1, 3, 4] {
+        fleet.client("a", &["import", "tar", &archive, "--time", &format!("2020-01-0{day}T12:00:00Z")]).well();
+    }
+    let noons: Vec<u64> = (0..4).map(|day| 1_577_880_000_000 + day * 86_400_000).collect();
+    let shown = fleet.operator(&["client", "show", "a"]).well();
+    assert!(shown["health"] == "late" && shown["newest_ms"] == noons[3], "{shown}");
+    assert_eq!(by_time(&by_kit(fleet, &["snapshot", "list"]), "taken_ms"), noons);
+
+    // The rebuild finds the imports in the storage, because no ledger backup that it sees has them.
+    NAMES.iter().for_each(|name| cluster.lose(name));
+    keep_ledger_backups(&cluster.fleet, &early);
+    let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
+    rebuild(&cluster, &named, &["--yes"]).well();
+    let fleet = &cluster.fleet;
+    fleet.set("cluster", &["keep_daily=2"]);
+    let retention = |more: &[&str]| fleet.operator(&[&["snapshot", "retention", "a"], more].concat());
+    assert_eq!(by_time(&retention(&[]), "taken_ms"), noons);
+    assert_eq!(by_time(&retention(&["--accept-imports"]), "state"), ["expire", "expire", "keep", "keep"]);
+    assert_eq!(by_time(&retention(&[]), "state"), ["keep"; 4], "a preview changes nothing");
+    retention(&["--accept-imports", "--yes", "keep_daily=1"]).fails(2, "usage", &["FIELD=VALUE"]);
+    retention(&["--accept-imports", "--yes"]).well();
+    eventually(|| by_time(&fleet.client("a", &["snapshot", "list"]), "taken_ms"), |listed| *listed == noons[2..]);
 }

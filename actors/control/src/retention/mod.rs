@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     failure::Failure,
-    ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
+    ids::{ClientId, LeaseId, SnapshotId},
     limits,
     record::{Payload, Subject},
     replicated::{Expiry, Forgotten, ForgottenBy, Mark, SnapshotRecord},
@@ -208,7 +208,7 @@ impl History {
         date: impl Fn(&SnapshotRecord) -> Option<UnixMillis>,
         lacking: &BTreeSet<SnapshotId>,
     ) -> BTreeMap<SnapshotId, BTreeSet<Reason>> {
-        let mut lineages: BTreeMap<(RepositoryId, _, bool), (Vec<SnapshotId>, Vec<Dated>)> = BTreeMap::new();
+        let mut lineages: BTreeMap<_, (Vec<SnapshotId>, Vec<Dated>)> = BTreeMap::new();
         let mut unaccepted = Vec::new();
         for snapshot in snapshots {
             let is_import = snapshot.imported().is_some();
@@ -222,7 +222,15 @@ impl History {
             ids.push(snapshot.id);
             dated.push(Dated { sequence, at, is_complete, is_lacking: lacking.contains(&snapshot.id) });
         }
-        let judged = lineages.into_values().flat_map(|(ids, dated)| ids.into_iter().zip(self.keep.reasons(&dated)));
+        let judged = lineages.into_iter().flat_map(|((.., is_import), (ids, dated))| {
+            let mut all = self.keep.reasons(&dated);
+            for reasons in all.iter_mut().filter(|_| is_import) {
+                if reasons.remove(&Reason::Newest) {
+                    reasons.insert(Reason::ImportedLast);
+                }
+            }
+            ids.into_iter().zip(all)
+        });
         judged.chain(unaccepted).collect()
     }
 }

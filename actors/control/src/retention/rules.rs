@@ -72,6 +72,8 @@ pub enum Reason {
     Held,
     /// It is imported, and no admin has accepted that retention applies to it.
     Imported,
+    /// It is the last import of its lineage, which need not be the newest by its original time.
+    ImportedLast,
 }
 
 impl fmt::Display for Reason {
@@ -95,6 +97,7 @@ impl fmt::Display for Reason {
             Self::Unreadable => "commit cannot be read",
             Self::Held => "retention is paused",
             Self::Imported => "imported",
+            Self::ImportedLast => "imported last",
         })
     }
 }
