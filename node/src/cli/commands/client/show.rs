@@ -38,6 +38,7 @@ struct Report<'a> {
 struct Snapshot {
     id: String,
     at_ms: u64,
+    taken_ms: u64,
     complete: bool,
     imported: bool,
     bytes_stored: u64,
@@ -53,7 +54,8 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     .await?;
     let snapshot = |it: &SnapshotRecord| Snapshot {
         id: it.id.to_string(),
-        at_ms: it.taken_at().0,
+        at_ms: it.at.0,
+        taken_ms: it.taken_at().0,
         imported: it.imported().is_some(),
         complete: it.commit.complete,
         bytes_stored: it.commit.bytes_stored,

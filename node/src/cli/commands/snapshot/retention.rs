@@ -133,13 +133,17 @@ fn tables(review: &SnapshotReview) -> String {
         lineages.entry((snapshot.record.repository, snapshot.record.commit.lineage)).or_default().push(snapshot);
     }
     let mut lineages: Vec<Vec<&ReviewedSnapshot>> = lineages.into_values().collect();
+    for imports in lineages.iter_mut().filter(|it| it[0].record.imported().is_some()) {
+        imports.sort_by_key(|it| it.record.taken_at());
+    }
     lineages.sort_by_key(|snapshots| snapshots.last().map(|last| last.record.taken_at()));
     let mut text = String::new();
     for (number, snapshots) in (1..).zip(&lineages) {
         let mut rows = vec![["ID", "TIME", "ADDED", "STATE", "REASON"].map(String::from).to_vec()];
         rows.extend(snapshots.iter().map(|it| row(it)));
-        let head =
-            if lineages.len() > 1 { format!("Set of paths {number} of {}:\n", lineages.len()) } else { String::new() };
+        let kind = if snapshots[0].record.imported().is_some() { " (imported)" } else { "" };
+        let head = format!("Set of paths {number} of {}{kind}:\n", lineages.len());
+        let head = if lineages.len() > 1 { head } else { String::new() };
         text += &format!("\n{head}{}", human::columns(&rows, &[2]));
     }
     if lineages.len() > 1 {
