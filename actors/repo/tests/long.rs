@@ -7,6 +7,7 @@ mod support;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io::{self, Cursor, Read as _},
     sync::{Arc, atomic::Ordering},
 };
 
@@ -16,8 +17,12 @@ use protocol::{
     names::ObjectKey,
     record::Chunker,
     replicated::{Lease, SuspectObject},
+    time::UnixMillis,
 };
-use repo::{BackupJob, Checkpoint, Kind, Outcome, RepoError, Stream};
+use repo::{
+    BackupJob, Checkpoint, EntrySource, ImportEntry, ImportKind, ImportMetadata, ImportOrigin, Kind, Outcome,
+    RepoError, Stream,
+};
 use support::{World, noise};
 
 const SOURCE: &[&str] = &["/src"];
@@ -45,6 +50,36 @@ fn job(world: &World, stream: &Option<Stream>) -> BackupJob {
 
 fn stream(world: &World) -> Stream {
     Stream::new("dump".into(), world.tap(noise(2, HUGE), false)).unwrap()
+}
+
+/// The files of an import, in descending order of their names: a huge one between many short ones.
+fn imported_files() -> impl Iterator<Item = (String, Vec<u8>)> + Send {
+    let len = |number: u64| if number == 300 { HUGE / 2 } else { number as usize * 70 };
+    (0..600).rev().map(move |number| (format!("d{}/{number:03}", number % 3), noise(number, len(number))))
+}
+
+struct Entries<I>(I, Cursor<Vec<u8>>);
+
+impl<I: Iterator<Item = (String, Vec<u8>)> + Send> EntrySource for Entries<I> {
+    fn next_entry(&mut self) -> io::Result<Option<ImportEntry>> {
+        let Some((path, content)) = self.0.next() else { return Ok(None) };
+        let kind = ImportKind::File { len: content.len() as u64, holes: Vec::new() };
+        self.1 = Cursor::new(content);
+        Ok(Some(ImportEntry {
+            path: path.into(),
+            kind,
+            metadata: ImportMetadata { mode: 0o644, ..Default::default() },
+        }))
+    }
+
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.1.read(buffer)
+    }
+}
+
+fn import() -> Stream {
+    let origin = ImportOrigin { taken_at: UnixMillis(1000), name: "a test".into(), series: "test".into() };
+    Stream::import(origin, Box::new(Entries(imported_files(), Cursor::default())))
 }
 
 /// Backs up in parts of so many bytes until it is complete.
@@ -102,6 +137,17 @@ async fn a_file_that_takes_many_parts_is_read_once() {
 async fn a_part_of_a_backup_needs_all_that_it_has_read() {
     let mut world = world();
     let parts = in_parts(&mut world, None, 5 << 20).await;
+    assert_parts_need_all_chunks(&world, &parts).await;
+}
+
+#[tokio::test]
+async fn a_part_of_an_import_needs_all_that_it_has_read() {
+    let mut world = World::with_chunker(CHUNKER);
+    let parts = in_parts(&mut world, Some(import()), 3 << 20).await;
+    assert_parts_need_all_chunks(&world, &parts).await;
+}
+
+async fn assert_parts_need_all_chunks(world: &World, parts: &[Outcome]) {
     assert!(parts.len() >= 3, "{} parts", parts.len());
     let (keeper, index) = (world.context.keys.keeper(), IndexKeys::new([6; 32]));
     for (number, part) in parts.iter().enumerate() {
@@ -157,6 +203,29 @@ async fn lose(world: &World, checkpoint: &mut Option<Checkpoint>, job: BackupJob
     assert_eq!(error.kind, Kind::Fenced, "{error:?}");
     assert!(checkpoint.is_some());
     *world.objects.fail_put_from.lock().unwrap() = None;
+}
+
+#[tokio::test]
+async fn an_import_outlasts_its_leases_and_a_second_one_stores_nothing() {
+    let (mut world, stream, mut checkpoint) = (World::with_chunker(CHUNKER), Some(import()), None);
+    lose(&world, &mut checkpoint, BackupJob { lease: lease(&world, 1, &[]), ..job(&world, &stream) }, 0).await;
+    for (number, left, part_bytes) in [(2, &[1][..], 1), (3, &[], u64::MAX)] {
+        let next = BackupJob { lease: lease(&world, number, left), part_bytes, ..job(&world, &stream) };
+        let part = world.go_on(next, &mut checkpoint).await.unwrap();
+        let is_complete = part.facts.complete;
+        world.history.push(part);
+        if is_complete {
+            break;
+        }
+    }
+    assert_eq!(world.restore(None, "/out").await.unwrap().problems.count, 0);
+    for (path, content) in imported_files() {
+        assert!(world.files.read(format!("/out/dump/{path}")) == content, "{path}");
+    }
+    assert!(world.verify(true).await.is_sound());
+    let again = BackupJob { lease: lease(&world, 4, &[]), ..job(&world, &Some(import())) };
+    let stats = world.try_backup(again).await.unwrap().stats;
+    assert_eq!((stats.files, stats.packs), (600, 0));
 }
 
 #[tokio::test]
