@@ -26,6 +26,7 @@ mod fleet;
 mod formats;
 mod helpdesk;
 mod hostile;
+mod imports;
 mod interrupted;
 mod json_keys;
 mod kits;
