@@ -53,8 +53,8 @@ impl PrefetchingWalk {
         self.queue.iter().map(|(event, _)| event)
     }
 
-    /// Requests whole batches until the window is covered.
-    async fn fill(&mut self) -> Result<(), RepoError> {
+    /// Requests whole batches until the window is covered. [`Self::next`] does this too.
+    pub async fn fill(&mut self) -> Result<(), RepoError> {
         self.window = self.window.min(self.share.window_max()).max(WINDOW_BYTES_MIN);
         let mut has_ended = false;
         while !has_ended && self.queued_bytes < self.window {

@@ -1,0 +1,118 @@
+//! The `mount` command.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::{
+    cli::reader::{CatalogSession, ReadArgs},
+    error::{CliError, Exit},
+    mount::{self, Mount},
+    terminal::{
+        human, json_help,
+        output::{self, Output},
+        signals::StopSignals,
+        text::safe_path,
+    },
+    text_file,
+};
+
+/// `/proc/self/status` has about 1.5 KB.
+const STATUS_BYTES_MAX: u64 = 1 << 20;
+
+/// Browse all snapshots as a read-only file system.
+///
+/// DIR gets the directories `ids` and `snapshots`, which hold the snapshots by id and by time, and a link `latest`.
+/// Data is downloaded when it is read. The command runs until Ctrl-C, SIGTERM or `fusermount3 -u DIR`. The exit code is
+/// 3 if any read failed.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch mount /mnt/snapshots
+  nuthatch mount /mnt/snapshots --tag nightly
+  nuthatch mount /mnt/snapshots --from-storage /mnt/backup --kit-file kit.txt
+
+With --json, one object is printed as soon as the mount is ready."))]
+pub struct Args {
+    /// An empty directory on which to mount.
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Let other users read the files that the stored owners, modes and ACLs allow them to.
+    ///
+    /// By default, only you have access. Users other than root need `user_allow_other` in /etc/fuse.conf for this.
+    #[arg(long)]
+    allow_other: bool,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    directory: String,
+    snapshots: usize,
+}
+
+/// Runs `mount`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    let directory = mount::check_mount_point(&args.directory)?;
+    let session = Box::pin(args.read.open_without_disk_cache(output)).await?;
+    let session = Box::pin(session.into_catalog()).await?;
+    let served = Box::pin(serve(&session, &directory, args.allow_other, output)).await;
+    session.close(served).await
+}
+
+async fn serve(
+    session: &CatalogSession,
+    directory: &Path,
+    allow_other: bool,
+    output: Output,
+) -> Result<Exit, CliError> {
+    let no_signals = |error: io::Error| CliError::new("internal", format!("cannot handle signals: {error}"));
+    let (mut signals, mut hangup) = (StopSignals::listen().map_err(no_signals)?, listen_for_hangup());
+    let mut mount = Mount::new(session.catalog.clone(), session.env().clock.clone(), directory, allow_other)?;
+    announce(directory, session.catalog.snapshots().len(), output);
+    tokio::select! {
+        () = signals.next() => {}
+        Some(()) = async { hangup.as_mut()?.recv().await } => {}
+        ended = mount.ended() => ended?,
+    }
+    let unmounted = mount.unmount().await?;
+    output.status(&format!("Unmounted {}.", safe_path(directory)));
+    if unmounted.was_busy {
+        output.note("Note: the mount was still in use. Files that programs had open there can no longer be read.");
+    }
+    if unmounted.failed_requests == 0 {
+        return Ok(Exit::Success);
+    }
+    output.note("Some reads failed; see the warnings above. `nuthatch verify --read-data` lists damaged files.");
+    Ok(Exit::FileErrors)
+}
+
+fn announce(directory: &Path, snapshots: usize, output: Output) {
+    if output.is_json() {
+        // `Output` would hold the object back until the command ends.
+        let mut object = serde_json::json!(Report { directory: directory.to_string_lossy().into_owned(), snapshots });
+        object["ok"] = true.into();
+        output::line(&object.to_string());
+        return;
+    }
+    output::line(&format!("Mounted {} on {}.", human::counted(snapshots as u64, "snapshot"), safe_path(directory)));
+    output.status("Browse it from another terminal. Press Ctrl-C to unmount.");
+}
+
+/// A closed terminal should unmount too, unless the signal is ignored, as it is under `nohup`.
+fn listen_for_hangup() -> Option<Signal> {
+    let status = text_file::read_bytes(Path::new("/proc/self/status"), STATUS_BYTES_MAX).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    // The lowest bit is signal 1, SIGHUP.
+    if u128::from_str_radix(ignored.trim(), 16).ok()? & 1 == 1 {
+        return None;
+    }
+    signal(SignalKind::hangup()).ok()
+}

@@ -1,0 +1,192 @@
+//! The directories above the snapshots: `ids/ID`, `snapshots/TIME` and the links named `latest`.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use actors::{
+    snapshots::{Catalog, ListedSnapshot, Listing},
+    tasks::Tasks,
+};
+use env::Clock;
+use jiff::{Timestamp, tz::TimeZone};
+use protocol::{
+    codec::blob::Blob,
+    format::tree::{Directory, Entry, What},
+    time::UnixMillis,
+};
+
+use super::{
+    lock,
+    node::{self, Node, Role, Source},
+};
+
+const IDS: &str = "ids";
+const TIMES: &str = "snapshots";
+const LATEST: &str = "latest";
+/// A listing, or a name that is not known, asks for new snapshots unless that was done this recently.
+const LISTING_AGE_MAX: Duration = Duration::from_secs(1);
+/// The same for `latest`, which a program may pass through for each file that it reads.
+const LATEST_AGE_MAX: Duration = Duration::from_secs(10);
+/// A request waits this long for the orchestrators, and then continues with the snapshots that are known.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub struct Layout {
+    catalog: Arc<Catalog>,
+    clock: Arc<dyn Clock>,
+    names: Arc<Mutex<Arc<Names>>>,
+    /// The monotonic time at which the last refresh ended. It is locked while one is under way.
+    refreshed: Arc<tokio::sync::Mutex<Duration>>,
+    tasks: Tasks,
+}
+
+/// The names of the snapshots in one listing, each with its position there.
+struct Names {
+    listing: Listing,
+    ids: BTreeMap<String, usize>,
+    times: BTreeMap<String, usize>,
+    latest: Option<usize>,
+}
+
+impl Layout {
+    pub fn new(catalog: Arc<Catalog>, clock: Arc<dyn Clock>) -> Self {
+        let names = Arc::new(Mutex::new(Arc::new(Names::new(catalog.snapshots()))));
+        // The first listing always refreshes, so that a snapshot made right after mounting appears at once.
+        Self { catalog, clock, names, refreshed: Arc::default(), tasks: Tasks::new() }
+    }
+
+    pub fn top(&self) -> Arc<Node> {
+        Node::new(0, Role::Top, directory_entry("", self.clock.now()), None)
+    }
+
+    /// Returns all nodes in one of the layout's directories.
+    pub async fn list(&self, parent: &Arc<Node>) -> Vec<Arc<Node>> {
+        self.refresh(LISTING_AGE_MAX).await;
+        let names = lock(&self.names).clone();
+        let listed: Vec<&str> = match parent.role {
+            Role::Top => vec![IDS, LATEST, TIMES],
+            Role::Ids => names.ids.keys().map(String::as_str).collect(),
+            _ => names.times.keys().map(String::as_str).chain([LATEST]).collect(),
+        };
+        listed.into_iter().filter_map(|name| names.child(parent, name)).collect()
+    }
+
+    /// Returns the node with this name in one of the layout's directories.
+    pub async fn lookup(&self, parent: &Arc<Node>, name: &str) -> Option<Arc<Node>> {
+        if name == LATEST {
+            self.refresh(LATEST_AGE_MAX).await;
+        }
+        let find = || lock(&self.names).child(parent, name);
+        if let Some(found) = find() {
+            return Some(found);
+        }
+        self.refresh(LISTING_AGE_MAX).await;
+        find()
+    }
+
+    pub fn stop(&self) {
+        self.tasks.abort_all();
+    }
+
+    async fn refresh(&self, age_max: Duration) {
+        // If another refresh is under way, the orchestrators may be unreachable. Only its own request waits for it.
+        let Ok(mut refreshed) = self.refreshed.clone().try_lock_owned() else { return };
+        if !refreshed.is_zero() && self.clock.monotonic() < *refreshed + age_max {
+            return;
+        }
+        let (catalog, clock, names) = (self.catalog.clone(), self.clock.clone(), self.names.clone());
+        self.tasks.spawn(async move {
+            match Box::pin(catalog.refresh()).await {
+                Ok(listing) => *lock(&names) = Arc::new(Names::new(listing)),
+                Err(error) => tracing::warn!("cannot check for new snapshots: {}", error.told()),
+            }
+            *refreshed = clock.monotonic();
+        });
+        tokio::select! {
+            _ = self.refreshed.lock() => {}
+            () = self.clock.sleep(REFRESH_TIMEOUT) => {}
+        }
+    }
+}
+
+impl Names {
+    fn new(listing: Listing) -> Self {
+        let (mut ids, mut times, zone) = (BTreeMap::new(), BTreeMap::new(), TimeZone::system());
+        // Older snapshots come first, so a new one never takes a name away.
+        for (position, snapshot) in listing.iter().enumerate() {
+            let (short, time) = (snapshot.record.id.short(), time_name(snapshot, &zone));
+            let id = if ids.contains_key(&short) { snapshot.record.id.to_string() } else { short };
+            let time = if times.contains_key(&time) { format!("{time}-{id}") } else { time };
+            ids.insert(id, position);
+            times.insert(time, position);
+        }
+        Self { latest: listing.iter().rposition(ListedSnapshot::can_be_latest), listing, ids, times }
+    }
+
+    fn child(&self, parent: &Arc<Node>, name: &str) -> Option<Arc<Node>> {
+        let directory = |role| {
+            let mut entry = parent.entry.clone();
+            entry.name = Blob(name.into());
+            Node::new(node::key(parent.key, name.as_bytes()), role, entry, Some(parent.clone()))
+        };
+        let position = match (&parent.role, name) {
+            (Role::Top, IDS) => return Some(directory(Role::Ids)),
+            (Role::Top, TIMES) => return Some(directory(Role::Times)),
+            (Role::Top, LATEST) => return self.latest(parent, &self.ids, &format!("{IDS}/")),
+            (Role::Times, LATEST) => return self.latest(parent, &self.times, ""),
+            (Role::Times, _) => self.times.get(name).copied(),
+            // Scripts have the full id.
+            (Role::Ids, _) => match self.ids.get(name) {
+                Some(position) => Some(*position),
+                None => self.listing.iter().position(|snapshot| snapshot.record.id.to_string() == name),
+            },
+            _ => None,
+        };
+        Some(snapshot_root(parent, name, self.listing.get(position?)?))
+    }
+
+    /// The key includes the target, because the kernel caches the target of an inode.
+    fn latest(&self, parent: &Arc<Node>, names: &BTreeMap<String, usize>, prefix: &str) -> Option<Arc<Node>> {
+        let (name, position) = names.iter().find(|(_, position)| Some(**position) == self.latest)?;
+        let target = format!("{prefix}{name}");
+        let key = node::key(parent.key, format!("{LATEST}/{target}").as_bytes());
+        let what = What::Symlink { target: Blob(target.into()) };
+        let entry = node::synthetic_entry(LATEST, what, self.listing.get(*position)?.record.taken_at());
+        Some(Node::new(key, Role::Latest, entry, Some(parent.clone())))
+    }
+}
+
+fn snapshot_root(parent: &Arc<Node>, name: &str, listed: &ListedSnapshot) -> Arc<Node> {
+    let record = &listed.record;
+    let key = node::key(parent.key, format!("{name}/{}/{}", record.id, listed.contents.is_ok()).as_bytes());
+    let mut entry = directory_entry(name, record.taken_at());
+    let role = match &listed.contents {
+        Ok(snapshot) => {
+            let root = snapshot.manifest.directory();
+            if let Some(stored) = snapshot.root() {
+                entry = Entry { name: entry.name, ..stored };
+            }
+            entry.what = What::Directory { content: root.clone() };
+            Role::Stored(Arc::new(Source { key, record: record.clone(), root }))
+        }
+        Err(error) => Role::Unreadable(error.clone()),
+    };
+    Node::new(key, role, entry, Some(parent.clone()))
+}
+
+fn directory_entry(name: &str, time: UnixMillis) -> Entry {
+    node::synthetic_entry(name, What::Directory { content: Directory::new() }, time)
+}
+
+/// Returns the local time in RFC 3339 format, marked if the snapshot may lack files.
+fn time_name(snapshot: &ListedSnapshot, zone: &TimeZone) -> String {
+    let time = Timestamp::from_second((snapshot.record.taken_at().0 / 1000).cast_signed()).unwrap_or(Timestamp::MAX);
+    let mark = match (snapshot.is_committed, snapshot.record.commit.complete) {
+        (false, _) => "-uncommitted",
+        (true, false) => "-partial",
+        (true, true) => "",
+    };
+    format!("{}{mark}", time.display_with_offset(zone.to_offset(time)))
+}

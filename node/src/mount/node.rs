@@ -1,0 +1,193 @@
+//! The files and directories of the mount, and their attributes.
+
+use std::{
+    ffi::OsStr,
+    os::unix::ffi::OsStrExt as _,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::{Duration, SystemTime},
+};
+
+use fuser::{FileAttr, FileType, INodeNo};
+use protocol::{
+    codec::{self, blob::Blob},
+    format::{
+        content::Piece,
+        tree::{Attributes, Directory, Entry, What},
+    },
+    replicated::SnapshotRecord,
+    time::{FileTime, UnixMillis},
+};
+use repo::RepoError;
+
+/// The contents of a snapshot never change, so the kernel may cache them for as long as it likes.
+pub const STORED_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The names of snapshots come and go.
+const LAYOUT_TTL: Duration = Duration::from_secs(1);
+/// The read size that `stat` recommends, which is the kernel's read-ahead.
+const IO_BLOCK_BYTES: u32 = 128 << 10;
+
+/// Identifies a node for the lifetime of the mount. It is a hash of the node's path, or of its hard link group.
+pub type Key = u128;
+
+/// One appearance of a snapshot in the mount.
+pub struct Source {
+    pub key: Key,
+    pub record: SnapshotRecord,
+    pub root: Directory,
+}
+
+/// The part of the mount to which a node belongs.
+#[derive(Clone)]
+pub enum Role {
+    /// The mount point.
+    Top,
+    /// The directory of snapshots by id.
+    Ids,
+    /// The directory of snapshots by time.
+    Times,
+    /// A symbolic link to the latest snapshot.
+    Latest,
+    /// A snapshot whose manifest cannot be read.
+    Unreadable(RepoError),
+    /// The root of a snapshot, or anything in it.
+    Stored(Arc<Source>),
+}
+
+/// A file or directory.
+pub struct Node {
+    pub key: Key,
+    pub role: Role,
+    pub entry: Entry,
+    pub parent: Option<Arc<Node>>,
+    /// The bytes outside holes. For a file with chunk lists it is unset until those have been read.
+    pub allocated: OnceLock<u64>,
+}
+
+/// Derives a key from a parent's key and what distinguishes the child.
+pub fn key(parent: Key, child: &[u8]) -> Key {
+    let mut hash = [0; 16];
+    blake3::Hasher::new().update(&parent.to_le_bytes()).update(child).finalize_xof().fill(&mut hash);
+    Key::from_le_bytes(hash)
+}
+
+/// Returns an entry that is not stored in any snapshot. It belongs to the user who mounts.
+pub fn synthetic_entry(name: &str, what: What, time: UnixMillis) -> Entry {
+    let time = FileTime { secs: (time.0 / 1000).cast_signed(), nanos: 0 };
+    let attributes = Attributes {
+        mode: if matches!(what, What::Symlink { .. }) { 0o777 } else { 0o555 },
+        uid: rustix::process::geteuid().as_raw(),
+        gid: rustix::process::getegid().as_raw(),
+        mtime: time,
+        ctime: time,
+        links: 1,
+        ..Attributes::default()
+    };
+    Entry::new(Blob(name.into()), attributes, what)
+}
+
+impl Node {
+    pub fn new(key: Key, role: Role, entry: Entry, parent: Option<Arc<Self>>) -> Arc<Self> {
+        let allocated = match &entry.what {
+            What::File { content, .. } => content.iter().try_fold(0, |sum: u64, piece| match piece {
+                Piece::List(_) => None,
+                Piece::Hole(_) => Some(sum),
+                piece => Some(sum + piece.len()),
+            }),
+            _ => Some(0),
+        };
+        Arc::new(Self { key, role, entry, parent, allocated: allocated.map_or_else(OnceLock::new, OnceLock::from) })
+    }
+
+    /// Returns the node of an entry in a directory of a snapshot.
+    pub fn stored(parent: &Arc<Self>, source: &Arc<Source>, entry: Entry) -> Arc<Self> {
+        let Attributes { volume, inode, uid, gid, .. } = entry.attributes;
+        // As in a restore, a file that changed between two of its names during the backup is two files.
+        let key = match is_hard_link(&entry) {
+            true => key(!source.key, &codec::encode(&(volume, inode, uid, gid, &entry.what))),
+            false => key(parent.key, &entry.name.0),
+        };
+        Self::new(key, Role::Stored(source.clone()), entry, Some(parent.clone()))
+    }
+
+    pub fn name(&self) -> &OsStr {
+        OsStr::from_bytes(&self.entry.name.0)
+    }
+
+    /// Returns the absolute path in the node's snapshot. For a hard link, that is one of its paths.
+    pub fn path(&self) -> PathBuf {
+        let ancestors = std::iter::successors(Some(self), |node| node.parent.as_deref());
+        let names: Vec<&OsStr> = ancestors.take_while(|node| node.is_below_snapshot_root()).map(Self::name).collect();
+        [OsStr::new("/")].into_iter().chain(names.into_iter().rev()).collect()
+    }
+
+    fn is_below_snapshot_root(&self) -> bool {
+        self.parent.as_ref().is_some_and(|parent| matches!(parent.role, Role::Stored(_)))
+    }
+
+    pub fn is_hard_link(&self) -> bool {
+        is_hard_link(&self.entry)
+    }
+
+    /// Returns how long the kernel may cache the node's name.
+    pub fn name_ttl(&self) -> Duration {
+        if self.is_below_snapshot_root() { STORED_TTL } else { LAYOUT_TTL }
+    }
+
+    /// Returns how long the kernel may cache the attributes. While the block count is a guess, `stat` must ask.
+    pub fn attributes_ttl(&self) -> Duration {
+        match (&self.role, self.allocated.get()) {
+            (_, None) => Duration::ZERO,
+            // If this process is killed, `stat` of the mount point must fail, so that a backup recognises it.
+            (Role::Top, _) => LAYOUT_TTL,
+            _ => STORED_TTL,
+        }
+    }
+
+    pub fn attributes(&self, number: INodeNo) -> FileAttr {
+        let stored = &self.entry.attributes;
+        let (kind, size, device) = match &self.entry.what {
+            What::File { len, .. } => (FileType::RegularFile, *len, 0),
+            What::Directory { .. } => (FileType::Directory, 0, 0),
+            What::Symlink { target } => (FileType::Symlink, target.0.len() as u64, 0),
+            What::Fifo => (FileType::NamedPipe, 0, 0),
+            // An entry of an unknown kind appears as a socket, which cannot be opened either.
+            What::Socket | What::Other => (FileType::Socket, 0, 0),
+            What::CharDevice { rdev } => (FileType::CharDevice, 0, *rdev),
+            What::BlockDevice { rdev } => (FileType::BlockDevice, 0, *rdev),
+        };
+        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+        FileAttr {
+            ino: number,
+            size,
+            blocks: self.allocated.get().copied().unwrap_or(size).div_ceil(512),
+            // Access times are not stored.
+            atime: system_time(stored.mtime),
+            mtime: system_time(stored.mtime),
+            ctime: system_time(stored.ctime),
+            crtime: system_time(stored.birth.unwrap_or(stored.mtime)),
+            kind,
+            perm: (stored.mode & 0o7777) as u16,
+            nlink: u32::try_from(stored.links.max(1)).unwrap_or(u32::MAX),
+            uid: stored.uid,
+            gid: stored.gid,
+            // The kernel's 32-bit encoding.
+            rdev: (minor & 0xff) | (major << 8) | ((minor & !0xff) << 12),
+            blksize: IO_BLOCK_BYTES,
+            flags: 0,
+        }
+    }
+}
+
+fn is_hard_link(entry: &Entry) -> bool {
+    entry.attributes.links > 1 && !matches!(entry.what, What::Directory { .. })
+}
+
+fn system_time(time: FileTime) -> SystemTime {
+    let seconds = Duration::from_secs(time.secs.unsigned_abs());
+    let whole = match time.secs < 0 {
+        true => SystemTime::UNIX_EPOCH.checked_sub(seconds),
+        false => SystemTime::UNIX_EPOCH.checked_add(seconds),
+    };
+    whole.and_then(|whole| whole.checked_add(Duration::from_nanos(time.nanos.into()))).unwrap_or(SystemTime::UNIX_EPOCH)
+}

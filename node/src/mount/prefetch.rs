@@ -1,0 +1,76 @@
+//! Read-ahead across files, for programs that read a tree in the order of its names, such as `tar`, `cp` and `diff`.
+//!
+//! After a few files in ascending order, a walk runs ahead of the program and fetches the files that follow. It is
+//! only a hint: a read that it did not foresee fetches its chunks itself.
+
+use std::{
+    collections::VecDeque,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use protocol::format::tree::What;
+use repo::{ChunkCache, Event, PrefetchingWalk, RepoError, View, Walk};
+
+use super::node::{Key, Node, Role};
+
+/// Walks that are kept, so that two programs can read at the same time, or one can compare two snapshots.
+const WALKS_MAX: usize = 2;
+/// A walk starts once this many files in a row came after their predecessors.
+const ASCENDING_FILES_MIN: u32 = 2;
+/// A program that skips more files than this has jumped, and the walk starts again with a small window.
+const SKIPPED_FILES_MAX: usize = 32;
+
+/// A file whose start is being read, and the view that reads it.
+pub type FileStarted = (Arc<Node>, Arc<View>);
+
+pub struct Prefetcher {
+    cache: ChunkCache,
+    /// The most recently used comes first, with the key of its snapshot.
+    walks: VecDeque<(Key, PrefetchingWalk)>,
+    last_path: PathBuf,
+    ascending_files: u32,
+}
+
+impl Prefetcher {
+    pub fn new(cache: ChunkCache) -> Self {
+        Self { cache, walks: VecDeque::new(), last_path: PathBuf::new(), ascending_files: 0 }
+    }
+
+    /// Moves the walk that foresaw this file past it, or starts a walk behind it.
+    pub async fn follow(&mut self, (node, view): FileStarted) -> Result<(), RepoError> {
+        let Role::Stored(source) = &node.role else { return Ok(()) };
+        let path = node.path();
+        self.ascending_files = if path >= self.last_path { self.ascending_files.saturating_add(1) } else { 0 };
+        self.last_path.clone_from(&path);
+        let foreseen = self.walks.iter().position(|(key, walk)| *key == source.key && comes_soon(walk, &path));
+        let walk = match foreseen.and_then(|position| self.walks.remove(position)) {
+            Some((_, mut walk)) => {
+                while walk.next().await?.is_some_and(|event| file_path(&event) != Some(&*path)) {}
+                walk
+            }
+            None if self.ascending_files > ASCENDING_FILES_MIN => {
+                let walk = Walk::after(&view.trees, source.root.clone(), &path).await?;
+                let mut walk = PrefetchingWalk::new(view, self.cache.clone(), walk);
+                walk.fill().await?;
+                walk
+            }
+            None => return Ok(()),
+        };
+        self.walks.push_front((source.key, walk));
+        self.walks.truncate(WALKS_MAX);
+        Ok(())
+    }
+}
+
+fn comes_soon(walk: &PrefetchingWalk, path: &Path) -> bool {
+    walk.queued().filter_map(file_path).take(SKIPPED_FILES_MAX).any(|queued| queued == path)
+}
+
+/// Returns the path of a file that has content. The kernel never reads the others.
+fn file_path(event: &Event) -> Option<&Path> {
+    match event {
+        Event::Other(path, entry) if matches!(entry.what, What::File { len: 1.., .. }) => Some(path.as_path()),
+        _ => None,
+    }
+}
