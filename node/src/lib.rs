@@ -12,6 +12,7 @@ mod format1;
 pub mod home;
 mod http_client;
 mod metrics;
+mod mount;
 pub mod notify;
 pub mod passphrase;
 mod proxy;

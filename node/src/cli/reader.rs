@@ -142,10 +142,23 @@ impl ReadArgs {
 
     /// Opens the reader that the options select.
     pub async fn open(&self, output: Output) -> Result<ReaderSession, CliError> {
+        Box::pin(self.open_with(true, output)).await
+    }
+
+    /// Like [`Self::open`], for a command that runs for hours. It leaves the cache directory to backups.
+    pub async fn open_without_disk_cache(&self, output: Output) -> Result<ReaderSession, CliError> {
+        Box::pin(self.open_with(false, output)).await
+    }
+
+    async fn open_with(&self, uses_disk_cache: bool, output: Output) -> Result<ReaderSession, CliError> {
         let filter = self.filter.resolve()?;
         let (location, share) = (self.storage.location()?, self.share_file.as_deref().map(read_share).transpose()?);
         if location.is_none() && share.is_none() {
-            let (real, client) = ClientSession::open(&self.data.path()?).await?.into_parts();
+            let path = self.data.path()?;
+            let (real, client) = match uses_disk_cache || !path.is_dir() {
+                true => ClientSession::open(&path).await?.into_parts(),
+                false => ClientSession::of(reader_env(&path).await?)?.into_parts(),
+            };
             return Ok(ReaderSession {
                 real,
                 reader: Box::new(client),

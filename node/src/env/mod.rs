@@ -25,7 +25,7 @@ pub use self::{
     clock::{OsRandom, SystemClock},
     directory::{FileLock, give_to_owner, lock_file, private_dir, sync_dir},
     disk::DataDir,
-    files::HostFiles,
+    files::{HostFiles, SNAPSHOT_MOUNT_SOURCE},
     hooks::Hooks,
     host::{ThisHost, host_name},
     installer::{REPORTED, ThisProgram, Unwritten},

@@ -21,6 +21,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "versions",
             "restore",
             "dump",
+            "mount",
             "verify",
             "snapshot",
             "import",

@@ -16,6 +16,7 @@ pub mod help;
 pub mod import;
 pub mod key;
 pub mod man;
+pub mod mount;
 pub mod node;
 pub mod orchestrator;
 pub mod order;
@@ -62,6 +63,7 @@ pub enum Command {
     Versions(versions::Args),
     Restore(restore::Args),
     Dump(dump::Args),
+    Mount(mount::Args),
     Verify(verify::Args),
     #[command(about = "Forget snapshots. Short for `snapshot forget`")]
     Forget(snapshot::forget::Args),
@@ -132,6 +134,7 @@ impl Command {
             Self::Versions(args) => Box::pin(versions::run(args, output)).await,
             Self::Restore(args) => Box::pin(restore::run(args, output)).await,
             Self::Dump(args) => Box::pin(dump::run(args, output)).await,
+            Self::Mount(args) => Box::pin(mount::run(args, output)).await,
             Self::Verify(args) => Box::pin(verify::run(args, output)).await,
             Self::Forget(args) => Box::pin(snapshot::forget::run(args, output)).await,
             Self::Snapshot(command) => Box::pin(snapshot::run(command, output)).await,

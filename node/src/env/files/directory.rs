@@ -34,7 +34,7 @@ use super::{
     handle::HostHandle,
     open_path,
     regular::{HostSource, HostTarget},
-    stat,
+    snapshot_mounts, stat,
 };
 
 /// Files at least this long are read ahead further: they are read to the end.
@@ -58,6 +58,8 @@ const VIRTUAL: [u64; 12] = [
     0x6759_6969,
 ];
 
+/// The `statfs` type of all FUSE file systems.
+const FUSE: u64 = 0x6573_5546;
 /// What `statfs` calls overlayfs: when something in a directory changes, that counts as made anew there.
 const OVERLAY: rustix::fs::FsWord = 0x794c_7630;
 
@@ -236,8 +238,9 @@ impl Directory for HostDirectory {
     }
 
     fn is_virtual(&self) -> io::Result<bool> {
-        let found = rustix::fs::fstatfs(self.0.descriptor()?.fd())?;
-        Ok(VIRTUAL.contains(&(found.f_type as u64 & u64::from(u32::MAX))))
+        let at = self.0.descriptor()?;
+        let kind = rustix::fs::fstatfs(at.fd())?.f_type as u64 & u64::from(u32::MAX);
+        Ok(VIRTUAL.contains(&kind) || kind == FUSE && snapshot_mounts::contains(at.fd(), "".as_ref()))
     }
 
     fn flags(&self) -> u32 {
@@ -262,7 +265,14 @@ impl Directory for HostDirectory {
 
     fn look(&self, name: Name<'_>) -> io::Result<Metadata> {
         let at = self.0.descriptor()?;
-        stat::at(at.fd(), name.as_os())
+        stat::at(at.fd(), name.as_os()).map_err(|error| {
+            // Not even root can look at another user's mount, or at one whose process was killed.
+            let is_closed = matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotConnected);
+            match is_closed && snapshot_mounts::contains(at.fd(), name.as_os()) {
+                true => io::Error::new(io::ErrorKind::CrossesDevices, "it is an inaccessible mount of snapshots"),
+                false => error,
+            }
+        })
     }
 
     fn look_cached(&self, name: Name<'_>) -> io::Result<Metadata> {

@@ -13,6 +13,7 @@ mod handle;
 mod memory_maps;
 mod open_path;
 mod regular;
+mod snapshot_mounts;
 mod stat;
 mod xattrs;
 
@@ -31,6 +32,7 @@ use ::env::{
 use nix::unistd::{Gid, Group, Uid, User};
 use rustix::thread::CapabilitySet;
 
+pub use self::snapshot_mounts::SNAPSHOT_MOUNT_SOURCE;
 use self::{block_device::BlockDevice, descriptors::Descriptors, directory::HostDirectory};
 
 /// All file systems that this process sees.

@@ -144,6 +144,8 @@ impl Scanner {
                 Some(frame) if frame.unfound.len() < UNFOUND_MAX => frame.unfound.push(name),
                 _ => self.skipped.vanished += 1,
             },
+            // An inaccessible mount of snapshots holds nothing that needs a backup.
+            (Err(error), None) if error.kind() == io::ErrorKind::CrossesDevices => self.skipped.excluded += 1,
             (Err(error), None) => self.problem(&path, describe(&error)),
         }
         None

@@ -1,0 +1,50 @@
+//! Recognises the file systems of `nuthatch mount`, so that a backup does not read all snapshots back in.
+
+use std::{
+    ffi::OsStr,
+    fs::OpenOptions,
+    io::{BufRead as _, BufReader},
+    os::fd::BorrowedFd,
+};
+
+use rustix::fs::{AtFlags, StatxFlags};
+
+/// The source of such a mount in the mount table.
+pub const SNAPSHOT_MOUNT_SOURCE: &str = "nuthatch";
+
+/// Whether `name` in a directory is on such a file system. An empty name means the directory itself.
+///
+/// The kernel tells the device of a FUSE file system without asking its server, and also to users who have no access,
+/// provided that no other attribute is requested.
+pub fn contains(directory: BorrowedFd<'_>, name: &OsStr) -> bool {
+    let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
+    let Ok(found) = rustix::fs::statx(directory, name, flags, StatxFlags::empty()) else { return false };
+    // File systems without a block device have major number 0.
+    if found.stx_dev_major != 0 {
+        return false;
+    }
+    let Ok(table) = OpenOptions::new().read(true).open("/proc/self/mountinfo") else { return false };
+    let device = format!("0:{}", found.stx_dev_minor);
+    let mut lines = BufReader::new(table).split(b'\n').map_while(Result::ok);
+    lines.any(|line| is_snapshot_mount(&String::from_utf8_lossy(&line), &device))
+}
+
+/// Parses `ID PARENT DEVICE ROOT POINT OPTIONS [TAGS] - TYPE SOURCE OPTIONS`, in which paths have no blanks.
+fn is_snapshot_mount(line: &str, device: &str) -> bool {
+    let Some((mount, file_system)) = line.split_once(" - ") else { return false };
+    mount.split(' ').nth(2) == Some(device) && file_system.split(' ').take(2).eq(["fuse", SNAPSHOT_MOUNT_SOURCE])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_fuse_mounts_are_not_snapshot_mounts() {
+        let line = |source: &str| format!("90 22 0:51 / /mnt/a\\040b ro,nosuid shared:7 - {source} ro,user_id=0");
+        assert!(is_snapshot_mount(&line("fuse nuthatch"), "0:51"));
+        assert!(!is_snapshot_mount(&line("fuse nuthatch"), "0:5"));
+        assert!(!is_snapshot_mount(&line("fuse.sshfs nuthatch:/home"), "0:51"));
+        assert!(!is_snapshot_mount(&line("tmpfs nuthatch"), "0:51"));
+    }
+}
