@@ -16,6 +16,7 @@ use benches::{
 };
 use control::policy::Change;
 use env::Env;
+use node::home::Home;
 use protocol::{
     crypto::{aead::Cipher, sign::Signer},
     ids::RepositoryId,
@@ -47,10 +48,12 @@ impl Cluster {
         let nodes = Nodes::start(program, work)?;
         let candidates = nodes.candidates();
         let root = Signer::from_seed(&env.rng.array());
-        let admin_seed: [u8; 32] = env.rng.array();
+        let home = Home::of(&env);
+        let admin_seed = *home.create_admin_key("operator", &*env.rng)?;
         let keyset = init(&env, "load", &candidates, &root, admin_seed, "operator").await?;
         let addresses = candidates.into_iter().map(|candidate| candidate.address).collect();
         let trust = Trusted::new(root.public(), keyset.version().keyset, addresses);
+        home.save_cluster("load", &trust)?;
         let operator = Operator::new(&env, admin_seed, trust)?;
         let storage = nodes.storage(RepositoryId(env.rng.array()));
         let storage = operator.add_storage(storage, &credential(), Expect::Nothing).await?;

@@ -15,6 +15,7 @@ mod cluster;
 mod disk;
 mod fleet;
 mod report;
+mod web;
 
 use std::{
     path::Path,
@@ -110,6 +111,8 @@ async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<
     tokio::time::sleep(SETTLE).await;
     let after_enrolling = read_all(&cluster.orchestrators())?;
     let idle_empty = idle(&cluster, arguments.idle).await?;
+    // No client is live yet, so blocking this thread delays nothing.
+    let fleet_page = web::time_fleet_page(nuthatch, &work.join("operator"))?;
 
     let began = Instant::now();
     fleet.go_live(arguments.joining).await?;
@@ -142,6 +145,7 @@ async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<
         enrolling,
         enrolling_cpu: after_enrolling.cpu.saturating_sub(founded.cpu),
         connecting,
+        fleet_page,
         memory: [founded, after_enrolling, after_connecting].map(|Reading { resident, .. }| resident),
         changes,
         idle_empty,

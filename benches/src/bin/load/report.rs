@@ -69,6 +69,8 @@ pub struct Report {
     pub enrolling_cpu: Duration,
     /// How long it took until all live clients were connected and configured.
     pub connecting: Duration,
+    /// The median time of the fleet page of `nuthatch web`, with all clients enrolled.
+    pub fleet_page: Duration,
     /// Resident memory of the three orchestrators, in bytes: at first, with all enrolled,
     /// with all live clients connected.
     pub memory: [u64; 3],
@@ -121,6 +123,7 @@ impl setting::Report for Report {
             ("cores, shared by orchestrators and clients", self.cores.to_string()),
             ("enrolled a second", format!("{:.0}", self.enrolled_a_second())),
             ("orchestrators' processor time for each", format!("{cpu_ms:.2} ms")),
+            ("fleet page of the web command", format!("{} ms", self.fleet_page.as_millis())),
             ("live clients connected and configured after", format!("{:.1} s", self.connecting.as_secs_f64())),
             ("memory of three orchestrators, at first", mib(self.memory[0])),
             ("  with all enrolled", mib(self.memory[1])),
@@ -153,6 +156,7 @@ impl setting::Report for Report {
             "enrolled_per_second": self.enrolled_a_second(),
             "enrolling_cpu_ms": self.enrolling_cpu.as_secs_f64() * 1000.0 / f64::from(self.enrolled),
             "connecting_ms": self.connecting.as_secs_f64() * 1000.0,
+            "fleet_page_ms": self.fleet_page.as_secs_f64() * 1000.0,
             "memory_bytes": { "founded": self.memory[0], "enrolled": self.memory[1], "live": self.memory[2] },
             "memory_bytes_per_enrolled": self.bytes_per_enrolled(),
             "memory_bytes_per_live": self.bytes_per_live(),
