@@ -35,6 +35,7 @@ mod main_job;
 mod manual;
 mod mapped;
 mod metrics;
+mod mount;
 mod moves;
 mod names;
 mod orders;

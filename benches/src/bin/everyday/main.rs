@@ -12,6 +12,7 @@
 
 mod find;
 mod folder;
+mod mount;
 mod site;
 mod tree;
 
@@ -27,11 +28,13 @@ use clap::Parser;
 enum Command {
     Find(find::Arguments),
     Folder(folder::Arguments),
+    Mount(mount::Arguments),
 }
 
 fn main() -> ExitCode {
     match Command::parse() {
         Command::Find(arguments) => find::run(&arguments),
         Command::Folder(arguments) => folder::run(&arguments),
+        Command::Mount(arguments) => mount::run(&arguments),
     }
 }
