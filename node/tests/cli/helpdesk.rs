@@ -117,7 +117,8 @@ fn imports_keep_their_mark_through_a_rebuild_and_expire_only_once_accepted() {
     cluster.wait_status(|status| status["backup"]["clients"] == 1);
     let early = ledger_backups(fleet);
     for day in [2, 1, 3, 4] {
-        fleet.client("a", &["import", "tar", &archive, "--time", &format!("2020-01-0{day}T12:00:00Z")]).well();
+        let time = format!("2020-01-0{day}T12:00:00Z");
+        fleet.client("a", &["import", "tar", &archive, "--source", "/srv", "--time", &time]).well();
     }
     let noons: Vec<u64> = (0..4).map(|day| 1_577_880_000_000 + day * 86_400_000).collect();
     let shown = fleet.operator(&["client", "show", "a"]).well();

@@ -63,7 +63,7 @@ impl From<SelectError> for Refusal {
                     NoMatch::PathNotFound(_) => Cause::PATH_NOT_FOUND,
                     _ => Cause::SNAPSHOT_NOT_FOUND,
                 };
-                Self(cause, String::new())
+                Self(cause, "nothing was restored".into())
             }
         }
     }
@@ -114,7 +114,7 @@ impl Client {
         if outcome.problems.count > 0 {
             finished.fail(Cause::NOT_RESTORED, "some files could not be restored");
         }
-        tracing::info!(to = ?copy, files = outcome.files, "restored files on an order");
+        tracing::info!(to = ?copy, "restored files on an order");
         let files = env.files.clone();
         run_blocking(&*env.blocking, move || hand_over(&*files, &*held, &copy)).await.map_err(unwritable)
     }
