@@ -11,11 +11,10 @@ use serde_json::Value;
 
 use super::{
     agent::eventually,
-    cluster::Cluster,
-    fleet::{Done, Fleet, Node, put},
+    fleet::{Done, Fleet, Node, put, stay},
     kits::{by_kit, keep},
     people::key_of,
-    rebuild::{NAMES, keep_ledger_backups, ledger_backups, rebuild},
+    rebuild::{keep_ledger_backups, ledger_backups},
 };
 
 /// The user who owns the restored file, if the test runs as root.
@@ -40,7 +39,7 @@ fn ordered_restore_writes_only_below_the_configured_directory() {
 
     let agent = fleet.resident("a");
     let refused = order(&file);
-    assert!(refused.code == 1 && refused.stderr.contains("set `restore_dir`"), "{refused:?}");
+    assert!(refused.code == 1 && refused.stdout.contains("set `restore_dir`"), "{refused:?}");
     drop(agent);
 
     let (config, base) = (fleet.path("a.toml"), fleet.path("restores"));
@@ -106,16 +105,14 @@ fn by_time(done: &Done, key: &str) -> Vec<Value> {
 
 #[test]
 fn imports_keep_their_mark_through_a_rebuild_and_expire_only_once_accepted() {
-    let mut cluster = Cluster::of_three();
-    let fleet = &cluster.fleet;
+    let mut fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&[])).well();
-    keep(fleet, "a", "kit");
-    fleet.set("cluster", &["keep_daily=2"]);
+    keep(&fleet, "a", "kit");
     put(&fleet.path("source/note"), "worth keeping");
     let archive = fleet.file("old.tar");
     assert!(Command::new("tar").args(["-cf", &archive, "-C", &fleet.file("source"), "."]).status().unwrap().success());
-    cluster.wait_status(|status| status["backup"]["clients"] == 1);
-    let early = ledger_backups(fleet);
+    eventually(|| fleet.operator(&["cluster", "status"]).json(), |status| status["backup"]["clients"] == 1);
+    let early = ledger_backups(&fleet);
     for day in [2, 1, 3, 4] {
         let time = format!("2020-01-0{day}T12:00:00Z");
         fleet.client("a", &["import", "tar", &archive, "--source", "/srv", "--time", &time]).well();
@@ -123,14 +120,20 @@ fn imports_keep_their_mark_through_a_rebuild_and_expire_only_once_accepted() {
     let noons: Vec<u64> = (0..4).map(|day| 1_577_880_000_000 + day * 86_400_000).collect();
     let shown = fleet.operator(&["client", "show", "a"]).well();
     assert!(shown["health"] == "late" && shown["newest_ms"] == noons[3], "{shown}");
-    assert_eq!(by_time(&by_kit(fleet, &["snapshot", "list"]), "taken_ms"), noons);
+    assert_eq!(by_time(&by_kit(&fleet, &["snapshot", "list"]), "taken_ms"), noons);
 
     // The rebuild finds the imports in the storage, because no ledger backup that it sees has them.
-    NAMES.iter().for_each(|name| cluster.lose(name));
-    keep_ledger_backups(&cluster.fleet, &early);
-    let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
-    rebuild(&cluster, &named, &["--yes"]).well();
-    let fleet = &cluster.fleet;
+    fleet.orchestrator.kill();
+    fs::remove_dir_all(fleet.path("orchestrator")).unwrap();
+    keep_ledger_backups(&fleet, &early);
+    stay(&fleet.path("orchestrator.toml"), &fleet.orchestrator.said[0]);
+    fleet.orchestrator = Node::start(&fleet.path("orchestrator.toml"), &["listening on ", "code "]);
+    let node = format!("a={}#{}", fleet.orchestrator.said[0], fleet.orchestrator.said[1]);
+    let (access, secret) = (fleet.file("access"), fleet.file("secret"));
+    let command = ["cluster", "rebuild", "--yes", "--orchestrator", &node];
+    let storage = ["--endpoint", &fleet.storage.said[0], "--bucket", "bucket", "--prefix", "fleet"];
+    let credential = ["--access-key-file", &access, "--secret-key-file", &secret];
+    fleet.rooted(&[&command[..], &storage[..], &credential[..]].concat()).well();
     fleet.set("cluster", &["keep_daily=2"]);
     let retention = |more: &[&str]| fleet.operator(&[&["snapshot", "retention", "a"], more].concat());
     assert_eq!(by_time(&retention(&[]), "taken_ms"), noons);
