@@ -158,8 +158,11 @@ impl Sources {
         let is_dir = |path: &Path| files.look(path).is_ok_and(|found| found.kind == Kind::Directory);
         // The backup reports malformed patterns.
         let _ = rules.drop_excluded(wildcard.base(), &mut expansion.paths, is_dir);
+        // As a source, /proc or a mount of snapshots would be read in full.
+        let is_virtual = |path: &Path| files.directory(path).and_then(|it| it.is_virtual()).unwrap_or(false);
         for matched in expansion.paths {
             match follow(files, &matched) {
+                Ok(Some(path)) if is_dir(&path) && is_virtual(&path) => {}
                 Ok(Some(path)) => self.add(path, &matched),
                 Ok(None) => {}
                 Err(why) => self.missing.push(format!("{} {why}", matched.display())),

@@ -74,6 +74,11 @@ enum Day {
 
 impl Period {
     fn parse(text: &str) -> Result<Self, String> {
+        // In lower case, the ambiguous `6M` would be accepted as six minutes.
+        let ago = text.trim().trim_end_matches(" ago");
+        if let (Err(ambiguous), Ok(_)) = (duration(ago), duration(&ago.to_ascii_lowercase())) {
+            return Err(ambiguous);
+        }
         Self::recognize(&text.trim().to_ascii_lowercase()).ok_or_else(|| {
             "write a date (2026-01-31), a date and time (\"2026-01-31 14:30\"), a time of today (14:30), yesterday, \
              or a duration ago (12h, 3d, 2w)"
@@ -175,7 +180,7 @@ mod tests {
             let (from, to) = Period::parse(text).expect(text).bounds(now, &zone).unwrap();
             assert_eq!((&*from.to_string(), &*to.to_string()), (first, last), "{text}");
         }
-        for text in ["", "3", "soon", "2025-02-30", "25:00", "-3d", "yesterday noon"] {
+        for text in ["", "3", "soon", "2025-02-30", "25:00", "-3d", "yesterday noon", "6M", "6M ago"] {
             assert!(Period::parse(text).is_err(), "{text}");
         }
     }

@@ -116,6 +116,15 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
     })
 }
 
+/// Fails if a restore in place would now overwrite more files than the `agreed` number that its page showed.
+pub(super) async fn check_agreed(state: &State, plan: &Plan, agreed: u64) -> Result<(), PageError> {
+    if Box::pin(dry_run(state, plan)).await?.replaced > agreed {
+        return Err(PageError::invalid("files have changed since the preview, so nothing was restored")
+            .hint("Go back and reload the page to see what would be overwritten now."));
+    }
+    Ok(())
+}
+
 async fn dry_run(state: &State, plan: &Plan) -> Result<Changes, PageError> {
     let (changes, mut request) = (Arc::new(Mutex::new(Changes::default())), plan.request.clone());
     let recorded = changes.clone();

@@ -167,6 +167,9 @@ impl Job {
 pub(super) async fn start(state: Shared, page: Page, Form(address): Form<Address>) -> Result<Response, PageError> {
     let item = state.item(&address).await?;
     let plan = Plan::new(&state, &page, &item, address.in_place).await?;
+    if address.in_place {
+        super::confirm::check_agreed(&state, &plan, address.replaced).await?;
+    }
     let job = state.jobs.add(&item, &plan)?;
     let location = format!("{}/restore/jobs/{}", page.base, job.number);
     state.jobs.tasks.spawn(measure(item, job.clone()));
