@@ -561,7 +561,8 @@ pub fn calls() -> Vec<(Request, Reply)> {
         matches!(subject, MemberSecrets(_) | AdminSecrets(_) | Policies | Policy(_) | Target(_) | Person(_) | Order(_))
             || matches!(subject, ClientName(_))
     };
-    let first_subjects = subjects().into_iter().filter(|subject| !is_later(subject)).collect();
+    let is_of_version_6 = |subject: &Subject| matches!(subject, Subject::Silence(_) | Subject::AcceptedImports(_));
+    let first_subjects = subjects().into_iter().filter(|it| !is_later(it) && !is_of_version_6(it)).collect();
     let first = vec![
         (
             wire::Hello { agent: "nuthatch/0.1.0".into() }.into(),
