@@ -67,6 +67,13 @@ async fn new_paths_are_deleted_and_links_are_not_followed() {
     world.files.link("/outside", "/src/tree/link");
     ["/src/was-dir/kept", "/src/was-dir"].iter().for_each(|path| world.files.unlink(path));
     world.files.link("/outside", "/src/was-dir");
+    // The restore reports the link in a directory's place as an error, so nothing is deleted.
+    let (before, blocked) = (world.files.seen("/"), job(&world, "/src", "/src"));
+    let planned = plan(&world, &blocked).await.unwrap();
+    assert_eq!(execute(&world, blocked, planned).await, None);
+    let after = world.files.seen("/");
+    assert!(before.keys().all(|path| after.contains_key(path)));
+    world.files.unlink("/src/was-dir");
     assert_eq!(in_place(&world).await, set(&["new", "dir/new", "tree", "tree/a", "tree/a/b", "tree/link"]));
     assert!(world.files.seen("/src") == original);
 }
