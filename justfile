@@ -65,13 +65,19 @@ platforms:
 bench:
     cargo bench -p benches
 
-# Beside restic, rustic and borg, as far as they are installed: `just compare --seeds 1-3`.
+# Beside restic, rustic, borg and vykar, as far as they are installed: `just compare --seeds 1-3`.
 compare *ARGS:
     cargo build --profile dist -p node
     cargo run --profile dist -p benches --bin compare -- {{ARGS}}
 
 # Forget and prune beside restic, on one S3 server: `just compare-prune --s3 URL --bucket NAME`.
 compare-prune *ARGS: (compare "--prune 30 --tools nuthatch,restic" ARGS)
+
+# Round trips and small files, with the storage 30 ms away: `just distant --s3 URL --bucket NAME`.
+distant *ARGS: (compare "--distant --delay-ms 30" ARGS)
+
+# The CPU time of idle orchestrators in one minute.
+idle *ARGS: (compare "--idle 60" ARGS)
 
 # The mark of a prune run, with 1 million and 10 million chunks; it needs 1 GB of temporary space.
 mark *ARGS:

@@ -39,6 +39,7 @@ pub mod machine;
 pub mod node;
 pub mod process;
 pub mod setting;
+pub mod target;
 
 use protocol::{
     crypto::{aead::Cipher, sign::Signer},

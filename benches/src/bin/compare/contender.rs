@@ -8,7 +8,7 @@ use std::{
 
 use benches::error::BenchError;
 
-use crate::{nuthatch::Nuthatch, peers, remote::Remote, tree};
+use crate::{nuthatch::Nuthatch, peers, remote::Remote, round::Round, tree};
 
 /// A program that may be installed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -21,11 +21,13 @@ pub enum Tool {
     Rustic,
     /// `borg`, with zstd at level 3.
     Borg,
+    /// Vykar, with zstd at level 3.
+    Vykar,
 }
 
 impl Tool {
     /// All of them, this project's own first.
-    pub const ALL: [Self; 4] = [Self::Nuthatch, Self::Restic, Self::Rustic, Self::Borg];
+    pub const ALL: [Self; 5] = [Self::Nuthatch, Self::Restic, Self::Rustic, Self::Borg, Self::Vykar];
 
     /// What it and its command are called.
     pub const fn name(self) -> &'static str {
@@ -34,11 +36,17 @@ impl Tool {
             Self::Restic => "restic",
             Self::Rustic => "rustic",
             Self::Borg => "borg",
+            Self::Vykar => "vykar",
         }
     }
 
     /// Whether it can store in S3 here.
     pub const fn speaks_s3(self) -> bool {
+        matches!(self, Self::Nuthatch | Self::Restic | Self::Vykar)
+    }
+
+    /// Whether it takes part in the comparison of pruning.
+    pub const fn prunes(self) -> bool {
         matches!(self, Self::Nuthatch | Self::Restic)
     }
 
@@ -51,15 +59,17 @@ impl Tool {
         (!said.is_empty()).then_some(said)
     }
 
-    /// Makes an empty repository in `work`, or there.
-    pub fn open(self, work: &Path, nuthatch: &Path, remote: Option<&Remote>) -> Result<Box<dyn Contender>, BenchError> {
+    /// Makes an empty repository in the round's directory or storage.
+    pub fn open(self, round: &Round<'_>) -> Result<Box<dyn Contender>, BenchError> {
+        let work = &round.work.join(self.name());
         fs::create_dir_all(work).map_err(|error| BenchError::about("make", work, &error))?;
-        let remote = remote.map(|remote| remote.below(self.name()));
+        let remote = round.remote.as_ref().map(|remote| remote.below(self.name()));
         Ok(match self {
-            Self::Nuthatch => Box::new(Nuthatch::open(work, nuthatch, remote)?),
+            Self::Nuthatch => Box::new(Nuthatch::open(work, round.nuthatch, round.orchestrators, remote)?),
             Self::Restic => Box::new(peers::restic(work, remote)?),
             Self::Rustic => Box::new(peers::rustic(work)?),
             Self::Borg => Box::new(peers::borg(work)?),
+            Self::Vykar => Box::new(peers::vykar(work, remote)?),
         })
     }
 }
@@ -69,11 +79,16 @@ pub trait Contender {
     /// Backs up `source`. No two backups have the same `label`.
     fn backup(&self, source: &Path, label: &str) -> Command;
 
+    /// Enrolls a second client that shares the repository, and returns its backup of `source`. Only Nuthatch has one.
+    fn second_backup(&self, _source: &Path) -> Result<Option<Command>, BenchError> {
+        Ok(None)
+    }
+
     /// Restores the backup that was given `label`, the newest, into the empty directory `target`.
     fn restore(&self, source: &Path, label: &str, target: &Path) -> Command;
 
     /// The commands that forget all but the newest snapshots and free their space at once. Only the tools that
-    /// [speak S3](Tool::speaks_s3) have them here.
+    /// [prune](Tool::prunes) have them here.
     fn forget_and_prune(&self) -> Vec<Command>;
 
     /// Where below `target` a restore puts `source`.

@@ -13,6 +13,8 @@
 
 mod contender;
 mod corpus;
+mod distant;
+mod idle;
 mod measure;
 mod nuthatch;
 mod peers;
@@ -28,7 +30,7 @@ use std::{
     process::ExitCode,
 };
 
-use benches::{error::BenchError, node::beside};
+use benches::{error::BenchError, node::beside, target};
 use clap::Parser;
 use serde_json::{Value, json};
 
@@ -48,8 +50,11 @@ const LOAD_IDLE: f64 = 0.5;
 ///
 /// For each seed and part of the corpus, every program backs up the same files
 /// into a repository of its own, backs them up again unchanged, once more after an
-/// edit, and restores them. `nuthatch` runs as people run it: three orchestrators
-/// and the built-in storage, as processes on this machine, and its commands.
+/// edit, and restores them. `nuthatch` runs as people run it: orchestrators and the
+/// built-in storage, as processes on this machine, and its commands. At the end a
+/// second client of it backs up the same files.
+///
+/// The time of every restore, and of `cp -a` beside them, includes a `sync`.
 ///
 /// Page cache: warm for all. The source is read once before each phase, and all
 /// that is still to be written is written (`sync`) before each command.
@@ -76,6 +81,9 @@ struct Arguments {
     /// The program of this project. Default: the one that was built with this one.
     #[arg(long, value_name = "FILE")]
     nuthatch: Option<PathBuf>,
+    /// The number of orchestrators in Nuthatch's cluster.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=nuthatch::ORCHESTRATORS.len() as i64))]
+    orchestrators: u8,
     /// Where corpus and repositories lie meanwhile: about 14 GB at scale 1. Default: a new temporary directory.
     #[arg(long, value_name = "DIR")]
     work_dir: Option<PathBuf>,
@@ -84,9 +92,23 @@ struct Arguments {
     /// Time forget and prune instead, on a history of so many snapshots of which three stay. It needs --s3.
     #[arg(long, value_name = "SNAPSHOTS", requires = "s3", value_parser = clap::value_parser!(u64).range(prune::KEPT + 1..))]
     prune: Option<u64>,
+    /// Measure Nuthatch alone on distant storage instead: the round trips of an unchanged backup, and 10,000 small
+    /// files against one file of the same size. It needs --s3 and --delay-ms.
+    #[arg(long, requires = "s3", conflicts_with_all = ["prune", "parts", "tools"])]
+    distant: bool,
+    /// Measure the CPU time of idle orchestrators instead, for so many seconds: one alone, and each of three.
+    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["prune", "parts", "tools", "distant", "orchestrators"], value_parser = clap::value_parser!(u64).range(1..=3600))]
+    idle: Option<u64>,
     /// Print one JSON object.
     #[arg(long)]
     json: bool,
+}
+
+impl Arguments {
+    /// Whether the benchmark runs Nuthatch alone, on files of its own.
+    fn is_solo(&self) -> bool {
+        self.distant || self.idle.is_some()
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -125,12 +147,19 @@ fn main() -> ExitCode {
 fn compare(arguments: &Arguments) -> Result<(), BenchError> {
     let nuthatch = arguments.nuthatch.clone().map_or_else(beside, Ok)?;
     let remote = arguments.remote.open()?;
-    let asked = if arguments.tools.is_empty() { &Tool::ALL[..] } else { &arguments.tools };
+    if arguments.distant && arguments.remote.delay_ms == 0 {
+        return Err(BenchError("--distant needs a delay, such as --delay-ms 30".into()));
+    }
+    let all_tools = if arguments.is_solo() { &[Tool::Nuthatch][..] } else { &Tool::ALL[..] };
+    let asked = if arguments.tools.is_empty() { all_tools } else { &arguments.tools[..] };
     let mut tools = Vec::new();
     let mut versions = serde_json::Map::new();
     for tool in asked {
         match tool.version(&nuthatch) {
             Some(_) if remote.is_some() && !tool.speaks_s3() => eprintln!("{} does not store in S3", tool.name()),
+            Some(_) if arguments.prune.is_some() && !tool.prunes() => {
+                eprintln!("{} is left out of --prune", tool.name())
+            }
             Some(version) => {
                 eprintln!("{version}");
                 versions.insert(tool.name().into(), version.into());
@@ -150,6 +179,15 @@ fn compare(arguments: &Arguments) -> Result<(), BenchError> {
     let busy = if load > LOAD_IDLE { ": this machine is busy, and the figures will show it" } else { "" };
     eprintln!("load average at the start: {load:.2}{busy}");
 
+    if arguments.is_solo() {
+        let targets = rounds(arguments, &tools, &nuthatch, remote.as_ref(), |round| match arguments.idle {
+            Some(seconds) => idle::run(round, seconds),
+            None => distant::run(round),
+        })?;
+        let object = json!({ "versions": versions, "load_at_start": load, "targets": targets });
+        println!("{}", if arguments.json { object.to_string() } else { target::table(&targets) });
+        return Ok(());
+    }
     if let Some(snapshots) = arguments.prune {
         let all = rounds(arguments, &tools, &nuthatch, remote.as_ref(), |round| prune::run(round, snapshots))?;
         let object = json!({ "versions": versions, "load_at_start": load, "scale": arguments.scale, "pruned": all });
@@ -193,8 +231,9 @@ fn rounds<T>(
 ) -> Result<Vec<T>, BenchError> {
     let parent = arguments.work_dir.clone().unwrap_or_else(std::env::temp_dir);
     let (mut all, mut kept) = (Vec::new(), Vec::new());
+    let parts = if arguments.is_solo() { &[Part::Tree][..] } else { &arguments.parts[..] };
     for (turn, seed) in arguments.seeds.0.iter().enumerate() {
-        for part in &arguments.parts {
+        for part in parts {
             let made = fs::create_dir_all(&parent)
                 .and_then(|()| tempfile::Builder::new().prefix("nuthatch-compare-").tempdir_in(&parent));
             let work = made.map_err(|error| BenchError::about("work in", &parent, &error))?;
@@ -211,6 +250,7 @@ fn rounds<T>(
                 part: *part,
                 tools: &tools,
                 nuthatch,
+                orchestrators: arguments.orchestrators.into(),
                 remote: remote.map(|(remote, name)| remote.below(&name.to_string_lossy())),
                 work: work.path(),
             };

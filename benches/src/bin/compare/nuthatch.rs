@@ -1,9 +1,10 @@
-//! Nuthatch as a contender: three orchestrators and the built-in storage as processes, an enrolled client, and its
+//! Nuthatch as a contender: orchestrators and the built-in storage as processes, an enrolled client, and its
 //! commands.
 //!
 //! Invariant: however it ends, none of its processes outlives it.
 
 use std::{
+    fs,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -20,8 +21,10 @@ use crate::{
     remote::Remote,
 };
 
-/// The fewest that survive the loss of one.
-const ORCHESTRATORS: [&str; 3] = ["a", "b", "c"];
+/// The names of the orchestrators. Three are the fewest that survive the loss of one.
+pub const ORCHESTRATORS: [&str; 3] = ["a", "b", "c"];
+/// The name and the data directory of the client that does all but the second client's backup.
+const CLIENT: &str = "client";
 
 /// A cluster, and one client of it.
 pub struct Nuthatch {
@@ -32,18 +35,19 @@ pub struct Nuthatch {
 }
 
 impl Nuthatch {
-    /// Starts the cluster, and enrolls the client.
-    pub fn open(work: &Path, program: &Path, remote: Option<Remote>) -> Result<Self, BenchError> {
+    /// Starts a cluster of so many orchestrators, and enrolls the client.
+    pub fn open(work: &Path, program: &Path, orchestrators: usize, remote: Option<Remote>) -> Result<Self, BenchError> {
+        fs::create_dir_all(work).map_err(|error| BenchError::about("make", work, &error))?;
         let mut cluster = Self { program: program.into(), work: work.into(), nodes: Vec::new(), remote };
         let mut adopted = Vec::new();
-        for name in ORCHESTRATORS {
+        for name in ORCHESTRATORS.into_iter().take(orchestrators) {
             let roles = "roles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n";
             let [address, code] = cluster.node(&format!("orchestrator-{name}"), roles, ["listening on ", "code "])?;
             adopted.push(format!("{name}={address}#{code}"));
         }
         write(work, "passphrase", "benchmark")?;
         let (endpoint, bucket, prefix) = match cluster.remote.clone() {
-            Some(Remote { endpoint, bucket, credential, prefix }) => {
+            Some(Remote { endpoint, bucket, credential, prefix, .. }) => {
                 write(work, "access-key", &credential.access_key)?;
                 write(work, "secret-key", &credential.secret_key)?;
                 (endpoint, bucket, prefix.trim_end_matches('/').to_owned())
@@ -60,11 +64,14 @@ impl Nuthatch {
             &[&storage[..], &["--access-key-file", "access-key", "--secret-key-file", "secret-key"]].concat(),
         )?;
         cluster.operator(&["domain", "create", "bench", "--storage", "main"])?;
-        cluster.operator(&["token", "create", "--domain", "bench", "--output", "token"])?;
-        let mut enroll = cluster.client(&["enroll", "--name", "bench", "--token-file"]);
-        enroll.arg(cluster.path("token"));
-        cluster.run(enroll)?;
+        cluster.enroll(CLIENT)?;
         Ok(cluster)
+    }
+
+    fn enroll(&self, name: &str) -> Result<(), BenchError> {
+        let token = format!("{name}.token");
+        self.operator(&["token", "create", "--name", name, "--domain", "bench", "--output", &token])?;
+        self.run(self.client(name, &["enroll", "--name", name, "--token-file", &token]))
     }
 
     /// Starts the built-in storage, and returns where it serves.
@@ -102,10 +109,9 @@ impl Nuthatch {
         command
     }
 
-    fn client(&self, words: &[&str]) -> Command {
+    fn client(&self, name: &str, words: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
-        command.arg(words[0]).args(&words[1..]);
-        command.env("NUTHATCH_DATA_DIR", self.path("client"));
+        command.args(words).env("NUTHATCH_DATA_DIR", self.path(name));
         command
     }
 
@@ -117,13 +123,20 @@ impl Nuthatch {
 
 impl Contender for Nuthatch {
     fn backup(&self, source: &Path, label: &str) -> Command {
-        let mut command = self.client(&["snapshot", "create", "--description", label]);
+        let mut command = self.client(CLIENT, &["snapshot", "create", "--description", label]);
         command.arg(source);
         command
     }
 
+    fn second_backup(&self, source: &Path) -> Result<Option<Command>, BenchError> {
+        self.enroll("second")?;
+        let mut command = self.client("second", &["snapshot", "create"]);
+        command.arg(source);
+        Ok(Some(command))
+    }
+
     fn restore(&self, _: &Path, _: &str, target: &Path) -> Command {
-        let mut command = self.client(&["restore", "latest"]);
+        let mut command = self.client(CLIENT, &["restore", "latest"]);
         command.arg(target);
         command
     }

@@ -1,4 +1,4 @@
-//! The peers: each with its defaults, encryption on, and a local repository.
+//! The peers: each with its defaults, encryption on, and a repository on the disk or in S3.
 
 use std::{
     fs,
@@ -6,7 +6,8 @@ use std::{
     process::Command,
 };
 
-use benches::error::BenchError;
+use benches::{error::BenchError, node::write};
+use serde_json::json;
 
 use crate::{
     contender::Contender,
@@ -91,6 +92,37 @@ pub fn borg(work: &Path) -> Result<Peer, BenchError> {
     };
     let init = words_of("init -e repokey-blake2");
     Peer { program: "borg", work: work.into(), environment, words, remote: None }.initialised(&init)
+}
+
+/// A Vykar repository. Its default compression is LZ4, so like borg it is asked for the one that the others use.
+pub fn vykar(work: &Path, remote: Option<Remote>) -> Result<Peer, BenchError> {
+    let repository = match &remote {
+        Some(Remote { endpoint, bucket, prefix, credential, .. }) => {
+            let server = endpoint.replacen("https://", "s3://", 1).replacen("http://", "s3+http://", 1);
+            json!({
+                "url": format!("{server}/{bucket}/{}", prefix.trim_end_matches('/')),
+                "access_key_id": credential.access_key.as_str(),
+                "secret_access_key": credential.secret_key.as_str(),
+                "allow_insecure_http": true,
+            })
+        }
+        None => json!({ "url": text(&work.join("repository")) }),
+    };
+    // JSON is valid YAML.
+    let config = json!({ "repositories": [repository], "compression": { "algorithm": "zstd", "zstd_level": 3 } });
+    let environment = vec![
+        ("VYKAR_CONFIG", text(&write(work, "vykar.yaml", &format!("{config:#}"))?)),
+        ("VYKAR_PASSPHRASE", PASSWORD.into()),
+        ("XDG_CACHE_HOME", text(&work.join("cache"))),
+    ];
+    let words = Words {
+        backup: |_, source, _| words(&["backup", &text(source)]),
+        restore: |_, _, _, target| words(&["restore", "latest", &text(target)]),
+        forget_and_prune: None,
+        direct: true,
+    };
+    let init = words_of("init");
+    Peer { program: "vykar", work: work.into(), environment, words, remote }.initialised(&init)
 }
 
 fn text(path: &Path) -> String {

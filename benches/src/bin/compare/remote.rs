@@ -5,6 +5,7 @@ use std::{
     net::{Shutdown, SocketAddr, TcpListener, TcpStream, ToSocketAddrs as _},
     sync::{
         Arc,
+        atomic::{AtomicU64, Ordering},
         mpsc::{Receiver, SyncSender, sync_channel},
     },
     thread,
@@ -31,7 +32,7 @@ const PIECES_MAX: usize = 1024;
 #[derive(Debug, Clone, clap::Args)]
 pub struct RemoteArguments {
     /// Store in a bucket of this S3 server, as `http://127.0.0.1:7480`, with the keys in AWS_ACCESS_KEY_ID and
-    /// AWS_SECRET_ACCESS_KEY. What is stored stays there. Only nuthatch and restic can.
+    /// AWS_SECRET_ACCESS_KEY. What is stored stays there. Only nuthatch, restic and vykar can.
     #[arg(long, value_name = "URL", requires = "bucket")]
     s3: Option<String>,
     /// Its bucket.
@@ -39,7 +40,7 @@ pub struct RemoteArguments {
     bucket: Option<String>,
     /// The milliseconds that an answer of the S3 server takes longer, as if it were far away.
     #[arg(long, value_name = "MS", default_value_t = 0, requires = "s3")]
-    delay_ms: u64,
+    pub delay_ms: u64,
 }
 
 /// A bucket, and who may write there.
@@ -50,6 +51,8 @@ pub struct Remote {
     pub credential: StorageCredential,
     /// Below which this round's repositories lie.
     pub prefix: String,
+    /// See [`Chain`].
+    longest_chain: Arc<AtomicU64>,
 }
 
 impl RemoteArguments {
@@ -59,15 +62,17 @@ impl RemoteArguments {
         let key = |name| std::env::var(name).map_err(|_| BenchError(format!("--s3 needs {name} in the environment")));
         let credential = StorageCredential::new(&key("AWS_ACCESS_KEY_ID")?, &key("AWS_SECRET_ACCESS_KEY")?);
         let mut endpoint = url.trim_end_matches('/').to_owned();
+        let longest_chain = Arc::new(AtomicU64::new(0));
         if self.delay_ms > 0 {
             let server = url.strip_prefix("http://").map(|server| server.trim_end_matches('/'));
             let server =
                 server.ok_or_else(|| BenchError("a delay needs an http:// address: signatures name it".into()))?;
             let found = server.to_socket_addrs().ok().and_then(|mut found| found.next());
             let server = found.ok_or_else(|| BenchError(format!("{server} is no address, as host:port")))?;
-            endpoint = format!("http://{}", relay(server, Duration::from_millis(self.delay_ms) / 2)?);
+            let delay = Duration::from_millis(self.delay_ms) / 2;
+            endpoint = format!("http://{}", relay(server, delay, longest_chain.clone())?);
         }
-        Ok(Some(Remote { endpoint, bucket: bucket.clone(), credential, prefix: String::new() }))
+        Ok(Some(Remote { endpoint, bucket: bucket.clone(), credential, prefix: String::new(), longest_chain }))
     }
 }
 
@@ -75,6 +80,11 @@ impl Remote {
     /// A part of it.
     pub fn below(&self, name: &str) -> Self {
         Self { prefix: format!("{}{name}/", self.prefix), ..self.clone() }
+    }
+
+    /// The sequential round trips through the delaying relay so far. Concurrent requests count once.
+    pub fn round_trips(&self) -> u64 {
+        self.longest_chain.load(Ordering::SeqCst)
     }
 
     /// Bytes that are stored there.
@@ -102,8 +112,30 @@ impl Remote {
     }
 }
 
+/// One connection's part in finding the longest chain of requests in which each was sent after the answer to the one
+/// before. It works like a Lamport clock, and relies on HTTP/1.1 having one open request on a connection.
+struct Chain {
+    /// The longest answered chain of all connections.
+    longest: Arc<AtomicU64>,
+    /// The length of the chain that ends in the open request, or 0 if none is open.
+    open: AtomicU64,
+}
+
+impl Chain {
+    /// Notes bytes of a request that takes so many round trips. Only its first bytes count.
+    fn request(&self, round_trips: u64) {
+        let length = self.longest.load(Ordering::SeqCst) + round_trips;
+        let _ = self.open.compare_exchange(0, length, Ordering::SeqCst, Ordering::SeqCst);
+    }
+
+    /// Notes bytes of an answer.
+    fn answer(&self) {
+        self.longest.fetch_max(self.open.swap(0, Ordering::SeqCst), Ordering::SeqCst);
+    }
+}
+
 /// Passes connections on to a server; everything arrives `delay` later, in both directions.
-fn relay(server: SocketAddr, delay: Duration) -> Result<SocketAddr, BenchError> {
+fn relay(server: SocketAddr, delay: Duration, longest: Arc<AtomicU64>) -> Result<SocketAddr, BenchError> {
     let failed = |error| BenchError(format!("cannot relay to {server}: {error}"));
     let listener = TcpListener::bind("127.0.0.1:0").map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
@@ -115,23 +147,41 @@ fn relay(server: SocketAddr, delay: Duration) -> Result<SocketAddr, BenchError> 
             else {
                 continue;
             };
-            // Making the connection takes a way there and back, too.
-            pass_on(from_client, server, delay, 2 * delay);
-            pass_on(from_server, client, delay, Duration::ZERO);
+            let asking = Arc::new(Chain { longest: longest.clone(), open: AtomicU64::new(0) });
+            let answering = asking.clone();
+            // Making the connection takes a round trip, too.
+            asking.request(2);
+            pass_on(from_client, server, delay, 2 * delay, move || asking.request(1), || ());
+            pass_on(from_server, client, delay, Duration::ZERO, || (), move || answering.answer());
         }
     });
     Ok(address)
 }
 
-fn pass_on(mut from: TcpStream, to: TcpStream, delay: Duration, first: Duration) {
+/// Relays one direction. `on_read` is called when a piece enters the relay, and `on_write` just before it leaves.
+fn pass_on(
+    mut from: TcpStream,
+    to: TcpStream,
+    delay: Duration,
+    first: Duration,
+    on_read: impl Fn() + Send + 'static,
+    on_write: impl Fn() + Send + 'static,
+) {
     let (pieces, arriving) = sync_channel(PIECES_MAX);
-    thread::spawn(move || read(&mut from, &pieces, delay, first));
-    thread::spawn(move || write(to, &arriving));
+    thread::spawn(move || read(&mut from, &pieces, delay, first, on_read));
+    thread::spawn(move || write(to, &arriving, on_write));
 }
 
-fn read(from: &mut TcpStream, pieces: &SyncSender<(Instant, Vec<u8>)>, delay: Duration, mut first: Duration) {
+fn read(
+    from: &mut TcpStream,
+    pieces: &SyncSender<(Instant, Vec<u8>)>,
+    delay: Duration,
+    mut first: Duration,
+    on_read: impl Fn(),
+) {
     let mut buffer = vec![0; PIECE_BYTES];
     while let Ok(len @ 1..) = from.read(&mut buffer) {
+        on_read();
         let due = Instant::now() + delay + std::mem::take(&mut first);
         if pieces.send((due, buffer[..len].to_vec())).is_err() {
             break;
@@ -139,9 +189,10 @@ fn read(from: &mut TcpStream, pieces: &SyncSender<(Instant, Vec<u8>)>, delay: Du
     }
 }
 
-fn write(mut to: TcpStream, arriving: &Receiver<(Instant, Vec<u8>)>) {
+fn write(mut to: TcpStream, arriving: &Receiver<(Instant, Vec<u8>)>, on_write: impl Fn()) {
     for (due, piece) in arriving {
         thread::sleep(due.saturating_duration_since(Instant::now()));
+        on_write();
         if to.write_all(&piece).is_err() {
             break;
         }
@@ -152,6 +203,23 @@ fn write(mut to: TcpStream, arriving: &Receiver<(Instant, Vec<u8>)>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn overlapping_requests_count_as_one_round_trip() {
+        let longest = Arc::new(AtomicU64::new(0));
+        let [a, b] = [(); 2].map(|()| Chain { longest: longest.clone(), open: AtomicU64::new(0) });
+        a.request(1);
+        b.request(1);
+        a.answer();
+        // The rest of a body is not a new request.
+        b.request(1);
+        b.answer();
+        assert_eq!(longest.load(Ordering::SeqCst), 1);
+        b.request(1);
+        b.answer();
+        b.answer();
+        assert_eq!(longest.load(Ordering::SeqCst), 2);
+    }
 
     #[test]
     fn a_relay_passes_everything_on_and_takes_its_time() {
@@ -165,7 +233,7 @@ mod tests {
         });
         let delay = Duration::from_millis(20);
         let began = Instant::now();
-        let mut client = TcpStream::connect(relay(address, delay).unwrap()).unwrap();
+        let mut client = TcpStream::connect(relay(address, delay, Arc::default()).unwrap()).unwrap();
         let said: Vec<u8> = (0..300_000).map(|at: u32| at as u8).collect();
         client.write_all(&said).unwrap();
         client.shutdown(Shutdown::Write).unwrap();

@@ -5,10 +5,12 @@
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
+use benches::target::{self, Target};
 use serde_json::{Value, json};
 
 use crate::{
     contender::Tool,
+    corpus::Part,
     round::{COPY, Phase, Taken},
 };
 
@@ -19,7 +21,7 @@ struct Measure {
     of: fn(&Rounds<'_>, u64, &str) -> Option<f64>,
 }
 
-const MEASURES: [Measure; 8] = [
+const MEASURES: [Measure; 9] = [
     Measure { name: "first", unit: "s", of: |rounds, seed, who| rounds.seconds(seed, who, Phase::First) },
     Measure { name: "unchanged", unit: "s", of: |rounds, seed, who| rounds.seconds(seed, who, Phase::Unchanged) },
     Measure { name: "edited", unit: "s", of: |rounds, seed, who| rounds.seconds(seed, who, Phase::Edited) },
@@ -49,6 +51,7 @@ const MEASURES: [Measure; 8] = [
         unit: "MiB",
         of: |rounds, seed, who| Some(mib(rounds.get(seed, who, Phase::Edited)?.stored_bytes)),
     },
+    Measure { name: "second client", unit: "s", of: |rounds, seed, who| rounds.seconds(seed, who, Phase::Second) },
 ];
 
 fn mib(bytes: u64) -> f64 {
@@ -124,6 +127,40 @@ fn rows(rounds: &Rounds<'_>, tools: &[Tool]) -> Vec<Row> {
     MEASURES.iter().map(row).collect()
 }
 
+/// Nuthatch's figures beside their targets. A figure is left out if the contender that it is divided by did not run.
+fn targets(rounds: &Rounds<'_>, part: &str, tools: &[Tool]) -> Vec<Target> {
+    let (own, rows) = (Tool::Nuthatch.name(), rows(rounds, tools));
+    let to_best = |name: &str| Some(rows.iter().find(|row| row.name == name)?.best.as_ref()?.ratio);
+    let over_seeds = |of: &dyn Fn(u64) -> Option<f64>| median(rounds.seeds().into_iter().filter_map(of).collect());
+    let time_ratio = |phase: Phase, who: &str, base: Phase| {
+        over_seeds(&|seed| Some(rounds.seconds(seed, own, phase)? / rounds.seconds(seed, who, base)?))
+    };
+    let stored = |seed: u64, who: &str| rounds.get(seed, who, Phase::Edited).map(|taken| mib(taken.stored_bytes));
+    let peak = rounds.0.values().filter(|taken| taken.who == own).map(|taken| taken.usage.peak_bytes).max();
+    let is_tree = part == Part::Tree.to_string();
+    let all = [
+        ("restore / best peer", to_best("restore"), 0.75),
+        ("restore / cp -a", time_ratio(Phase::Restore, COPY, Phase::Restore).filter(|_| !is_tree), 1.3),
+        ("first backup / best peer", to_best("first"), 0.5),
+        ("unchanged backup / best peer", to_best("unchanged").filter(|_| is_tree), 0.35),
+        ("edited backup / best peer", to_best("edited").filter(|_| is_tree), 0.35),
+        ("second client, same files / first backup", time_ratio(Phase::Second, own, Phase::First), 0.5),
+        ("peak memory of any command, MiB", peak.map(mib), 128.0),
+        (
+            "stored size / restic",
+            over_seeds(&|seed| Some(stored(seed, own)? / stored(seed, Tool::Restic.name())?)),
+            1.0,
+        ),
+    ];
+    all.into_iter()
+        .filter_map(|(name, value, limit)| Some(Target::new(format!("{part}: {name}"), value?, limit)))
+        .collect()
+}
+
+fn all_targets(all: &[Taken], parts: &[String], tools: &[Tool]) -> Vec<Target> {
+    parts.iter().flat_map(|part| targets(&Rounds::of(all, part), part, tools)).collect()
+}
+
 fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
@@ -166,6 +203,7 @@ pub fn text(all: &[Taken], parts: &[String], tools: &[Tool]) -> String {
             let _ = writeln!(text, "{servers}");
         }
     }
+    let _ = write!(text, "\n{}", target::table(&all_targets(all, parts, tools)));
     text
 }
 
@@ -197,7 +235,8 @@ pub fn json(all: &[Taken], parts: &[String], tools: &[Tool]) -> Value {
         });
         (part.clone(), Value::Array(rows.collect()))
     };
-    json!({ "parts": parts.iter().map(part).collect::<serde_json::Map<_, _>>(), "taken": all })
+    let targets = all_targets(all, parts, tools);
+    json!({ "parts": parts.iter().map(part).collect::<serde_json::Map<_, _>>(), "targets": targets, "taken": all })
 }
 
 #[cfg(test)]
@@ -233,6 +272,21 @@ mod tests {
         let shown = text(&all, &["tree".into()], &tools);
         assert!(shown.contains("1.50 (1.00 to 2.00) of restic"), "{shown}");
         assert_eq!(json(&all, &["tree".into()], &tools)["parts"]["tree"][7]["median"]["borg"], 7.0);
+    }
+
+    #[test]
+    fn targets_are_ratios_within_a_round() {
+        let all = [
+            taken(1, "nuthatch", Phase::First, 4.0),
+            taken(1, "vykar", Phase::First, 16.0),
+            taken(1, "nuthatch", Phase::Second, 3.0),
+        ];
+        let expected = [
+            Target::new("tree: first backup / best peer", 0.25, 0.5),
+            Target::new("tree: second client, same files / first backup", 0.75, 0.5),
+            Target::new("tree: peak memory of any command, MiB", 100.0, 128.0),
+        ];
+        assert_eq!(all_targets(&all, &["tree".into()], &[Tool::Nuthatch, Tool::Vykar]), expected);
     }
 
     #[test]

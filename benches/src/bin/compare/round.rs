@@ -37,10 +37,12 @@ pub enum Phase {
     Edited,
     /// Everything, into an empty directory.
     Restore,
+    /// The first backup of another client that has the same files. Only Nuthatch takes part.
+    Second,
 }
 
 impl Phase {
-    /// All of them, in order.
+    /// The phases in which every contender takes part, in order.
     pub const ALL: [Self; 4] = [Self::First, Self::Unchanged, Self::Edited, Self::Restore];
 
     /// What it is called.
@@ -50,6 +52,7 @@ impl Phase {
             Self::Unchanged => "unchanged",
             Self::Edited => "edited",
             Self::Restore => "restore",
+            Self::Second => "second",
         }
     }
 }
@@ -85,6 +88,8 @@ pub struct Round<'a> {
     pub tools: &'a [Tool],
     /// This project's program.
     pub nuthatch: &'a Path,
+    /// The size of Nuthatch's cluster.
+    pub orchestrators: usize,
     /// Where all store, if not in `work`.
     pub remote: Option<Remote>,
     /// An empty directory.
@@ -107,7 +112,8 @@ impl Round<'_> {
         let contenders = self.contenders()?;
 
         let mut all = Vec::new();
-        for phase in Phase::ALL {
+        // The second client comes last, so that it adds nothing to the stored size that is compared.
+        for phase in Phase::ALL.into_iter().chain([Phase::Second]) {
             if phase == Phase::Edited {
                 corpus::edit(self.part, &source, self.seed).map_err(at_source)?;
             }
@@ -118,8 +124,10 @@ impl Round<'_> {
                 all.last().into_iter().for_each(&mut *told);
             }
             for (who, contender) in &contenders {
-                all.push(self.measure(&source, phase, who, &**contender)?);
-                all.last().into_iter().for_each(&mut *told);
+                if let Some(taken) = self.measure(&source, phase, who, &**contender)? {
+                    told(&taken);
+                    all.push(taken);
+                }
             }
         }
         drop(contenders);
@@ -129,11 +137,7 @@ impl Round<'_> {
 
     /// Makes an empty repository for each tool.
     pub fn contenders(&self) -> Result<Vec<Named>, BenchError> {
-        let opened = self.tools.iter().map(|tool| {
-            let contender = tool.open(&self.work.join(tool.name()), self.nuthatch, self.remote.as_ref())?;
-            Ok((tool.name(), contender))
-        });
-        opened.collect()
+        self.tools.iter().map(|tool| Ok((tool.name(), tool.open(self)?))).collect()
     }
 
     fn measure(
@@ -142,8 +146,12 @@ impl Round<'_> {
         phase: Phase,
         who: &'static str,
         contender: &dyn Contender,
-    ) -> Result<Taken, BenchError> {
+    ) -> Result<Option<Taken>, BenchError> {
         let log = self.work.join(format!("{who}-{}.log", phase.name()));
+        let second = if phase == Phase::Second { contender.second_backup(source)? } else { None };
+        if phase == Phase::Second && second.is_none() {
+            return Ok(None);
+        }
         measure::settle(false);
         let before = measure::standing(&contender.servers());
         let usage = if phase == Phase::Restore {
@@ -154,12 +162,12 @@ impl Round<'_> {
             empty(&target)?;
             usage
         } else {
-            measure::run(contender.backup(source, phase.name()), &log)?
+            measure::run(second.unwrap_or_else(|| contender.backup(source, phase.name())), &log)?
         };
         let mut servers = measure::standing(&contender.servers());
         servers.cpu_seconds -= before.cpu_seconds;
         let stored_bytes = contender.stored_bytes()?;
-        Ok(Taken { seed: self.seed, part: self.part.to_string(), who, phase, usage, servers, stored_bytes })
+        Ok(Some(Taken { seed: self.seed, part: self.part.to_string(), who, phase, usage, servers, stored_bytes }))
     }
 
     /// Copies the source: what a restore is held against, since how fast files can
@@ -183,7 +191,8 @@ impl Round<'_> {
         })
     }
 
-    fn target(&self, who: &str) -> Result<PathBuf, BenchError> {
+    /// Makes an empty directory to restore into.
+    pub fn target(&self, who: &str) -> Result<PathBuf, BenchError> {
         let target = self.work.join(format!("restored-{who}"));
         fs::create_dir(&target).map_err(|error| BenchError::about("make", &target, &error))?;
         Ok(target)
