@@ -94,15 +94,15 @@ fn invalid_entries_fail_the_import() {
 
 #[test]
 fn relative_sources_move_to_their_absolute_paths() {
-    for entries in [&["home/ann/work/f"][..], &["ann/work/f"], &["work/", "work/f"], &["f"]] {
-        let imported = import(entries, &["/home/ann/work"]).unwrap();
-        assert_eq!(imported.lines.last().unwrap(), "/home/ann/work/f #0 x1");
-        assert_eq!(imported.sources, [Path::new("/home/ann/work")]);
+    for entries in [&["home/ann/docs/f"][..], &["ann/docs/f"], &["docs/", "docs/f"], &["f"]] {
+        let imported = import(entries, &["/home/ann/docs"]).unwrap();
+        assert_eq!(imported.lines.last().unwrap(), "/home/ann/docs/f #0 x1");
+        assert_eq!(imported.sources, [Path::new("/home/ann/docs")]);
     }
-    let same_name_inside = import(&["work/f", "other"], &["/work"]).unwrap();
-    assert_eq!(same_name_inside.lines, ["/work 755", "/work/other #1 x1", "/work/work 755", "/work/work/f #0 x1"]);
-    let mixed = import(&["etc/", "work/"], &["/etc", "/home/ann/work"]).unwrap();
-    assert_eq!(mixed.sources, ["/etc", "/work"].map(PathBuf::from));
+    let same_name_inside = import(&["docs/f", "other"], &["/docs"]).unwrap();
+    assert_eq!(same_name_inside.lines, ["/docs 755", "/docs/docs 755", "/docs/docs/f #0 x1", "/docs/other #1 x1"]);
+    let mixed = import(&["etc/", "docs/"], &["/etc", "/home/ann/docs"]).unwrap();
+    assert_eq!(mixed.sources, ["/docs", "/etc"].map(PathBuf::from));
 }
 
 #[test]

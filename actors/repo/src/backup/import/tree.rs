@@ -153,7 +153,7 @@ impl Tree {
 
     /// Moves the entries to the sources that they were read from, and returns the snapshot's sources.
     ///
-    /// Other programs store a relative source under its relative name: `/home/ann/work` may appear as `work`, or its
+    /// Other programs store a relative source under its relative name: `/home/ann/docs` may appear as `docs`, or its
     /// content directly in the root. The tree moves below the shortest prefix that puts every entry in a source or on
     /// the way to one. If there is no such prefix, or no source, the tree stays and the sources are derived from it.
     pub(super) fn align(&mut self, sources: &[PathBuf]) -> Result<Vec<PathBuf>, RepoError> {
