@@ -147,6 +147,12 @@ fn archives_of_gnu_tar_restore_identically_and_deduplicate() {
         assert!(fs::metadata(target.join("sparse")).unwrap().blocks() <= 2 * sparse.metadata().unwrap().blocks());
     }
     let listed = &snapshots(&fleet)[0];
+    // The archive has no entry for the source's parent, and a restore in place must not change that directory.
+    let parent = Path::new(&source).parent().unwrap();
+    fs::set_permissions(parent, Permissions::from_mode(0o710)).unwrap();
+    let imported = fleet.client("c", &["import", "tar", &archive, "--source", &source]).well();
+    let copy = restored(&fleet, &imported["snapshot"], parent.to_str().unwrap());
+    assert_eq!(fs::metadata(copy).unwrap().mode() & 0o7777, 0o710);
     let facts = ["imported", "taken_ms", "host", "tags", "paths"].map(|key| &listed[key]);
     assert_eq!(json!(facts), json!([true, FIRST_MS, "old", ["t"], [source]]));
     assert_backup_stores_almost_nothing(&fleet);

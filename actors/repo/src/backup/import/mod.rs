@@ -17,10 +17,11 @@ use std::{
     ffi::OsString,
     io,
     ops::Range,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
+use env::files::Files;
 use protocol::{
     codec::blob::Blob,
     format::{manifest::Owner, tree::Xattr},
@@ -111,6 +112,15 @@ pub struct ImportMetadata {
     pub flags: u32,
     /// Extended attributes in any order, with POSIX ACLs in Linux's binary form.
     pub xattrs: Vec<Xattr>,
+}
+
+impl ImportMetadata {
+    /// The owners, mode and extended attributes of this machine's directory at a path, if there is one.
+    pub(super) fn of_directory(files: &dyn Files, path: &Path) -> Option<Self> {
+        let directory = files.directory(path).ok()?;
+        let (found, xattrs) = (directory.metadata().ok()?, directory.xattrs().unwrap_or_default());
+        Some(Self { mode: found.mode, uid: found.uid, gid: found.gid, xattrs, ..Self::default() })
+    }
 }
 
 /// The provenance of an imported snapshot.

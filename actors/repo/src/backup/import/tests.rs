@@ -30,7 +30,10 @@ fn import(entries: &[&str], sources: &[&str]) -> Result<Imported, RepoError> {
     for text in entries {
         problems.extend(tree.add(entry(text))?.into_iter().map(|(path, _)| path));
     }
-    let (mut walk, _, sources) = Walk::start(tree, &sources.iter().map(PathBuf::from).collect::<Vec<_>>())?;
+    // This machine has `/home/ann` and the directories in it.
+    let local =
+        |path: &Path| path.starts_with("/home/ann").then(|| ImportMetadata { mode: 0o40750, ..Default::default() });
+    let (mut walk, _, sources) = Walk::start(tree, &sources.iter().map(PathBuf::from).collect::<Vec<_>>(), local)?;
     let (mut lines, mut path) = (Vec::new(), PathBuf::from("/"));
     loop {
         match walk.step()? {
@@ -103,6 +106,12 @@ fn relative_sources_move_to_their_absolute_paths() {
     assert_eq!(same_name_inside.lines, ["/docs 755", "/docs/docs 755", "/docs/docs/f #0 x1", "/docs/other #1 x1"]);
     let mixed = import(&["etc/", "docs/"], &["/etc", "/home/ann/docs"]).unwrap();
     assert_eq!(mixed.sources, ["/docs", "/etc"].map(PathBuf::from));
+}
+
+#[test]
+fn a_directory_without_an_entry_is_like_the_one_on_this_machine() {
+    let imported = import(&["own/", "own/implied/f"], &["/home/ann"]).unwrap();
+    assert_eq!(imported.lines[..4], ["/home 755", "/home/ann 750", "/home/ann/own 700", "/home/ann/own/implied 750"]);
 }
 
 #[test]

@@ -171,6 +171,28 @@ impl Tree {
         Ok(sources.to_vec())
     }
 
+    /// Gives each implied directory the attributes that `local` finds at its path, except for the time.
+    ///
+    /// A restore in place sets the attributes of every directory in the snapshot. With invented ones, it would give
+    /// `/home/ann` to root and make it readable by everyone.
+    pub(super) fn describe_implied(&mut self, local: impl Fn(&Path) -> Option<ImportMetadata>) {
+        let mut waiting = vec![(PathBuf::from("/"), self.root)];
+        while let Some((path, inode)) = waiting.pop() {
+            if matches!(self.inodes[inode].body, Body::Directory { is_implied: true, .. })
+                && let Some(mut found) = local(&path)
+            {
+                normalize(&mut found.xattrs);
+                self.inodes[inode].metadata =
+                    ImportMetadata { mode: found.mode & 0o7777, mtime: self.taken_at, ..found };
+            }
+            for (name, &child) in self.children(inode).into_iter().flatten() {
+                if self.children(child).is_some() {
+                    waiting.push((paths::join(&path, name), child));
+                }
+            }
+        }
+    }
+
     /// Whether every entry is in one of these sources, or is a directory on the way to one.
     fn is_within(&self, sources: BTreeSet<&[Blob]>) -> bool {
         let parents: BTreeSet<&[Blob]> = sources.iter().flat_map(|&it| (0..it.len()).map(move |n| &it[..n])).collect();

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, btree_map},
     iter::Peekable,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use protocol::{
@@ -11,7 +11,10 @@ use protocol::{
     format::tree::{Attributes, Entry, What},
 };
 
-use super::tree::{Body, Inode, Tree};
+use super::{
+    ImportMetadata,
+    tree::{Body, Inode, Tree},
+};
 use crate::error::RepoError;
 
 /// One step of the walk.
@@ -47,10 +50,17 @@ pub struct Walk {
 
 impl Walk {
     /// Starts in the root of a complete tree. Also returns the root's entry and the snapshot's sources.
-    pub fn start(mut tree: Tree, sources: &[PathBuf]) -> Result<(Self, Entry, Vec<PathBuf>), RepoError> {
+    ///
+    /// `local` describes this machine's directory at a path. It is asked about directories that had no entry.
+    pub fn start(
+        mut tree: Tree,
+        sources: &[PathBuf],
+        local: impl Fn(&Path) -> Option<ImportMetadata>,
+    ) -> Result<(Self, Entry, Vec<PathBuf>), RepoError> {
         // Hard links name their targets by the paths that these have before the tree is moved.
         let mut names = tree.count_names()?;
         let sources = tree.align(sources)?;
+        tree.describe_implied(local);
         names.resize(tree.inodes.len(), 1);
         let mut walk = Self { inodes: tree.inodes, names, numbers: BTreeMap::new(), open: Vec::new() };
         match walk.visit(Blob::default(), tree.root)? {

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     backup::{
         batch::Item,
-        import::{Import, ImportKind, ImportedFile, Tree, Visit, Walk},
+        import::{Import, ImportKind, ImportMetadata, ImportedFile, Tree, Visit, Walk},
         parent::{Before, Parents},
     },
     error::RepoError,
@@ -69,7 +69,8 @@ impl Scanner {
     ) -> Result<Importing, RepoError> {
         let next = import.entries().next_entry().map_err(|error| broken_stream(&error))?;
         let Some(entry) = next else {
-            let (walk, root, sources) = Walk::start(tree, &sources)?;
+            let (walk, root, sources) =
+                Walk::start(tree, &sources, |path| ImportMetadata::of_directory(&*self.files, path))?;
             import.sources.get_or_init(|| sources);
             self.item(Item::Root(root), 0);
             return Ok(Importing::Walking(walk));
