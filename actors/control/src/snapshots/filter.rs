@@ -57,7 +57,7 @@ pub fn in_time_order<'a>(snapshots: impl IntoIterator<Item = &'a SnapshotRecord>
         if snapshot.imported().is_none() {
             newest = newest.max(snapshot.at);
         }
-        timed.push((snapshot.imported().unwrap_or(newest), snapshot));
+        timed.push((snapshot.imported().map_or(newest, |_| snapshot.taken_at()), snapshot));
     }
     timed.sort_by_key(|(time, _)| *time);
     timed.into_iter().map(|(_, snapshot)| snapshot).collect()

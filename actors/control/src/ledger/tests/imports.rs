@@ -16,6 +16,7 @@ use crate::{
     health::Judge,
     policy::Change,
     retention::{ACCEPT_IMPORTS, History, SignedDates},
+    snapshots::in_time_order,
     testing::*,
 };
 
@@ -115,6 +116,14 @@ fn import_never_ends_lateness() {
     assert!(is_late(&ledger, 100));
     commit(&mut ledger, 0, 100, None);
     assert!(!is_late(&ledger, 100));
+}
+
+#[test]
+fn import_with_a_future_date_is_older_than_later_backups() {
+    let mut ledger = ledger();
+    let committed = [commit(&mut ledger, 1, 100, Some(999)), commit(&mut ledger, 0, 101, None)];
+    let ordered = in_time_order(ledger.snapshots(&client(0)));
+    assert_eq!(ordered.iter().map(|it| it.id).collect::<Vec<_>>(), committed);
 }
 
 #[test]

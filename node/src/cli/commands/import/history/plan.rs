@@ -60,7 +60,8 @@ pub async fn earlier_imports(client: &mut Client) -> Result<EarlierImports, CliE
         }
     }
     for (record, _) in client.forgotten().await?.iter().filter(|(record, _)| is_import(record)) {
-        earlier.forgotten.entry(record.taken_at()).or_default().push(record.id);
+        // Unlike `taken_at`, this is the time in the other program's list even if that lies in the future.
+        earlier.forgotten.entry(record.imported().unwrap_or(record.at)).or_default().push(record.id);
     }
     Ok(earlier)
 }
