@@ -112,6 +112,7 @@ impl History for Args {
                 } else {
                     format!("{}: {}", it.name, it.comment)
                 },
+                series: without_dates(&it.name),
                 name: it.name,
                 ..OldSnapshot::default()
             })
@@ -129,6 +130,26 @@ impl History for Args {
         let broken = survey.broken.into_iter().map(|path| problem(path, BROKEN.into()));
         Ok(Box::new(Archive::export(export).starting_with(broken.collect())))
     }
+}
+
+/// Replaces each date and time in the name of an archive with `*`.
+///
+/// Borg's users tell their series apart by name. The paths cannot: all archives of `.` or of standard input have the
+/// same.
+fn without_dates(name: &str) -> String {
+    let (mut kept, mut rest) = (String::new(), name);
+    while let Some(first) = rest.chars().next() {
+        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+        if digits >= 4 && rest.starts_with("20") {
+            kept.push('*');
+            rest = rest.trim_start_matches(|it: char| it.is_ascii_digit() || "-_:.T ".contains(it));
+        } else {
+            let (part, after) = rest.split_at(digits.max(first.len_utf8()));
+            kept.push_str(part);
+            rest = after;
+        }
+    }
+    kept
 }
 
 /// The facts about an archive that its export does not have, or has too late.
@@ -167,6 +188,19 @@ fn survey(items: impl BufRead) -> io::Result<Survey> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_series_is_the_name_without_its_date() {
+        for (name, series) in [
+            ("db1-2024-03-01T12:00:00.123456", "db1-*"),
+            ("db2-2024-03-01_12:00", "db2-*"),
+            ("20240301-bücher", "*bücher"),
+            ("pg5432-2024-03-01 12:00", "pg5432-*"),
+            ("monday20", "monday20"),
+        ] {
+            assert_eq!(without_dates(name), series);
+        }
+    }
 
     #[test]
     fn sources_are_the_outermost_items() {

@@ -79,6 +79,8 @@ struct Listed {
 #[derive(Deserialize)]
 struct Source {
     host: String,
+    #[serde(default, rename = "userName")]
+    user: String,
     path: String,
 }
 
@@ -156,6 +158,7 @@ impl History for Kopia<'_> {
                 taken_at: program::time(&it.start_time)?,
                 host: it.source.host,
                 sources: vec![program::source(&it.source.path)],
+                series: it.source.user,
                 tags: it.tags.into_iter().flatten().map(tag).chain(pins).collect(),
                 description: it.description,
                 bytes: it.stats.and_then(|stats| stats.total_size),

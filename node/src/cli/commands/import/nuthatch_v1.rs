@@ -102,6 +102,8 @@ fn describe(Snapshot { id, is_complete, manifest, .. }: &Snapshot) -> OldSnapsho
         taken_at: UnixMillis(manifest.started_ms.saturating_sub(u64::from(!is_complete))),
         host: manifest.host.clone(),
         sources: manifest.paths.iter().map(|path| OsStr::from_bytes(&path.0).into()).collect(),
+        // An imported part counts as complete, so retention could keep it in place of that day's whole backup.
+        series: if *is_complete { String::new() } else { PARTIAL.into() },
         tags: manifest.tags.iter().cloned().chain((!is_complete).then(|| PARTIAL.to_owned())).collect(),
         description: manifest.description.clone(),
         bytes: Some(manifest.bytes),

@@ -98,6 +98,7 @@ impl History for Args {
                 taken_at: program::time(&it.time)?,
                 host: it.hostname,
                 sources: it.paths.iter().flatten().map(|path| program::source(path)).collect(),
+                series: String::new(),
                 tags: it.tags.unwrap_or_default(),
                 description: String::new(),
                 bytes: it.summary.and_then(|summary| summary.total_bytes_processed),

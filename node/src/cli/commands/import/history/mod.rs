@@ -64,6 +64,9 @@ pub struct OldSnapshot {
     pub host: String,
     /// The absolute paths that it was made from.
     pub sources: Vec<PathBuf>,
+    /// Separates histories that have the same host and sources, so that retention does not keep a snapshot of one in
+    /// place of a snapshot of another. It is usually empty.
+    pub series: String,
     /// Its tags.
     pub tags: Vec<String>,
     /// Its description.
@@ -179,9 +182,10 @@ impl Driver<'_> {
     async fn import(&mut self, snapshot: &mut OldSnapshot) -> Result<Outcome, CliError> {
         let opened = self.cancel.run_until_cancelled(self.history.open(&self.env, snapshot)).await;
         let entries = opened.ok_or_else(interrupted)??;
-        let (program, OldSnapshot { taken_at, host, sources, tags, description, bytes, .. }) =
+        let (program, OldSnapshot { taken_at, host, sources, series, tags, description, bytes, .. }) =
             (self.history.program(), snapshot.clone());
-        let origin = ImportOrigin { taken_at, name: snapshot.origin(program), series: program.into() };
+        let series = if series.is_empty() { program.into() } else { format!("{program} {series}") };
+        let origin = ImportOrigin { taken_at, name: snapshot.origin(program), series };
         let import = Import { origin, entries, host, sources, tags, description, bytes };
         store(self.client, self.env.clock.clone(), import, &self.cancel, self.output).await
     }
