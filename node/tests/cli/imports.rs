@@ -14,7 +14,7 @@ use std::{
     process::Command,
 };
 
-use rustix::fs::{CWD, FileType, Mode, XattrFlags};
+use rustix::fs::{CWD, FileType, FlockOperation, Mode, XattrFlags};
 use serde_json::{Value, json};
 
 use super::fleet::{Done, Fleet, put, run};
@@ -285,6 +285,13 @@ fn a_history_of_restic_restores_as_restic_restores_it() {
     };
     let listed = import_history(&fleet, "restic", &environment, back_up, restore, lose);
     assert!(listed.iter().all(|it| it["host"] == "old" && it["tags"] == json!(["a", "b"])), "{listed:?}");
+
+    // restic leaves a snapshot that it cannot read out of its list, and exits with 0.
+    put(&fleet.path(&format!("old/snapshots/{}", "ab".repeat(32))), &"damaged".repeat(20));
+    let mut again = fleet.client_command("c", &["import", "restic", "--json"]);
+    let done = run(again.envs(environment.clone()).env("RESTIC_HOST", "another"));
+    assert!(done.code == 3 && done.json()["skipped"] == listed.len(), "{done:?}");
+    assert!(done.json().to_string().contains("restic cannot read abababab"), "{done:?}");
 }
 
 #[test]
@@ -369,4 +376,14 @@ fn a_history_of_kopia_resumes_after_a_failure_and_respects_forget() {
     fleet.operator(&["snapshot", "forget", "--client", "c", listed[0]["id"].as_str().unwrap(), "--yes"]).well();
     assert_eq!(states(&import(&[])), json!(["forgotten", "present"]));
     assert_eq!(import(&["--snapshot", "aaaa"]).well()["imported"], 1);
+
+    // These four have no export.
+    let list = [4_u8, 5, 6, 7].map(|day| manifest(&format!("ddd{day}"), "/srv/data", day, "d"));
+    put(&fleet.path("kopia/list.json"), &json!(list).to_string());
+    import(&[]).fails(1, "invalid", &["3 failures in a row", "--keep-going"]);
+    import(&["--keep-going"]).fails(1, "invalid", &["4 snapshots could not be imported"]);
+
+    let lock = File::open(fleet.path("c/import")).unwrap();
+    rustix::fs::flock(&lock, FlockOperation::LockExclusive).unwrap();
+    import(&[]).fails(1, "busy", &["another import is running"]);
 }

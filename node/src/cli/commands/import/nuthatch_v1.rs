@@ -82,8 +82,7 @@ pub async fn run(args: &Args, output: Output) -> Result<Exit, CliError> {
              `latest` selects it."
         ));
     }
-    lost.iter().for_each(|why| output.note(&format!("Warning: a snapshot cannot be imported: {why}.")));
-    exit.map(|exit| if exit == Exit::Success && !lost.is_empty() { Exit::FileErrors } else { exit })
+    history::warn_of_lost(exit, lost, output)
 }
 
 fn read_keys(old_data: &Path) -> Result<Keys, CliError> {

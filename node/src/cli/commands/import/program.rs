@@ -105,6 +105,11 @@ pub async fn list<T: DeserializeOwned + Send + 'static>(env: &Env, command: Comm
     .await
 }
 
+/// Runs a program that prints one id on each line.
+pub async fn lines(env: &Env, command: Command) -> Result<Vec<String>, CliError> {
+    read(env, command, |output| output.take(LIST_BYTES_MAX).lines().collect()).await
+}
+
 /// Parses an RFC 3339 time in a list.
 pub fn time(text: &str) -> Result<UnixMillis, CliError> {
     let millis = text.parse::<Timestamp>().ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());

@@ -7,11 +7,11 @@
 mod plan;
 mod report;
 
-use std::{path::PathBuf, time::Duration};
+use std::{io, path::PathBuf, time::Duration};
 
 use actors::client::{Client, Reader as _};
 use async_trait::async_trait;
-use env::Env;
+use env::{Env, disk::Guard};
 use protocol::{limits, replicated::cluster_version, time::UnixMillis};
 use repo::{CancellationToken, EntrySource, ImportOrigin, Outcome};
 
@@ -28,8 +28,10 @@ use crate::{
     },
 };
 
-/// The import stops after this many failures in a row, because the cause is then not in the snapshots.
+/// The import stops after this many failures in a row, because the cause is then probably not in the snapshots.
 const FAILURES_IN_A_ROW_MAX: u32 = 3;
+/// The lock in the data directory that an import of a history holds.
+const LOCK: &str = "import";
 /// The time between two checks of the daily limit.
 const LIMIT_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -100,6 +102,9 @@ pub struct HistoryArgs {
     /// Exit at the daily limit of snapshots, instead of waiting until the import can continue.
     #[arg(long)]
     no_wait: bool,
+    /// Try every snapshot, instead of stopping after three failures in a row.
+    #[arg(long)]
+    keep_going: bool,
     /// The client that receives the snapshots.
     #[command(flatten)]
     pub data: DataArgs,
@@ -120,6 +125,12 @@ pub async fn run(history: &dyn History, args: &HistoryArgs, output: Output) -> R
     Ok(exit)
 }
 
+/// Warns of snapshots that are too damaged to be listed, and keeps the command from exiting with 0.
+pub fn warn_of_lost(exit: Result<Exit, CliError>, lost: &[String], output: Output) -> Result<Exit, CliError> {
+    lost.iter().for_each(|why| output.note(&format!("Warning: a snapshot cannot be imported: {why}.")));
+    exit.map(|exit| if exit == Exit::Success && !lost.is_empty() { Exit::FileErrors } else { exit })
+}
+
 struct Driver<'a> {
     history: &'a dyn History,
     args: &'a HistoryArgs,
@@ -133,6 +144,7 @@ impl Driver<'_> {
     /// Returns each snapshot with its result, and the reason if the import stopped early.
     async fn import_all(&mut self) -> Result<(Vec<Item>, Option<CliError>), CliError> {
         let cancel = self.cancel.clone();
+        let _lock = if self.args.dry_run { None } else { Some(self.lock()?) };
         let mut items = cancel.run_until_cancelled(Box::pin(self.plan())).await.ok_or_else(interrupted)??;
         if self.args.dry_run {
             return Ok((items, None));
@@ -157,9 +169,9 @@ impl Driver<'_> {
                 Err(error) if matches!(error.code, "invalid" | "corrupt" | "not_found") => {
                     self.output.status(&format!("failed: {error}"));
                     (item.state, failures) = (State::Failed(error), failures + 1);
-                    if failures == FAILURES_IN_A_ROW_MAX && index + 1 < count {
+                    if failures == FAILURES_IN_A_ROW_MAX && index + 1 < count && !self.args.keep_going {
                         let message = format!("the import stopped after {failures} failures in a row");
-                        stop = Some(CliError::invalid(message).hint("Use --snapshot to import the others."));
+                        stop = Some(CliError::invalid(message).hint("Use --keep-going to try the others."));
                     }
                 }
                 Err(error) => stop = Some(error),
@@ -169,6 +181,15 @@ impl Driver<'_> {
             }
         }
         Ok((items, stop))
+    }
+
+    /// Two imports at once would both find the same snapshots missing, and store each twice.
+    fn lock(&self) -> Result<Box<dyn Guard>, CliError> {
+        self.env.disk.lock(LOCK).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => CliError::new("busy", "another import is running on this machine")
+                .hint("Run the same command again when it has ended."),
+            _ => CliError::new("internal", format!("cannot lock {}: {error}", self.env.disk.place())),
+        })
     }
 
     async fn plan(&mut self) -> Result<Vec<Item>, CliError> {
