@@ -90,7 +90,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let (archive, modified) = open(&args.file)?;
     let mut session = args.data.open().await?;
     let (clock, cancel) = (session.env().clock.clone(), CancellationToken::new());
-    let now = clock.now();
+    let (now, has_time) = (clock.now(), args.time.is_some());
     let taken_at = match args.time.map(|time| time.resolve(now)) {
         Some(Ok(time)) => time,
         Some(Err(_)) => {
@@ -130,6 +130,12 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
             human::bytes(stats.bytes_stored),
         )
     });
+    if !has_time {
+        let origin = if modified.is_some() { "the archive's modification time" } else { "the current time" };
+        output.note(&format!(
+            "Without --time, the snapshot has {origin}. `latest` prefers it to every backup that was made before then."
+        ));
+    }
     Ok(finish(&outcome.problems, "could not be imported completely", output))
 }
 

@@ -99,6 +99,9 @@ fn convert_host(export: &Export, host: &str, cluster: &Settings) -> Converted {
         let inner = subdirectories.iter().map(|target| target.path.clone());
         let inner: Vec<_> = inner.filter(|path| paths.iter().any(|outer| Path::new(path).starts_with(outer))).collect();
         paths.extend(inner);
+        let message = "Only the paths in `sources` are backed up, and the export lacks those that have no policy of \
+                       their own. Add any others that `kopia snapshot list --all` shows for this host.";
+        findings.add(&machine, "sources", message);
         settings.extend([list("sources", true, paths.into_iter().collect())]);
     }
     settings.retain(|name, setting| cluster.get(name) != Some(setting));

@@ -118,6 +118,7 @@ fn the_schedules_of_a_host_are_combined() {
     assert_eq!(outcome.field("sources"), "/etc,/srv");
     outcome.reports("root@web:/srv scheduling: \"cron 0 0 L * *\" was left out");
     outcome.reports("root@web:/dump scheduling.manual");
+    outcome.reports("@web sources: Only the paths");
     let manual = Outcome::of(&json!({ "root@web:/etc": { "scheduling": { "manual": true } } }));
     assert_eq!([manual.field("schedule"), manual.field("sources")], ["manual", "/etc"]);
 }
