@@ -1,13 +1,17 @@
 //! Finds the snapshot that holds a path.
 
-use std::{collections::BTreeSet, path::Path};
+use std::path::Path;
 
+use futures_util::future::join_all;
 use protocol::{
     format::{manifest::Manifest, tree::What},
     replicated::SnapshotRecord,
 };
 
 use crate::{context::Context, error::RepoError, index::Segments, paths, view::View};
+
+/// The most manifests that are read at a time. This hides the storage's latency in a search through a long history.
+const MANIFESTS_IN_FLIGHT: usize = 16;
 
 /// The result of a search, as positions in the list that was searched.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -30,33 +34,34 @@ pub async fn search_path(
     path: &Path,
 ) -> Result<PathSearch, RepoError> {
     let (view, names) = (View::new(context.clone(), segments), paths::components(path)?);
-    // The snapshots of a lineage have the same sources, so one of them speaks for all.
-    let (mut found, mut not_covering) = (PathSearch::default(), BTreeSet::new());
-    for (position, snapshot) in snapshots.iter().enumerate() {
-        if found.first.is_some() && not_covering.contains(&snapshot.commit.lineage) {
-            continue;
+    let (mut found, mut position) = (PathSearch::default(), 0_usize);
+    // Each manifest is read, because a wildcard gives the snapshots of one lineage different sources. The first
+    // snapshot usually ends the search, so the batches start small.
+    while position < snapshots.len() {
+        let mut reads = Vec::new();
+        for snapshot in snapshots[position..].iter().take(position.clamp(1, MANIFESTS_IN_FLIGHT)) {
+            reads.push(view.snapshot(snapshot.commit.object));
         }
-        let read = async {
-            let manifest = view.snapshot(snapshot.commit.object).await?.manifest;
-            let entry = if names.is_empty() { None } else { view.trees.find(manifest.directory(), &names).await? };
-            Ok::<_, RepoError>((manifest, entry))
-        };
-        let (manifest, entry) = match read.await {
-            Err(_) if found.first.is_some() => break,
-            read => read?,
-        };
-        if names.is_empty() {
-            return Ok(PathSearch { first: Some(position), whole: Some(position) });
-        }
-        let is_covered = manifest.paths.iter().any(|source| path.starts_with(paths::os(source)));
-        if !is_covered {
-            not_covering.insert(snapshot.commit.lineage);
-        }
-        let Some(entry) = entry else { continue };
-        found.first.get_or_insert(position);
-        if is_covered && !was_unreadable(&manifest, &entry.what, path) {
-            found.whole = Some(position);
-            break;
+        for snapshot in join_all(reads).await {
+            let manifest = match snapshot {
+                Err(_) if found.first.is_some() => return Ok(found),
+                snapshot => snapshot?.manifest,
+            };
+            if names.is_empty() {
+                return Ok(PathSearch { first: Some(position), whole: Some(position) });
+            }
+            let is_covered = manifest.paths.iter().any(|source| path.starts_with(paths::os(source)));
+            if is_covered || found.first.is_none() {
+                let entry = match view.trees.find(manifest.directory(), &names).await {
+                    Err(_) if found.first.is_some() => return Ok(found),
+                    entry => entry?,
+                };
+                found.first = found.first.or(entry.is_some().then_some(position));
+                if entry.is_some_and(|entry| is_covered && !was_unreadable(&manifest, &entry.what, path)) {
+                    return Ok(PathSearch { whole: Some(position), ..found });
+                }
+            }
+            position += 1;
         }
     }
     Ok(found)

@@ -88,7 +88,11 @@ impl Machine {
 
     /// Backs up `/src`, empties the cache, and refreshes the catalog.
     async fn back_up(&mut self) -> SnapshotRecord {
-        let outcome = Box::pin(self.world.backup(&["/src"])).await;
+        self.back_up_paths(&["/src"]).await
+    }
+
+    async fn back_up_paths(&mut self, sources: &[&str]) -> SnapshotRecord {
+        let outcome = Box::pin(self.world.backup(sources)).await;
         let record = SnapshotRecord {
             id: outcome.snapshot,
             client: ClientId([1; 16]),
@@ -239,4 +243,28 @@ async fn view_is_shared_until_it_is_old_or_lacks_a_snapshot() {
 
     catalog.close().await.unwrap();
     assert!(catalog.view(&first).await.is_err());
+}
+
+#[tokio::test]
+async fn path_search_examines_each_snapshot_of_a_wildcard_lineage() {
+    let mut machine = Machine::new();
+    machine.world.files.write("/home/ann/file", "x");
+    machine.world.files.write("/home/bob/docs/file", "x");
+    let mut whole = machine.back_up_paths(&["/home/ann", "/home/bob"]).await;
+    let without = machine.back_up_paths(&["/home/ann"]).await;
+    let part = machine.back_up_paths(&["/home/bob/docs"]).await;
+    // The source `/home/*` puts both into one lineage.
+    whole.commit.lineage = without.commit.lineage;
+    let newest_first = [&part, &without, &without, &without, &without, &whole];
+    for (path, expected) in [
+        ("/home/bob", (Some(0), Some(5))),
+        ("/home/ann", (Some(1), Some(1))),
+        ("/home", (Some(0), None)),
+        ("/home/eve", (None, None)),
+    ] {
+        let search =
+            repo::search_path(&machine.world.context, machine.world.segments(), &newest_first, Path::new(path));
+        let found = Box::pin(search).await.unwrap();
+        assert_eq!((found.first, found.whole), expected, "{path}");
+    }
 }
