@@ -6,6 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use env::files::Kind;
 use proptest::{collection::vec, prelude::*, sample::select};
 use repo::{
     BackupJob, CancellationToken, DeletionOutcome, DeletionPlan, Finding, Overwrite, RepoError, RestoreJob, Rules,
@@ -139,6 +140,51 @@ async fn unreadable_paths_and_other_file_systems_are_spared() {
     let plan = repo::plan_deletion(world.context.clone(), job, ["bound".into()].into()).await.unwrap();
     plan.preview(|path, _| listed.push(path.to_owned()));
     assert_eq!((listed, plan.spared), (vec![PathBuf::from("/copy/new")], 5), "{:?}", plan.spared_named);
+}
+
+/// Puts a directory and its contents on another file system.
+fn mount(world: &World, point: &str, device: u64) {
+    for below in world.files.seen(point).keys() {
+        world.files.change(Path::new(point).join(below), |found| found.device = device);
+    }
+    world.files.change(point, |found| found.device = device);
+}
+
+/// Like `mount`, for a file system whose root is another directory than the one that was backed up.
+fn mount_other(world: &World, point: &str, device: u64) {
+    world.files.special(point, Kind::Directory);
+    mount(world, point, device);
+}
+
+#[tokio::test]
+async fn disks_that_were_not_mounted_during_the_backup_are_not_emptied() {
+    let mut world = World::new();
+    write(&world, &["kept", "stray/dir/kept", "source/kept", "mounted/kept"]);
+    ["/src/empty", "/src/bound"].iter().for_each(|path| world.files.dir(path));
+    mount(&world, "/src/mounted", 8);
+    backup(&mut world, &["/src", "/src/source", "/src/mounted"], Rules::default()).await;
+    write(&world, &["new", "mounted/new", "empty/data", "bound/data", "stray/dir/data", "source/data"]);
+    world.files.write("/elsewhere/data", "x");
+    for (device, point) in (9..).zip(["/src/empty", "/src/stray", "/src/source", "/src/mounted", "/elsewhere"]) {
+        mount_other(&world, point, device);
+    }
+    let in_place = ["/src/empty", "/src/stray", "/src/stray/dir", "/src/source"].map(|path| (path, path));
+    for (path, target) in in_place.into_iter().chain([("/src/empty", "/elsewhere")]) {
+        let refusal = plan(&world, &job(&world, path, target)).await.unwrap_err();
+        assert!(refusal.message.contains("may not have been mounted"), "{path}: {refusal:?}");
+    }
+    let bound = job(&world, "/src/bound", "/src/bound");
+    assert!(repo::plan_deletion(world.context.clone(), bound, [PathBuf::new()].into()).await.is_err());
+
+    for (path, target, expected) in [
+        ("/src", "/src", set(&["new", "mounted/new", "bound/data"])),
+        ("/src/mounted", "/src/mounted", set(&["mounted/new"])),
+        ("/src/source", "/elsewhere", set(&["/elsewhere/data"])),
+    ] {
+        let (planned, mut listed) = (plan(&world, &job(&world, path, target)).await.unwrap(), BTreeSet::new());
+        planned.preview(|path, _| _ = listed.insert(relative(path)));
+        assert_eq!(listed, expected, "{path}");
+    }
 }
 
 #[tokio::test]

@@ -22,7 +22,11 @@ use protocol::{
     limits,
 };
 
-use super::{DeletionPlan, Fingerprint, STEPS_MAX, Step, own_directories};
+use super::{
+    DeletionPlan, Fingerprint, STEPS_MAX, Step,
+    mounts::{MAYBE_UNMOUNTED, StoredMounts},
+    own_directories,
+};
 use crate::{
     backup::rule_replay::{IgnoreFiles, Replay},
     error::RepoError,
@@ -46,6 +50,7 @@ pub struct Scope {
     pub data_dirs: DataDirGuard,
     /// Relative to the target.
     pub mount_points: BTreeSet<PathBuf>,
+    pub stored_mounts: StoredMounts,
 }
 
 /// A directory of the snapshot.
@@ -96,18 +101,18 @@ struct Frame {
     is_doomed: bool,
 }
 
-/// The walk.
+/// The walk through the target, which builds the plan.
 pub struct Examiner {
     files: Arc<dyn Files>,
     scope: Scope,
     plan: DeletionPlan,
-    /// What the directories above the start pass on.
+    /// The state that the directories above the start pass on.
     above: Inherited,
     stack: Vec<Frame>,
 }
 
 impl Examiner {
-    /// Before the start.
+    /// Creates a walk that has not yet opened the target.
     pub fn new(files: Arc<dyn Files>, scope: Scope, plan: DeletionPlan) -> Self {
         Self { files, scope, plan, above: Inherited::default(), stack: Vec::new() }
     }
@@ -175,7 +180,7 @@ impl Examiner {
         (self, None)
     }
 
-    /// The plan, once nothing more is wanted.
+    /// Returns the plan after the walk has ended.
     pub fn finish(self) -> Result<DeletionPlan, RepoError> {
         if self.plan.steps.len() > STEPS_MAX {
             return Err(RepoError::invalid(
@@ -323,6 +328,9 @@ impl Examiner {
             return Ok(Decision::Spare(OTHER_FILE_SYSTEM.into()));
         }
         if is_mount || device != above.device {
+            if !entry.as_ref().is_some_and(|entry| self.scope.stored_mounts.was_mounted(&path, entry, inode)) {
+                return Ok(Decision::Spare(MAYBE_UNMOUNTED.into()));
+            }
             // It only leads to a source. If it is one, the hold ends there.
             hold = hold.or(Some("it is on another file system".into()));
         }

@@ -6,6 +6,7 @@
 
 mod examine;
 mod execute;
+mod mounts;
 mod own_directories;
 
 use std::{
@@ -25,8 +26,11 @@ use protocol::{
     limits,
 };
 
-use self::examine::{Examiner, Scope, Stored};
 pub use self::execute::DeletionOutcome;
+use self::{
+    examine::{Examiner, Scope, Stored},
+    mounts::StoredMounts,
+};
 use super::{DataDirGuard, RestoreJob, select::Chooser};
 use crate::{
     backup::{Rules, rule_replay::Replay},
@@ -147,14 +151,20 @@ async fn plan(context: Context, job: RestoreJob, mount_points: BTreeSet<PathBuf>
     let sources: BTreeSet<PathBuf> = sources.filter(|it| it.starts_with(&start) || start.starts_with(it)).collect();
     let chooser = Chooser::new(&job.options.selection, Some(&start), &job.target)?;
     let (files, target, data_dirs) = (context.files.clone(), job.target.clone(), job.options.data_dirs.clone());
-    let top = start.clone();
+    let (top, stored_mounts) = (start.clone(), StoredMounts::of(&snapshot.manifest));
+    let mut counterparts = Vec::new();
+    for path in mounts::counterparts(&start, &entry, &job.target) {
+        let stored = view.lookup(&snapshot, &path).await?;
+        counterparts.push((path, stored));
+    }
     let prepare = move || {
         let data_dirs = DataDirGuard::new(&*files, &data_dirs);
         data_dirs.check_target(&*files, &target)?;
         own_directories::check_target(&*files, &target)?;
+        stored_mounts.check_target(&*files, &target, mount_points.contains(Path::new("")), &counterparts)?;
         let replay = Replay::new(&*files, sources.iter(), &rules)?;
         let plan = DeletionPlan { target, ..DeletionPlan::default() };
-        let scope = Scope { start: top, sources, replay, chooser, data_dirs, mount_points };
+        let scope = Scope { start: top, sources, replay, chooser, data_dirs, mount_points, stored_mounts };
         Ok::<_, RepoError>(Examiner::new(files, scope, plan))
     };
     let mut examiner = context.run(prepare).await?;

@@ -1,0 +1,79 @@
+//! Checks that a file system which is mounted now was also mounted during the backup.
+//!
+//! A backup of an unmounted mount point stores the directory that the mount hides, which is empty or has a few stray
+//! files. Deleting what that directory lacks would empty the disk.
+
+use std::path::{Path, PathBuf};
+
+use env::{Files, files::Kind};
+use protocol::format::{
+    manifest::Manifest,
+    tree::{Entry, What},
+};
+
+use crate::{error::RepoError, paths};
+
+/// The reason why nothing is deleted at or below a mount point.
+pub const MAYBE_UNMOUNTED: &str = "it is a mount point, and may not have been mounted during the backup";
+
+/// The mount points that a snapshot records, by volume number.
+pub struct StoredMounts(Vec<Option<PathBuf>>);
+
+impl StoredMounts {
+    /// Reads them from a manifest, which has the first directory that the backup visited on each file system.
+    pub fn of(manifest: &Manifest) -> Self {
+        // Unless the backup visited the root, a directory directly below it may be on the root file system.
+        let has_root = manifest.paths.iter().any(|source| source.0 == b"/");
+        let is_certain = |path: &PathBuf| has_root || path.parent() != Some(Path::new("/"));
+        Self(manifest.volumes.iter().map(|path| Some(PathBuf::from(paths::os(path))).filter(is_certain)).collect())
+    }
+
+    /// Whether the directory `stored` at `path` shows the contents of a mount, given the inode of the present mount.
+    pub fn was_mounted(&self, path: &Path, stored: &Entry, inode: u64) -> bool {
+        let mount_point = self.0.get(stored.attributes.volume as usize).and_then(Option::as_deref);
+        // The inode identifies a bind mount, which has no volume of its own.
+        !is_empty(stored) && (mount_point == Some(path) || stored.attributes.inode == inode)
+    }
+
+    /// Refuses a target that is at or below a mount point which the snapshot does not show as mounted. Blocks.
+    ///
+    /// `stored` is the result of [`counterparts`]. `is_listed` tells whether the mount table has the target itself.
+    pub fn check_target(
+        &self,
+        files: &dyn Files,
+        target: &Path,
+        is_listed: bool,
+        stored: &[(PathBuf, Entry)],
+    ) -> Result<(), RepoError> {
+        for (present, (path, entry)) in target.ancestors().zip(stored) {
+            let found = match present == target && is_listed {
+                true => files.directory(present).and_then(|directory| directory.metadata()).ok(),
+                false => files.look(present).ok().filter(|found| {
+                    let parent = files.place(present).and_then(|(parent, _)| parent.metadata());
+                    found.kind == Kind::Directory && parent.is_ok_and(|parent| parent.device != found.device)
+                }),
+            };
+            if found.is_some_and(|found| !self.was_mounted(path, entry, found.inode)) {
+                return Err(RepoError::invalid(format!(
+                    "--delete cannot be used in {}: {MAYBE_UNMOUNTED}. Nothing was changed. Choose a snapshot that \
+                     has the files of this file system, or restore without --delete",
+                    present.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The paths of the snapshot that the target and its parents stand for, innermost first.
+///
+/// Only a restore in place has any. A destination elsewhere may be on any file system, unless it would be emptied.
+pub fn counterparts(start: &Path, stored: &Entry, target: &Path) -> Vec<PathBuf> {
+    let is_in_place = target.ends_with(start.strip_prefix("/").unwrap_or(start));
+    let count = if is_in_place { usize::MAX } else { usize::from(is_empty(stored)) };
+    start.ancestors().filter(|path| path.parent().is_some()).take(count).map(Path::to_path_buf).collect()
+}
+
+fn is_empty(stored: &Entry) -> bool {
+    matches!(&stored.what, What::Directory { content } if content.is_empty())
+}
