@@ -5,6 +5,7 @@
 //!
 //! Invariant: output that ends in an error is never a valid archive.
 
+mod omissions;
 mod tar;
 #[cfg(test)]
 mod tests;
@@ -18,7 +19,11 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
-use protocol::format::tree::{Entry, What};
+use protocol::{
+    codec::blob::Blob,
+    format::tree::{Attributes, Entry, What},
+    time::FileTime,
+};
 use repo::{ChunkCache, Event, FileReader, PrefetchingWalk, Problems, RepoError, Snapshot, View, Walk};
 
 use self::{tar::TarEncoder, zip::ZipEncoder};
@@ -56,6 +61,8 @@ pub struct Summary {
     pub sockets: u64,
     /// Other entries that the format cannot hold.
     pub skipped: Problems,
+    /// Items at or below the exported path that the backup could not read.
+    pub never_saved: Problems,
 }
 
 /// The outcome of adding an entry to an archive.
@@ -106,6 +113,23 @@ struct Archive {
     walk: PrefetchingWalk,
     /// Content that was read and not yet encoded.
     unencoded: Bytes,
+    /// Whether the archive ends with a list of the files that it lacks.
+    lists_omissions: bool,
+    /// The end of the backup, which is the time of that list.
+    finished: FileTime,
+}
+
+impl Archive {
+    fn finish(&mut self, summary: &Summary) -> io::Result<()> {
+        let text = if self.lists_omissions { omissions::list(summary) } else { String::new() };
+        if !text.is_empty() {
+            let attributes = Attributes { mode: 0o644, mtime: self.finished, links: 1, ..Attributes::default() };
+            let what = What::File { len: text.len() as u64, content: Vec::new() };
+            self.encoder.add(Path::new(omissions::LIST_NAME), &Entry::new(Blob::default(), attributes, what))?;
+            self.encoder.write(text.as_bytes())?;
+        }
+        self.encoder.finish()
+    }
 }
 
 impl Export {
@@ -131,7 +155,8 @@ impl Export {
         entry: Entry,
         format: Option<Format>,
     ) -> Result<Self, RepoError> {
-        let (cache, summary) = (ChunkCache::default(), Summary::default());
+        let never_saved = omissions::backup_errors(&snapshot.manifest.problems, snapshot.manifest.stats.problems, path);
+        let (cache, summary) = (ChunkCache::default(), Summary { never_saved, ..Summary::default() });
         let mut export =
             Self { view: view.clone(), cache: cache.clone(), file: None, archive: None, outcome: None, summary };
         let encoder: Box<dyn Encoder> = match format {
@@ -154,6 +179,8 @@ impl Export {
             top: path.parent().map(|_| (path.into(), entry)),
             walk: PrefetchingWalk::new(view, cache, Walk::new(path.into(), below)),
             unencoded: Bytes::new(),
+            lists_omissions: false,
+            finished: FileTime { secs: (snapshot.manifest.finished.0 / 1000).cast_signed(), nanos: 0 },
         });
         Ok(export)
     }
@@ -169,7 +196,12 @@ impl Export {
     }
 
     /// Returns the output as a stream, such as an HTTP body. The stream ends after an error.
-    pub fn into_stream(self) -> impl Stream<Item = Result<Bytes, RepoError>> + Send + 'static {
+    ///
+    /// Its reader cannot get the summary, so an archive that lacks files ends with a text file that lists them.
+    pub fn into_stream(mut self) -> impl Stream<Item = Result<Bytes, RepoError>> + Send + 'static {
+        if let Some(archive) = &mut self.archive {
+            archive.lists_omissions = true;
+        }
         stream::try_unfold(Box::new(self), |mut export| async move {
             let bytes = export.next().await?;
             Ok(bytes.map(|bytes| (bytes, export)))
@@ -219,7 +251,7 @@ impl Export {
                 Some(Event::Enter(path, entry) | Event::Other(path, entry)) => (path, entry),
                 Some(Event::Leave(_)) => return Ok(true),
                 Some(Event::Damaged(path, error)) => return Err(unreadable(&path, error)),
-                None => return archive.encoder.finish().map(|()| false).map_err(encoding_failed),
+                None => return archive.finish(&self.summary).map(|()| false).map_err(encoding_failed),
             },
         };
         let added = match entry.understood() {

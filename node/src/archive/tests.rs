@@ -12,9 +12,10 @@ use protocol::{
     format::tree::{Attributes, Entry, What},
     time::FileTime,
 };
+use repo::Problems;
 
 use super::{
-    Added, Encoder,
+    Added, Encoder, Summary, omissions,
     tar::{TarEncoder, acl_text, decimal_time},
     zip::ZipEncoder,
 };
@@ -92,4 +93,24 @@ fn acls_become_text() {
     let binary = [2, 0, 0, 0, 1, 0, 6, 0, 255, 255, 255, 255, 2, 0, 5, 0, 232, 3, 0, 0];
     assert_eq!(acl_text(&binary).as_deref(), Some("user::rw-\nuser:1000:r-x\n"));
     assert_eq!(acl_text(&binary[..10]), None);
+}
+
+#[test]
+fn backup_errors_count_at_and_below_the_exported_path() {
+    let mut all = Problems::default();
+    ["/home/ann/secret", "/home/anna", "/etc/shadow"].iter().for_each(|path| all.add(Path::new(path), "denied"));
+    let count = |total, path: &str| omissions::backup_errors(&all.named, total, Path::new(path)).count;
+    assert_eq!(["/", "/home/ann", "/etc/shadow", "/srv"].map(|path| count(3, path)), [3, 1, 1, 0]);
+    assert_eq!(count(5, "/srv"), 2, "errors that the manifest does not name may be anywhere");
+}
+
+#[test]
+fn list_of_missing_files_has_one_line_for_each() {
+    let mut summary = Summary::default();
+    assert_eq!(omissions::list(&summary), "");
+    summary.never_saved.add(Path::new("/src/secret"), "denied");
+    summary.skipped.add(Path::new("/src/two\nlines"), "a pipe");
+    let text = omissions::list(&summary);
+    assert!(text.starts_with("1 item could not be read") && text.contains("  /src/secret: denied\n"), "{text}");
+    assert!(text.lines().count() == 4 && text.ends_with("lines: a pipe\n"), "{text}");
 }

@@ -68,3 +68,15 @@ pub fn finish(problems: &Problems, what: &str, output: Output) -> Exit {
     }
     Exit::FileErrors
 }
+
+/// Notes that the backup could not read `count` items, if there were any.
+pub fn note_never_saved(count: u64, output: Output) {
+    if count > 0 {
+        output.note(&format!(
+            "Note: {} could not be read when this snapshot was made, and may be missing or inconsistent in it. A \
+             directory counts as one item with all its contents. `nuthatch snapshot list` shows older snapshots to \
+             try.",
+            human::counted(count, "item")
+        ));
+    }
+}

@@ -207,6 +207,7 @@ fn dump_writes_files_and_archives() {
     // Zip cannot hold the pipe.
     let zipped = run(&mut dump(&fleet, "source", &["--json", "--target", &fleet.file("out.zip")]));
     assert!(zipped.code == 3 && zipped.json()["problems"].to_string().contains("source/pipe"), "{zipped:?}");
+    assert_eq!(zipped.json()["never_saved"], 0);
     let mut archive = zip::ZipArchive::new(fs::File::open(fleet.path("out.zip")).unwrap()).unwrap();
     let mut content = Vec::new();
     archive.by_name("source/large").unwrap().read_to_end(&mut content).unwrap();

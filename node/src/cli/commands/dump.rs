@@ -75,6 +75,7 @@ struct Report {
     bytes: u64,
     skipped: u64,
     problems: Vec<FileError>,
+    never_saved: u64,
 }
 
 /// Runs `dump`.
@@ -136,6 +137,7 @@ async fn dump(args: &Args, view: Arc<View>, record: &SnapshotRecord, output: Out
             bytes: summary.bytes,
             skipped: summary.skipped.count + summary.sockets,
             problems: FileError::list(&summary.skipped.named),
+            never_saved: summary.never_saved.count,
         };
         output.result(report, || {
             format!(
@@ -149,6 +151,7 @@ async fn dump(args: &Args, view: Arc<View>, record: &SnapshotRecord, output: Out
     if format.is_some() && !record.commit.complete {
         output.note(&format!("Note: snapshot {} is partial, so the archive may lack files.", record.id.short()));
     }
+    job_result::note_never_saved(summary.never_saved.count, output);
     if summary.sockets > 0 {
         output.note(&format!(
             "Note: {} left out; archives cannot hold sockets.",

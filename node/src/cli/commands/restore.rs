@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use crate::{
     cli::{
-        job_result::{JobFailure, finish, stopped},
+        job_result::{JobFailure, finish, note_never_saved, stopped},
         json_lines::json_line,
         patterns,
         reader::{ReadArgs, ReaderSession},
@@ -314,14 +314,7 @@ fn failure(outcome: &RestoreOutcome) -> Option<JobFailure> {
 
 /// Says where to look for files that the user may expect and that this snapshot does not have.
 fn note_absent_files(outcome: &RestoreOutcome, others: &[SnapshotRecord], output: Output) {
-    if outcome.never_saved > 0 {
-        output.note(&format!(
-            "Note: {} could not be read when this snapshot was made, and may be missing or inconsistent in it. A \
-             directory counts as one item with all its contents. `nuthatch snapshot list` shows older snapshots to \
-             try.",
-            human::counted(outcome.never_saved, "item")
-        ));
-    }
+    note_never_saved(outcome.never_saved, output);
     if !others.is_empty() {
         let newest = others.iter().take(OTHERS_LISTED_MAX);
         let newest: Vec<_> =
