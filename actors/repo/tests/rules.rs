@@ -4,6 +4,8 @@
 #[path = "rules/delete.rs"]
 mod delete;
 mod support;
+#[path = "rules/wildcards.rs"]
+mod wildcards;
 
 use std::collections::BTreeSet;
 

@@ -14,7 +14,7 @@ use protocol::{
     ids::PublicKey,
     record::{Layer, Order, Selector},
 };
-use repo::{Progress, RepoError, Rules, Wildcard};
+use repo::{Progress, ProtectedDirs, RepoError, Rules, Wildcard};
 
 use super::BackupRequest;
 
@@ -94,7 +94,7 @@ pub(super) struct Sources {
 
 impl Sources {
     /// Looks for them. Blocks.
-    pub fn find(files: &dyn Files, layers: &Layers, progress: &Progress) -> Self {
+    pub fn find(files: &dyn Files, layers: &Layers, protected: &ProtectedDirs, progress: &Progress) -> Self {
         let mut sources = Self { places: places(layers, |resolved| resolved), ..Self::default() };
         for item in layers.resolve().items("sources") {
             let (text, literal) = (&item.text, Path::new(&item.text));
@@ -102,7 +102,9 @@ impl Sources {
             let wildcard = Wildcard::parse(text);
             match (follow(files, literal), wildcard) {
                 // The literal path cannot be examined if a directory on the way may not be searched.
-                (_, Some(wildcard)) if files.look(literal).is_err() => sources.expand(files, text, &wildcard),
+                (_, Some(wildcard)) if files.look(literal).is_err() => {
+                    sources.expand(files, text, &wildcard, protected)
+                }
                 (Ok(Some(path)), wildcard) => {
                     if wildcard.is_some_and(|it| it.expand(files).paths.iter().any(|other| other != literal)) {
                         progress.warn(format!(
@@ -148,21 +150,20 @@ impl Sources {
     ///
     /// A wildcard without a match is left out of the lineage, as a missing path is. Otherwise the snapshots of a
     /// machine whose disk is not mounted would make those with its data expire.
-    fn expand(&mut self, files: &dyn Files, text: &str, wildcard: &Wildcard) {
+    fn expand(&mut self, files: &dyn Files, text: &str, wildcard: &Wildcard, protected: &ProtectedDirs) {
         let (mut expansion, before) = (wildcard.expand(files), self.found.len());
         if expansion.paths.is_empty() && expansion.errors.is_empty() {
             self.missing.push(format!("{text} matches nothing"));
         }
         self.missing.extend(expansion.errors.iter().map(|error| format!("{text}: {error}")));
-        let rules = Rules { places: self.places.clone(), ..Rules::default() };
+        let rules = Rules { places: self.places.clone(), protected: protected.clone(), ..Rules::default() };
         let is_dir = |path: &Path| files.look(path).is_ok_and(|found| found.kind == Kind::Directory);
         // The backup reports malformed patterns.
         let _ = rules.drop_excluded(wildcard.base(), &mut expansion.paths, is_dir);
-        // As a source, /proc or a mount of snapshots would be read in full.
-        let is_virtual = |path: &Path| files.directory(path).and_then(|it| it.is_virtual()).unwrap_or(false);
+        let is_unfit = rules.unfit_source(files);
         for matched in expansion.paths {
             match follow(files, &matched) {
-                Ok(Some(path)) if is_dir(&path) && is_virtual(&path) => {}
+                Ok(Some(path)) if is_unfit(&path) => {}
                 Ok(Some(path)) => self.add(path, &matched),
                 Ok(None) => {}
                 Err(why) => self.missing.push(format!("{} {why}", matched.display())),

@@ -1,6 +1,6 @@
 //! The dry run and the path lists of a backup, wildcard sources, further ignore files, and `restore --delete`.
 
-use std::{fs, os::unix::fs::symlink};
+use std::{fs, os::unix::fs::symlink, path::PathBuf};
 
 use serde_json::Value;
 
@@ -60,8 +60,11 @@ fn wildcard_source_keeps_its_lineage_as_matches_change() {
     let source = fleet.file("source");
     fleet.set("cluster", &[&format!("sources={source}/*/docs"), &format!("exclude+={source}/guest")]);
     let back_up = || {
-        let id = fleet.client("c", &["snapshot", "create"]).json()["snapshot"].as_str().unwrap().to_owned();
+        let created = fleet.client("c", &["snapshot", "create"]).json();
+        assert_eq!(created["problems"], 0, "{created}");
+        let id = created["snapshot"].as_str().unwrap().to_owned();
         let files = fleet.client("c", &["snapshot", "ls", &id, "/", "--recursive"]);
+        assert!(!files.stdout.contains("/proc/sys"), "{files:?}");
         let review = fleet.operator(&["snapshot", "retention", "c"]).well();
         let own = review["snapshots"].as_array().unwrap().iter().find(|it| it["id"] == id).unwrap();
         (own["lineage"].as_str().unwrap().to_owned(), listed(&fleet, &files, "kind", "file"))
@@ -69,6 +72,11 @@ fn wildcard_source_keeps_its_lineage_as_matches_change() {
     let (lineage, files) = back_up();
     assert_eq!(files, ["ann/docs/a"]);
     write(&fleet, &["bob/docs/b"]);
+    // Matches that lead into /proc or to the data directory are left out without an error.
+    for (name, target) in [("kernel", PathBuf::from("/proc/sys/kernel/random")), ("own", fleet.path("c"))] {
+        fs::create_dir(fleet.path(&format!("source/{name}"))).unwrap();
+        symlink(target, fleet.path(&format!("source/{name}/docs"))).unwrap();
+    }
     assert_eq!(back_up(), (lineage.clone(), vec!["ann/docs/a".into(), "bob/docs/b".into()]));
     for (name, is_included) in [("bob/docs/b", true), ("guest/docs/a", false), ("ann/music/a", false)] {
         let tested = fleet.operator(&["policy", "test", "c", &format!("{source}/{name}")]).well();

@@ -4,8 +4,11 @@
 
 use std::{
     ffi::OsString,
+    io,
     path::{Path, PathBuf},
 };
+
+use env::{Files, files::Kind};
 
 use super::{
     matcher::{Matcher, Source},
@@ -70,6 +73,24 @@ impl Rules {
         let matcher = Matcher::new(self)?;
         paths.retain(|path| decide_within(&matcher, source, path, is_dir(path)).is_none_or(|it| it.is_negated));
         Ok(())
+    }
+
+    /// Returns a test for the matches of a wildcard that are never backed up: protected directories, file systems such
+    /// as `/proc`, and mounts of snapshots. As sources, they would be errors or be read in full. Blocks.
+    pub fn unfit_source<'a>(&self, files: &'a dyn Files) -> impl Fn(&Path) -> bool + use<'a> {
+        // The backup reports a data directory that cannot be read.
+        let protected = self.protected.identify(files).ok();
+        move |path: &Path| {
+            let is_virtual = match files.look(path) {
+                Ok(found) if found.kind == Kind::Directory => {
+                    files.directory(path).and_then(|directory| directory.is_virtual()).unwrap_or(false)
+                }
+                Ok(_) => false,
+                // This error stands for another user's mount of snapshots.
+                Err(error) => error.kind() == io::ErrorKind::CrossesDevices,
+            };
+            is_virtual || protected.as_ref().is_some_and(|protected| protected.of_source(files, path).is_some())
+        }
     }
 
     /// For people: the patterns, and the rest as options of the command line.

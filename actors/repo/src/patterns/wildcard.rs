@@ -93,6 +93,8 @@ impl Wildcard {
         // A path that cannot be examined stays, so that the backup reports it.
         paths.retain(|path| !files.look(path).is_err_and(|error| is_absent(&error)));
         paths.sort();
+        // A directory that changes while it is read may list a name twice.
+        paths.dedup();
         Expansion { paths, errors }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use control::policy::{FileErrors, Layers, Values};
 use env::{Env, host::Hook, run_blocking};
 use protocol::{failure::Failure, replicated::Cause, wire};
-use repo::{CancellationToken, DryRunOutcome, FindingListener, Kind, Outcome, Progress, RepoError};
+use repo::{CancellationToken, DryRunOutcome, FindingListener, Kind, Outcome, Progress, ProtectedDirs, RepoError};
 
 use super::{lock, stall};
 use crate::client::{
@@ -121,7 +121,7 @@ impl Client {
         let mut missing = Vec::new();
         if request.sources.is_empty() {
             let layers = configuration.followed.with(&request.overrides);
-            let sources = find_sources(&self.env, &layers, &progress, &cancel).await?;
+            let sources = find_sources(&self.env, &configuration, &layers, &progress, &cancel).await?;
             missing.clone_from(&sources.missing);
             sources.apply(&mut request)?;
         }
@@ -193,20 +193,21 @@ impl Client {
         let cancel = cancel.child_token();
         let _given_up = cancel.clone().drop_guard();
         tokio::select! {
-            made = Box::pin(self.back_up_sources(&layers, request, finished, progress.clone(), cancel)) => made,
+            made = Box::pin(self.back_up_sources(configuration, &layers, request, finished, progress.clone(), cancel)) => made,
             error = stall::give_up(&*env.clock, &progress) => Err((Cause::STALLED, error)),
         }
     }
 
     async fn back_up_sources(
         &mut self,
+        configuration: &Configuration,
         layers: &Layers,
         mut request: BackupRequest,
         finished: &mut Finished,
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<Outcome, Failed> {
-        let sources = find_sources(&self.env, layers, &progress, &cancel).await.map_err(failed)?;
+        let sources = find_sources(&self.env, configuration, layers, &progress, &cancel).await.map_err(failed)?;
         let missing = sources.missing.clone();
         sources.apply(&mut request).map_err(|error| (Cause::SOURCE_MISSING, error))?;
         missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
@@ -217,12 +218,14 @@ impl Client {
 /// Looks for the sources that the policy names.
 async fn find_sources(
     env: &Env,
+    configuration: &Configuration,
     layers: &Layers,
     progress: &Arc<Progress>,
     cancel: &CancellationToken,
 ) -> Result<Sources, RepoError> {
     let (files, layers, watched) = (env.files.clone(), layers.clone(), progress.clone());
-    let look = run_blocking(&*env.blocking, move || Sources::find(&*files, &layers, &watched));
+    let protected = ProtectedDirs::new(env.disk.path(), &configuration.storage);
+    let look = run_blocking(&*env.blocking, move || Sources::find(&*files, &layers, &protected, &watched));
     tokio::select! {
         biased;
         () = cancel.cancelled() => Err(RepoError::cancelled()),
