@@ -30,6 +30,8 @@ const STATUS_BYTES_MAX: u64 = 1 << 20;
 /// DIR gets the directories `ids` and `snapshots`, which hold the snapshots by id and by time, and a link `latest`.
 /// Data is downloaded when it is read. The command runs until Ctrl-C, SIGTERM or `fusermount3 -u DIR`. The exit code is
 /// 3 if any read failed.
+///
+/// New snapshots appear by themselves. With --from-storage, mount again to see them.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
