@@ -23,6 +23,7 @@ use protocol::{
     replicated::{SnapshotRecord, Suspect},
 };
 
+use super::prefetch::Prefetched;
 use crate::orchestrator::{
     context::Context,
     index::{
@@ -45,7 +46,7 @@ const SEGMENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long reading again what was damaged may take.
 const REREAD_TIMEOUT: Duration = Duration::from_secs(600);
 /// Packs of each that are looked at.
-const PACKS: usize = 8;
+pub(super) const PACKS: usize = 8;
 /// Objects in doubt that are looked at, at least: if one of them is back, others may be.
 const SUSPECTS_CHECKED: usize = 4;
 /// In so many turns all of them are looked at. A member who names much that was never there hides what comes back.
@@ -107,22 +108,19 @@ pub async fn check(
     context: &Context,
     (repository, domain): (RepositoryId, DomainId),
     asked: Duration,
+    early: &Prefetched,
     compared: &mut Compared,
 ) -> Result<(), Failure> {
     if compared.looked.is_some_and(|began| began > asked) {
         return Ok(());
     }
-    let began = context.env.clock.monotonic();
+    let began = early.began().unwrap_or_else(|| context.env.clock.monotonic());
     let store = DomainStore::open(context, repository, domain)?;
     review(&store, None).await?;
-    let mut newest: Vec<Wanted> = {
-        let ledger = context.log.ledger().read();
-        let newest = ledger.newest(&repository, &domain, SNAPSHOTS).into_iter();
-        newest.map(|snapshot| ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object).into()).collect()
-    };
-    newest.extend(newest_published(&store, None).await?);
+    let mut newest: Vec<Wanted> = newest_commits(context, &store).into_iter().map(Wanted::from).collect();
+    newest.extend(segments_and_packs(&store, newest_published(&store, None), early).await?);
     let published = || names(store.published(Option::is_none));
-    check_newest(&store, newest, compared, None, &published).await?;
+    check_newest(&store, newest, early, compared, None, &published).await?;
     compared.looked = Some(began);
     Ok(())
 }
@@ -133,29 +131,21 @@ pub async fn check_own(
     context: &Context,
     (repository, domain): (RepositoryId, DomainId),
     client: ClientId,
+    early: &Prefetched,
     compared: &mut Compared,
     believe: &(dyn Fn(&[ObjectName]) -> bool + Sync),
 ) -> Result<(), Failure> {
     let store = DomainStore::open(context, repository, domain)?;
-    let snapshots: Vec<SnapshotRecord> = {
-        let ledger = context.log.ledger().read();
-        ledger.newest_of(&client, &repository).take(SNAPSHOTS_OWN).cloned().collect()
-    };
-    let mut newest = newest_published(&store, Some(client)).await?;
-    let segments = snapshots.iter().filter_map(|snapshot| snapshot.commit.segments.last().copied());
-    // Pruning deletes a client's segments once they are published, and some of the packs that they name.
-    let unpublished =
-        store.reuse(|reuse| reuse.pruning().is_pruned()).unwrap_or(false).then(|| store.own_segments(&client));
-    let segments = segments.filter(|name| unpublished.as_ref().is_none_or(|own| own.contains(name)));
+    let (commits, segments) = newest_own(context, &store, client);
+    let mut newest = segments_and_packs(&store, newest_published(&store, Some(client)), early).await?;
     // What it says of their lengths counts for nothing.
-    newest.extend(segments_and_packs(&store, segments.collect()).await?.iter().map(|wanted| Wanted::from(wanted.key)));
-    let commits = snapshots.iter().map(|snapshot| ObjectPrefix::Snapshot(client).object(snapshot.commit.object));
-    newest.extend(commits.map(Wanted::from));
+    newest.extend(segments_and_packs(&store, segments, early).await?.iter().map(|wanted| Wanted::from(wanted.key)));
+    newest.extend(commits.into_iter().map(Wanted::from));
     let private = || {
         let published = store.published(|scope| *scope == Some(client));
         names(published).into_iter().chain(store.own_segments(&client)).collect()
     };
-    check_newest(&store, newest, compared, Some(Word { client, believe }), &private).await
+    check_newest(&store, newest, early, compared, Some(Word { client, believe }), &private).await
 }
 
 /// What only one client says.
@@ -170,21 +160,63 @@ fn names(published: Vec<(ObjectName, Published)>) -> Vec<ObjectName> {
     published.into_iter().map(|(name, _)| name).collect()
 }
 
-/// The segments that were published last for these members, and some packs that they name.
-async fn newest_published(store: &DomainStore, scope: Option<ClientId>) -> Result<Vec<Wanted>, Failure> {
+/// Returns the commits and the index segments with which [`check`] and [`check_own`] would begin now.
+pub(super) fn newest_objects(
+    context: &Context,
+    store: &DomainStore,
+    client: ClientId,
+) -> (Vec<ObjectKey>, Vec<ObjectName>) {
+    let (mut commits, mut segments) = newest_own(context, store, client);
+    commits.extend(newest_commits(context, store));
+    segments.extend(newest_published(store, None));
+    segments.extend(newest_published(store, Some(client)));
+    (commits, segments)
+}
+
+/// Returns the commit objects of the domain's newest snapshots.
+fn newest_commits(context: &Context, store: &DomainStore) -> Vec<ObjectKey> {
+    let ledger = context.log.ledger().read();
+    let newest = ledger.newest(&store.repository, &store.domain, SNAPSHOTS).into_iter();
+    newest.map(|snapshot| ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object)).collect()
+}
+
+/// Returns the commit objects of a client's newest snapshots, and the last index segment of each.
+fn newest_own(context: &Context, store: &DomainStore, client: ClientId) -> (Vec<ObjectKey>, Vec<ObjectName>) {
+    let snapshots: Vec<SnapshotRecord> = {
+        let ledger = context.log.ledger().read();
+        ledger.newest_of(&client, &store.repository).take(SNAPSHOTS_OWN).cloned().collect()
+    };
+    let segments = snapshots.iter().filter_map(|snapshot| snapshot.commit.segments.last().copied());
+    // Pruning deletes a client's segments once they are published, and some of the packs that they name.
+    let unpublished =
+        store.reuse(|reuse| reuse.pruning().is_pruned()).unwrap_or(false).then(|| store.own_segments(&client));
+    let segments = segments.filter(|name| unpublished.as_ref().is_none_or(|own| own.contains(name)));
+    let commits = snapshots.iter().map(|snapshot| ObjectPrefix::Snapshot(client).object(snapshot.commit.object));
+    (commits.collect(), segments.collect())
+}
+
+/// Returns the segments that were published last for these members.
+fn newest_published(store: &DomainStore, scope: Option<ClientId>) -> Vec<ObjectName> {
     let mut published = store.published(|of| *of == scope);
     published.sort_by_key(|(_, segment)| std::cmp::Reverse(segment.run));
     published.truncate(SEGMENTS);
-    segments_and_packs(store, names(published)).await
+    names(published)
 }
 
-async fn segments_and_packs(store: &DomainStore, segments: Vec<ObjectName>) -> Result<Vec<Wanted>, Failure> {
-    let packs = stream::iter(segments.clone()).map(|segment| packs_of(store, segment)).buffered(READS_IN_FLIGHT);
+async fn segments_and_packs(
+    store: &DomainStore,
+    segments: Vec<ObjectName>,
+    early: &Prefetched,
+) -> Result<Vec<Wanted>, Failure> {
+    let packs = stream::iter(segments.clone()).map(|segment| packs_of(store, segment, early)).buffered(READS_IN_FLIGHT);
     let packs: Vec<Vec<Wanted>> = packs.try_collect().await?;
     Ok(segments.into_iter().map(|segment| store.segment(segment).into()).chain(packs.into_iter().flatten()).collect())
 }
 
-async fn packs_of(store: &DomainStore, segment: ObjectName) -> Result<Vec<Wanted>, Failure> {
+async fn packs_of(store: &DomainStore, segment: ObjectName, early: &Prefetched) -> Result<Vec<Wanted>, Failure> {
+    if let Some(packs) = early.packs(&segment, store.env.clock.monotonic()) {
+        return Ok(packs.iter().map(|pack| Wanted::pack(store, pack)).collect());
+    }
     // A backup waits for this.
     let newest = tokio::time::timeout(SEGMENT_TIMEOUT, lookup::newest_packs(store, segment)).await;
     let packs = match newest.unwrap_or_else(|_| Err(Failure::retry("the storage timed out"))) {
@@ -203,13 +235,16 @@ async fn packs_of(store: &DomainStore, segment: ObjectName) -> Result<Vec<Wanted
 async fn check_newest(
     store: &DomainStore,
     newest: Vec<Wanted>,
+    early: &Prefetched,
     compared: &mut Compared,
     word: Option<Word<'_>>,
     segments: &(dyn Fn() -> Vec<ObjectName> + Sync),
 ) -> Result<(), Failure> {
     let doubted = store.doubted();
-    let (known, unknown): (Vec<Wanted>, Vec<Wanted>) =
+    let (known, mut unknown): (Vec<Wanted>, Vec<Wanted>) =
         newest.into_iter().partition(|wanted| doubted.contains(&wanted.key));
+    let now = store.env.clock.monotonic();
+    unknown.retain(|wanted| !early.length(&wanted.key, now).is_some_and(|len| wanted.may_be(len)));
     let CheckResult { bad, unclear } = look(store, unknown).await?;
     // Whoever found that some are missing may not have come to the end of it.
     if bad.is_empty() && compared.covers(store, &known) {

@@ -6,5 +6,6 @@
 pub mod client_reports;
 pub mod inventory;
 pub mod missing_chunks;
+pub(crate) mod prefetch;
 pub(crate) mod scrub;
 pub(crate) mod unreadable;

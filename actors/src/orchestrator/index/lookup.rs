@@ -119,6 +119,41 @@ pub async fn newest_packs(store: &DomainStore, name: ObjectName) -> Result<Vec<P
     Ok(rows(store, name, &segment, blocks.saturating_sub(1)..blocks).await?.unwrap_or_default())
 }
 
+/// The last block of a segment's pack table, and the reads that yielded it.
+#[derive(Clone)]
+pub struct NewestPacks {
+    /// The rows of the block.
+    pub packs: Vec<PackRow>,
+    /// Each range that was requested, with the hash of the answer.
+    pub reads: Vec<(Range<u64>, blake3::Hash)>,
+}
+
+/// Reads the same rows as [`newest_packs`], but has no side effects: any failure gives None, and marks nothing as
+/// suspect.
+pub async fn peek_newest_packs(store: &DomainStore, name: ObjectName) -> Option<NewestPacks> {
+    let path = store.segment(name).to_string();
+    let mut head = 0..HEAD_GUESS;
+    let mut bytes = store.objects.get_range(&path, head.clone()).await.ok()?;
+    let end = index::head_end(&bytes).ok()?;
+    if (bytes.len() as u64) < end {
+        head = 0..end;
+        bytes = store.objects.get_range(&path, head.clone()).await.ok()?;
+    }
+    let segment = IndexObject::open(&bytes, &store.index).ok()?;
+    let block = segment.blocks::<PackRow>().checked_sub(1)?;
+    let range = segment.block_range::<PackRow>(block)?;
+    let mut reads = vec![(head, blake3::hash(&bytes))];
+    let sealed = match part_of(&bytes, &range) {
+        Some(sealed) => sealed,
+        None => {
+            let sealed = store.objects.get_range(&path, range.clone()).await.ok()?;
+            reads.push((range, blake3::hash(&sealed)));
+            sealed
+        }
+    };
+    Some(NewestPacks { packs: segment.open_block::<PackRow>(block, &sealed).ok()?, reads })
+}
+
 /// Which of these packs a segment names; None if it cannot be read.
 pub async fn named(
     store: &DomainStore,

@@ -12,6 +12,7 @@ use std::{
 };
 
 use control::access::tickets;
+use futures_util::future::try_join;
 use protocol::{
     failure::{Code, Failure},
     ids::{ClientId, DomainId, RepositoryId},
@@ -26,6 +27,7 @@ use crate::{
     damage::{
         client_reports::Charged,
         inventory::{self, Compared},
+        prefetch::Prefetcher,
         scrub::Verdict,
     },
     orchestrator::{
@@ -52,6 +54,8 @@ pub struct ReportScrubs {
     unsettled: Arc<Mutex<BTreeSet<ObjectKey>>>,
     /// Looks at what storages have.
     checks: Checks,
+    /// Sends the requests of those checks ahead of time.
+    prefetcher: Prefetcher,
     /// What goes on without its caller. It ends when the gate closes, so none of them may hold a
     /// `ReportScrubs` or `Requests`: it would keep itself alive.
     tasks: Tasks,
@@ -60,8 +64,8 @@ pub struct ReportScrubs {
 impl Default for ReportScrubs {
     fn default() -> Self {
         let turns = Arc::new(Semaphore::new(AT_ONCE));
-        let (clients, charged, unsettled, checks, tasks) = Default::default();
-        Self { turns, clients, charged, unsettled, checks, tasks }
+        let (clients, charged, unsettled, checks, prefetcher, tasks) = Default::default();
+        Self { turns, clients, charged, unsettled, checks, prefetcher, tasks }
     }
 }
 
@@ -75,7 +79,8 @@ pub async fn check_storage(
 ) -> Result<wire::SuspectSummary, Failure> {
     let client = caller.client()?;
     check_repository(context, &client, &repository)?;
-    inventory::in_order(context, &repository).await?;
+    let prefetch = Box::pin(async { Ok(looks.prefetcher.run(context, repository, client).await) });
+    let ((), early) = try_join(inventory::in_order(context, &repository), prefetch).await?;
     context.log.sync().await?;
     let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
     let domain = domain.ok_or_else(not_here_yet)?;
@@ -89,7 +94,7 @@ pub async fn check_storage(
         if answer.is_closed() {
             return;
         }
-        let mut checked = inventory::check(&checking, place, asked, &mut compared).await;
+        let mut checked = inventory::check(&checking, place, asked, &early, &mut compared).await;
         drop(compared);
         if checked.is_ok() {
             // What one client says of itself keeps nobody else waiting.
@@ -99,7 +104,7 @@ pub async fn check_storage(
             if answer.is_closed() {
                 return;
             }
-            checked = inventory::check_own(&checking, place, client, &mut own, &believe).await;
+            checked = inventory::check_own(&checking, place, client, &early, &mut own, &believe).await;
         }
         let _ = answer.send(checked);
     });
