@@ -76,6 +76,8 @@ pub struct VerifiedStore {
     name: String,
     /// The result of the last reading that had one.
     last: Mutex<Marker>,
+    /// The time of that reading, by the monotonic clock.
+    read_at: Mutex<Option<Duration>>,
     /// The time of the last check for upload tickets. It is locked during the check, so callers share it.
     ticket_check: tokio::sync::Mutex<Option<Duration>>,
 }
@@ -84,7 +86,8 @@ impl VerifiedStore {
     /// Guards the store that was opened for `storage`.
     pub fn new(store: Arc<dyn ObjectStore>, storage: &Storage, clock: Arc<dyn Clock>) -> Self {
         let (repository, name) = (storage.repository, storage.name.clone());
-        Self { store, clock, repository, name, last: Mutex::new(Marker::Ours), ticket_check: Default::default() }
+        let (last, read_at) = (Mutex::new(Marker::Ours), Mutex::default());
+        Self { store, clock, repository, name, last, read_at, ticket_check: Default::default() }
     }
 
     /// Reads the marker.
@@ -95,6 +98,7 @@ impl VerifiedStore {
             found => found,
         };
         *self.last() = found;
+        *self.read_at() = Some(self.clock.monotonic());
         Ok(found)
     }
 
@@ -107,7 +111,9 @@ impl VerifiedStore {
     /// Fails if the storage holds another repository, so that a running backup stops uploading to it.
     pub async fn check_uploads(&self) -> Result<(), Failure> {
         let mut checked = self.ticket_check.lock().await;
-        if checked.is_none_or(|at| self.clock.monotonic() >= at + TICKET_CHECK_INTERVAL) {
+        // Any reading counts, such as the one with which the backup began.
+        let newest = (*checked).max(*self.read_at());
+        if newest.is_none_or(|at| self.clock.monotonic() >= at + TICKET_CHECK_INTERVAL) {
             // Without an answer, the last one stands.
             let _ = tokio::time::timeout(TICKET_CHECK_TIMEOUT, self.marker()).await;
             *checked = Some(self.clock.monotonic());
@@ -118,6 +124,10 @@ impl VerifiedStore {
 
     fn last(&self) -> MutexGuard<'_, Marker> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn read_at(&self) -> MutexGuard<'_, Option<Duration>> {
+        self.read_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn read_marker(&self) -> Result<Marker, StoreError> {

@@ -160,6 +160,17 @@ async fn uploads_stop_while_another_repository_is_there() {
 }
 
 #[tokio::test]
+async fn uploads_reuse_a_recent_reading_of_the_marker() {
+    let (bucket, storage) = guarded(Bucket::default());
+    assert_eq!(storage.marker().await, Ok(Marker::Ours));
+    assert_eq!(storage.check_uploads().await, Ok(()));
+    assert_eq!(bucket.marker_reads.load(Relaxed), 1);
+    storage.clock.sleep(TICKET_CHECK_INTERVAL).await;
+    assert_eq!(storage.check_uploads().await, Ok(()));
+    assert_eq!(bucket.marker_reads.load(Relaxed), 2);
+}
+
+#[tokio::test]
 async fn an_unreadable_marker_changes_nothing() {
     let (_, archived) = guarded(Bucket { is_archived: true, ..Bucket::default() });
     assert_eq!(archived.marker().await, Ok(Marker::Ours));
