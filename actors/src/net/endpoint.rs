@@ -18,6 +18,12 @@ use super::{
 };
 use crate::identity::Identity;
 
+/// How long a closing server waits for its connections to drain.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a closing client waits, which is enough to send the close frames. Draining takes three probe timeouts, about
+/// 0.1 s even on loopback, and only serves to repeat a lost frame. A server that misses it times the connection out.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(5);
+
 /// How soon a connection notices that the other side is gone. The shorter of the
 /// two sides' choices holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +70,7 @@ pub struct Endpoint {
     credentials: Arc<Credentials>,
     env: Env,
     is_persons: bool,
+    accepts: bool,
 }
 
 impl Endpoint {
@@ -92,7 +99,7 @@ impl Endpoint {
         let socket = env.net.bind(listen).map_err(refuse)?;
         let quinn =
             quinn::Endpoint::new_with_abstract_socket(config, server, socket, env.net.runtime()).map_err(refuse)?;
-        Ok(Self { quinn, credentials, env: env.clone(), is_persons: false })
+        Ok(Self { quinn, credentials, env: env.clone(), is_persons: false, accepts })
     }
 
     /// The same for a person: it goes where orchestrators take people's commands.
@@ -200,8 +207,8 @@ impl Endpoint {
     /// Says goodbye on every connection and stops accepting.
     pub async fn close(&self) {
         self.quinn.close(CLOSE_DONE, b"shutting down");
-        // Peers that do not answer the goodbye are not waited for long.
-        let _ = tokio::time::timeout(Duration::from_secs(1), self.quinn.wait_idle()).await;
+        let timeout = if self.accepts { DRAIN_TIMEOUT } else { FLUSH_TIMEOUT };
+        let _ = tokio::time::timeout(timeout, self.quinn.wait_idle()).await;
     }
 }
 
