@@ -19,12 +19,12 @@ use std::{
     time::Duration,
 };
 
-use env::Env;
+use env::{Env, TicketedStore};
 use protocol::{
     failure::Failure,
     format::keys::IndexKeys,
     ids::{ClientId, Hash, RepositoryId},
-    record::{Domain, Orchestrator, SignedRecord, Subject, Version},
+    record::{Domain, Orchestrator, SignedRecord, Storage, Subject, Version},
     replicated::{Custody, Enrollment},
     token::Welcome,
     wire,
@@ -71,6 +71,9 @@ const REMEDY: Remedy = Remedy {
     told: |disk| Profile::load(disk).ok()?.map(|profile| profile.trust()),
 };
 
+/// A storage's record, and the store that was opened from it.
+type OpenStore = (Storage, Arc<dyn TicketedStore>);
+
 /// A machine that is enrolled.
 pub struct Client {
     env: Env,
@@ -85,6 +88,8 @@ pub struct Client {
     followed: Option<Arc<Followed>>,
     /// Who can open its backups, as orchestrators have last confirmed.
     deposited: Shared<Option<Custody>>,
+    /// The storage that was used last, so that the next job finds its connections open.
+    last_store: Shared<Option<OpenStore>>,
 }
 
 /// How much a job may use.
@@ -128,6 +133,7 @@ impl Client {
             verified: Verified::default(),
             followed: None,
             deposited: Shared::new(None),
+            last_store: Shared::new(None),
         })
     }
 
@@ -193,9 +199,20 @@ impl Client {
     ) -> Result<Context, RepoError> {
         let keys = self.keys_with(configuration, (whose, repository), &self.welcome.index)?;
         let storage = configuration.storage_of(repository)?;
-        let ticketed = self.env.storages.ticketed(storage)?;
+        let ticketed = self.store(storage)?;
         let objects = TicketedObjects::new(&self.env, self.link.clone(), ticketed, storage.repository, writing);
         Ok(Context::new(&self.env, Arc::new(objects), Arc::new(keys)))
+    }
+
+    /// Opens a storage, or reuses the last one if its record is the same.
+    fn store(&self, storage: &Storage) -> Result<Arc<dyn TicketedStore>, RepoError> {
+        let last = self.last_store.read().clone();
+        if let Some((_, store)) = last.filter(|(last, _)| last == storage) {
+            return Ok(store);
+        }
+        let store = self.env.storages.ticketed(storage)?;
+        self.last_store.write(|last| *last = Some((storage.clone(), store.clone())));
+        Ok(store)
     }
 
     fn keys(&self, configuration: &Configuration, whose: &ClientId) -> Result<Keys, RepoError> {

@@ -32,6 +32,11 @@ use crate::proxy::Proxy;
 /// How long an unused connection is kept: shorter than servers keep theirs, so
 /// that a request seldom meets one that is being closed.
 const IDLE: Duration = Duration::from_secs(20);
+/// Unused connections that a client keeps.
+pub const CLIENT_POOL_MAX: usize = 8;
+/// Unused connections that an orchestrator keeps, because the checks before and after a backup send many requests at
+/// once. The pools of nine orchestrators still fit into the built-in storage's `STORAGE_CONNECTIONS_MAX`.
+pub const ORCHESTRATOR_POOL_MAX: usize = 24;
 const CONNECT: Duration = Duration::from_secs(10);
 /// Longest wait for a byte.
 const STALL: Duration = Duration::from_secs(STORE_STALL_SECS_MAX);
@@ -53,10 +58,10 @@ pub struct StorageConnection {
 }
 
 impl StorageConnection {
-    /// Connects when there is something to send.
-    pub fn new(place: Arc<BucketLocation>, clock: Arc<dyn Clock>) -> Result<Self, StoreError> {
+    /// Connects when there is something to send, and keeps up to `pool_max` unused connections.
+    pub fn new(place: Arc<BucketLocation>, clock: Arc<dyn Clock>, pool_max: usize) -> Result<Self, StoreError> {
         let proxy = Proxy::for_origin(&place.origin);
-        let client = |place, roots| client(place, roots, &proxy);
+        let client = |place, roots| client(place, roots, &proxy, pool_max);
         let http = match place.tls && place.authorities.is_empty() {
             // The machine's own roots know a company's CA. A machine without any
             // gets those of Mozilla.
@@ -143,7 +148,7 @@ pub fn silent(what: &str) -> StoreError {
     StoreError::Unclear { what: what.to_string(), reason }
 }
 
-fn client(place: &BucketLocation, roots: TlsRootStore, proxy: &Proxy) -> reqx::Result<Client> {
+fn client(place: &BucketLocation, roots: TlsRootStore, proxy: &Proxy, pool_max: usize) -> reqx::Result<Client> {
     let builder = proxy
         .apply(Client::builder(&place.origin))
         .client_name("nuthatch")
@@ -154,6 +159,7 @@ fn client(place: &BucketLocation, roots: TlsRootStore, proxy: &Proxy) -> reqx::R
         .auto_accept_encoding(false)
         .connect_timeout(CONNECT)
         .pool_idle_timeout(IDLE)
+        .pool_max_idle_per_host(pool_max)
         .tls_root_store(roots);
     place.authorities.iter().fold(builder, |builder, authority| builder.tls_root_ca_der(authority.clone())).build()
 }

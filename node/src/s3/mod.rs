@@ -160,6 +160,7 @@ impl Storages for S3Storages {
         Ok(Arc::new(S3TicketedStore(Arc::new(StorageConnection::new(
             Arc::new(BucketLocation::of(storage)?),
             self.clock.clone(),
+            connection::CLIENT_POOL_MAX,
         )?))))
     }
 

@@ -34,7 +34,7 @@ use reqx::ResponseStream;
 use super::{
     body::{body_of, error_of},
     built_in,
-    connection::StorageConnection,
+    connection::{ORCHESTRATOR_POOL_MAX, StorageConnection},
     deletion,
     listing::{Page, is_archive_class, page},
     location::{BucketLocation, invalid},
@@ -76,7 +76,7 @@ impl S3ObjectStore {
         blocking: Arc<dyn Blocking>,
     ) -> Result<Self, StoreError> {
         let s3 = signer(&place, credential)?;
-        let line = Arc::new(StorageConnection::new(place.clone(), clock.clone())?);
+        let line = Arc::new(StorageConnection::new(place.clone(), clock.clone(), ORCHESTRATOR_POOL_MAX)?);
         let signer = TicketSigner::new(place, credential)?;
         Ok(Self { ticketed: S3TicketedStore(line.clone()), line, signer, s3, clock, blocking, retries: 0 })
     }
