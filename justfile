@@ -81,8 +81,16 @@ idle *ARGS: (compare "--idle 60" ARGS)
 
 # The mark of a prune run, with 1 million and 10 million chunks; it needs 1 GB of temporary space.
 mark *ARGS:
-    cargo run --profile dist -p benches --bin mark -- 1000000 {{ARGS}}
-    cargo run --profile dist -p benches --bin mark -- 10000000 {{ARGS}}
+    cargo run --profile dist -p benches --bin scale -- mark 1000000 {{ARGS}}
+    cargo run --profile dist -p benches --bin scale -- mark 10000000 {{ARGS}}
+
+# Time and peak memory of a first backup of 10 million generated files; it needs 1.5 GB of temporary space.
+many-files *ARGS:
+    cargo run --profile dist -p benches --bin scale -- files {{ARGS}}
+
+# The same lookups in indexes of 1, 10 and 100 million chunks; it needs 2 GB of temporary space.
+large-index *ARGS:
+    cargo run --profile dist -p benches --bin scale -- index {{ARGS}}
 
 # Every decoder, for so many seconds each; needs a nightly toolchain and cargo-fuzz.
 fuzz SECONDS="60":

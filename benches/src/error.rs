@@ -18,3 +18,9 @@ impl From<protocol::failure::Failure> for BenchError {
         Self(failure.to_string())
     }
 }
+
+impl From<repo::RepoError> for BenchError {
+    fn from(error: repo::RepoError) -> Self {
+        Self(error.told())
+    }
+}

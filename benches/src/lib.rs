@@ -84,7 +84,12 @@ pub fn keys() -> Result<Keys, RepoError> {
         authority,
         ring_key: kit.first_ring_key(),
     };
-    Keys::new(domain(), author, &[generation()], IndexKeys::new([6; 32]))
+    Keys::new(domain(), author, &[generation()], index_keys())
+}
+
+/// The keys of that domain's index.
+pub fn index_keys() -> IndexKeys {
+    IndexKeys::new([6; 32])
 }
 
 /// Bytes that do not compress.

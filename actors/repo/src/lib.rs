@@ -43,7 +43,7 @@ pub use encrypt::ChunkEncryptor;
 pub use error::{Kind, RepoError};
 pub use excerpt::{ExcerptJob, excerpt};
 pub use find::{FoundPath, NamePattern, Search, SnapshotSet, Version};
-pub use index::{FallbackIndex, ListedPack, Segments};
+pub use index::{FallbackIndex, Index, ListedPack, Segments};
 pub use keys::{Author, Keys};
 pub use ls::{ListJob, ls};
 pub use objects::{ExpectedObject, Objects, not_found};

@@ -1,21 +1,11 @@
 //! Measures the mark and the plan of a prune run on a synthetic domain: time, peak memory and storage requests.
-//!
-//! One process measures one size, so that the peak memory belongs to that size. `just mark` runs two sizes.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "a benchmark measures the real machine"
-)]
 
 mod storage;
 
-use std::{process::ExitCode, time::Instant};
+use std::time::Instant;
 
 use actors::orchestrator::mark::{self, Activity, Tree};
 use benches::{error::BenchError, process};
-use clap::Parser;
 use control::prune::Indexed;
 use protocol::format::{keys::IndexKeys, node::NodeKeys};
 
@@ -24,39 +14,17 @@ use self::storage::{Domain, Storage};
 /// The percentage of unused data that the plan may leave. Zero makes it repack as much as a batch allows.
 const MAX_UNUSED: u8 = 0;
 
-/// The orchestrator's setting: freed blocks of this size go back to the system at once.
-const GIVEN_BACK_KIB: std::ffi::c_long = 1024;
-
-/// The orchestrator uses this allocator.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// Measure the mark of a prune run.
 ///
 /// The packs are written to a temporary file first, which takes about 100 bytes for each chunk.
-#[derive(Debug, Parser)]
-#[command(name = "mark")]
-struct Arguments {
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
     /// The number of file chunks in the storage.
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     chunks: u64,
     /// The number of chunks in a pack: 16 for large files, and thousands for small ones.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(2..=100_000))]
     chunks_per_pack: u64,
-}
-
-fn main() -> ExitCode {
-    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_immediate_size, GIVEN_BACK_KIB);
-    let arguments = Arguments::parse();
-    let runtime = tokio::runtime::Builder::new_current_thread().build();
-    let runtime = runtime.map_err(|error| BenchError(format!("cannot start a runtime: {error}")));
-    match runtime.and_then(|runtime| runtime.block_on(measure(&arguments))) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(BenchError(text)) => {
-            eprintln!("mark: {text}");
-            ExitCode::FAILURE
-        }
-    }
 }
 
 /// The counters at one moment.
@@ -86,7 +54,8 @@ impl Sample {
     }
 }
 
-async fn measure(arguments: &Arguments) -> Result<(), BenchError> {
+/// Writes the domain, runs the mark, and prints the cost of each step.
+pub async fn measure(arguments: &Arguments) -> Result<(), BenchError> {
     let (index, keys) = (IndexKeys::new([6; 32]), NodeKeys::new(&[7; 32]));
     let written = storage::write(arguments.chunks, arguments.chunks_per_pack, &index, &keys);
     let Domain { storage, packs, root, nodes, live_bytes } =

@@ -1,0 +1,96 @@
+//! Measures the time and the peak memory of a first backup of millions of generated files.
+
+mod tree;
+
+use std::{sync::Arc, time::Instant};
+
+use actors::client::JobLimits;
+use benches::{error::BenchError, process, target::Target};
+use protocol::{
+    ids::{LeaseId, LineageId},
+    replicated::{Lease, ParentSnapshot, View},
+    time::UnixMillis,
+};
+use repo::{BackupJob, CancellationToken, Context, NoJournal, Outcome, Progress, Rules};
+
+use self::tree::Generated;
+use crate::client::{Client, work_directory};
+
+/// Measure a first backup of generated files.
+///
+/// The files exist only while they are read, and the packs are discarded. The client's cache takes up to 1 GiB of disk.
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// The number of files.
+    #[arg(default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000_000))]
+    files: u64,
+    /// The percentage of files that have a chunk of their own. The others are short enough to be stored in the tree.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(0..=100))]
+    chunked_percent: u64,
+}
+
+/// Runs the backup with a client's default limits, and prints the result.
+pub async fn measure(arguments: &Arguments) -> Result<(), BenchError> {
+    let work = work_directory()?;
+    let client = Client::open(work.path()).await?;
+    let files = Arc::new(Generated::root(arguments.files, arguments.chunked_percent));
+    let context = Context { files, ..client.context.clone() };
+
+    let (began, started, progress) = (Instant::now(), context.clock.now(), Arc::new(Progress::default()));
+    let (mut parts, mut checkpoint) = (Vec::new(), None);
+    // A backup with very many chunks commits in parts, each under a new lease.
+    let stats = loop {
+        let part = repo::backup(context.clone(), job(&parts, started), &mut checkpoint, progress.clone()).await?;
+        if part.facts.complete {
+            break part.stats;
+        }
+        parts.push(part);
+    };
+    let (seconds, used) = (began.elapsed().as_secs_f64(), process::read_all(&[std::process::id()])?);
+    client.close().await;
+
+    if stats.files != arguments.files || stats.problems > 0 {
+        return Err(BenchError(format!("the backup does not have all {} files: {stats:?}", arguments.files)));
+    }
+    let (files, cpu_seconds) = (stats.files, used.cpu.as_secs_f64());
+    println!("{files} files in {} directories: {seconds:.1} s, {cpu_seconds:.1} s cpu", stats.directories);
+    println!("{}", Target::new(format!("peak memory with {files} files, MiB"), (used.peak >> 20) as f64, 512.0));
+    Ok(())
+}
+
+/// The job that follows these committed parts.
+fn job(parts: &[Outcome], started: UnixMillis) -> BackupJob {
+    let (domain, limits, number) = (benches::domain(), JobLimits::default(), parts.len() as u64 + 1);
+    let own = parts.iter().flat_map(|part| part.facts.segments.iter().copied()).collect();
+    let lease = Lease {
+        id: LeaseId { incarnation: 1, index: number },
+        repository: domain.repository,
+        domain: domain.id,
+        granted: started,
+        expires: started.plus_secs(protocol::limits::LEASE_SECS_MAX),
+        view: View { index: number, own, ..View::default() },
+        lineage: LineageId([5; 16]),
+        parent: parts.last().map(|part| ParentSnapshot { id: part.snapshot, object: part.facts.object, epoch: 0 }),
+        parent_complete: None,
+        previous: parts.last().map(|part| part.snapshot),
+        sequence: number,
+    };
+    BackupJob {
+        sources: vec!["/".into()],
+        rules: Rules::default(),
+        stream: None,
+        lease,
+        host: "bench".into(),
+        description: String::new(),
+        tags: Vec::new(),
+        program: "scale".into(),
+        started,
+        memory_bytes: limits.memory_bytes,
+        uploads: limits.transfers,
+        left: Vec::new(),
+        journal: Arc::new(NoJournal),
+        wind_up: CancellationToken::new(),
+        part_bytes: u64::MAX,
+        cancel: CancellationToken::new(),
+    }
+}
