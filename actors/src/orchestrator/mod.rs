@@ -23,6 +23,7 @@ mod records;
 mod referral;
 mod requests;
 mod retention;
+mod rounds;
 mod secrets;
 mod startup;
 

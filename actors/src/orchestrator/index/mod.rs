@@ -44,7 +44,7 @@ use self::{
     read_retries::Round,
     store::{DomainStore, Publisher},
 };
-use super::context::Context;
+use super::{context::Context, rounds};
 use crate::{damage::client_reports::Charged, tasks::Tasks};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -113,7 +113,7 @@ impl Actor for IndexPublisher {
                 work.round().await;
             }
             let is_late = probe::buggify(Point::PublisherSleeps);
-            clock.sleep(if is_late { 6 * INTERVAL } else { INTERVAL }).await;
+            rounds::wait(&*clock, if is_late { 6 * INTERVAL } else { INTERVAL }).await;
             drop(next);
         });
         Ok(())

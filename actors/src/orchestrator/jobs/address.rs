@@ -19,7 +19,7 @@ use protocol::{
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
 use crate::{
-    orchestrator::{address::tell_address, context::Context},
+    orchestrator::{address::tell_address, context::Context, rounds},
     tasks::Tasks,
 };
 
@@ -57,7 +57,7 @@ impl Actor for AddressKeeper {
         let mut work = Work { context, alone: 0, left: BTreeSet::new(), pause: 0 };
         tasks.spawn(async move {
             loop {
-                work.context.env.clock.sleep(INTERVAL).await;
+                rounds::wait(&*work.context.env.clock, INTERVAL).await;
                 if let Err(failure) = work.round().await {
                     tracing::warn!(%failure, "cannot update the orchestrators' addresses");
                 }

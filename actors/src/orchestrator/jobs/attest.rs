@@ -27,6 +27,7 @@ use crate::{
     orchestrator::{
         context::Context,
         index::store::{DomainStore, unanswered},
+        rounds,
     },
     tasks::Tasks,
 };
@@ -126,7 +127,7 @@ impl Actor for Attests {
                     Message::Done(whose, clock.monotonic().saturating_sub(now), done)
                 }
                 None => {
-                    clock.sleep(INTERVAL).await;
+                    rounds::wait(&*clock, INTERVAL).await;
                     Message::Tick
                 }
             };

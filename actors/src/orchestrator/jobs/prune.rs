@@ -13,6 +13,7 @@ use protocol::{
 use crate::orchestrator::{
     context::Context,
     prune::{Activity, Run, measure},
+    rounds,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +51,7 @@ pub async fn run(context: Context) {
     loop {
         // The next phase of a run starts at once.
         if !std::mem::take(&mut has_advanced) {
-            clock.sleep(INTERVAL).await;
+            rounds::wait(&*clock, INTERVAL).await;
         }
         if !context.log.leads() {
             memories.clear();

@@ -10,7 +10,7 @@ use protocol::{
     replicated::cluster_version,
 };
 
-use crate::orchestrator::{context::Context, retention::apply};
+use crate::orchestrator::{context::Context, retention::apply, rounds};
 
 /// The pause between two rounds: at least this, and this many times as long as a round took.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -70,7 +70,7 @@ pub async fn run(context: Context) {
                 evaluated.insert(client, (inputs, clock.monotonic() + if applied.is_ok() { AGAIN } else { RETRY }));
             }
         }
-        clock.sleep(rest).await;
+        rounds::wait(&*clock, rest).await;
     }
 }
 

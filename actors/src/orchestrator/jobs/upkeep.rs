@@ -9,7 +9,11 @@ use protocol::{ids::NodeId, replicated::Command};
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 
 use super::{enrollment_secrets, roster};
-use crate::{net::Service, orchestrator::context::Context, tasks::Tasks};
+use crate::{
+    net::Service,
+    orchestrator::{context::Context, rounds},
+    tasks::Tasks,
+};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Leases closed in one round.
@@ -73,7 +77,7 @@ impl Actor for Upkeep {
                 // What fails is tried again.
                 let _ = context.serve_decided().await;
                 context.tell_fleet();
-                context.env.clock.sleep(INTERVAL).await;
+                rounds::wait(&*context.env.clock, INTERVAL).await;
             }
         });
         // Likewise: it waits for a majority, and nothing waits for it.
@@ -82,7 +86,7 @@ impl Actor for Upkeep {
             loop {
                 // What fails is tried again.
                 let _ = context.acts.enter(&context.log, context.records.set()).await;
-                context.env.clock.sleep(INTERVAL).await;
+                rounds::wait(&*context.env.clock, INTERVAL).await;
             }
         });
         state.tick_later(&myself);
@@ -117,7 +121,7 @@ impl State {
     fn tick_later(&self, myself: &ActorRef<Message>) {
         let (clock, myself) = (self.context.env.clock.clone(), myself.clone());
         self.tasks.spawn(async move {
-            clock.sleep(INTERVAL).await;
+            rounds::wait(&*clock, INTERVAL).await;
             let _ = myself.cast(Message::Tick);
         });
     }

@@ -25,7 +25,10 @@ use protocol::{
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 use tokio::sync::Mutex;
 
-use crate::{orchestrator::context::Context, tasks::Tasks};
+use crate::{
+    orchestrator::{context::Context, rounds},
+    tasks::Tasks,
+};
 
 /// Between two rounds, at least; and so many times as long as judging everybody took.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -75,7 +78,7 @@ impl Actor for Alerts {
                     .round(&mut seen)
                     .await
                     .inspect_err(|failure| tracing::warn!(%failure, "cannot update alerts"));
-                watch.context.env.clock.sleep(rest.unwrap_or_default().max(INTERVAL)).await;
+                rounds::wait(&*watch.context.env.clock, rest.unwrap_or_default().max(INTERVAL)).await;
             }
         });
         Ok(tasks)

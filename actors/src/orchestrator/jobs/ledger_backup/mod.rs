@@ -35,7 +35,10 @@ use self::{
     cleanup::Heads,
     writing::{Content, Failed, Reason, Written},
 };
-use crate::{orchestrator::context::Context, tasks::Tasks};
+use crate::{
+    orchestrator::{context::Context, rounds},
+    tasks::Tasks,
+};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a storage that failed is left alone while none has a backup; and how long all wait for a missing secret.
@@ -83,7 +86,7 @@ impl Actor for LedgerBackups {
         state.tasks.spawn(async move {
             loop {
                 let pause = work.round().await;
-                work.context.env.clock.sleep(pause).await;
+                rounds::wait(&*work.context.env.clock, pause).await;
             }
         });
         Ok(state)
