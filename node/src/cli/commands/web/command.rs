@@ -75,6 +75,11 @@ impl CommandLine {
         }
         format!("{}{}", self.earlier, words.join(" "))
     }
+
+    /// The text between the spaces. The template keeps each option on one line, or it could wrap after its hyphens.
+    fn words(&self) -> Vec<String> {
+        self.text().split(' ').map(str::to_owned).collect()
+    }
 }
 
 /// Quotes a value as one word. Invisible characters and invalid UTF-8 become byte escapes, as in `$'\xff'`.
@@ -105,6 +110,13 @@ mod tests {
         let line = CommandLine::new("find").located("--data-dir", Some(Path::new("/a b"))).option("--tag", "-x");
         assert_eq!(line.clone().arg("*.txt").text(), "nuthatch find '*.txt' --tag=-x --data-dir '/a b'");
         assert_eq!(line.arg("-rf").text(), "nuthatch find --tag=-x --data-dir '/a b' -- -rf");
+    }
+
+    #[test]
+    fn the_rendered_command_keeps_its_spaces() {
+        let html = CommandLine::new("find").arg("a  b").flag("--long").render().unwrap();
+        assert!(html.contains("<code>nuthatch find ") && html.contains("a  b"), "{html}");
+        assert!(html.contains(r#" <span class="flag">--long</span></code>"#), "{html}");
     }
 
     #[test]

@@ -222,8 +222,8 @@ mod tests {
         let (good, new) = (client("a", Some(NOW), None), client("b", None, None));
         let late = client("c", Some(NOW), Some(("late", Severity::Critical)));
         let warned = client("d", Some(NOW), Some(("no_kit", Severity::Warning)));
-        assert_eq!(sentence(&[&good, &good]), ("All 2 machines are protected".into(), "good"));
-        assert_eq!(sentence(&[&good, &warned]), ("All 2 machines are protected; 1 has a warning".into(), "warning"));
+        assert_eq!(sentence(&[&good, &good]), ("Both machines are protected".into(), "good"));
+        assert_eq!(sentence(&[&good, &warned]), ("Both machines are protected; 1 has a warning".into(), "warning"));
         assert_eq!(
             sentence(&[&good, &warned, &late, &late, &new]),
             ("2 of 5 machines are protected; 2 are late; 1 has no backup yet".into(), "critical")

@@ -125,6 +125,7 @@ pub(super) fn headline(machines: &[Machine<'_>]) -> (String, &'static str) {
     let warned = count(&|it| it.is_protected && it.needs_attention());
     let mut sentence = match (protected, total) {
         (1, 1) => "Your machine is protected".to_owned(),
+        (2, 2) => "Both machines are protected".to_owned(),
         _ if protected == total => format!("All {} machines are protected", human::count(total)),
         _ => {
             let verb = if protected == 1 || total == 1 { "is" } else { "are" };

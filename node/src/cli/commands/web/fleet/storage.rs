@@ -148,9 +148,9 @@ fn figures(storage: &StoragePruning, current: Option<u64>) -> Vec<(&'static str,
         .map(|count| human::counted(count.unwrap_or(0), "snapshot"));
     vec![
         figure("Stored", current.or(sum(|it| it.stored)), "Compressed and encrypted".into()),
-        figure("Needed", live, format!("By {snapshots}")),
+        figure("Needed", live, format!("By {snapshots} when last measured")),
         figure("Saved by deduplication", saved, format!("{share} of {}", human::bytes(referenced))),
-        figure("A prune would free", sum(|it| it.freeable), format!("And purge {due}")),
+        figure("A prune would free", sum(|it| it.freeable), format!("{due} to purge")),
     ]
 }
 
