@@ -86,6 +86,7 @@ fn an_operator_runs_the_fleet_and_restores_a_file_in_a_browser() {
     make_a_token(browser, &demo);
     download_the_old_version(browser, &downloads, &old_version);
     restore_the_shown_version(browser, &report, &old_version);
+    confirm_an_outdated_preview(browser, &report, &demo.file(HOSTILE_NAME));
     view_hostile_and_ordinary_files(browser);
     submit_from_another_origin(browser, &demo);
 
@@ -184,6 +185,26 @@ fn restore_the_shown_version(browser: &mut Browser, original: &Path, expected: &
     browser.follow("button", "Overwrite 1 file");
     browser.wait_for_text("The restore is complete");
     assert!(fs::read(original).unwrap() == expected, "the file was not restored in place");
+}
+
+/// Previews a restore of the folder in which only `changed` differs from the newest snapshot, and then edits `other`.
+fn confirm_an_outdated_preview(browser: &mut Browser, changed: &Path, other: &Path) {
+    open_tab(browser, "Restore");
+    browser.follow("a.button", "Restore…");
+    browser.follow("a", "In place");
+    browser.wait_for("document.querySelector('.paths').innerText.endsWith('.bin')");
+    // The number of overwritten files stays the same.
+    fs::remove_file(changed).unwrap();
+    fs::write(other, "edited after the preview").unwrap();
+    browser.follow("button", "Overwrite 1 file");
+    browser.wait_for_text("Nothing was restored");
+    browser.wait_for("document.querySelector('.paths').innerText.endsWith('hostile.html')");
+    assert_eq!(fs::read(other).unwrap(), b"edited after the preview");
+    assert!(!changed.exists(), "the refused restore wrote a file");
+
+    browser.follow("button", "Overwrite 1 file");
+    browser.wait_for_text("The restore is complete");
+    assert_eq!(fs::read(other).unwrap(), HOSTILE_CONTENT.as_bytes());
 }
 
 fn view_hostile_and_ordinary_files(browser: &mut Browser) {

@@ -27,8 +27,8 @@ pub(super) struct Address {
     pub(super) from: String,
     /// Whether a restore replaces the original.
     pub(super) in_place: bool,
-    /// The number of files that the user has agreed to overwrite.
-    pub(super) replaced: u64,
+    /// The digest of the paths that the user has agreed to overwrite.
+    pub(super) replaced: String,
 }
 
 impl Address {

@@ -24,7 +24,7 @@ use protocol::format::tree::What;
 use repo::{CancellationToken, Kind, Problems, Progress, RepoError, RestoreOutcome, Walk};
 use serde::Serialize;
 
-use super::{Frame, Item, Shared, State, address::Address, display::Row, plan::Plan};
+use super::{Frame, Item, Shared, State, address::Address, confirm, display::Row, plan::Plan};
 use crate::{
     cli::{
         commands::web::{
@@ -167,8 +167,10 @@ impl Job {
 pub(super) async fn start(state: Shared, page: Page, Form(address): Form<Address>) -> Result<Response, PageError> {
     let item = state.item(&address).await?;
     let plan = Plan::new(&state, &page, &item, address.in_place).await?;
-    if address.in_place {
-        super::confirm::check_agreed(&state, &plan, address.replaced).await?;
+    if address.in_place
+        && let Some(preview) = confirm::preview_if_changed(&state, &page, &item, &plan, &address.replaced).await?
+    {
+        return Ok(preview);
     }
     let job = state.jobs.add(&item, &plan)?;
     let location = format!("{}/restore/jobs/{}", page.base, job.number);
