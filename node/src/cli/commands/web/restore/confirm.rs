@@ -46,6 +46,7 @@ struct ConfirmPage {
     row: Row,
     backed_up: String,
     destination: String,
+    unwritable: Option<String>,
     changes: Changes,
     /// The reason why the dry run failed.
     error: Option<PageError>,
@@ -128,6 +129,7 @@ impl ConfirmPage {
             row: Row::new(&snapshot.id, path, entry),
             backed_up: format!("{} from {}", snapshot.id.short(), human::time(snapshot.taken_at())),
             destination: safe_path(&plan.destination),
+            unwritable: plan.unwritable.as_deref().map(safe_path),
             error: tried.as_ref().err().cloned(),
             changes: tried.unwrap_or_default(),
             command: plan.command.clone(),
