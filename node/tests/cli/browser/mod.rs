@@ -225,7 +225,7 @@ fn view_hostile_and_ordinary_files(browser: &mut Browser) {
     );
     assert_eq!(replies, json!(["application/octet-stream", 400]));
 
-    search(browser, "*.png");
+    search(browser, "*.PNG");
     browser.follow(".entry", "valley.png");
     browser.wait_for("document.querySelector('.preview img').naturalWidth === 640");
 }

@@ -55,6 +55,10 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
     if text.is_empty() {
         return Ok(Redirect::to(&format!("{}/restore", page.base)).into_response());
     }
+    let expanded = expand_home(text, std::env::var("HOME").ok());
+    // An absolute pattern keeps its case, so that the search reads only the directories that it names.
+    let ignores_case = !expanded.starts_with('/');
+    let command = page.client_command("find").arg(&expanded);
     let mut shown = SearchPage {
         frame: Frame { pattern: text.to_owned(), ..state.frame() },
         results: Vec::new(),
@@ -62,10 +66,10 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
         is_truncated: false,
         unreadable: None,
         error: None,
-        command: page.client_command("find").arg(text),
+        command: if ignores_case { command.flag("-i") } else { command },
         page,
     };
-    let pattern = match NamePattern::parse(text, false) {
+    let pattern = match NamePattern::parse(&expanded, ignores_case) {
         Ok(pattern) => pattern,
         Err(error) => return render(&SearchPage { error: Some(error.into()), ..shown }),
     };
@@ -82,6 +86,14 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
     shown.heading = format!("{count} in {}", human::counted(found.listing.len() as u64, "snapshot"));
     (shown.is_truncated, shown.unreadable) = (found.is_truncated, unreadable(&found));
     render(&shown)
+}
+
+/// Replaces a leading `~/`, as a shell would.
+fn expand_home(pattern: &str, home: Option<String>) -> String {
+    match (pattern.strip_prefix("~/"), home) {
+        (Some(rest), Some(home)) => format!("{}/{rest}", home.trim_end_matches('/')),
+        _ => pattern.to_owned(),
+    }
 }
 
 fn describe(found: &Findings, path: &FoundPath) -> Option<Match> {
@@ -107,4 +119,15 @@ pub(super) fn unreadable(found: &Findings) -> Option<String> {
         first.snapshot.short(),
         first.error.told()
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_leading_tilde_directory_is_expanded() {
+        let expand = |pattern| expand_home(pattern, Some("/home/ada/".into()));
+        assert_eq!(["~/tax/*.pdf", "~lock", "a/~/b"].map(expand), ["/home/ada/tax/*.pdf", "~lock", "a/~/b"]);
+    }
 }
