@@ -102,7 +102,8 @@ impl From<CliError> for PageError {
             (error.code == "denied")
                 .then(|| "This page has the same rights as your commands. Ask an administrator for help.".into())
         });
-        Self { status, title, message: sentence(&error.to_string()), hint: hint.unwrap_or_default() }
+        let (message, hint) = (sentence(&error.to_string()), hint.unwrap_or_default());
+        Self { status, title, message: name_command(&message), hint: name_command(&hint) }
     }
 }
 
@@ -122,6 +123,11 @@ impl From<StoreError> for PageError {
     fn from(error: StoreError) -> Self {
         CliError::from(error).into()
     }
+}
+
+/// Messages about an outage recommend an option that `web` does not have, so this names a command that has it.
+fn name_command(text: &str) -> String {
+    text.replace("--from-storage to read backups", "`nuthatch restore --from-storage` to read backups")
 }
 
 /// Turns a message for the terminal into a sentence. A first word that is a name or a path keeps its spelling.

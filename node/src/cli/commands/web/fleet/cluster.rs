@@ -35,7 +35,14 @@ use crate::{
 /// The health checks wait several seconds for each round of answers from an orchestrator that is down.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
+const UNREACHABLE_HINT: &str = "Start the orchestrators, and check that firewalls pass their UDP port. If they have moved, run \
+                                `nuthatch cluster reconnect HOST:PORT`. `nuthatch status` shows the addresses that it tries.";
+
 async fn check(fleet: &Fleet) -> Result<(Roster, Answers, Findings), PageError> {
+    // Any one orchestrator can send the keyset, even without a quorum. The checks would wait most of a minute for it.
+    if read(fleet.session.operator.keyset()).await.is_err_and(|error| error.is_temporary()) {
+        return Err(CliError::new("retry", "no orchestrator answers").hint(UNREACHABLE_HINT).into());
+    }
     let checked = read_within(CHECK_TIMEOUT, Box::pin(status::check_cluster(&fleet.session))).await?;
     // To the checks, orchestrators that refuse to answer would look like orchestrators that are down.
     if checked.0.nodes.iter().all(|(_, status)| status.as_ref().is_err_and(|failure| failure.code == Code::Denied)) {
