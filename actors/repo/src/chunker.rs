@@ -47,9 +47,6 @@ impl Cutter {
     /// Length of the first chunk of `data`, which is not empty. None if it takes
     /// more data to say so; `last` means that there is no more.
     pub fn cut(&self, data: &[u8], last: bool) -> Option<usize> {
-        if data.len() < self.max && !last {
-            return None;
-        }
         let (_, len) = cut_gear(
             data,
             self.min,
@@ -62,6 +59,38 @@ impl Cutter {
             &self.gear[..],
             &self.gear_shifted[..],
         );
-        Some(len)
+        // A boundary within the data does not depend on the bytes that follow.
+        (len < data.len() || len == self.max || last).then_some(len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_boundary_is_the_same_however_much_data_follows() {
+        let mut noise = blake3::Hasher::new().finalize_xof();
+        let gear: [u64; 256] = std::array::from_fn(|_| {
+            let mut word = [0; 8];
+            noise.fill(&mut word);
+            u64::from_le_bytes(word)
+        });
+        let cutter = Cutter::new(&Chunker { min: 64, average: 256, max: 512 }, &gear).unwrap();
+        let mut data = vec![0; 16 << 10];
+        // The zeros at the end give chunks without a content-defined boundary.
+        noise.fill(&mut data[..14 << 10]);
+        let mut rest = &data[..];
+        while rest.len() > cutter.max() {
+            let len = cutter.cut(rest, true).unwrap();
+            for available in 1..=cutter.max() {
+                match cutter.cut(&rest[..available], false) {
+                    Some(early) => assert_eq!(early, len, "with {available} bytes"),
+                    // The scan takes two bytes at a time.
+                    None => assert!(available < (len + 2).min(cutter.max()), "{available} bytes for a chunk of {len}"),
+                }
+            }
+            rest = &rest[len..];
+        }
     }
 }

@@ -133,7 +133,9 @@ impl EncryptWorkerArguments {
             &mut credit,
             keep.ok_or_else(|| RepoError::internal("cannot split the memory budget"))?,
         ));
-        self.buffers.give(batch.data);
+        if !batch.data.is_empty() {
+            self.buffers.give(batch.data);
+        }
         let Batch { number, last, items, items_len, problems, .. } = Batch { data: Vec::new(), ..batch };
         Ok((sealer, EncryptedBatch { number, last, sealed, chunks, items, items_len, problems, credit }))
     }

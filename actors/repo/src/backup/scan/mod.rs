@@ -218,9 +218,10 @@ impl Scanner {
         Ok(())
     }
 
-    /// Bytes of the largest batch: two of the longest chunks always fit.
+    /// The length of a batch's buffer. The longest chunk fits into an empty one, and a file that is stored in its
+    /// directory entry fits into any batch that is not yet full.
     pub fn batch_len_max(&self) -> usize {
-        probe::limit(Limit::BatchBytes, limits::BATCH_BYTES).max(2 * self.cutter.max())
+        probe::limit(Limit::BatchBytes, limits::BATCH_BYTES).max(self.cutter.max()) + limits::INLINE_BYTES_MAX
     }
 
     /// Goes on until a batch is full, something is needed, or the walk has come to its end,
@@ -232,9 +233,6 @@ impl Scanner {
     }
 
     fn advance(&mut self) -> Step {
-        if self.filling.data.is_empty() {
-            self.start_batch();
-        }
         loop {
             if self.taking.is_some() {
                 if let Some(step) = self.take_over() {
@@ -322,6 +320,7 @@ impl Scanner {
         }
     }
 
+    /// Gives the batch its buffer. A batch of unchanged files needs none.
     fn start_batch(&mut self) {
         let mut data = self.buffers.take();
         let len = self.batch_len_max();

@@ -180,6 +180,9 @@ impl Scanner {
             return self.unreadable(open, &error);
         }
         let left = open.metadata.len - open.read;
+        if left > 0 && self.filling.data.is_empty() {
+            self.start_batch();
+        }
         let room = self.filling.data.len() - self.filled;
         // A file that fits a batch of its own is not torn in two.
         let unbegun = open.read == 0 && self.filled > 0;
