@@ -30,6 +30,8 @@ pub struct EncryptBatch {
     pub batch: Batch,
     /// The memory of the batch and of what becomes of it.
     pub credit: OwnedSemaphorePermit,
+    /// Its place among the batches that the workers have at one time.
+    pub slot: OwnedSemaphorePermit,
     /// What was reported as the length of this work.
     pub len: u64,
 }
@@ -94,6 +96,7 @@ impl Actor for EncryptWorker {
         let sealed = state.arguments.seal(sealer, message.batch, message.credit).await?;
         state.sealer = Some(sealed.0);
         state.arguments.load.done(message.len);
+        drop(message.slot);
         state
             .arguments
             .writer

@@ -5,8 +5,9 @@
 //! only what was stored in this job, and the parent's trees, are taken as they are.
 
 use std::{
-    collections::HashMap,
-    hash::{BuildHasherDefault, Hasher},
+    borrow::Borrow,
+    collections::HashSet,
+    hash::{BuildHasherDefault, Hash, Hasher},
     sync::{Mutex, PoisonError},
 };
 
@@ -41,31 +42,57 @@ impl Hasher for FirstWord {
     fn write_usize(&mut self, _: usize) {}
 }
 
+/// A chunk that is identified by the key in its reference. A map would store the key twice.
+struct ByKey(Known);
+
+impl Borrow<MessageKey> for ByKey {
+    fn borrow(&self) -> &MessageKey {
+        &self.0.reference.key
+    }
+}
+
+impl Hash for ByKey {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.reference.key.hash(state);
+    }
+}
+
+impl PartialEq for ByKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.reference.key == other.0.reference.key
+    }
+}
+
+impl Eq for ByKey {}
+
 /// Never iterated.
-type Map = HashMap<MessageKey, Known, BuildHasherDefault<FirstWord>>;
+type Half = HashSet<ByKey, BuildHasherDefault<FirstWord>>;
+
+/// The chunks in both halves. A hash table doubles its size when it is more than seven eighths full.
+const CHUNKS_MAX: usize = limits::KNOWN_CHUNKS_MAX / 8 * 7;
 
 /// Key → chunk, bounded: when the newer half is full, the older
 /// is forgotten.
 #[derive(Default)]
 pub struct KnownChunks {
-    halves: Mutex<[Map; 2]>,
+    halves: Mutex<[Half; 2]>,
 }
 
 impl KnownChunks {
     /// What is known of the chunk with this key.
     pub fn get(&self, key: &MessageKey) -> Option<Known> {
         let halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
-        halves.iter().find_map(|half| half.get(key)).copied()
+        halves.iter().find_map(|half| half.get(key)).map(|found| found.0)
     }
 
     /// Remembers a chunk.
     pub fn insert(&self, reference: ChunkRef, doubtful: bool) {
         let mut halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
         let [newer, older] = &mut *halves;
-        if newer.len() >= probe::limit(Limit::KnownChunks, limits::KNOWN_CHUNKS_MAX) / 2 {
+        if newer.len() >= probe::limit(Limit::KnownChunks, CHUNKS_MAX) / 2 {
             std::mem::swap(newer, older);
             newer.clear();
         }
-        newer.insert(reference.key, Known { reference, doubtful });
+        newer.replace(ByKey(Known { reference, doubtful }));
     }
 }

@@ -7,6 +7,10 @@ use tokio::sync::Semaphore;
 
 use crate::buffers::Buffers;
 
+/// The part of the budget that is set aside for buffers that are kept for reuse, which hold no credit. The rest of the
+/// smallest budget still covers both open packs and a batch of the largest chunks.
+const REUSED_BYTES: usize = 8 * limits::BATCH_BYTES;
+
 /// What bounds it, and what is used again.
 #[derive(Clone)]
 pub struct Memory {
@@ -21,8 +25,9 @@ pub struct Memory {
 impl Memory {
     /// About so many bytes, for so many sealers.
     pub fn new(bytes: usize, sealers: usize) -> Self {
-        let credit = Semaphore::new(bytes.clamp(limits::MEMORY_BYTES_MIN, limits::MEMORY_BYTES_MAX));
-        let buffers = || Arc::new(Buffers::new(sealers + 1));
+        let credit = Semaphore::new(bytes.clamp(limits::MEMORY_BYTES_MIN, limits::MEMORY_BYTES_MAX) - REUSED_BYTES);
+        // Each sealer has one. The reader has a full batch, and the start of the next.
+        let buffers = || Arc::new(Buffers::new(sealers + 2));
         Self { credit: Arc::new(credit), buffers: buffers(), sealed_buffers: buffers() }
     }
 }

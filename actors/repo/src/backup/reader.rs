@@ -67,6 +67,8 @@ pub struct ReaderState {
     /// For the batch that is being filled.
     held: Option<OwnedSemaphorePermit>,
     sealers: WorkerPool<EncryptBatch>,
+    /// One permit for each sealer. A longer queue would only take more buffers than are kept for reuse.
+    slots: Arc<Semaphore>,
     root: ActorRef<RootMessage>,
 }
 
@@ -110,6 +112,7 @@ impl Actor for Reader {
         }
         myself.send_message(Go).map_err(|_| RepoError::internal("the reader cannot start"))?;
         Ok(ReaderState {
+            slots: Arc::new(Semaphore::new(context.cores())),
             context,
             scanner: Some(scanner),
             trees,
@@ -171,7 +174,7 @@ impl ReaderState {
             Step::Failed(error) => return Err(error),
             Step::Batch(batch) => {
                 let more = !batch.last;
-                self.hand_on(batch)?;
+                self.hand_on(batch).await?;
                 more
             }
         };
@@ -184,7 +187,7 @@ impl ReaderState {
         Ok(more)
     }
 
-    fn hand_on(&mut self, batch: Batch) -> Result<(), RepoError> {
+    async fn hand_on(&mut self, batch: Batch) -> Result<(), RepoError> {
         let mut credit = self.held.take().ok_or_else(|| RepoError::internal("a batch has no memory budget"))?;
         let len = batch.chunks.last().map_or(0, |range| range.end);
         let needed = (2 * len + batch.items_len).min(credit.num_permits());
@@ -194,7 +197,9 @@ impl ReaderState {
             self.part.wind_up.cancel();
         }
         let len = len as u64 + batch.items_len as u64;
-        self.sealers.give(EncryptBatch { batch, credit: needed, len }, len)
+        let slot = self.slots.clone().acquire_owned().await;
+        let slot = slot.map_err(|_| RepoError::internal("the queue of batches was closed"))?;
+        self.sealers.give(EncryptBatch { batch, credit: needed, slot, len }, len)
     }
 
     /// Gets what the walk needs. A parent that is damaged or gone costs reading
