@@ -24,6 +24,7 @@ mod parent;
 mod pending_objects;
 mod plan;
 mod protected;
+mod read_ahead;
 mod reader;
 mod rule_files;
 mod rule_record;

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join;
+use protocol::format::chunk::ChunkRef;
 use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -12,6 +14,7 @@ use crate::{
         encrypt_worker::{EncryptBatch, EncryptWorker, EncryptWorkerArguments},
         known_chunks::KnownChunks,
         memory::Memory,
+        read_ahead::ReadAhead,
         scan::{Need, Scanner, Step, Supply},
         supervisor::RootMessage,
         worker_pool::{self, Load, WorkerPool},
@@ -60,6 +63,7 @@ pub struct ReaderState {
     /// None while it is away on a thread, and once it was handed back.
     scanner: Option<Scanner>,
     trees: TreeReader,
+    read_ahead: ReadAhead,
     known_trees: Arc<KnownChunks>,
     suspects: Arc<Suspects>,
     credit: Arc<Semaphore>,
@@ -112,6 +116,7 @@ impl Actor for Reader {
         }
         myself.send_message(Go).map_err(|_| RepoError::internal("the reader cannot start"))?;
         Ok(ReaderState {
+            read_ahead: ReadAhead::new(context.clone())?,
             slots: Arc::new(Semaphore::new(context.cores())),
             context,
             scanner: Some(scanner),
@@ -159,16 +164,14 @@ impl ReaderState {
             };
             self.held = Some(credit.map_err(|_| RepoError::internal("the memory budget was closed"))?);
         }
-        let (mut scanner, step) = self
-            .context
-            .run(move || {
-                let step = scanner.step();
-                (scanner, step)
-            })
-            .await;
+        let walk = self.context.run(move || {
+            let step = scanner.step();
+            (scanner, step)
+        });
+        let ((mut scanner, step), ()) = join(walk, self.read_ahead.fill()).await;
         let more = match step {
             Step::Need(need) => {
-                scanner.supply(self.fetch(need).await?);
+                self.supply(&mut scanner, need).await?;
                 true
             }
             Step::Failed(error) => return Err(error),
@@ -202,10 +205,36 @@ impl ReaderState {
         self.sealers.give(EncryptBatch { batch, credit: needed, slot, len }, len)
     }
 
+    /// Gives the walk what it needs, together with the nodes after it if those have been read ahead.
+    async fn supply(&mut self, scanner: &mut Scanner, need: Need) -> Result<(), RepoError> {
+        if let Need::Names(branch) = &need
+            && let Some((names, window)) = self.read_ahead.take(branch)
+        {
+            self.remember(branch.node);
+            window.branches().for_each(|branch| self.remember(branch.node));
+            scanner.supply(Supply::Names(Some(names)));
+            scanner.supply_ahead(window);
+            return Ok(());
+        }
+        let supply = self.fetch(&need).await?;
+        if let (Need::Names(branch), Supply::Names(Some(names))) = (&need, &supply) {
+            self.read_ahead.resume_after(branch, names);
+        }
+        scanner.supply(supply);
+        Ok(())
+    }
+
+    /// Records a node of the parent, which need not be stored again if it comes out the same.
+    fn remember(&self, node: ChunkRef) {
+        if !self.suspects.has(&node.id) {
+            self.known_trees.insert(node, false);
+        }
+    }
+
     /// Gets what the walk needs. A parent that is damaged or gone costs reading
     /// files again; a store that does not answer ends the backup.
-    async fn fetch(&mut self, need: Need) -> Result<Supply, RepoError> {
-        let (reference, read) = match &need {
+    async fn fetch(&mut self, need: &Need) -> Result<Supply, RepoError> {
+        let (reference, read) = match need {
             Need::Names(branch) => {
                 (branch.node, self.trees.names(branch).await.map(|names| Supply::Names(Some(names))))
             }
@@ -213,10 +242,7 @@ impl ReaderState {
         };
         match read {
             Ok(supply) => {
-                if !self.suspects.has(&reference.id) {
-                    // What the parent has needs no sealing if it comes out the same.
-                    self.known_trees.insert(reference, false);
-                }
+                self.remember(reference);
                 Ok(supply)
             }
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {

@@ -90,7 +90,11 @@ impl Scanner {
     /// Follows the parent snapshot as a backup does, so that directories that it already has are not stored again.
     fn write_entry(&mut self, walk: &mut Walk) -> Result<Option<Need>, RepoError> {
         let before = match walk.peek().zip(self.stack.last_mut()).map(|(name, frame)| frame.parents.lookup(name)) {
-            Some(Before::Needs(branch)) => return Ok(Some(Need::Names(branch))),
+            Some(Before::Needs(branch)) => {
+                let Some(names) = self.ahead.take(&branch) else { return Ok(Some(Need::Names(branch))) };
+                self.supply(super::Supply::Names(Some(names)));
+                return Ok(None);
+            }
             Some(Before::Found(entries)) => entries,
             None => Vec::new(),
         };

@@ -64,6 +64,7 @@ use crate::{
         parent::Parents,
         plan::Plan,
         protected::Identities,
+        read_ahead::Window,
         rule_files::IgnoreFile,
     },
     buffers::Buffers,
@@ -146,6 +147,8 @@ pub struct Scanner {
     /// The directory being walked.
     path: PathBuf,
     stack: Vec<Frame>,
+    /// Directories of the parent snapshot that were decoded before the walk needed them.
+    ahead: Window,
     /// The source that is being walked; none on the way to one.
     within: Vec<Within>,
     /// The same sources, as the matcher needs them.
@@ -187,6 +190,7 @@ impl Scanner {
             protected: arguments.protected,
             path: PathBuf::from("/"),
             stack: Vec::new(),
+            ahead: Window::default(),
             within: Vec::new(),
             sources: Vec::new(),
             ignore_files: Vec::new(),
@@ -285,6 +289,7 @@ impl Scanner {
             // What was lost is told of this lease's parents: the file is looked up in them.
             open.former = None;
         }
+        self.ahead = Window::default();
         self.suspects = suspects;
         self.known = known;
         self.wind_up = wind_up;
@@ -293,6 +298,11 @@ impl Scanner {
     /// The number of the batch that comes next.
     pub fn next_batch(&self) -> u64 {
         self.filling.number
+    }
+
+    /// Supplies the nodes that the walk is expected to need next.
+    pub fn supply_ahead(&mut self, window: Window) {
+        self.ahead = window;
     }
 
     /// Supplies what the last step needed.

@@ -96,7 +96,11 @@ impl Scanner {
         // The name stays where it is until everything that it needs is there.
         let before = match frame.parents.lookup(&name) {
             Before::Found(entries) => entries,
-            Before::Needs(branch) => return Some(Step::Need(Need::Names(branch))),
+            Before::Needs(branch) => {
+                let Some(names) = self.ahead.take(&branch) else { return Some(Step::Need(Need::Names(branch))) };
+                frame.parents.supply(Some(names));
+                return None;
+            }
         };
         let told = frame.waiting.pass(&name);
         frame.omitted.visit(&name);
