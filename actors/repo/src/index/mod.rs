@@ -235,7 +235,7 @@ impl Index {
     async fn ask_everyone(&self, wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
         let added = lock(&self.added).clone();
         for opened in added.iter().rev() {
-            self.ask(opened, Origin::Own, wanted).await?;
+            self.ask(opened, Named::own(opened.name), wanted).await?;
         }
         self.ask_all(&self.named, wanted).await?;
         if wanted.all || wanted.misses() {
@@ -302,7 +302,7 @@ impl Index {
             let opened: Vec<_> = heads.try_collect().await?;
             for (named, opened) in asked.iter().zip(opened) {
                 if let Some(opened) = opened {
-                    self.ask(&opened, named.origin, wanted).await?;
+                    self.ask(&opened, *named, wanted).await?;
                 }
             }
             lock(&self.heads).trim(limits::INDEX_HEADS_BYTES_MAX);
@@ -311,8 +311,8 @@ impl Index {
     }
 
     /// Asks one segment about everything that is still wanted.
-    async fn ask(&self, opened: &Opened, origin: Origin, wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
-        let questions = wanted.by_block(&opened.segment);
+    async fn ask(&self, opened: &Opened, named: Named, wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
+        let questions = wanted.by_block(&named, &opened.segment);
         let mut found = Vec::new();
         let mut blocks = stream::iter(questions)
             .map(|(block, ids)| async move { self.rows::<ChunkRow>(opened, block).await.map(|rows| (rows, ids)) })
@@ -333,7 +333,7 @@ impl Index {
         for (number, row) in found {
             let Some(pack) = self.pack(opened, row.pack).await? else { continue };
             if wanted.takes_anything || !self.shuns(&pack.name) {
-                wanted.found(number, Home { pack, offset: row.offset, len: row.len }, origin);
+                wanted.found(number, Home { pack, offset: row.offset, len: row.len }, named.origin);
             }
         }
         Ok(())

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use protocol::{format::index::IndexObject, ids::ChunkId};
 
-use super::{Home, segments::Origin};
+use super::{
+    Home,
+    segments::{Named, Origin},
+};
 
 /// Chunks that are looked up together.
 pub(super) struct Wanted<'a> {
@@ -53,12 +56,13 @@ impl<'a> Wanted<'a> {
     }
 
     /// The blocks of a segment in which wanted chunks may stand, and which these are.
-    pub fn by_block(&mut self, segment: &IndexObject) -> BTreeMap<usize, Vec<usize>> {
+    pub fn by_block(&mut self, named: &Named, segment: &IndexObject) -> BTreeMap<usize, Vec<usize>> {
         if !self.all {
             self.open.retain(|number| self.found[*number].is_empty());
         }
         let mut blocks: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-        for &number in &self.open {
+        // A large index has hundreds of segments, each for a narrow range of ids.
+        for &number in self.open.iter().filter(|number| named.may_have(&self.ids[**number])) {
             for block in segment.blocks_of_chunk(&self.ids[number]) {
                 blocks.entry(block).or_default().push(number);
             }
