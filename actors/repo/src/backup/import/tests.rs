@@ -103,7 +103,7 @@ fn relative_sources_move_to_their_absolute_paths() {
         assert_eq!(imported.sources, [Path::new("/home/ann/docs")]);
     }
     let same_name_inside = import(&["docs/f", "other"], &["/docs"]).unwrap();
-    assert_eq!(same_name_inside.lines, ["/docs 755", "/docs/docs 755", "/docs/docs/f #0 x1", "/docs/other #1 x1"]);
+    assert_eq!(same_name_inside.lines, ["/docs 700", "/docs/docs 755", "/docs/docs/f #0 x1", "/docs/other #1 x1"]);
     let mixed = import(&["etc/", "docs/"], &["/etc", "/home/ann/docs"]).unwrap();
     assert_eq!(mixed.sources, ["/docs", "/etc"].map(PathBuf::from));
 }
@@ -112,6 +112,20 @@ fn relative_sources_move_to_their_absolute_paths() {
 fn a_directory_without_an_entry_is_like_the_one_on_this_machine() {
     let imported = import(&["own/", "own/implied/f"], &["/home/ann"]).unwrap();
     assert_eq!(imported.lines[..4], ["/home 755", "/home/ann 750", "/home/ann/own 700", "/home/ann/own/implied 750"]);
+}
+
+#[test]
+fn an_unknown_source_directory_is_private_to_the_owner_of_its_entries() {
+    for (owners, expected) in [([7, 7], 7), ([7, 8], 0)] {
+        let mut tree = Tree::new(UnixMillis(0));
+        for (name, uid) in ["a", "b"].into_iter().zip(owners) {
+            let metadata = ImportMetadata { uid, ..ImportMetadata::default() };
+            tree.add(ImportEntry { metadata, ..entry(name) }).unwrap();
+        }
+        let (mut walk, ..) = Walk::start(tree, &[PathBuf::from("/www")], |_| None).unwrap();
+        let Visit::Enter(Entry { attributes, .. }) = walk.step().unwrap() else { panic!("no directory") };
+        assert_eq!((attributes.mode, attributes.uid), (0o700, expected));
+    }
 }
 
 #[test]

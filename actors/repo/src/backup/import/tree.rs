@@ -174,12 +174,13 @@ impl Tree {
     /// Gives each implied directory the attributes that `local` finds at its path, except for the time.
     ///
     /// A restore in place sets the attributes of every directory in the snapshot. With invented ones, it would give
-    /// `/home/ann` to root and make it readable by everyone.
-    pub(super) fn describe_implied(&mut self, local: impl Fn(&Path) -> Option<ImportMetadata>) {
+    /// `/home/ann` to root and make it readable by everyone. One of the `named` sources that `local` does not find may
+    /// have been private, so it becomes so.
+    pub(super) fn describe_implied(&mut self, named: &[PathBuf], local: impl Fn(&Path) -> Option<ImportMetadata>) {
         let mut waiting = vec![(PathBuf::from("/"), self.root)];
         while let Some((path, inode)) = waiting.pop() {
             if matches!(self.inodes[inode].body, Body::Directory { is_implied: true, .. })
-                && let Some(mut found) = local(&path)
+                && let Some(mut found) = local(&path).or_else(|| named.contains(&path).then(|| self.private(inode)))
             {
                 normalize(&mut found.xattrs);
                 self.inodes[inode].metadata =
@@ -191,6 +192,15 @@ impl Tree {
                 }
             }
         }
+    }
+
+    /// Mode 700, and the owner of the directory's entries if they all have the same.
+    fn private(&self, directory: usize) -> ImportMetadata {
+        let owner = |&child: &usize| (self.inodes[child].metadata.uid, self.inodes[child].metadata.gid);
+        let owners: BTreeSet<(u32, u32)> =
+            self.children(directory).into_iter().flat_map(BTreeMap::values).map(owner).collect();
+        let (uid, gid) = owners.first().copied().filter(|_| owners.len() == 1).unwrap_or_default();
+        ImportMetadata { mode: 0o700, uid, gid, ..ImportMetadata::default() }
     }
 
     /// Whether every entry is in one of these sources, or is a directory on the way to one.

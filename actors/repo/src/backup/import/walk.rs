@@ -54,13 +54,13 @@ impl Walk {
     /// `local` describes this machine's directory at a path. It is asked about directories that had no entry.
     pub fn start(
         mut tree: Tree,
-        sources: &[PathBuf],
+        named: &[PathBuf],
         local: impl Fn(&Path) -> Option<ImportMetadata>,
     ) -> Result<(Self, Entry, Vec<PathBuf>), RepoError> {
         // Hard links name their targets by the paths that these have before the tree is moved.
         let mut names = tree.count_names()?;
-        let sources = tree.align(sources)?;
-        tree.describe_implied(local);
+        let sources = tree.align(named)?;
+        tree.describe_implied(named, local);
         names.resize(tree.inodes.len(), 1);
         let mut walk = Self { inodes: tree.inodes, names, numbers: BTreeMap::new(), open: Vec::new() };
         match walk.visit(Blob::default(), tree.root)? {
