@@ -189,8 +189,18 @@ fn a_bad_archive_makes_no_snapshot() {
     import(&sound[..514]).fails(1, "invalid", &["truncated"]);
     import(b"\x28\xb5\x2f\xfd").fails(1, "invalid", &["compressed", "zstd -dc"]);
     import(&archive(&[("a/../../b", b'0', 0o600, b"")])).fails(1, "invalid", &["a/../../b", "leave the root"]);
+    // Only gzip's exit code shows that its checksum is wrong, because the archive itself is complete.
+    fs::write(fleet.path("input"), &sound).unwrap();
+    succeed(Command::new("gzip").arg(fleet.path("input")));
+    let mut damaged = fs::read(fleet.path("input.gz")).unwrap();
+    *damaged.iter_mut().nth_back(7).unwrap() ^= 1;
+    fs::write(fleet.path("damaged.gz"), damaged).unwrap();
+    fleet.client("c", &["import", "tar", &fleet.file("damaged.gz")]).fails(1, "invalid", &["gzip failed"]);
+    let at = |time: &str| fleet.client("c", &["import", "tar", &fleet.file("input.gz"), "--time", time]);
+    at("1960-01-01").fails(2, "usage", &["1970"]);
     assert!(snapshots(&fleet).is_empty());
 
+    assert_eq!(at("2020-03-01").well()["files"], 2);
     let target = restored(&fleet, &import(&sound).well()["snapshot"], "/d");
     assert_eq!(fs::read_to_string(target.join("e/b")).unwrap(), "new");
 }

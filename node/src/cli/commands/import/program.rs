@@ -1,4 +1,4 @@
-//! Runs another backup program and reads its output.
+//! Runs another backup program or a decompressor, and reads its output.
 //!
 //! The program inherits the environment and standard error, so its own settings, password prompts and messages work.
 //!
@@ -69,18 +69,24 @@ impl Drop for Running {
     }
 }
 
+impl Running {
+    /// Starts a program. `hint` says what to do if it cannot be run.
+    pub fn start(command: &mut Command, hint: &str) -> Result<Self, CliError> {
+        let name = safe_path(command.get_program());
+        let started = command.stdout(Stdio::piped()).spawn();
+        let mut child = started.map_err(|error| CliError::invalid(format!("cannot run {name}: {error}")).hint(hint))?;
+        let output = child.stdout.take().ok_or_else(|| CliError::new("internal", format!("{name} has no output")))?;
+        Ok(Self { name, child, output })
+    }
+}
+
 /// Starts a program, and passes its output to `read` on a thread that may block.
 pub async fn read<T: Send + 'static>(
     env: &Env,
     mut command: Command,
     read: impl FnOnce(BufReader<Running>) -> io::Result<T> + Send + 'static,
 ) -> Result<T, CliError> {
-    let name = safe_path(command.get_program());
-    let mut child = command.stdout(Stdio::piped()).spawn().map_err(|error| {
-        CliError::invalid(format!("cannot run {name}: {error}")).hint("Install it, or give its path with --program.")
-    })?;
-    let output = child.stdout.take().ok_or_else(|| CliError::new("internal", format!("{name} has no output")))?;
-    let running = BufReader::new(Running { name, child, output });
+    let running = BufReader::new(Running::start(&mut command, "Install it, or give its path with --program.")?);
     run_blocking(&*env.blocking, move || read(running)).await.map_err(|error| CliError::invalid(error.to_string()))
 }
 

@@ -3,7 +3,9 @@
 use std::{
     fs::File,
     io::{self, IsTerminal as _},
+    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
+    process::Command,
     time::UNIX_EPOCH,
 };
 
@@ -13,7 +15,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    archive::Archive,
+    archive::{Archive, decompressor},
+    program::Running,
     store::{Import, store, until_stopped},
 };
 use crate::{
@@ -34,15 +37,15 @@ use crate::{
 /// The snapshot has the archive's files with their owners, modes, times, links, extended attributes, ACLs and holes. It
 /// shares their data with ordinary backups of the same files. Nothing is extracted to disk.
 ///
-/// The archive must not be compressed: pipe it through the program that decompresses it. A truncated or damaged archive,
-/// or a name that contains `..`, is an error and makes no snapshot. The exit code is 3 if an attribute of some file
-/// could not be imported.
+/// A compressed FILE is read through gzip, bzip2, xz, zstd, lz4 or lzip, which must be installed. Piped input must not
+/// be compressed. A truncated or damaged archive, or a name that contains `..`, is an error and makes no snapshot. The
+/// exit code is 3 if an attribute of some file could not be imported.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
-  nuthatch import tar etc.tar
+  nuthatch import tar etc.tar.gz
   nuthatch import tar www.tar --source /srv/www --time 2024-03-01 --tag old
-  gzip -dc home.tar.gz | nuthatch import tar - --time '2023-12-31 23:00'"))]
+  ssh nas cat home.tar | nuthatch import tar - --time '2023-12-31 23:00'"))]
 pub struct Args {
     /// The archive, or - for standard input.
     #[arg(value_name = "FILE")]
@@ -92,6 +95,10 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let (clock, cancel) = (session.env().clock.clone(), CancellationToken::new());
     let (now, has_time) = (clock.now(), args.time.is_some());
     let taken_at = match args.time.map(|time| time.resolve(now)) {
+        // Earlier times are cut off at 0.
+        Some(Ok(UnixMillis(0))) => {
+            return session.close(Err(CliError::usage("--time must be after the start of 1970"))).await;
+        }
         Some(Ok(time)) => time,
         Some(Err(_)) => {
             return session.close(Err(CliError::usage(format!("--time is in the future; it is now {now}")))).await;
@@ -157,5 +164,15 @@ fn open(path: &Path) -> Result<(Archive, Option<UnixMillis>), CliError> {
     }
     let modified = metadata.modified().ok().filter(|_| metadata.is_file());
     let millis = modified.and_then(|time| u64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok());
-    Ok((Archive::new(file), millis.map(UnixMillis)))
+    let mut first = tar::Header::new_old();
+    // This fails for a named pipe, which is then read like standard input.
+    let program = file.read_at(first.as_mut_bytes(), 0).ok().and_then(|_| decompressor(&first));
+    let archive = match program {
+        Some(program) => {
+            let hint = "The archive is compressed. Install that program, or decompress the archive first.";
+            Archive::new(Running::start(Command::new(program).arg("-dc").stdin(file), hint)?)
+        }
+        None => Archive::new(file),
+    };
+    Ok((archive, millis.map(UnixMillis)))
 }

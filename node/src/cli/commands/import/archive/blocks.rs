@@ -54,9 +54,9 @@ impl Blocks {
         if len == BLOCK_BYTES && bytes.iter().all(|byte| *byte == 0) {
             return self.end().map(|()| None);
         }
-        Err(match (start, COMPRESSORS.iter().find(|(magic, _)| bytes.starts_with(magic))) {
-            (0, Some((_, program))) => io::Error::other(format!(
-                "the archive is compressed. Decompress it on the way: {program} -dc FILE | nuthatch import tar -"
+        Err(match (start, decompressor(&header)) {
+            (0, Some(program)) => io::Error::other(format!(
+                "the input is compressed. Name the file instead of piping it, or pipe it through `{program} -dc`"
             )),
             (0, None) if len == 0 => io::Error::other("the input is empty"),
             (0, None) => io::Error::other("the input is not a tar archive"),
@@ -134,6 +134,13 @@ impl Blocks {
     fn truncated(&self) -> io::Error {
         io::Error::other(format!("the archive is truncated: it stops after {} bytes, before its end", self.position))
     }
+}
+
+/// The program that decompresses an input that starts with this block, if it is compressed.
+pub fn decompressor(first: &Header) -> Option<&'static str> {
+    let (_, program) = COMPRESSORS.into_iter().find(|(magic, _)| first.as_bytes().starts_with(magic))?;
+    // The name of the first entry may start with the same bytes.
+    (!has_valid_checksum(first)).then_some(program)
 }
 
 /// Checks the sum of a header's bytes, in which the checksum itself counts as spaces. Some old programs summed them as

@@ -23,6 +23,7 @@ use protocol::codec::blob::Blob;
 use repo::{EntrySource, ImportEntry, ImportKind, ImportMetadata};
 use tar::Header;
 
+pub use self::blocks::decompressor;
 use self::{attributes::Owners, blocks::Blocks, pax::Records};
 
 /// A tar archive that is being read.

@@ -72,6 +72,16 @@ fn input_that_is_not_one_sound_archive_is_refused() {
 }
 
 #[test]
+fn a_name_is_not_taken_for_compression() {
+    let mut builder = Builder::new(Vec::new());
+    append(&mut builder, b'0', "BZh", b"");
+    let mut bytes = builder.into_inner().unwrap();
+    assert_eq!(decompressor(Header::from_byte_slice(&bytes[..512])), None);
+    bytes[3] = b'9';
+    assert_eq!(decompressor(Header::from_byte_slice(&bytes[..512])), Some("bzip2"));
+}
+
+#[test]
 fn pax_records_override_the_header_and_global_records() {
     let mut builder = Builder::new(Vec::new());
     append(&mut builder, b'g', "global", &records(&[("uid", b"9"), ("gid", b"9"), ("path", b"ignored")]));
