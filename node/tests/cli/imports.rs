@@ -297,6 +297,9 @@ fn a_history_of_restic_restores_as_restic_restores_it() {
     let listed = import_history(&fleet, "restic", &environment, back_up, restore, lose);
     assert!(listed.iter().all(|it| it["host"] == "old" && it["tags"] == json!(["a", "b"])), "{listed:?}");
 
+    let table = run(&mut fleet.client_command("c", &["snapshot", "list"])).stdout;
+    assert!(table.contains(" HOST ") && table.contains(" old "), "{table}");
+
     // restic leaves a snapshot that it cannot read out of its list, and exits with 0.
     put(&fleet.path(&format!("old/snapshots/{}", "ab".repeat(32))), &"damaged".repeat(20));
     let mut again = fleet.client_command("c", &["import", "restic", "--json"]);

@@ -143,6 +143,13 @@ fn text(listed: &[ListedSnapshot], args: &ReadArgs) -> String {
     if rows[1..].iter().all(|row| row[5].is_empty()) {
         rows.iter_mut().for_each(|row| drop(row.remove(5)));
     }
+    // Only imports bring the snapshots of other hosts to a client.
+    let host = |it: &ListedSnapshot| it.contents.as_ref().ok().map(|it| it.manifest.host.clone());
+    let hosts: BTreeSet<String> = listed.iter().filter_map(host).collect();
+    if hosts.len() > 1 && listed.iter().any(|it| it.record.imported().is_some()) {
+        let column = std::iter::once("HOST".to_owned()).chain(listed.iter().map(|it| host(it).unwrap_or_default()));
+        rows.iter_mut().zip(column).for_each(|(row, cell)| row.insert(5, cell));
+    }
     let table = human::columns(&rows, &[2, 3, 4]);
     // Only orchestrators check for missing data, and a finding gets a note of its own.
     if args.is_from_storage() || listed.iter().any(|it| it.data.missing_chunks() > 0) {

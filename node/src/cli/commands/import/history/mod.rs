@@ -122,6 +122,11 @@ pub async fn run(history: &dyn History, args: &HistoryArgs, output: Output) -> R
     if let Some(losses) = history.losses().filter(|_| items.iter().any(is_relevant)) {
         output.note(losses);
     }
+    if items.windows(2).any(|pair| pair[0].snapshot.host != pair[1].snapshot.host) {
+        output.note(
+            "These snapshots are of several hosts, and `latest` selects the newest of any host. Restore them by id.",
+        );
+    }
     Ok(exit)
 }
 

@@ -134,5 +134,9 @@ fn table(items: &[Item], dry_run: bool) -> String {
     };
     let mut rows = vec![["ORIGINAL", "TIME", "HOST", "RESULT", "PATHS"].map(String::from).to_vec()];
     rows.extend(items.iter().map(row));
+    // Borg does not list the paths of its archives.
+    if items.iter().all(|item| item.snapshot.sources.is_empty()) {
+        rows.iter_mut().for_each(|row| row.truncate(4));
+    }
     human::columns(&rows, &[])
 }
