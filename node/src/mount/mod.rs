@@ -152,6 +152,9 @@ impl Drop for Mount {
 fn mount_failed(directory: &Path, error: &io::Error) -> CliError {
     let (code, advice) = match error.kind() {
         io::ErrorKind::NotFound => ("not_found", "Install the package fuse3, which provides fusermount3."),
+        _ if error.to_string().contains("user_allow_other") => {
+            ("denied", "Mount without --allow-other, or ask the administrator to add that setting.")
+        }
         _ => ("denied", "You must own the directory, and a container needs the capability SYS_ADMIN."),
     };
     CliError::new(code, format!("cannot mount on {}: {}", safe_path(directory), error.to_string().trim()))
@@ -160,4 +163,17 @@ fn mount_failed(directory: &Path, error: &io::Error) -> CliError {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_of_allow_other_has_its_own_advice() {
+        let hint = |text: &str| mount_failed(Path::new("/mnt"), &io::Error::other(text)).hint.unwrap();
+        let refusal = "fusermount3: option allow_other only allowed if 'user_allow_other' is set in /etc/fuse.conf";
+        assert!(hint(refusal).contains("without --allow-other"));
+        assert!(hint("fusermount3: user has no write access to mountpoint").contains("own the directory"));
+    }
 }
