@@ -76,7 +76,7 @@ compare-prune *ARGS: (compare "--prune 30 --tools nuthatch,restic" ARGS)
 # Round trips and small files, with the storage 30 ms away: `just distant --s3 URL --bucket NAME`.
 distant *ARGS: (compare "--distant --delay-ms 30" ARGS)
 
-# The CPU time of idle orchestrators in one minute.
+# The CPU time of idle orchestrators in one minute, and the time of a fail-over.
 idle *ARGS: (compare "--idle 60" ARGS)
 
 # The mark of a prune run, with 1 million and 10 million chunks; it needs 1 GB of temporary space.

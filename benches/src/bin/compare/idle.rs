@@ -1,4 +1,5 @@
-//! Measures the CPU time of idle orchestrators: one alone, and each of three.
+//! Measures the CPU time of idle orchestrators: one alone, and each of three. It then times a fail-over, which an
+//! orchestrator that saves CPU time by waking less often could slow down.
 
 use std::{
     fs, thread,
@@ -17,8 +18,8 @@ pub fn run(round: &Round<'_>, seconds: u64) -> Result<Vec<Target>, BenchError> {
     let source = round.work.join("source");
     fs::create_dir(&source).map_err(|error| BenchError::about("make", &source, &error))?;
     write(&source, "file", "A cluster in use has at least one snapshot.")?;
-    let (mut clusters, mut watched) = (Vec::new(), Vec::new());
-    for count in [1, 3] {
+    let mut watched = Vec::new();
+    let mut start = |count: usize| -> Result<Nuthatch, BenchError> {
         let name = format!("cluster-of-{count}");
         let remote = round.remote.as_ref().map(|remote| remote.below(&name));
         let cluster = Nuthatch::open(&round.work.join(&name), round.nuthatch, count, remote)?;
@@ -27,8 +28,11 @@ pub fn run(round: &Round<'_>, seconds: u64) -> Result<Vec<Target>, BenchError> {
         for (number, process) in (1..=count).zip(cluster.servers()) {
             watched.push((format!("idle orchestrator {number} of {count}, CPU seconds a minute"), process));
         }
-        clusters.push(cluster);
-    }
+        Ok(cluster)
+    };
+    let (_alone, mut three) = (start(1)?, start(3)?);
+    // Asking later would wake the cluster just before its leader is killed.
+    let leader = three.leader()?;
     thread::sleep(SETTLE);
 
     eprintln!("watching the idle orchestrators for {seconds} s");
@@ -38,7 +42,8 @@ pub fn run(round: &Round<'_>, seconds: u64) -> Result<Vec<Target>, BenchError> {
     let (began, before) = (Instant::now(), cpu_seconds()?);
     thread::sleep(Duration::from_secs(seconds));
     let (after, minutes) = (cpu_seconds()?, began.elapsed().as_secs_f64() / 60.0);
-    drop(clusters);
     let used = after.iter().zip(&before).map(|(after, before)| (after - before) / minutes);
-    Ok(watched.iter().zip(used).map(|((name, _), used)| Target::new(name.as_str(), used, 0.1)).collect())
+    let idle = watched.iter().zip(used).map(|((name, _), used)| Target::new(name.as_str(), used, 0.1));
+    let fail_over = Target::new("fail-over of the idle cluster, seconds", three.fail_over(leader)?.as_secs_f64(), 5.0);
+    Ok(idle.chain([fail_over]).collect())
 }

@@ -97,6 +97,7 @@ struct Arguments {
     #[arg(long, requires = "s3", conflicts_with_all = ["prune", "parts", "tools"])]
     distant: bool,
     /// Measure the CPU time of idle orchestrators instead, for so many seconds: one alone, and each of three.
+    /// Then time a fail-over.
     #[arg(long, value_name = "SECONDS", conflicts_with_all = ["prune", "parts", "tools", "distant", "orchestrators"], value_parser = clap::value_parser!(u64).range(1..=3600))]
     idle: Option<u64>,
     /// Print one JSON object.

@@ -7,12 +7,14 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
+    time::{Duration, Instant},
 };
 
 use benches::{
     error::BenchError,
     node::{Node, write},
 };
+use serde_json::Value;
 
 use crate::{
     contender::Contender,
@@ -25,6 +27,8 @@ use crate::{
 pub const ORCHESTRATORS: [&str; 3] = ["a", "b", "c"];
 /// The name and the data directory of the client that does all but the second client's backup.
 const CLIENT: &str = "client";
+/// A cluster that has no new leader after this long is broken.
+const FAIL_OVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster, and one client of it.
 pub struct Nuthatch {
@@ -72,6 +76,29 @@ impl Nuthatch {
         let token = format!("{name}.token");
         self.operator(&["token", "create", "--name", name, "--domain", "bench", "--output", &token])?;
         self.run(self.client(name, &["enroll", "--name", name, "--token-file", &token]))
+    }
+
+    /// The position of the leader in [`ORCHESTRATORS`].
+    pub fn leader(&self) -> Result<usize, BenchError> {
+        // The exit code is ignored, because it also reports health issues.
+        let output = self.operator_command(&["cluster", "status", "--json"]).output();
+        let output = output.map_err(|error| BenchError::about("run", &self.program, &error))?;
+        let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let leader = status["orchestrators"].as_array().into_iter().flatten().find(|one| one["leader"] == true);
+        let position = leader.and_then(|leader| ORCHESTRATORS.iter().position(|name| leader["name"] == *name));
+        position.ok_or_else(|| BenchError("`cluster status` names no leader".into()))
+    }
+
+    /// Kills the leader, and returns the time until a change of policy has been committed.
+    pub fn fail_over(&mut self, leader: usize) -> Result<Duration, BenchError> {
+        drop(self.nodes.remove(leader));
+        let began = Instant::now();
+        loop {
+            match self.operator(&["policy", "set", "cluster", "keep_last=7"]) {
+                Err(_) if began.elapsed() < FAIL_OVER_TIMEOUT => {}
+                result => return result.map(|()| began.elapsed()),
+            }
+        }
     }
 
     /// Starts the built-in storage, and returns where it serves.
