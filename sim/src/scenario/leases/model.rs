@@ -28,6 +28,8 @@ pub struct Model {
     pub snapshots: Vec<SnapshotId>,
     /// What this client was told is in doubt.
     pub doubted: Vec<ObjectName>,
+    /// The epoch of the last view that this client has asked for.
+    pub epoch: u64,
 }
 
 impl Model {
@@ -63,6 +65,8 @@ impl Model {
     /// I12: what was doubted before a lease was asked for, its view names, at an epoch
     /// that its own covers.
     fn invariant_view_names_what_is_doubted(&self, lease: &Lease) -> anyhow::Result<()> {
+        let (granted, seen) = (lease.view.epoch, self.epoch);
+        ensure!(seen <= granted, "I12: lease {} is granted at epoch {granted}, after a view of epoch {seen}", lease.id);
         for name in &self.doubted {
             let Some(found) = lease.view.doubted.iter().find(|doubted| doubted.name == *name) else {
                 bail!("I12: {name} is in doubt, and the view of lease {} does not say so", lease.id);

@@ -351,7 +351,7 @@ impl Client {
         (count > 0).then(|| self.model.ended[self.hand.below(count) as usize].clone())
     }
 
-    /// Waits until nothing that it committed waits to be published.
+    /// Waits until all of its segments are published, and checks one more lease against the resulting view.
     async fn finish(&mut self) -> anyhow::Result<()> {
         self.list().await?;
         let survey = wire::GetView { repository: self.hand.storage.repository };
@@ -362,6 +362,9 @@ impl Client {
             }
             self.me.pause().await;
         };
+        // Publishing has marked the missing packs as suspect, also those that nobody reported.
+        self.model.epoch = view.epoch;
+        self.grant().await?;
         let domain = self.hand.enrollment.domain;
         let mut script = self.me.script();
         script.published.extend(view.shared.iter().map(|segment| (domain, segment.name)));
