@@ -28,6 +28,11 @@ const HAPPENS_PPM: u32 = 200_000;
 const OLDER_MS_MAX: u64 = 20_000;
 /// How long both may take until they are clients of their own.
 const TIMEOUT: Duration = Duration::from_secs(1200);
+/// The number of backups after which a machine only announces itself until both have parted. A few are enough to
+/// detect a clone, and backing up for the whole timeout would take many minutes of real time.
+const SHARED_BACKUPS_MAX: usize = 8;
+/// The pause between those later announcements.
+const ANNOUNCE_PAUSE: Duration = Duration::from_secs(5);
 /// Number of the first file that comes to the trees then.
 const ROUND: u64 = 2_000_000;
 
@@ -39,6 +44,8 @@ const COPY: &str = "copy";
 struct Script {
     /// Whether the original has been heard of as itself.
     is_known: bool,
+    /// Whether the copy has started.
+    is_copied: bool,
     /// Who was told of the other.
     told: BTreeSet<&'static str>,
     have_parted: bool,
@@ -70,6 +77,7 @@ pub fn invariant_copies_part(world: &mut World) -> anyhow::Result<()> {
     world.disk(copy).context("a copy has a disk")?.roll_back(&image);
     diverge(&world.files(original).context("a client has files")?, &world.files(copy).context("a copy has files")?)?;
     world.strike(Fault::Boot(copy));
+    lock(&script).is_copied = true;
 
     let failure = |world: &World| {
         let mut exits = world.exits()[failed..].iter().filter(|exit| [original, copy].contains(&exit.node));
@@ -80,6 +88,8 @@ pub fn invariant_copies_part(world: &mut World) -> anyhow::Result<()> {
     if let Some(failure) = failure(world) {
         bail!("after a machine was copied, {failure}");
     }
+    let told = lock(&script).told.clone();
+    ensure!(told.len() == 2, "I20: of a machine and its copy, only {told:?} learned of the other");
     ensure!(are_done(), "I14: a machine that was copied, and its copy, have come to {:?}", lock(&script));
     sometimes("a machine and its copy part");
     Ok(())
@@ -101,6 +111,7 @@ fn diverge(original: &SimFiles, copy: &SimFiles) -> anyhow::Result<()> {
 async fn live(me: Player<Script>, name: &'static str) -> anyhow::Result<()> {
     let mut client = Client::open(&me.env, Pace::Busy)?;
     let mut rounds = ROUND + 1000 * me.info.life..;
+    let mut shared_backups = 0;
     while !me.script().have_parted {
         let company = client.appear(name).await;
         me.script().is_known = true;
@@ -111,6 +122,11 @@ async fn live(me: Player<Script>, name: &'static str) -> anyhow::Result<()> {
             part(&me, &mut client).await?;
             break;
         }
+        if shared_backups == SHARED_BACKUPS_MAX {
+            me.env.clock.sleep(ANNOUNCE_PAUSE).await;
+            continue;
+        }
+        shared_backups += usize::from(me.script().is_copied);
         tree::add(&*me.env.files, rounds.next().context("a round")?)?;
         // The other one's backup may end it.
         let _ = person::back_up(&me, &mut client, RetryPolicy::default()).await;
