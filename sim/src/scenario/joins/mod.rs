@@ -138,6 +138,11 @@ fn plan(seed: u64) -> Vec<Planned> {
         let count = [1, 2, 3, 3][stream.below(4) as usize];
         let down_ms = if stream.chance(500_000) { 800 } else { 12_000 };
         plan.at(Duration::ZERO, Fault::PowerLossAt { node: client, moment, count, down_ms });
+    } else {
+        // Every client loses its power before its first sync, so those that win the race are certainly among them.
+        for node in nodes(FIRST_CLIENT..FIRST_CLIENT + CLIENTS) {
+            plan.at(Duration::ZERO, Fault::PowerLossAt { node, moment: Moment::BeforeSync, count: 1, down_ms: 800 });
+        }
     }
     plan.finish()
 }
@@ -161,7 +166,9 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     }
     stage.world.boot_all();
 
-    stage.wait("lease", |script| script.leased.is_some())?;
+    let are_uses_lost = |script: &Script| script.refused.len() > (CLIENTS - USES) as usize;
+    stage.wait("lease", |script| script.leased.is_some() || are_uses_lost(script))?;
+    ensure!(!are_uses_lost(&stage.script()), "I4: a use of the token was spent on keys that no client has");
     // Aimed, since it hardly ever happens by chance: all power goes right after an answer.
     if !stage.script().redeeming.is_empty() {
         sometimes("joins: all power is lost in the middle of a redemption");
