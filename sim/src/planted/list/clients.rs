@@ -143,7 +143,7 @@ pub const FAULTS: &[Fault] = &[
         name: "DoubtEndless",
         wrong: "what a storage did not show for a while is not relied upon any more, though it is there again",
         breaks: "I16",
-        scenarios: &[&restores::SCENARIO, &cluster::SCENARIO],
+        scenarios: &[&cluster::SCENARIO],
     },
     Fault {
         name: "ExcessBelieved",

@@ -41,6 +41,8 @@ use crate::{
 
 /// After how many in a million plays something happens.
 const HAPPENS_PPM: u32 = 400_000;
+/// The share of the other plays after which the storage hides its newest objects for a while, in millionths.
+const HIDES_PPM: u32 = 250_000;
 /// How long it lasts.
 const LASTS: std::ops::Range<Duration> = millis(2_000, 15_000);
 /// How soon it begins.
@@ -83,13 +85,16 @@ struct Script {
 pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
     let mut stream = world.stream("accident");
     let clients = clients(world);
-    if clients.is_empty() || !stream.chance(HAPPENS_PPM) {
+    let is_random = stream.chance(HAPPENS_PPM);
+    if clients.is_empty() || !(is_random || stream.chance(HIDES_PPM)) {
         return Ok(());
     }
     world.record(What::Trouble);
     let script = Shared::<Script>::default();
     lock(&script).is_spoiled = world.store().disk(|disk| disk.is_spoiled);
-    lock(&script).lie = lie(world, &mut stream)?;
+    if is_random {
+        lock(&script).lie = lie(world, &mut stream)?;
+    }
     lock(&script).has_liar = world.names().iter().any(|name| name == "liar");
     lock(&script).first = clients.first().copied();
     let told = world.history().into_iter().filter_map(|event| match event.what {
@@ -115,7 +120,11 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
         allowed: AFTERWARDS,
         lapses: LAPSES_FALSE,
     };
-    swarm.add(&mut plan, &mut stream);
+    if is_random {
+        swarm.add(&mut plan, &mut stream);
+    } else {
+        hide_newest_pack(world, &mut plan);
+    }
     let orchestrators = orchestrators(world);
     Swarm { strikes: &orchestrators, times: 0..2, allowed: OF_ORCHESTRATORS, ..swarm }.add(&mut plan, &mut stream);
     plan.finish().into_iter().for_each(|planned| world.schedule(planned.at, planned.fault));
@@ -139,6 +148,15 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
     let (done, all) = (lock(&script).done.len(), clients.len());
     ensure!(done == all, "I14: after an accident, only {done} of {all} clients can back up and restore");
     invariant_no_snapshot_strays(world)
+}
+
+/// Plans a disk that lacks the newest pack and all later objects, and the return of the right disk.
+///
+/// A random old disk seldom hides anything, because most plays store their last pack long before they end.
+fn hide_newest_pack(world: &World, plan: &mut Plan) {
+    let Some(stored_ms) = world.store().disk(|disk| disk.newest_pack_ms()) else { return };
+    let (now, by_ms) = (world.now(), world.wall_ms().saturating_sub(stored_ms) + 1);
+    plan.at(now, Fault::StorageDiskExchanged { by_ms }).at(now + LASTS.end, Fault::StorageDiskBack);
 }
 
 /// I15: no backup reports success whose commit was stored in another cluster's repository.

@@ -130,6 +130,11 @@ impl Disk {
         self.objects.insert(target.to_owned(), Object { at_ms, bytes });
     }
 
+    /// Returns the time at which the newest pack was stored, in milliseconds since 1970.
+    pub fn newest_pack_ms(&self) -> Option<u64> {
+        self.objects.iter().filter(|(target, _)| target.contains("/pack/")).map(|(_, object)| object.at_ms).max()
+    }
+
     /// Returns the objects that were cut when they were stored.
     pub fn truncated(&self) -> &BTreeSet<String> {
         &self.truncated
