@@ -5,7 +5,7 @@
 //! its own address space layout, and in it a fresh thread, so that whatever is
 //! seeded from an address shows as a difference instead of hiding.
 
-use std::{process::Command, thread, time::Duration};
+use std::{fmt, os::unix::process::ExitStatusExt as _, process::Command, thread, time::Duration};
 
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
@@ -27,10 +27,12 @@ use crate::{
 pub const CHILD: &str = "child";
 /// The very program that runs, even if its file was replaced meanwhile.
 const THIS_PROGRAM: &str = "/proc/self/exe";
-/// How long a run may take in real time, in seconds. One that takes longer hangs.
-const REAL_SECONDS_MAX: u32 = 600;
+/// The processor time that a run may take, in seconds. One that takes longer hangs.
+const PROCESSOR_SECONDS_MAX: u32 = 600;
 /// The same of a scenario that is long.
 const LONG_SECONDS_MAX: u32 = 4 * 3600;
+/// The factor by which real time may exceed that, so that a busy machine fails no run. Only a deadlock reaches it.
+const REAL_TIME_FACTOR: u32 = 6;
 /// Bytes of stack: what a real node's main thread has.
 const STACK_BYTES: usize = 8 << 20;
 
@@ -85,10 +87,25 @@ pub struct Report {
     pub trace: Vec<u8>,
 }
 
+/// The error of a run that the watchdog has ended.
+#[derive(Debug)]
+pub struct TimedOut {
+    seed: u64,
+}
+
+impl fmt::Display for TimedOut {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "seed {}: the run exceeded its time limit", self.seed)
+    }
+}
+
+impl std::error::Error for TimedOut {}
+
 /// Runs one seed in this process, which should have done nothing before.
 pub fn run_here(scenario: &'static Scenario, run: &Run) -> anyhow::Result<Report> {
     let is_long = crate::scenario::LONG.iter().any(|long| long.name == scenario.name);
-    interpose::limit_real_time(if is_long { LONG_SECONDS_MAX } else { REAL_SECONDS_MAX });
+    let seconds = if is_long { LONG_SECONDS_MAX } else { PROCESSOR_SECONDS_MAX };
+    interpose::limit_time(seconds, seconds * REAL_TIME_FACTOR);
     thread::scope(|scope| {
         let thread = thread::Builder::new().stack_size(STACK_BYTES);
         let thread = thread.spawn_scoped(scope, || play(scenario, run))?;
@@ -172,6 +189,9 @@ pub fn run_apart(scenario: &Scenario, run: &Run) -> anyhow::Result<Report> {
         command.arg(format!("--plant={}", plant.name));
     }
     let output = command.output().context("starting a process for a run")?;
+    if output.status.signal().is_some_and(|signal| interpose::TIMEOUT_SIGNALS.contains(&signal)) {
+        return Err(TimedOut { seed: run.seed }.into());
+    }
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
         bail!("seed {}: its process ended with {}\n{}", run.seed, output.status, said.trim_end());

@@ -74,10 +74,18 @@ pub fn outside<T>(work: impl FnOnce() -> T) -> T {
     value
 }
 
-/// Ends this process by a signal if it is still there after so many real seconds.
-pub fn limit_real_time(seconds: u32) {
-    // SAFETY: it takes a number, and has no handler to run.
-    unsafe { libc::alarm(seconds) };
+/// The signals with which `limit_time` ends a process.
+pub const TIMEOUT_SIGNALS: [c_int; 2] = [libc::SIGPROF, libc::SIGALRM];
+
+/// Ends this process by a signal after so many seconds of processor time or of real time, whichever comes first.
+pub fn limit_time(processor_secs: u32, real_secs: u32) {
+    let after = |secs: u32| libc::timeval { tv_sec: secs.into(), tv_usec: 0 };
+    let once = libc::itimerval { it_interval: after(0), it_value: after(processor_secs) };
+    // SAFETY: `once` outlives the call, the old value may be null, and neither signal has a handler to run.
+    unsafe {
+        libc::setitimer(libc::ITIMER_PROF, &raw const once, std::ptr::null_mut());
+        libc::alarm(real_secs);
+    }
 }
 
 /// Makes `run_until_idle` return as soon as the task that is running now yields.

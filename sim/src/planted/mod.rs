@@ -4,7 +4,7 @@
 //! simulator that is built from it. There, `Search` switches on one fault after the other, and plays seeds until one
 //! of them fails.
 //!
-//! Invariant: a fault counts as found only if the same seed passes without it.
+//! Invariant: a fault counts as found only if a run fails within its time limit, and the same seed passes without it.
 
 pub mod copy;
 pub mod edits;
@@ -24,7 +24,7 @@ use anyhow::{Context, ensure};
 use self::list::Fault;
 use crate::{
     kernel::lock,
-    process::{Run, run_apart},
+    process::{Run, TimedOut, run_apart},
     scenario::Scenario,
 };
 
@@ -56,6 +56,8 @@ struct Found {
     number: u64,
     /// What did not hold.
     failure: String,
+    /// Whether the watchdog ended the run, and no check.
+    is_timeout: bool,
 }
 
 /// What became of the search for one fault.
@@ -101,7 +103,12 @@ impl Search {
         let (mut first, mut is_clean) = (0, true);
         loop {
             match self.search(fault, first)? {
-                End::Found(Found { scenario, seed, number, failure }) => {
+                End::Found(Found { scenario, seed, number, is_timeout: true, .. }) => {
+                    let place = format!("{}, {seed}", scenario.name);
+                    println!("{name:22} {breaks:9} {:>5} {place:22} NOT CAUGHT; the run timed out", number + 1);
+                    return Ok(false);
+                }
+                End::Found(Found { scenario, seed, number, failure, .. }) => {
                     let without = run_apart(scenario, &Run::of(seed));
                     let without = without.map_or_else(|error| Some(format!("{error:#}")), |report| report.failure);
                     let place = format!("{}, {seed}", scenario.name);
@@ -141,7 +148,9 @@ impl Search {
             }
             let turn = number % scenarios.len() as u64;
             let (scenario, seed) = (scenarios[turn as usize], self.from + number / scenarios.len() as u64);
-            let failure = match run_apart(scenario, &Run { plant: Some(fault), ..Run::of(seed) }) {
+            let played = run_apart(scenario, &Run { plant: Some(fault), ..Run::of(seed) });
+            let is_timeout = played.as_ref().is_err_and(|error| error.is::<TimedOut>());
+            let failure = match played {
                 Ok(report) => {
                     struck.fetch_add(report.struck, Ordering::Relaxed);
                     report.failure
@@ -151,7 +160,7 @@ impl Search {
             if let Some(failure) = failure {
                 let mut found = lock(&found);
                 if found.as_ref().is_none_or(|found| number < found.number) {
-                    *found = Some(Found { scenario, seed, number, failure });
+                    *found = Some(Found { scenario, seed, number, failure, is_timeout });
                 }
             }
         };
