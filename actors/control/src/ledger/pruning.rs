@@ -62,7 +62,7 @@ pub(super) struct State {
     /// The log position up to which prune records name all purged snapshots.
     pub recorded: Option<LeaseId>,
     pub totals: PruneTotals,
-    /// The totals when the last run finished, and its report.
+    /// The totals from which the next report counts, and the report of the last run.
     pub last: Option<(PruneTotals, PruneReport)>,
 }
 
@@ -191,7 +191,10 @@ impl Pruning {
             state.wanted.take_if(|(number, _)| Some(*number) == request);
             let before = state.last.as_ref().map(|(totals, _)| *totals).unwrap_or_default();
             let report = PruneReport { at, totals: state.totals.since(&before), problem: problem.map(bounded) };
-            state.last = Some((state.totals, report));
+            // A request that came during this run, such as `--now` during its wait, starts another run at once. That
+            // run often finds nothing left, so its report includes the work of this one.
+            let counted = if state.wanted.is_some() { before } else { state.totals };
+            state.last = Some((counted, report));
         }
         Ok(())
     }

@@ -246,6 +246,31 @@ fn a_scheduled_run_waits_a_day_before_deleting_and_a_week_before_the_next() {
 }
 
 #[test]
+fn a_request_during_a_run_is_reported_together_with_that_run() {
+    let (mut ledger, _) = with_snapshots();
+    let freed = |ledger: &Ledger| {
+        let status = ledger.prune_status(&repository(1), &DOMAIN, UnixMillis(1)).unwrap();
+        status.last.unwrap().totals.bytes_freed()
+    };
+    let waiting = run(&mut ledger, PruneOptions::default());
+    step(&mut ledger, 1, waiting, retire(waiting)).unwrap();
+    step(&mut ledger, 1, waiting, PruneStep::Fence).unwrap();
+    order(&mut ledger, ADMIN, PruneAction::Run(NOW)).unwrap();
+    step(&mut ledger, 1, waiting, PruneStep::Condemn).unwrap();
+    let deleted = PruneStep::Finish { objects: 1, bytes: 700, is_recorded: true, more: false, problem: None };
+    step(&mut ledger, 1, waiting, deleted).unwrap();
+    assert_eq!((freed(&ledger), task(&ledger, 1)), (700, Some(PruneTask::Start(NOW))));
+
+    let Ok(Applied::Claimed(following)) = begin(&mut ledger) else { panic!() };
+    step(&mut ledger, 1, following, finish()).unwrap();
+    assert_eq!((freed(&ledger), task(&ledger, 1)), (700, None));
+
+    let later = run(&mut ledger, NOW);
+    step(&mut ledger, 1, later, finish()).unwrap();
+    assert_eq!(freed(&ledger), 0);
+}
+
+#[test]
 fn a_pack_counts_as_deleted_only_after_a_complete_deletion() {
     let interrupted = PruneStep::Finish { objects: 0, bytes: 0, is_recorded: false, more: true, problem: None };
     let failed = PruneStep::Finish { objects: 0, bytes: 0, is_recorded: true, more: false, problem: Some("no".into()) };
