@@ -21,10 +21,10 @@ use crate::{
 /// One entry of the log: commands decided together, one fsync for all.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// What a majority of the orchestrators' clocks showed; none if they disagree. The log's
+    /// The time on a majority of the orchestrators' clocks; none if they disagree. The log's
     /// decided time follows it forward.
     pub at: Option<UnixMillis>,
-    /// What is decided, in this order.
+    /// The commands, in the order in which they are applied.
     #[serde(deserialize_with = "codec::at_most::<{ limits::COMMANDS_PER_ENTRY_MAX }, _, _>")]
     pub commands: Vec<Command>,
 }
@@ -46,58 +46,58 @@ pub enum Command {
     },
     /// Grants a lease and closes the client's earlier one in this repository.
     GrantLease {
-        /// Who asks.
+        /// The client that asks for the lease.
         client: ClientId,
-        /// Where it wants to write.
+        /// The repository that it will write to.
         repository: RepositoryId,
-        /// Which of its backups it wants to go on with.
+        /// The series of backups that it continues.
         lineage: LineageId,
-        /// Which attempt this is: the same one again has the same answer.
+        /// The id of this attempt. A repeated attempt gets the same answer.
         attempt: AttemptId,
         /// The lease after which it goes on. If another was granted since, this one is refused.
         after: Option<LeaseId>,
     },
     /// Makes a commit object a snapshot and ends its lease.
     Commit {
-        /// Who commits.
+        /// The client that commits.
         client: ClientId,
-        /// What it committed; its object was read and checked by the proposer.
+        /// The commit; its object was read and checked by the proposer.
         commit: CommitFacts,
     },
     /// Ends a lease without a snapshot.
     CloseLease {
-        /// Whose lease.
+        /// The client that holds the lease.
         client: ClientId,
-        /// Which lease.
+        /// The lease.
         lease: LeaseId,
     },
     /// Notes that a client has opened the welcome of its token.
     AcknowledgeToken {
-        /// Who has.
+        /// The client.
         client: ClientId,
-        /// Which token.
+        /// The token.
         token: TokenId,
     },
     /// Takes up the publishing of index segments; whoever had taken it up before is fenced.
     ClaimPublisher {
-        /// Who does it from now on.
+        /// The orchestrator that publishes from now on.
         node: NodeId,
-        /// Where.
+        /// The repository.
         repository: RepositoryId,
-        /// Whose.
+        /// The domain.
         domain: DomainId,
     },
     /// Puts published index segments in the place of others.
     PublishSegments {
-        /// What, and in whose place.
+        /// The new segments, and those that they replace.
         publication: Publication,
     },
     /// Puts missing or damaged objects in doubt: nothing relies on them from now on. The
     /// proposer has looked.
     MarkSuspect {
-        /// Where they lie.
+        /// The repository that holds the objects.
         repository: RepositoryId,
-        /// Whose they are.
+        /// The domain that they belong to.
         domain: DomainId,
         /// Packs, index segments and commits.
         objects: Vec<Suspect>,
@@ -142,41 +142,41 @@ pub enum Command {
     /// Ends the doubt of objects that are what they should be, after all. The proposer has
     /// looked.
     ClearSuspect {
-        /// Where they lie.
+        /// The repository that holds the objects.
         repository: RepositoryId,
-        /// Whose they are.
+        /// The domain that they belong to.
         domain: DomainId,
-        /// Which.
+        /// The objects that are intact.
         objects: Vec<ObjectKey>,
     },
     /// Notes that a machine works as a client, and finds out whether others do as well.
     RecordPresence {
-        /// Which client.
+        /// The client.
         client: ClientId,
         /// The machine.
         presence: Presence,
     },
     /// Makes one of the machines that work as a client a client of its own.
     SeparateClone {
-        /// Which client.
+        /// The client.
         client: ClientId,
         /// A `Separation`, signed by the new TLS key.
         separation: Signed,
     },
     /// Remembers what shows which chunks a client's snapshots need.
     StoreKeeperKey {
-        /// Which client.
+        /// The client.
         client: ClientId,
         /// Its keeper key.
         keeper: KeeperKey,
     },
     /// Notes what was found of a client's snapshots.
     RecordAttest {
-        /// Which client.
+        /// The client.
         client: ClientId,
-        /// Where.
+        /// The repository.
         repository: RepositoryId,
-        /// What.
+        /// The result of the check.
         attest: Attest,
     },
     /// Keeps a client's key ring, and who can open it. Level 3.
@@ -199,7 +199,7 @@ pub enum Command {
         /// An `Offer`, signed by the client's commit key.
         offer: Signed,
     },
-    /// What a client asks with keys that are not its first: refused unless it still has those. Level 4.
+    /// Wraps the command of a client whose keys were replaced. It is refused unless these keys are current. Level 4.
     UseKeyCertificate {
         /// The number of their authority.
         authority: u64,
@@ -215,9 +215,9 @@ pub enum Command {
     },
     /// Keeps what a client says of its runs. Level 4.
     RecordRuns {
-        /// Which client.
+        /// The client.
         client: ClientId,
-        /// What.
+        /// Its report.
         report: Box<ClientReport>,
     },
     /// Keeps an order until it has expired. Level 4.
@@ -348,10 +348,10 @@ impl Command {
     }
 }
 
-/// What a command came to, in the order of the entry's commands.
+/// The result of one command. An entry has one for each of its commands, in their order.
 pub type Outcome = Result<Applied, Failure>;
 
-/// What was decided.
+/// The result of a command that succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
     /// The keyset of this number is in force.
@@ -384,7 +384,7 @@ pub enum Applied {
     TimeSet(UnixMillis),
     /// The objects are not in doubt any more.
     SuspectCleared,
-    /// Who else works as this client.
+    /// The other machines that act as this client.
     PresenceRecorded(Clones),
     /// The machine is this client, now or since earlier.
     Separated(Enrollment),
