@@ -16,7 +16,7 @@ use protocol::{
     wire,
 };
 
-use super::{Operator, batches, roster::Roster};
+use super::{Operator, records::batches, roster::Roster};
 
 /// How long most orchestrators may take to answer, and how long to wait before they are asked again.
 const TIMEOUT: Duration = Duration::from_secs(30);

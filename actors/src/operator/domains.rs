@@ -27,7 +27,10 @@ use protocol::{
 };
 use zeroize::Zeroizing;
 
-use super::{Operator, Roster, batches};
+use super::{
+    Operator, Roster,
+    records::{batches, next_version},
+};
 
 /// How often another admin may come first.
 const ROTATIONS_MAX: u32 = 8;
@@ -59,7 +62,7 @@ impl Known {
     /// The version that replaces all that there is about a subject.
     fn next(&self, subject: Subject) -> Result<Version, Failure> {
         let present = self.records.winner(&subject).map(Record::version).unwrap_or_default();
-        super::next_version(present, self.roster.record.version().keyset)
+        next_version(present, self.roster.record.version().keyset)
     }
 }
 

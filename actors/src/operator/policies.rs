@@ -14,7 +14,10 @@ use protocol::{
     wire,
 };
 
-use super::{Operator, batches, next_version};
+use super::{
+    Operator,
+    records::{batches, next_version},
+};
 
 /// How long it may take to find an orchestrator that has a majority.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -19,7 +19,10 @@ use protocol::{
     wire::{self, NodeStatus},
 };
 
-use super::{Candidate, Operator, PAUSE, TIMEOUT, adopt_one, meet};
+use super::{
+    Candidate, Operator, PAUSE, TIMEOUT,
+    adoption::{adopt_one, meet},
+};
 use crate::net::Pace;
 
 /// How long a change is waited for until it is in force: a newcomer fetches the whole

@@ -26,7 +26,11 @@ use crate::{
     client::any_port,
     identity::Identity,
     net::{Endpoint, Pace, Trust},
-    operator::{Candidate, Operator, PAUSE, Roster, TIMEOUT, adopt_one, batches, meet, names_the_same},
+    operator::{
+        Candidate, Operator, PAUSE, Roster, TIMEOUT,
+        adoption::{adopt_one, meet, names_the_same},
+        records::batches,
+    },
 };
 
 /// Bytes of pieces in one command: far enough below `limits::ENTRY_BYTES_MAX`.

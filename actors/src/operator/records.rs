@@ -1,0 +1,205 @@
+//! Reads the cluster's signed records, and signs and submits new versions of them.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use control::records::may_author;
+use protocol::{
+    failure::{Code, Failure},
+    limits,
+    record::{
+        Committed, Keyset, Orchestrator, Payload, Record, SecretId, SharedSecret, SignedRecord, Subject, Version,
+    },
+    wire,
+};
+
+use super::{Operator, PAUSE, roster};
+
+/// How long an orchestrator that was away may take to hear of the newest keyset.
+const LAG_TIMEOUT: Duration = Duration::from_secs(15);
+/// Records in one call, as far as they fit: a keyset has room beside them.
+const RECORDS_PER_CALL: usize = limits::RECORDS_PER_FRAME_MAX - 1;
+const RECORDS_BYTES: usize = limits::RECORDS_BYTES_MAX / 2;
+
+/// Records in as many calls as they need.
+pub(super) fn batches(records: impl Iterator<Item = SignedRecord>) -> Vec<Vec<SignedRecord>> {
+    let (mut batches, mut bytes): (Vec<Vec<_>>, _) = (Vec::new(), 0);
+    for record in records {
+        bytes += record.len_max();
+        match batches.last_mut() {
+            Some(batch) if bytes <= RECORDS_BYTES && batch.len() < RECORDS_PER_CALL => batch.push(record),
+            _ => {
+                bytes = record.len_max();
+                batches.push(vec![record]);
+            }
+        }
+    }
+    batches
+}
+
+/// The version that replaces this one under a keyset.
+pub(super) fn next_version(present: Version, keyset: u64) -> Result<Version, Failure> {
+    present.next(keyset).ok_or_else(|| {
+        Failure::invalid(
+            "the record has the highest possible version number, which nuthatch never assigns: run `nuthatch audit` \
+             to see who signed it, and remove that admin",
+        )
+    })
+}
+
+impl Operator {
+    /// The winning records about these subjects; of all if there are none. Each is
+    /// checked to be signed for this cluster.
+    pub async fn records(&self, subjects: Vec<Subject>) -> Result<Vec<Record>, Failure> {
+        self.list_records(None, wire::GetRecords::about(subjects)).await
+    }
+
+    /// The whole list of which a call gives a page, perhaps as one orchestrator knows it.
+    pub(super) async fn list_records(
+        &self,
+        node: Option<&Orchestrator>,
+        call: wire::GetRecords,
+    ) -> Result<Vec<Record>, Failure> {
+        let mut records: Vec<Record> = Vec::new();
+        loop {
+            let after = records.last().map(Record::place);
+            let call = wire::GetRecords { after, ..call.clone() };
+            let page = match node {
+                Some(node) => self.ask_much(node, call).await?,
+                None => self.call(call).await?,
+            };
+            let more = page.more && !page.items.is_empty();
+            for signed in page.items {
+                let record = Record::open(signed, &self.cluster)?;
+                if after.is_some_and(|after| record.place() <= after) || records.len() >= limits::LIST_ITEMS_MAX {
+                    return Err(Failure::new(
+                        Code::Corrupt,
+                        "the orchestrator's list of records is out of order or too long",
+                    ));
+                }
+                records.push(record);
+            }
+            if !more {
+                return Ok(records);
+            }
+        }
+    }
+
+    /// The newest keyset.
+    pub async fn keyset(&self) -> Result<(u64, Keyset), Failure> {
+        let record = self.keyset_record().await?;
+        match record.payload() {
+            Payload::Keyset(keyset) => Ok((record.version().keyset, keyset.clone())),
+            _ => Err(Failure::retry("the orchestrator sent no keyset")),
+        }
+    }
+
+    pub(super) async fn keyset_record(&self) -> Result<Record, Failure> {
+        let give_up = self.env.clock.monotonic() + LAG_TIMEOUT;
+        loop {
+            let newest = self.records(vec![Subject::Keyset]).await?.into_iter().next();
+            let newest = newest.ok_or_else(|| Failure::retry("the orchestrator sent no keyset"));
+            match newest.and_then(|newest| self.check_keyset(newest)) {
+                // One that was away hears of it within seconds.
+                Err(failure) if failure.code == Code::Retry && self.env.clock.monotonic() < give_up => {
+                    self.env.clock.sleep(PAUSE).await;
+                }
+                checked => return checked,
+            }
+        }
+    }
+
+    /// The root signs its next keyset on top of this one: it must be the root's own, and
+    /// no older than any that was seen.
+    pub(super) fn check_keyset(&self, record: Record) -> Result<Record, Failure> {
+        let trust = self.trust();
+        if record.keyset_under(&trust.newest_root()).is_none() {
+            return Err(Failure::retry("the orchestrator sent a keyset that the root key did not sign"));
+        }
+        let number = record.version().keyset;
+        if number < trust.keyset_floor {
+            return Err(Failure::retry(format!(
+                "the orchestrator sent keyset {number}, but keyset {} is already known: it is lagging or compromised",
+                trust.keyset_floor
+            )));
+        }
+        if *record.author() != trust.newest_root() {
+            self.link.learn_keyset(record.signed().clone())?;
+        }
+        Ok(record)
+    }
+
+    /// Signs payloads, each a version above what is there, and submits them together.
+    pub async fn submit(&self, payloads: Vec<Payload>) -> Result<(), Failure> {
+        self.call(self.submission(payloads).await?).await
+    }
+
+    /// Signs payloads, each a version above what is there.
+    pub(super) async fn submission(&self, payloads: Vec<Payload>) -> Result<wire::Submit, Failure> {
+        let (number, present) = self.versions(payloads.iter().map(Payload::subject).collect()).await?;
+        // A secret and what commits to it win together, also if both are renewed where nobody knows of this: the later
+        // ones, if clocks are right.
+        let least = match payloads.iter().any(|payload| matches!(payload, Payload::Secret(_))) {
+            true => self.env.clock.now().0,
+            false => 0,
+        };
+        let records = payloads.into_iter().map(|payload| {
+            let version = present.get(&payload.subject()).copied().unwrap_or_default();
+            let next = next_version(version, number)?;
+            Ok(self.sign(Version { counter: next.counter.max(least), ..next }, payload))
+        });
+        Ok(wire::Submit { records: records.collect::<Result<_, Failure>>()? })
+    }
+
+    /// The newest version of each of these records that any orchestrator has. One that was
+    /// away may lack it, and a record under a number that is taken may lose against that one.
+    /// Who does not answer is left out, and so is what nobody signed who may. With the keyset's number.
+    async fn versions(&self, subjects: Vec<Subject>) -> Result<(u64, BTreeMap<Subject, Version>), Failure> {
+        let call = wire::GetRecords { all: true, ..wire::GetRecords::about(subjects) };
+        let mut records = self.list_records(None, call.clone()).await?;
+        let newest = self.keyset_record().await?;
+        let (keyset, nodes) = (roster::keyset_of(&newest)?, self.located(&newest).await?);
+        let asked = nodes.iter().map(|node| self.ask(node, call.clone()));
+        for page in futures_util::future::join_all(asked).await.into_iter().flatten() {
+            records.extend(page.items.into_iter().filter_map(|signed| Record::open(signed, &self.cluster).ok()));
+        }
+        let (number, root, mut newest) = (newest.version().keyset, self.trust().newest_root(), BTreeMap::new());
+        let counts = |record: &&Record| {
+            // Secrets do not count by their versions: only the own one is in the way.
+            let bears = !matches!(record.subject(), Subject::Secret(_)) || *record.author() == self.signer.public();
+            let may = || may_author(&keyset, &root, &record.subject(), record.author());
+            bears && record.version().keyset <= number && may()
+        };
+        for record in records.iter().filter(counts) {
+            let version: &mut Version = newest.entry(record.subject()).or_default();
+            *version = record.version().max(*version);
+        }
+        Ok((number, newest))
+    }
+
+    /// Signs a record with the admin key.
+    pub(super) fn sign(&self, version: Version, payload: Payload) -> SignedRecord {
+        Record::sign(&self.signer, self.cluster, version, payload).signed().clone()
+    }
+
+    /// Signs with the admin key what somebody else has signed. None if nobody would take it.
+    pub(super) fn sign_again(&self, record: &Record, version: Version) -> Option<SignedRecord> {
+        let signed = record.sign_again(&self.signer, version).signed().clone();
+        if signed.head.body.len() <= limits::RECORD_HEAD_BYTES_MAX {
+            return Some(signed);
+        }
+        // Its head was made as long as it could be. Without what must be understood it would say something else.
+        let is_known = !matches!(record.payload(), Payload::Unknown(..));
+        is_known.then(|| self.sign(version, record.payload().clone()))
+    }
+
+    /// A secret for orchestrators to share, to which a record can commit.
+    pub fn commit_to(&self, secret: Vec<u8>) -> Committed {
+        Committed::new(self.env.rng.array(), secret)
+    }
+
+    /// Seals a secret to every orchestrator of the newest keyset.
+    pub async fn seal(&self, id: SecretId, secret: &Committed) -> Result<SharedSecret, Failure> {
+        let (_, keyset) = self.keyset().await?;
+        Ok(SharedSecret::seal(id, secret, keyset.orchestrators.iter().map(|node| node.sealing))?)
+    }
+}
