@@ -132,6 +132,9 @@ impl From<NoMatch> for CliError {
             NoMatch::UnknownId(prefix) => {
                 Self::not_found(format!("this machine has no snapshot {prefix:?}")).hint(match prefix.contains(':') {
                     true => "This command does not take SNAPSHOT:PATH. Give the path as a separate argument.",
+                    false if prefix.starts_with('/') => {
+                        "Name the snapshot before the path. `latest` selects the newest."
+                    }
                     false => "`nuthatch snapshot list` shows all snapshots, and `latest` selects the newest.",
                 })
             }

@@ -115,7 +115,8 @@ struct Timing {
     /// Clients that have not started the order within this time skip it. The maximum is 30d.
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = lifetime)]
     expires: Duration,
-    /// How long this command waits for results. The order stays in effect afterwards.
+    /// How long this command waits for results. The order stays in effect afterwards, and a client that has not
+    /// answered yet does not cause a failing exit code.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     wait: Duration,
 }
