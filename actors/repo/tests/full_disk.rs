@@ -101,6 +101,18 @@ async fn a_disk_that_could_not_write_is_told_of() {
 }
 
 #[tokio::test]
+async fn an_error_that_only_an_early_flush_receives_is_reported() {
+    let mut world = World::new();
+    // Six waves, so that a flush starts before the last one.
+    world.files.write("/src/f", vec![7; 48 * MIB]);
+    world.backup(&["/src"]).await;
+    world.files.break_disk();
+    let outcome = world.restore(Some("/src"), "/out").await.unwrap();
+    assert_eq!((outcome.files, outcome.problems.count), (1, 1), "{outcome:?}");
+    assert!(outcome.problems.named[0].reason.contains("could not be flushed"), "{outcome:?}");
+}
+
+#[tokio::test]
 async fn a_file_system_that_says_at_the_end_that_it_is_full_is_believed() {
     let mut world = World::new();
     world.files.write("/src/f", noise(1, 30_000));

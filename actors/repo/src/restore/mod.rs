@@ -14,6 +14,7 @@ mod data_dirs;
 mod delete;
 mod destination;
 mod file;
+mod flush;
 pub(crate) mod hard_links;
 mod owners;
 mod plan;

@@ -16,6 +16,7 @@ use protocol::format::{
 
 use super::{
     Listing, RestoreAction, RestoreJob, RestoreOutcome, compare,
+    flush::Flusher,
     owners::Owners,
     prepare::{self, Prepared},
     privileges::{Left, Rights},
@@ -81,6 +82,7 @@ pub async fn run(
     let waves = stream::try_unfold(Box::new(planner), |planner| async { planner.next().await });
     let mut loads = pin!(waves.map_ok(|wave| load(&fetcher, wave)).try_buffered(LOADS).fuse());
     let mut waiting: VecDeque<Loaded> = VecDeque::new();
+    let mut flusher = Flusher::default();
     loop {
         let loaded = match waiting.pop_front() {
             Some(loaded) => loaded,
@@ -93,10 +95,11 @@ pub async fn run(
                         unlocked.keep_current_mode();
                     }
                     drop(prepared);
-                    return Ok(context.run(move || target.end(&job.target)).await);
+                    return Ok(target.end(&context, flusher, &job.target).await);
                 }
             },
         };
+        let has_files = !loaded.wave.parts.is_empty();
         let mut writing = pin!(write::write(&context, target, loaded, &progress));
         target = loop {
             tokio::select! {
@@ -104,6 +107,9 @@ pub async fn run(
                 next = loads.try_next(), if waiting.is_empty() && !loads.is_done() => waiting.extend(next?),
             }
         };
+        if has_files {
+            flusher.wave_written(&context, &target.disks);
+        }
     }
 }
 

@@ -1,8 +1,8 @@
 //! The write stage of a restore: writes a wave's files on all cores, then runs the steps that depend on them.
 
-use std::{collections::BTreeMap, io, path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
-use env::files::{Directory, Kind, LOCKS};
+use env::files::{Kind, LOCKS};
 
 use super::{
     Overwrite, RestoreOutcome,
@@ -10,6 +10,7 @@ use super::{
     compare, copy,
     destination::{self, Destination, Identity},
     file::{Lock, Locked, PartWriter, Writing},
+    flush::{Disks, Flusher},
     prepare::Prepared,
     privileges::Rights,
     steps::{After, HardLink, Loaded, PlannedPart, Wave},
@@ -25,8 +26,8 @@ pub struct Target {
     open: Option<Writing>,
     /// What is found out about room there.
     room: Arc<WriteFailures>,
-    /// A directory on each file system that something was restored to.
-    disks: BTreeMap<u64, Arc<dyn Directory>>,
+    /// The file systems that something was restored to.
+    pub disks: Disks,
     /// What nobody is to change, once everything is there.
     locks: Vec<Lock>,
     /// What came of it so far.
@@ -41,20 +42,21 @@ impl Target {
         Self { rights: prepared.rights, overwrite, open: None, room, disks, locks: Vec::new(), outcome }
     }
 
-    /// Has the disks write what was restored to them. Until then it may be in memory alone, and most
-    /// disks that cannot write say so now, and nowhere else.
-    pub fn end(mut self, path: &Path) -> RestoreOutcome {
-        std::mem::take(&mut self.locks).into_iter().for_each(|lock| lock.set(&mut self.outcome));
-        for directory in self.disks.values() {
-            if let Err(error) = directory.sync() {
-                let told = format!(
-                    "the restored data could not be flushed to disk and may be incomplete; restore to \
+    /// Sets the remaining locks and flushes everything. Most disks report a failed write only when they are flushed.
+    pub async fn end(mut self, context: &Context, flusher: Flusher, path: &Path) -> RestoreOutcome {
+        let locked = context.run(move || {
+            std::mem::take(&mut self.locks).into_iter().for_each(|lock| lock.set(&mut self.outcome));
+            self
+        });
+        let Self { disks, mut outcome, .. } = locked.await;
+        if let Some(error) = flusher.finish(context, &disks).await {
+            let problem = format!(
+                "the restored data could not be flushed to disk and may be incomplete; restore to \
                     another disk: {error}"
-                );
-                self.outcome.problems.add(path, told);
-            }
+            );
+            outcome.problems.add(path, problem);
         }
-        self.outcome
+        outcome
     }
 
     /// Writes what had no room while other files were written, and what comes after files; then what `begins`

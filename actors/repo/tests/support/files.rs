@@ -60,7 +60,7 @@ struct Tree {
     full_at_end: u32,
     /// How long a file can be.
     length_max: u64,
-    /// Whether the disk takes nothing, which it says when it is asked to have all.
+    /// Whether a write-back has failed. As on Linux, only the next flush reports it.
     is_broken: bool,
     /// Directories on which another file system is mounted once they are opened.
     on_demand: BTreeSet<PathBuf>,
@@ -520,7 +520,7 @@ impl MemoryFiles {
     pub fn limit_length(&self, bytes: u64) {
         self.tree.lock().unwrap().length_max = bytes;
     }
-    /// Whether the disk takes nothing from now on.
+    /// Makes the next flush fail.
     pub fn break_disk(&self) {
         self.tree.lock().unwrap().is_broken = true;
     }
@@ -654,7 +654,8 @@ impl Directory for Held {
         Ok(self.files.tree.lock().unwrap().room as u64)
     }
     fn sync(&self) -> io::Result<()> {
-        if self.files.tree.lock().unwrap().is_broken { Err(io::Error::other("input/output error")) } else { Ok(()) }
+        let is_broken = std::mem::take(&mut self.files.tree.lock().unwrap().is_broken);
+        if is_broken { Err(io::Error::other("input/output error")) } else { Ok(()) }
     }
     fn names(&self) -> io::Result<Names> {
         self.files.read_dir(&self.path)

@@ -2,14 +2,23 @@
 
 use std::{
     io,
+    num::NonZero,
     ops::Range,
     os::fd::{AsFd as _, OwnedFd},
 };
 
 use ::env::files::{Attributes, FLAGS, Metadata, SourceFile, TargetFile, Xattr};
-use rustix::{fs::SeekFrom, io::Errno};
+use rustix::{
+    fs::{Advice, SeekFrom},
+    io::Errno,
+};
 
 use super::{attributes::Of, stat};
+
+/// Write-back of a large file starts each time that so many bytes were written to it.
+const WRITE_BACK_BYTES: u64 = 8 << 20;
+/// The page cache is released this far behind the last write, which is more than a disk has in its queue.
+const RELEASE_BYTES: u64 = 128 << 20;
 
 /// A file being read.
 pub struct HostSource {
@@ -74,12 +83,23 @@ pub struct HostTarget {
     file: OwnedFd,
     /// Behind the last byte written: how long the file is without being told.
     end: u64,
+    /// Bytes that were written since write-back was last started.
+    dirty_bytes: u64,
 }
 
 impl HostTarget {
     /// A file that is empty.
     pub fn new(file: OwnedFd) -> Self {
-        Self { file, end: 0 }
+        Self { file, end: 0, dirty_bytes: 0 }
+    }
+
+    /// Starts to write the file's cached pages to disk, and releases those that have been written. The disk then works
+    /// while the file is still arriving, and a large restore does not displace everything else from the page cache.
+    fn start_write_back(&mut self) {
+        let start = self.end.saturating_sub(RELEASE_BYTES);
+        // This is only advice. The flush at the end of a restore reports write errors.
+        let _ = rustix::fs::fadvise(&self.file, start, NonZero::new(self.end - start), Advice::DontNeed);
+        self.dirty_bytes = 0;
     }
 }
 
@@ -94,6 +114,7 @@ impl TargetFile for HostTarget {
     }
 
     fn write_at(&mut self, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
+        self.dirty_bytes += bytes.len() as u64;
         while !bytes.is_empty() {
             let written = again(|| rustix::io::pwrite(&self.file, bytes, offset))?;
             if written == 0 {
@@ -103,6 +124,9 @@ impl TargetFile for HostTarget {
             bytes = &bytes[written..];
         }
         self.end = self.end.max(offset);
+        if self.dirty_bytes >= WRITE_BACK_BYTES {
+            self.start_write_back();
+        }
         Ok(())
     }
 
