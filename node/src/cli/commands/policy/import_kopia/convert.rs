@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-use control::policy;
+use control::policy::{self, Layers};
 use protocol::record::{Layer, Setting, Value};
 
 use super::{
@@ -105,22 +105,26 @@ fn convert_host(export: &Export, host: &str, cluster: &Settings) -> Converted {
         settings.extend([list("sources", true, paths.into_iter().collect())]);
     }
     settings.retain(|name, setting| cluster.get(name) != Some(setting));
+    let global = added_exclusions(cluster);
+    let (mut remove, mut add) = (Vec::<String>::new(), Vec::<String>::new());
     if files.ignore != export.effective(&Target::default()).files.ignore {
         // In Kopia the host's rules replace the global ones.
-        let add = patterns::convert(&files.ignore, Base::Unknown, &machine, &mut findings);
-        let remove = match cluster.get("exclude").map(|setting| &setting.value) {
-            Some(Value::List { add: global, .. }) => {
-                global.iter().filter(|rule| !add.contains(rule)).cloned().collect()
-            }
-            _ => Vec::new(),
-        };
-        settings.insert("exclude".into(), Setting { value: Value::List { replace: false, remove, add }, fixed: false });
+        add = patterns::convert(&files.ignore, Base::Unknown, &machine, &mut findings);
+        remove.extend(global.iter().filter(|rule| !add.contains(rule)).cloned());
     }
+    let in_force: Vec<String> = global.iter().chain(&add).filter(|rule| !remove.contains(rule)).cloned().collect();
+    if !sources.is_empty() {
+        // Kopia backed up what Nuthatch excludes by default.
+        let defaults = Layers::default().resolve().texts("exclude");
+        remove.extend(defaults.into_iter().filter(|rule| rule != OWN_DATA && !in_force.contains(rule)));
+    }
+    settings.extend(change_exclusions(remove, add));
     for user in accounts.iter().skip(1).filter(|user| export.effective(user).files != files) {
         let message = "A policy cannot select a user, so these rules apply only to the user's sources in this file.";
         findings.add(user, "files", message);
     }
-    let paths = path_sections(export, &sources, &subdirectories, &inherited, &mut findings);
+    let mut paths = path_sections(export, &sources, &subdirectories, &inherited, &mut findings);
+    keep_other_exclusions(&mut paths, &in_force);
     findings.0.sort_by(|one, other| one.target.cmp(&other.target));
     Converted { host: Some(host.into()), layer: Layer { settings, paths }, findings }
 }
@@ -163,8 +167,7 @@ fn path_sections(
             (files.ignore, files.one_file_system) = (policy.files.ignore.clone(), policy.files.one_file_system);
         }
         let base = if is_source { Base::Source(&target.path) } else { Base::Subdirectory(&target.path) };
-        let mut exclude = patterns::convert(&files.ignore, base, target, findings);
-        exclude.extend((is_source && Path::new("/var/lib").starts_with(&target.path)).then(|| OWN_DATA.to_owned()));
+        let exclude = patterns::convert(&files.ignore, base, target, findings);
         let mut settings = file_settings(&files, target, findings);
         settings.extend((is_source || !exclude.is_empty()).then(|| list("exclude", is_source, exclude)));
         if sections.get(&target.path).is_some_and(|other| *other != settings) {
@@ -180,8 +183,37 @@ fn path_sections(
         let outer = Path::new(path).ancestors().skip(1).find_map(|outer| complete.get(outer.to_str()?));
         settings.retain(|name, setting| name == "exclude" || outer.unwrap_or(machine).get(name) != Some(setting));
     }
-    sections.retain(|_, settings| !settings.is_empty());
     sections
+}
+
+/// Turns each section that replaces `exclude` into one that removes only the converted rules that it would inherit:
+/// those of the `machine` and of outer sections. Exclusions that an admin adds to the cluster then apply there too.
+fn keep_other_exclusions(sections: &mut BTreeMap<String, Settings>, machine: &[String]) {
+    let before = sections.clone();
+    for (path, settings) in sections.iter_mut() {
+        let Some(Value::List { replace: true, add, .. }) = settings.get("exclude").map(|it| it.value.clone()) else {
+            continue;
+        };
+        let outer = Path::new(path).ancestors().skip(1).filter_map(|outer| before.get(outer.to_str()?));
+        let inherited = machine.iter().chain(outer.flat_map(added_exclusions));
+        let remove: BTreeSet<String> = inherited.filter(|rule| !add.contains(rule)).cloned().collect();
+        settings.remove("exclude");
+        settings.extend(change_exclusions(remove.into_iter().collect(), add));
+    }
+    sections.retain(|_, settings| !settings.is_empty());
+}
+
+fn added_exclusions(settings: &Settings) -> &[String] {
+    match settings.get("exclude").map(|setting| &setting.value) {
+        Some(Value::List { add, .. }) => add,
+        _ => &[],
+    }
+}
+
+/// The field `exclude`, unless there is nothing to change.
+fn change_exclusions(remove: Vec<String>, add: Vec<String>) -> Option<(String, Setting)> {
+    let is_needed = !remove.is_empty() || !add.is_empty();
+    is_needed.then(|| ("exclude".into(), Setting { value: Value::List { replace: false, remove, add }, fixed: false }))
 }
 
 /// The settings that can be set for a path, except for `exclude`.

@@ -157,6 +157,18 @@ fn ignore_rules_are_anchored_at_their_source_and_replace_inherited_ones() {
 }
 
 #[test]
+fn exclusions_that_an_admin_adds_apply_to_converted_sources() {
+    let mut outcome = Outcome::of(&json!({
+        "(global)": { "files": { "ignore": ["*.tmp"] } },
+        "root@web:/": { "files": { "ignore": ["*.iso"] } },
+        "root@web:/srv": { "files": { "ignore": ["*.log"] }, "retention": { "keepDaily": 1 } },
+    }));
+    outcome.layers.layers.insert(0, (Selector::Cluster, policy_text::read("exclude.add = [\"/store\"]").unwrap()));
+    assert_eq!(outcome.at("/").texts("exclude"), ["/var/lib/nuthatch*", "/store", "*.iso"]);
+    assert_eq!(outcome.at("/srv").texts("exclude"), ["/var/lib/nuthatch*", "/store", "*.log"]);
+}
+
+#[test]
 fn an_exception_that_cannot_be_converted_excludes_nothing() {
     let outcome = Outcome::of(&json!({ "(global)": { "files": { "ignore": ["*.db", "!/live.db", "*.tmp"] } } }));
     assert!(!outcome.excludes("/srv", "/srv/live.db") && outcome.excludes("/srv", "/srv/x.tmp"));
