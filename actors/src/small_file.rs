@@ -75,7 +75,11 @@ fn read_up_to<T>(
     }
     match content.split_first() {
         Some((&found, body)) if (VERSION..=known).contains(&found) => Ok(Some(decode(found, body)?)),
-        Some((1, _)) => Err(DecodeError::Draft { what: name }.into()),
+        Some((1, _)) => Err(Failure::corrupt(format!(
+            "the file {name} in {} is in format 1, which predates the first release: move that directory aside and keep \
+             it, set up this machine again, and import a client's snapshots with `nuthatch import nuthatch-v1`",
+            disk.place()
+        ))),
         Some((&found, _)) => Err(DecodeError::UnknownVersion { what: name, found, known }.into()),
         None => Err(damaged()),
     }

@@ -195,7 +195,11 @@ fn a_bad_archive_makes_no_snapshot() {
     let mut damaged = fs::read(fleet.path("input.gz")).unwrap();
     *damaged.iter_mut().nth_back(7).unwrap() ^= 1;
     fs::write(fleet.path("damaged.gz"), damaged).unwrap();
-    fleet.client("c", &["import", "tar", &fleet.file("damaged.gz")]).fails(1, "invalid", &["gzip failed"]);
+    fleet.client("c", &["import", "tar", &fleet.file("damaged.gz")]).fails(
+        1,
+        "invalid",
+        &["damaged.gz", "gzip failed"],
+    );
     let at = |time: &str| fleet.client("c", &["import", "tar", &fleet.file("input.gz"), "--time", time]);
     at("1960-01-01").fails(2, "usage", &["1970"]);
     assert!(snapshots(&fleet).is_empty());

@@ -72,7 +72,7 @@ pub async fn run(args: &Args, output: Output) -> Result<Exit, CliError> {
     // The store has its own threads, because one of the backup's threads waits for it.
     let store = S3Storages::standalone()?.with_directories().store(&location, &credential)?;
     let storage = Storage::new(store, Arc::new(SystemClock::new()));
-    let snapshots = Snapshots::read(&storage, &keys).await?;
+    let snapshots = Snapshots::read(&storage, &keys).await.map_err(|error| about_old_storage(error.into()))?;
     let repository = OldRepository { storage, keys, snapshots, chunks: OnceCell::new() };
     let exit = Box::pin(history::run(&repository, &args.history, output)).await;
     let Snapshots { readable, lost } = &repository.snapshots;
@@ -83,6 +83,17 @@ pub async fn run(args: &Args, output: Output) -> Result<Exit, CliError> {
         ));
     }
     history::warn_of_lost(exit, lost, output)
+}
+
+/// Replaces the advice in a refusal, which is meant for the storage of the new cluster.
+fn about_old_storage(mut error: CliError) -> CliError {
+    if error.code != "denied" {
+        return error;
+    }
+    for text in error.causes.iter_mut().chain([&mut error.message]) {
+        *text = text.split(". ").filter(|it| !it.contains("`nuthatch storage add`")).collect::<Vec<_>>().join(". ");
+    }
+    error.hint("Check --from-storage and its credential, which must be able to get and list the old objects.")
 }
 
 fn read_keys(old_data: &Path) -> Result<Keys, CliError> {
@@ -128,5 +139,19 @@ impl History for OldRepository {
         };
         let chunks = self.chunks.get_or_try_init(read_tables).await?;
         Ok(Box::new(Entries::new(snapshot, chunks.clone(), Handle::current())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_does_not_advise_adopting_the_old_storage() {
+        let refusal =
+            CliError::new("denied", "The key is wrong. To correct it, run `nuthatch storage add` with --adopt");
+        let error = about_old_storage(refusal);
+        assert_eq!(error.message, "The key is wrong");
+        assert!(error.hint.unwrap().contains("--from-storage"));
     }
 }

@@ -115,7 +115,11 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let import = Import { origin, entries: Box::new(archive), host, sources, tags, description, bytes: None };
     let done =
         until_stopped(output, &cancel, Box::pin(store(&mut session.client, clock, import, &cancel, output))).await;
-    let outcome = session.close(done).await?;
+    let name = if args.file == Path::new("-") { "standard input".into() } else { safe_path(&args.file) };
+    let outcome = session.close(done).await.map_err(|error| match error.code {
+        "invalid" => CliError { message: format!("cannot import {name}: {}", error.message), ..error },
+        _ => error,
+    })?;
     let stats = outcome.stats;
     let report = Report {
         snapshot: outcome.snapshot.to_string(),

@@ -117,17 +117,7 @@ pub async fn run(history: &dyn History, args: &HistoryArgs, output: Output) -> R
     let mut driver = Driver { history, args, env, client: &mut session.client, output, cancel: cancel.clone() };
     let done = until_stopped(output, &cancel, Box::pin(driver.import_all())).await;
     let (items, stop) = session.close(done).await?;
-    let exit = report::print(history.program(), &items, stop.as_ref(), args.dry_run, output);
-    let is_relevant = |item: &Item| args.dry_run || matches!(item.state, State::Imported(_));
-    if let Some(losses) = history.losses().filter(|_| items.iter().any(is_relevant)) {
-        output.note(losses);
-    }
-    if items.windows(2).any(|pair| pair[0].snapshot.host != pair[1].snapshot.host) {
-        output.note(
-            "These snapshots are of several hosts, and `latest` selects the newest of any host. Restore them by id.",
-        );
-    }
-    Ok(exit)
+    Ok(report::print(history, &items, stop.as_ref(), args.dry_run, output))
 }
 
 /// Warns of snapshots that are too damaged to be listed, and keeps the command from exiting with 0.
@@ -166,6 +156,7 @@ impl Driver<'_> {
             self.output.status(&format!("[{}/{count}] {} of {}", index + 1, safe(name), human::time(*taken_at)));
             match Box::pin(self.import(&mut item.snapshot)).await {
                 Ok(outcome) => {
+                    self.output.status(&format!("imported as {}", outcome.snapshot.short()));
                     finish(&outcome.problems, "could not be imported completely", self.output);
                     (item.state, failures) = (State::Imported(Box::new(outcome)), 0);
                 }

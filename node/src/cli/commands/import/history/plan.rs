@@ -77,7 +77,7 @@ pub fn select(mut listed: Vec<OldSnapshot>, args: &HistoryArgs) -> Result<Vec<Ol
         return Err(CliError::not_found(format!("the repository has no snapshots of the host {}", safe(unknown)))
             .hint(format!("Its hosts are: {host_list}.")));
     }
-    if hosts.len() > 1 && args.hosts.is_empty() && args.snapshots.is_empty() && !args.all_hosts {
+    if hosts.len() > 1 && args.hosts.is_empty() && args.snapshots.is_empty() && !args.all_hosts && !args.dry_run {
         return Err(CliError::usage(format!("the repository has snapshots of several hosts: {host_list}")).hint(
             "An imported snapshot belongs to the client that imports it. Choose this machine's with --host, or use \
              --all-hosts.",
@@ -153,6 +153,7 @@ mod tests {
     #[test]
     fn snapshots_are_filtered_and_sorted_oldest_first() {
         assert_eq!(selected(&["--all-hosts"]).unwrap(), ["bbbb1", "aaaa2", "aaaa1"]);
+        assert_eq!(selected(&["--dry-run"]), selected(&["--all-hosts"]));
         assert_eq!(selected(&["--host", "web"]).unwrap(), ["bbbb1", "aaaa1"]);
         assert_eq!(selected(&["--snapshot", "name-aaaa2", "--snapshot", "bbbb"]).unwrap(), ["bbbb1", "aaaa2"]);
         assert!(selected(&[]).unwrap_err().contains("several hosts: db, web"));

@@ -3,7 +3,10 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::plan::{Item, State};
+use super::{
+    History,
+    plan::{Item, State},
+};
 use crate::{
     cli::job_result::JobFailure,
     error::{CliError, Exit},
@@ -69,7 +72,7 @@ impl Row {
 
 /// Prints the result and returns the exit code. `stop` is the reason if the import stopped early.
 pub(super) fn print(
-    program: &'static str,
+    history: &dyn History,
     items: &[Item],
     stop: Option<&CliError>,
     dry_run: bool,
@@ -101,10 +104,23 @@ pub(super) fn print(
         }
     }
     let (skipped, has_failed) = (present + forgotten, failure.is_some());
+    let program = history.program();
     let report = Report { program, dry_run, snapshots, imported, skipped, pending, failed, bytes_stored, failure };
     output.result(report, || format!("{}\n{summary}.", table(items, dry_run)));
     if forgotten > 0 {
         output.note("A snapshot whose import was forgotten is imported again only if you name it with --snapshot.");
+    }
+    if let Some(losses) = history.losses().filter(|_| imported > 0 || dry_run && pending > 0) {
+        output.note(losses);
+    }
+    if items.windows(2).any(|pair| pair[0].snapshot.host != pair[1].snapshot.host) {
+        output.note(
+            "These snapshots are of several hosts. Choose one with --host: after --all-hosts, `latest` selects the \
+             newest of any host.",
+        );
+    }
+    if imported > 0 {
+        output.note("Imports do not expire until an admin runs `nuthatch snapshot retention CLIENT --accept-imports`.");
     }
     match stop {
         Some(error) if output.is_json() => error.hint.iter().for_each(|hint| output.note(hint)),

@@ -55,6 +55,7 @@ impl Findings {
                 fields.iter().for_each(|(name, value)| self.add_value(target, &format!("{setting}.{name}"), value));
             }
             Value::Null => {}
+            Value::String(name) if setting.ends_with(".compressorName") && name.starts_with("zstd") => {}
             _ if default_of(setting).as_ref() == Some(value) => {}
             _ => self.add(target, setting, format!("The value {value} was not converted. {}", reason(setting))),
         }
@@ -67,7 +68,6 @@ fn default_of(setting: &str) -> Option<Value> {
         "retention.ignoreIdenticalSnapshots" | "files.noParentIgnore" | "files.noParentDotFiles" => json!(false),
         "errorHandling.ignoreUnknownTypes" | "scheduling.runMissed" => json!(true),
         "compression.compressorName" => json!("none"),
-        "metadataCompression.compressorName" => json!("zstd-fastest"),
         "logging.directories.snapshotted" | "logging.directories.ignored" | "logging.entries.ignored" => json!(5),
         "logging.entries.snapshotted" | "logging.entries.cacheHit" | "logging.entries.cacheMiss" => json!(0),
         "osSnapshots.volumeShadowCopy.enable" => json!(0),

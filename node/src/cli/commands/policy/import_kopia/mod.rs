@@ -7,10 +7,7 @@ mod patterns;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::PathBuf};
 
 use control::policy;
 use protocol::record::Selector;
@@ -84,7 +81,7 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     }
     let files = files.iter().map(|(path, _)| path.to_string_lossy().into_owned()).collect();
     let report = Report { policies: export.0.len(), files, findings };
-    output.result(&report, || summary(&report, &args.output));
+    output.result(&report, || summary(&report, args));
     Ok(())
 }
 
@@ -98,7 +95,8 @@ fn render(converted: &Converted) -> Result<String, String> {
     Ok(format!("# Converted from Kopia's policies.\n{}\n{}", comments.collect::<String>(), policy_text::write(&layer)))
 }
 
-fn summary(report: &Report, directory: &Path) -> String {
+fn summary(report: &Report, args: &Args) -> String {
+    let directory = &args.output;
     let files = human::counted(report.files.len() as u64, "policy file");
     let mut lines = vec![format!("Wrote {files} to {}. Review these differences:", text::safe_path(directory))];
     for findings in report.findings.chunk_by(|one, next| one.target == next.target) {
@@ -106,5 +104,8 @@ fn summary(report: &Report, directory: &Path) -> String {
         lines.extend(findings.iter().map(|it| format!("  {}: {}", text::safe(&it.setting), text::safe(&it.message))));
     }
     lines.push(format!("\nNext: nuthatch policy apply {} --dry-run", text::word(&directory.to_string_lossy())));
+    if !args.as_tags && report.files.len() > 1 {
+        lines.push("That needs the machines enrolled under these names. If they are not yet, use --as-tags.".into());
+    }
     lines.join("\n")
 }
