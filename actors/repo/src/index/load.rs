@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol::{
-    format::index::{self, IndexObject, PackRow, Row},
+    format::index::{self, ChunkRow, IndexObject, PackRow, Row},
     names::ObjectName,
 };
 
@@ -51,7 +51,13 @@ impl Index {
         let end = (head_end as usize).min(bytes.len());
         let segment = self.open_head(named, &bytes[..end])?;
         self.context.cache.insert(cache_name, Bytes::copy_from_slice(&bytes[..end]));
-        Ok(Arc::new(Opened { name, segment }))
+        let opened = Opened { name, segment };
+        if (bytes.len() as u64) < HEAD_GUESS {
+            // The whole segment came with its head. Each block is authenticated when it is used.
+            self.keep::<ChunkRow>(&opened, &bytes);
+            self.keep::<PackRow>(&opened, &bytes);
+        }
+        Ok(Arc::new(opened))
     }
 
     fn open_head(&self, named: &Named, bytes: &[u8]) -> Result<IndexObject, RepoError> {
@@ -122,11 +128,13 @@ impl Index {
     }
 
     /// Keeps the blocks of a table in the cache.
-    pub(super) fn keep<R: Row>(&self, opened: &Opened, bytes: &Bytes) {
+    pub(super) fn keep<R: Row>(&self, opened: &Opened, bytes: &[u8]) {
         for number in 0..opened.segment.blocks::<R>() {
-            if let Some(range) = opened.segment.block_range::<R>(number) {
-                let block = bytes.slice(range.start as usize..range.end as usize);
-                self.context.cache.insert(self.block_name::<R>(&opened.name, number), block);
+            if let Some(range) = opened.segment.block_range::<R>(number)
+                && let Some(block) = bytes.get(range.start as usize..range.end as usize)
+            {
+                // A copy, so that one block does not keep the whole segment in memory.
+                self.context.cache.insert(self.block_name::<R>(&opened.name, number), Bytes::copy_from_slice(block));
             }
         }
     }

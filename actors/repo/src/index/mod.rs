@@ -182,7 +182,9 @@ impl Index {
     pub fn add(&self, name: ObjectName, bytes: &Bytes) -> Result<(), RepoError> {
         let opened = IndexObject::open(bytes, &self.context.keys.secrets.index);
         let opened = Opened { name, segment: opened.map_err(|error| RepoError::decoding(name, error))? };
-        self.context.cache.insert(self.head_name(&name), bytes.slice(..opened.segment.head_end() as usize));
+        self.context
+            .cache
+            .insert(self.head_name(&name), Bytes::copy_from_slice(&bytes[..opened.segment.head_end() as usize]));
         self.keep::<ChunkRow>(&opened, bytes);
         self.keep::<PackRow>(&opened, bytes);
         lock(&self.added).push(Arc::new(opened));
