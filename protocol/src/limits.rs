@@ -113,8 +113,9 @@ pub const LEFT_PACKS_MAX: usize = 64 << 10;
 pub const LEFT_SEGMENTS_MAX: usize = 16;
 /// Parts of trees in such packs that a backup remembers: 16 MiB.
 pub const LEFT_TREES_MAX: usize = 256 << 10;
-/// Chunks that a backup knows by their keys, in two halves: 36 MiB at most.
-pub const KNOWN_CHUNKS_MAX: usize = 256 << 10;
+/// Chunks that a backup knows by their keys, in two halves: 21 MiB at most. Each half fills seven eighths of a hash
+/// table, which would double its size at the next entry.
+pub const KNOWN_CHUNKS_MAX: usize = 224 << 10;
 /// Blocks of index segments kept open in memory: 16 MiB.
 pub const INDEX_BLOCKS_OPEN_MAX: usize = 256;
 /// Objects read ahead or written at the same time, at most.
@@ -250,8 +251,9 @@ pub const OWNERS_MAX: usize = 4096;
 pub const EXCLUDES_MAX: usize = 4096;
 /// Bytes of all those patterns, and of one `.nuthatchignore`: what a person would write by hand.
 pub const EXCLUDES_BYTES_MAX: usize = 1 << 20;
-/// Heads of index segments kept open in memory, in bytes: the filters of 39 million chunks.
-pub const INDEX_HEADS_BYTES_MAX: u64 = 48 << 20;
+/// Heads of index segments kept open in memory, in bytes: the filters of 130 million chunks. A large batch of lookups
+/// needs every head, so beyond this limit each batch decrypts all of them again.
+pub const INDEX_HEADS_BYTES_MAX: u64 = 160 << 20;
 /// Chunks that are looked for by packs' own tables, where no index has them: 768 MiB of
 /// memory, for 32 TiB of large files, or as many millions of small ones.
 pub const TABLE_ROWS_MAX: usize = 32 << 20;

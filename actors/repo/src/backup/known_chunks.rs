@@ -68,9 +68,6 @@ impl Eq for ByKey {}
 /// Never iterated.
 type Half = HashSet<ByKey, BuildHasherDefault<FirstWord>>;
 
-/// The chunks in both halves. A hash table doubles its size when it is more than seven eighths full.
-const CHUNKS_MAX: usize = limits::KNOWN_CHUNKS_MAX / 8 * 7;
-
 /// Key → chunk, bounded: when the newer half is full, the older
 /// is forgotten.
 #[derive(Default)]
@@ -89,7 +86,7 @@ impl KnownChunks {
     pub fn insert(&self, reference: ChunkRef, doubtful: bool) {
         let mut halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
         let [newer, older] = &mut *halves;
-        if newer.len() >= probe::limit(Limit::KnownChunks, CHUNKS_MAX) / 2 {
+        if newer.len() >= probe::limit(Limit::KnownChunks, limits::KNOWN_CHUNKS_MAX) / 2 {
             std::mem::swap(newer, older);
             newer.clear();
         }
