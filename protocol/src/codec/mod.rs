@@ -114,6 +114,12 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     postcard::to_stdvec(value).unwrap_or_else(|error| unreachable!("every protocol type has a known shape: {error}"))
 }
 
+/// Appends the bytes that [`encode`] gives to a buffer.
+pub fn append<T: Serialize>(value: &T, out: &mut Vec<u8>) {
+    *out = postcard::to_extend(value, std::mem::take(out))
+        .unwrap_or_else(|error| unreachable!("every protocol type has a known shape: {error}"));
+}
+
 /// Reads a value that must fill `bytes` exactly.
 pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, DecodeError> {
     let (value, rest) =

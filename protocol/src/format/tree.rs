@@ -316,13 +316,13 @@ impl NodeBuilder {
             self.first.clone_from(&entry.name);
             self.body.push(Kind::Entries as u8);
         }
-        let draw = draw(&entry.name.0);
         let places = &mut self.places;
         let Ok(placed) = entry.map(&mut |reference, is_node| Ok::<_, Infallible>(places.place(reference, is_node)));
-        let encoded = codec::encode(&placed);
-        self.body.extend_from_slice(&encoded);
-        let (len, ends_here) = (self.body.len(), draw * NODE_BYTES_MORE < (encoded.len() as u64) << 32);
-        if len >= NODE_BYTES_MAX || len >= NODE_BYTES_MIN && ends_here { self.finish() } else { None }
+        let start = self.body.len();
+        codec::append(&placed, &mut self.body);
+        let len = self.body.len();
+        let ends_here = || draw(&placed.name.0) * NODE_BYTES_MORE < ((len - start) as u64) << 32;
+        if len >= NODE_BYTES_MAX || len >= NODE_BYTES_MIN && ends_here() { self.finish() } else { None }
     }
 
     /// What the entries since the last whole node need.
