@@ -213,6 +213,20 @@ fn dump_writes_files_and_archives() {
     archive.by_name("source/large").unwrap().read_to_end(&mut content).unwrap();
     assert!(content == large.stdout && archive.by_name("source/link").unwrap().is_symlink());
 
+    // The forms of restic work too.
+    let note = fleet.file("source/docs/note");
+    assert_eq!(run(&mut fleet.client_command("a", &["dump", "latest", &note])).stdout, "a note\n");
+    let shown = fleet.client("a", &["ls", "-l", &format!("latest:{note}")]);
+    assert!(shown.code == 0 && shown.stdout.contains(&note), "{shown:?}");
+    fleet.client("a", &["restore", &format!("latest:{note}"), "--target", &fleet.file("one")]).well();
+    assert!(fleet.path("one/note").exists());
+    fleet.back_up("a").well();
+    let newest = fleet.client("a", &["snapshots", "--path", &fleet.file("source"), "--latest", "1"]).well();
+    assert_eq!(newest["snapshots"].as_array().unwrap().len(), 1);
+
+    fleet.client("a", &["dump", "latest:docs"]).fails(2, "usage", &["not absolute"]);
+    run(&mut dump(&fleet, "source", &["--json", "/etc"])).fails(2, "usage", &["two paths"]);
+    run(&mut dump(&fleet, "source", &["--json", "--target", &fleet.file("out.tgz")])).fails(2, "usage", &["compress"]);
     run(&mut dump(&fleet, "source", &["--json"])).fails(2, "usage", &["--target"]);
     run(&mut dump(&fleet, "source", &["--json", "--target", &fleet.file("out.zip")])).fails(1, "invalid", &["exists"]);
     run(&mut dump(&fleet, "source/link", &["--json", "--target", &fleet.file("x")])).fails(

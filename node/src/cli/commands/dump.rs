@@ -55,6 +55,8 @@ pub struct Args {
     /// The snapshot, and the absolute path in it. Without a path, the whole snapshot is written.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
     address: SnapshotAddress,
+    /// The path, if it does not follow a colon.
+    path: Option<PathBuf>,
     /// Write an archive. Default for a directory: tar, or zip if the target's name ends in `.zip`.
     #[arg(long, short, value_name = "FORMAT")]
     archive: Option<Format>,
@@ -79,7 +81,9 @@ struct Report {
 }
 
 /// Runs `dump`.
-pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
+    args.address.path = selection::either_path(&args.address, args.path.take())?;
+    selection::require_absolute(&args.address)?;
     match &args.target {
         None if output.is_json() => {
             return Err(CliError::usage("--json and the data cannot share standard output").hint("Add --target FILE."));
@@ -111,6 +115,9 @@ async fn dump(args: &Args, view: Arc<View>, record: &SnapshotRecord, output: Out
     let snapshot = view.snapshot(record.commit.object).await.map_err(selection::unreadable)?;
     let entry = view.lookup(&snapshot, path).await?;
     let format = choose_format(args, path, &entry)?;
+    if let (Some(Format::Tar), Some(target)) = (format, &args.target) {
+        refuse_compressed_name(target)?;
+    }
     let is_shown = args.target.is_none() && io::stdout().is_terminal();
     if is_shown {
         check_for_terminal(path, &entry, format)?;
@@ -178,6 +185,20 @@ fn choose_format(args: &Args, path: &Path, entry: &Entry) -> Result<Option<Forma
         (_, None) => Err(CliError::invalid(format!("{} is a special file, which has no content", safe_path(path)))
             .hint("Add --archive tar for the file itself.")),
     }
+}
+
+/// Refuses a name that promises a compressed tar archive, which programs that trust the name would reject.
+fn refuse_compressed_name(target: &Path) -> Result<(), CliError> {
+    let extension = target.extension().unwrap_or_default().to_ascii_lowercase();
+    let program = match extension.to_str() {
+        Some("gz" | "tgz") => "gzip",
+        Some("zst" | "tzst") => "zstd",
+        Some("xz" | "txz") => "xz",
+        Some("bz2" | "tbz2") => "bzip2",
+        _ => return Ok(()),
+    };
+    Err(CliError::usage(format!("cannot write {}: dump does not compress tar archives", safe_path(target)))
+        .hint(format!("Choose a name that ends in .tar or .zip, or replace --target FILE with `| {program} > FILE`.")))
 }
 
 fn check_for_terminal(path: &Path, entry: &Entry, format: Option<Format>) -> Result<(), CliError> {

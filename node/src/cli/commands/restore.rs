@@ -23,7 +23,7 @@ use crate::{
         restore_delete::{Deletion, DeletionReport},
         restore_summary::{self, RestoreStats},
         restore_target::{self, OverwriteMode},
-        selection::{address_parser, unreadable},
+        selection::{address_parser, require_absolute, unreadable},
         session::absolute,
     },
     error::{CliError, Exit},
@@ -59,8 +59,11 @@ pub struct Args {
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = address_parser())]
     source: SnapshotAddress,
     /// The directory to restore into. It is created if it does not exist.
-    #[arg(value_name = "DEST")]
-    destination: PathBuf,
+    #[arg(value_name = "DEST", required_unless_present = "target")]
+    destination: Option<PathBuf>,
+    /// Another way to give DEST, as in restic.
+    #[arg(long, short, value_name = "DEST", conflicts_with = "destination")]
+    target: Option<PathBuf>,
     /// When to replace files that already exist in DEST.
     #[arg(long, value_name = "WHEN", value_enum, ignore_case = true)]
     overwrite: Option<OverwriteMode>,
@@ -148,11 +151,9 @@ struct PlannedAction {
 
 /// Runs `restore`.
 pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
-    let target = absolute(&args.destination)?;
-    if args.source.path.as_ref().is_some_and(|path| !path.is_absolute()) {
-        return Err(CliError::usage("the path in the snapshot is not absolute")
-            .hint("Write it as `nuthatch snapshot ls SNAPSHOT --recursive` shows it."));
-    }
+    let destination = args.destination.as_deref().or(args.target.as_deref());
+    let target = absolute(destination.ok_or_else(|| CliError::usage("give the directory to restore into"))?)?;
+    require_absolute(&args.source)?;
     args.dry_run |= args.delete && !args.yes;
     let start = args.source.path.clone().unwrap_or_else(|| "/".into());
     args.include = patterns::expand(&args.include, &[&target, &start])?;

@@ -35,6 +35,7 @@ Examples:
 
 In JSON, `snapshot` is the one to restore from, and `snapshots` lists all
 that have this version."))]
+#[command(mut_arg("with_sources", |arg| arg.visible_alias("path")))]
 pub struct Args {
     /// The file or directory, which need not exist any more. A relative path starts at the current directory.
     path: PathBuf,
@@ -79,8 +80,11 @@ fn not_found(found: &Findings, path: &Path) -> CliError {
     let snapshots = human::counted(found.listing.len() as u64, "snapshot");
     let code = if found.unreadable.is_empty() { "not_found" } else { "corrupt" };
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    CliError::new(code, format!("{} was not found in {snapshots}", safe_path(path)))
-        .hint(format!("To search other directories for its name, run: nuthatch find -- {}", word(&name)))
+    let hint: String = match path.to_string_lossy().contains(":/") {
+        true => "This command searches all snapshots. Give the path without `SNAPSHOT:`.".into(),
+        false => format!("To search other directories for its name, run: nuthatch find -- {}", word(&name)),
+    };
+    CliError::new(code, format!("{} was not found in {snapshots}", safe_path(path))).hint(hint)
 }
 
 fn table(found: &Findings, versions: &[Version]) -> String {

@@ -2,6 +2,8 @@
 
 mod filter;
 
+use std::path::PathBuf;
+
 use actors::{
     client::Reader,
     snapshots::{self, Notice, SelectError},
@@ -21,6 +23,25 @@ use crate::{
 /// The parser of a `SNAPSHOT[:PATH]` argument. The path need not be UTF-8.
 pub fn address_parser() -> impl TypedValueParser<Value = SnapshotAddress> {
     OsStringValueParser::new().map(SnapshotAddress::parse)
+}
+
+/// Refuses an address with a relative path.
+pub fn require_absolute(address: &SnapshotAddress) -> Result<(), CliError> {
+    if address.path.as_ref().is_some_and(|path| !path.is_absolute()) {
+        return Err(CliError::usage("the path in the snapshot is not absolute")
+            .hint("Write it as `nuthatch snapshot ls SNAPSHOT --recursive` shows it."));
+    }
+    Ok(())
+}
+
+/// The path of a command that takes both `SNAPSHOT:PATH` and `SNAPSHOT PATH`.
+pub fn either_path(address: &SnapshotAddress, separate: Option<PathBuf>) -> Result<Option<PathBuf>, CliError> {
+    match (&address.path, separate) {
+        (Some(_), Some(_)) => {
+            Err(CliError::usage("two paths were given").hint("Write either SNAPSHOT:PATH or SNAPSHOT PATH."))
+        }
+        (path, separate) => Ok(separate.or_else(|| path.clone())),
+    }
 }
 
 /// Selects the snapshot that an address names, and prints what the user should know about the choice.

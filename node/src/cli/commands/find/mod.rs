@@ -2,7 +2,7 @@
 
 pub(super) mod report;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use actors::snapshots::{self, Findings};
 use repo::{CancellationToken, FoundPath, NamePattern, Version};
@@ -34,6 +34,7 @@ const PATHS_MAX: usize = 1_000_000;
 /// nothing matches, and 3 if some snapshots could not be searched completely.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = help())]
+#[command(mut_arg("with_sources", |arg| arg.visible_alias("path")))]
 pub struct Args {
     /// A part of a name, or a glob. Quote a glob, so that the shell does not expand it.
     pattern: String,
@@ -85,12 +86,17 @@ struct Report {
 
 /// Runs `find`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let pattern =
-        NamePattern::parse(&args.pattern, args.ignore_case).map_err(|error| CliError::usage(error.message))?;
+    let pattern = NamePattern::parse(&resolve_dots(&args.pattern)?, args.ignore_case)
+        .map_err(|error| CliError::usage(error.message))?;
     let under = args.under.as_deref().map_or_else(|| Ok(PathBuf::from("/")), absolute)?;
     let limit = args.limit.map_or(PATHS_MAX, |limit| limit as usize);
     let session = args.read.open_catalog(output).await?;
-    let found = snapshots::find(&session.catalog, pattern, &under, limit, &CancellationToken::new()).await;
+    let cancel = CancellationToken::new();
+    let found = snapshots::find(&session.catalog, pattern, &under, limit, &cancel).await;
+    let is_empty = |found: &Findings| found.paths.is_empty() && found.unreadable.is_empty();
+    let lacks_directory = under.parent().is_some()
+        && found.as_ref().is_ok_and(is_empty)
+        && snapshots::versions(&session.catalog, &under, &cancel).await.as_ref().is_ok_and(is_empty);
     let found = session.close(found.map_err(CliError::from)).await?;
     report::require_snapshots(&found, &args.read)?;
 
@@ -99,12 +105,28 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let searched = Searched::new(&found);
     output.object(Report { paths: found.paths.len(), versions, truncated: found.is_truncated, searched });
     output.status(&summary(&found, versions, &args));
+    if lacks_directory {
+        output.note(&format!("Note: {} is not in any of these snapshots.", safe_path(&under)));
+    }
     let exit = report::note_unreadable(&found, output);
     if !found.is_truncated {
         return Ok(exit);
     }
     output.note(&format!("Note: more paths match. Narrow the search, or raise --limit above {limit}."));
     Ok(if args.limit.is_some() { exit } else { Exit::FileErrors })
+}
+
+/// Makes a pattern absolute if it starts with `./` or `../`.
+fn resolve_dots(pattern: &str) -> Result<String, CliError> {
+    let mut rest = pattern;
+    while let Some(shorter) = rest.strip_prefix("./").or_else(|| rest.strip_prefix("../")) {
+        rest = shorter;
+    }
+    if rest.len() == pattern.len() {
+        return Ok(pattern.into());
+    }
+    let base = absolute(Path::new(&pattern[..pattern.len() - rest.len()]))?;
+    Ok(format!("{}/{rest}", repo::escape_pattern(base.to_string_lossy().trim_end_matches('/'))))
 }
 
 fn print_matches(found: &Findings, long: bool, output: Output) {
@@ -176,4 +198,18 @@ fn summary(found: &Findings, versions: usize, args: &Args) -> String {
         human::counted(found.paths.len() as u64, "path"),
         report::restore_commands(found, path, version, &args.read)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leading_dots_start_at_the_current_directory() {
+        let here = Path::new(".").canonicalize().unwrap();
+        let below = |directory: &Path| format!("{}/a/*.txt", repo::escape_pattern(directory.to_str().unwrap()));
+        assert_eq!(resolve_dots("./a/*.txt").ok(), Some(below(&here)));
+        assert_eq!(resolve_dots("./../a/*.txt").ok(), Some(below(here.parent().unwrap())));
+        assert_eq!(resolve_dots(".config/a").ok().as_deref(), Some(".config/a"));
+    }
 }

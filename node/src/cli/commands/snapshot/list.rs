@@ -1,6 +1,6 @@
 //! The `snapshot list` command.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use actors::snapshots::{self, ListedSnapshot};
 use control::snapshots::DataState;
@@ -24,10 +24,14 @@ const TAGS_CHARS_MAX: usize = 30;
 /// The exit code is 3 if a snapshot cannot be read, or if some of its data is missing from the storage.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = help())]
+#[command(mut_arg("with_sources", |arg| arg.visible_alias("path")))]
 pub struct Args {
     /// List the forgotten snapshots instead, and until when each can be undeleted.
     #[arg(long)]
     forgotten: bool,
+    /// List only the newest N snapshots of each set of sources.
+    #[arg(long, value_name = "N", conflicts_with = "forgotten", value_parser = clap::value_parser!(u32).range(1..))]
+    latest: Option<u32>,
     #[command(flatten)]
     read: ReadArgs,
 }
@@ -99,11 +103,11 @@ struct ForgottenItem {
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     match args.forgotten {
         true => Box::pin(list_forgotten(&args.read, output)).await,
-        false => Box::pin(list(&args.read, output)).await,
+        false => Box::pin(list(&args.read, args.latest, output)).await,
     }
 }
 
-async fn list(args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
+async fn list(args: &ReadArgs, latest: Option<u32>, output: Output) -> Result<Exit, CliError> {
     let mut session = args.open(output).await?;
     let (missing, uncommitted) = (session.missing(), session.uncommitted().to_vec());
     let damaged =
@@ -116,7 +120,10 @@ async fn list(args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
         Ok((clones, snapshots::list(&mut *session.reader, &records, &uncommitted, &filter).await?))
     }
     .await;
-    let (clones, listed) = session.close(listed).await?;
+    let (clones, mut listed) = session.close(listed).await?;
+    if let Some(latest) = latest {
+        keep_newest(&mut listed, latest);
+    }
     let item = |it: &ListedSnapshot| Item {
         info: SnapshotInfo::new(&it.record, it.contents.as_ref()),
         decided: it.is_committed,
@@ -131,9 +138,23 @@ async fn list(args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
     Ok(note_damage(&listed, output))
 }
 
+/// Keeps the last `count` snapshots of each lineage.
+fn keep_newest(listed: &mut Vec<ListedSnapshot>, count: u32) {
+    let mut seen = BTreeMap::new();
+    listed.reverse();
+    listed.retain(|it| {
+        let seen = seen.entry(it.record.commit.lineage).or_insert(0_u32);
+        *seen += 1;
+        *seen <= count
+    });
+    listed.reverse();
+}
+
 fn text(listed: &[ListedSnapshot], args: &ReadArgs) -> String {
     if listed.is_empty() && args.is_filtered() {
-        return "No snapshot matches the options.".into();
+        return "No snapshot matches the options. --source must be exactly a path that was backed up; `nuthatch \
+                versions PATH` shows the snapshots that contain any other path."
+            .into();
     }
     if listed.is_empty() {
         return "There are no snapshots yet. Create one with `nuthatch snapshot create PATH`.".into();

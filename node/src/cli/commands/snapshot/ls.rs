@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use control::snapshots::SnapshotRef;
+use control::snapshots::SnapshotAddress;
 use protocol::format::tree::{Entry, What};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::describe::{EntryInfo, escaped, kind, size};
 use crate::{
-    cli::{json_lines::json_line, reader::ReadArgs},
+    cli::{json_lines::json_line, reader::ReadArgs, selection},
     error::{CliError, Exit},
     terminal::{
         human, json_help,
@@ -29,12 +29,14 @@ Examples:
 With --json, each file is one object on its own line. In `path` and `target`,
 bytes that are not UTF-8 are replaced."))]
 pub struct Args {
-    /// The snapshot: an id prefix, `latest` or `latest~N`.
-    #[arg(value_name = "SNAPSHOT")]
-    snapshot: SnapshotRef,
-    /// The absolute path in the snapshot to list.
-    #[arg(default_value = "/")]
-    path: PathBuf,
+    /// The snapshot: an id prefix, `latest` or `latest~N`. `latest:PATH` lists PATH in the newest snapshot that has it.
+    #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
+    address: SnapshotAddress,
+    /// The absolute path in the snapshot to list. Default: /.
+    path: Option<PathBuf>,
+    /// Accepted as in restic. The listing is always long.
+    #[arg(long = "long", short = 'l')]
+    _long: bool,
     /// Also list the contents of subdirectories.
     #[arg(long, short)]
     recursive: bool,
@@ -51,14 +53,16 @@ struct Item {
 
 /// Runs `snapshot ls`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    selection::require_absolute(&args.address)?;
+    let start = selection::either_path(&args.address, args.path)?.unwrap_or_else(|| "/".into());
     let mut session = args.read.open(output).await?;
     let listed = async {
-        let record = session.resolve(args.snapshot, output).await?;
+        let record = session.resolve(args.address, output).await?;
         let mut visit = |path: &Path, entry: &Entry| match output.is_json() {
             true => json_line(Item { path: path.to_string_lossy().into_owned(), entry: EntryInfo::new(entry) }),
             false => line(&entry_text(path, entry)),
         };
-        session.reader.ls(&record, args.path, args.recursive, &mut visit).await?;
+        session.reader.ls(&record, start, args.recursive, &mut visit).await?;
         Ok(Exit::Success)
     }
     .await;
