@@ -91,7 +91,7 @@ fn silenced_client_raises_no_alert_until_the_silence_ends() {
     let status = fleet.operator(&["cluster", "status"]).json();
     assert!(status["concerns"].to_string().contains("on holiday"), "{status}");
 
-    fleet.operator(&["alert", "unsilence", "away"]).well();
+    fleet.operator(&["alert", "unsilence", "client:away"]).well();
     eventually(late, |late| late.len() == 2);
     assert!(fleet.operator(&["client", "show", "away"]).well()["silenced_until_ms"].is_null());
 }

@@ -10,7 +10,7 @@ use crate::{
     cli::{args::HomeArgs, clients, session::OperatorSession},
     error::CliError,
     settings::units::lifetime,
-    terminal::{human, json_help, output::Output},
+    terminal::{human, json_help, output::Output, text::word},
 };
 
 /// The longest silence. A machine that is away for longer should be revoked, or get another policy.
@@ -63,6 +63,11 @@ struct Report {
     silenced_until_ms: Option<u64>,
 }
 
+/// Accepts `client:NAME` too, as orders and policies do.
+fn name_of(client: &str) -> &str {
+    client.strip_prefix("client:").unwrap_or(client)
+}
+
 fn length(text: &str) -> Result<Duration, String> {
     let length = lifetime(text)?;
     if length > SILENCE_MAX { Err(format!("{text} is too long: the limit is one year")) } else { Ok(length) }
@@ -77,7 +82,7 @@ fn reason(text: &str) -> Result<String, String> {
 
 pub async fn begin(args: Args, output: Output) -> Result<(), CliError> {
     let (client, until) = OperatorSession::with(&args.home, async |session| {
-        let client = clients::find(session, &args.client).await?;
+        let client = clients::find(session, name_of(&args.client)).await?;
         if client.is_ended() {
             return Err(CliError::invalid(format!("{:?} is revoked, so it raises no alerts", client.enrollment.name)));
         }
@@ -96,7 +101,7 @@ pub async fn begin(args: Args, output: Output) -> Result<(), CliError> {
             client.name,
             human::time(until),
             NEVER_SILENCED.join(", "),
-            client.client.short()
+            word(&client.name)
         )
     });
     Ok(())
@@ -104,7 +109,7 @@ pub async fn begin(args: Args, output: Output) -> Result<(), CliError> {
 
 pub async fn end(args: EndArgs, output: Output) -> Result<(), CliError> {
     let client = OperatorSession::with(&args.home, async |session| {
-        let client = clients::find(session, &args.client).await?;
+        let client = clients::find(session, name_of(&args.client)).await?;
         // Also if none is shown: this orchestrator may not have the record of a silence yet.
         session.operator.silence(client.enrollment.client, None, "").await?;
         Ok(client)
