@@ -30,7 +30,7 @@ const ADOPT_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Candidate {
     /// For people.
     pub name: String,
-    /// Where it listens: `host:port`.
+    /// The address on which it listens, as `host:port`.
     pub address: String,
     /// Its code, as it printed it at its start.
     pub code: AdoptionCode,

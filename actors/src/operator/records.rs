@@ -152,7 +152,8 @@ impl Operator {
 
     /// The newest version of each of these records that any orchestrator has. One that was
     /// away may lack it, and a record under a number that is taken may lose against that one.
-    /// Who does not answer is left out, and so is what nobody signed who may. With the keyset's number.
+    /// Orchestrators that do not answer are left out, and so are records without an authorized signature.
+    /// The result includes the keyset's number.
     async fn versions(&self, subjects: Vec<Subject>) -> Result<(u64, BTreeMap<Subject, Version>), Failure> {
         let call = wire::GetRecords { all: true, ..wire::GetRecords::about(subjects) };
         let mut records = self.list_records(None, call.clone()).await?;
