@@ -1,8 +1,5 @@
 //! Tests of the catalog of snapshots and of searches through it, on real backups in memory.
 
-#[path = "../../repo/tests/support/mod.rs"]
-mod support;
-
 use std::{
     path::Path,
     sync::{
@@ -26,7 +23,7 @@ use protocol::{
 };
 use repo::{CancellationToken, Context, Kind, NamePattern, RepoError, Search, Segments};
 
-use self::support::World;
+use crate::support::World;
 
 /// Stands in for the orchestrators, and for the passing of time.
 #[derive(Default)]

@@ -11,4 +11,7 @@ mod catalog;
 mod disk;
 mod identity;
 mod profile;
+#[path = "../../repo/tests/support/mod.rs"]
+mod support;
 mod tasks;
+mod verify;

@@ -194,20 +194,27 @@ pub trait Reader: Send + Sync {
                 downloads: means.transfers,
                 cancel: cancel.clone(),
             };
-            let done = tokio::select! {
+            let mut done = tokio::select! {
                 done = repo::verify(context, job, progress.clone()) => done,
                 () = cancel.cancelled() => Err(RepoError::cancelled()),
             };
             // A prune may have replaced and deleted objects meanwhile. That looks like damage that costs no file.
-            let is_harmless = |report: &VerifyReport| report.damages.iter().all(|it| it.cost == repo::Cost::Nothing);
-            if repeats > 0
-                && done.as_ref().is_ok_and(|report| !report.is_sound() && is_harmless(report))
+            if let Ok(report) = &mut done
+                && !report.is_sound()
+                && report.damages.iter().all(|it| it.cost == repo::Cost::Nothing)
                 && let Ok(current) = self.segments(any).await
                 && !current.includes(&segments)
             {
-                tracing::info!("the index was replaced during the verification, which therefore starts again");
-                (segments, repeats) = (current, repeats - 1);
-                continue;
+                if repeats > 0 {
+                    tracing::info!("the index was replaced during the verification, which therefore starts again");
+                    (segments, repeats) = (current, repeats - 1);
+                    continue;
+                }
+                // Every file is intact, unless the report has more damages than it lists. The orchestrators still
+                // receive the objects below, and can tell a pruned one from a lost one.
+                if report.damages.len() as u64 == report.damages_count {
+                    (report.damages, report.damages_count) = (Vec::new(), 0);
+                }
             }
             self.report(any.repository, &distrust.found(), &cancel).await;
             return done;

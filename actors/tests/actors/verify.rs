@@ -1,0 +1,89 @@
+//! Tests of a verification that prune runs overtake.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU8, Ordering::SeqCst},
+};
+
+use actors::client::{JobLimits, Reader};
+use async_trait::async_trait;
+use protocol::{
+    failure::Failure,
+    ids::{ClientId, RepositoryId},
+    replicated::SnapshotRecord,
+    time::UnixMillis,
+};
+use repo::{CancellationToken, Context, Cost, ReadData, RepoError, Segments, VerifyReport};
+
+use crate::support::{World, noise};
+
+/// A reader whose index names one segment that is not in the storage. Each prune replaces it with another.
+struct PrunedReader {
+    world: World,
+    prunes: u8,
+    views: AtomicU8,
+}
+
+#[async_trait]
+impl Reader for PrunedReader {
+    async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
+        Ok(Vec::new())
+    }
+
+    async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {
+        Ok(Context { distrust: Arc::default(), ..self.world.context.clone() })
+    }
+
+    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
+        let mut own = snapshot.commit.segments.clone();
+        let mut missing = own[0];
+        missing.hash.0 = [self.views.fetch_add(1, SeqCst).min(self.prunes); 32];
+        own.push(missing);
+        Ok(Segments { own, ..Segments::default() })
+    }
+
+    async fn close(self: Box<Self>) -> Result<(), Failure> {
+        Ok(())
+    }
+}
+
+async fn verify(prunes: u8, harm: impl FnOnce(&World)) -> VerifyReport {
+    let mut world = World::new();
+    world.files.write("/src/file", noise(1, 100_000));
+    let outcome = Box::pin(world.backup(&["/src"])).await;
+    let record = SnapshotRecord {
+        id: outcome.snapshot,
+        client: ClientId([1; 16]),
+        repository: RepositoryId([1; 16]),
+        at: UnixMillis(0),
+        epoch: 0,
+        commit: outcome.facts,
+        adopted: Vec::new(),
+        more: Default::default(),
+    };
+    harm(&world);
+    let mut reader = PrunedReader { world, prunes, views: AtomicU8::new(0) };
+    let cancel = CancellationToken::new();
+    reader.verify(&[record], ReadData::All, JobLimits::default(), Arc::default(), cancel).await.unwrap()
+}
+
+#[tokio::test]
+async fn segments_that_prunes_keep_replacing_are_not_damage() {
+    let report = verify(u8::MAX, |_| {}).await;
+    assert!(report.is_sound() && report.bytes_read >= 100_000, "{report:?}");
+}
+
+#[tokio::test]
+async fn a_missing_segment_of_the_current_index_is_damage() {
+    for prunes in 0..=2 {
+        let report = verify(prunes, |_| {}).await;
+        assert_eq!((report.damages_count, report.damages[0].cost), (1, Cost::Nothing), "{prunes}: {report:?}");
+    }
+}
+
+#[tokio::test]
+async fn prunes_do_not_hide_the_loss_of_a_file() {
+    let lose_packs = |world: &World| world.objects.paths("/pack/").iter().for_each(|path| world.objects.remove(path));
+    let report = verify(u8::MAX, lose_packs).await;
+    assert!(report.damages.iter().any(|damage| damage.cost > Cost::Nothing), "{report:?}");
+}
