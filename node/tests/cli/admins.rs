@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::fleet::{Done, Fleet, put};
+use super::fleet::{Done, Fleet, nuthatch, put, run};
 
 #[test]
 fn an_admin_leaves_and_what_it_signed_stays() {
@@ -73,6 +73,9 @@ fn an_admin_leaves_and_what_it_signed_stays() {
     let revoked = entries.iter().filter(|entry| entry["act"] == "client revoked").count();
     assert_eq!(revoked, 2, "by bob, and signed again when bob left: {entries:?}");
     assert!(entries.windows(2).all(|pair| pair[0]["at_ms"].as_u64() <= pair[1]["at_ms"].as_u64()));
+    let table = run(nuthatch().arg("audit").arg("--home").arg(fleet.path("home"))).stdout;
+    let voters = table.lines().find(|line| line.contains("voters changed")).unwrap();
+    assert!(voters.contains("the cluster") && !table.contains("1970-01-01"), "{table}");
     // Nobody removes the admin whose directory it is: somebody has to sign again.
     let me = fleet.operator(&["admin", "list"]).well()["admins"][0]["name"].as_str().unwrap().to_owned();
     fleet.rooted(&["admin", "remove", &me, "--yes"]).fails(1, "invalid", &["another admin"]);

@@ -224,9 +224,16 @@ impl<'a> Entry<'a> {
             Act::TimeSet { from, to } => format!("from {} to {}", human::time(*from), human::time(*to)),
             Act::ClusterVersion(version) => format!("to {version}"),
             _ if self.verified == Some(false) => format!("{} (invalid signature)", self.about),
+            Act::Signed { subject: Subject::Policies, .. } => self.about.replacen("number", "revision", 1),
             _ => self.about.clone(),
         };
-        vec![human::time(self.entry.at), self.who.clone(), act.into(), about]
+        let who = match self.entry.act {
+            Act::Voters(_) | Act::ClusterVersion(_) => "the cluster",
+            _ => &self.who,
+        };
+        // The first voters are recorded before the cluster has agreed on a time.
+        let time = if self.entry.at.0 == 0 { "at setup".into() } else { human::time(self.entry.at) };
+        vec![time, who.into(), act.into(), about]
     }
 }
 
