@@ -15,7 +15,7 @@ use control::ledger::Published;
 use env::store::StoreError;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::{
-    failure::{Code, Failure},
+    failure::Failure,
     format::index::PackRow,
     ids::{ClientId, DomainId, RepositoryId},
     limits,
@@ -23,17 +23,17 @@ use protocol::{
     replicated::{SnapshotRecord, Suspect},
 };
 
-use super::prefetch::Prefetched;
+use super::{prefetch::Prefetched, recheck::review};
 use crate::orchestrator::{
     context::Context,
     index::{
-        lookup, repair,
+        lookup,
         store::{DomainStore, READS_IN_FLIGHT, unanswered},
     },
 };
 
 /// Requests at the same time.
-const CHECKS_IN_FLIGHT: usize = 16;
+pub(super) const CHECKS_IN_FLIGHT: usize = 16;
 /// Members whose newest snapshots are looked at.
 const SNAPSHOTS: usize = 3;
 /// Own snapshots that are looked at: the newest may have been stored after the storage lost what
@@ -43,14 +43,8 @@ const SNAPSHOTS_OWN: usize = 3;
 const SEGMENTS: usize = 2;
 /// How long finding out which packs one names may take.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long reading again what was damaged may take.
-const REREAD_TIMEOUT: Duration = Duration::from_secs(600);
 /// Packs of each that are looked at.
 pub(super) const PACKS: usize = 8;
-/// Objects in doubt that are looked at, at least: if one of them is back, others may be.
-const SUSPECTS_CHECKED: usize = 4;
-/// In so many turns all of them are looked at. A member who names much that was never there hides what comes back.
-const TURNS: usize = 16;
 
 /// Fails if the storage does not hold the repository.
 pub async fn in_order(context: &Context, repository: &RepositoryId) -> Result<(), Failure> {
@@ -334,78 +328,6 @@ pub async fn known(
         _ => charge(doubt.key.name),
     };
     Ok(doubts.into_iter().filter(is_known).collect())
-}
-
-/// Takes into use again what is in the storage again. Looked for are some of what is missing, at random; or a part of it
-/// whose `turn` it is.
-pub async fn review(store: &DomainStore, turn: Option<usize>) -> Result<(), Failure> {
-    let missing: Vec<ObjectKey> =
-        store.doubts().into_iter().filter(|doubt| doubt.is_missing).map(|doubt| doubt.key).collect();
-    let (start, count) = match turn {
-        Some(turn) => {
-            let count = SUSPECTS_CHECKED.max(missing.len().div_ceil(TURNS));
-            (turn.wrapping_mul(count), count)
-        }
-        None => (usize::from_le_bytes(store.env.rng.array()), SUSPECTS_CHECKED),
-    };
-    let Some(start) = start.checked_rem(missing.len()) else { return Ok(()) };
-    let some = missing.iter().cycle().skip(start).take(count.min(missing.len())).copied().collect();
-    if there(store, some).await?.is_empty() {
-        return Ok(());
-    }
-    store.clear_suspect(&there(store, missing).await?).await
-}
-
-/// Takes into use again what was damaged, or could not be read, and is as it should be. If one is,
-/// all are read.
-pub async fn reread(store: &DomainStore) -> Result<(), Failure> {
-    let mut damaged: Vec<ObjectKey> =
-        store.doubts().into_iter().filter(|doubt| !doubt.is_missing).map(|doubt| doubt.key).collect();
-    let Some(first) = usize::from_le_bytes(store.env.rng.array()).checked_rem(damaged.len()) else { return Ok(()) };
-    damaged.rotate_left(first);
-    let (mut sound, clock) = (Vec::new(), &store.env.clock);
-    let give_up = clock.monotonic() + REREAD_TIMEOUT;
-    // The rest has its turn in an hour: whoever publishes waits for this.
-    for key in damaged.into_iter().take_while(|_| clock.monotonic() < give_up) {
-        match store.judge(key).await {
-            Ok(None) => sound.push(key),
-            // One that hangs keeps no other out of use.
-            Ok(Some(_)) | Err(_) if sound.is_empty() => break,
-            Ok(Some(_)) | Err(_) => {}
-        }
-    }
-    store.clear_suspect(&sound).await
-}
-
-/// Which of these are in the storage, and what they should be as far as can be told without
-/// reading all of them.
-async fn there(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Vec<ObjectKey>, Failure> {
-    let looks = stream::iter(keys).map(|key| async move {
-        let there = match store.objects.head(&key.to_string()).await {
-            Ok(len) => match (key.place, u32::try_from(len)) {
-                // Reading it may have shown that it came back damaged.
-                (ObjectPrefix::Pack(_), Ok(len)) => match repair::locations(store, key, len).await {
-                    Ok(Ok(rows)) => !rows.is_empty() && !store.is_damaged(&key),
-                    Ok(Err(damaged)) => {
-                        store.doubt(&[damaged]).await?;
-                        false
-                    }
-                    // It is as it was, whatever that is.
-                    Err(failure) if failure.code == Code::Invalid => true,
-                    Err(failure) => return Err(failure),
-                },
-                _ => len > 0,
-            },
-            Err(StoreError::NotFound { .. }) => false,
-            Err(error) => match store.objects.head(MARKER).await {
-                Ok(_) => false,
-                Err(_) => return Err(unanswered(&error)),
-            },
-        };
-        Ok(there.then_some(key))
-    });
-    let found: Vec<Option<ObjectKey>> = looks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
-    Ok(found.into_iter().flatten().collect())
 }
 
 /// What came of looking at objects.

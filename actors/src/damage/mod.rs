@@ -7,5 +7,6 @@ pub mod client_reports;
 pub mod inventory;
 pub mod missing_chunks;
 pub(crate) mod prefetch;
+pub mod recheck;
 pub(crate) mod scrub;
 pub(crate) mod unreadable;

@@ -169,12 +169,11 @@ impl Work {
         if self.memory(|memory| is_due(&memory.review_at)) {
             self.memory(|memory| memory.review_at.insert(place, now + REVIEW_INTERVAL));
             let turn = (now.as_secs() / REVIEW_INTERVAL.as_secs()) as usize;
-            crate::damage::inventory::review(&DomainStore::open(&self.context, repository, domain)?, Some(turn))
-                .await?;
+            crate::damage::recheck::review(&DomainStore::open(&self.context, repository, domain)?, Some(turn)).await?;
         }
         if self.memory(|memory| is_due(&memory.reread_at)) {
             self.memory(|memory| memory.reread_at.insert(place, now + REREAD_INTERVAL));
-            crate::damage::inventory::reread(&DomainStore::open(&self.context, repository, domain)?).await?;
+            crate::damage::recheck::reread(&DomainStore::open(&self.context, repository, domain)?).await?;
         }
         if self.memory(|memory| is_due(&memory.compare_at)) || probe::buggify(Point::ComparisonEarly) {
             self.memory(|memory| memory.compare_at.insert(place, now + COMPARISON_AGAIN));
