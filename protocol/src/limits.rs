@@ -379,7 +379,7 @@ pub const PRUNE_WAIT_SECS: u64 = 86_400;
 pub const PRUNE_INTERVAL_SECS: u64 = 7 * 86_400;
 /// Time after which the uploads of a silent client's interrupted backup are given up, in seconds.
 pub const ABANDON_SECS: u64 = 30 * 86_400;
-/// Stored chunks that one mark can hold: 24 bytes each, 768 MiB in all.
+/// Stored chunks that one mark can hold: 25 bytes each, 800 MiB in all.
 pub const MARK_CHUNKS_MAX: usize = 32 << 20;
 /// Distinct tree nodes of one client that a mark can hold: about 250 MB.
 pub const MARK_NODES_MAX: usize = 4 << 20;

@@ -18,6 +18,9 @@ const SHARED: u32 = 1 << 30;
 const NODE: u32 = 1 << 29;
 const CLIENT: u32 = NODE - 1;
 
+/// The average number of rows in a bucket of the lookup table.
+const BUCKET_ROWS: usize = 4;
+
 /// The members for whom a published segment names a pack.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Indexed {
@@ -98,6 +101,9 @@ pub struct Chunks {
     /// The packs.
     pub packs: Vec<Pack>,
     pub(super) rows: Vec<Row>,
+    /// The first row of each bucket, and then the number of rows. Buckets divide the range of prefixes evenly. A binary
+    /// search over all rows would miss the processor's cache at most steps, and so slow down as the table grows.
+    buckets: Vec<u32>,
     /// For each client, the bytes that its kept snapshots need.
     bytes: Vec<u64>,
 }
@@ -105,6 +111,11 @@ pub struct Chunks {
 fn prefix(id: &ChunkId) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = id.0;
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
+}
+
+/// The bucket of a prefix, among so many.
+fn bucket(prefix: u64, buckets: usize) -> usize {
+    ((u128::from(prefix) * buckets as u128) >> u64::BITS) as usize
 }
 
 /// The length of a chunk. A member's table may exaggerate it, so the shortest copy counts.
@@ -134,12 +145,22 @@ impl Chunks {
     pub fn sorted(mut self) -> Self {
         self.rows.shrink_to_fit();
         self.rows.sort_unstable();
+        let count = self.rows.len() / BUCKET_ROWS + 1;
+        self.buckets = Vec::with_capacity(count + 1);
+        for (number, row) in self.rows.iter().enumerate() {
+            self.buckets.resize(bucket(row.prefix, count) + 1, number as u32);
+        }
+        self.buckets.resize(count + 1, self.rows.len() as u32);
         self
     }
 
     fn range(&self, id: &ChunkId) -> std::ops::Range<usize> {
         let prefix = prefix(id);
-        let start = self.rows.partition_point(|row| row.prefix < prefix);
+        let bucket = bucket(prefix, self.buckets.len().saturating_sub(1));
+        let Some(&[first, end]) = self.buckets.get(bucket..bucket + 2) else { return 0..0 };
+        // A member can choose the ids in its tables, so a bucket may be long.
+        let (first, end) = (first as usize, end as usize);
+        let start = first + self.rows[first..end].partition_point(|row| row.prefix < prefix);
         start..start + self.rows[start..].iter().take_while(|row| row.prefix == prefix).count()
     }
 

@@ -104,6 +104,17 @@ fn usage_tells_own_from_shared_and_forgotten_bytes() {
 
 proptest! {
     #[test]
+    fn a_lookup_finds_every_copy_however_the_ids_are_spread(
+        packs in proptest::collection::vec(proptest::collection::vec(prop_oneof![any::<u8>(), 0..3u8, 253..=255u8], 0..20), 0..8),
+    ) {
+        let chunks = stored(&packs);
+        for number in 0..=u8::MAX {
+            let copies = packs.iter().flatten().filter(|it| **it == number).count();
+            prop_assert_eq!(chunks.homes(&id(number)).len(), copies, "id {}", number);
+        }
+    }
+
+    #[test]
     fn every_needed_chunk_survives_a_plan(
         packs in proptest::collection::vec((proptest::collection::vec(0..24u8, 1..6), 0..3u8, 0..2u32, 0..8u8), 1..12),
         needed in proptest::collection::btree_set(0..24u8, 0..20),
