@@ -44,6 +44,7 @@ pub fn run(round: &Round<'_>, seconds: u64) -> Result<Vec<Target>, BenchError> {
     let (after, minutes) = (cpu_seconds()?, began.elapsed().as_secs_f64() / 60.0);
     let used = after.iter().zip(&before).map(|(after, before)| (after - before) / minutes);
     let idle = watched.iter().zip(used).map(|((name, _), used)| Target::new(name.as_str(), used, 0.1));
-    let fail_over = Target::new("fail-over of the idle cluster, seconds", three.fail_over(leader)?.as_secs_f64(), 5.0);
+    let fail_over =
+        Target::new("fail-over of the idle cluster, seconds", three.fail_over(leader, &source)?.as_secs_f64(), 5.0);
     Ok(idle.chain([fail_over]).collect())
 }

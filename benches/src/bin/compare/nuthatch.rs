@@ -89,12 +89,12 @@ impl Nuthatch {
         position.ok_or_else(|| BenchError("`cluster status` names no leader".into()))
     }
 
-    /// Kills the leader, and returns the time until a change of policy has been committed.
-    pub fn fail_over(&mut self, leader: usize) -> Result<Duration, BenchError> {
+    /// Kills the leader, and returns the time until a backup of `source` has been committed.
+    pub fn fail_over(&mut self, leader: usize, source: &Path) -> Result<Duration, BenchError> {
         drop(self.nodes.remove(leader));
         let began = Instant::now();
         loop {
-            match self.operator(&["policy", "set", "cluster", "keep_last=7"]) {
+            match self.run(self.backup(source, "fail-over")) {
                 Err(_) if began.elapsed() < FAIL_OVER_TIMEOUT => {}
                 result => return result.map(|()| began.elapsed()),
             }
