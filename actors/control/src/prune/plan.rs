@@ -23,7 +23,7 @@ pub struct Plan {
 }
 
 /// A pack to repack.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Source {
     /// The pack.
     pub pack: PackRow,

@@ -5,8 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use control::prune::Source;
 use env::store::StoreError;
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use protocol::{
     failure::Failure,
     format::{
@@ -20,22 +22,37 @@ use protocol::{
     names::ObjectName,
 };
 
-use super::Run;
+use super::{Run, mark::PackSource as _};
 use crate::orchestrator::index::{
     reindex::publish_rows,
     store::{Location, Publisher, Read, unanswered, with_retries},
 };
 
-/// The progress of a repack.
+/// New packs that are filled, hashed or uploaded at the same time.
+const PACKS_IN_FLIGHT: usize = 3;
+
+/// The sources that have not been read yet.
+struct Unread {
+    sources: std::iter::Peekable<std::vec::IntoIter<Source>>,
+    /// The chunks that earlier sources have supplied. Two sources may hold the same one.
+    copied: BTreeSet<ChunkId>,
+}
+
+/// A new pack in memory.
+struct Filled {
+    writer: PackWriter,
+    /// The number of its sources' index key.
+    key: u32,
+    /// The sources whose needed chunks are all in this pack or in earlier ones.
+    sources: Vec<ObjectName>,
+}
+
+/// The result of storing new packs.
 #[derive(Default)]
 struct Copies {
-    /// The pack that is being filled, and the sources whose last chunks are in it.
-    open: Option<(PackWriter, Vec<ObjectName>)>,
-    /// Chunks that were copied. Two sources may hold the same one.
-    ids: BTreeSet<ChunkId>,
     /// Rows that await publication.
     rows: Vec<Location>,
-    /// Sources whose chunks are all stored anew.
+    /// Sources whose needed chunks are all stored again.
     sources: Vec<ObjectName>,
     bytes: u64,
 }
@@ -45,93 +62,110 @@ impl Run<'_> {
     /// early when the storage is full, so that the run can still free the packs that need no copying.
     pub(super) async fn repack(&self, sources: Vec<Source>) -> Result<(Vec<ObjectName>, u64), Failure> {
         self.activity.begin("repacking", sources.len());
+        // Concurrent uploads would compete for the last free space, and could all fail where one would have fitted.
+        let is_full = !sources.is_empty() && self.store.objects.is_full().await.unwrap_or(false);
+        let in_flight = if is_full { 1 } else { PACKS_IN_FLIGHT };
+        let unread = Unread { sources: sources.into_iter().peekable(), copied: BTreeSet::new() };
+        let filled = stream::try_unfold(unread, |unread| self.fill_pack(unread)).boxed();
+        // The results must arrive in order, because a source may rely on chunks in an earlier pack.
+        let mut stored = filled.map_ok(|pack| self.store_pack(pack).boxed()).try_buffered(in_flight).boxed();
         let mut copies = Copies::default();
-        for (number, source) in sources.iter().enumerate() {
-            self.copy(source, &mut copies).await?;
-            self.activity.advance(1);
-            let target = if source.has_nodes { limits::TREE_PACK_BYTES_TARGET } else { limits::PACK_BYTES_TARGET };
-            let is_last =
-                sources.get(number + 1).is_none_or(|next| (next.key, next.has_nodes) != (source.key, source.has_nodes));
-            let is_full = copies.open.as_ref().is_some_and(|(writer, _)| writer.len() >= target * 3 / 4);
-            if (is_last || is_full) && !self.store_pack(source.key, &mut copies).await? {
+        while let Some(stored) = stored.try_next().await? {
+            let Some(Copies { rows, sources, bytes }) = stored else {
                 tracing::warn!("the storage is full, so this run repacks nothing more");
                 break;
-            }
+            };
+            copies.rows.extend(rows);
+            copies.sources.extend(sources);
+            copies.bytes += bytes;
             if copies.rows.len() >= limits::SEGMENT_ROWS_MAX {
                 self.publish_copies(&mut copies).await?;
             }
         }
+        // This cancels the remaining uploads to a full storage.
+        drop(stored);
         self.publish_copies(&mut copies).await?;
         Ok((copies.sources, copies.bytes))
     }
 
-    /// Adds a source's needed chunks to the open pack. A source that is damaged or false is left as it is.
-    async fn copy(&self, source: &Source, copies: &mut Copies) -> Result<(), Failure> {
-        let (store, name) = (&self.store, source.pack.name);
-        // No client writes a pack of this size, and together with the open pack it could exceed the limit for objects.
-        if source.pack.len as usize > limits::OBJECT_BYTES_MAX - limits::PACK_BYTES_TARGET {
-            return Ok(());
-        }
-        let bytes = match with_retries(&store.env, || store.read(store.pack(name))).await? {
-            Read::Sound(bytes) => bytes,
-            Read::Bad { doubt, reason } => {
-                tracing::warn!(key = %doubt.key, reason, "cannot repack a pack; marking it as suspect");
-                return store.doubt(&[doubt]).await;
+    /// Fills one pack from the next sources that share an index key and a kind of content. None if no source is left.
+    async fn fill_pack(&self, mut unread: Unread) -> Result<Option<(Filled, Unread)>, Failure> {
+        let Some(&Source { key, has_nodes, .. }) = unread.sources.peek() else { return Ok(None) };
+        let target = if has_nodes { limits::TREE_PACK_BYTES_TARGET } else { limits::PACK_BYTES_TARGET };
+        let mut filled = Filled { writer: PackWriter::new(target), key, sources: Vec::new() };
+        while filled.writer.len() < target * 3 / 4
+            && let Some(source) = unread.sources.next_if(|next| (next.key, next.has_nodes) == (key, has_nodes))
+        {
+            let name = source.pack.name;
+            if let Some(chunks) = self.read_needed(source).await? {
+                let new = chunks.iter().filter(|(id, _)| unread.copied.insert(*id));
+                new.for_each(|(id, sealed)| filled.writer.push(*id, sealed));
+                filled.sources.push(name);
             }
-        };
-        let (index, offsets) = (store.index.clone(), source.offsets.clone());
-        let checked = store.run(move || {
-            let rows = pack::open(&index, &bytes).ok()?.0.into_iter().filter(|row| offsets.contains(&row.offset));
-            let chunks =
-                rows.map(|row| (row.id, bytes.slice(row.offset as usize..row.offset as usize + row.len as usize)));
-            Some(chunks.collect::<Vec<_>>())
-                .filter(|chunks| chunks.iter().all(|(id, sealed)| chunk::id_of(sealed) == *id))
-        });
-        let Some(chunks) = checked.await else {
-            tracing::error!(pack = %name, "a pack does not hold the chunks that its table names; it is not repacked");
-            return Ok(());
-        };
-        let (writer, sources) =
-            copies.open.get_or_insert_with(|| (PackWriter::new(limits::PACK_BYTES_TARGET), Vec::new()));
-        chunks.iter().filter(|(id, _)| copies.ids.insert(*id)).for_each(|(id, sealed)| writer.push(*id, sealed));
-        sources.push(name);
-        Ok(())
+            self.activity.advance(1);
+        }
+        Ok(Some((filled, unread)))
     }
 
-    /// Stores the open pack. False if the storage is full.
-    async fn store_pack(&self, key: u32, copies: &mut Copies) -> Result<bool, Failure> {
-        let Some((writer, sources)) = copies.open.take() else { return Ok(true) };
-        if !writer.is_empty() {
-            let store = &self.store;
-            let index = IndexKeys::of(vec![store.index.get("pack", key)?.clone()]);
-            let index = index.ok_or_else(|| Failure::internal("a pack has no index key"))?;
-            let finish = move || {
-                let pack = writer.finish(&index);
-                (Sha256::of(&pack.bytes), pack)
-            };
-            let (hash, pack::Pack { bytes, rows, tail }) = store.run(finish).await;
-            let pack = PackRow { name: ObjectName { lease: self.claim, hash }, len: bytes.len() as u32, tail };
-            let (path, bytes) = (store.pack(pack.name).to_string(), bytes::Bytes::from(bytes));
-            let put = || async {
-                match store.objects.put_new(&path, bytes.clone()).await {
-                    Ok(()) | Err(StoreError::Exists { .. }) => Ok(true),
-                    Err(StoreError::Full { .. }) => Ok(false),
-                    Err(error) => Err(unanswered(&error)),
-                }
-            };
-            if !with_retries(&store.env, put).await? {
-                return Ok(false);
-            }
-            copies.rows.extend(rows.into_iter().map(|row| Location {
-                id: row.id,
-                pack,
-                offset: row.offset,
-                len: row.len,
-            }));
-            copies.bytes += u64::from(pack.len);
+    /// Reads a source's needed chunks. None if it is damaged or false, and must be left as it is.
+    ///
+    /// The table is authenticated and each chunk is checked against its id. The much slower SHA-256 of the whole pack
+    /// serves only to tell a damaged pack from a false one.
+    async fn read_needed(&self, source: Source) -> Result<Option<Vec<(ChunkId, Bytes)>>, Failure> {
+        let (store, PackRow { name, len, .. }) = (&self.store, source.pack);
+        // No client writes a pack of this size, and together with the open pack it could exceed the limit for objects.
+        if len as usize > limits::OBJECT_BYTES_MAX - limits::PACK_BYTES_TARGET {
+            return Ok(None);
         }
-        copies.sources.extend(sources);
-        Ok(true)
+        let check = |bytes: Bytes| {
+            let (index, source) = (store.index.clone(), source.clone());
+            store.run(move || needed_chunks(&index, &source, &bytes))
+        };
+        if let Some(bytes) = store.read_range(name, 0..len.into()).await?
+            && let Some(chunks) = check(bytes).await
+        {
+            return Ok(Some(chunks));
+        }
+        match with_retries(&store.env, || store.read(store.pack(name))).await? {
+            Read::Sound(bytes) => {
+                let chunks = check(bytes).await;
+                if chunks.is_none() {
+                    tracing::error!(pack = %name, "a pack does not hold the chunks in its table; it is not repacked");
+                }
+                Ok(chunks)
+            }
+            Read::Bad { doubt, reason } => {
+                tracing::warn!(key = %doubt.key, reason, "cannot repack a pack; marking it as suspect");
+                store.doubt(&[doubt]).await.map(|()| None)
+            }
+        }
+    }
+
+    /// Stores a new pack. None if the storage is full.
+    async fn store_pack(&self, Filled { writer, key, sources }: Filled) -> Result<Option<Copies>, Failure> {
+        if writer.is_empty() {
+            return Ok(Some(Copies { sources, ..Copies::default() }));
+        }
+        let store = &self.store;
+        let index = IndexKeys::of(vec![store.index.get("pack", key)?.clone()]);
+        let index = index.ok_or_else(|| Failure::internal("a pack has no index key"))?;
+        let finish = move || {
+            let pack = writer.finish(&index);
+            (Sha256::of(&pack.bytes), pack)
+        };
+        let (hash, pack::Pack { bytes, rows, tail }) = store.run(finish).await;
+        let pack = PackRow { name: ObjectName { lease: self.claim, hash }, len: bytes.len() as u32, tail };
+        let (path, bytes) = (store.pack(pack.name).to_string(), Bytes::from(bytes));
+        let put = || async {
+            match store.objects.put_new(&path, bytes.clone()).await {
+                Ok(()) | Err(StoreError::Exists { .. }) => Ok(true),
+                Err(StoreError::Full { .. }) => Ok(false),
+                Err(error) => Err(unanswered(&error)),
+            }
+        };
+        let is_stored = with_retries(&store.env, put).await?;
+        let rows = rows.into_iter().map(|row| Location { id: row.id, pack, offset: row.offset, len: row.len });
+        Ok(is_stored.then(|| Copies { rows: rows.collect(), sources, bytes: pack.len.into() }))
     }
 
     async fn publish_copies(&self, copies: &mut Copies) -> Result<(), Failure> {
@@ -143,5 +177,53 @@ impl Run<'_> {
         let publisher = Publisher::open(self.context, self.store.repository, self.store.domain).await?;
         self.check_current().await?;
         publish_rows(&publisher, None, std::mem::take(&mut copies.rows)).await
+    }
+}
+
+/// The chunks to copy out of a source's bytes. None if the table is not the one that the mark read, or if a needed chunk
+/// does not match its id.
+fn needed_chunks(index: &IndexKeys, source: &Source, bytes: &Bytes) -> Option<Vec<(ChunkId, Bytes)>> {
+    let (rows, _) = pack::open(index, bytes).ok().filter(|(_, tail)| *tail == source.pack.tail)?;
+    let checked = |row: pack::Row| {
+        let sealed = bytes.slice(row.offset as usize..row.offset as usize + row.len as usize);
+        (chunk::id_of(&sealed) == row.id).then_some((row.id, sealed))
+    };
+    rows.into_iter().filter(|row| source.offsets.contains(&row.offset)).map(checked).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{format::keys::IndexKey, ids::LeaseId};
+
+    use super::*;
+
+    /// A pack of these chunks, of which the first is needed.
+    fn source_of(index: &IndexKeys, chunks: [&[u8]; 2]) -> (Source, pack::Pack) {
+        let mut writer = PackWriter::new(0);
+        chunks.into_iter().for_each(|sealed| writer.push(chunk::id_of(sealed), sealed));
+        let built = writer.finish(index);
+        let name = ObjectName { lease: LeaseId { incarnation: 0, index: 1 }, hash: Sha256::of(&built.bytes) };
+        let pack = PackRow { name, len: built.bytes.len() as u32, tail: built.tail };
+        (Source { pack, key: 1, has_nodes: false, offsets: [built.rows[0].offset].into() }, built)
+    }
+
+    #[test]
+    fn only_intact_chunks_of_the_marked_pack_are_copied() {
+        let key = IndexKey { number: 1, secret: [6; 32] };
+        let index: IndexKeys = IndexKeys::of(vec![key]).unwrap();
+        let chunks: [&[u8]; 2] = [&[1; 100], &[2; 100]];
+        let (source, built) = source_of(&index, chunks);
+        let expected = Some(vec![(chunk::id_of(chunks[0]), Bytes::copy_from_slice(chunks[0]))]);
+        let with_damage = |offset: usize| {
+            let mut bytes = built.bytes.clone();
+            bytes[offset] ^= 1;
+            needed_chunks(&index, &source, &bytes.into())
+        };
+        assert_eq!(needed_chunks(&index, &source, &built.bytes.clone().into()), expected);
+        assert_eq!(with_damage(built.rows[1].offset as usize), expected, "damage in an unneeded chunk");
+        assert_eq!(with_damage(built.rows[0].offset as usize), None, "damage in a needed chunk");
+        assert_eq!(with_damage(built.rows[1].offset as usize + 110), None, "damage in the table");
+        let (_, other) = source_of(&index, [chunks[1], chunks[0]]);
+        assert_eq!(needed_chunks(&index, &source, &other.bytes.into()), None, "another pack");
     }
 }
