@@ -30,7 +30,7 @@ pub struct CacheSettings {
 }
 
 /// The bytes of index pages that a client keeps in memory, and on disk.
-const CLIENT_MEMORY_BYTES: usize = 32 << 20;
+const CLIENT_MEMORY_BYTES: usize = 16 << 20;
 const CLIENT_DISK_BYTES: usize = 1 << 30;
 
 /// The settings of a client's cache in this directory.

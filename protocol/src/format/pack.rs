@@ -79,14 +79,6 @@ impl PackWriter {
         Self { bytes: format::begin(MAGIC, capacity), rows: Vec::new() }
     }
 
-    /// Like [`Self::new`], in the memory of a buffer whose content is discarded.
-    pub fn reusing(mut buffer: Vec<u8>, capacity: usize) -> Self {
-        buffer.clear();
-        buffer.reserve_exact(HEADER_LEN + capacity);
-        buffer.extend_from_slice(&format::begin(MAGIC, 0));
-        Self { bytes: buffer, rows: Vec::new() }
-    }
-
     /// Adds one sealed chunk.
     pub fn push(&mut self, id: ChunkId, sealed: &[u8]) {
         // Packs stay below `OBJECT_BYTES_MAX`, so both fit.

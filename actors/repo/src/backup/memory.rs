@@ -7,8 +7,10 @@ use tokio::sync::Semaphore;
 
 use crate::buffers::Buffers;
 
-/// The part of the budget that is set aside for buffers that are kept for reuse, which hold no credit. The rest of the
-/// smallest budget still covers both open packs and a batch of the largest chunks.
+/// The free buffers that each of the two pools keeps.
+const BUFFERS_KEPT: usize = 2;
+/// The part of the budget that is set aside for what holds no credit: the free buffers, and the scratch space of the
+/// encrypting actors. The rest of the smallest budget still covers both open packs and a batch of the largest chunks.
 const REUSED_BYTES: usize = 8 * limits::BATCH_BYTES;
 
 /// What bounds it, and what is used again.
@@ -23,11 +25,10 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// About so many bytes, for so many sealers.
-    pub fn new(bytes: usize, sealers: usize) -> Self {
+    /// A budget of about so many bytes.
+    pub fn new(bytes: usize) -> Self {
         let credit = Semaphore::new(bytes.clamp(limits::MEMORY_BYTES_MIN, limits::MEMORY_BYTES_MAX) - REUSED_BYTES);
-        // Each sealer has one. The reader has a full batch, and the start of the next.
-        let buffers = || Arc::new(Buffers::new(sealers + 2));
+        let buffers = || Arc::new(Buffers::new(BUFFERS_KEPT));
         Self { credit: Arc::new(credit), buffers: buffers(), sealed_buffers: buffers() }
     }
 }

@@ -286,7 +286,7 @@ async fn begin(
         None => Plan::new(&job.sources)?,
     };
     let keys = context.keys.clone();
-    let memory = Memory::new(job.memory_bytes, context.cores());
+    let memory = Memory::new(job.memory_bytes);
     let (files, rules, watched) = (context.files.clone(), job.rules.clone(), progress.clone());
     let walked = if job.stream.is_some() { Vec::new() } else { job.sources.clone() };
     let (matcher, protected) = context.run(move || sources::prepare(&*files, &walked, &rules, &watched)).await?;

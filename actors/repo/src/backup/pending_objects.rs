@@ -3,16 +3,12 @@
 //! Invariant: the bytes of a pack are covered by credit from before they are sealed
 //! until they are written.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use protocol::format::{
     keys::IndexKeys,
     pack::{PackWriter, Row, Tail},
 };
 use tokio::sync::OwnedSemaphorePermit;
-
-use crate::buffers::Buffers;
 
 /// An object ready to be written.
 pub struct Ready {
@@ -39,37 +35,17 @@ pub enum ReadyKind {
     Segment,
 }
 
-/// The bytes of a finished pack. Its buffer is kept for a later pack when the upload has dropped the last reference.
-struct PackBytes {
-    bytes: Vec<u8>,
-    spare: Arc<Buffers>,
-}
-
-impl AsRef<[u8]> for PackBytes {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-impl Drop for PackBytes {
-    fn drop(&mut self) {
-        self.spare.give(std::mem::take(&mut self.bytes));
-    }
-}
-
 /// A pack that chunks are added to.
 pub(super) struct OpenPack {
     pub(super) writer: PackWriter,
     credit: Option<OwnedSemaphorePermit>,
     target: usize,
-    /// The buffer of one stored pack. Fresh memory costs a page fault for every 4 KiB.
-    spare: Arc<Buffers>,
 }
 
 impl OpenPack {
     /// An empty one, to be closed at `target` bytes.
     pub(super) fn new(target: usize) -> Self {
-        Self { writer: PackWriter::new(0), credit: None, target, spare: Arc::new(Buffers::new(1)) }
+        Self { writer: PackWriter::new(0), credit: None, target }
     }
 
     pub(super) fn take_credit(&mut self, credit: OwnedSemaphorePermit) {
@@ -98,7 +74,7 @@ impl OpenPack {
     pub(super) fn reserve(&mut self) {
         if self.writer.is_empty() {
             // The last chunk and the table reach beyond the target, and a buffer that grows is copied.
-            self.writer = PackWriter::reusing(self.spare.take(), self.target + self.target / 4 + (1 << 20));
+            self.writer = PackWriter::new(self.target + self.target / 4 + (1 << 20));
         }
     }
 
@@ -113,11 +89,6 @@ impl OpenPack {
         let writer = std::mem::replace(&mut self.writer, PackWriter::new(0));
         let finished = writer.finish(index);
         let kind = ReadyKind::Pack { rows: finished.rows, tail: finished.tail, trees };
-        let bytes = match trees {
-            // Tree packs are few, and grow as needed.
-            true => finished.bytes.into(),
-            false => Bytes::from_owner(PackBytes { bytes: finished.bytes, spare: self.spare.clone() }),
-        };
-        Ready { kind, bytes, credit }
+        Ready { kind, bytes: finished.bytes.into(), credit }
     }
 }
