@@ -12,7 +12,7 @@ use protocol::{
 
 use crate::orchestrator::{context::Context, retention::apply, rounds};
 
-/// The pause between two rounds: at least this, and this many times as long as a round took.
+/// The pause between two rounds: about this long, or this many times as long as a round took if that is longer.
 const INTERVAL: Duration = Duration::from_secs(2);
 const REST_FACTOR: u32 = 10;
 /// The time after which a client is evaluated again although nothing has changed, and after a failure.

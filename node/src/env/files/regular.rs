@@ -17,7 +17,7 @@ use super::{attributes::Of, stat};
 
 /// Write-back of a large file starts each time that so many bytes were written to it.
 const WRITE_BACK_BYTES: u64 = 8 << 20;
-/// The page cache is released this far behind the last write, which is more than a disk has in its queue.
+/// Written pages are released within this distance of the last write, which is more than a disk has in its queue.
 const RELEASE_BYTES: u64 = 128 << 20;
 
 /// A file being read.

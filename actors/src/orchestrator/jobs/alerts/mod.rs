@@ -30,7 +30,7 @@ use crate::{
     tasks::Tasks,
 };
 
-/// Between two rounds, at least; and so many times as long as judging everybody took.
+/// The pause between two rounds: about this long, or this many times as long as a round took if that is longer.
 const INTERVAL: Duration = Duration::from_secs(3);
 const REST_FACTOR: u32 = 20;
 /// Clients that are judged without letting the log go on.
