@@ -3,6 +3,7 @@
 //! Invariant: nothing here decides anything that the simulator could not run.
 //! These modules implement the seams of `env`, and serve the built-in storage.
 
+pub mod allocator;
 pub mod archive;
 mod child;
 pub mod cli;

@@ -36,11 +36,11 @@ use crate::{
 };
 
 /// Waves that are fetched at the same time, so that a slow request holds back no core.
-const LOADS: usize = 2;
+const LOADS: usize = 4;
 /// A wave's share of the memory. Those being fetched are there sealed and open, one waits,
 /// one is written; the rest is for buffers that are used again, and what the largest
-/// chunks overshoot. With the least memory a wave is two requests long.
-const WAVES_IN_MEMORY: usize = 12;
+/// chunks overshoot. With the least memory a wave is one request long.
+const WAVES_IN_MEMORY: usize = 24;
 
 /// Runs the job.
 pub async fn run(

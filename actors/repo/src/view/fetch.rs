@@ -29,7 +29,7 @@ const RANGE_MAX: u32 = 4 << 20;
 /// Most plaintext of one request.
 const RANGE_PLAIN_MAX: u64 = 8 << 20;
 /// Buffers that are kept to be used again: what is free while a wave is written.
-const BUFFERS_KEPT: usize = 4;
+const BUFFERS_KEPT: usize = 2;
 
 /// Fetches chunks.
 #[derive(Clone)]

@@ -19,9 +19,6 @@ use std::process::ExitCode;
 use benches::error::BenchError;
 use clap::Parser;
 
-/// The product's setting: freed blocks of this size go back to the system at once.
-const GIVEN_BACK_KIB: std::ffi::c_long = 1024;
-
 /// The product uses this allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -40,7 +37,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_immediate_size, GIVEN_BACK_KIB);
+    node::allocator::release_promptly();
     match run(&Command::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(BenchError(text)) => {

@@ -15,6 +15,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
+    allocator,
     cli::{
         job_result::{JobFailure, finish, note_never_saved, stopped},
         json_lines::json_line,
@@ -158,6 +159,7 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     let start = args.source.path.clone().unwrap_or_else(|| "/".into());
     args.include = patterns::expand(&args.include, &[&target, &start])?;
     args.exclude = patterns::expand(&args.exclude, &[&target, &start])?;
+    allocator::reuse_briefly();
     let mut session = args.read.open(output).await?;
     let done = Box::pin(restore(&mut session, &args, &target, output)).await;
     session.close(done).await
