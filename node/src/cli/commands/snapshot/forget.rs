@@ -22,6 +22,9 @@ use crate::{
 
 /// Snapshots that the preview lists. The rest are counted.
 const LISTED_MAX: usize = 50;
+/// The next steps for an admin who needs space today, if no snapshot has expired.
+const NOTHING_EXPIRED: &str = "\nTo free space, use --forgotten instead of --expired for snapshots that were forgotten \
+    by hand, tighten the retention policy, or forget snapshots by their ids.";
 
 /// Forget snapshots, so that a prune can free their space.
 ///
@@ -177,7 +180,8 @@ fn show(args: &Args, choices: &[Choice], output: Output) {
     output.result(Report { acted: args.yes, now: args.now, warnings: warnings.clone(), snapshots }, || {
         let warnings: String = warnings.iter().map(|warning| format!("Warning: {warning}\n")).collect();
         if count == 0 {
-            return format!("{warnings}There is nothing left to forget.");
+            let next = if args.expired && args.now { NOTHING_EXPIRED } else { "" };
+            return format!("{warnings}There is nothing left to forget.{next}");
         }
         let mut rows = vec![["ID", "TIME", "ADDED", "CLIENT"].map(String::from).to_vec()];
         rows.extend(all().take(LISTED_MAX).map(|(client, it)| {

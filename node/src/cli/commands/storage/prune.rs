@@ -31,6 +31,9 @@ const POLL_FIRST: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_millis(500);
 /// The interval between two lines about the same activity.
 const REPEAT: Duration = Duration::from_secs(10);
+/// A backup that waits for space and a prune that waits for that backup would block each other until its lease ends.
+const STUCK_BACKUPS: &str = "  If the storage is full, stop the backups that are waiting for space: press Ctrl-C, or run \
+    `nuthatch schedule pause --for 1h` on each machine.";
 
 /// Delete the data that no snapshot needs any more.
 ///
@@ -141,6 +144,9 @@ pub(super) async fn follow(
                 .is_none_or(|(last, at)| *last != activity || !count.is_empty() && now >= *at + REPEAT)
             {
                 say(&format!("{}: {activity}{count}", domain.name));
+                if domain.wait.is_some_and(|wait| wait.until.is_none() && wait.backups > 0) {
+                    say(STUCK_BACKUPS);
+                }
                 said.insert(domain.domain, (activity, now));
             }
         }
