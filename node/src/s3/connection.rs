@@ -1,8 +1,7 @@
 //! The HTTP client that this process uses for all requests to one storage.
 //!
-//! Invariant: one request is one attempt, answered or given up within a time that
-//! follows from its length; redirects are not followed; and over TLS only the
-//! storage's own authorities are believed, if it has any.
+//! Invariant: each attempt is answered or given up within a time that follows from its length, and only a read is ever
+//! repeated here. Redirects are not followed. Over TLS, only the storage's own authorities are trusted, if it has any.
 
 use std::{
     pin::pin,
@@ -15,10 +14,10 @@ use std::{
 
 use ::env::{Clock, store::StoreError};
 use futures_util::future::{Either, select};
-use hyper::{HeaderMap, StatusCode};
+use hyper::{HeaderMap, Method, StatusCode};
 use protocol::limits::{STORE_BYTES_PER_SEC_MIN, STORE_STALL_SECS_MAX};
 use reqx::{
-    RequestBuilder, ResponseStream, TlsRootStore,
+    RequestBuilder, ResponseStream, TlsRootStore, TransportErrorKind,
     prelude::{Client, RedirectPolicy, RetryPolicy, StatusPolicy},
 };
 
@@ -76,13 +75,28 @@ impl StorageConnection {
     }
 
     /// Sends a request that has no body worth watching and whose answer has at most `len` bytes.
-    pub async fn send(&self, what: &str, request: RequestBuilder<'_>, len: u64) -> Result<ResponseStream, StoreError> {
-        let request = request.timeout(time_for(len)).total_timeout(time_for(len));
-        self.wait_for_turn().await;
-        let response = self.soon(what, request.send_response_stream()).await?;
-        let response = response.map_err(|error| self.broken(what, &error))?;
-        self.note_retry_after(response.status(), response.headers());
-        Ok(response)
+    ///
+    /// A read is sent once more if its connection closes before the answer begins. A server may close a pooled connection
+    /// without notice, as MinIO does after it has refused to overwrite an object.
+    pub async fn send<'a>(
+        &self,
+        what: &str,
+        request: impl Fn() -> Result<RequestBuilder<'a>, StoreError>,
+        len: u64,
+    ) -> Result<ResponseStream, StoreError> {
+        let mut may_repeat = true;
+        loop {
+            let request = request()?.timeout(time_for(len)).total_timeout(time_for(len));
+            self.wait_for_turn().await;
+            match self.soon(what, request.send_response_stream()).await? {
+                Ok(response) => {
+                    self.note_retry_after(response.status(), response.headers());
+                    return Ok(response);
+                }
+                Err(error) if may_repeat && is_unanswered_read(&error) => may_repeat = false,
+                Err(error) => return Err(self.broken(what, &error)),
+            }
+        }
     }
 
     /// Waits until the time that the storage has named in `Retry-After`.
@@ -132,6 +146,12 @@ impl StorageConnection {
             seen = now;
         }
     }
+}
+
+/// Whether a GET or HEAD request lost its connection before the answer began.
+fn is_unanswered_read(error: &reqx::Error) -> bool {
+    matches!(error, reqx::Error::Transport { kind: TransportErrorKind::Read, method, .. }
+        if *method == Method::GET || *method == Method::HEAD)
 }
 
 /// The pause that a `Retry-After` header asks for, in seconds or as a date.

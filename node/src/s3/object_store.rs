@@ -101,7 +101,7 @@ impl S3ObjectStore {
         request: impl Fn() -> reqx::RequestBuilder<'a>,
         len: u64,
     ) -> Result<ResponseStream, StoreError> {
-        let attempt = || Box::pin(self.line.send(what, request(), len));
+        let attempt = || Box::pin(self.line.send(what, || Ok(request()), len));
         self.retry_while(attempt, |response| is_transient(response.status().as_u16())).await
     }
 

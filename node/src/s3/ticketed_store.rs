@@ -41,14 +41,15 @@ impl S3TicketedStore {
     ) -> Result<Bytes, StoreError> {
         let what = self.check_read(ticket)?;
         let wanted = range.as_ref().map_or(len_max as u64, |range| range.end.saturating_sub(range.start));
-        let mut request = self.0.http.get(ticket.url.clone());
-        if let Some(range) = &range {
-            if range.start >= range.end {
-                return Ok(Bytes::new());
-            }
-            let value = format!("bytes={}-{}", range.start, range.end - 1);
-            request = request.try_header("range", &value).map_err(|error| unclear(what, &error))?;
+        if range.as_ref().is_some_and(Range::is_empty) {
+            return Ok(Bytes::new());
         }
+        let request = || {
+            let request = self.0.http.get(ticket.url.clone());
+            let Some(range) = &range else { return Ok(request) };
+            let value = format!("bytes={}-{}", range.start, range.end - 1);
+            request.try_header("range", &value).map_err(|error| unclear(what, &error))
+        };
         let response = self.0.send(what, request, wanted).await?;
         match (response.status().as_u16(), range) {
             (200, None) => body_of(&self.0, what, response, len_max).await,

@@ -81,8 +81,10 @@ async fn failed_request_is_never_a_verdict() {
             answer(503, "", "SlowDown"),
             answer(403, "", "RequestTimeTooSkewed"),
         ] {
-            let mut answers = delaying_bucket();
+            let mut answers = delaying_bucket().to_vec();
             answers[step].clone_from(&failure);
+            // A read is repeated once if its connection closes, so the repetition has to fail too.
+            answers.insert(step, failure.clone());
             let verdict = probe_scripted(&answers).await;
             assert!(verdict.is_err(), "request {step} answered with {failure:?}: {verdict:?}");
         }

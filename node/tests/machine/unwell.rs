@@ -294,6 +294,18 @@ async fn a_listing_goes_on_behind_an_empty_page() {
 }
 
 #[tokio::test]
+async fn only_a_read_is_repeated_once_when_its_connection_closes() {
+    const FOUND: &str = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nab";
+    let answering = |answers| server(Says::InTurn(answers), Arc::new(SystemClock::new()));
+    assert_eq!(answering(&["", FOUND]).await.store.head("a").await.unwrap(), 2);
+    assert_eq!(answering(&["", FOUND]).await.get(None).await.unwrap(), "ab");
+    let twice = answering(&["", "", FOUND]).await.get(None).await;
+    assert!(matches!(twice, Err(StoreError::Unclear { .. })), "{twice:?}");
+    let put = answering(&["", FOUND]).await.put().await;
+    assert!(matches!(put, StoreError::Unclear { .. }), "{put}");
+}
+
+#[tokio::test]
 async fn a_storage_that_says_nothing_is_given_up() {
     let silent = server(Says::Nothing, Arc::new(Hasty(SystemClock::new()))).await;
     for (what, error) in silent.all().await {

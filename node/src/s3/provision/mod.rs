@@ -109,7 +109,7 @@ impl Admin<'_> {
             || self
                 .store
                 .line
-                .send(WHAT, self.store.line.http.get(minio::HEALTH), 0)
+                .send(WHAT, || Ok(self.store.line.http.get(minio::HEALTH)), 0)
                 .await
                 .is_ok_and(|it| it.status() == 200);
         Ok((exists, is_minio))
@@ -161,12 +161,15 @@ impl Admin<'_> {
         let (store, url) = (&self.store, format!("{}{path}", self.store.line.place.origin));
         let headers =
             store.signer.authorize(service, (method.as_str(), &url), headers, &body, self.storages.clock.now())?;
-        let attempt = || async {
+        let request = || {
             let mut request = store.line.http.request(method.clone(), url.clone()).body(body.clone());
             for (name, value) in &headers {
                 request = request.try_header(name, value).or_else(|error| invalid(error.to_string()))?;
             }
-            let response = store.line.send(what, request, STORE_ERROR_BYTES_MAX as u64).await?;
+            Ok::<_, StoreError>(request)
+        };
+        let attempt = || async {
+            let response = store.line.send(what, &request, STORE_ERROR_BYTES_MAX as u64).await?;
             let (status, answer) = (response.status(), error_of(&store.line, what, response).await);
             match status.is_success() {
                 true => Ok(String::from_utf8_lossy(&answer).into_owned()),
