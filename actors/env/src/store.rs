@@ -145,6 +145,10 @@ pub trait ObjectStore: Send + Sync {
     async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes, StoreError>;
     /// One attempt to store an object that must not exist yet.
     async fn put_new(&self, path: &str, body: Bytes) -> Result<(), StoreError>;
+    /// The same for a body whose SHA-256 the caller already has, so that it is not hashed again.
+    async fn put_hashed(&self, path: &str, body: Bytes, _hash: &Sha256) -> Result<(), StoreError> {
+        self.put_new(path, body).await
+    }
     /// Names below `path`, relative to the prefix, with their lengths, in order.
     async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError>;
     /// The same without objects that are listed in an archive class, unless an admin intends that.

@@ -286,10 +286,14 @@ impl ObjectStore for S3ObjectStore {
     }
 
     async fn put_new(&self, path: &str, body: Bytes) -> Result<(), StoreError> {
-        // By a ticket of its own: the s3 crate's put cannot say that nothing may exist there.
         let hashed = body.clone();
         let hash = run_blocking(&*self.blocking, move || Sha256::of(&hashed)).await;
-        let ticket = self.signer.put(path, body.len() as u64, &hash, self.clock.now())?;
+        self.put_hashed(path, body, &hash).await
+    }
+
+    async fn put_hashed(&self, path: &str, body: Bytes, hash: &Sha256) -> Result<(), StoreError> {
+        // By a ticket of its own: the s3 crate's put cannot say that nothing may exist there.
+        let ticket = self.signer.put(path, body.len() as u64, hash, self.clock.now())?;
         let is_repeated = AtomicBool::new(false);
         let put = || async {
             match (is_repeated.swap(true, Relaxed), self.ticketed.put(&ticket, body.clone()).await) {

@@ -1,6 +1,7 @@
 //! Round-trip checks: an object is read back whole and by range, with its original length.
 
 use env::store::StoreError;
+use protocol::ids::Sha256;
 
 use crate::{Bench, body};
 
@@ -24,6 +25,8 @@ async fn whole(bench: &Bench) {
     let own = body(5000, 2);
     bench.store.put_new("whole/own", own.clone()).await.unwrap();
     assert_eq!(bench.get("whole/own", None).await.unwrap(), own);
+    bench.store.put_hashed("whole/hashed", own.clone(), &Sha256::of(&own)).await.unwrap();
+    assert_eq!(bench.get("whole/hashed", None).await.unwrap(), own);
 }
 
 async fn parts(bench: &Bench) {

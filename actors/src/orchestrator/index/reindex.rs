@@ -61,7 +61,7 @@ async fn copy_returned(publisher: &Publisher, name: ObjectName) -> Result<Option
     let copy = ObjectName { lease: publisher.claim, ..name };
     let path = publisher.pack(copy).to_string();
     let put = || async {
-        match publisher.objects.put_new(&path, bytes.clone()).await {
+        match publisher.objects.put_hashed(&path, bytes.clone(), &copy.hash).await {
             Ok(()) | Err(StoreError::Exists { .. }) => Ok(Some(copy)),
             Err(StoreError::Full { .. }) => Ok(None),
             Err(error) => Err(unanswered(&error)),

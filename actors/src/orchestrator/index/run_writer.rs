@@ -103,7 +103,8 @@ impl<'a> RunWriter<'a> {
         };
         let (bytes, hash) = self.publisher.run(encode).await;
         let name = ObjectName { lease: self.publisher.claim, hash };
-        match self.publisher.objects.put_new(&self.publisher.segment(name).to_string(), bytes.into()).await {
+        let path = self.publisher.segment(name).to_string();
+        match self.publisher.objects.put_hashed(&path, bytes.into(), &hash).await {
             Ok(()) | Err(StoreError::Exists { .. }) => {}
             Err(error) => return Err(unanswered(&error)),
         }

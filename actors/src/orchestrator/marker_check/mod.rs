@@ -171,6 +171,38 @@ impl VerifiedStore {
             answer => answer,
         }
     }
+
+    /// Runs `put` between two checks of the marker, and confirms that the object has `len` bytes.
+    async fn checked_put<A>(&self, path: &str, len: u64, put: impl FnOnce() -> A) -> Result<(), StoreError>
+    where
+        A: Future<Output = Result<(), StoreError>>,
+    {
+        self.marked().await?;
+        match put().await {
+            // That it has something of this name is to be seen.
+            Err(StoreError::Exists { what }) => match self.store.head(path).await {
+                Ok(found) if found == len => return Err(StoreError::Exists { what }),
+                Ok(_) | Err(StoreError::NotFound { .. }) => {
+                    let reason = "it says that it has it, and does not show it, or not whole".into();
+                    return Err(StoreError::Unclear { what, reason });
+                }
+                Err(error) => return Err(error),
+            },
+            written => written?,
+        }
+        match self.store.head(path).await {
+            Ok(found) if found != len => {
+                let reason =
+                    format!("it stored only {found} of {len} bytes: check its disk and any limit on object size");
+                return Err(StoreError::Unclear { what: path.into(), reason });
+            }
+            // Some storages take a moment to show a new object.
+            Ok(_) | Err(StoreError::NotFound { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        // The disk may have gone while it was written.
+        self.marked().await
+    }
 }
 
 #[async_trait]
@@ -200,32 +232,11 @@ impl ObjectStore for VerifiedStore {
     }
 
     async fn put_new(&self, path: &str, body: Bytes) -> Result<(), StoreError> {
-        self.marked().await?;
-        let len = body.len() as u64;
-        match self.store.put_new(path, body).await {
-            // That it has something of this name is to be seen.
-            Err(StoreError::Exists { what }) => match self.store.head(path).await {
-                Ok(found) if found == len => return Err(StoreError::Exists { what }),
-                Ok(_) | Err(StoreError::NotFound { .. }) => {
-                    let reason = "it says that it has it, and does not show it, or not whole".into();
-                    return Err(StoreError::Unclear { what, reason });
-                }
-                Err(error) => return Err(error),
-            },
-            written => written?,
-        }
-        match self.store.head(path).await {
-            Ok(found) if found != len => {
-                let reason =
-                    format!("it stored only {found} of {len} bytes: check its disk and any limit on object size");
-                return Err(StoreError::Unclear { what: path.into(), reason });
-            }
-            // Some storages take a moment to show a new object.
-            Ok(_) | Err(StoreError::NotFound { .. }) => {}
-            Err(error) => return Err(error),
-        }
-        // The disk may have gone while it was written.
-        self.marked().await
+        self.checked_put(path, body.len() as u64, || self.store.put_new(path, body)).await
+    }
+
+    async fn put_hashed(&self, path: &str, body: Bytes, hash: &Sha256) -> Result<(), StoreError> {
+        self.checked_put(path, body.len() as u64, || self.store.put_hashed(path, body, hash)).await
     }
 
     async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {

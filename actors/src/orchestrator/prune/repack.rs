@@ -157,7 +157,7 @@ impl Run<'_> {
         let pack = PackRow { name: ObjectName { lease: self.claim, hash }, len: bytes.len() as u32, tail };
         let (path, bytes) = (store.pack(pack.name).to_string(), Bytes::from(bytes));
         let put = || async {
-            match store.objects.put_new(&path, bytes.clone()).await {
+            match store.objects.put_hashed(&path, bytes.clone(), &hash).await {
                 Ok(()) | Err(StoreError::Exists { .. }) => Ok(true),
                 Err(StoreError::Full { .. }) => Ok(false),
                 Err(error) => Err(unanswered(&error)),
