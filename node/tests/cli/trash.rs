@@ -6,6 +6,8 @@ use std::{
     path::Path,
     process::Command,
     sync::Arc,
+    thread,
+    time::Duration,
 };
 
 use env::{
@@ -27,6 +29,7 @@ use serde_json::json;
 use super::{
     fleet::{Done, Fleet, Node, nuthatch, put, run},
     hostile::SmallDisk,
+    shared::{plant, published},
 };
 
 /// Opens the repository `fleet` in a bucket, with the credential in the fleet's files `access` and `secret`.
@@ -178,11 +181,10 @@ async fn root_restores_as_the_owner_of_the_storage() {
     assert_eq!(fs::metadata(directory).unwrap().uid(), 4321);
 }
 
-#[tokio::test]
-async fn full_storage_refuses_backups_but_accepts_the_writes_of_pruning() {
-    const MIB: usize = 1 << 20;
+/// A fleet with the client `c`, whose storage has a disk of 40 MiB. None if this process may not mount one.
+fn fleet_on_small_disk() -> Option<(Fleet, SmallDisk)> {
     let mut fleet = Fleet::waiting();
-    let Some(_disk) = SmallDisk::mount(fleet.path("disk"), "40m") else { return };
+    let disk = SmallDisk::mount(fleet.path("disk"), "40m")?;
     fleet.storage.kill();
     let config = fs::read_to_string(fleet.path("storage.toml")).unwrap();
     put(&fleet.path("storage.toml"), &format!("{config}dir = {:?}\n", fleet.path("disk")));
@@ -192,6 +194,41 @@ async fn full_storage_refuses_backups_but_accepts_the_writes_of_pruning() {
     fleet.add_storage("main", &[]).well();
     fleet.operator(&["domain", "create", "laptops", "--storage", "main"]).well();
     fleet.enroll("c", &fleet.token(&[])).well();
+    Some((fleet, disk))
+}
+
+#[tokio::test]
+async fn prune_does_not_wait_for_a_backup_that_waits_for_space() {
+    let Some((fleet, _disk)) = fleet_on_small_disk() else { return };
+    plant(&fleet.path("source/data"), 20, 1);
+    let old = fleet.back_up("c").well()["snapshot"].as_str().unwrap().to_owned();
+    fs::remove_dir_all(fleet.path("source")).unwrap();
+    put(&fleet.path("source/file"), "content\n");
+    fleet.back_up("c").well();
+    published(&fleet);
+
+    plant(&fleet.path("source/data"), 24, 2);
+    let mut backup = fleet.client_command("c", &["snapshot", "create", "--json", "--retry-for", "3m"]);
+    backup.arg(fleet.path("source"));
+    let (backup, store) = (thread::spawn(move || run(&mut backup)), built_in(&fleet));
+    while store.is_full().await != Ok(true) {
+        assert!(!backup.is_finished(), "{:?}", backup.join());
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+
+    fleet.operator(&["snapshot", "forget", "--client", "c", &old, "--now", "--yes"]).well();
+    let pruned = fleet.operator(&["storage", "prune", "--now"]).well();
+    assert!(pruned["bytes_freed"].as_u64().unwrap() > 15 << 20, "{pruned}");
+    node(&fleet, &["empty-trash", "--yes"]).well();
+    backup.join().unwrap().well();
+    fleet.client("c", &["restore", "latest", &fleet.file("target")]).well();
+    fleet.assert_restored("source", "target");
+}
+
+#[tokio::test]
+async fn full_storage_refuses_backups_but_accepts_the_writes_of_pruning() {
+    const MIB: usize = 1 << 20;
+    let Some((fleet, _disk)) = fleet_on_small_disk() else { return };
     put(&fleet.path("source/file"), "content\n");
 
     // The reserve is 2 MiB, and a pack may not reach into it.

@@ -179,7 +179,7 @@ impl Ledger {
             Some(after) < reuse.pruning.state.fence && !chain.visible().rev().any(|it| it.commit.lease == after)
         }) {
             return Err(Failure::fenced(
-                "the storage was pruned while this backup was paused: start it again, and it keeps what it has uploaded",
+                "a prune began while this backup was paused or waiting: start it again, and it keeps what it has uploaded",
             ));
         }
         let now = self.time.decided();

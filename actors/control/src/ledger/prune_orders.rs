@@ -13,7 +13,7 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Ledger, LogPosition, pruning::Phase, refused};
+use super::{Ledger, LogPosition, OpenLease, pruning::Phase, refused};
 
 /// The time after which a scheduled run that stopped early is tried again, in seconds.
 const RETRY_SECS: u64 = 86_400;
@@ -116,10 +116,28 @@ impl Ledger {
         let Phase::Fenced(at) = state.batch.as_ref()?.phase else { return None };
         let is_waived = self.prune_options(repository, domain).is_none_or(|options| options.now);
         let until = Some(self.corrected(at).plus_secs(limits::PRUNE_WAIT_SECS)).filter(|it| *it > now && !is_waived);
-        let earlier = self.domain_leases(repository, domain).filter(|lease| Some(lease.id) < state.fence);
-        let ends: Vec<UnixMillis> = earlier.map(|lease| self.expires(lease)).collect();
+        let ends: Vec<UnixMillis> = self.before_fence(repository, domain).map(|lease| self.expires(lease)).collect();
         let backups_until = ends.iter().max().copied().unwrap_or_default();
         (until.is_some() || !ends.is_empty()).then_some(PruneWait { until, backups: ends.len() as u64, backups_until })
+    }
+
+    /// The open leases that a batch waits for at `now`, if it waits for nothing else.
+    pub fn leases_blocking_prune(
+        &self,
+        repository: &RepositoryId,
+        domain: &DomainId,
+        now: UnixMillis,
+    ) -> Vec<&OpenLease> {
+        let is_blocked = self.prune_wait(repository, domain, now).is_some_and(|wait| wait.until.is_none())
+            && self.prune_options(repository, domain).is_some()
+            && self.reuse(repository, domain).is_some_and(|reuse| !reuse.needs_reindex());
+        if is_blocked { self.before_fence(repository, domain).collect() } else { Vec::new() }
+    }
+
+    /// The open leases that were granted before the domain's last fence.
+    fn before_fence(&self, repository: &RepositoryId, domain: &DomainId) -> impl Iterator<Item = &OpenLease> {
+        let fence = self.reuse(repository, domain).and_then(|reuse| reuse.pruning.state.fence);
+        self.domain_leases(repository, domain).filter(move |lease| Some(lease.id) < fence)
     }
 
     /// The work that is due at `now`.

@@ -20,6 +20,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two reports of a run's progress, and between two searches for a quota in the policies.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const QUOTA_INTERVAL: Duration = Duration::from_secs(10);
+/// The time after which a run that waits for backups asks whether the storage is full, and then asks again.
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest pause after a failure. Each is twice the one before.
 const REST_MAX: Duration = Duration::from_secs(600);
 /// The time after which a measurement for a quota is tried again.
@@ -41,6 +43,8 @@ struct Memory {
     failures: (u32, Duration),
     rest_until: Duration,
     measure_after: Duration,
+    /// The time of the next check for a full storage, while its run waits for backups.
+    full_check_at: Option<Duration>,
 }
 
 /// Runs for as long as the orchestrator does.
@@ -63,6 +67,9 @@ pub async fn run(context: Context) {
         }
         for key in context.stored_domains() {
             let memory = memories.entry(key).or_default();
+            if let Err(failure) = Box::pin(restart_stuck_backups(&context, key, memory)).await {
+                tracing::warn!(%failure, domain = key.1.short(), "cannot restart the backups that wait for space");
+            }
             let may_measure = has_quota && memory.measure_after <= clock.monotonic();
             let Some(task) = due(&context, key, may_measure).filter(|_| memory.rest_until <= clock.monotonic()) else {
                 continue;
@@ -90,6 +97,37 @@ fn due(context: &Context, (repository, domain): DomainKey, may_measure: bool) ->
         let is_stale = reuse.usage().is_none_or(|usage| usage.at.plus_secs(limits::PRUNE_INTERVAL_SECS) <= now);
         is_stale.then_some(PruneTask::Measure(0, PruneOptions::default()))
     })
+}
+
+/// Closes the leases that a run waits for, if the storage is full. Their backups wait for the space that the run would
+/// free, so both would wait until the leases expire. Each backup starts again under a lease from after the fence.
+async fn restart_stuck_backups(context: &Context, key: DomainKey, memory: &mut Memory) -> Result<(), Failure> {
+    let closes = blocking_leases(context, key);
+    if closes.is_empty() {
+        memory.full_check_at = None;
+        return Ok(());
+    }
+    let now = context.env.clock.monotonic();
+    if now < *memory.full_check_at.get_or_insert(now + FULL_CHECK_INTERVAL) {
+        return Ok(());
+    }
+    memory.full_check_at = None;
+    if context.secrets.store(&key.0)?.is_full().await.unwrap_or(false) {
+        let (domain, backups) = (key.1.short(), closes.len());
+        tracing::warn!(domain, backups, "the storage is full, so the prune restarts the backups that it waits for");
+        for close in closes {
+            context.log.propose(close).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The commands that would close the leases that a run is waiting for.
+fn blocking_leases(context: &Context, (repository, domain): DomainKey) -> Vec<Command> {
+    let Some(now) = context.log.time() else { return Vec::new() };
+    let ledger = context.log.ledger().read();
+    let leases = ledger.leases_blocking_prune(&repository, &domain, now).into_iter();
+    leases.map(|lease| Command::CloseLease { client: lease.client, lease: lease.id }).collect()
 }
 
 async fn perform(context: &Context, key: DomainKey, task: PruneTask, memory: &mut Memory) -> Result<(), Failure> {

@@ -231,6 +231,25 @@ fn a_batch_is_condemned_only_after_earlier_backups_have_ended() {
 }
 
 #[test]
+fn only_leases_from_before_the_fence_block_a_run_that_waits_for_nothing_else() {
+    for (options, is_blocked) in [(NOW, true), (PruneOptions::default(), false)] {
+        let (mut ledger, _) = with_snapshots();
+        let blocking = |ledger: &Ledger| -> Vec<LeaseId> {
+            ledger.leases_blocking_prune(&repository(1), &DOMAIN, UnixMillis(1)).iter().map(|it| it.id).collect()
+        };
+        let run = run(&mut ledger, options);
+        step(&mut ledger, 1, run, retire(run)).unwrap();
+        let earlier = grant(&mut ledger, 1, 1);
+        assert_eq!(blocking(&ledger), []);
+        step(&mut ledger, 1, run, PruneStep::Fence).unwrap();
+        grant(&mut ledger, 0, 1);
+        assert_eq!(blocking(&ledger), Vec::from_iter(is_blocked.then_some(earlier.id)));
+        order(&mut ledger, ADMIN, PruneAction::Disable).unwrap();
+        assert_eq!(blocking(&ledger), [], "a cancelled run deletes nothing");
+    }
+}
+
+#[test]
 fn a_scheduled_run_waits_a_day_before_deleting_and_a_week_before_the_next() {
     let ((mut ledger, _), options) = (with_snapshots(), PruneOptions::default());
     order(&mut ledger, ADMIN, PruneAction::Enable(options)).unwrap();

@@ -31,9 +31,10 @@ const POLL_FIRST: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_millis(500);
 /// The interval between two lines about the same activity.
 const REPEAT: Duration = Duration::from_secs(10);
-/// A backup that waits for space and a prune that waits for that backup would block each other until its lease ends.
-const STUCK_BACKUPS: &str = "  If the storage is full, stop the backups that are waiting for space: press Ctrl-C, or run \
-    `nuthatch schedule pause --for 1h` on each machine.";
+/// A backup that waits for space and a prune that waits for that backup would block each other until its lease ends. The
+/// leader resolves this only on the built-in storage, because no other reports that it is full.
+const STUCK_BACKUPS: &str = "  If the built-in storage is full, the prune interrupts these backups in a moment. If a \
+    provider's bucket is full, stop them yourself: press Ctrl-C, or run `nuthatch schedule pause --for 1h` on each machine.";
 
 /// Delete the data that no snapshot needs any more.
 ///
