@@ -2,12 +2,11 @@
 
 use std::{
     fs,
+    io::{BufRead as _, BufReader},
     os::unix::fs::{MetadataExt as _, chown},
     path::Path,
-    process::Command,
+    process::{Command, Stdio},
     sync::Arc,
-    thread,
-    time::Duration,
 };
 
 use env::{
@@ -197,8 +196,8 @@ fn fleet_on_small_disk() -> Option<(Fleet, SmallDisk)> {
     Some((fleet, disk))
 }
 
-#[tokio::test]
-async fn prune_does_not_wait_for_a_backup_that_waits_for_space() {
+#[test]
+fn prune_does_not_wait_for_a_backup_that_waits_for_space() {
     let Some((fleet, _disk)) = fleet_on_small_disk() else { return };
     plant(&fleet.path("source/data"), 20, 1);
     let old = fleet.back_up("c").well()["snapshot"].as_str().unwrap().to_owned();
@@ -209,18 +208,17 @@ async fn prune_does_not_wait_for_a_backup_that_waits_for_space() {
 
     plant(&fleet.path("source/data"), 24, 2);
     let mut backup = fleet.client_command("c", &["snapshot", "create", "--json", "--retry-for", "3m"]);
-    backup.arg(fleet.path("source"));
-    let (backup, store) = (thread::spawn(move || run(&mut backup)), built_in(&fleet));
-    while store.is_full().await != Ok(true) {
-        assert!(!backup.is_finished(), "{:?}", backup.join());
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    let mut backup = backup.arg(fleet.path("source")).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut log = BufReader::new(backup.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let waiting = log.find(|line| line.contains("the backup is waiting, and keeps retrying"));
+    assert!(waiting.as_ref().is_some_and(|line| line.contains("nuthatch storage prune --now")), "{waiting:?}");
 
     fleet.operator(&["snapshot", "forget", "--client", "c", &old, "--now", "--yes"]).well();
     let pruned = fleet.operator(&["storage", "prune", "--now"]).well();
     assert!(pruned["bytes_freed"].as_u64().unwrap() > 15 << 20, "{pruned}");
     node(&fleet, &["empty-trash", "--yes"]).well();
-    backup.join().unwrap().well();
+    let (log, done) = (log.collect::<Vec<_>>(), backup.wait_with_output().unwrap());
+    assert!(done.status.success(), "{done:?} {log:?}");
     fleet.client("c", &["restore", "latest", &fleet.file("target")]).well();
     fleet.assert_restored("source", "target");
 }

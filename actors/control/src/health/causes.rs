@@ -16,7 +16,7 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
             "a request was refused",
             "The storage may be full, or its credential may have expired: run `nuthatch storage check`. To free space, \
              run `nuthatch snapshot forget --all-clients --expired --now --yes`, then `nuthatch storage prune --now`, \
-             and on the built-in storage `nuthatch node empty-trash`.",
+             and on the built-in storage `nuthatch node empty-trash --config FILE --yes`.",
         ),
         Cause::DAMAGED => (
             "stored data is damaged or missing",

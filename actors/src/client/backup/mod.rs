@@ -87,7 +87,9 @@ impl Run<'_> {
                 Err(error)
                     if error.kind == Kind::Fenced && (last.is_none() || can_begin_anew) && pruned < PRUNED_MAX =>
                 {
-                    tracing::warn!(%error, "restarting the backup; data already uploaded is kept");
+                    tracing::warn!(
+                        "the backup restarts because of a prune, and reuses the uploads that are still stored"
+                    );
                     (checkpoint, last, pruned) = (None, None, pruned + 1);
                     self.progress.walk_again();
                     parts.begin_anew();

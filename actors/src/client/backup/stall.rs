@@ -5,18 +5,23 @@ use std::{convert::Infallible, time::Duration};
 use env::Clock;
 use repo::{Progress, RepoError};
 
-/// A file system call that takes longer than this is logged.
+/// A file system call, or a wait for the storage or the orchestrators, is logged if it takes longer than this.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 /// A backup by policy is abandoned after this many checks without progress, at this interval.
 const GIVE_UP_CHECKS: u32 = 12;
 const GIVE_UP_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Logs a warning for each file system call that blocks.
+/// Logs a warning for each file system call that blocks, and for each long wait that no progress display shows.
 pub async fn warn(clock: &dyn Clock, progress: &Progress) -> Infallible {
-    let mut warned = None;
+    let (mut warned, mut is_wait_logged) = (None, false);
     loop {
-        let before = progress.last_access();
+        let (before, was_waiting) = (progress.last_access(), progress.waiting().is_some());
         clock.sleep(WARN_AFTER).await;
+        let long_wait = progress.waiting().filter(|_| was_waiting && !progress.is_watched);
+        if let Some(reason) = long_wait.as_ref().filter(|_| !is_wait_logged) {
+            tracing::warn!(reason, "the backup is waiting, and keeps retrying");
+        }
+        is_wait_logged = long_wait.is_some();
         if !before.path.as_os_str().is_empty() && progress.last_access() == before && warned != Some(before.count) {
             warned = Some(before.count);
             tracing::warn!(

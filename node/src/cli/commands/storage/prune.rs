@@ -262,7 +262,8 @@ fn report(
         if sum.objects > 0 && !options.irreversible && !after.schedule.is_some_and(|it| it.irreversible) {
             lines.push(
                 "The storage keeps deleted objects for a while. To free the space today, run `nuthatch node \
-                 empty-trash` on the built-in storage, or remove the old versions at your provider."
+                 empty-trash --config FILE --yes` with the built-in storage's configuration file, or remove the old \
+                 versions at your provider."
                     .into(),
             );
         }
