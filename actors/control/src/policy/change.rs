@@ -78,6 +78,30 @@ impl Change {
     }
 }
 
+/// Applies a preset to a layer. The layer's lists keep their items, and its fixed settings stay fixed.
+pub fn apply_preset(preset: &Layer, layer: &mut Layer) {
+    let merge = |from: &BTreeMap<String, Setting>, into: &mut BTreeMap<String, Setting>| {
+        for (name, new) in from {
+            let own = into.entry(name.clone()).or_insert_with(|| new.clone());
+            own.fixed |= new.fixed;
+            match (&mut own.value, &new.value) {
+                (Value::List { replace, remove, add }, Value::List { replace: only, remove: less, add: more }) => {
+                    let is_new = |item: &&String| !add.contains(item) && !remove.contains(item);
+                    let [less, more] = [less, more].map(|it| it.iter().filter(is_new).cloned().collect::<Vec<_>>());
+                    *replace |= only;
+                    add.extend(more);
+                    remove.extend(less);
+                    // A list that inherits nothing has nothing to remove.
+                    remove.retain(|_| !*replace);
+                }
+                (own, new) => own.clone_from(new),
+            }
+        }
+    };
+    merge(&preset.settings, &mut layer.settings);
+    preset.paths.iter().for_each(|(path, settings)| merge(settings, layer.paths.entry(path.clone()).or_default()));
+}
+
 /// Applies the edits of one command to a list. A list that the command sets several times gets all those items.
 fn edit_list(before: Option<Value>, edits: &[&Edit]) -> Value {
     let (mut replace, mut remove, mut add) = match before {

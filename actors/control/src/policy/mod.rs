@@ -25,7 +25,7 @@ use protocol::{
 };
 
 pub use self::{
-    change::Change,
+    change::{Change, apply_preset},
     fields::{FIELDS, Field, Scope, Values},
     resolved::{Item, Layers, Origin, Resolved, Unheeded},
     review::{Requirement, abbreviate, normalize, normalize_path, requirements, warnings},

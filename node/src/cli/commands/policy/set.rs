@@ -47,7 +47,7 @@ pub struct Args {
     /// Remove all existing settings first. With --path, remove only the settings for that path.
     #[arg(long)]
     clear: bool,
-    /// Apply the settings of a built-in preset first.
+    /// Apply the settings of a built-in preset first. It adds to the lists of this policy.
     #[arg(long, value_parser = keyword(["laptop", "server", "database", "retention"]), ignore_case = true)]
     preset: Option<String>,
     /// Prevent more specific policies from overriding these settings. --fixed=false allows it again.
@@ -80,8 +80,7 @@ async fn set(session: &OperatorSession, args: &Args, output: Output) -> Result<(
             (None, true) => *layer = Layer::default(),
             (_, false) => {}
         }
-        layer.settings.extend(preset.settings.clone());
-        layer.paths.extend(preset.paths.clone());
+        policy::apply_preset(&preset, layer);
         Change::apply_all(&changes, layer, path.as_deref(), args.fixed);
         Ok(())
     };
