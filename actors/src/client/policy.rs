@@ -112,7 +112,7 @@ impl Sources {
                              not backed up."
                         ));
                     }
-                    sources.lineage.push(path.clone());
+                    sources.lineage.push(if path == literal { path.clone() } else { link_name(literal) });
                     sources.add(path, literal);
                 }
                 (Ok(None), _) if item.origin == Origin::Default => {}
@@ -174,6 +174,14 @@ impl Sources {
             self.lineage.push(format!("wildcard:{text}").into());
         }
     }
+}
+
+/// The name in a lineage of a source that is reached through a symbolic link, wherever that leads today. The prefix
+/// keeps it apart from backups of the link itself.
+pub(super) fn link_name(link: &Path) -> PathBuf {
+    let mut name = OsString::from("link:");
+    name.push(link);
+    name.into()
 }
 
 /// Where a path leads. None if it is not there; what else is wrong with it, the backup says.

@@ -67,7 +67,12 @@ impl BackupRequest {
     /// The paths that determine the lineage. An import adds one that no backup can have, because it contains NULs.
     fn lineage_paths(&self) -> Vec<PathBuf> {
         let series = self.import_origin().map(|origin| format!("import\0{}\0{}", origin.series, self.host).into());
-        self.rules.lineage.as_ref().unwrap_or(&self.sources).iter().cloned().chain(series).collect()
+        let as_written = |source: &PathBuf| {
+            let alias = self.rules.aliases.iter().find(|(target, _)| target == source);
+            alias.map_or_else(|| source.clone(), |(_, link)| policy::link_name(link))
+        };
+        let names = self.rules.lineage.clone().unwrap_or_else(|| self.sources.iter().map(as_written).collect());
+        names.into_iter().chain(series).collect()
     }
 }
 
