@@ -8,7 +8,7 @@ groups:
         expr: >-
           max by (client, name, kind) (
             nuthatch_client_concern{severity="critical"} unless on (client) nuthatch_client_concern{kind="silenced"}
-            or nuthatch_client_concern{severity="critical", kind=~"damaged|unfounded|forgotten|copied"})
+            or nuthatch_client_concern{severity="critical", kind=~"damaged|unfounded|forgotten|held|copied"})
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -18,7 +18,7 @@ groups:
         expr: >-
           max by (client, name, kind) (
             nuthatch_client_concern{severity="warning"} unless on (client) nuthatch_client_concern{kind="silenced"}
-            or nuthatch_client_concern{severity="warning", kind=~"damaged|unfounded|forgotten|copied"})
+            or nuthatch_client_concern{severity="warning", kind=~"damaged|unfounded|forgotten|held|copied"})
         for: 1h
         labels: { severity: warning }
         annotations:

@@ -368,6 +368,13 @@ pub const GRACE_SECS: u64 = 7 * 86_400;
 /// Time after `recover` during which nothing expires, in seconds: backups of the new, empty machine must not displace
 /// the snapshots that its owner has yet to restore.
 pub const RECOVERY_HOLD_SECS: u64 = 30 * 86_400;
+/// The longest time between two log entries that counts towards a grace period. A running cluster notes a backup of its
+/// ledger every day, so a longer gap means a wrong clock, or an outage during which nobody could undelete.
+pub const GRACE_GAP_MS_MAX: u64 = 25 * 3_600_000;
+/// Mount points, and emptied directories, that one commit names: at most 5 kB in the ledger for each snapshot.
+pub const COVERAGE_MAX: usize = 256;
+/// Holds of each kind in one series, so that a client cannot keep all of its snapshots from expiring.
+pub const HOLDS_MAX: usize = 5;
 /// Packs in one prune batch: a terabyte of data, and 3 MB in the ledger.
 pub const PRUNE_BATCH_MAX: usize = 65_536;
 /// Bytes that repacking copies for one batch: the storage needs this much spare room until the batch is deleted.

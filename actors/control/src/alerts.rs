@@ -23,7 +23,7 @@ const WAIT_SECS: std::ops::RangeInclusive<u64> = 60..=24 * 3600;
 const HIDING: [&str; 3] = ["unfounded", "orchestrator_down", "clocks"];
 /// The kinds that a silence does not hold back: they are about the stored snapshots, which a machine's absence does not
 /// explain, and waiting can make the loss permanent.
-pub const NEVER_SILENCED: [&str; 4] = ["damaged", "unfounded", "forgotten", "copied"];
+pub const NEVER_SILENCED: [&str; 5] = ["damaged", "unfounded", "forgotten", "held", "copied"];
 /// Targets that one alert names.
 const NOTIFIED_MAX: usize = 16;
 

@@ -284,6 +284,27 @@ async fn a_disk_below_a_source_that_is_not_mounted_is_told_until_somebody_says_t
 }
 
 #[tokio::test]
+async fn a_mount_point_that_disappears_is_reported_unless_it_is_transient() {
+    // The first two are the matches of a wildcard.
+    let cases: [(&str, &[&str], u64); 5] = [
+        ("/var/disk", &["/var/keep", "/var/disk"], 1),
+        ("/var/disk", &["/var/keep", "/var/disk/file"], 1),
+        ("/var/disk", &["/var"], 1),
+        ("/var/.snapshots/1", &["/var"], 0),
+        ("/var/lib/container", &["/var"], 0),
+    ];
+    for (mount, sources, expected) in cases {
+        let (mut world, file) = (World::new(), format!("{mount}/file"));
+        ["/var/keep", &file].iter().for_each(|path| world.files.write(path, "x"));
+        [mount, &file].iter().for_each(|path| world.files.change(path, |metadata| metadata.device = 8));
+        assert_eq!(backup(&mut world, sources, Rules::default()).await.problems.count, 0);
+        [&file, mount].iter().for_each(|path| world.files.unlink(path));
+        let problems = backup(&mut world, &sources[..1], Rules::default()).await.problems;
+        assert_eq!(problems.count, expected, "{mount}, {sources:?}: {problems:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_source_whose_disk_is_not_mounted_is_told_until_it_is() {
     let mut world = World::new();
     world.files.write("/src/disk/file", "x");

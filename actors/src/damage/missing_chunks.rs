@@ -28,9 +28,9 @@ use crate::orchestrator::index::{
 };
 
 /// Nodes whose homes are looked up together.
-const NODES_AT_ONCE: usize = 1024;
+pub const NODES_AT_ONCE: usize = 1024;
 /// Chunks that are looked up together: each time, much of the index may be read.
-const CHUNKS_AT_ONCE: usize = 256 << 10;
+pub const CHUNKS_AT_ONCE: usize = 256 << 10;
 /// Ids that a look may hold in mind: 200 MB.
 const IDS_MAX: usize = 4 << 20;
 /// Up to this many bytes between two nodes are read along, and so many at once.
@@ -69,6 +69,8 @@ pub struct MissingChunkFinder<'a> {
     heads: Heads,
     /// Whether all segments could be read that were asked.
     all_read: AtomicBool,
+    /// Whether `published` includes segments that only the client vouches for. Then no pack is marked as suspect.
+    has_own_segments: bool,
 }
 
 impl<'a> MissingChunkFinder<'a> {
@@ -79,7 +81,30 @@ impl<'a> MissingChunkFinder<'a> {
             all.filter(|(_, it)| it.scope.is_none_or(|scope| scope == client)).map(|(name, it)| (*name, *it)).collect()
         });
         let published = published.unwrap_or_default();
-        Self { store, keepers, published, heads: Heads::default(), all_read: AtomicBool::new(true) }
+        Self {
+            store,
+            keepers,
+            published,
+            heads: Heads::default(),
+            all_read: AtomicBool::new(true),
+            has_own_segments: false,
+        }
+    }
+
+    /// A finder that also searches the client's unpublished segments, so that it can read a snapshot at once.
+    pub fn with_own_segments(store: &'a DomainStore, client: ClientId, keepers: Vec<KeeperKey>) -> Self {
+        // These come first, so that a segment which is published meanwhile is not missed.
+        let own = store.own_segments(&client);
+        let mut finder = Self { has_own_segments: true, ..Self::new(store, client, keepers) };
+        let any_id = |run| Published { scope: Some(client), run, rows: 0, first: 0, last: u32::MAX };
+        finder.published.extend(own.into_iter().map(|name| (name, any_id(name.lease))));
+        finder
+    }
+
+    /// The stored lengths of those of these sorted chunks that the index knows, in suspect packs too.
+    pub async fn lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure> {
+        let (found, _) = lookup::seek(self.store, self.published.clone(), ids, &self.heads).await?;
+        Ok(found.into_iter().map(|location| (location.id, location.len)).collect())
     }
 
     /// What is missing of all that is found through these nodes. Nothing is missing of what is found through
@@ -100,7 +125,7 @@ impl<'a> MissingChunkFinder<'a> {
             let mut unread = Missing::default();
             for some in known.into_iter().collect::<Vec<_>>().chunks(probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE))
             {
-                self.needs(some, &mut unread, &mut |needs| {
+                self.needs(some, &mut unread, &mut |_, needs| {
                     // What is known of a large base saves reading as far as there is room for it.
                     if below_known.len() + needed_known.len() + needs.nodes.len() + needs.chunks.len() <= IDS_MAX / 2 {
                         below_known.extend(needs.nodes);
@@ -114,7 +139,7 @@ impl<'a> MissingChunkFinder<'a> {
             for some in fresh.into_iter().collect::<Vec<_>>().chunks(probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE))
             {
                 let held = seen.len() + needed_known.len();
-                self.needs(some, &mut missing, &mut |needs| {
+                self.needs(some, &mut missing, &mut |_, needs| {
                     below.extend(needs.nodes);
                     chunks.extend(needs.chunks.into_iter().filter(|id| !needed_known.contains(id)));
                     check(held + below.len() + chunks.len())
@@ -158,11 +183,11 @@ impl<'a> MissingChunkFinder<'a> {
     }
 
     /// Tells what these nodes need, one after the other. Counts those that are nowhere as they should be.
-    async fn needs(
+    pub async fn needs(
         &self,
         nodes: &[ChunkId],
         missing: &mut Missing,
-        tell: &mut (dyn FnMut(Needs) -> Result<(), Failure> + Send),
+        tell: &mut (dyn FnMut(ChunkId, Needs) -> Result<(), Failure> + Send),
     ) -> Result<(), Failure> {
         let mut homes = Homes::new();
         for home in self.homes(nodes, missing).await? {
@@ -183,10 +208,11 @@ impl<'a> MissingChunkFinder<'a> {
                     match needs {
                         Read::Needs(needs) => {
                             homes.remove(&home.id);
-                            tell(needs)?;
+                            tell(home.id, needs)?;
                         }
                         // Elsewhere it is the same.
                         Read::Closed => missing.chunks += u64::from(homes.remove(&home.id).is_some()),
+                        Read::Other if self.has_own_segments => {}
                         Read::Other => _ = false_packs.insert(home.pack.name),
                     }
                 }
@@ -234,7 +260,7 @@ impl<'a> MissingChunkFinder<'a> {
     }
 }
 
-fn check(ids: usize) -> Result<(), Failure> {
+pub fn check(ids: usize) -> Result<(), Failure> {
     match ids <= IDS_MAX {
         true => Ok(()),
         false => Err(Failure::invalid("a snapshot refers to too many chunks at once to be checked")),

@@ -4,7 +4,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
     limits,
-    record::{AcceptedImports, Payload},
+    record::{AcceptedImports, Payload, ReleasedHolds},
     replicated::{MarkAction, MarkStatement, PruneAction, PruneStatement},
     wire,
 };
@@ -45,6 +45,11 @@ impl Operator {
     /// Lets retention apply to a client's imports up to the one under the lease `through`.
     pub async fn accept_imports(&self, client: ClientId, through: LeaseId) -> Result<(), Failure> {
         self.submit(vec![Payload::AcceptedImports(AcceptedImports { client, through, more: Default::default() })]).await
+    }
+
+    /// Releases the holds that a client's snapshots have caused, up to the one under the lease `through`.
+    pub async fn release_holds(&self, client: ClientId, through: LeaseId) -> Result<(), Failure> {
+        self.submit(vec![Payload::ReleasedHolds(ReleasedHolds { client, through, more: Default::default() })]).await
     }
 
     /// The state of pruning in every storage.

@@ -12,6 +12,7 @@ mod audit;
 mod configurations;
 pub(crate) mod context;
 mod enrollment_secrets;
+mod extents;
 mod gate;
 mod gossip;
 pub(crate) mod index;

@@ -25,6 +25,7 @@ mod finding;
 mod fleet;
 mod formats;
 mod helpdesk;
+mod holds;
 mod hostile;
 mod imports;
 mod interrupted;

@@ -16,7 +16,7 @@ use super::{
 const MIB: u64 = 1 << 20;
 
 /// A command of the admin, given as one line.
-fn admin(fleet: &Fleet, line: &str) -> Done {
+pub fn admin(fleet: &Fleet, line: &str) -> Done {
     fleet.operator(&line.split(' ').collect::<Vec<_>>())
 }
 

@@ -16,6 +16,7 @@ use crate::{
     ids::{ChunkId, ClientId, DomainId, LeaseId, LineageId, PublicKey, RepositoryId, SnapshotId},
     limits,
     names::ObjectName,
+    replicated::Coverage,
     time::UnixMillis,
 };
 
@@ -121,6 +122,21 @@ impl CommitObject {
 impl CommitBody {
     /// The extension that marks an imported snapshot and holds its original time.
     const IMPORTED: u32 = 2;
+    /// The extension that holds a `Coverage`, unless that is empty.
+    const COVERAGE: u32 = 4;
+
+    /// The disks that the backup has read or missed. It is empty if the client is older than 0.3.0.
+    pub fn coverage(&self) -> Coverage {
+        self.more.read(MAGIC.name, Self::COVERAGE).ok().flatten().unwrap_or_default()
+    }
+
+    /// The same commit with this coverage.
+    pub fn with_coverage(mut self, coverage: &Coverage) -> Self {
+        if *coverage != Coverage::default() {
+            self.more.set(Self::COVERAGE, coverage);
+        }
+        self
+    }
 
     /// The original time of the backup, if this commit imports it from elsewhere.
     pub fn imported(&self) -> Option<UnixMillis> {

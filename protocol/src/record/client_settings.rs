@@ -1,4 +1,4 @@
-//! Decisions of an admin about one client: a silence of its alerts, and retention for its imported snapshots.
+//! Decisions of an admin about one client: a silence of its alerts, retention for its imports, and released holds.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,5 +29,16 @@ pub struct AcceptedImports {
     /// The lease of the last import in the preview. Imports under later leases are not accepted.
     pub through: LeaseId,
     /// Room to grow.
+    pub more: Extensions,
+}
+
+/// Releases the holds that an admin has previewed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleasedHolds {
+    /// The client.
+    pub client: ClientId,
+    /// The lease of the last snapshot in the preview. Holds that later snapshots cause are not released.
+    pub through: LeaseId,
+    /// Fields that later versions add.
     pub more: Extensions,
 }

@@ -38,7 +38,7 @@ use crate::{
 
 pub use self::{
     client_name::ClientName,
-    client_settings::{AcceptedImports, Silence},
+    client_settings::{AcceptedImports, ReleasedHolds, Silence},
     domain::{Chunker, Codec, Domain, Trust},
     domain_secrets::{AdminSecrets, MemberSecrets},
     keyset::{Admin, Keyset, NodeAddress, Orchestrator, is_address},

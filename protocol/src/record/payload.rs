@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     AcceptedImports, AdminSecrets, Authors, ClientName, Domain, Keyset, MemberSecrets, NodeAddress, Order, Person,
-    Policy, PolicyIndex, SharedSecret, Silence, Storage, Subject, Target, TokenTerms, WHAT, root,
+    Policy, PolicyIndex, ReleasedHolds, SharedSecret, Silence, Storage, Subject, Target, TokenTerms, WHAT, root,
 };
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
@@ -32,6 +32,8 @@ pub enum Payload {
     Silence(Silence),
     /// The imported snapshots of a client to which retention applies.
     AcceptedImports(AcceptedImports),
+    /// The release of a client's holds.
+    ReleasedHolds(ReleasedHolds),
     /// The end of a client.
     ClientRevocation(Revocation<ClientId>),
     /// The end of a token.
@@ -101,6 +103,7 @@ impl Payload {
             Self::ClientName(named) => Subject::ClientName(named.client),
             Self::Silence(silence) => Subject::Silence(silence.client),
             Self::AcceptedImports(accepted) => Subject::AcceptedImports(accepted.client),
+            Self::ReleasedHolds(released) => Subject::ReleasedHolds(released.client),
             Self::ClientRevocation(revocation) => Subject::ClientRevocation(revocation.id),
             Self::TokenRevocation(revocation) => Subject::TokenRevocation(revocation.id),
             Self::Secret(secret) => Subject::Secret(secret.id),
@@ -126,6 +129,7 @@ impl Payload {
             Self::ClientName(named) => codec::encode(named),
             Self::Silence(silence) => codec::encode(silence),
             Self::AcceptedImports(accepted) => codec::encode(accepted),
+            Self::ReleasedHolds(released) => codec::encode(released),
             Self::ClientRevocation(revocation) => codec::encode(revocation),
             Self::TokenRevocation(revocation) => codec::encode(revocation),
             Self::Secret(secret) => codec::encode(secret),
@@ -163,6 +167,7 @@ impl Payload {
             Subject::ClientName(_) => Self::ClientName(read(body)?),
             Subject::Silence(_) => Self::Silence(read(body)?),
             Subject::AcceptedImports(_) => Self::AcceptedImports(read(body)?),
+            Subject::ReleasedHolds(_) => Self::ReleasedHolds(read(body)?),
             Subject::ClientRevocation(_) => Self::ClientRevocation(read(body)?),
             Subject::TokenRevocation(_) => Self::TokenRevocation(read(body)?),
             Subject::Secret(_) => Self::Secret(read(body)?),
@@ -201,6 +206,7 @@ impl Payload {
             Self::ClientName(named) => named.more.understood("client name", &[]),
             Self::Silence(silence) => silence.more.understood("silence", &[]),
             Self::AcceptedImports(accepted) => accepted.more.understood("accepted imports", &[]),
+            Self::ReleasedHolds(released) => released.more.understood("released holds", &[]),
             Self::ClientRevocation(revocation) => revocation.more.understood("revocation", &[]),
             Self::TokenRevocation(revocation) => revocation.more.understood("revocation", &[]),
             Self::Secret(secret) => secret.more.understood("shared secret", &[]),

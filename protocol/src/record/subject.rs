@@ -44,6 +44,8 @@ pub enum Subject {
     Silence(ClientId),
     /// The imported snapshots of a client to which retention applies.
     AcceptedImports(ClientId),
+    /// The release of a client's holds.
+    ReleasedHolds(ClientId),
     /// The end of a client. Terminal.
     ClientRevocation(ClientId),
     /// The end of a token. Terminal.
@@ -127,6 +129,7 @@ impl Subject {
             Self::ClientName(id) => (90, SubjectId::of(&id.0)),
             Self::Silence(id) => (91, SubjectId::of(&id.0)),
             Self::AcceptedImports(id) => (92, SubjectId::of(&id.0)),
+            Self::ReleasedHolds(id) => (93, SubjectId::of(&id.0)),
             Self::ClientRevocation(id) => (128, SubjectId::of(&id.0)),
             Self::TokenRevocation(id) => (130, SubjectId::of(&id.0)),
             Self::Secret(id) => (160, SubjectId::of(&id.to_bytes())),
@@ -177,6 +180,7 @@ impl TryFrom<(u32, Blob)> for Subject {
             90 => Self::ClientName(ClientId(whole(&id)?)),
             91 => Self::Silence(ClientId(whole(&id)?)),
             92 => Self::AcceptedImports(ClientId(whole(&id)?)),
+            93 => Self::ReleasedHolds(ClientId(whole(&id)?)),
             128 => Self::ClientRevocation(ClientId(whole(&id)?)),
             130 => Self::TokenRevocation(TokenId(whole(&id)?)),
             160 => match whole(&id).ok().and_then(SecretId::from_bytes) {

@@ -13,6 +13,7 @@
 //!   their data is deleted.
 //! - Level 6: `CommitImport`, imported snapshots in `ImportItems`, and orders to restore. The ledger keeps the days on
 //!   which backups failed and the space used on each day.
+//! - Level 7: `RecordExtent`, from which retention derives its holds. A leap of the clock postpones grace periods.
 
 use std::fmt;
 
@@ -36,6 +37,8 @@ pub const FLEET: u8 = 4;
 pub const RETENTION: u8 = 5;
 /// The level from which there are imported snapshots, orders to restore, and daily history.
 pub const HISTORY: u8 = 6;
+/// The level from which the ledger keeps the extent of each snapshot.
+pub const HOLDS: u8 = 7;
 
 /// The levels that a program speaks: all from the first to the last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +51,7 @@ pub struct ClusterVersions {
 
 impl ClusterVersions {
     /// Those of this program.
-    pub const OWN: Self = Self { first: FIRST, last: HISTORY };
+    pub const OWN: Self = Self { first: FIRST, last: HOLDS };
 
     /// Whether this level is one of them.
     pub const fn speaks(&self, level: u8) -> bool {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlertChange, Attest, ClientReport, Clones, Enrollment, Expiry, Lease, LedgerBackup, Measurement, Presence,
+    AlertChange, Attest, ClientReport, Clones, Enrollment, Expiry, Extent, Lease, LedgerBackup, Measurement, Presence,
     PruneStep, Publication, Suspect, cluster_version, ledger::Item,
 };
 use crate::{
@@ -300,6 +300,17 @@ pub enum Command {
         /// The original time that the object states.
         original: UnixMillis,
     },
+    /// Records the extent of a snapshot, unless it is known. Level 7.
+    RecordExtent {
+        /// The client.
+        client: ClientId,
+        /// The repository.
+        repository: RepositoryId,
+        /// The snapshot's sequence number.
+        sequence: u64,
+        /// Its extent.
+        extent: Extent,
+    },
 }
 
 impl Command {
@@ -333,6 +344,7 @@ impl Command {
             | Self::Prune { .. }
             | Self::RecordUsage { .. }
             | Self::Reindexed { .. } => cluster_version::RETENTION,
+            Self::RecordExtent { .. } => cluster_version::HOLDS,
             Self::CommitImport { .. } => cluster_version::HISTORY,
             Self::ImportItems { items, .. } if items.iter().any(Item::is_imported_snapshot) => cluster_version::HISTORY,
             Self::ImportItems { items, .. } if items.iter().any(Item::is_about_retention) => cluster_version::RETENTION,

@@ -35,7 +35,7 @@ pub use self::{
         PruneTotals, Usage,
     },
     report::{Cause, ClientReport, DETAILS, FailedUpgrade, OrderAnswer, Run},
-    retention::{Expiry, Forgotten, ForgottenBy, Mark, MarkAction, MarkStatement},
+    retention::{Coverage, Expiry, Extent, Forgotten, ForgottenBy, Mark, MarkAction, MarkStatement, TreeSize},
     share::{Offer, Share},
     snapshot::SnapshotRecord,
 };

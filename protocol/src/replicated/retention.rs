@@ -136,3 +136,32 @@ pub struct Expiry {
     #[serde(deserialize_with = "codec::at_most::<{ limits::MARKS_AT_ONCE }, _, _>")]
     pub restore: Vec<u64>,
 }
+
+/// The size and the coverage of a complete snapshot, from which retention derives its holds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Extent {
+    /// The size, as an orchestrator measured it.
+    pub size: TreeSize,
+    /// The coverage, as the client signed it.
+    pub coverage: Coverage,
+}
+
+/// The size of a snapshot. A chunk counts once for each tree node that refers to it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TreeSize {
+    /// The number of chunks, including tree nodes.
+    pub chunks: u64,
+    /// Their stored length.
+    pub bytes: u64,
+}
+
+/// The disks that a backup has read or missed. Each path is given as a keyed digest, which reveals no name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Coverage {
+    /// The mount points that were backed up.
+    #[serde(deserialize_with = "codec::at_most::<{ limits::COVERAGE_MAX }, _, _>")]
+    pub mounted: Vec<u64>,
+    /// The sources and mount points that are missing or unreadable, or are empty although they had files before.
+    #[serde(deserialize_with = "codec::at_most::<{ limits::COVERAGE_MAX }, _, _>")]
+    pub emptied: Vec<u64>,
+}

@@ -13,6 +13,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use protocol::{
     ids::{ClientId, Hash, SnapshotId},
+    limits,
     record::Silence,
     replicated::{Cause, ClientReport, Enrollment, ForgottenBy, HealthIssue, Severity},
     time::UnixMillis,
@@ -24,18 +25,20 @@ use crate::{
     Ledger, RecordSet,
     ledger::Protection,
     policy::{self, FileErrors, Layers, Selection, Values},
-    quota, retention,
+    quota,
+    retention::{self, Holds},
     units::duration_text,
 };
 
 /// The kinds of concerns about clients, and then those about the cluster.
-pub const KINDS: [&str; 25] = [
+pub const KINDS: [&str; 26] = [
     "late",
     "damaged",
     "unfounded",
     "failing",
     "outdated",
     "quota",
+    "held",
     "unscheduled",
     "file_errors",
     "empty",
@@ -70,8 +73,8 @@ pub struct Terms {
     /// All fields.
     pub values: Values,
     overdue: Option<Duration>,
-    /// The number of settings that only orchestrators apply. Version 0.1.0 reports each as not understood.
-    central: usize,
+    /// For each setting that only orchestrators apply, the first version that does not report it as not understood.
+    central: Vec<semver::Version>,
 }
 
 /// Judges clients. Few of them have policies of their own, so what these come to is kept.
@@ -137,6 +140,9 @@ impl Judge {
                 .flatten()
                 .collect();
         concerns.extend(case.reported());
+        if retention::wants_holds(&terms.values) {
+            concerns.extend(case.held(&Holds::of((records, ledger), client)));
+        }
         if !ledger.custody(client).is_some_and(|custody| custody.kit_kept || custody.escrow.is_some()) {
             let severity = if case.joined.plus_secs(KIT_SECS) < now { Severity::Warning } else { Severity::Info };
             let text = "The client has no recovery kit. If the machine is lost, nobody can decrypt its backups.";
@@ -202,8 +208,11 @@ impl Judge {
             let values = selection.map_or_else(Layers::default, Selection::layers).resolve().values();
             let layers = selection.iter().flat_map(|selection| &selection.policies);
             let fields = layers.flat_map(|(_, _, layer)| layer.settings.keys());
-            let central = fields.filter(|name| retention::is_field(name) || quota::is_field(name)).count();
-            Arc::new(Terms { overdue: values.overdue_after(), values, central })
+            let central = fields.filter_map(|name| match name.as_str() {
+                retention::HOLDS_FIELD => Some(semver::Version::new(0, 3, 0)),
+                _ => (retention::is_field(name) || quota::is_field(name)).then(|| semver::Version::new(0, 2, 0)),
+            });
+            Arc::new(Terms { overdue: values.overdue_after(), values, central: central.collect() })
         });
         terms.clone()
     }
@@ -320,6 +329,18 @@ impl Case<'_> {
         Some(self.concern("damaged", severity, &text, advice))
     }
 
+    fn held(&self, holds: &Holds) -> Option<HealthIssue> {
+        let loss = match holds.held.values().max()? {
+            retention::Reason::BeforeMissingSource => "lack a source or disk that earlier ones have",
+            _ => "have shrunk to less than half",
+        };
+        let ids: Vec<String> = holds.held.keys().take(limits::HOLDS_MAX).map(SnapshotId::short).collect();
+        let text = format!("The backups {loss}. A hold keeps the data from expiring, in snapshot {}.", ids.join(", "));
+        let advice = "Check the machine's disks and exclusions, and restore any lost files. If the change is intended, \
+                      run `nuthatch snapshot retention CLIENT --release-holds`.";
+        Some(self.concern("held", Severity::Warning, &text, advice))
+    }
+
     fn outdated(&self) -> Option<HealthIssue> {
         let (agent, values) = (self.report.map(|report| report.agent.as_str()), &self.terms.values);
         let has = agent.map_or_else(
@@ -391,8 +412,8 @@ impl Case<'_> {
             let (why, advice) = words(failed.cause);
             add("upgrade_failed", severity, format!("The upgrade to {} failed: {why}.", failed.version), advice);
         }
-        let is_old = policy::is_older(Some(&report.agent), &semver::Version::new(0, 2, 0));
-        if report.not_understood as usize > if is_old { self.terms.central } else { 0 } {
+        let harmless = self.terms.central.iter().filter(|since| policy::is_older(Some(&report.agent), since));
+        if report.not_understood as usize > harmless.count() {
             let text =
                 "The client's version of nuthatch does not understand some policy settings, and ignores them.".into();
             add("policy", Severity::Warning, text, "Upgrade nuthatch on the machine.");

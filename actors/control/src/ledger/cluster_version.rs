@@ -102,6 +102,7 @@ impl Ledger {
                 command,
                 Command::NoteBackup { .. }
                     | Command::RecordAttest { .. }
+                    | Command::RecordExtent { .. }
                     | Command::RecordRuns { .. }
                     | Command::UpdateAlerts { .. }
                     | Command::RecordUsage { .. }

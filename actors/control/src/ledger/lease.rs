@@ -17,7 +17,7 @@ use protocol::{
     ids::{AttemptId, ClientId, DomainId, LeaseId, LineageId, RepositoryId, SnapshotId},
     limits,
     names::ObjectName,
-    replicated::{ClientUsage, Lease, Mark, ParentSnapshot, SnapshotRecord, View, cluster_version},
+    replicated::{ClientUsage, Extent, Lease, Mark, ParentSnapshot, SnapshotRecord, View, cluster_version},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
@@ -88,6 +88,8 @@ pub(super) struct Chain {
     pub marks: BTreeMap<u64, Mark>,
     /// The space that the snapshots took when it was last measured. Level 5.
     pub usage: Option<ClientUsage>,
+    /// The extents of the snapshots that were measured, by sequence number. Level 7.
+    pub extents: BTreeMap<u64, Extent>,
 }
 
 impl Chain {

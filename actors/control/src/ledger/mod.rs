@@ -19,6 +19,7 @@ mod clones;
 mod cluster_version;
 mod continuity;
 pub mod difference;
+mod extents;
 mod fleet;
 mod history;
 mod key_rings;
@@ -211,7 +212,7 @@ impl Ledger {
             return vec![Err(again); entry.commands.len()];
         }
         self.applied = Some(index);
-        self.time.follow(entry.at);
+        self.advance_time(entry.at);
         self.note_changed(index, entry);
         let places = (0..).map(|position| LogPosition { index, position });
         places.zip(&entry.commands).map(|(place, command)| self.decide(place, command)).collect()
@@ -301,6 +302,9 @@ impl Ledger {
                 self.mark(statement, person.as_ref()).map(|()| Applied::Noted)
             }
             Command::ExpireSnapshots { expiry } => self.expire(expiry).map(|()| Applied::Noted),
+            Command::RecordExtent { client, repository, sequence, extent } => {
+                self.record_extent(client, repository, *sequence, extent).map(|()| Applied::Noted)
+            }
             Command::OrderPrune { statement } => self.order_prune(place, statement).map(|()| Applied::Noted),
             Command::BeginPrune { repository, domain } => {
                 self.begin_prune(place, repository, domain).map(Applied::Claimed)

@@ -14,6 +14,7 @@ use protocol::{
     replicated::{
         Mark,
         audit::Act,
+        cluster_version,
         ledger::{Item, TimeCheck},
     },
     time::UnixMillis,
@@ -165,6 +166,27 @@ impl Time {
 }
 
 impl Ledger {
+    /// Follows a proposer's clock. A leap does not count towards grace periods, or the pause after a recovery.
+    pub(super) fn advance_time(&mut self, clock: Option<UnixMillis>) {
+        let before = self.decided();
+        self.time.follow(clock);
+        let gap_ms = self.decided().since(before);
+        if gap_ms <= limits::GRACE_GAP_MS_MAX || self.level() < cluster_version::HOLDS {
+            return;
+        }
+        let postponed = |at: UnixMillis| UnixMillis(at.0.saturating_add(gap_ms));
+        for client in self.clients.values_mut().map(Arc::make_mut) {
+            client.holds.recovered = client.holds.recovered.map(postponed);
+            for mark in client.chains.values_mut().flat_map(|chain| chain.marks.values_mut()) {
+                if let Mark::Forgotten(forgotten) = mark
+                    && forgotten.purged.is_none()
+                {
+                    forgotten.at = postponed(forgotten.at);
+                }
+            }
+        }
+    }
+
     /// The decided time.
     pub fn decided(&self) -> UnixMillis {
         self.time.decided()

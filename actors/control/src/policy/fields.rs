@@ -250,6 +250,8 @@ fields! {
     Machine keep_yearly: u32 = one(parse::keep_count, ["0"]);
     /// Keeps every snapshot within this time before the newest one: 30d, or none.
     Machine keep_within: Option<Duration> = one(parse::keep_duration, ["none"]) from keep_duration;
+    /// Keeps earlier snapshots from expiring when backups shrink to less than half, or lack a source or disk.
+    Machine retention_holds: bool = one(parse::switch, ["true"]) from switch;
     /// Refuses new backups while the client stores at least this much: a size such as 500GB, or none.
     Machine quota: Option<u64> = one(parse::size_or_none, ["none"]) from size_or_none;
     /// Refuses new backups while the client's whole domain stores at least this much: a size such as 4TB, or none.

@@ -6,6 +6,7 @@
 //! The client alone states the original time of an import. So an import neither expires nor displaces anything until an
 //! admin has accepted it, and it never displaces an ordinary snapshot.
 
+mod holds;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -21,14 +22,19 @@ use protocol::{
     time::UnixMillis,
 };
 
-pub use self::rules::{Dated, Keep, Reason};
+pub use self::{
+    holds::Holds,
+    rules::{Dated, Keep, Reason},
+};
 use crate::{
     Ledger, RecordSet,
-    policy::{self, Selection},
+    policy::{self, Selection, Values},
 };
 
 /// The prefix of the policy fields for retention.
 const FIELD_PREFIX: &str = "keep_";
+/// The policy field that turns holds off.
+pub const HOLDS_FIELD: &str = "retention_holds";
 /// The override by which a preview treats all imports as accepted. It is not a policy field.
 pub const ACCEPT_IMPORTS: &str = "accept_imports";
 /// The age up to which an audit checks purged snapshots, in seconds: after it, the storage has let their data go.
@@ -47,6 +53,16 @@ pub fn any_policy_sets(records: &RecordSet, is_wanted: impl Fn(&str) -> bool) ->
 /// Whether a field is one of retention.
 pub fn is_field(name: &str) -> bool {
     name.starts_with(FIELD_PREFIX)
+}
+
+/// Whether a field has an effect on which snapshots expire.
+pub fn depends_on(name: &str) -> bool {
+    is_field(name) || name == "time_zone" || name == HOLDS_FIELD
+}
+
+/// Whether a policy asks for holds. Without rules nothing expires, so nothing needs one.
+pub fn wants_holds(values: &Values) -> bool {
+    values.retention_holds && !Keep::of(values).is_off()
 }
 
 impl RecordSet {
@@ -69,9 +85,10 @@ pub struct History {
     /// The entry number of the policy amendment that the rules come from.
     pub policy: u64,
     /// The reason why nothing expires at present, for a person.
-    pub hold: Option<String>,
+    pub pause: Option<String>,
     /// All snapshots with their marks, oldest first. Dates are corrected for wrong clocks.
     pub snapshots: Vec<(SnapshotRecord, Option<Mark>)>,
+    holds: Holds,
     lacking: BTreeSet<SnapshotId>,
     shared: BTreeSet<SnapshotId>,
     /// The last lease whose imports are accepted.
@@ -92,8 +109,7 @@ impl History {
             enrollment.ok_or_else(|| Failure::not_found(format!("there is no client {}", client.short())))?;
         check_policies_are_current(records, ledger)?;
         let resolved = Selection::of(records, enrollment)?.layers().resolve();
-        let is_relevant = |name: &str| is_field(name) || name == "time_zone";
-        if let Some(unread) = resolved.unheeded.iter().find(|it| it.fixed_by.is_none() && is_relevant(&it.field)) {
+        if let Some(unread) = resolved.unheeded.iter().find(|it| it.fixed_by.is_none() && depends_on(&it.field)) {
             let field = &unread.field;
             return Err(Failure::invalid(format!(
                 "this orchestrator cannot read the policy field {field}: upgrade it"
@@ -106,8 +122,10 @@ impl History {
                 accepted = Some(LeaseId { incarnation: u32::MAX, index: u64::MAX });
                 continue;
             }
-            if !is_relevant(name) {
-                return Err(Failure::invalid(format!("{name} has no effect on retention: give keep_* or time_zone")));
+            if !depends_on(name) {
+                return Err(Failure::invalid(format!(
+                    "{name} has no effect on retention: give keep_*, time_zone or {HOLDS_FIELD}"
+                )));
             }
             policy::override_value(&mut values, name, text).map_err(Failure::invalid)?;
         }
@@ -120,7 +138,8 @@ impl History {
             client: *client,
             keep: Keep::of(&values),
             policy: ledger.policy_entry(),
-            hold: hold(ledger, client, now),
+            pause: pause(ledger, client, now),
+            holds: if wants_holds(&values) { Holds::of((records, ledger), client) } else { Holds::default() },
             snapshots: present.map(|it| (dated(it), ledger.mark_of(it))).collect(),
             lacking,
             shared: ledger.shared_snapshots(client, now),
@@ -130,7 +149,17 @@ impl History {
 
     /// The snapshots that retention judges: all but those that a person has forgotten, and purged ones.
     pub fn judged(&self) -> impl Iterator<Item = &(SnapshotRecord, Option<Mark>)> {
-        self.snapshots.iter().filter(|(_, mark)| mark.as_ref().and_then(Mark::forgotten).is_none_or(is_expired))
+        self.snapshots.iter().filter(|(_, mark)| is_judged(*mark))
+    }
+
+    /// Whether snapshots stay until their sizes have been measured.
+    pub fn needs_measuring(&self) -> bool {
+        !self.holds.pending.is_empty()
+    }
+
+    /// The policy entry under which expired snapshots may be purged. None while retention is paused.
+    pub fn purge_policy(&self) -> Option<u64> {
+        self.pause.is_none().then_some(self.policy)
     }
 
     /// The reasons for keeping each judged snapshot. One without any expires.
@@ -138,15 +167,22 @@ impl History {
         let judged = || self.judged().map(|(snapshot, _)| snapshot);
         let by_ledger = self.evaluate(judged(), |it| Some(it.taken_at()), &self.lacking);
         let mut by_client = self.evaluate(judged(), |it| signed.get(&it.id).copied(), &BTreeSet::new());
+        let by_disk = self.holds.with_disk.iter().flat_map(|having| {
+            self.evaluate(judged().filter(|it| having.contains(&it.id)), |it| Some(it.taken_at()), &self.lacking)
+        });
+        let by_disk: BTreeSet<SnapshotId> = by_disk.filter(|(_, kept)| !kept.is_empty()).map(|(id, _)| id).collect();
         let reasons = self.judged().map(|(snapshot, mark)| {
             let mut reasons = by_ledger.get(&snapshot.id).cloned().unwrap_or_default();
             reasons.extend((*mark == Some(Mark::Pinned)).then_some(Reason::Pinned));
             reasons.extend(self.shared.contains(&snapshot.id).then_some(Reason::Shared));
+            reasons.extend(self.holds.held.get(&snapshot.id));
             match by_client.remove(&snapshot.id) {
                 _ if !reasons.is_empty() => {}
                 None => _ = reasons.insert(Reason::Unreadable),
                 Some(signed) if !signed.is_empty() => _ = reasons.insert(Reason::ClientClock),
-                Some(_) if self.hold.is_some() && mark.is_none() => _ = reasons.insert(Reason::Held),
+                Some(_) if by_disk.contains(&snapshot.id) => _ = reasons.insert(Reason::HasMissingSource),
+                Some(_) if self.pause.is_some() && mark.is_none() => _ = reasons.insert(Reason::Paused),
+                Some(_) if self.holds.pending.contains(&snapshot.id) => _ = reasons.insert(Reason::Unmeasured),
                 Some(_) => {}
             }
             (snapshot.id, reasons)
@@ -235,6 +271,11 @@ impl History {
     }
 }
 
+/// Whether retention judges a snapshot with this mark: no person has forgotten it, and it is not purged.
+pub fn is_judged(mark: Option<Mark>) -> bool {
+    mark.as_ref().and_then(Mark::forgotten).is_none_or(is_expired)
+}
+
 /// Whether the policy forgot a snapshot, and can still bring it back.
 pub fn is_expired(forgotten: &Forgotten) -> bool {
     matches!(forgotten.by, ForgottenBy::Policy(_)) && forgotten.purged.is_none()
@@ -250,7 +291,7 @@ fn check_policies_are_current(records: &RecordSet, ledger: &Ledger) -> Result<()
 }
 
 /// The reason why none of a client's snapshots expires at present.
-fn hold(ledger: &Ledger, client: &ClientId, now: UnixMillis) -> Option<String> {
+fn pause(ledger: &Ledger, client: &ClientId, now: UnixMillis) -> Option<String> {
     if !ledger.machines(client).is_empty() {
         return Some("several machines back up as this client; run `nuthatch separate` on one of them".into());
     }

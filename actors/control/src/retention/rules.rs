@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fmt, time::Duration};
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
-use protocol::time::UnixMillis;
+use protocol::{time::UnixMillis, wire::ReviewedSnapshot};
 
 use crate::{policy::Values, units::duration_text};
 
@@ -69,11 +69,26 @@ pub enum Reason {
     /// Its commit cannot be read, so its signed date is unknown.
     Unreadable,
     /// Retention is paused for this client.
-    Held,
+    Paused,
+    /// It is held, because its series then shrank to less than half.
+    BeforeShrinking,
+    /// It is held, because it is the last one with a source or disk that is missing now.
+    BeforeMissingSource,
+    /// The rules keep it among the snapshots that have a source or disk which later ones lack.
+    HasMissingSource,
+    /// It or its successor has not been measured, so it may yet be held.
+    Unmeasured,
     /// It is imported, and no admin has accepted that retention applies to it.
     Imported,
     /// It is the last import of its lineage, which need not be the newest by its original time.
     ImportedLast,
+}
+
+impl Reason {
+    /// Whether a review gives this reason for a snapshot.
+    pub fn keeps(self, snapshot: &ReviewedSnapshot) -> bool {
+        snapshot.keep.as_ref().is_some_and(|reasons| reasons.contains(&self.to_string()))
+    }
 }
 
 impl fmt::Display for Reason {
@@ -95,7 +110,11 @@ impl fmt::Display for Reason {
             Self::Unfinished => "unfinished backup",
             Self::ClientClock => "kept by the client's clock",
             Self::Unreadable => "commit cannot be read",
-            Self::Held => "retention is paused",
+            Self::Paused => "retention is paused",
+            Self::BeforeShrinking => "held: later backups shrank to less than half",
+            Self::BeforeMissingSource => "held: later backups lack a source or disk",
+            Self::HasMissingSource => "has a source or disk that later backups lack",
+            Self::Unmeasured => "not yet compared with the next backup",
             Self::Imported => "imported",
             Self::ImportedLast => "imported last",
         })

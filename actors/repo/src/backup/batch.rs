@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, ops::Range};
 use protocol::{
     codec::blob::Blob,
     format::{chunk::ChunkRef, content::Content, tree::Entry},
+    replicated::Coverage,
 };
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -40,7 +41,7 @@ pub enum Item {
     /// The walk pauses here: the next part goes on from this place. These file systems are known.
     Pause(Vec<Blob>),
     /// The walk has come to its end, and met these file systems.
-    End(Vec<Blob>),
+    End(Vec<Blob>, Coverage),
     /// An entry that is complete as it stands: taken over from the parent, or without content.
     Whole {
         /// The entry.

@@ -61,7 +61,7 @@ use self::{
     memory::Memory,
     plan::Plan,
     reader::{Part, ReaderArguments},
-    scan::{Scanner, ScannerArguments, Volumes},
+    scan::{Disks, Scanner, ScannerArguments, Volumes},
     supervisor::{Root, RootArguments},
     writer::WriterArguments,
 };
@@ -214,7 +214,7 @@ async fn run(
             begin(
                 &context,
                 &job,
-                (parent.roots, parent.volumes),
+                (parent.roots, parent.volumes, parent.disks),
                 (suspects.clone(), known.clone()),
                 assembling,
                 &progress,
@@ -276,7 +276,7 @@ async fn run(
 async fn begin(
     context: &Context,
     job: &Arc<BackupJob>,
-    parent: (Vec<Directory>, Vec<Blob>),
+    (parents, volumes, mut disks): (Vec<Directory>, Vec<Blob>, Disks),
     (suspects, known): (Arc<Suspects>, Arc<KnownChunks>),
     assembling: AssemblyArguments,
     progress: &Arc<Progress>,
@@ -286,6 +286,7 @@ async fn begin(
         None => Plan::new(&job.sources)?,
     };
     let keys = context.keys.clone();
+    disks.linked = job.rules.aliases.iter().map(|(target, _)| target.clone()).collect();
     let memory = Memory::new(job.memory_bytes);
     let (files, rules, watched) = (context.files.clone(), job.rules.clone(), progress.clone());
     let walked = if job.stream.is_some() { Vec::new() } else { job.sources.clone() };
@@ -300,8 +301,9 @@ async fn begin(
         plan,
         matcher,
         protected,
-        parents: parent.0,
-        volumes: Volumes::new(parent.1),
+        parents,
+        volumes: Volumes::new(volumes),
+        disks,
         suspects,
         known,
         wind_up: job.wind_up.clone(),
@@ -340,6 +342,8 @@ struct Parent {
     roots: Vec<Directory>,
     /// Where the newest snapshot's file systems were.
     volumes: Vec<Blob>,
+    /// The mount points of the complete one, if it has the same sources and exclusions.
+    disks: Disks,
     /// Bytes of the files of the complete one.
     bytes: u64,
     /// The newest commit that is built upon.
@@ -380,6 +384,10 @@ impl Parent {
                     }
                     if snapshot.commit.complete {
                         all.bytes = snapshot.manifest.stats.bytes_source;
+                        let (commit, manifest) = (&snapshot.commit, &snapshot.manifest);
+                        if commit.lineage == job.lease.lineage && manifest.excludes == job.rules.describe() {
+                            all.disks.expect(&context.keys, &manifest.volumes, &commit.coverage());
+                        }
                     }
                     all.roots.push(snapshot.manifest.directory());
                 }

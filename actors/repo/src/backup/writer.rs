@@ -335,7 +335,7 @@ impl WriterState {
     /// Writes the commit object and reports the outcome.
     async fn commit(&mut self) -> Result<(), RepoError> {
         let Some(assembled) = self.assembled.take() else { return Ok(()) };
-        let Assembled { root, mut stats, volumes, owners, held, mut problems, complete, .. } = assembled;
+        let Assembled { root, mut stats, volumes, coverage, owners, held, mut problems, complete, .. } = assembled;
         if self.job.lease.view.doubted.len() + limits::SUSPECTS_AT_ONCE > limits::SUSPECT_OBJECTS_MAX {
             problems.add(Path::new("/"), LOST_MORE);
             stats.problems += 1;
@@ -394,6 +394,7 @@ impl WriterState {
             manifest: Blob(manifest),
             more: Extensions::default(),
         }
+        .with_coverage(&coverage)
         .with_imported(import.map(|import| import.origin.taken_at));
         let bytes = Bytes::from(CommitObject::seal(&body, keys.signer()?));
         let name = upload::name(&self.context, job.lease.id, bytes.clone()).await;

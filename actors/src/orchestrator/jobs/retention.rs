@@ -18,6 +18,8 @@ const REST_FACTOR: u32 = 10;
 /// The time after which a client is evaluated again although nothing has changed, and after a failure.
 const AGAIN: Duration = Duration::from_secs(86_400);
 const RETRY: Duration = Duration::from_secs(60);
+/// A retry waits this many times as long as the failed attempt took, because measuring can read much.
+const RETRY_FACTOR: u32 = 20;
 /// Clients that are compared without letting the log go on.
 const AT_ONCE: usize = 500;
 
@@ -26,6 +28,8 @@ const AT_ONCE: usize = 500;
 struct Inputs {
     policies: Option<Hash>,
     accepted_imports: Option<LeaseId>,
+    released_holds: Option<LeaseId>,
+    cluster_version: u8,
     visible: usize,
     expired: usize,
     statements: u64,
@@ -37,6 +41,8 @@ impl Inputs {
         Self {
             policies,
             accepted_imports: records.accepted_imports(client),
+            released_holds: records.released_holds(client),
+            cluster_version: ledger.level(),
             visible: ledger.snapshots_count(client),
             expired: ledger.forgotten(client).filter(|it| retention::is_expired(it)).count(),
             statements: ledger.statements(client),
@@ -63,11 +69,14 @@ pub async fn run(context: Context) {
             let due = due(&context, &evaluated).await;
             rest = rest.max((clock.monotonic() - began) * REST_FACTOR);
             for (client, inputs) in due.into_iter().take_while(|_| context.log.leads()) {
+                let began = clock.monotonic();
                 let applied = apply(&context, &client).await;
                 if let Err(failure) = &applied {
                     tracing::warn!(client = client.short(), %failure, "cannot apply retention; will retry");
                 }
-                evaluated.insert(client, (inputs, clock.monotonic() + if applied.is_ok() { AGAIN } else { RETRY }));
+                let is_final = applied.is_ok_and(|history| !history.needs_measuring());
+                let pause = if is_final { AGAIN } else { RETRY + (clock.monotonic() - began) * RETRY_FACTOR };
+                evaluated.insert(client, (inputs, clock.monotonic() + pause.min(AGAIN)));
             }
         }
         rounds::wait(&*clock, rest).await;

@@ -64,7 +64,7 @@ impl Run<'_> {
                     "expired snapshots stay until retention can be evaluated"
                 );
             });
-            let confirmed = evaluated.ok().filter(|history| history.hold.is_none()).map(|history| history.policy);
+            let confirmed = evaluated.ok().and_then(|history| history.purge_policy());
             let (policy, due): (u64, Vec<u64>) = {
                 let ledger = context.log.ledger().read();
                 let mut due = ledger.purgeable(&client, repository, now);

@@ -1,6 +1,6 @@
 //! Handlers for calls about retention, pruning and usage.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use control::{policy::Selection, retention};
 use protocol::{
@@ -14,11 +14,13 @@ use crate::orchestrator::{
     context::Context,
     prune::check_deletion,
     requests::{Caller, await_cluster_version, decide},
-    retention::{history, judged_dates},
+    retention::{judged_dates, measured_history},
 };
 
 /// Separated machines that one review names.
 const SEPARATED_MAX: usize = 20;
+/// The time for which a review measures new snapshots, so that it is final also right after a backup.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A client's snapshots with their marks, and the retention policy's reasons if those are asked for.
 pub async fn review(context: &Context, call: wire::ReviewSnapshots) -> Result<wire::SnapshotReview, Failure> {
@@ -26,9 +28,9 @@ pub async fn review(context: &Context, call: wire::ReviewSnapshots) -> Result<wi
     let (mut rules, mut hold, mut reasons) = (Vec::new(), None, BTreeMap::new());
     if let Some(overrides) = &call.retention {
         context.serve_decided().await?;
-        let history = history(context, &call.client, overrides)?;
+        let history = measured_history(context, &call.client, overrides, MEASURE_TIMEOUT).await?;
         reasons = history.reasons(&judged_dates(context, &history).await?);
-        (rules, hold) = (history.keep.texts(), history.hold);
+        (rules, hold) = (history.keep.texts(), history.pause);
     }
     let now = context.now();
     let ledger = context.log.ledger().read();

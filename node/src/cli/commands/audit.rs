@@ -275,6 +275,7 @@ fn described(record: &Record, first: bool) -> (&'static str, String) {
             ("alerts silenced", format!("{} until {}{}", it.client.short(), it.until.utc(), because(&it.reason)))
         }
         Payload::AcceptedImports(it) => ("imports accepted", it.client.short()),
+        Payload::ReleasedHolds(it) => ("holds released", it.client.short()),
         Payload::ClientRevocation(ended) => {
             ("client revoked", format!("{}{}", ended.id.short(), because(&ended.reason)))
         }
@@ -308,6 +309,7 @@ fn subject_only(subject: &Subject) -> (&'static str, String) {
         Subject::ClientName(id) => ("client renamed", id.short()),
         Subject::Silence(id) => ("alerts silenced", id.short()),
         Subject::AcceptedImports(id) => ("imports accepted", id.short()),
+        Subject::ReleasedHolds(id) => ("holds released", id.short()),
         Subject::ClientRevocation(id) => ("client revoked", id.short()),
         Subject::Address(node) => ("orchestrator moved", node.short()),
         Subject::Policies => ("policies changed", String::new()),

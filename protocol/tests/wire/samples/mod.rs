@@ -2,6 +2,7 @@
 
 mod fleet;
 mod history;
+mod holds;
 mod keys;
 mod retention;
 
@@ -157,7 +158,7 @@ pub fn payloads() -> Vec<(&'static str, Payload)> {
             }),
         ),
     ];
-    [first, keys::payloads(), fleet::payloads(), history::payloads()].concat()
+    [first, keys::payloads(), fleet::payloads(), history::payloads(), holds::payloads()].concat()
 }
 
 pub fn record_of(payload: Payload) -> Record {
@@ -259,7 +260,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Keep", Command::StoreKeeperKey { client, keeper: KeeperKey([0x91; 32]) }),
         ("Attest", Command::RecordAttest { client, repository: RepositoryId([0x22; 16]), attest: attest() }),
     ];
-    [first, keys::commands(), fleet::commands(), retention::commands(), history::commands()].concat()
+    [first, keys::commands(), fleet::commands(), retention::commands(), history::commands(), holds::commands()].concat()
 }
 
 fn doubt() -> Suspect {
@@ -560,9 +561,9 @@ pub fn calls() -> Vec<(Request, Reply)> {
         use Subject::{AdminSecrets, ClientName, MemberSecrets, Order, Person, Policies, Policy, Target};
         matches!(subject, MemberSecrets(_) | AdminSecrets(_) | Policies | Policy(_) | Target(_) | Person(_) | Order(_))
             || matches!(subject, ClientName(_))
+            || matches!(subject, Subject::Silence(_) | Subject::AcceptedImports(_) | Subject::ReleasedHolds(_))
     };
-    let is_of_version_6 = |subject: &Subject| matches!(subject, Subject::Silence(_) | Subject::AcceptedImports(_));
-    let first_subjects = subjects().into_iter().filter(|it| !is_later(it) && !is_of_version_6(it)).collect();
+    let first_subjects = subjects().into_iter().filter(|it| !is_later(it)).collect();
     let first = vec![
         (
             wire::Hello { agent: "nuthatch/0.1.0".into() }.into(),

@@ -16,7 +16,7 @@ use protocol::{
     codec::{self, DecodeError},
     ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, OrderId, RepositoryId, TokenId},
     names::ObjectName,
-    replicated::{Enrollment, Mark, SnapshotRecord, audit::AuditEntry, cluster_version},
+    replicated::{Enrollment, Extent, Mark, SnapshotRecord, audit::AuditEntry, cluster_version},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -37,6 +37,8 @@ use crate::damage::SuspectEntry;
 const SNAPSHOTS_PER_PART: u64 = 16;
 /// Marks of snapshots in one part.
 const MARKS_PER_PART: u64 = 256;
+/// Extents of snapshots in one part.
+const EXTENTS_PER_PART: u64 = 64;
 /// Entries of the audit trail in one part.
 const AUDIT_ENTRIES_PER_PART: u64 = 64;
 
@@ -102,6 +104,8 @@ pub enum OfClient {
     Usage(RepositoryId),
     /// The recent days on which its backups failed. Level 6.
     FailedDays,
+    /// Extents of its snapshots in a repository: those whose sequence number, divided, is this. Level 7.
+    Extents(RepositoryId, u64),
 }
 
 /// What there is of what is shared. Objects are divided by the first byte of their SHA-256, lost leases by that of
@@ -228,6 +232,9 @@ impl Ledger {
                 self.chain_mut(&id, &repository)?.usage = Some(read(bytes)?)
             }
             PartKey::Client(id, OfClient::FailedDays) => self.client_mut(&id)?.failed_days = read(bytes)?,
+            PartKey::Client(id, OfClient::Extents(repository, _)) => {
+                self.chain_mut(&id, &repository)?.extents.extend(read::<Vec<(u64, Extent)>>(bytes)?);
+            }
             PartKey::UsageDays(repository, domain) => _ = self.usage_days.insert((repository, domain), read(bytes)?),
             PartKey::PruneOrders(repository) => _ = self.prune_orders.insert(repository, read(bytes)?),
             PartKey::Amendment(entry) => _ = self.fleet.amendments.insert(entry, read(bytes)?),
@@ -303,7 +310,9 @@ impl Client {
         parts.extend((*holds != Holds::default()).then(|| part(OfClient::Holds, codec::encode(holds))));
         let has_failed = *failed_days != FailedDays::default();
         parts.extend(has_failed.then(|| part(OfClient::FailedDays, codec::encode(failed_days))));
-        for (repository, Chain { lease, snapshots, left, attempts, marks, usage }) in chains {
+        for (repository, Chain { lease, snapshots, left, attempts, marks, usage, extents }) in chains {
+            let extents = gathered(extents.iter().map(|extent| (extent.0 / EXTENTS_PER_PART, extent)));
+            parts.extend(encoded(extents, |number| PartKey::Client(id, OfClient::Extents(*repository, number))));
             let marks = marks.iter().map(|mark| (mark.0 / MARKS_PER_PART, mark));
             parts.extend(encoded(gathered(marks), |number| PartKey::Client(id, OfClient::Marks(*repository, number))));
             parts.extend(usage.iter().map(|usage| part(OfClient::Usage(*repository), codec::encode(usage))));

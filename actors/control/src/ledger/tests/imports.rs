@@ -22,7 +22,7 @@ use crate::{
 
 const DAY: u64 = 86_400_000;
 
-fn ledger() -> Ledger {
+pub(super) fn ledger() -> Ledger {
     let mut ledger = enrolled(1);
     raise(&mut ledger);
     ledger
@@ -50,7 +50,7 @@ fn commit(ledger: &mut Ledger, lineage: u8, day: u64, original: Option<u64>) -> 
     id
 }
 
-fn records(settings: &[&str]) -> RecordSet {
+pub(super) fn records(settings: &[&str]) -> RecordSet {
     let changes: Vec<Change> = settings.iter().map(|text| Change::parse(text).unwrap()).collect();
     let mut layer = Layer::default();
     Change::apply_all(&changes, &mut layer, None, None);
@@ -60,7 +60,7 @@ fn records(settings: &[&str]) -> RecordSet {
     records
 }
 
-fn accept(records: &mut RecordSet, through: LeaseId) {
+pub(super) fn accept(records: &mut RecordSet, through: LeaseId) {
     let accepted = AcceptedImports { client: client(0), through, more: Default::default() };
     records.insert(record(ADMINS[0], 1, Payload::AcceptedImports(accepted)));
 }

@@ -5,6 +5,7 @@ mod continuity;
 mod events;
 mod fleet;
 mod history;
+mod holds;
 mod imports;
 mod keys;
 mod pack_sources;

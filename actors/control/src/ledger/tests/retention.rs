@@ -7,8 +7,8 @@ use protocol::{
     limits,
     record::{Payload, Person, Role, SignedRecord},
     replicated::{
-        Applied, Command, Expiry, Mark, MarkAction, MarkStatement, NewSegment, Outcome, PruneAction, PruneOptions,
-        PruneStatement, PruneStep, Publication,
+        Applied, Command, Expiry, Forgotten, ForgottenBy, Mark, MarkAction, MarkStatement, NewSegment, Outcome,
+        PruneAction, PruneOptions, PruneStatement, PruneStep, Publication,
     },
     time::UnixMillis,
 };
@@ -115,6 +115,14 @@ fn finish() -> PruneStep {
     PruneStep::Finish { objects: 0, bytes: 0, is_recorded: true, more: false, problem: None }
 }
 
+/// Lets the time advance to `until` as in a running cluster, which writes an entry every day.
+pub(super) fn run_until(ledger: &mut Ledger, until: u64) {
+    while ledger.decided().0 < until {
+        let at = until.min(ledger.decided().0 + 86_400_000);
+        apply(ledger, at, Command::UpdateAlerts { changes: Vec::new() }).unwrap();
+    }
+}
+
 fn task(ledger: &Ledger, at: u64) -> Option<PruneTask> {
     ledger.prune_task(&repository(1), &DOMAIN, UnixMillis(at))
 }
@@ -179,6 +187,7 @@ fn a_purge_waits_for_the_grace_period_and_is_final() {
     mark(&mut ledger, ADMIN, MarkAction::Forget, &ids[..1]).unwrap();
     mark(&mut ledger, ADMIN, MarkAction::ForgetNow, &ids[1..2]).unwrap();
     let run = run(&mut ledger, NOW);
+    run_until(&mut ledger, GRACE);
     step(&mut ledger, GRACE, run, purge_all()).unwrap();
     assert_eq!(states(&ledger), "FX-");
     step(&mut ledger, GRACE + 1, run, purge_all()).unwrap();
@@ -187,11 +196,41 @@ fn a_purge_waits_for_the_grace_period_and_is_final() {
 }
 
 #[test]
+fn the_grace_period_lasts_seven_days_for_everyone_also_across_a_leap_of_the_clock() {
+    use ForgottenBy::{Admin, AdminNow, Owner, Policy, Rebuild};
+    for (by, leap) in
+        [Policy(0), Admin, AdminNow, Owner, Rebuild].into_iter().flat_map(|by| [(by, 0), (by, 52 * GRACE)])
+    {
+        let (mut ledger, ids) = with_snapshots();
+        let expected = Mark::Forgotten(Forgotten { at: UnixMillis(1), by, purged: None });
+        match by {
+            Policy(_) => _ = expire(&mut ledger, &[1], &[]),
+            Admin => _ = mark(&mut ledger, ADMIN, MarkAction::Forget, &ids[..1]),
+            AdminNow => _ = mark(&mut ledger, ADMIN, MarkAction::ForgetNow, &ids[..1]),
+            Owner => _ = mark(&mut ledger, OWNER, MarkAction::Forget, &ids[..1]),
+            Rebuild => {
+                ledger.holder(&client(0)).unwrap().chains.values_mut().for_each(|it| _ = it.marks.insert(1, expected))
+            }
+        }
+        assert_eq!(ledger.mark_of(ledger.history(&client(0))[0]), Some(expected));
+        let (run, before) = (run(&mut ledger, NOW), ledger.clone());
+        step(&mut ledger, 1 + leap, run, purge_all()).unwrap();
+        assert_eq!(ledger.contradictions(&before), [""; 0]);
+        run_until(&mut ledger, leap + GRACE);
+        step(&mut ledger, leap + GRACE, run, purge_all()).unwrap();
+        assert_eq!(states(&ledger), if by == AdminNow { "X--" } else { "F--" }, "{by:?}, {leap}");
+        step(&mut ledger, leap + GRACE + 1, run, purge_all()).unwrap();
+        assert_eq!(states(&ledger), "X--", "{by:?}, {leap}");
+    }
+}
+
+#[test]
 fn an_expired_snapshot_is_not_purged_once_its_successors_are_forgotten() {
     let (mut ledger, ids) = with_snapshots();
     expire(&mut ledger, &[1, 2], &[]).unwrap();
     mark(&mut ledger, ADMIN, MarkAction::Forget, &ids[2..]).unwrap();
     let run = run(&mut ledger, NOW);
+    run_until(&mut ledger, 2 * GRACE);
     step(&mut ledger, 2 * GRACE, run, purge_all()).unwrap();
     assert_eq!(states(&ledger), "FFX");
 }

@@ -26,7 +26,8 @@ impl Assembly {
         self.stats = Stats { chunks_new: stats.chunks_new, bytes_new: stats.bytes_new, ..before };
         let (problems, ready) = (self.problems.clone(), std::mem::take(&mut self.ready));
         let (volumes, owners) = (std::mem::take(&mut self.volumes), self.owners.clone());
-        Ok(Assembled { root, stats, volumes, owners, held, problems, complete: self.complete, ready })
+        let coverage = self.coverage.clone();
+        Ok(Assembled { root, stats, volumes, coverage, owners, held, problems, complete: self.complete, ready })
     }
 
     /// Makes a node of what there is of the file that is being read, and of an import's files: nothing else says yet

@@ -29,6 +29,7 @@ use protocol::{
     },
     ids::ChunkId,
     limits,
+    replicated::Coverage,
 };
 
 use self::imported::ImportedContents;
@@ -62,6 +63,8 @@ pub struct Assembled {
     pub root: Entry,
     /// Where its file systems are.
     pub volumes: Vec<Blob>,
+    /// The disks that a complete backup has read or missed.
+    pub coverage: Coverage,
     /// To whom something in it belongs.
     pub owners: Owners,
     /// The node that holds what was read of a file that goes on in the next part.
@@ -113,6 +116,7 @@ pub struct Assembly {
     owners: Owners,
     /// Of the part that has come to its end.
     volumes: Vec<Blob>,
+    coverage: Coverage,
     data: OpenPack,
     trees: OpenPack,
     /// Chunks of this job whose index segment is not written yet.
@@ -150,6 +154,7 @@ impl Assembly {
             imported: ImportedContents::default(),
             owners: Owners::default(),
             volumes: Vec::new(),
+            coverage: Coverage::default(),
             data: OpenPack::new(probe::limit(Limit::PackBytes, limits::PACK_BYTES_TARGET)),
             trees: OpenPack::new(probe::limit(Limit::TreePackBytes, limits::TREE_PACK_BYTES_TARGET)),
             pending: BTreeSet::new(),
@@ -216,7 +221,7 @@ impl Assembly {
             Item::Hole(len) => self.piece(Piece::Hole(len))?,
             Item::Abort => self.file = ListBuilder::default(),
             Item::Pause(volumes) => (self.volumes, self.complete) = (volumes, false),
-            Item::End(volumes) => self.volumes = volumes,
+            Item::End(volumes, coverage) => (self.volumes, self.coverage) = (volumes, coverage),
             Item::Read { entry, linked } => self.end_file(entry, linked)?,
             Item::Whole { entry, linked } => self.whole(entry, linked)?,
             Item::Link(entry) => self.link(entry)?,

@@ -95,6 +95,7 @@ pub async fn dry_run(
             protected,
             parents: Vec::new(),
             volumes: Volumes::default(),
+            disks: Default::default(),
             suspects: Arc::default(),
             known: Arc::default(),
             wind_up,

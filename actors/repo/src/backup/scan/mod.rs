@@ -8,6 +8,7 @@
 //! nobody can read again, fails as a whole.
 
 mod appended;
+mod disks;
 mod dry_run;
 mod exclusions;
 mod frame;
@@ -43,6 +44,11 @@ use protocol::{
 };
 use tokio_util::sync::CancellationToken;
 
+pub use self::{
+    disks::Disks,
+    dry_run::{DryRunOutcome, Finding, FindingListener, dry_run},
+    volumes::Volumes,
+};
 use self::{
     dry_run::Dry,
     frame::{Frame, Within},
@@ -51,10 +57,6 @@ use self::{
     mapped_files::Settling,
     read_file::Open,
     unchanged_files::Taking,
-};
-pub use self::{
-    dry_run::{DryRunOutcome, Finding, FindingListener, dry_run},
-    volumes::Volumes,
 };
 use crate::{
     backup::{
@@ -126,6 +128,8 @@ pub struct ScannerArguments {
     pub parents: Vec<Directory>,
     /// The file systems of the newest.
     pub volumes: Volumes,
+    /// The disks that the walk expects.
+    pub disks: Disks,
     /// Chunks of the parents that were lost since.
     pub suspects: Arc<Suspects>,
     /// Where it puts what files were in the parents that are read again.
@@ -160,6 +164,7 @@ pub struct Scanner {
     taking: Option<Taking>,
     links: Links,
     volumes: Volumes,
+    disks: Disks,
     settling: Settling,
     suspects: Arc<Suspects>,
     known: Arc<KnownChunks>,
@@ -199,6 +204,7 @@ impl Scanner {
             taking: None,
             links: Links::default(),
             volumes: arguments.volumes,
+            disks: arguments.disks,
             settling: Settling::default(),
             suspects: arguments.suspects,
             known: arguments.known,
@@ -354,7 +360,7 @@ impl Scanner {
         self.filled = carry;
         batch.last = self.ended;
         if self.ended {
-            batch.items.push(Item::End(self.volumes.places(true)));
+            batch.items.push(Item::End(self.volumes.places(true), self.disks.coverage.clone()));
         }
         if self.skipped != Skipped::default() {
             batch.items.push(Item::Skipped(std::mem::take(&mut self.skipped)));

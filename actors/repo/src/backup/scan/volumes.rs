@@ -54,6 +54,11 @@ impl Volumes {
         Some(number)
     }
 
+    /// Whether this backup has not met the device yet.
+    pub fn is_new(&self, device: u64) -> bool {
+        !self.numbers.contains_key(&device)
+    }
+
     /// Whether one was at this directory in the snapshot before, and has not been met.
     pub fn is_gone(&self, directory: &Path) -> bool {
         let place = directory.as_os_str().as_encoded_bytes();

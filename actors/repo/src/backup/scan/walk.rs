@@ -142,7 +142,7 @@ impl Scanner {
             (Err(error), Some(NamedSource { plan, .. })) => {
                 let absent = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
                 let reason = if absent { "it does not exist".into() } else { describe(&error) };
-                plan.sources(path).iter().for_each(|source| self.problem(source, &*reason));
+                self.report_missing_sources(plan.sources(path), &reason);
             }
             (Err(error), None) if error.kind() == io::ErrorKind::NotFound => match self.stack.last_mut() {
                 Some(frame) if frame.unfound.len() < UNFOUND_MAX => frame.unfound.push(name),
@@ -191,6 +191,7 @@ impl Scanner {
         self.drop_closed_rules();
         if self.stack.is_empty() {
             self.report_unmatched();
+            self.report_missing_mounts();
             self.ended = true;
             return;
         }
@@ -227,11 +228,13 @@ impl Scanner {
             return;
         }
         if !matches!(metadata.kind, Kind::Directory | Kind::Symlink) {
-            plan.sources(path).iter().for_each(|source| self.problem(source, "it does not exist"));
-            return;
+            return self.report_missing_sources(plan.sources(path), "it does not exist");
         }
         if !self.fits(&path) {
             return;
+        }
+        if metadata.kind == Kind::Directory {
+            self.record_mount(here, &path, &metadata);
         }
         let mut attributes = self.attributes_at(&path, &metadata);
         let mut xattrs = Vec::new();
@@ -310,9 +313,10 @@ impl Scanner {
     fn unopened(&mut self, path: PathBuf, plan: Plan, error: &io::Error) {
         let named = plan.sources(path.clone());
         if error.kind() != io::ErrorKind::NotFound || named.is_empty() {
+            named.iter().for_each(|source| self.record_emptied(source));
             return self.unvisited(&path, error);
         }
-        named.iter().for_each(|source| self.problem(source, AWAY));
+        self.report_missing_sources(named, AWAY);
     }
 
     fn directory(&mut self, here: &dyn Directory, path: PathBuf, name: Blob, plan: Plan, before: Vec<Entry>) {
@@ -343,6 +347,9 @@ impl Scanner {
             }
             Ok(listed) => listed,
         };
+        if has_all && (!names.is_empty() || self.disks.is_expected(&path)) {
+            self.record_mount(here, &path, &metadata);
+        }
         // Told until there is something again: to a machine that backs up by itself, nobody listens each time.
         let (attributes, flags) = (self.attributes_at(&path, &metadata), directory.flags());
         let unsettled = names.is_empty()
@@ -350,6 +357,9 @@ impl Scanner {
             && (is_source
                 || self.volumes.is_gone(&path)
                 || before.iter().any(|was| was.unsettled && was.attributes.ctime == attributes.ctime));
+        if unsettled {
+            self.record_emptied(&path);
+        }
         if unsettled && is_listed {
             let remedy = if is_source { "remove it from the sources" } else { "run `touch` on it" };
             self.problem(

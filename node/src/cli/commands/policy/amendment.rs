@@ -16,7 +16,7 @@ use repo::Rules;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::warnings;
+use super::{expiring::Expiring, warnings};
 use crate::{
     cli::{
         args::HomeArgs,
@@ -51,6 +51,8 @@ pub struct AmendReport {
     changes: Vec<Difference>,
     /// The number of affected clients, if the cluster could list them.
     clients: Option<u64>,
+    /// The most snapshots that expire by this change, if all clients could be evaluated.
+    expiring: Option<u64>,
 }
 
 /// The settings that were removed from and added to one policy.
@@ -128,7 +130,18 @@ impl<'a> Amendment<'a> {
         change: impl Fn(&Policies) -> Result<Policies, Failure> + Sync,
         output: Output,
     ) -> Result<(), CliError> {
-        self.print(self.apply(&change).await, output)
+        let expiring = Box::pin(self.expiring(&change)).await;
+        self.print(self.apply(&change).await, expiring, output)
+    }
+
+    /// Counts the snapshots that a change would make expire. None if the policies or the clients cannot be read.
+    async fn expiring(&self, change: &(dyn Fn(&Policies) -> Result<Policies, Failure> + Sync)) -> Option<Expiring> {
+        let (_, before) = self.session.operator.policies().await.ok()?;
+        let after = change(&before).ok()?;
+        // Retention also applies to revoked clients.
+        let all = self.names.clients().await.ok()?.iter().map(|client| &client.enrollment);
+        let affected: Vec<_> = all.filter(|client| Layers::of(&before, client) != Layers::of(&after, client)).collect();
+        Some(Expiring::evaluate(self.session, (&before, &after), &affected, |_, _| {}).await)
     }
 
     /// Checks the change and, unless this is a dry run, commits it. Prints nothing.
@@ -145,7 +158,8 @@ impl<'a> Amendment<'a> {
     /// Replaces all policies, even if the current ones cannot be read.
     pub async fn replace(&self, policies: Policies, output: Output) -> Result<(), CliError> {
         check(&self.session.operator.policies().await.unwrap_or_default().1, &policies, &self.known)?;
-        self.print(self.make(Revision::All(policies)).await, output)
+        let expiring = Box::pin(self.expiring(&|_| Ok(policies.clone()))).await;
+        self.print(self.make(Revision::All(policies)).await, expiring, output)
     }
 
     async fn make(&self, revision: Revision<'_>) -> Result<Outcome<'_>, Failure> {
@@ -171,12 +185,23 @@ impl<'a> Amendment<'a> {
         Ok(Outcome { number, before, after, changes, affected, warnings })
     }
 
-    fn print(&self, outcome: Result<Outcome<'_>, Failure>, output: Output) -> Result<(), CliError> {
+    fn print(
+        &self,
+        outcome: Result<Outcome<'_>, Failure>,
+        expiring: Option<Expiring>,
+        output: Output,
+    ) -> Result<(), CliError> {
         let is_dry = self.is_dry;
         let Outcome { number, changes, affected, warnings, .. } =
             outcome.map_err(|failure| if is_dry { failure.into() } else { repeat(failure) })?;
         let affected = affected.map(|clients| clients.len() as u64);
-        let report = AmendReport { acted: !is_dry && !changes.is_empty(), number, changes, clients: affected };
+        let report = AmendReport {
+            acted: !is_dry && !changes.is_empty(),
+            number,
+            changes,
+            clients: affected,
+            expiring: expiring.as_ref().filter(|it| it.unchecked == 0).map(Expiring::at_most),
+        };
         output.result(&report, || {
             if report.changes.is_empty() {
                 return "The policies already have these settings; nothing was changed.".into();
@@ -187,7 +212,7 @@ impl<'a> Amendment<'a> {
                 (false, Some(clients)) => format!("Saved policy revision {number}, which affects {clients}."),
                 (false, None) => format!("Saved policy revision {number}."),
             };
-            differences_text(&report.changes) + &summary
+            differences_text(&report.changes) + &summary + &expiring.map(|it| it.text(is_dry)).unwrap_or_default()
         });
         warnings::report(&warnings, output);
         Ok(())

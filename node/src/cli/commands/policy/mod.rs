@@ -3,6 +3,7 @@
 pub(super) mod amendment;
 mod directory;
 mod edit;
+pub(super) mod expiring;
 pub(super) mod explain;
 mod fields;
 pub(super) mod history;

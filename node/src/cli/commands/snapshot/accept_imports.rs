@@ -10,10 +10,10 @@ use crate::{cli::session::OperatorSession, error::CliError, terminal::human};
 pub struct AcceptArgs {
     /// Preview retention for the imported snapshots too, by their original times. They never expire until this is
     /// confirmed with --yes, and later imports have to be accepted again.
-    #[arg(long)]
+    #[arg(long, group = "decision")]
     pub accept_imports: bool,
-    /// Apply --accept-imports. Only an admin may. Expired snapshots can be undeleted for seven days.
-    #[arg(short, long, requires = "accept_imports")]
+    /// Apply --accept-imports or --release-holds. Only an admin may. Expired snapshots can be undeleted for seven days.
+    #[arg(short, long, requires = "decision")]
     pub yes: bool,
 }
 
@@ -31,8 +31,7 @@ impl AcceptArgs {
                 .hint("Change the policy first, with `nuthatch policy set`."));
         }
         let current = session.operator.review_snapshots(client, Some(overrides.clone())).await?;
-        let reason = Reason::Imported.to_string();
-        let waiting = current.snapshots.items.iter().filter(|it| it.keep.iter().flatten().any(|it| *it == reason));
+        let waiting = current.snapshots.items.iter().filter(|it| Reason::Imported.keeps(it));
         let leases: Vec<_> = waiting.map(|it| it.record.commit.lease).collect();
         let imports = human::counted(leases.len() as u64, "imported snapshot");
         let command = format!("nuthatch snapshot retention {} --accept-imports", client.short());

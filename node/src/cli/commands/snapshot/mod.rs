@@ -8,6 +8,7 @@ pub mod forget;
 pub mod list;
 pub mod ls;
 mod marks;
+mod release_holds;
 mod retention;
 mod review;
 mod show;

@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::{
     accept_imports::AcceptArgs,
     describe::{RecordInfo, forgotten_text},
+    release_holds,
     review::{ClientArgs, client},
 };
 use crate::{
@@ -24,19 +25,24 @@ use crate::{
 /// Show which snapshots the retention policy keeps, and why.
 ///
 /// With FIELD=VALUE, it shows what would happen if the policy had those values. Nothing is changed, except by
-/// `--accept-imports --yes`.
+/// `--yes`.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
   nuthatch snapshot retention laptop
   nuthatch snapshot retention laptop keep_daily=7 keep_monthly=12
   nuthatch snapshot retention laptop --accept-imports
+  nuthatch snapshot retention laptop --release-holds
 
 A snapshot's state is keep, expire, expired or forgotten."))]
 pub struct Args {
     /// The client, and then any keep_* fields or time_zone. Default: the client on this machine.
     #[arg(value_name = "CLIENT|FIELD=VALUE")]
     words: Vec<String>,
+    /// Preview retention without the holds, which keep snapshots after the backups shrank or lost a disk. With --yes,
+    /// release them.
+    #[arg(long, group = "decision")]
+    release_holds: bool,
     #[command(flatten)]
     accept: AcceptArgs,
     #[command(flatten)]
@@ -76,9 +82,15 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         .map(|(field, value)| (control::policy::Field::stored_name(field).to_owned(), value.to_owned()))
         .collect();
     let is_trial = !overrides.is_empty();
+    if is_trial && args.release_holds {
+        return Err(CliError::usage("--release-holds applies the current policy, so it takes no FIELD=VALUE"));
+    }
     let (client, (mut review, closing)) = OperatorSession::with(&args.whose.home, async |session| {
         let client = client(session, name.map(String::as_str), &args.whose.data).await?;
-        let review = args.accept.review(session, client.client, overrides).await?;
+        let review = match args.release_holds {
+            true => release_holds::review(session, client.client, args.accept.yes).await?,
+            false => args.accept.review(session, client.client, overrides).await?,
+        };
         Ok((client, review))
     })
     .await?;
@@ -104,6 +116,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         };
         let hold =
             review.hold.as_ref().map(|hold| format!("\nNothing expires at present: {hold}.")).unwrap_or_default();
+        let closing = closing + &release_holds::hint(&review, client.client).unwrap_or_default();
         let (kept, expiring) = (human::counted(kept, "snapshot"), human::count(expiring));
         format!("{rules}{hold}\n{}\nRetention keeps {kept}, and lets {expiring} expire. {closing}", tables(&review))
     });

@@ -82,6 +82,15 @@ impl History {
         Ok(director.back_up(self.member, &contents)?.id)
     }
 
+    /// Lets days pass that count towards a grace period, because the log gets an entry on each of them.
+    fn pass_days(director: &mut Director<'_>, days: u64) -> anyhow::Result<()> {
+        for _ in 0..days {
+            director.skip_days(1)?;
+            director.order(PruneAction::Disable)?;
+        }
+        Ok(())
+    }
+
     /// Makes many snapshots in one day. For the first, the client's clock is days off. Returns the last.
     fn flood(&self, director: &mut Director<'_>) -> anyhow::Result<SnapshotId> {
         let days = director.stream.choose(&[10, 3, -1, -5, 0]).copied().unwrap_or_default();
@@ -109,9 +118,10 @@ impl History {
         Ok(())
     }
 
-    /// A prune within the grace period purges nothing, so an expired snapshot can be brought back.
+    /// A prune within the grace period purges nothing, so an expired snapshot can be brought back. A long outage looks
+    /// like a leap of the clock, and does not count.
     fn undelete_in_the_grace_period(&self, director: &mut Director<'_>) -> anyhow::Result<()> {
-        let days = 1 + director.stream.below(6);
+        let days = 1 + director.stream.below(12);
         director.skip_days(days)?;
         director.prune()?;
         let id = *self.expired(director)?.first().context("the flood has expired no snapshot")?;
@@ -124,9 +134,10 @@ impl History {
     /// signed dates, so the daily evaluation has not cleared the marks yet.
     fn roll_back_before_the_purge(&mut self, director: &mut Director<'_>) -> anyhow::Result<()> {
         let id = *self.expired(director)?.first().context("a second snapshot has expired")?;
+        Self::pass_days(director, 7)?;
         let dates = Hold { node: None, method: Method::Get, part: AT_COMMIT };
         director.hold(dates);
-        director.skip_days(8)?;
+        director.skip_days(1)?;
         self.set_keep_last(director, 20)?;
         director.order(PruneAction::Run(THOROUGH))?;
         director.pass(10)?;
@@ -140,9 +151,10 @@ impl History {
     fn purge_by_schedule(&mut self, director: &mut Director<'_>) -> anyhow::Result<()> {
         self.set_keep_last(director, 2)?;
         let expired = self.expired(director)?;
+        Self::pass_days(director, 6)?;
         director.order(PruneAction::Enable(PruneOptions { now: false, ..THOROUGH }))?;
         expired.iter().for_each(|id| director.stage.world.record(What::Forget { snapshot: id.to_string() }));
-        director.skip_days(8)?;
+        director.skip_days(1)?;
         let before = director.await_pruning(|it| it.wait.is_some())?.totals.bytes_deleted;
         director.skip_days(1)?;
         let after = director.await_pruning(is_idle)?.totals.bytes_deleted;

@@ -1,27 +1,18 @@
 //! The preview of a policy change: the differences, the affected machines, and the snapshots that would expire.
 
-use std::time::Duration;
-
 use askama::Template;
-use control::{
-    policy::{FIELDS, Layers, Policies},
-    snapshots::RetentionState,
-};
-use protocol::{
-    replicated::{Enrollment, Severity},
-    wire::SnapshotReview,
-};
+use control::snapshots::RetentionState;
+use protocol::{replicated::Severity, wire::SnapshotReview};
 
 use super::{
     Fleet,
     policies::Diff,
     policy_form::Submitted,
-    read,
     widgets::{Issue, shown},
 };
 use crate::{
     cli::commands::{
-        policy::amendment::Outcome,
+        policy::{amendment::Outcome, expiring},
         web::{command::CommandLine, page::Page},
     },
     terminal::human,
@@ -30,8 +21,6 @@ use crate::{
 /// The most machines that are named, and the most snapshots that are listed for each. The rest are counted.
 const MACHINES_MAX: usize = 60;
 const SNAPSHOTS_MAX: usize = 100;
-/// Evaluating one machine's retention reads from the storage. The preview reports the machines that it did not reach.
-const RETENTION_BUDGET: Duration = Duration::from_secs(15);
 
 #[derive(Template)]
 #[template(path = "fleet/preview.html")]
@@ -66,51 +55,29 @@ struct Expiring {
     snapshots: Vec<(String, String)>,
 }
 
-/// A machine's effective retention settings, in the form that the orchestrators evaluate.
-fn rules(policies: &Policies, client: &Enrollment) -> Vec<(String, String)> {
-    let resolved = Layers::of(policies, client).resolve();
-    let fields = FIELDS.iter().filter(|field| field.name.starts_with("keep_") || field.name == "time_zone");
-    fields.map(|field| (field.name.to_owned(), resolved.texts(field.name).concat())).collect()
-}
-
 impl Retention {
     async fn evaluate(fleet: &Fleet, outcome: &Outcome<'_>) -> Self {
         let Some(affected) = &outcome.affected else {
             let summary = "The machines could not be listed, so the effect on their snapshots is unknown.".into();
             return Self { summary, ..Self::default() };
         };
-        let clock = &fleet.session.env().clock;
-        let (mut retention, mut changed, deadline) = (Self::default(), 0, clock.monotonic() + RETENTION_BUDGET);
-        for client in affected {
-            let new = rules(&outcome.after, client);
-            if new == rules(&outcome.before, client) {
-                continue;
-            }
-            changed += 1;
-            let review = match clock.monotonic() < deadline {
-                true => read(fleet.session.operator.review_snapshots(client.client, Some(new))).await.ok(),
-                false => None,
-            };
-            match review {
-                Some(review) => retention.add(&client.name, &review),
-                None => retention.unchecked += 1,
-            }
-        }
-        let checked = human::counted(changed - retention.unchecked, "machine");
-        retention.summary = match retention.expiring {
-            _ if changed == 0 => "This change does not alter any machine's retention.".into(),
+        let (mut retention, policies) = (Self::default(), (&outcome.before, &outcome.after));
+        let totals = expiring::Expiring::evaluate(&fleet.session, policies, affected, |client, review| {
+            retention.add(&client.name, review);
+        })
+        .await;
+        let checked = human::counted(totals.checked, "machine");
+        let summary = match totals.at_most() {
+            _ if totals.checked + totals.unchecked == 0 => "This change does not alter any machine's retention.".into(),
             0 => format!("Checked {checked} with new rules. No snapshot would be forgotten now."),
-            count => {
-                format!("Checked {checked} with new rules. {} would be forgotten.", human::counted(count, "snapshot"))
-            }
+            _ => format!("Checked {checked} with new rules. {} would be forgotten.", totals.counted()),
         };
-        retention
+        Self { summary, expiring: totals.at_most(), unchecked: totals.unchecked, ..retention }
     }
 
     fn add(&mut self, name: &str, review: &SnapshotReview) {
         let all = || review.snapshots.items.iter();
         let expiring: Vec<_> = all().filter(|it| RetentionState::of(it) == RetentionState::Expire).collect();
-        self.expiring += expiring.len() as u64;
         if (expiring.is_empty() && review.hold.is_none()) || self.machines.len() == MACHINES_MAX {
             return;
         }

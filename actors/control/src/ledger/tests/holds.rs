@@ -1,0 +1,210 @@
+//! Retention over whole histories: holds, pauses, and several storages and series.
+
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+use protocol::{
+    ids::{LeaseId, MarkId},
+    limits,
+    record::{Payload, ReleasedHolds},
+    replicated::{Applied, Command, Coverage, Extent, Presence, SnapshotRecord, TreeSize},
+    time::UnixMillis,
+};
+
+use super::{
+    imports::{accept, ledger, records},
+    keys::{KITS, deposit, succeed},
+    retention::run_until,
+};
+use crate::{Ledger, RecordSet, health::Judge, retention::History, testing::*};
+
+const DAY: u64 = 86_400_000;
+
+/// A storage, a lineage, and whether the snapshots are imports.
+type Series = (u8, u8, bool);
+
+/// One client under `keep_last=1`.
+struct Machine {
+    ledger: Ledger,
+    records: RecordSet,
+}
+
+fn megabytes(count: u64) -> Extent {
+    Extent { size: TreeSize { chunks: 1, bytes: count << 20 }, ..Extent::default() }
+}
+
+fn disks(mounted: &[u64], emptied: &[u64]) -> Extent {
+    Extent { coverage: Coverage { mounted: mounted.to_vec(), emptied: emptied.to_vec() }, ..Extent::default() }
+}
+
+impl Machine {
+    fn new() -> Self {
+        Self { ledger: ledger(), records: records(&["keep_last=1"]) }
+    }
+
+    fn apply(&mut self, command: Command) -> Applied {
+        let now = self.ledger.decided().0 + 1;
+        apply(&mut self.ledger, now, command).unwrap()
+    }
+
+    fn commit(&mut self, (storage, number, is_import): Series, extent: Option<Extent>) -> LeaseId {
+        let Command::GrantLease { client, repository, attempt, after, .. } = fresh_grant(&self.ledger, 0, storage)
+        else {
+            unreachable!()
+        };
+        let grant = Command::GrantLease { client, repository, lineage: lineage(number), attempt, after };
+        let Applied::Granted(lease) = self.apply(grant) else { unreachable!() };
+        let (commit, original) = (commit_of(&lease, true), self.ledger.decided());
+        self.apply(if is_import {
+            Command::CommitImport { client, commit, original }
+        } else {
+            Command::Commit { client, commit }
+        });
+        if let Some(extent) = extent {
+            self.apply(Command::RecordExtent { client, repository, sequence: lease.sequence, extent });
+        }
+        lease.id
+    }
+
+    /// Applies retention after each backup, and returns the sequence numbers that stay.
+    fn back_up(&mut self, extents: impl IntoIterator<Item = Extent>) -> Vec<u64> {
+        for extent in extents {
+            self.commit((1, 1, false), Some(extent));
+            self.retain();
+        }
+        self.retain().iter().map(|it| it.commit.sequence).collect()
+    }
+
+    fn history(&self) -> History {
+        History::of((&self.records, &self.ledger), &client(0), &[], self.ledger.decided()).unwrap()
+    }
+
+    fn retain(&mut self) -> Vec<&SnapshotRecord> {
+        let history = self.history();
+        let signed = history.snapshots.iter().map(|(it, _)| (it.id, it.taken_at())).collect();
+        history.expiries(&signed).into_iter().for_each(|expiry| _ = self.apply(Command::ExpireSnapshots { expiry }));
+        assert_eq!(self.history().unjustified(&signed, self.ledger.decided()), []);
+        self.ledger.snapshots(&client(0))
+    }
+
+    fn release(&mut self) {
+        let through = self.ledger.snapshot_newest(&client(0)).unwrap().commit.lease;
+        let released = ReleasedHolds { client: client(0), through, more: Default::default() };
+        self.records.insert(record(ADMINS[0], 1, Payload::ReleasedHolds(released)));
+    }
+
+    fn is_reported(&self) -> bool {
+        let enrollment = self.ledger.enrollment(&client(0)).unwrap();
+        let (health, _) = Judge::default().health(&self.records, &self.ledger, enrollment, UnixMillis(1)).unwrap();
+        health.concerns.iter().any(|it| it.kind == "held")
+    }
+}
+
+#[test]
+fn the_last_snapshot_before_a_sudden_loss_is_held_until_the_data_is_back() {
+    let cases: [(&[u64], &[u64]); 8] = [
+        (&[100, 100, 49, 49], &[2, 4]),
+        (&[100, 50, 50], &[3]),
+        (&[100, 0, 80], &[1, 3]),
+        (&[100, 0, 95], &[3]),
+        (&[100, 0, 100, 0], &[3, 4]),
+        (&[100, 60, 35, 35], &[1, 4]),
+        (&[100, 85, 70, 60, 50, 40], &[6]),
+        (&[2187, 729, 243, 81, 27, 9, 3, 1], &[1, 2, 3, 4, 5, 8]),
+    ];
+    for (sizes, kept) in cases {
+        let mut machine = Machine::new();
+        assert_eq!(machine.back_up(sizes.iter().copied().map(megabytes)), kept, "{sizes:?}");
+        assert_eq!(machine.is_reported(), kept.len() > 1, "{sizes:?}");
+    }
+}
+
+#[test]
+fn many_small_files_are_held_and_a_tiny_series_is_not() {
+    let sized = |chunks, bytes| Extent { size: TreeSize { chunks, bytes }, ..Extent::default() };
+    assert_eq!(Machine::new().back_up([sized(1000, 9 << 20), sized(8, 8 << 20)]), [1, 2]);
+    assert_eq!(Machine::new().back_up([sized(19, 99_999), sized(0, 0)]), [2]);
+}
+
+#[test]
+fn a_release_covers_only_earlier_losses_and_the_policy_turns_holds_off() {
+    for extents in [[100, 10, 1].map(megabytes), [disks(&[7], &[]), disks(&[], &[]), disks(&[], &[8])]] {
+        let (mut machine, [all, less, least]) = (Machine::new(), extents);
+        assert_eq!(machine.back_up([all, less]), [1, 2]);
+        machine.release();
+        assert_eq!((machine.back_up([]), machine.is_reported()), (vec![2], false));
+        assert_eq!((machine.back_up([least]), machine.is_reported()), (vec![2, 3], true));
+        machine.records = records(&["keep_last=1", "retention_holds=false"]);
+        assert_eq!((machine.back_up([]), machine.is_reported()), (vec![3], false));
+    }
+}
+
+#[test]
+fn a_snapshot_without_a_disk_displaces_none_that_has_it() {
+    for (with, without) in [(disks(&[7], &[]), disks(&[], &[])), (disks(&[], &[]), disks(&[], &[7]))] {
+        let mut machine = Machine { records: records(&["keep_last=2"]), ..Machine::new() };
+        machine.back_up(vec![with.clone(); 3]);
+        assert_eq!((machine.back_up(vec![without; 3]), machine.is_reported()), (vec![2, 3, 5, 6], true));
+        assert_eq!((machine.back_up([with]), machine.is_reported()), (vec![3, 6, 7], false));
+    }
+    assert_eq!(Machine::new().back_up((0..20).map(|disk| disks(&[disk], &[]))).len(), limits::HOLDS_MAX + 1);
+}
+
+#[test]
+fn an_unmeasured_snapshot_does_not_displace_its_predecessor() {
+    let mut machine = Machine::new();
+    machine.back_up([100, 100].map(megabytes));
+    machine.commit((1, 1, false), None);
+    assert_eq!(machine.back_up([]), [2, 3]);
+}
+
+#[test]
+fn nothing_expires_or_is_purged_after_a_recovery_or_beside_a_clone() {
+    let presence = |last: Option<u8>, next| Command::RecordPresence {
+        client: client(0),
+        presence: Presence { last: last.map(|it| MarkId([it; 16])), next: MarkId([next; 16]), host: "host".into() },
+    };
+    let recovery = vec![deposit(0, 1, None), succeed(&KITS[0], 1, keys(7), &KITS[0])];
+    let clone = vec![presence(None, 1), presence(None, 2), presence(Some(1), 3)];
+    for (commands, pause) in [(recovery, 30 * DAY), (clone, limits::MACHINE_SILENT_SECS * 1000)] {
+        let mut machine = Machine::new();
+        machine.back_up([1, 1].map(megabytes));
+        machine.commit((1, 1, false), Some(megabytes(1)));
+        commands.into_iter().for_each(|command| _ = machine.apply(command));
+        run_until(&mut machine.ledger, pause - 1000);
+        assert_eq!((machine.back_up([]), machine.history().purge_policy()), (vec![2, 3], None));
+        run_until(&mut machine.ledger, pause + 1000);
+        assert_eq!((machine.back_up([]), machine.history().purge_policy()), (vec![3], Some(0)));
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    /// Each snapshot is large or empty, and has a disk or not.
+    #[test]
+    fn every_series_keeps_its_newest_snapshot_and_the_last_one_with_lost_data(
+        made in prop::collection::vec(((1..3_u8, 1..3_u8, any::<bool>()), any::<bool>(), any::<bool>()), 1..40),
+        accepted in any::<prop::sample::Index>(),
+    ) {
+        let (mut machine, mut leases) = (Machine::new(), Vec::new());
+        for (series, is_large, has_disk) in &made {
+            let size = megabytes(u64::from(*is_large)).size;
+            leases.push(machine.commit(*series, Some(Extent { size, ..disks(if *has_disk { &[7] } else { &[] }, &[]) })));
+            machine.retain();
+        }
+        let accepted = *accepted.get(&leases);
+        accept(&mut machine.records, accepted);
+        let (mut expected, mut seen) = (BTreeSet::new(), BTreeSet::new());
+        for ((series, is_large, has_disk), lease) in made.into_iter().zip(leases).rev() {
+            let is_import = series.2;
+            let mut is_last = |has: bool, what: &'static str| has && seen.insert((series, what));
+            let is_held = is_last(is_large && !is_import, "data") | is_last(has_disk && !is_import, "disk");
+            if is_import && lease > accepted || is_last(true, "any") || is_held {
+                expected.insert(lease);
+            }
+        }
+        prop_assert_eq!(machine.retain().iter().map(|it| it.commit.lease).collect::<BTreeSet<_>>(), expected);
+        prop_assert!(Stored::new(&machine.ledger).read() == machine.ledger);
+    }
+}

@@ -1,0 +1,155 @@
+//! Holds, which keep the snapshots that have data which the newer ones of their series lack.
+//!
+//! A series can lose data in two ways. It shrinks, which orchestrators measure by themselves. Or it loses a disk, which
+//! only the client can see, however small the disk is. Holds are derived from the ledger, and only ever keep more.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use protocol::{
+    ids::{ClientId, LeaseId, SnapshotId},
+    limits,
+    record::{Payload, Subject},
+    replicated::{Coverage, Extent, SnapshotRecord, TreeSize, cluster_version},
+};
+
+use super::{Reason, is_judged};
+use crate::{Ledger, RecordSet};
+
+/// A series that was smaller than this by one measure gets no hold for shrinking by that measure.
+const TINY: TreeSize = TreeSize { chunks: 20, bytes: 100_000 };
+/// A loss is sudden if it happens within this many backups, because one may run in the middle of a deletion.
+const SUDDEN_BACKUPS: usize = 3;
+
+/// The holds of one client.
+#[derive(Debug, Clone, Default)]
+pub struct Holds {
+    /// The last snapshot before each loss, with the kind of loss.
+    pub held: BTreeMap<SnapshotId, Reason>,
+    /// The snapshots that cannot be compared yet: the unmeasured ones, and those directly before them.
+    pub(super) pending: BTreeSet<SnapshotId>,
+    /// For each disk that a later snapshot lacks, the snapshots that have it. The rules apply to each set by itself.
+    pub(super) with_disk: Vec<BTreeSet<SnapshotId>>,
+}
+
+/// A snapshot whose extent is known.
+struct Measured<'a> {
+    record: &'a SnapshotRecord,
+    extent: &'a Extent,
+    /// False if a person has forgotten it, or it was purged.
+    is_judged: bool,
+    is_lacking: bool,
+}
+
+/// A part of the sources that a snapshot either has or lacks, by the digest of its path.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Disk {
+    Mount(u64),
+    Directory(u64),
+}
+
+impl Disk {
+    fn named_by(coverage: &Coverage) -> impl Iterator<Item = Self> {
+        let mounts = coverage.mounted.iter().copied().map(Self::Mount);
+        mounts.chain(coverage.emptied.iter().copied().map(Self::Directory))
+    }
+}
+
+impl RecordSet {
+    /// The last lease whose losses an admin has confirmed by releasing the holds.
+    pub fn released_holds(&self, client: &ClientId) -> Option<LeaseId> {
+        match self.winner(&Subject::ReleasedHolds(*client))?.payload() {
+            Payload::ReleasedHolds(released) => Some(released.through),
+            _ => None,
+        }
+    }
+}
+
+impl Holds {
+    /// Derives the holds that an admin has not released. The caller checks that the policy asks for holds.
+    pub fn of((records, ledger): (&RecordSet, &Ledger), client: &ClientId) -> Self {
+        let mut holds = Self::default();
+        if ledger.level() < cluster_version::HOLDS {
+            return holds;
+        }
+        let (lacking, mut all) = (ledger.lacking_snapshots(client), BTreeMap::<_, Vec<Measured<'_>>>::new());
+        for (record, mark, extent) in ledger.extents(client) {
+            let series = all.entry((record.repository, record.commit.lineage)).or_default();
+            let (is_judged, is_lacking) = (is_judged(mark), lacking.contains(&record.id));
+            match extent {
+                Some(extent) => series.push(Measured { record, extent, is_judged, is_lacking }),
+                None if is_judged && !is_lacking => {
+                    holds.pending.extend(series.last().map(|before| before.record.id).into_iter().chain([record.id]));
+                }
+                None => {}
+            }
+        }
+        let released = records.released_holds(client);
+        for (_, series) in all.iter().filter(|((repository, _), _)| !records.is_storage_removed(repository)) {
+            holds.add_shrunk(series, released);
+            holds.add_lost_disks(series, released);
+        }
+        holds
+    }
+
+    /// Beyond the limit the oldest holds stay, because each of them is larger than all later snapshots.
+    fn add_shrunk(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
+        let is_held = |(index, snapshot): &(usize, &Measured<'_>)| {
+            let (size, later) = (snapshot.extent.size, &series[index + 1..]);
+            let cause = later.iter().take(SUDDEN_BACKUPS).position(|it| has_halved(size, it.extent.size));
+            let Some(cause) = cause.filter(|cause| Some(later[*cause].record.commit.lease) > released) else {
+                return false;
+            };
+            // A snapshot before the loss takes over the hold, and one after it shows that the data is back.
+            let mut others = later[..cause].iter().filter(|it| it.is_judged).chain(&later[cause..]);
+            !others.any(|it| !it.is_lacking && is_about_as_large(size, it.extent.size))
+        };
+        let held = series.iter().enumerate().filter(|(_, it)| it.is_judged).filter(is_held);
+        self.held.extend(held.take(limits::HOLDS_MAX).map(|(_, it)| (it.record.id, Reason::BeforeShrinking)));
+    }
+
+    /// Beyond the limit, disks that are missing now come first, and then those that the most snapshots have.
+    fn add_lost_disks(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
+        let judged: Vec<usize> = (0..series.len()).filter(|index| series[*index].is_judged).collect();
+        let mut named = BTreeMap::<Disk, BTreeSet<usize>>::new();
+        for index in &judged {
+            Disk::named_by(&series[*index].extent.coverage)
+                .for_each(|it| _ = named.entry(it).or_default().insert(*index));
+        }
+        // Disks that come and go together, such as the datasets of one pool, count as one.
+        let named: BTreeSet<_> = named.into_iter().map(|(disk, by)| (matches!(disk, Disk::Mount(_)), by)).collect();
+        let mut lost = BTreeSet::new();
+        for (is_mount, by) in named {
+            let having: Vec<usize> = judged.iter().copied().filter(|index| by.contains(index) == is_mount).collect();
+            let Some(&last) = having.last().filter(|_| !judged.ends_with(&having)) else { continue };
+            let is_back = judged.last() == Some(&last);
+            if is_back || Some(series[last + 1].record.commit.lease) > released {
+                lost.insert((is_back, Reverse(having.len()), last, having));
+            }
+            if lost.len() > limits::HOLDS_MAX {
+                lost.pop_last();
+            }
+        }
+        for (is_back, _, last, having) in lost {
+            self.held.extend((!is_back).then_some((series[last].record.id, Reason::BeforeMissingSource)));
+            self.with_disk.push(having.into_iter().map(|index| series[index].record.id).collect());
+        }
+    }
+}
+
+/// The measures by which `before` is not tiny, each with its value in `after`. Bytes alone would miss the loss of many
+/// small files, and chunks alone that of a few large ones.
+fn measures(before: TreeSize, after: TreeSize) -> impl Iterator<Item = (u64, u64)> {
+    let chunks = (before.chunks >= TINY.chunks).then_some((before.chunks, after.chunks));
+    chunks.into_iter().chain((before.bytes >= TINY.bytes).then_some((before.bytes, after.bytes)))
+}
+
+fn has_halved(before: TreeSize, after: TreeSize) -> bool {
+    measures(before, after).any(|(before, after)| after < before.div_ceil(2))
+}
+
+fn is_about_as_large(before: TreeSize, after: TreeSize) -> bool {
+    measures(before, after).all(|(before, after)| after >= before - before / 10)
+}

@@ -1,0 +1,92 @@
+//! Tracks the disks that a backup reads or misses, so that retention keeps the snapshots that still have them.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
+
+use env::files::{Directory, Metadata};
+use protocol::{codec::blob::Blob, limits, replicated::Coverage};
+
+use super::Scanner;
+use crate::{keys::Keys, paths};
+
+/// Containers and services mount and unmount file systems below these directories all the time.
+const TRANSIENT: [&str; 4] = ["/run/user", "/snap", "/var/lib", "/var/snap"];
+
+/// The disks of one backup.
+#[derive(Default)]
+pub struct Disks {
+    /// The mount points of the previous backup that this one has not come to yet.
+    expected: BTreeSet<PathBuf>,
+    /// The targets of sources that are symbolic links. Such a link may lead to another subvolume each time.
+    pub linked: Vec<PathBuf>,
+    pub(super) coverage: Coverage,
+}
+
+impl Disks {
+    /// Expects the mount points of an earlier backup, which had these volumes and this coverage.
+    pub fn expect(&mut self, keys: &Keys, volumes: &[Blob], coverage: &Coverage) {
+        let paths = volumes.iter().map(|path| PathBuf::from(paths::os(path)));
+        self.expected = paths.filter(|path| coverage.mounted.contains(&digest(keys, path))).collect();
+    }
+
+    /// Whether the previous backup had a mount point here.
+    pub(super) fn is_expected(&self, path: &Path) -> bool {
+        self.expected.contains(path)
+    }
+}
+
+impl Scanner {
+    /// Records a directory in `parent` if it is a mount point. This must come before its volume gets a number.
+    pub(super) fn record_mount(&mut self, parent: &dyn Directory, path: &Path, metadata: &Metadata) {
+        let is_mount = || parent.metadata().is_ok_and(|above| above.device != metadata.device);
+        let is_expected = self.disks.is_expected(path);
+        if (is_expected || self.volumes.is_new(metadata.device) && !self.is_transient(path)) && is_mount() {
+            self.disks.expected.remove(path);
+            push(&mut self.disks.coverage.mounted, digest(&self.keys, path));
+        }
+    }
+
+    /// Records a source or mount point that was reported as missing, unreadable or newly empty.
+    pub(super) fn record_emptied(&mut self, path: &Path) {
+        self.disks.expected.retain(|mount| !mount.starts_with(path));
+        push(&mut self.disks.coverage.emptied, digest(&self.keys, path));
+    }
+
+    /// Reports and records sources that the snapshot will lack.
+    pub(super) fn report_missing_sources(&mut self, sources: Vec<PathBuf>, reason: &str) {
+        for source in sources {
+            self.problem(&source, reason);
+            self.record_emptied(&source);
+        }
+    }
+
+    /// Reports the expected mount points that the finished walk has not found.
+    pub(super) fn report_missing_mounts(&mut self) {
+        for path in std::mem::take(&mut self.disks.expected) {
+            self.problem(&path, "the last backup had a disk here that is now missing; check that it is mounted");
+        }
+    }
+
+    /// Whether mounts at this path come and go by design. Those in hidden directories are snapshots or containers.
+    fn is_transient(&self, path: &Path) -> bool {
+        let depth = self.within.last().map_or(usize::MAX, |source| source.depth);
+        let mut below_source = path.iter().skip(depth).peekable();
+        below_source.peek().is_some() && TRANSIENT.iter().any(|directory| path.starts_with(directory))
+            || below_source.any(|name| name.as_encoded_bytes().starts_with(b"."))
+            || self.disks.linked.iter().any(|target| target.starts_with(path))
+    }
+}
+
+fn push(digests: &mut Vec<u64>, digest: u64) {
+    if digests.len() < limits::COVERAGE_MAX {
+        digests.push(digest);
+    }
+}
+
+/// A digest that only the client can compute, and that stays the same when its keys are rotated.
+fn digest(keys: &Keys, path: &Path) -> u64 {
+    let [a, b, c, d, e, f, g, h, ..] = keys.lineage(&["coverage".into(), path.into()]).0;
+    u64::from_le_bytes([a, b, c, d, e, f, g, h])
+}

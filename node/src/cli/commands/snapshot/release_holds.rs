@@ -1,0 +1,43 @@
+//! The part of `snapshot retention` that releases holds.
+
+use control::retention::{HOLDS_FIELD, Reason};
+use protocol::{ids::ClientId, wire::SnapshotReview};
+
+use crate::{cli::session::OperatorSession, error::CliError, terminal::human};
+
+/// The held snapshots of a review in words, if there are any.
+fn held(review: &SnapshotReview) -> Option<String> {
+    let all = review.snapshots.items.iter();
+    let count = all.filter(|it| Reason::BeforeShrinking.keeps(it) || Reason::BeforeMissingSource.keeps(it)).count();
+    (count > 0).then(|| human::counted(count as u64, "hold"))
+}
+
+fn command(client: ClientId) -> String {
+    format!("nuthatch snapshot retention {} --release-holds", client.short())
+}
+
+/// A line that says how to release the holds in a review, if there are any.
+pub fn hint(review: &SnapshotReview, client: ClientId) -> Option<String> {
+    let (holds, command) = (held(review)?, command(client));
+    Some(format!("\nThis client has {holds}. If its backups are meant to lack that data, run: {command}"))
+}
+
+/// Fetches the review as it is without holds, and releases them if that is confirmed. Also returns the closing sentence.
+pub async fn review(
+    session: &OperatorSession,
+    client: ClientId,
+    is_confirmed: bool,
+) -> Result<(SnapshotReview, String), CliError> {
+    let current = session.operator.review_snapshots(client, Some(Vec::new())).await?;
+    let newest = current.snapshots.items.iter().map(|it| it.record.commit.lease).max();
+    let Some((holds, through)) = held(&current).zip(newest) else {
+        return Ok((current, "No snapshot is held. This command changed nothing.".into()));
+    };
+    let preview = session.operator.review_snapshots(client, Some(vec![(HOLDS_FIELD.into(), "false".into())])).await?;
+    if !is_confirmed {
+        let next = format!("To release {holds}, run: {} --yes", command(client));
+        return Ok((preview, format!("This is a preview without holds, and changed nothing.\n{next}")));
+    }
+    session.operator.release_holds(client, through).await?;
+    Ok((preview, format!("Released {holds}. An expired snapshot can be undeleted for seven days.")))
+}

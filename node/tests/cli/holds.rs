@@ -1,0 +1,90 @@
+//! Retention keeps the data that newer snapshots lack, and a policy change says what it lets expire.
+
+use std::fs;
+
+use super::{
+    fleet::{Fleet, put},
+    retention::admin,
+    shared::{plant, two_clients},
+};
+
+/// A fleet whose policy keeps one snapshot of these sources.
+fn fleet(sources: &[&str]) -> Fleet {
+    let fleet = Fleet::ready();
+    two_clients(&fleet);
+    let sources: Vec<String> = sources.iter().map(|name| format!("sources={}", fleet.file(name))).collect();
+    admin(&fleet, &format!("policy set cluster keep_last=1 {}", sources.join(" "))).well();
+    fleet
+}
+
+/// Whether retention keeps each snapshot.
+fn kept(fleet: &Fleet, options: &str) -> Vec<bool> {
+    let preview = admin(fleet, format!("snapshot retention a {options}").trim()).well();
+    preview["snapshots"].as_array().unwrap().iter().map(|it| it["state"] == "keep").collect()
+}
+
+fn is_reported(fleet: &Fleet) -> bool {
+    admin(fleet, "client show a").well().to_string().contains("--release-holds")
+}
+
+#[test]
+fn a_mistaken_exclusion_is_held_until_an_admin_releases_it() {
+    let fleet = fleet(&["source"]);
+    plant(&fleet.path("source/first"), 3, 1);
+    plant(&fleet.path("source/other"), 1, 2);
+    fleet.client("a", &["backup"]).well();
+    // Moving the data to another depth changes no size.
+    fs::rename(fleet.path("source/first"), fleet.path("source/other/photos")).unwrap();
+    fleet.client("a", &["backup"]).well();
+    assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, true], false));
+
+    admin(&fleet, "policy set cluster exclude+=photos").well();
+    (0..2).for_each(|_| _ = fleet.client("a", &["backup"]).well());
+    assert_eq!(kept(&fleet, "--release-holds"), [false, false, false, true]);
+    assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, true, false, true], true));
+    assert_eq!(admin(&fleet, "policy set cluster retention_holds=off --dry-run").well()["expiring"], 1);
+    admin(&fleet, "snapshot retention a --release-holds --yes").well();
+    assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, false, false, true], false));
+}
+
+#[test]
+fn a_small_source_that_is_empty_is_held_until_it_is_back() {
+    let fleet = fleet(&["source", "disk"]);
+    plant(&fleet.path("source"), 1, 1);
+    fs::create_dir(fleet.path("disk")).unwrap();
+    put(&fleet.path("disk/file"), "precious");
+    fleet.client("a", &["backup"]).well();
+    fs::remove_file(fleet.path("disk/file")).unwrap();
+    (0..2).for_each(|_| assert_eq!(fleet.client("a", &["backup"]).json()["problems"], 1));
+    assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![true, false, true], true));
+    put(&fleet.path("disk/file"), "precious");
+    fleet.client("a", &["backup"]).well();
+    assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, false, false, true], false));
+}
+
+#[test]
+fn a_link_that_moves_is_one_series_and_a_policy_change_counts_the_expiring() {
+    let fleet = fleet(&["current"]);
+    admin(&fleet, "policy set cluster keep_last=3").well();
+    let by_hand = fleet.file("current") + "/";
+    for (day, command) in [("1", &["backup"][..]), ("2", &["backup"]), ("3", &["backup", &by_hand])] {
+        plant(&fleet.path(day), 1, 1);
+        let _ = fs::remove_file(fleet.path("current"));
+        std::os::unix::fs::symlink(day, fleet.path("current")).unwrap();
+        fleet.client("a", command).well();
+    }
+    assert_eq!(admin(&fleet, "policy set cluster keep_last=1").well()["expiring"], 2);
+    assert_eq!(kept(&fleet, ""), [false, false, true]);
+}
+
+#[test]
+fn a_preset_adds_to_the_lists_of_a_policy() {
+    let fleet = Fleet::ready();
+    admin(&fleet, "policy set tag:t exclude+=/private before+=mine sources+=/data").well();
+    for preset in ["database", "laptop"] {
+        let command = format!("policy set tag:t --preset {preset}");
+        assert_eq!([(); 2].map(|()| admin(&fleet, &command).well()["acted"] == true), [true, false]);
+    }
+    let policy = admin(&fleet, "policy get tag:t").well().to_string();
+    assert!(["/private", "mine", "/data", "dump-databases", "/home"].iter().all(|it| policy.contains(it)), "{policy}");
+}

@@ -1,0 +1,20 @@
+//! Samples of the messages for holds.
+
+use protocol::{
+    ids::{ClientId, LeaseId, RepositoryId},
+    record::{Payload, ReleasedHolds},
+    replicated::{Command, Coverage, Extent, TreeSize},
+};
+
+const CLIENT: ClientId = ClientId([0x31; 16]);
+
+pub fn payloads() -> Vec<(&'static str, Payload)> {
+    let through = LeaseId { incarnation: 1, index: 2 };
+    vec![("ReleasedHolds", Payload::ReleasedHolds(ReleasedHolds { client: CLIENT, through, more: Default::default() }))]
+}
+
+pub fn commands() -> Vec<(&'static str, Command)> {
+    let coverage = Coverage { mounted: vec![4], emptied: vec![5] };
+    let (repository, extent) = (RepositoryId([0x32; 16]), Extent { size: TreeSize { chunks: 2, bytes: 3 }, coverage });
+    vec![("RecordExtent", Command::RecordExtent { client: CLIENT, repository, sequence: 1, extent })]
+}
