@@ -114,10 +114,13 @@ async fn storage_user(directory: &Path) -> (u32, u32) {
 /// The settings that let the sandboxed unit use a directory of its own choosing.
 fn drop_in(directory: &Path, (uid, gid): (u32, u32)) -> String {
     let path = directory.to_string_lossy().replace('%', "%%");
+    // systemd never retries a start whose requirement has failed, and `WantsMountsFor=` needs version 256.
+    let mounts = directory.ancestors().filter_map(mount_unit).collect::<Vec<_>>().join(" ");
     format!(
         "# Written by `nuthatch setup`.\n\
          [Unit]\n\
-         RequiresMountsFor=\"{path}\"\n\
+         Wants={mounts}\n\
+         After={mounts}\n\
          # It keeps trying while its disk is missing.\n\
          StartLimitIntervalSec=0\n\n\
          [Service]\n\
@@ -132,6 +135,19 @@ fn drop_in(directory: &Path, (uid, gid): (u32, u32)) -> String {
     )
 }
 
+/// The name of the unit that would mount a directory below the root, as `systemd-escape --path` writes it.
+fn mount_unit(directory: &Path) -> Option<String> {
+    const NAME_BYTES_MAX: usize = 255;
+    let relative: PathBuf = directory.components().skip(1).collect();
+    let escape = |(index, byte): (usize, &u8)| match *byte {
+        b'/' => "-".into(),
+        byte if byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'.' && index > 0 => char::from(byte).into(),
+        byte => format!("\\x{byte:02x}"),
+    };
+    let name: String = relative.as_os_str().as_encoded_bytes().iter().enumerate().map(escape).collect();
+    Some(format!("{name}.mount")).filter(|unit| !name.is_empty() && unit.len() <= NAME_BYTES_MAX)
+}
+
 async fn run(program: &str, args: &[&str]) -> Result<(), CliError> {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output().await;
     match output.map_err(|error| CliError::file("run", Path::new(program), &error))? {
@@ -140,5 +156,17 @@ async fn run(program: &str, args: &[&str]) -> Result<(), CliError> {
             "internal",
             format!("`{program} {}` failed: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim()),
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_storage_asks_for_its_mount_without_requiring_it() {
+        let text = drop_in(Path::new("/mnt/usb-1 %.d"), (1, 1));
+        let mounts = r"mnt-usb\x2d1\x20\x25.d.mount mnt.mount";
+        assert!(text.contains(&format!("\nWants={mounts}\nAfter={mounts}\n")) && !text.contains("Requires"), "{text}");
     }
 }
