@@ -106,3 +106,47 @@ fn the_package_has_the_program_and_the_configuration_that_its_units_name() {
         assert!(root.join("usr/share/doc/nuthatch").join(page).exists(), "{page}");
     }
 }
+
+#[test]
+fn units_that_back_up_hide_no_files_or_attributes() {
+    for name in ["nuthatch-backup@.service", "nuthatch-client.service"] {
+        let unit = std::fs::read_to_string(deploy().join("systemd").join(name)).unwrap();
+        for key in ["ProtectKernelModules", "ProtectHome", "PrivateTmp", "PrivateUsers", "InaccessiblePaths"] {
+            assert!(matches!(value(&unit, key), None | Some("no" | "read-only")), "{name}: {key}");
+        }
+        for needed in ["CAP_DAC_READ_SEARCH", "CAP_SYS_ADMIN", "CAP_SYS_PTRACE"] {
+            assert!(value(&unit, "CapabilityBoundingSet").is_none_or(|set| set.contains(needed)), "{name}: {needed}");
+        }
+    }
+}
+
+#[test]
+fn removing_the_package_disables_its_units_until_it_is_installed_again() {
+    if Command::new("systemctl").arg("--version").output().is_err() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path();
+    units().iter().for_each(|(name, unit)| put(&root.join("usr/lib/systemd/system").join(name), unit));
+    std::fs::create_dir_all(root.join("var/lib")).unwrap();
+    let succeeds = |verb, unit| run(Command::new("systemctl").arg("--root").arg(root).args([verb, unit])).code == 0;
+    let names = ["nuthatch-client", r"nuthatch-backup@srv-a\x2db.timer", "nuthatch-storage"];
+    assert!(succeeds("enable", names[0]) && succeeds("enable", names[1]));
+    for (script, action, is_enabled) in [
+        ("prerm", "upgrade", true),
+        ("prerm", "remove", false),
+        ("postrm", "remove", false),
+        ("postinst", "configure", true),
+        ("prerm", "remove", false),
+        ("postrm", "purge", false),
+        ("postinst", "configure", false),
+    ] {
+        let done = run(Command::new(deploy().join("debian").join(script)).arg(action).env("DPKG_ROOT", root));
+        assert_eq!(done.code, 0, "{done:?}");
+        assert_eq!(
+            names.map(|name| succeeds("is-enabled", name)),
+            [is_enabled, is_enabled, false],
+            "{script} {action}"
+        );
+    }
+}
