@@ -7,12 +7,13 @@
 
 use std::{
     borrow::Cow,
+    ffi::{OsStr, OsString},
     path::{Path, PathBuf},
 };
 
 use env::Files;
 
-use super::rules::Rules;
+use super::{rule_files::CACHE_TAG, rules::Rules};
 use crate::{
     error::RepoError,
     paths,
@@ -125,6 +126,13 @@ impl Matcher {
     /// All rules that apply at a path. For rules other than patterns, any of them can exclude it.
     pub fn rules_at<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = &'a Rules> {
         [&self.rules].into_iter().chain(self.places_at(path).map(|place| &self.rules.places[place].1))
+    }
+
+    /// The names of the marker files that exclude the contents of a directory.
+    pub fn markers<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = &'a OsStr> {
+        self.rules_at(path).flat_map(|rules| {
+            rules.if_present.iter().map(OsString::as_os_str).chain(rules.caches.then_some(OsStr::new(CACHE_TAG)))
+        })
     }
 
     /// Whether a file of this length is excluded.

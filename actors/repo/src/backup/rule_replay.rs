@@ -12,13 +12,13 @@ use std::{
 
 use env::{
     Files,
-    files::{Directory, Kind, Metadata, Name, Names},
+    files::{Directory, Kind, Metadata, Name},
 };
 use protocol::limits;
 
 use super::{
     matcher::Matcher,
-    rule_files::{CACHE_TAG, IgnoreFile, head},
+    rule_files::{IgnoreFile, head},
     rules::Rules,
 };
 use crate::error::RepoError;
@@ -67,12 +67,9 @@ impl Replay {
         IgnoreFile::names(&self.0, path)
     }
 
-    /// The marker file among the sorted names of a directory.
-    pub fn marker<'a>(&'a self, path: &'a Path, names: &Names) -> Option<&'a OsStr> {
-        let markers = |rules: &'a Rules| {
-            rules.if_present.iter().map(OsString::as_os_str).chain(rules.caches.then_some(OsStr::new(CACHE_TAG)))
-        };
-        self.0.rules_at(path).flat_map(markers).find(|name| names.has(name))
+    /// The marker file of the directory at `path`. `has` tests whether the directory has a name.
+    pub fn marker<'a>(&'a self, path: &'a Path, has: impl Fn(&OsStr) -> bool) -> Option<&'a OsStr> {
+        self.0.markers(path).find(|name| has(name))
     }
 
     /// The reason why a pattern excludes a path below the outermost source `source`.

@@ -25,7 +25,7 @@ use protocol::{
 use super::{
     DeletionPlan, Fingerprint, STEPS_MAX, Step,
     mounts::{MAYBE_UNMOUNTED, StoredMounts},
-    own_directories,
+    own_directories, target,
 };
 use crate::{
     backup::rule_replay::{IgnoreFiles, Replay},
@@ -80,6 +80,14 @@ struct Inherited {
     is_chosen: bool,
 }
 
+impl Inherited {
+    /// A source was backed up in spite of the exclusions above it.
+    fn enter_source(&mut self, path: &Path) {
+        self.source.get_or_insert_with(|| path.into());
+        self.hold.take_if(|reason| reason != UNREADABLE_RULES);
+    }
+}
+
 /// An open directory of the target.
 struct Frame {
     directory: Arc<dyn Directory>,
@@ -127,18 +135,32 @@ impl Examiner {
         self.scope.replay.ignore_file_names(path)
     }
 
-    /// Takes the ignore files of a directory between the source and the start. The present ones count as well, as far
-    /// as the target has the same parents as the start.
+    /// Applies the rules of a directory between the source and the start, as a walk from the source would. Its present
+    /// ignore files and markers count as well, as far as the target has the same parents as the start.
     pub fn pass_through(mut self, path: &Path, stored: &Stored) -> Self {
         let mut above = std::mem::take(&mut self.above);
-        above.source.get_or_insert_with(|| path.into());
+        if self.scope.sources.contains(path) {
+            above.enter_source(path);
+        }
         let below = self.scope.start.strip_prefix(path).unwrap_or(path);
-        let present =
-            self.plan.target.ancestors().nth(below.iter().count()).filter(|_| self.plan.target.ends_with(below));
-        let directory = present.and_then(|present| self.files.directory(present).ok());
+        let directory = target::parent(&*self.files, &self.plan.target, below);
+        let has = |name: &OsStr| directory.as_deref().is_some_and(|directory| has_entry(directory, name));
+        above.hold = above.hold.take().or_else(|| self.marked(path, has));
         self.add_ignore_files(&mut above, path, directory.as_deref(), Some(stored));
-        self.above = above;
+        let next: PathBuf = path.iter().chain(below.iter().take(1)).collect();
+        self.above = Inherited { hold: self.hold_at(&above, &next, true), ..above };
         self
+    }
+
+    /// The reason, if a marker file excludes the contents of a directory.
+    fn marked(&self, path: &Path, has: impl Fn(&OsStr) -> bool) -> Option<String> {
+        self.scope.replay.marker(path, has).map(|name| format!("{} excludes the directory", name.to_string_lossy()))
+    }
+
+    /// The reason why nothing is deleted at or below an entry of the directory that passes on `above`.
+    fn hold_at(&self, above: &Inherited, path: &Path, is_dir: bool) -> Option<String> {
+        let excluded = |source: &Path| self.scope.replay.exclusion(source, &above.ignore_files, path, is_dir);
+        above.hold.clone().or_else(|| above.source.as_deref().and_then(excluded))
     }
 
     /// Opens the target, for which the snapshot has `stored`, and walks on.
@@ -222,8 +244,7 @@ impl Examiner {
         let path = self.in_snapshot(&frame.relative);
         let is_source = self.scope.sources.contains(&path);
         if is_source {
-            frame.inherited.source.get_or_insert_with(|| path.clone());
-            frame.inherited.hold.take_if(|reason| reason != UNREADABLE_RULES);
+            frame.inherited.enter_source(&path);
         }
         let listed = match &stored {
             Some(stored) if frame.inherited.source.is_none() => Ok(stored.entries.keys().collect()),
@@ -236,8 +257,7 @@ impl Examiner {
         frame.names.sort();
         let is_listed = frame.inherited.source.is_some();
         let own = own_directories::recognize(&*frame.directory, is_listed.then_some(&frame.names));
-        let marker = self.scope.replay.marker(&path, &frame.names).filter(|_| is_listed);
-        let marked = marker.map(|name| format!("{} excludes the directory", name.to_string_lossy()));
+        let marked = self.marked(&path, |name| is_listed && frame.names.has(name));
         if let Some(reason) = own.map(String::from).or(marked.clone().filter(|_| stored.is_none())) {
             self.plan.spare(self.in_target(&frame.relative), reason);
             (frame.names, frame.is_doomed) = (Names::default(), false);
@@ -299,8 +319,7 @@ impl Examiner {
         if self.scope.data_dirs.find(&found).is_some() {
             return Ok(Decision::Spare("it is the data directory in use".into()));
         }
-        let excluded = |source: &Path| self.scope.replay.exclusion(source, &above.ignore_files, &path, is_dir);
-        let mut hold = above.hold.clone().or_else(|| above.source.as_deref().and_then(excluded));
+        let mut hold = self.hold_at(above, &path, is_dir);
         if entry.is_none() {
             let omitted = frame.stored.as_ref().and_then(|stored| stored.omitted.as_ref());
             let reason = match () {
@@ -407,14 +426,17 @@ struct Subdirectory {
 
 /// The reason why the names that a stored directory lacks cannot be taken for new ones.
 fn doubt(frame: &Frame, stored: &Stored, is_source: bool) -> Option<&'static str> {
-    let is_found = |name: &OsString| Name::new(name).and_then(|name| frame.directory.look_cached(name)).is_ok();
     if stored.omitted.is_none() {
         Some("the backup did not store all of its directory")
     } else if is_source && stored.entries.is_empty() {
         Some("its directory is an empty source, which may not have been mounted during the backup")
-    } else if stored.entries.keys().any(|name| !frame.names.has(name) && is_found(name)) {
+    } else if stored.entries.keys().any(|name| !frame.names.has(name) && has_entry(&*frame.directory, name)) {
         Some("the file system lists names in another spelling than the snapshot")
     } else {
         None
     }
+}
+
+fn has_entry(directory: &dyn Directory, name: &OsStr) -> bool {
+    Name::new(name).and_then(|name| directory.look_cached(name)).is_ok()
 }

@@ -8,6 +8,7 @@ mod examine;
 mod execute;
 mod mounts;
 mod own_directories;
+mod target;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -170,7 +171,7 @@ async fn plan(context: Context, job: RestoreJob, mount_points: BTreeSet<PathBuf>
     let mut examiner = context.run(prepare).await?;
     let reader = StoredReader { view, cache: ChunkCache::new(CACHE_BYTES) };
 
-    // The ignore files between the source and the start apply as well.
+    // The exclusions between the source and the start apply as well.
     let mut above: Vec<&Path> = start.ancestors().skip(1).filter(|path| examiner.is_in_source(path)).collect();
     while let Some(path) = above.pop() {
         let entry = reader.view.lookup(&snapshot, path).await?;
@@ -178,6 +179,11 @@ async fn plan(context: Context, job: RestoreJob, mount_points: BTreeSet<PathBuf>
         examiner = context.run(move || examiner.pass_through(&path, &stored)).await;
     }
     let stored = reader.read(entry, examiner.ignore_file_names(&start)).await?;
+    let (files, path) = (context.files.clone(), job.target.clone());
+    let check = move || {
+        target::refuse_parent(&*files, &path, &start, |name| stored.entries.contains_key(name)).map(|()| stored)
+    };
+    let stored = context.run(check).await?;
     let unreadable = |error: io::Error| RepoError::invalid(format!("cannot open {}: {error}", job.target.display()));
     let (mut examiner, mut next) = context.run(move || examiner.start(stored)).await.map_err(unreadable)?;
     while let Some((path, entry)) = next {

@@ -1,0 +1,56 @@
+//! Relates the target of a deletion to the path that is restored into it. Everything here blocks.
+
+use std::{
+    ffi::OsStr,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use env::{Files, files::Directory};
+
+use crate::{error::RepoError, paths, patterns::below_root};
+
+/// Opens the directory from which the relative path `below` leads to the target, if there is one.
+pub fn parent(files: &dyn Files, target: &Path, below: &Path) -> Option<Arc<dyn Directory>> {
+    let target = [target.into(), resolve(files, target)].into_iter().find(|target| target.ends_with(below))?;
+    files.directory(target.ancestors().nth(below.iter().count())?).ok()
+}
+
+/// Refuses a target that is a parent of the restored directory `start`, on this system or on one that is mounted
+/// elsewhere. The directory and all its neighbours would be deleted. `is_stored` tests whether `start` has a name.
+pub fn refuse_parent(
+    files: &dyn Files,
+    target: &Path,
+    start: &Path,
+    is_stored: impl Fn(&OsStr) -> bool,
+) -> Result<(), RepoError> {
+    let identity = |path: &Path| files.directory(path).ok()?.metadata().ok().map(|found| (found.device, found.inode));
+    let Some(own) = identity(target) else { return Ok(()) };
+    for start in [start, &resolve(files, start)] {
+        for parent in start.ancestors().skip(1) {
+            let below = paths::below(start, parent);
+            let meant = target.join(below);
+            // An example is /mnt/home for /home/ada, if /mnt/home/ada exists.
+            let is_copy_of_parent = target.ends_with(below_root(parent))
+                && !target.ends_with(below_root(start))
+                && !below.iter().next().is_some_and(&is_stored)
+                && identity(&meant).is_some();
+            if is_copy_of_parent || identity(parent) == Some(own) {
+                return Err(RepoError::invalid(format!(
+                    "--delete cannot be used in {}: it is a parent of the restored directory, so everything else in it \
+                     would be deleted. Nothing was changed. To restore in place, give {} as the destination",
+                    target.display(),
+                    meant.display()
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The path of a directory without symbolic links.
+fn resolve(files: &dyn Files, directory: &Path) -> PathBuf {
+    let mut real = paths::resolve_parents(files, &directory.join("_"));
+    real.pop();
+    real
+}
