@@ -146,3 +146,26 @@ fn built_in_storage_is_not_backed_up_into_itself() {
     fleet.client("c", &["snapshot", "create", &other.file("storage")]);
     assert!(all_files(&fleet).iter().any(|path| path.starts_with(&other.file("storage/objects/buckets"))));
 }
+
+#[test]
+fn named_paths_that_an_exclusion_matches_are_reported() {
+    let fleet = Fleet::ready();
+    fleet.enroll("c", &fleet.token(&[])).well();
+    let names = ["d/id.key", "d/private/deep/file", "d/marked/file", "d/ignored", "d/plain", "d/marked/.skip"];
+    names.iter().for_each(|name| put(&fleet.path(name), "x"));
+    put(&fleet.path("d/.nuthatchignore"), "ignored");
+    put(&fleet.path("list"), &names.map(|name| fleet.file(name)).join("\n"));
+    fleet.operator(&["policy", "set", "cluster", &format!("exclude+={}", fleet.file("d/private"))]).well();
+    let notes = |args: &[&str]| fleet.client("c", &[&["backup"], args].concat()).well()["notes"].to_string();
+    let (list, top) = (fleet.file("list"), fleet.file("d"));
+    let listed = ["--files-from", &list, "--exclude", "*.key", "--exclude-if-present", ".skip"];
+    // The ignore file counts only if its directory is a source.
+    for (notes, count) in [(notes(&listed), 3), (notes(&[&listed[..], &[&top]].concat()), 4)] {
+        assert_eq!(
+            names.into_iter().filter(|name| notes.contains(name)).collect::<Vec<_>>(),
+            names[..count],
+            "{notes}"
+        );
+    }
+    assert!(!notes(&[&top, "--exclude", "/*", "--exclude", "!/plain"]).contains("even though"));
+}

@@ -384,10 +384,9 @@ impl Parent {
                     }
                     if snapshot.commit.complete {
                         all.bytes = snapshot.manifest.stats.bytes_source;
-                        let (commit, manifest) = (&snapshot.commit, &snapshot.manifest);
-                        if commit.lineage == job.lease.lineage && manifest.excludes == job.rules.describe() {
-                            all.disks.expect(&context.keys, &manifest.volumes, &commit.coverage());
-                        }
+                    }
+                    if snapshot.commit.lineage == job.lease.lineage {
+                        all.disks.expect_from(&snapshot, &context.keys, &job.rules);
                     }
                     all.roots.push(snapshot.manifest.directory());
                 }

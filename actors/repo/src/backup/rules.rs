@@ -46,6 +46,8 @@ pub struct Rules {
     pub devices: Vec<PathBuf>,
     /// The names that identify the lineage in place of the sources, which wildcards may have selected.
     pub lineage: Option<Vec<PathBuf>>,
+    /// Warns of sources that are backed up although an exclusion matches them.
+    pub reports_excluded_sources: bool,
     /// Directories that are excluded whatever the other rules say.
     pub protected: ProtectedDirs,
 }

@@ -268,6 +268,31 @@ async fn snapshots_that_do_not_show_their_omissions_are_refused() {
     assert!(refusal(&world, "/").await.contains("partial"));
 }
 
+#[tokio::test]
+async fn a_parent_of_the_restored_directory_is_refused() {
+    let mut world = World::new();
+    write(&world, &["home/ada/a", "home/bob/b", "src/kept"]);
+    ["/mnt/src/home/ada/a", "/copy/src/kept"].iter().for_each(|path| world.files.write(path, "x"));
+    backup(&mut world, &["/src"], Rules::default()).await;
+    for target in ["/", "/src", "/src/home", "/mnt", "/mnt/src/home"] {
+        let refusal = plan(&world, &job(&world, "/src/home/ada", target)).await.unwrap_err();
+        assert!(refusal.message.contains("/src/home/ada as the destination"), "{target}: {refusal:?}");
+    }
+    for (path, target) in [("/src/home/ada", "/mnt/src/home/ada"), ("/src/home/ada", "/copy"), ("/src", "/copy")] {
+        plan(&world, &job(&world, path, target)).await.unwrap();
+    }
+}
+
+/// The paths that a restore of `path` in place would delete, or `None` if the snapshot lacks it.
+async fn doomed(world: &World, path: &str) -> Option<BTreeSet<String>> {
+    let mut listed = BTreeSet::new();
+    match plan(world, &job(world, path, path)).await {
+        Err(error) if error.kind == repo::Kind::NotFound => return None,
+        planned => planned.unwrap().preview(|path, _| _ = listed.insert(relative(path))),
+    };
+    Some(listed)
+}
+
 /// The paths below `/src` that a dry run would store.
 async fn dry_run(world: &World, rules: &Rules) -> BTreeSet<String> {
     let found = Arc::new(Mutex::new(BTreeSet::new()));
@@ -278,7 +303,7 @@ async fn dry_run(world: &World, rules: &Rules) -> BTreeSet<String> {
         }
     });
     let (context, cancel) = (world.context.clone(), CancellationToken::new());
-    repo::dry_run(context, vec!["/src".into()], rules.clone(), listener, Arc::default(), cancel).await.unwrap();
+    repo::dry_run(context, vec!["/src".into()], rules.clone(), None, listener, Arc::default(), cancel).await.unwrap();
     found.lock().unwrap().clone()
 }
 
@@ -296,6 +321,26 @@ fn files() -> impl Strategy<Value = Vec<(String, String)>> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn a_subdirectory_loses_the_same_paths_as_in_a_restore_of_the_source(
+        first in files(), later in files(), texts in vec(pattern(), 0..3), inner in select(&["/src", "/src/a", "/src/a/b"][..])
+    ) {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            let mut world = World::new();
+            write(&world, &["a/a/old", "a/b/old", "b/a/old"]);
+            first.iter().for_each(|(path, text)| world.files.write(path, text.as_str()));
+            backup(&mut world, &["/src", inner], Rules { if_present: vec![".nobackup".into()], ..patterns(&texts) }).await;
+            write(&world, &["a/a/new", "a/b/new", "b/a/new"]);
+            later.iter().for_each(|(path, text)| world.files.write(path, text.as_str()));
+            let from_source = doomed(&world, "/src").await.unwrap();
+            for start in ["a/", "b/", "a/a/", "a/b/", "b/a/"] {
+                let Some(deleted) = doomed(&world, &format!("/src/{start}")).await else { continue };
+                let expected = from_source.iter().filter(|path| path.starts_with(start)).cloned().collect();
+                assert_eq!(deleted, expected, "{start}");
+            }
+        });
+    }
 
     #[test]
     fn only_new_paths_that_a_backup_would_store_are_deleted(

@@ -17,6 +17,8 @@ use crate::client::{
     policy::Sources,
 };
 
+const FILE_ERRORS: &str = "some files could not be read, and the policy treats that as a failure";
+
 /// A backup by policy that was begun.
 #[derive(Debug)]
 pub struct PolicyRun {
@@ -80,10 +82,7 @@ impl Client {
                 finished.run.files = outcome.stats.files;
                 finished.add_problems(&outcome.problems);
                 if outcome.problems.count > 0 && values.file_errors == FileErrors::Fail {
-                    finished.fail(
-                        Cause::FILE_ERRORS,
-                        "some files could not be read, and the policy treats that as a failure",
-                    );
+                    finished.fail(Cause::FILE_ERRORS, FILE_ERRORS);
                 }
             }
             Err((cause, error)) => {
@@ -109,7 +108,7 @@ impl Client {
     }
 
     /// Lists what a backup would store and exclude: of the request's sources, or else of the policy's. It takes no
-    /// lock and no lease, and runs no hook. Also returns a message for each of the policy's sources that is missing.
+    /// lock and runs no hook. Also returns the reasons why a run by policy would count as failed.
     pub async fn dry_run(
         &mut self,
         mut request: BackupRequest,
@@ -119,17 +118,23 @@ impl Client {
     ) -> Result<(DryRunOutcome, Vec<String>), RepoError> {
         let configuration = self.configure_with_retries(&request.stamina, &progress, &cancel).await?;
         let mut missing = Vec::new();
+        let mut fails_on_errors = false;
         if request.sources.is_empty() {
             let layers = configuration.followed.with(&request.overrides);
             let sources = find_sources(&self.env, &configuration, &layers, &progress, &cancel).await?;
             missing.clone_from(&sources.missing);
             sources.apply(&mut request)?;
+            fails_on_errors = layers.resolve().values().file_errors == FileErrors::Fail;
         }
         let (request, _) = self.under_policy(&configuration, request).await?;
         let whose = (&self.enrollment.client, &configuration.storage.repository);
         let context = self.context(&configuration, whose, None)?;
-        let outcome = repo::dry_run(context, request.sources, request.rules, listener, progress, cancel).await?;
-        Ok((outcome, missing))
+        let predicted = cancel.run_until_cancelled(Box::pin(self.predict_lease(&configuration, &request))).await;
+        let parents = predicted.ok_or_else(RepoError::cancelled)??;
+        let outcome =
+            repo::dry_run(context, request.sources, request.rules, parents, listener, progress, cancel).await?;
+        let errors = (fails_on_errors && outcome.problems.count > 0).then(|| FILE_ERRORS.into());
+        Ok((outcome, missing.into_iter().chain(errors).collect()))
     }
 
     /// Reports that a backup of named paths has just stored no content. The orchestrators cannot see into a snapshot,

@@ -8,6 +8,7 @@
 //! client has begun.
 
 pub(super) mod by_policy;
+mod dry_run;
 mod journal;
 pub(super) mod lock;
 mod parts;

@@ -6,10 +6,10 @@ use std::{
 };
 
 use env::files::{Directory, Metadata};
-use protocol::{codec::blob::Blob, limits, replicated::Coverage};
+use protocol::{limits, replicated::Coverage};
 
 use super::Scanner;
-use crate::{keys::Keys, paths};
+use crate::{backup::rules::Rules, keys::Keys, paths, snapshot::Snapshot};
 
 /// Containers and services mount and unmount file systems below these directories all the time.
 const TRANSIENT: [&str; 4] = ["/run/user", "/snap", "/var/lib", "/var/snap"];
@@ -25,10 +25,13 @@ pub struct Disks {
 }
 
 impl Disks {
-    /// Expects the mount points of an earlier backup, which had these volumes and this coverage.
-    pub fn expect(&mut self, keys: &Keys, volumes: &[Blob], coverage: &Coverage) {
-        let paths = volumes.iter().map(|path| PathBuf::from(paths::os(path)));
-        self.expected = paths.filter(|path| coverage.mounted.contains(&digest(keys, path))).collect();
+    /// Expects the mount points of an earlier backup of the series, if that was complete and had the same exclusions.
+    pub fn expect_from(&mut self, parent: &Snapshot, keys: &Keys, rules: &Rules) {
+        if parent.commit.complete && parent.manifest.excludes == rules.describe() {
+            let mounted = parent.commit.coverage().mounted;
+            let paths = parent.manifest.volumes.iter().map(|path| PathBuf::from(paths::os(path)));
+            self.expected = paths.filter(|path| mounted.contains(&digest(keys, path))).collect();
+        }
     }
 
     /// Whether the previous backup had a mount point here.

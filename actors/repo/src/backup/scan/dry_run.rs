@@ -10,19 +10,24 @@ use env::files::{Directory, Kind, Metadata, Name, Names};
 use protocol::{
     codec::blob::Blob,
     format::tree::{Entry, What},
+    ids::LineageId,
+    names::ObjectName,
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Scanner, ScannerArguments, Step, Volumes};
+use super::{Disks, Need, Scanner, ScannerArguments, Step, Supply, Volumes};
 use crate::{
     backup::{batch::Item, plan::Plan, rules::Rules, sources},
     buffers::Buffers,
     chunker::Cutter,
     context::Context,
-    error::RepoError,
+    error::{self, RepoError},
+    index::Segments,
     paths,
     problems::Problems,
     progress::Progress,
+    snapshot::Snapshot,
+    view::View,
 };
 
 /// The size of an excluded directory leaves out deeper levels, because each level takes a stack frame.
@@ -69,18 +74,25 @@ pub(super) struct Dry {
     outcome: DryRunOutcome,
 }
 
-/// Reports what a backup of `sources` would store and exclude. It does not access the storage.
+/// Reports what a backup of `sources` would store and exclude. `parents` has its lineage and the commits that it would
+/// build on, newest first, with their index: only they show that a directory has become empty.
 pub async fn dry_run(
     context: Context,
     sources: Vec<PathBuf>,
     rules: Rules,
+    parents: Option<(LineageId, Vec<ObjectName>, Segments)>,
     listener: FindingListener,
     progress: Arc<Progress>,
     cancel: CancellationToken,
 ) -> Result<DryRunOutcome, RepoError> {
     let (files, clock, keys, wind_up) =
         (context.files.clone(), context.clock.clone(), context.keys.clone(), cancel.clone());
-    let walk = context.run(move || {
+    let lineage = parents.as_ref().map(|(lineage, ..)| *lineage);
+    let (commits, view) = parents.map(|(_, commits, segments)| (commits, View::new(context.clone(), segments))).unzip();
+    let start = move |parents: Vec<Snapshot>| {
+        let mut disks = Disks::default();
+        let of_series = parents.iter().filter(|parent| Some(parent.commit.lineage) == lineage);
+        of_series.for_each(|parent| disks.expect_from(parent, &keys, &rules));
         sources::check(&*files, &sources, &rules, &progress)?;
         let (matcher, protected) = sources::prepare(&*files, &sources, &rules, &progress)?;
         let arguments = ScannerArguments {
@@ -93,35 +105,58 @@ pub async fn dry_run(
             plan: Plan::new(&sources)?,
             matcher,
             protected,
-            parents: Vec::new(),
-            volumes: Volumes::default(),
-            disks: Default::default(),
+            parents: parents.iter().map(|parent| parent.manifest.directory()).collect(),
+            volumes: Volumes::new(parents.first().map(|newest| newest.manifest.volumes.clone()).unwrap_or_default()),
+            disks,
             suspects: Arc::default(),
             known: Arc::default(),
             wind_up,
         };
-        Scanner::with(arguments, Some(Dry { listener, outcome: DryRunOutcome::default() })).run_dry()
+        Ok::<_, RepoError>(Box::new(Scanner::with(
+            arguments,
+            Some(Dry { listener, outcome: DryRunOutcome::default() }),
+        )))
+    };
+    let walk = Box::pin(async {
+        let mut parents = Vec::new();
+        for commit in commits.unwrap_or_default() {
+            parents.extend(unless_damaged(crate::show(&context, commit).await)?);
+        }
+        let mut scanner = context.run(move || start(parents)).await?;
+        let mut problems = Problems::default();
+        while !scanner.ended {
+            let step;
+            (step, scanner) = context.run(move || (scanner.step(), scanner)).await;
+            match (step, &view) {
+                _ if cancel.is_cancelled() => return Err(RepoError::cancelled()),
+                (Step::Batch(batch), _) => {
+                    problems.merge(batch.problems);
+                    scanner.buffers.give(batch.data);
+                }
+                (Step::Need(need), Some(View { trees, .. })) => scanner.supply(match need {
+                    Need::Names(branch) => Supply::Names(unless_damaged(trees.names(&branch).await)?),
+                    Need::Pieces(list) => Supply::Pieces(unless_damaged(trees.pieces(&list).await)?),
+                }),
+                (Step::Need(_), None) => return Err(RepoError::internal("a dry run asked for a parent snapshot")),
+                (Step::Failed(error), _) => return Err(error),
+            }
+        }
+        Ok(DryRunOutcome { problems, ..scanner.dry.map(|dry| dry.outcome).unwrap_or_default() })
     });
     cancel.run_until_cancelled(walk).await.unwrap_or_else(|| Err(RepoError::cancelled()))
 }
 
-impl Scanner {
-    fn run_dry(mut self) -> Result<DryRunOutcome, RepoError> {
-        let mut problems = Problems::default();
-        while !self.ended {
-            match self.step() {
-                _ if self.wind_up.is_cancelled() => return Err(RepoError::cancelled()),
-                Step::Batch(batch) => {
-                    problems.merge(batch.problems);
-                    self.buffers.give(batch.data);
-                }
-                Step::Need(_) => return Err(RepoError::internal("a dry run asked for a parent snapshot")),
-                Step::Failed(error) => return Err(error),
-            }
+/// As in a backup, a damaged part of a parent counts as absent.
+fn unless_damaged<T>(read: Result<T, RepoError>) -> Result<Option<T>, RepoError> {
+    match read {
+        Err(error) if matches!(error.kind, error::Kind::Corrupt | error::Kind::NotFound | error::Kind::Invalid) => {
+            Ok(None)
         }
-        Ok(DryRunOutcome { problems, ..self.dry.map(|dry| dry.outcome).unwrap_or_default() })
+        read => read.map(Some),
     }
+}
 
+impl Scanner {
     /// Takes a file that could be opened as if it had been read.
     pub(super) fn pretend_read(&mut self, name: Blob, metadata: &Metadata) {
         let what = What::File { len: metadata.len, content: Vec::new() };

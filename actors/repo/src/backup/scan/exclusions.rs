@@ -11,6 +11,7 @@ use protocol::limits;
 use super::{Scanner, describe, frame::Within};
 use crate::{
     backup::{
+        matcher::Source,
         protected::Protection,
         rule_files::{self, IgnoreFile},
     },
@@ -21,6 +22,8 @@ use crate::{
 const PATTERNS_BYTES_MAX: usize = 4 * limits::EXCLUDES_BYTES_MAX;
 /// The reason why the contents of a mount point are excluded.
 pub(super) const OTHER_FILE_SYSTEM: &str = "it is another file system";
+/// The reason why a file is excluded by its size.
+pub(super) const TOO_LARGE: &str = "it is larger than the policy's largest_file";
 
 impl Scanner {
     /// The sorted names in a directory that are to be visited, and whether those are all of its names. The next
@@ -102,12 +105,12 @@ impl Scanner {
         }
     }
 
-    /// The reason, if a pattern excludes an entry of the directory being walked.
-    pub(super) fn exclusion_by_pattern(&self, here: &dyn Directory, path: &Path) -> Option<String> {
+    /// The reason, if a pattern excludes an entry of the directory being walked, which lies in `sources`.
+    pub(super) fn exclusion_by_pattern(&self, here: &dyn Directory, path: &Path, sources: &[Source]) -> Option<String> {
         let look = || Name::last_of(path).and_then(|name| here.look_cached(name));
         let is_dir = LazyCell::new(|| look().is_ok_and(|found| found.kind == Kind::Directory));
         let ignored = self.nearest_ignore_pattern(path, &|| *is_dir);
-        let decided = self.matcher.decide(path, &|| *is_dir, &self.sources, ignored.map(|(_, pattern)| pattern));
+        let decided = self.matcher.decide(path, &|| *is_dir, sources, ignored.map(|(_, pattern)| pattern));
         if let Some(((file, overruled), decided)) = ignored.zip(decided)
             && overruled.is_negated != decided.is_negated
         {
@@ -141,7 +144,7 @@ impl Scanner {
         }
         let is_too_large = metadata.kind == Kind::File && self.matcher.is_too_large(path, metadata.len);
         let reason = protection.map(Protection::reason);
-        reason.or(is_too_large.then_some("it is larger than the policy's largest_file")).map(Into::into)
+        reason.or(is_too_large.then_some(TOO_LARGE)).map(Into::into)
     }
 
     /// Whether a path is a source whose block device is to be read.

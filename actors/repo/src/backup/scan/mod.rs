@@ -10,6 +10,7 @@
 mod appended;
 mod disks;
 mod dry_run;
+mod excluded_sources;
 mod exclusions;
 mod frame;
 mod hard_links;
@@ -51,6 +52,7 @@ pub use self::{
 };
 use self::{
     dry_run::Dry,
+    excluded_sources::ExcludedSources,
     frame::{Frame, Within},
     hard_links::Links,
     imported::Importing,
@@ -159,6 +161,7 @@ pub struct Scanner {
     sources: Vec<Source>,
     /// The ignore files of the open directories, deepest last, each with the number of frames at its directory.
     ignore_files: Vec<(usize, IgnoreFile)>,
+    excluded_sources: ExcludedSources,
     open: Option<Open>,
     importing: Option<Importing>,
     taking: Option<Taking>,
@@ -199,6 +202,7 @@ impl Scanner {
             within: Vec::new(),
             sources: Vec::new(),
             ignore_files: Vec::new(),
+            excluded_sources: ExcludedSources::default(),
             open: None,
             importing: None,
             taking: None,

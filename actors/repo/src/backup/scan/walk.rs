@@ -109,7 +109,7 @@ impl Scanner {
         let here = self.here();
         let is_named = told.as_ref().is_some_and(|told| told.plan.is_source || !told.is_listed);
         let listed = here.as_ref().ok().filter(|_| !is_named);
-        let exclusion = listed.and_then(|here| self.exclusion_by_pattern(&**here, &path));
+        let exclusion = listed.and_then(|here| self.exclusion_by_pattern(&**here, &path, &self.sources));
         if let (Ok(here), None) = (&here, &told) {
             if let Some(reason) = &exclusion {
                 self.skipped.excluded += 1;
@@ -192,6 +192,7 @@ impl Scanner {
         if self.stack.is_empty() {
             self.report_unmatched();
             self.report_missing_mounts();
+            self.report_excluded_sources();
             self.ended = true;
             return;
         }
@@ -216,6 +217,7 @@ impl Scanner {
             if self.refuse_protected(&path) {
                 return;
             }
+            self.check_named(here, &path, &metadata, true);
             if self.is_device(&path) {
                 return self.start_reading(path, name, before);
             }
@@ -236,6 +238,7 @@ impl Scanner {
         if metadata.kind == Kind::Directory {
             self.record_mount(here, &path, &metadata);
         }
+        self.check_named(here, &path, &metadata, false);
         let mut attributes = self.attributes_at(&path, &metadata);
         let mut xattrs = Vec::new();
         if metadata.kind == Kind::Symlink {

@@ -64,8 +64,8 @@ pub async fn run(
     let job = Box::pin(client.dry_run(request, listener, progress.clone(), cancel.clone()));
     // The listing shows the progress.
     let done = super::follow_backup(None, clock, &progress, &cancel, job).await?;
-    let (outcome, missing) = done.map_err(stopped("dry run", "Nothing was written."))?;
-    let failure = format!("a run would count as failed: {}", missing.join("; "));
+    let (outcome, failures) = done.map_err(stopped("dry run", "Nothing was written."))?;
+    let failure = format!("a run would count as failed: {}", failures.join("; "));
     let report = DryRunReport {
         dry_run: true,
         files: outcome.files,
@@ -76,16 +76,16 @@ pub async fn run(
         bytes_excluded: outcome.bytes_excluded,
         problems: outcome.problems.count,
         problem_list: FileError::list(&outcome.problems.named),
-        failure: (!missing.is_empty()).then(|| JobFailure::new("invalid", failure)),
+        failure: (!failures.is_empty()).then(|| JobFailure::new("invalid", failure)),
     };
     output.result(report, || summary(&outcome));
     progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", safe(warning))));
     let exit = finish(&outcome.problems, "could not be backed up", output);
-    if missing.is_empty() {
+    if failures.is_empty() {
         return Ok(exit);
     }
-    output.note("\nThe run would count as failed, because a source of the policy is missing:");
-    missing.iter().for_each(|reason| output.note(&format!("  {}", safe(reason))));
+    output.note("\nThe run would count as failed:");
+    failures.iter().for_each(|reason| output.note(&format!("  {}", safe(reason))));
     Ok(Exit::Failed)
 }
 

@@ -100,10 +100,11 @@ Patterns use gitignore syntax, relative to each PATH:
   **         matches any number of directories
   !pattern   includes again what an earlier pattern excluded
 
-A leading ~/, $HOME/ or ./ is expanded. A PATH inside another PATH is never
-excluded, and patterns are relative to the outer one. A .nuthatchignore file
-holds patterns for its directory; --exclude takes precedence over it. The
-client's data directory is never backed up.",
+A leading ~/, $HOME/ or ./ is expanded. A PATH itself is never excluded; a
+warning names it if an exclusion matches. In a PATH inside another PATH,
+patterns are relative to the outer one. A .nuthatchignore file holds patterns
+for its directory; --exclude takes precedence over it. The client's data
+directory is never backed up.",
     );
     let help = json_help::with_keys::<dry_run::PlannedPath>(&format!(
         "{help}

@@ -123,7 +123,9 @@ pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<So
         let aliases: Vec<_> = found.into_iter().filter_map(|source| Some((source.path, source.link?))).collect();
         // The sources of a backup by policy are not known yet.
         let roots = paths.iter().map(PathBuf::as_path).chain(paths.is_empty().then_some(Path::new("/")));
-        let rules = Rules { aliases, devices, ..rules(args.rules, &roots.collect::<Vec<_>>())? };
+        let reports_excluded_sources = !paths.is_empty();
+        let rules =
+            Rules { aliases, devices, reports_excluded_sources, ..rules(args.rules, &roots.collect::<Vec<_>>())? };
         return Ok(Sources { paths, rules, stream: None });
     }
     let (rules, stdin_filename) = (rules(args.rules, &[])?, stdin_filename.unwrap_or_else(|| "stdin".into()));
