@@ -188,3 +188,24 @@ proptest! {
         tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(restore_in_every_mode(&pairs));
     }
 }
+
+#[tokio::test]
+async fn created_parents_get_their_owner_and_mode_from_the_snapshot() {
+    let mut world = World::new();
+    world.files.write("/ada/taxes/file", "x");
+    world.files.change("/ada", |found| (found.uid, found.mode) = (7, 0o710));
+    world.files.change("/ada/taxes", |found| (found.uid, found.mode) = (8, 0o550));
+    world.backup(&["/ada/taxes"]).await;
+    world.files.dir("/d/ada");
+    for (path, target, expected) in [
+        ("/ada/taxes/file", "/a/ada/taxes", [(8, 0o550), (7, 0o710)]),
+        ("/ada/taxes", "/b/ada/copy", [(8, 0o550), (7, 0o710)]),
+        // Neither an unrelated directory nor an existing one is given away.
+        ("/ada/taxes/file", "/c/ada", [(1000, 0o700), (1000, 0o755)]),
+        ("/ada/taxes/file", "/d/ada/taxes", [(8, 0o550), (1000, 0o755)]),
+    ] {
+        assert_eq!(world.restore(Some(path), target).await.unwrap().problems.count, 0);
+        let found = std::path::Path::new(target).ancestors().take(2).map(|path| world.files.metadata(path).unwrap());
+        assert_eq!(found.map(|found| (found.uid, found.mode)).collect::<Vec<_>>(), expected, "{target}");
+    }
+}

@@ -6,7 +6,11 @@ use serde::Serialize;
 
 use crate::{
     cli::job_result::FileError,
-    terminal::{human, output::Output, text::safe_path},
+    terminal::{
+        human,
+        output::Output,
+        text::{safe, safe_path},
+    },
 };
 
 /// The statistics of a restore.
@@ -27,6 +31,7 @@ pub struct RestoreStats {
     set_ids_left: u64,
     xattrs_left: u64,
     locks_left: u64,
+    attributes_unsupported: u64,
     problems: u64,
     problem_list: Vec<FileError>,
     no_room: u64,
@@ -52,6 +57,7 @@ pub fn json(outcome: &RestoreOutcome, seconds: f64) -> RestoreStats {
         set_ids_left: outcome.left.set_ids,
         xattrs_left: outcome.left.xattrs,
         locks_left: outcome.left.locks,
+        attributes_unsupported: outcome.unsupported,
         problems: outcome.problems.count,
         problem_list: FileError::list(&outcome.problems.named),
         no_room: outcome.no_room,
@@ -128,6 +134,14 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
         notes.push(format!(
             "The restore skipped {} that only root may set.",
             human::counted(left.xattrs, "extended attribute")
+        ));
+    }
+    if let Some((path, attribute)) = &outcome.unsupported_example {
+        notes.push(format!(
+            "The destination cannot store some attributes of {}, such as {} of {}. They remain in the snapshot.",
+            human::counted(outcome.unsupported, "item"),
+            safe(attribute),
+            safe_path(path)
         ));
     }
     if left.locks > 0 {

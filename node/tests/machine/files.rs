@@ -103,8 +103,8 @@ fn attributes_reach_no_other_kind_and_nothing_behind_a_link() {
     assert_eq!(files.set_attributes(&link, &wanted).unwrap_err().kind(), ErrorKind::InvalidInput);
     let wanted = Attributes { kind: Kind::Directory, ..wanted };
     assert_eq!(files.set_attributes(&file, &wanted).unwrap_err().kind(), ErrorKind::InvalidInput);
-    let wanted = Attributes { owner: Some((u32::MAX, 0)), ..before.clone() };
-    assert_eq!(files.set_attributes(&file, &wanted).unwrap_err().kind(), ErrorKind::InvalidInput);
+    let wanted = Attributes { owner: Some((u32::MAX, u32::MAX)), mode: 0o4600, ..before.clone() };
+    assert_eq!(files.set_attributes(&file, &wanted).unwrap_err().kind(), ErrorKind::Unsupported);
     assert_has(&files, &file, &before);
 }
 

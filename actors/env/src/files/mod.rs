@@ -126,6 +126,12 @@ pub fn stays(xattr: &Blob) -> bool {
     xattr.0.starts_with(b"trusted.")
 }
 
+/// The payload of an error from `set_attributes` if everything was set except attributes that the system or the file
+/// system can never store. It names one of them.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} cannot be stored here")]
+pub struct UnsupportedAttribute(pub String);
+
 /// The attributes that a restore puts back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attributes {

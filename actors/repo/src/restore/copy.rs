@@ -20,16 +20,22 @@ pub fn has_to_copy(error: &io::Error) -> bool {
     )
 }
 
-/// Makes at `to`, where nothing is, what is at `from`, if that is still the same thing.
-pub fn copy(from: &Destination, identity: Identity, to: &Destination, attributes: &Attributes) -> io::Result<Identity> {
+/// Makes at `to`, where nothing is, what is at `from`, if that is still the same thing. Also returns the result
+/// of setting its attributes, whose failure does not discard the copy.
+pub fn copy(
+    from: &Destination,
+    identity: Identity,
+    to: &Destination,
+    attributes: &Attributes,
+) -> io::Result<(Identity, io::Result<()>)> {
     let found = from.hold(identity)?.metadata()?;
     let made = match found.kind {
         Kind::File => return copy_file(from, identity, to, attributes),
         Kind::Symlink => to.directory.symlink(to.name()?, &from.directory.read_link(from.name()?)?)?,
         kind => to.directory.create_node(to.name()?, kind, found.rdev)?,
     };
-    made.set_attributes(attributes)?;
-    Ok(Identity::of(&made.metadata()?))
+    let set = made.set_attributes(attributes);
+    Ok((Identity::of(&made.metadata()?), set))
 }
 
 fn copy_file(
@@ -37,7 +43,7 @@ fn copy_file(
     identity: Identity,
     to: &Destination,
     attributes: &Attributes,
-) -> io::Result<Identity> {
+) -> io::Result<(Identity, io::Result<()>)> {
     let mut source = from.open()?;
     let found: Metadata = source.metadata()?;
     if Identity::of(&found) != identity {
@@ -46,19 +52,16 @@ fn copy_file(
     let draft = to.draft();
     draft.clear()?;
     let mut target = draft.create_file()?;
-    let copied = copy_bytes(&mut *source, &mut *target, found.len, attributes)
-        .and_then(|()| target.metadata())
-        .and_then(|made| draft.rename_new(to).map(|()| Identity::of(&made)));
+    let copied = copy_bytes(&mut *source, &mut *target, found.len).and_then(|()| {
+        let set = target.set_attributes(attributes);
+        let made = target.metadata()?;
+        draft.rename_new(to).map(|()| (Identity::of(&made), set))
+    });
     // A draft that cannot be removed is replaced by the next restore.
     copied.inspect_err(|_| _ = draft.remove())
 }
 
-fn copy_bytes(
-    source: &mut dyn SourceFile,
-    target: &mut dyn TargetFile,
-    len: u64,
-    attributes: &Attributes,
-) -> io::Result<()> {
+fn copy_bytes(source: &mut dyn SourceFile, target: &mut dyn TargetFile, len: u64) -> io::Result<()> {
     let mut buffer = vec![0; PIECE_BYTES];
     let mut at = 0;
     while let Some(data) = source.data_after(at)? {
@@ -73,7 +76,7 @@ fn copy_bytes(
             at += len as u64;
         }
     }
-    target.finish(len, attributes)
+    target.end(len)
 }
 
 fn read_piece(source: &mut dyn SourceFile, buffer: &mut [u8], left: u64) -> io::Result<usize> {

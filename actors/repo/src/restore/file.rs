@@ -368,7 +368,8 @@ impl PartWriter {
             first.is(&placed.place, settled);
         }
         self.lock(placed, settled);
-        adjusted.map(|()| true)
+        self.outcome.attributes_set(&placed.place.path, adjusted);
+        Ok(true)
     }
 
     fn whole(&mut self, placed: &PlannedPart, writing: &Writing, made: io::Result<Metadata>, dressed: io::Result<()>) {
@@ -395,10 +396,7 @@ impl PartWriter {
         self.outcome.files += 1;
         self.outcome.bytes += writing.written;
         self.progress.files.add(1);
-        if let Err(error) = dressed {
-            let what = "its content was restored, but not all of its attributes: ";
-            self.outcome.failed(&placed.place.path, &error, what);
-        }
+        self.outcome.attributes_set(&placed.place.path, dressed);
     }
 
     fn rename(&self, draft: &Destination, placed: &PlannedPart) -> io::Result<()> {

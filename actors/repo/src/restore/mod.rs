@@ -17,6 +17,7 @@ mod file;
 mod flush;
 pub(crate) mod hard_links;
 mod owners;
+mod parents;
 mod plan;
 mod prepare;
 mod privileges;
@@ -35,7 +36,7 @@ use std::{
     sync::Arc,
 };
 
-use env::files::{Attributes, BEGUN, BEGUN_DIRECTORY, Kind, Metadata};
+use env::files::{Attributes, BEGUN, BEGUN_DIRECTORY, Kind, Metadata, UnsupportedAttribute};
 use protocol::{limits, names::ObjectName};
 use tokio_util::sync::CancellationToken;
 
@@ -191,6 +192,10 @@ pub struct RestoreOutcome {
     pub mistaken: u64,
     /// What this process had no right to put back.
     pub left: Left,
+    /// The number of items that lack an attribute because the target can never store it.
+    pub unsupported: u64,
+    /// One of those items, with the attribute.
+    pub unsupported_example: Option<(PathBuf, String)>,
     /// What could not be restored, or not completely.
     pub problems: Problems,
     /// How many of these names had no room.
@@ -214,7 +219,19 @@ impl RestoreOutcome {
 
     /// Something failed that is no file's content.
     fn failed(&mut self, path: &Path, error: &io::Error, what: &str) {
-        self.refused(path, format!("{what}{error}"), error.kind());
+        if let Some(UnsupportedAttribute(attribute)) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            self.unsupported += 1;
+            self.unsupported_example.get_or_insert_with(|| (path.into(), attribute.clone()));
+        } else {
+            self.refused(path, format!("{what}{error}"), error.kind());
+        }
+    }
+
+    /// Records the result of setting the attributes of an item, which stays restored in either case.
+    fn attributes_set(&mut self, path: &Path, result: io::Result<()>) {
+        if let Err(error) = result {
+            self.failed(path, &error, "its content was restored, but not all of its attributes: ");
+        }
     }
 
     fn merge(&mut self, more: Self) {
@@ -231,6 +248,8 @@ impl RestoreOutcome {
         self.bytes += more.bytes;
         self.bytes_fetched += more.bytes_fetched;
         self.skipped_data_dirs.extend(more.skipped_data_dirs);
+        self.unsupported += more.unsupported;
+        self.unsupported_example = self.unsupported_example.take().or(more.unsupported_example);
         self.left.merge(more.left);
         self.problems.merge(more.problems);
     }

@@ -18,6 +18,7 @@ use super::{
     Listing, RestoreAction, RestoreJob, RestoreOutcome, compare,
     flush::Flusher,
     owners::Owners,
+    parents,
     prepare::{self, Prepared},
     privileges::{Left, Rights},
     select::Chooser,
@@ -55,7 +56,8 @@ pub async fn run(
     let view = View::new(context.clone(), job.segments.clone());
     let snapshot = view.snapshot(job.snapshot).await?;
     let found = find(&view, &snapshot, &job).await?;
-    if found.as_ref().is_some_and(|entry| !matches!(entry.what, What::Directory { .. })) {
+    let is_single_file = found.as_ref().is_some_and(|entry| !matches!(entry.what, What::Directory { .. }));
+    if is_single_file {
         chooser.check_single_file()?;
     }
     let (files, path, options) = (context.files.clone(), job.target.clone(), job.options.clone());
@@ -73,6 +75,8 @@ pub async fn run(
     let fetcher = view.fetcher(job.downloads);
     let room = Arc::new(WriteFailures::new(prepared.rights.all));
     let mut target = Target::new(&prepared, overwrite, room.clone());
+    target.outcome =
+        parents::restore(&context, (&view, &snapshot), &job, &owners, &mut prepared, is_single_file).await?;
     target.outcome.never_saved = snapshot.manifest.stats.problems;
     target.outcome.renumbered = if prepared.rights.all { owners.renumbered() } else { 0 };
     target.outcome.mistaken = if prepared.rights.all { owners.mistaken() } else { 0 };

@@ -46,6 +46,8 @@ pub struct Prepared {
     pub protected: DataDirGuard,
     /// Set if the target is read-only, and was made writable for this restore.
     pub unlocked: Option<Unlocked>,
+    /// The directories that were created, outermost first. The last one is the target.
+    pub created: Vec<Arc<dyn Directory>>,
 }
 
 impl Prepared {
@@ -169,7 +171,7 @@ pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) 
         way => way.map_err(fail)?,
     };
     let (mut found, mut is_empty, mut is_fresh) = (None, true, true);
-    let mut unlocked = None;
+    let (mut unlocked, mut created) = (None, Vec::new());
     if missing.is_empty() {
         found = Some(directory.metadata().map_err(fail)?);
         // Root needs no permission.
@@ -198,14 +200,12 @@ pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) 
             is_fresh,
             protected,
             unlocked,
+            created,
         });
     } else {
-        let mut names = missing.iter().peekable();
-        while let Some(name) = names.next() {
+        for name in &missing {
             directory = directory.create_dir(Name::new(name).map_err(fail)?).map_err(fail)?;
-            if names.peek().is_some() {
-                open_to_all(&*directory);
-            }
+            created.push(directory.clone());
         }
         swap_risk = within.all;
         if files.may_set_owner() && swap_risk != SwapRisk::Nobody {
@@ -217,23 +217,19 @@ pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) 
     let is_anybodys = !is_dry && is_anybodys(&**files, target);
     let rights = if is_dry { assumed } else { probe_rights(assumed, target, &directory).map_err(fail)? };
     let directory = Some(directory);
-    Ok(Prepared { rights, directory, found, is_anybodys, swap_risk, within, is_empty, is_fresh, protected, unlocked })
-}
-
-/// A directory on the way to the target is for whoever has something in it. Some file systems have no modes.
-fn open_to_all(made: &dyn Directory) {
-    const SETGID: u32 = 0o2000;
-    if let (Ok(found), Ok(xattrs)) = (made.metadata(), made.xattrs()) {
-        let mode = 0o755 | found.mode & SETGID;
-        let _ = made.set_attributes(&Attributes {
-            kind: found.kind,
-            mode,
-            owner: None,
-            mtime: found.mtime,
-            xattrs,
-            flags: 0,
-        });
-    }
+    Ok(Prepared {
+        rights,
+        directory,
+        found,
+        is_anybodys,
+        swap_risk,
+        within,
+        is_empty,
+        is_fresh,
+        protected,
+        unlocked,
+        created,
+    })
 }
 
 /// Whether anybody may put something beside the target.

@@ -353,7 +353,8 @@ impl Survey {
                 }
                 _ => directory.create_node(name, wanted.kind, 0)?,
             };
-            made.set_attributes(wanted).map(|()| made)
+            self.outcome.attributes_set(path, made.set_attributes(wanted));
+            Ok(made)
         })?;
         if let Some(first) = first {
             first.is(&place, Identity::of(&made.metadata()?));
@@ -386,7 +387,7 @@ impl Survey {
     fn part(&mut self, path: PathBuf, part: Part) -> Option<PlannedPart> {
         if part.first {
             self.going_on = self.target_state(&path, &part).unwrap_or_else(|error| {
-                self.outcome.problems.add(&path, error.to_string());
+                self.outcome.failed(&path, &error, "");
                 None
             });
             self.rest_skipped = self.going_on.is_none() && !part.last;

@@ -137,7 +137,8 @@ impl Target {
                     }
                 })?;
                 // The names that follow are names of the copy, where there can be any.
-                if let Some(copied) = made {
+                if let Some((copied, set)) = made {
+                    self.outcome.attributes_set(&place.path, set);
                     link.first.is(place, copied);
                     self.outcome.copied += 1;
                 }

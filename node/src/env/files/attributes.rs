@@ -7,19 +7,22 @@ use std::{
     os::fd::{AsRawFd as _, BorrowedFd, OwnedFd},
 };
 
-use ::env::files::{Attributes, FLAGS, Kind, Xattr};
+use ::env::files::{Attributes, FLAGS, Kind, UnsupportedAttribute, Xattr};
 use rustix::fs::{
     AtFlags, CWD, Gid, Mode, OFlags, Timestamps, Uid, XattrFlags, fgetxattr, flistxattr, fremovexattr, fsetxattr,
     getxattr, listxattr, removexattr, setxattr,
 };
 
 use super::{
-    stat::{self, owner_of, times_of},
+    stat::{self, times_of},
     xattrs,
 };
 
 /// Setuid and setgid: they would lend the rights of somebody else than the wanted owner.
 const SET_IDS: u32 = 0o6000;
+
+/// No file can have this owner or group, because `chown` reads it as "unchanged".
+const NO_ID: u32 = u32::MAX;
 
 /// How the system is told what is meant.
 #[derive(Debug)]
@@ -46,15 +49,25 @@ impl Of<'_> {
         // A new owner clears setuid, setgid and capabilities, so these come after it; the mode
         // comes after the ACL, and says the same.
         // Where one cannot be set, the others are.
-        let owned = owner_of(attributes)?.map_or(Ok(()), |(uid, gid)| self.chown(uid, gid));
+        let owned = attributes.owner.map_or(Ok(()), |owner| self.set_owner(owner));
+        let lacks_id = attributes.owner.is_some_and(|(uid, gid)| uid == NO_ID || gid == NO_ID);
         let flagged = if attributes.flags == 0 { Ok(()) } else { self.set_flags(attributes.flags) };
-        let labelled = xattrs::write(self, &attributes.xattrs);
-        let mode = if owned.is_ok() { attributes.mode } else { attributes.mode & !SET_IDS };
+        let labelled = xattrs::write(self, attributes.kind, &attributes.xattrs);
+        let mode = if owned.is_ok() && !lacks_id { attributes.mode } else { attributes.mode & !SET_IDS };
         let moded = if attributes.kind == Kind::Symlink { Ok(()) } else { self.chmod(Mode::from_raw_mode(mode)) };
         self.set_times(&times_of(attributes))?;
         owned.and(moded)?;
         flagged?;
-        labelled
+        match labelled?.or_else(|| lacks_id.then(|| UnsupportedAttribute(format!("the owner or group {NO_ID}")))) {
+            Some(attribute) => Err(io::Error::new(io::ErrorKind::Unsupported, attribute)),
+            None => Ok(()),
+        }
+    }
+
+    fn set_owner(&self, (uid, gid): (u32, u32)) -> rustix::io::Result<()> {
+        let (uid, gid) = ((uid != NO_ID).then(|| Uid::from_raw(uid)), (gid != NO_ID).then(|| Gid::from_raw(gid)));
+        // A user namespace or a file server may know only one of the two.
+        self.chown(uid, gid).or_else(|_| self.chown(None, gid).and(self.chown(uid, None)))
     }
 
     /// Sets what `chattr` does, of [`FLAGS`].
@@ -73,10 +86,10 @@ impl Of<'_> {
         }
     }
 
-    fn chown(&self, uid: Uid, gid: Gid) -> rustix::io::Result<()> {
+    fn chown(&self, uid: Option<Uid>, gid: Option<Gid>) -> rustix::io::Result<()> {
         match self {
-            Self::Open(fd) => rustix::fs::fchown(fd, Some(uid), Some(gid)),
-            Self::Pointed(name) => rustix::fs::chown(name, Some(uid), Some(gid)),
+            Self::Open(fd) => rustix::fs::fchown(fd, uid, gid),
+            Self::Pointed(name) => rustix::fs::chown(name, uid, gid),
         }
     }
 

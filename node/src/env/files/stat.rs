@@ -5,8 +5,7 @@ use std::{ffi::OsStr, io, os::fd::AsFd};
 use ::env::files::{Attributes, FileTime, Kind, LOCKS, Metadata};
 use rustix::{
     fs::{
-        AtFlags, FileType, Gid, IFlags, Stat, Statx, StatxFlags, StatxTimestamp, Timespec, Timestamps, UTIME_OMIT, Uid,
-        makedev,
+        AtFlags, FileType, IFlags, Stat, Statx, StatxFlags, StatxTimestamp, Timespec, Timestamps, UTIME_OMIT, makedev,
     },
     io::Errno,
     path::Arg,
@@ -31,16 +30,6 @@ pub fn kind_of(raw_mode: u32) -> io::Result<Kind> {
             ));
         }
     })
-}
-
-pub fn owner_of(attributes: &Attributes) -> io::Result<Option<(Uid, Gid)>> {
-    match attributes.owner {
-        // The kernel reads this number as "leave it".
-        Some((u32::MAX, _) | (_, u32::MAX)) => {
-            Err(io::Error::new(io::ErrorKind::InvalidInput, "no file can have the owner or group 4294967295"))
-        }
-        owner => Ok(owner.map(|(uid, gid)| (Uid::from_raw(uid), Gid::from_raw(gid)))),
-    }
 }
 
 pub fn times_of(attributes: &Attributes) -> Timestamps {

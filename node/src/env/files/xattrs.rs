@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, io};
 
-use ::env::files::{Xattr, stays};
+use ::env::files::{Kind, UnsupportedAttribute, Xattr, is_access_list, stays};
 use protocol::{codec::blob::Blob, limits};
 use rustix::io::Errno;
 
@@ -68,16 +68,22 @@ fn grown(mut read: impl FnMut(&mut [u8]) -> rustix::io::Result<usize>) -> rustix
 
 /// Makes the attributes of something these and no others. All are tried; the first
 /// failure is told. The caller must set the mode afterwards, because this may add the owner's write permission.
-pub fn write(of: &Of<'_>, wanted: &[Xattr]) -> io::Result<()> {
+///
+/// An attribute that can never be stored there is no failure. The first of those is returned.
+pub fn write(of: &Of<'_>, kind: Kind, wanted: &[Xattr]) -> io::Result<Option<UnsupportedAttribute>> {
     let current = read(of)?;
     let mut current: BTreeMap<Blob, Blob> = current.into_iter().map(|xattr| (xattr.name, xattr.value)).collect();
-    let mut failed = None;
-    for Xattr { name, value } in wanted {
+    let (mut failed, mut unsupported) = (None, None);
+    for xattr @ Xattr { name, value } in wanted {
         if current.remove(name).is_some_and(|there| there == *value) {
             continue;
         }
         if let Err(error) = as_writer(of, || of.label(&name.0, &value.0)) {
-            failed.get_or_insert_with(|| describe(name, error));
+            if is_unsupported(kind, xattr, error) {
+                unsupported.get_or_insert_with(|| UnsupportedAttribute(format!("the extended attribute {name:?}")));
+            } else {
+                failed.get_or_insert_with(|| describe(name, error));
+            }
         }
     }
     for name in current.into_keys().filter(|name| !stays(name)) {
@@ -89,7 +95,18 @@ pub fn write(of: &Of<'_>, wanted: &[Xattr]) -> io::Result<()> {
             }
         }
     }
-    failed.map_or(Ok(()), Err)
+    failed.map_or(Ok(unsupported), Err)
+}
+
+/// Whether an error means that neither privileges nor free space would let this kind of file have the attribute.
+fn is_unsupported(kind: Kind, xattr: &Xattr, error: Errno) -> bool {
+    match error {
+        // The loss of an ACL is a failure, because it changes who has access.
+        _ if is_access_list(xattr) => kind == Kind::Symlink,
+        Errno::NOTSUP | Errno::NOSYS | Errno::RANGE | Errno::TOOBIG => true,
+        Errno::PERM => xattr.name.0.starts_with(b"user.") && !matches!(kind, Kind::File | Kind::Directory),
+        _ => false,
+    }
 }
 
 /// Runs `change`, and again with the owner's write permission if it is denied. Linux requires that permission for
