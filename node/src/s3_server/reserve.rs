@@ -13,7 +13,7 @@ use protocol::names::{ObjectKey, ObjectPrefix};
 
 use super::directory::Key;
 
-/// The largest reserve. It holds a rewritten index of ten million chunks.
+/// The largest reserve. Half of it holds a rewritten index of ten million chunks.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
 /// A small file system reserves one part in this many.
 const RESERVE_DIVISOR: u64 = 20;
@@ -32,9 +32,9 @@ impl Reserve {
         Self { directory: directory.to_path_buf(), refused_bytes: AtomicU64::new(0) }
     }
 
-    /// Fails with `StorageFull` if `key` is backup data and `len` more bytes would reach into the reserve.
+    /// Fails with `StorageFull` if `len` more bytes would reach into a part of the reserve that `key` may not use.
     pub fn admit(&self, key: &Key, len: u64) -> io::Result<()> {
-        if is_backup_data(key.as_str()) && !self.fits(len) {
+        if !self.fits(len, usable_by(key.as_str())) {
             self.refused_bytes.store(len, Relaxed);
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -43,7 +43,7 @@ impl Reserve {
 
     /// Whether backups are being refused: the reserve is in use, or the last refused upload still does not fit.
     pub fn is_reached(&self) -> bool {
-        let fits = self.fits(self.refused_bytes.load(Relaxed));
+        let fits = self.fits(self.refused_bytes.load(Relaxed), Usable::Nothing);
         if fits {
             self.refused_bytes.store(0, Relaxed);
         }
@@ -51,10 +51,16 @@ impl Reserve {
     }
 
     /// A file system that does not report its size has no reserve.
-    fn fits(&self, len: u64) -> bool {
+    fn fits(&self, len: u64, usable: Usable) -> bool {
         let Ok(space) = rustix::fs::statvfs(&self.directory) else { return true };
         let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
-        space.f_blocks == 0 || bytes(space.f_bavail) >= reserve_bytes(bytes(space.f_blocks)).saturating_add(len)
+        let reserve = reserve_bytes(bytes(space.f_blocks));
+        let kept_free = match usable {
+            Usable::Nothing => reserve,
+            Usable::Half => reserve / 2,
+            Usable::All => return true,
+        };
+        space.f_blocks == 0 || bytes(space.f_bavail) >= kept_free.saturating_add(len)
     }
 }
 
@@ -62,12 +68,26 @@ fn reserve_bytes(file_system_bytes: u64) -> u64 {
     RESERVE_BYTES_MAX.min(file_system_bytes / RESERVE_DIVISOR)
 }
 
-/// Whether a key, behind any repository prefix, names a pack, a commit or a client's index segment.
-fn is_backup_data(key: &str) -> bool {
-    let starts = std::iter::once(0).chain(key.match_indices('/').map(|(slash, _)| slash + 1));
-    starts
-        .filter_map(|start| key[start..].parse::<ObjectKey>().ok())
-        .any(|object| !(matches!(object.place, ObjectPrefix::Index(_)) && object.name.lease.is_claim()))
+/// The part of the reserve that an upload may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Usable {
+    /// For clients' packs, commits and index segments.
+    Nothing,
+    /// For repacked packs. Their run must still rewrite the index before it can delete.
+    Half,
+    /// For the orchestrators' other objects.
+    All,
+}
+
+/// Classifies a key behind any repository prefix.
+fn usable_by(key: &str) -> Usable {
+    let mut starts = std::iter::once(0).chain(key.match_indices('/').map(|(slash, _)| slash + 1));
+    let object = starts.find_map(|start| key[start..].parse::<ObjectKey>().ok());
+    match object.map(|object| (object.place, object.name.lease.is_claim())) {
+        None | Some((ObjectPrefix::Index(_), true)) => Usable::All,
+        Some((ObjectPrefix::Pack(_), true)) => Usable::Half,
+        Some(_) => Usable::Nothing,
+    }
 }
 
 #[cfg(test)]
@@ -90,17 +110,17 @@ mod tests {
         let own = ObjectName { lease, hash: Sha256([2; 32]) };
         let claimed = ObjectName { lease: lease.of_claim(), ..own };
         for (path, expected) in [
-            (ObjectPrefix::Pack(domain).object(own).to_string(), true),
-            (ObjectPrefix::Pack(domain).object(claimed).to_string(), true),
-            (ObjectPrefix::Index(domain).object(own).to_string(), true),
-            (ObjectPrefix::Snapshot(ClientId([3; 16])).object(own).to_string(), true),
-            (ObjectPrefix::Index(domain).object(claimed).to_string(), false),
-            (format!("domain/{domain}/pruned/{own}"), false),
-            (format!("cluster/ledger/{own}"), false),
-            ("cluster/probe/0".into(), false),
+            (ObjectPrefix::Pack(domain).object(own).to_string(), Usable::Nothing),
+            (ObjectPrefix::Pack(domain).object(claimed).to_string(), Usable::Half),
+            (ObjectPrefix::Index(domain).object(own).to_string(), Usable::Nothing),
+            (ObjectPrefix::Snapshot(ClientId([3; 16])).object(own).to_string(), Usable::Nothing),
+            (ObjectPrefix::Index(domain).object(claimed).to_string(), Usable::All),
+            (format!("domain/{domain}/pruned/{own}"), Usable::All),
+            (format!("cluster/ledger/{own}"), Usable::All),
+            ("cluster/probe/0".into(), Usable::All),
         ] {
             for prefix in ["", "fleet/", "cluster/", "domain/client/"] {
-                assert_eq!(is_backup_data(&format!("{prefix}{path}")), expected, "{prefix}{path}");
+                assert_eq!(usable_by(&format!("{prefix}{path}")), expected, "{prefix}{path}");
             }
         }
     }
