@@ -118,6 +118,7 @@ pub async fn read(
         damaged: Vec::new(),
         same_credential: false,
         moved: None,
+        new_ca: None,
         is_unmarked: false,
         level: head.level,
         records,

@@ -54,6 +54,35 @@ pub async fn look(
     if is_local(&named.endpoint) && !is_local(&known.endpoint) { Found::Hidden } else { Found::Moved }
 }
 
+/// Returns the known storage with the CA of the `named` one, if that CA now vouches for the server at the known address.
+/// If the operator gave no CA, the known one stays for as long as it works, because other machines may need it.
+pub async fn with_new_ca(
+    env: &Env,
+    known: &Storage,
+    named: &Storage,
+    credential: &StorageCredential,
+) -> Option<Storage> {
+    if known.authorities == named.authorities
+        || !known.endpoint.starts_with("https://")
+        || named.authorities.is_empty() && answers(env, known, credential).await
+    {
+        return None;
+    }
+    let renewed = Storage { authorities: named.authorities.clone(), ..known.clone() };
+    (is_same(known, named) || answers(env, &renewed, credential).await).then_some(renewed)
+}
+
+/// Whether a storage answers a request for its marker.
+async fn answers(env: &Env, storage: &Storage, credential: &StorageCredential) -> bool {
+    let Ok(store) = env.storages.store(storage, credential) else { return false };
+    for _ in 0..ATTEMPTS {
+        if matches!(store.get(MARKER, limits::MARKER_BYTES_MAX).await, Ok(_) | Err(StoreError::NotFound { .. })) {
+            return true;
+        }
+    }
+    false
+}
+
 /// Whether two storages are at the same place.
 pub fn is_same(one: &Storage, other: &Storage) -> bool {
     one.endpoint.trim_end_matches('/') == other.endpoint.trim_end_matches('/') && is_alike(one, other)

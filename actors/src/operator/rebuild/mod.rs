@@ -72,6 +72,8 @@ pub struct Remains {
     pub same_credential: bool,
     /// The storage, if the lost orchestrators knew it by another address.
     pub moved: Option<Storage>,
+    /// The storage, if it has kept its address and has another CA.
+    pub new_ca: Option<Storage>,
     /// Whether its marker is lost, or cannot be read.
     pub is_unmarked: bool,
     /// The level of the lost log.
@@ -233,6 +235,8 @@ impl Remains {
         self.same_credential = lost.as_ref().is_some_and(|lost| lost.secret() == codec::encode(credential));
         let lost = lost.and_then(|lost| codec::decode::<StorageCredential>("storage credential", lost.secret()).ok());
         let committed = |credential| Committed::new(env.rng.array(), codec::encode(credential));
+        self.new_ca = location::with_new_ca(env, known, named, credential).await;
+        let known = &self.new_ca.clone().unwrap_or_else(|| known.clone());
         if !location::is_same(known, named) {
             let credentials: Vec<&StorageCredential> = [credential].into_iter().chain(&lost).collect();
             match location::look(env, known, named, &credentials, !self.is_unmarked).await {
@@ -245,7 +249,7 @@ impl Remains {
                     let (repository, name) = (known.repository, known.name.clone());
                     let mut moved = Storage { repository, name, more: known.more.clone(), ..named.clone() };
                     moved.set(StorageFlag::PlainHttp, named.has(StorageFlag::PlainHttp));
-                    self.moved = Some(moved);
+                    (self.moved, self.new_ca) = (Some(moved), None);
                 }
             }
         }

@@ -148,7 +148,8 @@ impl Remains {
             operator.submit(sealed).await?;
         }
         // Also if an earlier attempt was told of another place.
-        let now = |known: &Storage| self.moved.iter().find(|moved| moved.repository == known.repository).cloned();
+        let changed = self.moved.as_ref().or(self.new_ca.as_ref());
+        let now = |known: &Storage| changed.filter(|changed| changed.repository == known.repository).cloned();
         for known in self.storages() {
             let id = SecretId::StorageMinting(known.repository);
             let (mut storage, mut payloads) = (now(&known).unwrap_or(known), Vec::new());

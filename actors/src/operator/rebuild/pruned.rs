@@ -55,19 +55,21 @@ fn apply(
     });
     let is_deleted = |key: &ObjectKey| deleted.contains(key);
     items.retain(|item| !matches!(item, Item::Suspect { repository: of, doubt, .. } if *of == repository && is_deleted(&doubt.key)));
-    // A record may be false, so its snapshots get a new grace period, and a mark in the backup wins over it.
+    // A record may be false, so its snapshots get a new grace period, and a pin in the backup wins over it.
     let mut unmarked: BTreeMap<(ClientId, u64), UnixMillis> = BTreeMap::new();
-    for item in items.iter() {
-        match item {
-            Item::Snapshot(it) if it.repository == repository && purged.contains(&it.id) => {
-                unmarked.insert((it.client, it.commit.sequence), it.at);
-            }
-            Item::Mark { client, repository: of, sequence, .. } if *of == repository => {
+    items.retain(|item| match item {
+        Item::Snapshot(it) if it.repository == repository && purged.contains(&it.id) => {
+            unmarked.insert((it.client, it.commit.sequence), it.at);
+            true
+        }
+        Item::Mark { client, repository: of, sequence, mark } if *of == repository => {
+            if *mark == Mark::Pinned || mark.is_purged() {
                 unmarked.remove(&(*client, *sequence));
             }
-            _ => {}
+            !unmarked.contains_key(&(*client, *sequence))
         }
-    }
+        _ => true,
+    });
     items.extend(unmarked.into_iter().map(|((client, sequence), at)| {
         let mark = Mark::Forgotten(Forgotten { at, by: ForgottenBy::Rebuild, purged: None });
         Item::Mark { client, repository, sequence, mark }

@@ -207,6 +207,10 @@ fn would(remains: &Remains, args: &Args) -> Vec<String> {
         let (name, location) = (text::safe(&moved.name), location(moved));
         would.push(format!("change the address of the storage {name} to {}", text::safe(&location)));
     }
+    if let Some(storage) = &remains.new_ca {
+        let ca = if storage.authorities.is_empty() { "their system's CAs" } else { "the given CA" };
+        would.push(format!("make all machines trust {ca} for the storage {}", text::safe(&storage.name)));
+    }
     if remains.later > 0 {
         let later = human::counted(remains.later as u64, "snapshot");
         would.push(format!("import {later} made after the ledger backup, as found in the storage"));
