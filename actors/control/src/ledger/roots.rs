@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use protocol::{
-    format::keys::KeeperKey,
+    format::{commit::CommitFacts, keys::KeeperKey},
     ids::{ClientId, DomainId, LeaseId, PublicKey, RepositoryId, SnapshotId},
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{ForgottenBy, Mark, SnapshotRecord},
+    replicated::{Forgotten, ForgottenBy, SnapshotRecord},
     time::UnixMillis,
 };
 
@@ -61,14 +61,16 @@ pub struct Root {
 /// Commit objects in the storage that are not snapshots in the ledger.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StrayCommits {
-    /// Those of interrupted backups, which stored their commit object and never had it accepted.
+    /// Those that an earlier run has given up.
+    pub abandoned: Vec<ObjectKey>,
+    /// Those whose lease ended without a commit. See `Ledger::may_be_lost_snapshot`.
     pub interrupted: Vec<ObjectKey>,
     /// The rest. They may be snapshots that a lost or outdated ledger had accepted.
     pub unknown: Vec<ObjectKey>,
 }
 
 impl StrayCommits {
-    /// The names of all of them.
+    /// The names of those that no run has given up yet.
     pub fn names(&self) -> impl Iterator<Item = ObjectName> {
         self.interrupted.iter().chain(&self.unknown).map(|key| key.name)
     }
@@ -138,43 +140,67 @@ impl Ledger {
 
     /// Finds the commit objects that are not snapshots. The listing must be older than this state of the ledger.
     pub fn stray_commits(&self, repository: &RepositoryId, domain: &DomainId, listed: &[ObjectKey]) -> StrayCommits {
-        let mut known: BTreeSet<LeaseId> = BTreeSet::new();
-        let (mut snapshots, mut left) = (BTreeSet::new(), BTreeSet::new());
-        known.extend(self.reuse(repository, domain).iter().flat_map(|reuse| &reuse.pruning.ignored));
-        for (_, chain) in self.members(repository, domain) {
-            known.extend(chain.lease.as_ref().map(|lease| lease.id));
-            left.extend(chain.left.iter().copied());
+        let ignored = self.reuse(repository, domain).map(|reuse| &reuse.pruning.ignored);
+        // A ledger that went back in time grants the same lease ids again, so a lease counts only with its client.
+        let (mut snapshots, mut open, mut left) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        for (holder, chain) in self.members(repository, domain) {
+            let client = holder.enrollment.client;
+            open.extend(chain.lease.as_ref().map(|lease| (client, lease.id)));
             // The commit object of a backup that a run has given up may arrive afterwards.
             let mut uncommitted: BTreeSet<LeaseId> = chain.attempts.iter().map(|(_, lease)| *lease).collect();
+            uncommitted.extend(&chain.left);
             for snapshot in chain.snapshots.values() {
                 uncommitted.remove(&snapshot.commit.lease);
-                known.extend(&snapshot.adopted);
+                uncommitted.extend(&snapshot.adopted);
                 snapshots.insert(snapshot.commit.object);
             }
-            left.extend(uncommitted);
+            left.extend(uncommitted.into_iter().map(|lease| (client, lease)));
         }
         let mut strays = StrayCommits::default();
-        for key in listed.iter().filter(|key| !snapshots.contains(&key.name) && !known.contains(&key.name.lease)) {
+        for key in listed.iter().filter(|key| !snapshots.contains(&key.name)) {
             let ObjectPrefix::Snapshot(client) = key.place else { continue };
             // The domain of an unknown client is unknown too.
-            if self.enrollment(&client).is_some_and(|enrollment| enrollment.domain != *domain) {
+            let is_foreign = self.enrollment(&client).is_some_and(|enrollment| enrollment.domain != *domain);
+            if is_foreign || open.contains(&(client, key.name.lease)) {
                 continue;
             }
-            match left.contains(&key.name.lease) {
-                true => strays.interrupted.push(*key),
-                false => strays.unknown.push(*key),
+            if ignored.is_some_and(|ignored| ignored.contains(&key.name.lease)) {
+                strays.abandoned.push(*key);
+            } else if left.contains(&(client, key.name.lease)) {
+                strays.interrupted.push(*key);
+            } else {
+                strays.unknown.push(*key);
             }
         }
         strays
     }
 
-    /// The purged snapshots that no prune record names yet.
-    pub fn unrecorded(&self, repository: &RepositoryId, domain: &DomainId) -> Vec<SnapshotId> {
-        let recorded = self.reuse(repository, domain).and_then(|reuse| reuse.pruning.state.recorded);
-        let is_new = move |mark: &Mark| mark.forgotten().is_some_and(|it| it.purged > recorded);
-        let purged = self.members(repository, domain).flat_map(move |(_, chain)| {
-            let marks = chain.marks.iter().filter(move |(_, mark)| is_new(mark));
-            marks.filter_map(|(sequence, _)| chain.snapshots.get(sequence))
+    /// Whether a commit, whose lease ended without it, has to count as unknown. `made` is the date that it signs.
+    ///
+    /// The client may have crashed before it registered the commit, or the backup succeeded and the ledger went back to
+    /// a time when it still ran. Both look the same. So that a crash does not stop pruning for good, the doubt ends with
+    /// the next complete snapshot of the lineage, or after `ABANDON_SECS`.
+    pub fn may_be_lost_snapshot(
+        &self,
+        (client, repository): (&ClientId, &RepositoryId),
+        (commit, made): (&CommitFacts, UnixMillis),
+        now: UnixMillis,
+    ) -> bool {
+        let later = || self.newest_of(client, repository).take_while(|it| it.commit.lease > commit.lease);
+        let is_replaced = later().any(|it| it.commit.complete && it.commit.lineage == commit.lineage);
+        // The client's clock may be wrong, so the ledger's dates on both sides bound it.
+        let previous = self.newest_of(client, repository).find(|it| it.commit.lease < commit.lease);
+        let earliest = previous.map(|it| it.at).or_else(|| self.enrollment(client).map(|it| it.at));
+        let made = earliest.map_or(made, |at| made.max(self.corrected(at)));
+        let made = later().map(|it| self.corrected(it.at)).fold(made, UnixMillis::min);
+        commit.complete && !is_replaced && now < made.plus_secs(limits::ABANDON_SECS)
+    }
+
+    /// The snapshots of a domain that this ledger, or the one before a rebuild, has purged.
+    pub fn purged_snapshots(&self, repository: &RepositoryId, domain: &DomainId) -> Vec<SnapshotId> {
+        let is_purged = |it: &Forgotten| it.purged.is_some() || it.by == ForgottenBy::Rebuild;
+        let purged = self.members(repository, domain).flat_map(|(_, chain)| {
+            chain.snapshots.values().filter(move |it| chain.forgotten(it.commit.sequence).is_some_and(is_purged))
         });
         purged.map(|snapshot| snapshot.id).collect()
     }

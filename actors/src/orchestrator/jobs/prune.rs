@@ -24,8 +24,9 @@ const QUOTA_INTERVAL: Duration = Duration::from_secs(10);
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest pause after a failure. Each is twice the one before.
 const REST_MAX: Duration = Duration::from_secs(600);
-/// The time after which a measurement for a quota is tried again.
+/// The time after which a measurement for a quota is tried again, and the number of times that failures double it.
 const MEASURE_AGAIN: Duration = Duration::from_secs(3600);
+const MEASURE_DOUBLINGS_MAX: u32 = 6;
 /// Attempts after which a failure counts: one that should pass, and one that should not.
 const ATTEMPTS_TRANSIENT: u32 = 5;
 const ATTEMPTS_PERMANENT: u32 = 2;
@@ -43,6 +44,7 @@ struct Memory {
     failures: (u32, Duration),
     rest_until: Duration,
     measure_after: Duration,
+    measure_doublings: u32,
     /// The time of the next check for a full storage, while its run waits for backups.
     full_check_at: Option<Duration>,
 }
@@ -132,8 +134,11 @@ fn blocking_leases(context: &Context, (repository, domain): DomainKey) -> Vec<Co
 
 async fn perform(context: &Context, key: DomainKey, task: PruneTask, memory: &mut Memory) -> Result<(), Failure> {
     if let PruneTask::Measure(request, options) = task {
-        memory.measure_after = context.env.clock.monotonic() + MEASURE_AGAIN;
-        return measure(context, key, request, options).await;
+        let measured = measure(context, key, request, options).await;
+        memory.measure_doublings =
+            if measured.is_ok() { 0 } else { MEASURE_DOUBLINGS_MAX.min(memory.measure_doublings + 1) };
+        memory.measure_after = context.env.clock.monotonic() + MEASURE_AGAIN * (1 << memory.measure_doublings);
+        return measured;
     }
     let activity = Activity::default();
     let run = Run::open(context, key, memory.claim.filter(|_| !matches!(task, PruneTask::Start(_))), &activity).await?;

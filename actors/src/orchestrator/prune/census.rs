@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, ops::Range};
 use async_trait::async_trait;
 use bytes::Bytes;
 use control::{
-    ledger::{MarkInput, MemberRoots, Root, StrayCommits},
+    ledger::{MarkInput, MemberRoots, Root},
     prune::{Chunks, Indexed, Plan},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -17,19 +17,20 @@ use protocol::{
     format::commit::CommitObject,
     ids::{ClientId, SnapshotId},
     limits,
-    names::{ObjectKey, ObjectName, ObjectPrefix},
+    names::{ObjectName, ObjectPrefix},
     replicated::{ClientUsage, Command, Measurement, PruneOptions, Usage},
 };
 
 use super::{
     Activity,
+    archive::{Archive, is_archive},
     mark::{self, Found, PackSource, Tree},
 };
 use crate::orchestrator::{
     context::Context,
     index::{
         lookup,
-        store::{DomainStore, READS_IN_FLIGHT, Read, unanswered, with_retries},
+        store::{DomainStore, READS_IN_FLIGHT, Read, with_retries},
     },
 };
 
@@ -60,28 +61,6 @@ impl PackSource for DomainStore {
     }
 }
 
-/// Finds the commit objects in the storage that are not snapshots.
-pub async fn strays(context: &Context, store: &DomainStore) -> Result<StrayCommits, Failure> {
-    let list = || async { store.objects.list("client").await.map_err(|error| unanswered(&error)) };
-    let listed = with_retries(&store.env, list).await?;
-    let listed: Vec<ObjectKey> = listed.into_iter().filter_map(|(path, _)| path.parse().ok()).collect();
-    context.log.sync().await?;
-    Ok(context.log.ledger().read().stray_commits(&store.repository, &store.domain, &listed))
-}
-
-/// Fails if the storage holds commits that this ledger never saw: their data would look unneeded.
-pub fn check_known(strays: &StrayCommits, options: PruneOptions) -> Result<(), Failure> {
-    let Some(first) = strays.unknown.first().filter(|_| !options.ignore_unknown) else {
-        return Ok(());
-    };
-    Err(Failure::invalid(format!(
-        "the storage holds {} commit(s) that the orchestrators do not know, such as {first}. That happens when an \
-         orchestrator was restored from an old disk, or the cluster was rebuilt. If those snapshots matter, restore them \
-         with --from-storage first. `nuthatch storage prune --ignore-unknown` deletes their data",
-        strays.unknown.len()
-    )))
-}
-
 /// The members whose interrupted backups a run with these options gives up.
 pub fn abandonable(context: &Context, store: &DomainStore, options: PruneOptions) -> Vec<ClientId> {
     let now = context.now();
@@ -109,14 +88,19 @@ pub async fn take(
     let (input, mut usage) = roots(context, store, preview)?;
     activity.begin("listing the storage", 0);
     let (packs, segments) = (store.list("pack").await?, store.list("index").await?);
-    let (chunks, unreadable) = mark::load(store, &store.index, packs, activity).await?;
+    // Only a preview may rely on the index, because nothing is deleted by it.
+    let archive = (preview.is_some() && is_archive(context, &store.repository)).then_some(Archive(store));
+    let (source, (chunks, unreadable)): (&dyn PackSource, _) = match &archive {
+        Some(archive) => (archive, archive.load(packs, activity).await?),
+        None => (store, mark::load(store, &store.index, packs, activity).await?),
+    };
     let mut chunks = store.run(move || chunks.sorted()).await;
     usage.unreadable = unreadable;
     classify(store, &input, &mut chunks).await?;
     activity.begin("finding the data that snapshots need", input.members.len());
     let (mut broken, mut lacking) = (Vec::new(), Vec::new());
     for (number, member) in input.members.iter().enumerate() {
-        let found = walk(store, &mut chunks, number as u32, member).await;
+        let found = walk(store, source, &mut chunks, number as u32, member).await;
         let found = found.map_err(|it| Failure::new(it.code, format!("client {:?}: {}", member.name, it.message)))?;
         for (root, found) in member.roots.iter().zip(found) {
             // After a rebuild, a snapshot that was purged can count as merely forgotten.
@@ -129,9 +113,10 @@ pub async fn take(
     }
     usage.blocked = (!broken.is_empty()).then(|| {
         format!(
-            "the directories of {} cannot be read, so it is unknown which data they need. If the storage has lost them \
-             for good, run `nuthatch snapshot forget --client NAME --now --yes ID`; if the client has not backed up since \
-             its keys changed, one backup may be enough",
+            "the directories of {} cannot be read, so it is unknown which data they need. Check that the storage has \
+             the right disk and all its objects. If the client has not backed up since its keys changed, one backup may be \
+             enough. Only if the objects are lost for good, restore what is left of these snapshots, and then give them \
+             up with `nuthatch snapshot forget --client NAME --now ID`",
             named(&broken)
         )
     });
@@ -200,6 +185,7 @@ async fn classify(store: &DomainStore, input: &MarkInput, chunks: &mut Chunks) -
 /// Marks one client's snapshots.
 async fn walk(
     store: &DomainStore,
+    source: &dyn PackSource,
     chunks: &mut Chunks,
     number: u32,
     member: &MemberRoots,
@@ -207,7 +193,7 @@ async fn walk(
     let trees = stream::iter(member.roots.clone()).map(|root| tree(store, member, root)).buffered(READS_IN_FLIGHT);
     let trees: Vec<Option<Tree>> = trees.try_collect().await?;
     let readable: Vec<Tree> = trees.iter().flatten().cloned().collect();
-    let mut found = mark::walk(store, chunks, (number, &member.keepers), &readable).await?.into_iter();
+    let mut found = mark::walk(source, chunks, (number, &member.keepers), &readable).await?.into_iter();
     Ok(trees.iter().map(|tree| tree.as_ref().and_then(|_| found.next()).unwrap_or(Found::BROKEN)).collect())
 }
 

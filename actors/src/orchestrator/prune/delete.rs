@@ -15,7 +15,7 @@ use protocol::{
     replicated::{PruneOptions, PruneStep},
 };
 
-use super::{Ending, Run, census, check_deletion, mark};
+use super::{Ending, Run, census, check_deletion, mark, strays};
 use crate::orchestrator::index::{
     lookup::{Heads, seek},
     store::{unanswered, with_retries},
@@ -35,8 +35,8 @@ impl Run<'_> {
     pub async fn delete(&self, options: PruneOptions) -> Result<(), Failure> {
         let (context, store) = (self.context, &self.store);
         check_deletion(context, &store.repository, options).await?;
-        let strays = census::strays(context, store).await?;
-        census::check_known(&strays, options)?;
+        let strays = strays::find(context, store).await?;
+        strays::check_known(context, &strays, options)?;
         let mut census = census::take(context, store, None, self.activity).await?;
         census.check_complete()?;
         let retired = self.reuse(|reuse| reuse.pruning().retired().clone());

@@ -4,28 +4,29 @@
 //! and repeated by another leader. `docs/design/pruning.md` gives the reason for each.
 
 mod activity;
+mod archive;
 pub mod census;
 mod delete;
 pub mod mark;
+mod records;
 mod repack;
 mod rewrite;
 mod start;
+mod strays;
 
-use control::ledger::{Reuse, StrayCommits};
-use env::store::{Deletion, StoreError};
+use control::ledger::Reuse;
+use env::store::Deletion;
 use protocol::{
     failure::Failure,
-    format::pruned,
-    ids::{DomainId, LeaseId, RepositoryId, Sha256, SnapshotId},
-    limits,
+    ids::{DomainId, LeaseId, RepositoryId},
     names::ObjectName,
     replicated::{Applied, Command, PruneOptions, PruneStep},
 };
 
-pub use self::activity::Activity;
+pub use self::{activity::Activity, archive::is_archive};
 use super::{
     context::Context,
-    index::store::{DomainStore, unanswered, with_retries},
+    index::store::{DomainStore, unanswered},
 };
 use crate::consensus::unexpected;
 
@@ -109,40 +110,22 @@ impl<'a> Run<'a> {
             false => Err(Failure::fenced("another prune run has taken over")),
         }
     }
-
-    /// Writes the prune records of the snapshots that were purged since the last ones, and of the stray commits, which a
-    /// rebuild would take for snapshots. With `always`, it writes one even if there are none: a rebuild learns from it
-    /// that something was deleted.
-    async fn write_records(&self, strays: &StrayCommits, always: bool) -> Result<(), Failure> {
-        let DomainStore { repository, domain, objects, env, .. } = &self.store;
-        let mut purged = self.context.log.ledger().read().unrecorded(repository, domain);
-        purged.extend(strays.names().map(|name| SnapshotId(name.hash.0)));
-        let mut records: Vec<Vec<u8>> = purged.chunks(limits::PRUNE_BATCH_MAX).map(pruned::encode).collect();
-        records.extend((always && purged.is_empty()).then(|| pruned::encode(&[])));
-        for record in records.into_iter().map(bytes::Bytes::from) {
-            let path = format!(
-                "{}/{}",
-                pruned::directory(domain),
-                ObjectName { lease: self.claim, hash: Sha256::of(&record) }
-            );
-            let put = || async {
-                match objects.put_new(&path, record.clone()).await {
-                    Ok(()) | Err(StoreError::Exists { .. }) => Ok(()),
-                    Err(error) => Err(unanswered(&error)),
-                }
-            };
-            with_retries(env, put).await?;
-        }
-        Ok(())
-    }
 }
 
 /// Fails unless the storage lets orchestrators delete, and keeps deleted objects for a while or the admin has waived that.
+/// It also fails for a storage that archives its packs.
 pub async fn check_deletion(
     context: &Context,
     repository: &RepositoryId,
     options: PruneOptions,
 ) -> Result<(), Failure> {
+    if is_archive(context, repository) {
+        return Err(Failure::invalid(format!(
+            "{}. If its weekly runs are still on, end them with `nuthatch storage prune --disable`. If no pack is \
+             archived any more, run `nuthatch storage add` with --adopt --allow-archive=no",
+            archive::CANNOT_PRUNE
+        )));
+    }
     match context.secrets.store(repository)?.deletion().await.map_err(|error| unanswered(&error))? {
         Deletion::Delayed => Ok(()),
         Deletion::Immediate(_) if options.irreversible => Ok(()),
@@ -164,9 +147,12 @@ pub async fn measure(
     options: PruneOptions,
 ) -> Result<(), Failure> {
     let store = DomainStore::open(context, repository, domain)?;
-    let strays = census::strays(context, &store).await?;
+    let strays = strays::find(context, &store).await?;
     let mut census = census::take(context, &store, Some(options), &Activity::default()).await?;
-    census.usage.blocked = census::check_known(&strays, options).err().map(|it| it.message).or(census.usage.blocked);
+    census.usage.blocked = match is_archive(context, &repository) {
+        true => Some(archive::CANNOT_PRUNE.into()),
+        false => strays::check_known(context, &strays, options).err().map(|it| it.message).or(census.usage.blocked),
+    };
     let (census, plan) = census.plan(&store, options).await;
     census.record(context, &store, request, plan.usage).await
 }

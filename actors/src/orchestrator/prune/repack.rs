@@ -49,18 +49,21 @@ struct Filled {
 
 /// The result of storing new packs.
 #[derive(Default)]
-struct Copies {
+pub(super) struct Copies {
     /// Rows that await publication.
     rows: Vec<Location>,
     /// Sources whose needed chunks are all stored again.
-    sources: Vec<ObjectName>,
-    bytes: u64,
+    pub sources: Vec<ObjectName>,
+    /// The bytes that were written.
+    pub bytes: u64,
+    /// Whether the storage refused a copy for lack of space.
+    pub is_full: bool,
 }
 
 impl Run<'_> {
-    /// Copies what is needed out of these packs. Returns the packs that can be retired, and the bytes written. It stops
-    /// early when the storage is full, so that the run can still free the packs that need no copying.
-    pub(super) async fn repack(&self, sources: Vec<Source>) -> Result<(Vec<ObjectName>, u64), Failure> {
+    /// Copies what is needed out of these packs. It stops early when the storage is full, so that the run can still free
+    /// the packs that need no further copying.
+    pub(super) async fn repack(&self, sources: Vec<Source>) -> Result<Copies, Failure> {
         self.activity.begin("repacking", sources.len());
         // Concurrent uploads would compete for the last free space, and could all fail where one would have fitted.
         let is_full = !sources.is_empty() && self.store.objects.is_full().await.unwrap_or(false);
@@ -71,8 +74,9 @@ impl Run<'_> {
         let mut stored = filled.map_ok(|pack| self.store_pack(pack).boxed()).try_buffered(in_flight).boxed();
         let mut copies = Copies::default();
         while let Some(stored) = stored.try_next().await? {
-            let Some(Copies { rows, sources, bytes }) = stored else {
+            let Some(Copies { rows, sources, bytes, .. }) = stored else {
                 tracing::warn!("the storage is full, so this run repacks nothing more");
+                copies.is_full = true;
                 break;
             };
             copies.rows.extend(rows);
@@ -85,7 +89,7 @@ impl Run<'_> {
         // This cancels the remaining uploads to a full storage.
         drop(stored);
         self.publish_copies(&mut copies).await?;
-        Ok((copies.sources, copies.bytes))
+        Ok(copies)
     }
 
     /// Fills one pack from the next sources that share an index key and a kind of content. None if no source is left.
@@ -165,7 +169,7 @@ impl Run<'_> {
         };
         let is_stored = with_retries(&store.env, put).await?;
         let rows = rows.into_iter().map(|row| Location { id: row.id, pack, offset: row.offset, len: row.len });
-        Ok(is_stored.then(|| Copies { rows: rows.collect(), sources, bytes: pack.len.into() }))
+        Ok(is_stored.then(|| Copies { rows: rows.collect(), sources, bytes: pack.len.into(), is_full: false }))
     }
 
     async fn publish_copies(&self, copies: &mut Copies) -> Result<(), Failure> {

@@ -9,8 +9,13 @@ use protocol::{
     replicated::{PruneOptions, PruneStep},
 };
 
-use super::{Ending, Run, census, check_deletion};
+use super::{Ending, Run, census, check_deletion, repack::Copies, strays};
 use crate::orchestrator::retention;
+
+/// The problem of a run that frees nothing because the storage refuses its copies.
+const NO_SPACE: &str = "the storage is too full to repack, and no pack can be deleted without that. Free a little space \
+    on its disk or raise its quota, and prune again. Objects that earlier runs deleted take space for as long as the \
+    storage keeps them";
 
 impl Run<'_> {
     /// Opens a batch of everything that can go, or ends the run if there is nothing.
@@ -18,10 +23,9 @@ impl Run<'_> {
         let (context, store) = (self.context, &self.store);
         self.activity.begin("checking the storage", 0);
         check_deletion(context, &store.repository, options).await?;
-        let strays = census::strays(context, store).await?;
-        census::check_known(&strays, options)?;
+        let strays = strays::find(context, store).await?;
+        strays::check_known(context, &strays, options)?;
         self.purge().await?;
-        // This comes first: an abandoned commit is not found again.
         self.write_records(&strays, false).await?;
         let commits = strays.names().map(|name| name.lease);
         self.abandon(commits.collect(), census::abandonable(context, store, options)).await?;
@@ -32,10 +36,11 @@ impl Run<'_> {
         // Also while a run is blocked, people see current figures.
         census.record(context, store, 0, plan.usage).await?;
         complete?;
-        let (sources, copied) = self.repack(plan.sources).await?;
+        let Copies { sources, bytes: copied, is_full, .. } = self.repack(plan.sources).await?;
         let packs: Vec<ObjectName> = plan.dead.iter().map(|pack| pack.name).chain(sources).collect();
         if packs.is_empty() && !has_stale_segments {
-            return self.finish(Ending { is_recorded: true, ..Ending::default() }).await;
+            let problem = is_full.then(|| NO_SPACE.into());
+            return self.finish(Ending { is_recorded: true, problem, ..Ending::default() }).await;
         }
         let _publishing = context.publishing.lock().await;
         let (first, rest) = packs.split_at(packs.len().min(limits::MARKS_AT_ONCE));

@@ -1,5 +1,6 @@
 //! Storage providers that differ from the built-in storage, imitated by one proxy.
 
+mod archive_pruning;
 mod proxy;
 
 use std::time::Duration;

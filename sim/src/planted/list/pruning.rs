@@ -59,6 +59,18 @@ pub const FAULTS: &[Fault] = &[
         scenarios: &[&races::SCENARIO],
     },
     Fault {
+        name: "FenceReadsOneSegment",
+        wrong: "only the first segment of an index run is searched for retired packs",
+        breaks: "I13",
+        scenarios: &[&races::SCENARIO],
+    },
+    Fault {
+        name: "CompleteCommitAbandoned",
+        wrong: "a complete commit under a lease that has ended is given up at once",
+        breaks: "I13",
+        scenarios: &[&races::SCENARIO],
+    },
+    Fault {
         name: "ReplacedSegmentsHidden",
         wrong: "a restore is not shown the segments that an open batch has replaced",
         breaks: "I15",

@@ -13,6 +13,7 @@ mod rebuild;
 mod retention;
 mod separate;
 mod sharing;
+mod strays;
 mod time;
 
 use protocol::{

@@ -1,6 +1,9 @@
 //! `storage add`, which adds a bucket to the cluster or updates a known storage.
 
-use protocol::record::StorageFlag;
+use protocol::{
+    record::{Storage, StorageFlag},
+    replicated::PruneAction,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -56,8 +59,8 @@ pub struct Args {
     provision: ProvisionArgs,
     /// Do not report objects in an archive storage class as damaged.
     ///
-    /// Archived objects must be thawed before a restore, and cannot be pruned. --adopt keeps this setting, unless
-    /// you give --allow-archive=no.
+    /// Archived objects must be thawed before a restore, and cannot be pruned, so this turns pruning off. --adopt keeps
+    /// this setting, unless you give --allow-archive=no.
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes",
           value_parser = crate::settings::units::switch)]
     allow_archive: Option<bool>,
@@ -110,9 +113,17 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         }
         let credential = keys.prepare(&mut storage, &args.place.options, output).await?;
         let (adopt, start_over, allow_archive) = (args.adopt, args.start_over, args.allow_archive);
-        NewStorage { storage, credential, adopt, start_over, allow_archive }.add(session).await
+        let added = NewStorage { storage, credential, adopt, start_over, allow_archive }.add(session).await?;
+        let is_archive = added.is_known && added.storage.has(StorageFlag::Archive);
+        let was_pruned = is_archive
+            && end_pruning(session, &added.storage).await.map_err(|error| {
+                error.hint(
+                    "The storage was updated, but its pruning may still be on. Run `nuthatch storage prune --disable`.",
+                )
+            })?;
+        Ok((added, was_pruned))
     });
-    let Added { storage, is_known, findings } = added.await?;
+    let (Added { storage, is_known, findings }, was_pruned) = added.await?;
     let report = Report {
         name: &storage.name,
         repository: storage.repository.to_string(),
@@ -144,8 +155,21 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     for danger in dangers(&findings) {
         output.note(&format!("Note: {danger}"));
     }
+    if was_pruned {
+        output.note("Note: Pruning of this storage is now off, because archived packs cannot be pruned.");
+    }
     if storage.has(StorageFlag::PlainHttp) {
         output.note(&format!("Note: {PLAIN_HTTP_RISK} Clients need nuthatch 0.2.0 or later."));
     }
     Ok(())
+}
+
+/// Ends a storage's weekly runs and cancels its current one. Returns whether there were any.
+async fn end_pruning(session: &OperatorSession, storage: &Storage) -> Result<bool, CliError> {
+    let state = super::prune::named(session, Some(&storage.repository.to_string())).await?;
+    let is_pruned = state.schedule.is_some() || state.domains.iter().any(|domain| domain.is_pruning);
+    if is_pruned {
+        session.operator.order_prune(storage.repository, PruneAction::Disable).await?;
+    }
+    Ok(is_pruned)
 }

@@ -257,13 +257,13 @@ fn report(
     output.result(report, || {
         lines.extend(after.domains.is_empty().then(|| format!("Nothing is stored in {:?} yet.", after.name)));
         lines.extend(
-            waiting.map(|_| "The leader continues automatically. To delete now: nuthatch storage prune --now".into()),
+            waiting.map(|_| "The leader continues automatically. It waits so that running restores can finish.".into()),
         );
         if sum.objects > 0 && !options.irreversible && !after.schedule.is_some_and(|it| it.irreversible) {
             lines.push(
-                "The storage keeps deleted objects for a while. To free the space today, run `nuthatch node \
-                 empty-trash --config FILE --yes` with the built-in storage's configuration file, or remove the old \
-                 versions at your provider."
+                "The storage keeps deleted objects for a while, so that a prune can be undone, and frees their space \
+                 afterwards. If you cannot wait for the space, `nuthatch node empty-trash --config FILE` on the built-in \
+                 storage, or removing the old versions at your provider, makes all recent prunes final."
                     .into(),
             );
         }

@@ -17,7 +17,8 @@ use crate::{
 
 /// Show the space used by each domain and client, and how much a prune would free.
 ///
-/// The leader measures the usage, which takes two small requests for each pack.
+/// The leader measures the usage, which takes two small requests for each pack. In a storage with --allow-archive, it
+/// reads the index instead.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Example:
@@ -98,10 +99,7 @@ pub(super) async fn show(
 pub(super) fn remaining(usage: &Usage) -> [(u64, String); 4] {
     let forgotten = human::counted(usage.snapshots_forgotten, "forgotten snapshot");
     [
-        (
-            usage.forgotten,
-            format!("stay for {forgotten} that can still be undeleted (`snapshot forget --forgotten --now` ends that)"),
-        ),
+        (usage.forgotten, format!("stay for {forgotten} that can still be undeleted")),
         (
             usage.unused,
             "stay unused in packs that are mostly needed (`storage prune --max-unused 0` frees them)".into(),

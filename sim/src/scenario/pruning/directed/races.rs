@@ -3,6 +3,7 @@
 //! Invariant: every backup that reports success has all its data (I13), and restores at once (I15).
 
 use anyhow::ensure;
+use probe::Limit;
 use protocol::{format::commit::CommitBody, ids::SnapshotId, names::ObjectPrefix, replicated::PruneAction};
 
 use super::{
@@ -37,6 +38,7 @@ const EPISODES: &[(&str, Episode)] = &[
     ("a backup inherits a retired chunk", backup_inherits_a_retired_chunk),
     ("a backup loses its lease", backup_loses_its_lease),
     ("a killed backup is resumed", killed_backup_is_resumed),
+    ("a commit is never registered", commit_is_never_registered),
     ("only partial snapshots stay", only_partial_snapshots_stay),
     ("a batch is cancelled", batch_is_cancelled),
     ("a delete arrives late", delete_arrives_late),
@@ -47,8 +49,33 @@ const DELETES: Hold = Hold { node: None, method: Method::Delete, part: AT_PACK }
 fn play(world: &mut World) -> anyhow::Result<()> {
     let mut director = Director::found(world, &SCENARIO, None)?;
     let member = director.join()?;
+    if director.stream.chance(400_000) {
+        fence_covers_a_run_of_several_segments(&mut director, member)?;
+    }
     director.play(member, EPISODES, EPISODES_PER_RUN)?;
     director.conclude()
+}
+
+/// One run of the index has many segments, of which few name garbage. That is deleted, and then backed up again.
+fn fence_covers_a_run_of_several_segments(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    let (lasting, garbage) = (director.fresh::<16>(), director.fresh::<1>());
+    let kept = director.back_up(member, &lasting)?;
+    director.back_up(member, &garbage)?;
+    director.forget_except(member, &[kept.id])?;
+    let rows = probe::limit(Limit::PublishedSegmentRows, usize::MAX);
+    limit_segment_rows(2);
+    // This publishes all packs as one run.
+    director.order(PruneAction::Reindex)?;
+    director.await_pruning(is_idle)?;
+    director.prune()?;
+    limit_segment_rows(rows);
+    let made = director.back_up(member, &garbage)?;
+    director.restore(member, made.id)?;
+    director.restore(member, kept.id)
+}
+
+fn limit_segment_rows(rows: usize) {
+    probe::shrink(|it| Some(if it == Limit::PublishedSegmentRows { rows } else { probe::limit(it, usize::MAX) }));
 }
 
 /// Everything is forgotten and deleted, and then the client backs up the same files.
@@ -122,14 +149,31 @@ fn killed_backup_is_resumed(director: &mut Director<'_>, member: Member) -> anyh
     let killed = director.hold_backup(member, &[kept, new], AT_COMMIT)?;
     director.stage.world.strike(Fault::Kill(member.node));
     director.pass(1)?;
-    // Its commit object arrives, and never becomes a snapshot.
-    director.release(killed.hold);
+    director.stage.world.store().gate().discard(killed.hold);
     director.take_lease(member)?;
     director.prune_to_fence()?;
     let backup = director.hold_backup(member, &[kept, new], AT_COMMIT)?;
     director.prune_until_blocked()?;
     let made = director.resume(backup)?;
     director.await_pruning(is_idle)?;
+    director.restore(member, made.id)
+}
+
+/// A backup is killed between storing its commit and registering it. The ledger cannot tell that from a snapshot that it
+/// has lost, so pruning stops until the backup has been repeated.
+fn commit_is_never_registered(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    let contents = director.make_garbage(member)?;
+    let killed = director.hold_backup(member, &contents, AT_COMMIT)?;
+    director.stage.world.strike(Fault::Kill(member.node));
+    director.pass(1)?;
+    director.release(killed.hold);
+    director.take_lease(member)?;
+    let commits =
+        director.objects(|key, _| key.place == ObjectPrefix::Snapshot(member.id) && key.name.lease == killed.lease);
+    let problem = director.try_prune(THOROUGH)?;
+    ensure!(commits.is_empty() || problem.is_some(), "I13: a prune has given up the complete commit {commits:?}");
+    let made = director.back_up(member, &contents)?;
+    director.prune()?;
     director.restore(member, made.id)
 }
 

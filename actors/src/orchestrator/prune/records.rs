@@ -1,0 +1,65 @@
+//! Prune records, which tell readers without a ledger that a commit has lost its data.
+//!
+//! Invariant: before a run deletes, the records in the storage name every commit whose data it does not keep. The run
+//! reads them instead of remembering what it wrote, because the storage may have been put back to an earlier day.
+
+use std::collections::BTreeSet;
+
+use control::ledger::StrayCommits;
+use env::store::StoreError;
+use futures_util::{StreamExt as _, stream};
+use protocol::{
+    failure::Failure,
+    format::pruned,
+    ids::{Sha256, SnapshotId},
+    limits,
+    names::ObjectName,
+};
+
+use super::Run;
+use crate::orchestrator::index::store::{DomainStore, READS_IN_FLIGHT, unanswered, with_retries};
+
+/// The commits that the domain's records name. A record that cannot be read names none, so they are recorded again.
+pub async fn read(store: &DomainStore) -> Result<BTreeSet<SnapshotId>, Failure> {
+    let directory = pruned::directory(&store.domain);
+    let list = || async { store.objects.list(&directory).await.map_err(|error| unanswered(&error)) };
+    let reads = stream::iter(with_retries(&store.env, list).await?).map(|(path, _)| async move {
+        let get = || async { store.objects.get(&path, pruned::BYTES_MAX).await.map_err(|error| unanswered(&error)) };
+        with_retries(&store.env, get).await.ok().and_then(|bytes| pruned::decode(&bytes).ok())
+    });
+    let (mut reads, mut recorded) = (reads.buffered(READS_IN_FLIGHT), BTreeSet::new());
+    while let Some(ids) = reads.next().await {
+        recorded.extend(ids.unwrap_or_default());
+    }
+    Ok(recorded)
+}
+
+impl Run<'_> {
+    /// Records the purged snapshots and the stray commits that no record names. With `always`, it writes a record even
+    /// if there are none: a rebuild learns from it that something was deleted.
+    pub(super) async fn write_records(&self, strays: &StrayCommits, always: bool) -> Result<(), Failure> {
+        let DomainStore { repository, domain, objects, env, .. } = &self.store;
+        let recorded = read(&self.store).await?;
+        let mut purged = self.context.log.ledger().read().purged_snapshots(repository, domain);
+        purged.extend(strays.names().map(|name| SnapshotId(name.hash.0)));
+        purged.extend(strays.abandoned.iter().map(|key| SnapshotId(key.name.hash.0)));
+        purged.retain(|id| !recorded.contains(id));
+        let mut records: Vec<Vec<u8>> = purged.chunks(limits::PRUNE_BATCH_MAX).map(pruned::encode).collect();
+        records.extend((always && purged.is_empty()).then(|| pruned::encode(&[])));
+        for record in records.into_iter().map(bytes::Bytes::from) {
+            let path = format!(
+                "{}/{}",
+                pruned::directory(domain),
+                ObjectName { lease: self.claim, hash: Sha256::of(&record) }
+            );
+            let put = || async {
+                match objects.put_new(&path, record.clone()).await {
+                    Ok(()) | Err(StoreError::Exists { .. }) => Ok(()),
+                    Err(error) => Err(unanswered(&error)),
+                }
+            };
+            with_retries(env, put).await?;
+        }
+        Ok(())
+    }
+}
