@@ -46,6 +46,7 @@ mod output;
 mod people;
 mod policies;
 mod providers;
+mod prune_accidents;
 mod prune_under_load;
 mod rebuild;
 mod recovery;
