@@ -9,7 +9,7 @@ use env::files::{Directory, Metadata};
 use protocol::{limits, replicated::Coverage};
 
 use super::Scanner;
-use crate::{backup::rules::Rules, keys::Keys, paths, snapshot::Snapshot};
+use crate::{backup::rules::Rules, keys::Keys, paths, view::snapshot::Snapshot};
 
 /// Containers and services mount and unmount file systems below these directories all the time.
 const TRANSIENT: [&str; 4] = ["/run/user", "/snap", "/var/lib", "/var/snap"];

@@ -26,8 +26,7 @@ use crate::{
     paths,
     problems::Problems,
     progress::Progress,
-    snapshot::Snapshot,
-    view::View,
+    view::{View, snapshot::Snapshot},
 };
 
 /// The size of an excluded directory leaves out deeper levels, because each level takes a stack frame.
