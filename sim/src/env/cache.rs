@@ -1,5 +1,4 @@
-//! A machine's page cache: it forgets the oldest pages first, and outlives crashes, as one on
-//! disk does.
+//! A machine's page cache. It evicts the oldest pages first, and survives crashes like a cache on disk.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,7 +10,7 @@ use bytes::Bytes;
 
 use crate::kernel::{lock, rng::Stream};
 
-/// Bytes that a simulated node caches: little, so that runs also meet misses.
+/// The cache is small, so that runs also exercise misses.
 const BYTES_MAX: usize = 4 << 20;
 
 /// The cache of one machine.
@@ -26,7 +25,7 @@ struct Pages {
 }
 
 impl MemoryCache {
-    /// The machine lost power: some pages were not on its disk yet.
+    /// Drops about half of the pages, as if they had not reached the disk before a power loss.
     pub fn lose_power(&self, stream: &mut Stream) {
         let mut cache = lock(&self.0);
         let Pages { pages, order, bytes } = &mut *cache;
@@ -70,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_stays_within_its_bound_and_forgets_the_oldest() {
+    fn cache_evicts_the_oldest_pages_at_its_size_limit() {
         let cache = MemoryCache::default();
         let page = Bytes::from(vec![0; BYTES_MAX / 4]);
         for key in 0..6 {

@@ -8,7 +8,7 @@ use env::{Host, Notifier, host::Hook, notifier::Notice};
 use jiff::tz::TimeZone;
 use protocol::record::Channel;
 
-/// It.
+/// The default `Host` and `Notifier`.
 #[derive(Debug)]
 pub struct Plain;
 

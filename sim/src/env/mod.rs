@@ -1,8 +1,7 @@
-//! `env` for a simulated machine.
+//! The `env` traits, implemented for a simulated machine.
 //!
-//! Invariant: every handle knows the life it was given to, and does nothing once
-//! that life is over. What outlives a life (disk, files, storage) belongs to the
-//! world.
+//! Invariant: every handle belongs to one `Life`, and has no effect once that life has ended. The world owns all state
+//! that survives a crash: disks, files and the storage.
 
 pub mod cache;
 pub mod clock;
@@ -16,7 +15,7 @@ use std::sync::Arc;
 
 use crate::kernel::{Life, interpose};
 
-/// What of a machine survives its crashes.
+/// The state of a machine that survives crashes.
 #[derive(Debug, Clone)]
 pub struct Belongings {
     /// Its data directory.
@@ -27,7 +26,7 @@ pub struct Belongings {
     pub cache: Arc<cache::MemoryCache>,
 }
 
-/// Everything that a node is given at its start.
+/// Builds the `Env` that a node gets at boot.
 pub fn assemble(life: &Life, belongings: &Belongings, store: &Arc<store::StorageServer>) -> env::Env {
     env::Env {
         clock: Arc::new(clock::SimClock::new(life.clone())),
@@ -43,7 +42,7 @@ pub fn assemble(life: &Life, belongings: &Belongings, store: &Arc<store::Storage
     }
 }
 
-/// Runs jobs at once, on the one thread that there is.
+/// Runs blocking jobs immediately on the simulation's only thread.
 #[derive(Debug)]
 struct Inline;
 

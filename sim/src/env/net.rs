@@ -22,7 +22,7 @@ use crate::kernel::{Life, network::Inbox};
 pub struct SimNet(Life);
 
 impl SimNet {
-    /// The network as this life reaches it.
+    /// Creates the network handle of this life.
     pub fn new(life: Life) -> Self {
         Self(life)
     }
@@ -71,7 +71,7 @@ impl Drop for Socket {
     }
 }
 
-/// A simulated socket always takes what is sent.
+/// Sending on a simulated socket never blocks.
 #[derive(Debug)]
 struct AlwaysWritable;
 
@@ -100,7 +100,7 @@ impl AsyncUdpSocket for Socket {
         let mut received = 0;
         for (buffer, meta) in buffers.iter_mut().zip(metas) {
             let Some((from, packet)) = self.inbox.take(context.waker()) else { break };
-            // What does not fit is cut off, as the kernel's own sockets do.
+            // Truncate an oversized datagram, as a real UDP socket does.
             let length = packet.len().min(buffer.len());
             buffer[..length].copy_from_slice(&packet[..length]);
             *meta = RecvMeta::default();
@@ -133,7 +133,7 @@ impl AsyncTimer for Timer {
         self.0.as_mut().reset(at.into());
     }
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        // Said in full: with quinn's own tokio runtime compiled in, there are two of this name.
+        // Fully qualified, because `poll` is ambiguous when quinn's tokio runtime is compiled in.
         Future::poll(self.0.as_mut(), context)
     }
 }

@@ -1,10 +1,10 @@
 //! The two clocks of a simulated machine, with configurable errors.
 //!
-//! Invariant: the monotonic clock never goes back, whatever steps and drifts.
+//! Invariant: the monotonic clock never goes back, regardless of steps and drift.
 
 use std::time::Duration;
 
-/// When every run begins, in nanoseconds since 1970: some morning in 2026.
+/// The start time of every run (in September 2026), in nanoseconds since 1970.
 pub const EPOCH_NS: u64 = 1_790_000_000_000_000_000;
 
 /// Turns true time (nanoseconds since the start of the run) into a machine's.
@@ -15,12 +15,12 @@ pub struct Clocks {
     drift_ppm: i32,
     wall_offset_ns: i64,
     booted_at: u64,
-    /// What the monotonic clock showed at boot.
+    /// The monotonic clock's value at boot.
     boot_value: u64,
 }
 
 impl Clocks {
-    /// Right ones, apart from an offset of the wall clock.
+    /// Creates clocks without drift, and with this wall-clock offset.
     pub fn new(wall_offset_ns: i64) -> Self {
         Self { anchor: (0, 0), drift_ppm: 0, wall_offset_ns, booted_at: 0, boot_value: 0 }
     }
@@ -41,24 +41,24 @@ impl Clocks {
         (EPOCH_NS + self.local(now)).saturating_add_signed(self.wall_offset_ns)
     }
 
-    /// How long `local` on this machine's clocks is in true time, rounded up.
+    /// Converts a duration on this machine's clocks to nanoseconds of true time, rounded up.
     pub fn true_duration(&self, local: Duration) -> u64 {
         let speed = u128::from((1_000_000 + i64::from(self.drift_ppm)).unsigned_abs());
         u64::try_from((local.as_nanos() * 1_000_000).div_ceil(speed)).unwrap_or(u64::MAX >> 1)
     }
 
-    /// The machine boots: its monotonic clock starts anew, at `value`.
+    /// Restarts the monotonic clock at `value`.
     pub fn boot(&mut self, now: u64, value: u64) {
         self.booted_at = self.local(now);
         self.boot_value = value;
     }
 
-    /// The wall clock jumps.
+    /// Steps the wall clock.
     pub fn step(&mut self, by_ns: i64) {
         self.wall_offset_ns = self.wall_offset_ns.saturating_add(by_ns);
     }
 
-    /// Both clocks change their speed.
+    /// Sets the drift of both clocks, in parts per million.
     pub fn set_drift(&mut self, now: u64, ppm: i32) {
         self.anchor = (now, self.local(now));
         self.drift_ppm = ppm.max(-999_000);
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_drifting_clock_goes_on_from_where_it_was() {
+    fn changing_the_drift_does_not_step_the_clock() {
         let mut clocks = Clocks::new(0);
         clocks.boot(1_000, 50);
         assert_eq!((clocks.monotonic(1_000), clocks.wall(1_000)), (50, EPOCH_NS + 1_000));

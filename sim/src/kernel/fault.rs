@@ -1,8 +1,7 @@
 //! Faults, described as data.
 //!
-//! Invariant: every fault of a run is on an explicit list, with its time, and
-//! draws nothing by itself but from a stream of its own. A list with entries
-//! removed is again a valid run: that is what shrinking does.
+//! Invariant: every fault of a run is listed in a plan with its time, and draws random numbers only from its own
+//! stream. A plan with entries removed is still valid, which shrinking relies on.
 
 use std::{fmt, time::Duration};
 
@@ -15,7 +14,7 @@ use super::rng::Stream;
 pub struct Node(pub u32);
 
 impl Node {
-    /// Its place in the list of machines.
+    /// Its index in the list of machines.
     pub const fn index(self) -> usize {
         self.0 as usize
     }
@@ -27,106 +26,104 @@ impl fmt::Display for Node {
     }
 }
 
-/// One thing that goes wrong, or right again.
+/// An injected fault, or the end of one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fault {
-    /// Packets from one node to another vanish; the other direction is not touched.
+    /// Drops all packets from one node to another, in that direction only.
     Cut {
-        /// Who sends.
+        /// The sender.
         from: Node,
-        /// Who does not receive.
+        /// The receiver.
         to: Node,
     },
     /// Ends `Cut`.
     Heal {
-        /// Who sends.
+        /// The sender.
         from: Node,
-        /// Who receives again.
+        /// The receiver.
         to: Node,
     },
-    /// What all links are like from now on.
+    /// Changes the delay, loss and duplication of all links.
     Weather(Weather),
-    /// The process dies. What it wrote stays, synced or not.
+    /// The process dies. Its writes survive, synced or not.
     Kill(Node),
-    /// The machine loses power: of what was not synced, any part may be lost.
+    /// The machine loses power, and any of its unsynced writes may be lost.
     PowerLoss(Node),
     /// The machine loses power at the `count`th such moment from now, and boots `down_ms` later.
     PowerLossAt {
-        /// Which machine.
+        /// The machine.
         node: Node,
-        /// At what kind of moment.
+        /// The kind of event that triggers it.
         moment: Moment,
-        /// At the how-manieth, from 1.
+        /// The occurrence that triggers it, counted from 1.
         count: u32,
-        /// How long it stays down, in milliseconds.
+        /// The downtime in milliseconds.
         down_ms: u64,
     },
     /// The machine starts; nothing happens if it runs.
     Boot(Node),
     /// The process does nothing for a while (a stopped process, a swapping machine).
     Pause {
-        /// Which machine.
+        /// The machine.
         node: Node,
-        /// For how long, in milliseconds.
+        /// The duration in milliseconds.
         for_ms: u64,
     },
     /// The wall clock jumps by this many milliseconds.
     ClockStep {
-        /// Which machine.
+        /// The machine.
         node: Node,
-        /// Forward, or back.
+        /// The size of the step; negative goes back.
         by_ms: i64,
     },
-    /// Both clocks run this much too fast, in millionths; negative: too slow.
+    /// Both clocks run fast by `ppm` parts per million, or slow if it is negative.
     ClockDrift {
-        /// Which machine.
+        /// The machine.
         node: Node,
         /// Above -1,000,000.
         ppm: i32,
     },
-    /// Writes to the node's data directory fail for lack of room.
+    /// Writes to the node's data directory fail for lack of space.
     DiskFull(Node),
     /// Ends `DiskFull`.
     DiskFree(Node),
-    /// Syncs of the node's data directory make nothing durable from now on, and
-    /// say that they did. No software survives that: it is for testing checkers.
+    /// The node's database syncs report success without making anything durable. No software survives this, so it
+    /// serves only to test the checkers.
     DiskLies(Node),
-    /// The data directory is empty from now on. Only for a machine that is down.
+    /// Erases the data directory. The machine must be down.
     DiskWipe(Node),
-    /// Nobody reaches the object storage: requests wait until they time out.
+    /// The object storage is unreachable, and requests time out.
     StorageDown,
     /// Ends `StorageDown`.
     StorageUp,
-    /// Another disk is mounted where the storage's objects lie: it has what was stored until
-    /// so long ago. What is stored there is gone when the right one is back.
+    /// The storage temporarily serves an older copy of its disk. Objects written to it vanish at `StorageDiskBack`.
     StorageDiskExchanged {
-        /// How old it is, in milliseconds; longer ago than the run began: it is empty.
+        /// The copy's age in milliseconds. A copy from before the start of the run is empty.
         by_ms: u64,
     },
     /// Ends `StorageDiskExchanged`.
     StorageDiskBack,
-    /// The storage lost its disk, and has a copy from so long ago, for good.
+    /// The storage permanently reverts to an older copy of its disk.
     StorageRolledBack {
-        /// How old the copy is, in milliseconds.
+        /// The copy's age in milliseconds.
         by_ms: u64,
     },
-    /// One of the objects in the storage is there and cannot be read from now on: a bad sector, or an
-    /// archive.
+    /// One object still exists but becomes unreadable, as with a bad sector or an archive storage class.
     StorageSectorBroken {
-        /// Which, modulo how many there are.
+        /// The object's index, modulo the number of objects.
         which: u64,
     },
     /// The storage refuses every credential.
     StorageRefuses,
     /// Ends `StorageRefuses`.
     StorageServes,
-    /// Orchestrators hand out some tickets that lead elsewhere, as one does that was taken over.
+    /// Some tickets point to the wrong location, as if a compromised orchestrator had issued them.
     TicketsMislead,
     /// Ends `TicketsMislead`.
     TicketsServe,
-    /// Somebody copies a machine's data directory.
+    /// Saves a copy of a machine's data directory.
     DataCopied(Node),
-    /// The copy is put back in its place, while the process does not run, if there is one.
+    /// Restores the copy from `DataCopied`, if there is one, while the process is stopped.
     DataPutBack(Node),
     /// One node does not reach the object storage.
     StorageCut(Node),
@@ -134,34 +131,33 @@ pub enum Fault {
     StorageHeal(Node),
     /// The storage gives a wrong or no answer to the next requests of a kind.
     StorageLapse {
-        /// To requests of this node; none: of any.
+        /// The affected node, or `None` for all.
         node: Option<Node>,
-        /// To requests of this kind; none: of any.
+        /// The affected kind of request, or `None` for all.
         method: Option<Method>,
-        /// What it does.
+        /// The misbehaviour.
         lapse: Lapse,
-        /// To how many requests.
+        /// The number of affected requests.
         times: u32,
     },
-    /// The faults stop: what was cut, full or down is right again, what was aimed or
-    /// switched on is off, and every machine that is down boots. Clocks stay as wrong
-    /// as they are, and disks lie on.
+    /// Stops the faults: heals links, frees disks, restores the storage, cancels pending triggers and boots every
+    /// machine that is down. Clock errors and `DiskLies` remain.
     Calm,
-    /// Requests to the storage take this long, in milliseconds, from now on: `from..to`.
+    /// Sets the range of the storage's latency, in milliseconds.
     StorageLatency {
-        /// At least.
+        /// The inclusive lower bound.
         from_ms: u64,
-        /// Less than.
+        /// The exclusive upper bound.
         to_ms: u64,
     },
-    /// Strangers begin handshakes with a machine, as many as it takes, and go on with none.
+    /// Unauthenticated peers flood a machine with handshakes that they never complete.
     Siege {
-        /// Which machine.
+        /// The machine.
         node: Node,
-        /// For how long, in milliseconds.
+        /// The duration in milliseconds.
         for_ms: u64,
     },
-    /// A disk with another cluster's repository is mounted where the storage's objects lie, until `StorageDiskBack`.
+    /// The storage serves another cluster's repository until `StorageDiskBack`.
     StorageForeign,
     /// The storage acknowledges every upload, and keeps only the first bytes of each.
     StorageTruncates {
@@ -221,7 +217,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// A moment in the life of a node that faults can aim at.
+/// A point in a node's execution at which a power loss can be injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Moment {
     /// A sync of a database or replacement of a small file is about to take effect.
@@ -235,7 +231,7 @@ pub enum Moment {
 }
 
 impl Moment {
-    /// How the report calls it if power is lost then.
+    /// The name of the coverage point for a power loss at this moment.
     pub const fn path(self) -> &'static str {
         match self {
             Self::BeforeSync => "power is lost between a write and its sync",
@@ -261,7 +257,7 @@ pub enum Method {
     Delete,
 }
 
-/// How the object storage misbehaves towards one request.
+/// A misbehaviour of the object storage that affects one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lapse {
     /// 403, without effect.
@@ -284,31 +280,31 @@ pub enum Lapse {
     LostAnswer,
     /// The body arrives cut short: that of a PUT at the storage, that of a GET at the client.
     Truncated,
-    /// One bit of the body of a GET is wrong, and nothing says so.
+    /// One bit in the body of a GET is silently flipped.
     Corrupt,
     /// 200 to a PUT, without effect.
     Forgotten,
 }
 
-/// What the links between nodes are like. Times in microseconds, one way.
+/// The network conditions of all links. Times are one-way, in microseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Weather {
-    /// How long a packet travels at least.
+    /// The minimum delay of a packet.
     pub delay_us: u64,
-    /// How much longer, at most. Packets overtake each other within it.
+    /// The maximum additional delay, which reorders packets.
     pub jitter_us: u64,
-    /// How many in a million packets vanish.
+    /// The packets lost, per million.
     pub loss_ppm: u32,
-    /// How many in a million arrive twice.
+    /// The packets duplicated, per million.
     pub duplicate_ppm: u32,
-    /// How many in a million are late by up to `straggle_us`.
+    /// The packets delayed by up to `straggle_us` more, per million.
     pub straggle_ppm: u32,
     /// See `straggle_ppm`.
     pub straggle_us: u64,
 }
 
 impl Default for Weather {
-    /// A company's network on a good day.
+    /// A healthy office network.
     fn default() -> Self {
         Self {
             delay_us: 200,
@@ -322,8 +318,7 @@ impl Default for Weather {
 }
 
 impl Weather {
-    /// Weather as bad as draws make it: a coin says for each kind of trouble whether it
-    /// is there, and a number how strong it is.
+    /// Draws random conditions. Each parameter has a 40% chance of being worse than its default, by a random amount.
     pub fn drawn(stream: &mut Stream) -> Self {
         let usual = Self::default();
         let mut worse = |usual, most| if stream.chance(400_000) { usual + stream.below(most) } else { usual };
@@ -341,13 +336,13 @@ impl Weather {
 /// A fault and when it strikes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Planned {
-    /// Since the start of the run.
+    /// The time since the start of the run.
     pub at: Duration,
-    /// What happens.
+    /// The fault to inject.
     pub fault: Fault,
 }
 
-/// The list of a run's faults, being written.
+/// A builder for a run's list of faults.
 #[derive(Debug, Default)]
 pub struct Plan(Vec<Planned>);
 
@@ -358,12 +353,12 @@ impl Plan {
         self
     }
 
-    /// Whether there is such a fault.
+    /// Whether any planned fault matches the predicate.
     pub fn any(&self, is: impl Fn(&Planned) -> bool) -> bool {
         self.0.iter().any(is)
     }
 
-    /// Cuts two nodes off from each other, both ways, for a while; nothing if they are one.
+    /// Cuts both directions between two nodes for `lasts`. Does nothing if they are the same node.
     pub fn partition(&mut self, at: Duration, one: Node, other: Node, lasts: Duration) -> &mut Self {
         for (from, to) in [(one, other), (other, one)].into_iter().filter(|(from, to)| from != to) {
             self.at(at, Fault::Cut { from, to }).at(at + lasts, Fault::Heal { from, to });
@@ -379,18 +374,18 @@ impl Plan {
         self
     }
 
-    /// Takes the power from a machine for a while.
+    /// Cuts a machine's power, and boots it after `lasts`.
     pub fn outage(&mut self, at: Duration, node: Node, lasts: Duration) -> &mut Self {
         self.at(at, Fault::PowerLoss(node)).at(at + lasts, Fault::Boot(node))
     }
 
-    /// A moment between `from` and `to`, in whole milliseconds.
+    /// Draws a time between `from` and `to`, in whole milliseconds.
     pub fn moment(stream: &mut Stream, from: Duration, to: Duration) -> Duration {
         let range = from.as_millis() as u64..to.as_millis() as u64;
         Duration::from_millis(stream.within(&range))
     }
 
-    /// The list, in order of time; faults of one moment in the order they were added.
+    /// Returns the faults sorted by time. Simultaneous faults keep the order in which they were added.
     pub fn finish(mut self) -> Vec<Planned> {
         self.0.sort_by_key(|planned| planned.at);
         self.0

@@ -1,12 +1,10 @@
-//! Interposition of libc: the functions that would let time, entropy, threads or the host's properties leak into a
-//! simulated node are defined here, and override libc's own.
+//! Overrides the libc functions that would leak real time, entropy, threads or host properties into a simulated node.
 //!
-//! Invariant: on a thread that is not simulating, every function below does
-//! exactly what libc's does. On one that is, its answers depend on nothing but
-//! what the kernel set through this module.
+//! Invariant: on a thread that is not simulating, each function behaves exactly like libc's. On a simulating thread,
+//! its results depend only on values that the kernel set through this module.
 //!
-//! Needs dynamic glibc on Linux. Being part of the executable, these definitions
-//! win over the shared library's; `check` proves that before every run.
+//! This needs dynamically linked glibc on Linux, where the executable's symbols take precedence over the shared
+//! library's. `check` verifies that before every run.
 
 #![expect(unsafe_code, reason = "defining libc's functions and reaching the real ones cannot be said in safe Rust")]
 
@@ -21,22 +19,22 @@ use std::{
 
 use super::rng::Stream;
 
-/// How many processors a simulated machine has.
+/// The number of processors of a simulated machine.
 pub const PROCESSORS: usize = 2;
-/// Polls of the driver without waiting, in one run of a node, after which it is
-/// taken for an endless loop. A real run makes a few thousand at most.
+/// A node that polls tokio's driver this often without blocking is assumed to loop forever. A healthy node blocks after
+/// a few thousand polls at most.
 const SPINS_MAX: u64 = 5_000_000;
 
-/// What the runtime on this thread said when it ran out of work.
+/// The idle state of this thread's runtime.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Parked {
     /// It still has work.
     No,
-    /// It waits for ever.
+    /// It is idle and has no timer.
     Forever,
     /// It waits for its next timer, this many milliseconds.
     Millis(u64),
-    /// It was told to stop in the middle of its work.
+    /// `stop` interrupted it.
     Stopped,
 }
 
@@ -50,7 +48,7 @@ thread_local! {
     static SPINS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Turns the simulated answers on or off for this thread.
+/// Turns interposition on or off for this thread.
 pub fn set_active(active: bool) {
     ACTIVE.set(active);
 }
@@ -94,8 +92,7 @@ pub fn stop() {
     wake_root();
 }
 
-/// Lets `runtime` work at the present instant until nothing is left to do but
-/// wait; returns how long until its next timer, if it has one.
+/// Runs `runtime` at the current instant until it is idle. Returns the time until its next timer, if any.
 pub fn run_until_idle(runtime: &tokio::runtime::Runtime) -> Option<Duration> {
     PARKED.set(Parked::No);
     SPINS.set(0);
@@ -111,8 +108,8 @@ pub fn run_until_idle(runtime: &tokio::runtime::Runtime) -> Option<Duration> {
     next
 }
 
-/// Proves that the definitions below are the ones that Rust's standard library
-/// and the crates reach. Call it while active; it disturbs the clocks.
+/// Verifies that the standard library and other crates call the overrides. Interposition must be active. This
+/// overwrites the thread's clocks.
 pub fn check() -> Result<(), String> {
     const MARK: u64 = 1_234_567_890;
     let missing = |what: &str| Err(format!("libc interposition is not in force: {what}"));
@@ -149,8 +146,7 @@ pub fn check() -> Result<(), String> {
     Ok(())
 }
 
-/// A number that depends on the keys that `HashMap`s of this thread were given:
-/// equal in two runs only if those keys are.
+/// A fingerprint of this thread's `HashMap` hash keys, to check that two runs use the same ones.
 pub fn hasher_fingerprint() -> u64 {
     #[expect(clippy::disallowed_types, reason = "what is checked is its keys")]
     let state = std::collections::hash_map::RandomState::new();
@@ -173,7 +169,7 @@ fn wake_root() {
 /// `buffer` is valid for writes of `length` bytes.
 unsafe fn fill(buffer: *mut c_void, length: usize) {
     if length == 0 {
-        // A probe for the function; its pointer may be anything.
+        // The caller only tests whether the function exists, and its pointer may be invalid.
         return;
     }
     // SAFETY: as the caller promises.
@@ -184,15 +180,14 @@ unsafe fn fill(buffer: *mut c_void, length: usize) {
     }
 }
 
-/// Ends the process: the run is not deterministic any more, and nothing that it
-/// could report would be worth reading.
+/// Aborts the process, because the run is no longer deterministic and its results would be meaningless.
 fn trip(what: &str) -> ! {
     ACTIVE.set(false);
     eprintln!("sim: tripwire: {what}\n{}", std::backtrace::Backtrace::force_capture());
     std::process::abort();
 }
 
-/// The next definition of a function after this executable's: libc's own.
+/// The lazily resolved address of libc's own definition of an overridden function.
 struct Real {
     name: &'static CStr,
     address: AtomicUsize,
@@ -220,7 +215,7 @@ impl Real {
 macro_rules! real {
     ($name:literal as $kind:ty) => {{
         static REAL: Real = Real::new($name);
-        // Every caller says `unsafe`: libc's function of this name has this type.
+        // The caller's `unsafe` block asserts that libc's function has this type.
         std::mem::transmute::<*const c_void, $kind>(REAL.address())
     }};
 }
@@ -258,7 +253,7 @@ unsafe extern "C" fn getentropy(buffer: *mut c_void, length: usize) -> c_int {
     if unsafe { getrandom(buffer, length, 0) } < 0 { -1 } else { 0 }
 }
 
-/// Variadic in libc; on every architecture that Rust knows, six words are passed alike.
+/// This is variadic in libc, but every supported architecture passes six words the same way as fixed arguments.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn syscall(number: c_long, a: usize, b: usize, c: usize, d: usize, e: usize, f: usize) -> c_long {
     if number == libc::SYS_getrandom && ACTIVE.get() {
@@ -312,7 +307,7 @@ unsafe extern "C" fn time(out: *mut libc::time_t) -> libc::time_t {
     unsafe { real!(c"time" as Time)(out) }
 }
 
-/// The driver of a runtime waits here: the time-out *is* its next timer.
+/// Tokio's driver blocks here when it is idle, so the timeout reveals the runtime's next timer.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn epoll_wait(
     poll: c_int,

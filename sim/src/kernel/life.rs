@@ -11,8 +11,7 @@ use super::{
 };
 use crate::points::sometimes;
 
-/// One life of one machine, from boot to crash: how everything that its process
-/// does reaches the kernel.
+/// One run of a machine's process, from boot to crash. The process reaches the kernel only through this handle.
 #[derive(Debug, Clone)]
 pub struct Life {
     pub(super) kernel: Arc<Kernel>,
@@ -26,17 +25,17 @@ impl Life {
         &self.kernel
     }
 
-    /// Whose life.
+    /// The machine.
     pub fn node(&self) -> Node {
         self.node
     }
 
-    /// Which of its lives, from 1.
+    /// The machine's boot count, from 1.
     pub fn number(&self) -> u64 {
         self.life
     }
 
-    /// A stream of this life.
+    /// Creates a random stream that is specific to this life and purpose.
     pub fn stream(&self, purpose: &str) -> Stream {
         self.kernel.stream(purpose, (u64::from(self.node.0) << 32) | self.life)
     }
@@ -63,7 +62,7 @@ impl Life {
         self.kernel.machine(self.node, |machine| machine.clocks.monotonic(now)).unwrap_or_default()
     }
 
-    /// The node is busy for so long: its clocks move on, and nothing else happens in it.
+    /// Simulates a blocking call: advances the node's clocks by `cost`, during which it does nothing else.
     pub fn charge(&self, cost: Duration) {
         let mut state = self.kernel.state();
         if state.running == Some(self.node)
@@ -79,7 +78,7 @@ impl Life {
         self.kernel.note(format_args!("{} {what}", self.node));
     }
 
-    /// A moment at which faults can aim has come. Afterwards this life may be over.
+    /// Marks a point at which `Fault::PowerLossAt` can trigger. This life may have ended on return.
     pub fn moment(&self, moment: Moment) {
         let struck = self.kernel.machine(self.node, |machine| {
             if !machine.up || machine.life != self.life {
@@ -116,7 +115,7 @@ impl Life {
         self.kernel.network(|network| network.unbind(address, self.node, self.life));
     }
 
-    /// Sends a datagram; like UDP, without a word about what becomes of it.
+    /// Sends a datagram. As with UDP, the sender does not learn whether it arrives.
     pub fn send(&self, from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
         if self.is_over() {
             return;

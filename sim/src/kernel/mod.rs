@@ -1,9 +1,7 @@
-//! The kernel of the simulator: time, the network, the machines' clocks, and the
-//! trace of all that happens.
+//! The simulator's kernel: virtual time, the network, the machines' clocks and the trace.
 //!
-//! Invariant: everything that a node does to the world outside its own memory
-//! passes through a `Life`, and a life that is over does nothing: what is left of
-//! a crashed process cannot reach its disk, its sockets or the storage.
+//! Invariant: all of a node's external effects go through a `Life`, which has no effect once it has ended. The
+//! remaining tasks and destructors of a crashed process therefore cannot reach its disk, its sockets or the storage.
 
 pub mod clock;
 pub mod fault;
@@ -31,12 +29,12 @@ use queue::Queue;
 use rng::Stream;
 use trace::Trace;
 
-/// Locks, also after a panic: all runs on one thread, and every update is whole.
+/// Locks a mutex and ignores poisoning, which is safe because there is one thread and no update is left half done.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What the kernel knows of one machine.
+/// The kernel's state for one machine.
 #[derive(Debug)]
 pub struct Machine {
     /// Its name, which is also its host name.
@@ -47,19 +45,19 @@ pub struct Machine {
     pub clocks: Clocks,
     /// Whether its process runs.
     pub up: bool,
-    /// How often it was booted: the number of its present or last life.
+    /// The boot count, which is the number of its current or last life.
     pub life: u64,
     /// Whether its disk is full.
     pub disk_full: bool,
-    /// How its process ended by itself, until that was seen to.
+    /// The result with which its process exited, until the world has handled it.
     pub exit: Option<Result<(), String>>,
-    /// It lost power in the middle of its work and comes back after so long.
+    /// The downtime of a power loss that triggered while the node was running, until the world has handled it.
     pub doomed: Option<Duration>,
-    /// Nothing happens in it before this moment.
+    /// The node does not run before this time.
     pub busy_until_ns: u64,
-    /// Local time that its present run has taken.
+    /// The time charged to the node since it was last woken.
     debt_ns: u64,
-    /// Faults aimed at its moments, with what is left to count.
+    /// Pending `PowerLossAt` faults: the trigger, the remaining count and the downtime.
     aimed: Vec<(Moment, u32, Duration)>,
 }
 
@@ -72,7 +70,7 @@ struct State {
     packets: u64,
 }
 
-/// Shared by the world and all handles of its nodes.
+/// The simulation state that the world and all its nodes' handles share.
 pub struct Kernel {
     seed: u64,
     state: Mutex<State>,
@@ -105,12 +103,12 @@ impl Kernel {
         lock(&self.state)
     }
 
-    /// A stream of this run.
+    /// Derives a random stream from the run's seed.
     pub fn stream(&self, purpose: &str, number: u64) -> Stream {
         Stream::new(self.seed, purpose, number)
     }
 
-    /// Nanoseconds since the start of the run; inside a node's run, with what that took.
+    /// Nanoseconds since the start of the run, including the time charged to the running node.
     pub fn now_ns(&self) -> u64 {
         self.state().now()
     }
@@ -127,19 +125,19 @@ impl Kernel {
         state.queue.push(at, event);
     }
 
-    /// The next event until then. Time moves on to it.
+    /// Removes the next event that is due by `until_ns`, and advances time to it.
     pub fn next_event(&self, until_ns: u64) -> Option<Event> {
         self.state().queue.pop(until_ns)
     }
 
-    /// Nothing that was to happen happens.
+    /// Discards all scheduled events.
     pub fn forget_events(&self) {
-        // What is dropped may ask the kernel something.
+        // Drop them outside the lock, because their destructors may call the kernel.
         let forgotten = self.state().queue.take();
         drop(forgotten);
     }
 
-    /// Whether nothing will happen any more.
+    /// Whether no event is scheduled.
     pub fn is_silent(&self) -> bool {
         self.state().queue.is_empty()
     }
@@ -149,11 +147,11 @@ impl Kernel {
         self.state().note(what);
     }
 
-    /// Adds a line that the node at work logged.
+    /// Adds a log line of the running node to the trace.
     pub fn log(&self, what: fmt::Arguments<'_>) {
         let mut state = self.state();
         match state.running {
-            // What a dead process says while it is taken apart was never said.
+            // Discard lines that a crashed process logs while it is being dropped.
             Some(node) if !state.machines.get(node.index()).is_some_and(|machine| machine.up) => {}
             Some(node) => state.note(format_args!("{node} log {what}")),
             None => state.note(format_args!("log {what}")),
@@ -170,7 +168,7 @@ impl Kernel {
         self.state().trace.bytes().to_vec()
     }
 
-    /// Lines of the trace, and packets sent.
+    /// The number of trace lines and of packets sent.
     pub fn counts(&self) -> (u64, u64) {
         let state = self.state();
         (state.trace.lines(), state.packets)
@@ -197,7 +195,7 @@ impl Kernel {
         node
     }
 
-    /// Reads or changes what is known of a machine; none if there is no such machine.
+    /// Calls `with` on a machine's state. Returns `None` if there is no such machine.
     pub fn machine<T>(&self, node: Node, with: impl FnOnce(&mut Machine) -> T) -> Option<T> {
         self.state().machines.get_mut(node.index()).map(with)
     }
@@ -207,7 +205,7 @@ impl Kernel {
         with(&mut self.state().network)
     }
 
-    /// Switches a machine on; its new life, unless it is on already.
+    /// Boots a machine and returns its new life, or `None` if it is already up.
     pub fn boot(self: &Arc<Self>, node: Node) -> Option<Life> {
         let mut stream = self.stream("boot clock", u64::from(node.0));
         let mut state = self.state();
@@ -218,7 +216,7 @@ impl Kernel {
         machine.exit = None;
         machine.debt_ns = 0;
         machine.busy_until_ns = 0;
-        // Monotonic clocks of two machines, and of two lives of one, have nothing in common.
+        // Give each machine and each boot a different origin for its monotonic clock.
         machine.clocks.boot(now, 1_000_000_000 * (stream.below(100_000) + machine.life));
         Some(Life { kernel: Arc::clone(self), node, life: machine.life })
     }
@@ -233,15 +231,15 @@ impl Kernel {
         }
     }
 
-    /// Says which node works from now on, or none, and sets the clocks that its code sees.
+    /// Sets the running node, and switches the interposed clocks to that node's.
     pub fn set_running(&self, node: Option<Node>) {
         let mut state = self.state();
         state.running = node;
         state.set_clocks();
     }
 
-    /// Ends a node's run: it is busy for the time that the run has taken. Returns
-    /// the moment at which its next timer, `after` from now by its own clocks, is due.
+    /// Ends a node's turn, and marks it busy for the time charged to it. Converts `after`, the delay to its next timer
+    /// on its own clocks, to the true time at which that timer is due.
     pub fn settle(&self, node: Node, after: Option<Duration>) -> Option<u64> {
         let mut state = self.state();
         let now = state.queue.now();
@@ -251,12 +249,12 @@ impl Kernel {
         after.map(|after| free.saturating_add(machine.clocks.true_duration(after)))
     }
 
-    /// Aims a loss of power at a moment of a node.
+    /// Arms a power loss for the node's `count`th next `moment`.
     pub fn aim(&self, node: Node, moment: Moment, count: u32, down: Duration) {
         self.machine(node, |machine| machine.aimed.push((moment, count.max(1), down)));
     }
 
-    /// Nothing is full or aimed at any more.
+    /// Heals all links, frees all disks and cancels armed power losses.
     pub fn calm(&self) {
         let mut state = self.state();
         state.network.heal_all();
@@ -266,7 +264,7 @@ impl Kernel {
         }
     }
 
-    /// A packet comes to its end: whom it gives work.
+    /// Delivers a packet, and returns the node that it wakes, if any.
     pub fn deliver(&self, from: SocketAddr, to: SocketAddr, bytes: Vec<u8>) -> Option<Node> {
         let inbox = self.state().network.arrive(from, to, &bytes)?;
         let reader = inbox.give(from, bytes);
@@ -297,7 +295,7 @@ impl State {
     }
 }
 
-/// Whole nanoseconds, far below overflow when added to a run's time.
+/// Converts to nanoseconds, capped so that adding the result to a run's time cannot overflow.
 pub fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX >> 2).min(u64::MAX >> 2)
 }

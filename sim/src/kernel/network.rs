@@ -1,8 +1,6 @@
-//! The network between nodes: datagrams that are lost, late, doubled and out of
-//! order, over links that can be cut one way.
+//! The simulated network, which loses, delays, duplicates and reorders datagrams. Links can be cut in one direction.
 //!
-//! Invariant: what happens to a packet is decided when it is sent, from one
-//! stream, in the order of sending. A cut also stops what is under way.
+//! Invariant: each packet's fate is drawn from one stream when it is sent. A cut also drops packets in flight.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -22,12 +20,11 @@ use super::{
 /// Largest datagram that passes, in bytes: an Ethernet frame without IPv6 and UDP
 /// headers. Larger ones vanish, as path MTU discovery expects.
 const DATAGRAM_BYTES_MAX: usize = 1452;
-/// Datagrams that wait in one socket: about the default of Linux (212,992 bytes
-/// and their overhead). More are dropped.
+/// A socket drops datagrams beyond this backlog, which approximates Linux's default buffer of 212,992 bytes.
 const SOCKET_PACKETS_MAX: usize = 256;
-/// Begins a `Retry` (RFC 9000, section 17.2.5).
+/// The high bits of the first byte of a QUIC `Retry` packet (RFC 9000, section 17.2.5).
 const RETRY: u8 = 0xf0;
-/// Where ports that nobody chose begin.
+/// The ports assigned to sockets that bind port 0.
 const EPHEMERAL_PORTS: std::ops::RangeInclusive<u16> = 32_768..=60_999;
 
 /// The receiving end of a bound socket.
@@ -47,7 +44,7 @@ struct Waiting {
 }
 
 impl Inbox {
-    /// An empty one.
+    /// Creates an empty inbox.
     pub fn new(node: Node, life: u64) -> Self {
         Self { node, life, waiting: Mutex::default() }
     }
@@ -62,7 +59,7 @@ impl Inbox {
         packet
     }
 
-    /// Adds a datagram; tells whom to wake.
+    /// Queues a datagram unless the inbox is full, and returns the waiting reader's waker.
     pub fn give(&self, from: SocketAddr, packet: Vec<u8>) -> Option<Waker> {
         let mut waiting = lock(&self.waiting);
         if waiting.packets.len() < SOCKET_PACKETS_MAX {
@@ -72,7 +69,7 @@ impl Inbox {
     }
 }
 
-/// What becomes of a packet: how long each of its copies travels.
+/// The delay of each copy of a packet. It is empty if the packet is lost.
 pub type Fate = Vec<Duration>;
 
 /// All links and all addresses.
@@ -117,7 +114,7 @@ impl Network {
         self.hosts.get(&address).copied()
     }
 
-    /// Binds `inbox` at `address`: one of its node's, or the unspecified one. Port 0: any.
+    /// Binds `inbox` to one of its node's addresses. An unspecified IP means `home`, and port 0 means any free port.
     pub fn bind(&mut self, home: IpAddr, address: SocketAddr, inbox: Arc<Inbox>) -> io::Result<SocketAddr> {
         let ip = if address.ip().is_unspecified() { home } else { address.ip() };
         if self.hosts.get(&ip) != Some(&inbox.node) {
@@ -145,7 +142,7 @@ impl Network {
         self.inboxes.retain(|_, inbox| inbox.node != node);
     }
 
-    /// Decides what becomes of a packet of `bytes` bytes that `from` sends now.
+    /// Draws the fate of a packet of `bytes` bytes.
     pub fn send(&mut self, from: Node, to: SocketAddr, bytes: usize) -> Fate {
         let Some(target) = self.host(to.ip()) else { return Fate::new() };
         // Drawn for every packet, so that a cut does not shift the draws of others.
@@ -171,13 +168,12 @@ impl Network {
         if arrives { self.inboxes.get(&to).cloned() } else { None }
     }
 
-    /// From now on, of all that is sent to a node, only the question arrives whether it is
-    /// there: a `Retry` of QUIC.
+    /// Drops all later packets to a node, except QUIC `Retry` packets, which validate its address.
     pub fn deafen(&mut self, node: Node) {
         self.deaf.insert(node);
     }
 
-    /// Where a node listens: of the ports that it has chosen, the first.
+    /// The node's listening address: its lowest bound port, unless that is ephemeral.
     pub fn door(&self, node: Node) -> Option<SocketAddr> {
         let own = self.inboxes.iter().filter(|(_, inbox)| inbox.node == node).map(|(address, _)| *address);
         own.min_by_key(SocketAddr::port).filter(|address| !EPHEMERAL_PORTS.contains(&address.port()))
@@ -202,7 +198,7 @@ impl Network {
         self.cuts.clear();
     }
 
-    /// Changes what all links are like.
+    /// Sets the network conditions of all links.
     pub fn set_weather(&mut self, weather: Weather) {
         self.weather = weather;
     }

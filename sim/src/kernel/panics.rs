@@ -26,12 +26,12 @@ pub fn collect() {
     ACTIVE.set(Some(Vec::new()));
 }
 
-/// What was collected since the last call.
+/// Returns the panic messages collected since the last call.
 pub fn drain() -> Vec<String> {
     ACTIVE.with_borrow_mut(|panics| panics.as_mut().map(std::mem::take).unwrap_or_default())
 }
 
-/// Panics are printed again.
+/// Stops collecting, so that panics are printed again.
 pub fn release() {
     ACTIVE.set(None);
 }

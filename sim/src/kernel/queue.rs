@@ -7,32 +7,31 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use super::fault::{Fault, Node};
 
-/// Something that happens at a moment of its own.
+/// A scheduled event.
 pub enum Event {
-    /// A node has work, or a timer that is due, or starts again after it failed;
-    /// `ticket` tells a stale one.
+    /// Runs a node that has work or a due timer, or restarts one that failed.
     Wake {
-        /// Which node.
+        /// The machine.
         node: Node,
-        /// The run of the node after which this was scheduled.
+        /// A counter that identifies stale wake-ups, which were scheduled before the node's latest turn.
         ticket: u64,
     },
     /// A datagram arrives.
     Packet {
-        /// Who sent it.
+        /// The sender.
         from: SocketAddr,
-        /// Where it goes.
+        /// The destination.
         to: SocketAddr,
-        /// What it says.
+        /// The payload.
         bytes: Vec<u8>,
     },
-    /// A fault strikes; its place in the plan, if it comes from there.
+    /// Injects a fault. The number is its index in the plan, if it was planned.
     Fault(Fault, Option<usize>),
-    /// Something outside the nodes acts, and perhaps gives one of them work.
+    /// Runs a callback outside the nodes, which may return a node to wake.
     Act(Box<dyn FnOnce() -> Option<Node> + Send>),
 }
 
-/// The queue, and with it the time.
+/// The event queue, which also holds the current virtual time.
 #[derive(Default)]
 pub struct Queue {
     now_ns: u64,
@@ -66,12 +65,12 @@ impl Queue {
         }
     }
 
-    /// All that was going to happen.
+    /// Removes all events, and returns them for the caller to drop.
     pub fn take(&mut self) -> impl Sized + use<> {
         std::mem::take(&mut self.events)
     }
 
-    /// Whether nothing will happen any more.
+    /// Whether no event is scheduled.
     pub fn is_empty(&self) -> bool {
         self.events.is_empty()
     }

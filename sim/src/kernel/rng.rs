@@ -1,12 +1,11 @@
-//! Random streams of a run: one for each purpose.
+//! Independent random streams, one for each purpose.
 //!
-//! Invariant: a stream depends on (seed, purpose, number) and on how much was
-//! drawn from it, and on nothing else. So taking a fault off the list does not
-//! change what the others draw, and lists shrink.
+//! Invariant: a stream's output depends only on its seed, purpose, number and position. Removing a fault from a plan
+//! therefore does not change the draws of the others, which shrinking relies on.
 
 use std::ops::Range;
 
-/// Bytes that are made at a time: most draws are of eight, and a block is 64.
+/// Output is buffered, because most draws take 8 bytes and a BLAKE3 block has 64.
 const AHEAD_BYTES: usize = 1024;
 
 /// One stream: BLAKE3 in its extendable-output mode.
@@ -18,7 +17,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// The stream of this purpose; `number` tells apart many of one purpose.
+    /// Derives a stream. `number` distinguishes streams with the same purpose.
     pub fn new(seed: u64, purpose: &str, number: u64) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("nuthatch simulation stream");
         hasher.update(&seed.to_le_bytes()).update(&number.to_le_bytes()).update(purpose.as_bytes());
@@ -41,7 +40,7 @@ impl Stream {
         }
     }
 
-    /// Any number.
+    /// Draws a uniform `u64`.
     pub fn number(&mut self) -> u64 {
         let mut bytes = [0; 8];
         self.fill(&mut bytes);
@@ -90,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_drawn_does_not_depend_on_the_size_of_the_draws() {
+    fn stream_output_does_not_depend_on_draw_sizes() {
         let mut whole = vec![0; 5 * AHEAD_BYTES / 2];
         Stream::new(1, "a", 0).fill(&mut whole);
         let mut stream = Stream::new(1, "a", 0);

@@ -1,15 +1,12 @@
 //! The trace of a run: its events in order, as bytes.
 //!
-//! Invariant: the trace depends on nothing but the run. Two runs of one seed
-//! have the same bytes; the hash stands for all of them, kept or not.
+//! Invariant: two runs of one seed have identical traces. The hash covers all bytes, even those that are not kept.
 //!
-//! Lines are in the order in which things were computed. A node that is busy is
-//! ahead of the others: its lines carry the time at which it does what they say.
+//! Lines are in execution order. Their times can be out of order, because a busy node's clock runs ahead of the queue.
 
 use std::{fmt, io::Write};
 
-/// Bytes of a trace that are kept at most; the hash goes on. A run of five
-/// minutes writes some tens of megabytes.
+/// Lines beyond this size are hashed but not kept. A run of five minutes writes tens of megabytes.
 const KEPT_BYTES_MAX: usize = 512 << 20;
 
 /// The log of a run and its running hash.
@@ -44,7 +41,7 @@ impl Trace {
         self.hasher.finalize()
     }
 
-    /// How many lines there are.
+    /// The number of lines.
     pub fn lines(&self) -> u64 {
         self.lines
     }

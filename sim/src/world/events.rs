@@ -30,7 +30,7 @@ impl World {
                 let slot = self.slots.get(node.index()).filter(|slot| slot.ticket == ticket);
                 match slot.map(|slot| slot.running.is_some()) {
                     Some(true) => self.run_node(node),
-                    // It failed, and nothing has struck the machine since.
+                    // Restart a failed process. The ticket shows that no fault has stopped the machine since.
                     Some(false) => self.boot(node),
                     None => {}
                 }
@@ -119,7 +119,7 @@ impl World {
             Fault::DataCopied(node) => {
                 if let Some(slot) = self.slots.get_mut(node.index()) {
                     let disk = &slot.belongings.disk;
-                    // Before a client has keys there is nothing that anybody would copy.
+                    // Copy only the data directory of a client that has keys.
                     slot.copy = disk.small_file("client").map(|_| disk.image());
                 }
             }
@@ -144,7 +144,7 @@ impl World {
         let Some(life) = self.kernel.boot(node) else { return };
         self.kernel.note(format_args!("{node} boots into life {}", life.number()));
         let Some(slot) = self.slots.get_mut(node.index()) else { return };
-        // The runtime is made by the node: it reads the node's clock and entropy.
+        // Build the runtime in the node's context, because that reads the clock and entropy.
         self.kernel.set_running(Some(node));
         slot.entropy = Some(life.stream("entropy"));
         let outer = interpose::swap_entropy(slot.entropy.take());
@@ -178,7 +178,7 @@ impl World {
         self.run_node(node);
     }
 
-    /// Lets a node work until it can only wait.
+    /// Runs a node until it is idle, and schedules its next wake-up.
     fn run_node(&mut self, node: Node) {
         let kernel = Arc::clone(&self.kernel);
         let Some(slot) = self.slots.get_mut(node.index()) else { return };
@@ -208,7 +208,7 @@ impl World {
         kernel.set_running(None);
     }
 
-    /// A process ended by itself: its destructors still reach the world.
+    /// Handles a process's own exit. Unlike in a crash, its destructors run before its handles are disabled.
     fn end_process(&mut self, node: Node, life: u64, error: Option<String>) {
         self.kernel.note(format_args!("{node} ended: {}", error.as_deref().unwrap_or("well")));
         self.drop_runtime(node);
@@ -233,7 +233,7 @@ impl World {
         }
     }
 
-    /// The process is ended for it, and starts again.
+    /// Kills the process, restores the saved copy of its data directory, and boots it.
     fn put_data_back(&mut self, node: Node) {
         let copy = self.slots.get_mut(node.index()).and_then(|slot| slot.copy.take());
         let Some(copy) = copy else { return };
@@ -245,7 +245,7 @@ impl World {
         self.boot(node);
     }
 
-    /// Ends a life in the middle of whatever it was doing. Returns whether there was one.
+    /// Kills a node's process without letting it clean up. Returns whether it was running.
     pub(super) fn end_life(&mut self, node: Node) -> bool {
         self.kernel.fence(node);
         self.drop_runtime(node)

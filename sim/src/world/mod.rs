@@ -1,9 +1,7 @@
 //! One simulated world: machines, a network, an object storage, and time.
 //!
-//! Invariant: what happens is a function of the seed, the options, the nodes and
-//! the faults that were scheduled. That holds from the first line of the trace
-//! to the last if the world has a fresh thread of a fresh process: what the
-//! process did before is otherwise part of the input (`process` sees to it).
+//! Invariant: the trace is a function of the seed, the options, the nodes and the scheduled faults. This requires a
+//! fresh thread in a fresh process, which `process` provides. Otherwise leftover process state affects the run.
 
 mod events;
 mod setup;
@@ -47,9 +45,9 @@ struct Slot {
     running: Option<(Runtime, Life)>,
     entropy: Option<Stream>,
     restart_after: Option<Duration>,
-    /// A copy of its data directory that somebody made.
+    /// The copy of its data directory that `Fault::DataCopied` saved.
     copy: Option<Image>,
-    /// Raised with each run: an older wake-up is stale.
+    /// Incremented whenever the node runs or stops, which invalidates earlier wake-ups.
     ticket: u64,
 }
 
@@ -72,7 +70,7 @@ pub struct World {
 }
 
 impl World {
-    /// An empty world. From now on this thread lives in it, until it is dropped.
+    /// Creates an empty world. This thread uses simulated time and entropy until the world is dropped.
     pub fn new(seed: u64, options: Options) -> anyhow::Result<Self> {
         let kernel = Kernel::new(seed, options.weather.clone(), options.keep_trace);
         panics::collect();
@@ -102,8 +100,7 @@ impl World {
         Ok(world)
     }
 
-    /// Adds a machine, switched off. Each of its lives is one call of `boot`; when
-    /// the future ends, the process has ended.
+    /// Adds a machine that is switched off. Each boot calls `boot`, and the process exits when that future completes.
     pub fn add_node<F, P>(&mut self, machine: Machine, boot: F) -> Node
     where
         F: Fn(env::Env, BootInfo) -> P + Send + Sync + 'static,
@@ -129,7 +126,7 @@ impl World {
         node
     }
 
-    /// Ends what a machine does. In its next lives it does this.
+    /// Kills a machine's process, and sets the program for its later boots.
     pub fn recast<F, P>(&mut self, node: Node, boot: F)
     where
         F: Fn(env::Env, BootInfo) -> P + Send + Sync + 'static,
@@ -152,12 +149,12 @@ impl World {
         self.kernel.schedule(nanos(at), Event::Fault(fault, None));
     }
 
-    /// Lets a fault strike now.
+    /// Schedules a fault for the current time.
     pub fn strike(&self, fault: Fault) {
         self.schedule(self.now(), fault);
     }
 
-    /// Schedules those faults of a plan that are wanted, by their place in it.
+    /// Schedules the faults of a plan whose indexes satisfy `wanted`.
     pub fn schedule_plan(&self, plan: Vec<Planned>, wanted: impl Fn(usize) -> bool) {
         for (number, planned) in plan.into_iter().enumerate().filter(|(number, _)| wanted(*number)) {
             self.kernel.schedule(nanos(planned.at), Event::Fault(planned.fault, Some(number)));
@@ -176,13 +173,12 @@ impl World {
         Duration::from_nanos(self.kernel.now_ns())
     }
 
-    /// The true time, in milliseconds since 1970: what objects in the storage are dated by.
+    /// The true time in milliseconds since 1970, which the storage uses for its objects' timestamps.
     pub fn wall_ms(&self) -> u64 {
         (clock::EPOCH_NS + self.kernel.now_ns()) / 1_000_000
     }
 
-    /// Lets time pass until `reached` says yes, or until `deadline` since the start
-    /// of the run. Returns whether it was reached.
+    /// Runs until `reached` holds or the run's time is `deadline`. Returns whether `reached` holds.
     pub fn run_until(&mut self, deadline: Duration, mut reached: impl FnMut(&Self) -> bool) -> bool {
         loop {
             if reached(self) {
@@ -221,14 +217,13 @@ impl World {
         self.violation.as_deref()
     }
 
-    /// Lets so much time pass.
+    /// Runs for this much virtual time.
     pub fn run_for(&mut self, duration: Duration) {
         let deadline = self.now() + duration;
         self.run_until(deadline, |_| false);
     }
 
-    /// Ends the run for all machines that there are. Nothing that was still to happen
-    /// happens, and the storage does as it should from now on.
+    /// Kills all machines, discards all scheduled events, and ends the network, disk and storage faults.
     pub fn end(&mut self) {
         for node in self.nodes() {
             self.end_life(node);
@@ -276,22 +271,22 @@ impl World {
         &self.exits
     }
 
-    /// Panics inside nodes, so far, also those that someone caught.
+    /// The panics inside nodes so far, including caught ones.
     pub fn panics(&self) -> &[String] {
         &self.panics
     }
 
-    /// What machines have asked for, and what they were told, so far.
+    /// The requests and outcomes recorded so far.
     pub fn history(&self) -> Vec<Asked> {
         lock(&self.history).clone()
     }
 
-    /// Adds to the history what nobody does.
+    /// Adds an event that belongs to no machine to the history.
     pub fn record(&self, what: What) {
         Recorder::new(&self.kernel, &self.history).note(what);
     }
 
-    /// Copies of clients' keys, as people have kept them.
+    /// The keys and tokens that are kept outside the machines.
     pub fn copies(&self) -> &Copies {
         &self.copies
     }
@@ -311,7 +306,7 @@ impl World {
         self.kernel.trace_bytes()
     }
 
-    /// Events, lines of the trace and packets so far.
+    /// The numbers of events, trace lines and packets so far.
     pub fn counts(&self) -> (u64, u64, u64) {
         let (lines, packets) = self.kernel.counts();
         (self.events, lines, packets)
@@ -323,7 +318,7 @@ impl Drop for World {
         for node in self.nodes() {
             self.end_life(node);
         }
-        // What is still to happen holds the kernel, which holds it.
+        // Drain the queue to break the reference cycle between the kernel and its pending events.
         while self.kernel.next_event(u64::MAX).is_some() {}
         interpose::set_active(false);
         interpose::swap_entropy(None);
@@ -331,8 +326,7 @@ impl Drop for World {
     }
 }
 
-/// Opens a copy of a node's database as it would be after a loss of power now,
-/// for a checker.
+/// Opens a copy of a node's database as of its last sync, for a checker.
 pub fn open_durable(drive: &Drive, name: &str) -> anyhow::Result<Option<redb::Database>> {
     let Some(copy) = drive.durable_copy(name) else { return Ok(None) };
     let database = redb::Builder::new().create_with_backend(copy);

@@ -20,20 +20,20 @@ use crate::{
     },
 };
 
-/// What a world is like.
+/// A world's configuration.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Whether the bytes of the trace are kept, not only their hash.
     pub keep_trace: bool,
-    /// What the links are like at first.
+    /// The initial network conditions.
     pub weather: Weather,
-    /// How long a sync of a disk takes, in microseconds.
+    /// The duration of a disk sync, in microseconds.
     pub sync_us: Range<u64>,
-    /// How long a request to the storage takes at first, in milliseconds.
+    /// The initial latency of the storage, in milliseconds.
     pub storage_ms: Range<u64>,
-    /// How far wall clocks are off at first, at most, either way.
+    /// The largest initial error of a wall clock, in either direction.
     pub clock_error: Duration,
-    /// The least important events of nodes that go into the trace.
+    /// The lowest log level that goes into the trace.
     pub log: tracing::level_filters::LevelFilter,
 }
 
@@ -50,16 +50,16 @@ impl Default for Options {
     }
 }
 
-/// What a machine is like.
+/// A machine's configuration.
 #[derive(Debug, Clone)]
 pub struct Machine {
-    /// Its name: other nodes resolve it.
+    /// Its host name, which other nodes can resolve.
     pub name: String,
     /// Its address.
     pub address: IpAddr,
-    /// As whom its process acts on its files.
+    /// The user as whom its process accesses files.
     pub user: User,
-    /// After how long a process that failed is started again, if it is.
+    /// The delay before a failed process is restarted, or `None` to leave it stopped.
     pub restart_after: Option<Duration>,
 }
 
@@ -71,33 +71,33 @@ impl Machine {
     }
 }
 
-/// What a process is told at its start, beside its environment.
+/// The information that a process gets at boot, besides its `Env`.
 #[derive(Debug, Clone)]
 pub struct BootInfo {
-    /// Which machine it runs on.
+    /// The machine that it runs on.
     pub node: Node,
-    /// How often that was booted, from 1.
+    /// The machine's boot count, from 1.
     pub life: u64,
     /// The machine's address.
     pub address: IpAddr,
     /// Writes lines of its own into the trace.
     pub tracer: Tracer,
-    /// Writes down what it asks for, and what comes of it.
+    /// Records its requests and their outcomes in the history.
     pub recorder: Recorder,
-    /// What people keep elsewhere.
+    /// The keys and tokens that are kept outside the machines.
     pub copies: Copies,
 }
 
-/// A copy of a client's keys, as people keep it in another place.
+/// A backup copy of a client's key file.
 #[derive(Debug, Clone)]
 pub struct KeyCopy {
-    /// Whose it is.
+    /// The machine that it was copied from.
     pub node: Node,
-    /// What is in the file.
+    /// The file's content.
     pub keys: Vec<u8>,
 }
 
-/// All that the machine needs that prunes in the background.
+/// The credentials for the machine that prunes in the background.
 #[derive(Debug, Clone)]
 pub struct Invitation {
     /// The token with which it joins.
@@ -108,7 +108,7 @@ pub struct Invitation {
     pub trust: Trust,
 }
 
-/// Such copies, by client, a token, and the root key. What happens to machines does not happen to them.
+/// Clients' keys, root keys and tokens that are kept outside the machines, where faults cannot affect them.
 #[derive(Debug, Clone, Default)]
 pub struct Copies(Arc<Mutex<Kept>>);
 
@@ -124,7 +124,7 @@ struct Kept {
 }
 
 impl Copies {
-    /// Keeps a copy, if there is none yet: people do that once.
+    /// Saves a client's keys unless a copy exists, because real users also copy them only once.
     pub fn keep(&self, client: &str, copy: impl FnOnce() -> std::io::Result<KeyCopy>) -> std::io::Result<()> {
         if let Entry::Vacant(place) = lock(&self.0).keys.entry(client.to_owned()) {
             place.insert(copy()?);
@@ -132,37 +132,37 @@ impl Copies {
         Ok(())
     }
 
-    /// Keeps another copy instead: the client has got new keys.
+    /// Replaces the copy after the client has got new keys.
     pub fn renew(&self, client: &str, copy: KeyCopy) {
         lock(&self.0).keys.insert(client.to_owned(), copy);
     }
 
-    /// All of them.
+    /// All key copies, by client id.
     pub fn all(&self) -> BTreeMap<String, KeyCopy> {
         lock(&self.0).keys.clone()
     }
 
-    /// Keeps the seed of the cluster's root key, or of the one that follows it.
+    /// Saves the seed of the cluster's current root key.
     pub fn keep_root(&self, root: [u8; 32]) {
         lock(&self.0).roots.push(root);
     }
 
-    /// The seeds of the cluster's root keys, the first one first.
+    /// The seeds of the cluster's root keys, oldest first.
     pub fn roots(&self) -> Vec<[u8; 32]> {
         lock(&self.0).roots.clone()
     }
 
-    /// Keeps a token for a domain of strangers that nobody in the play redeems.
+    /// Saves a spare token for an untrusting domain, with which a dishonest member can enroll after the scenario.
     pub fn keep_token(&self, token: String) {
         lock(&self.0).token = Some(token);
     }
 
-    /// The token has ended with its cluster.
+    /// Discards the spare token, which a rebuild or rotation makes unusable.
     pub fn forget_token(&self) {
         lock(&self.0).token = None;
     }
 
-    /// Such a token, if there is one.
+    /// The spare token, if there is one.
     pub fn token(&self) -> Option<String> {
         lock(&self.0).token.clone()
     }
@@ -198,7 +198,7 @@ impl Copies {
 pub struct Tracer(pub(super) Life);
 
 impl Tracer {
-    /// Adds a line, with the name of the node. A life that is over is silent.
+    /// Adds a line with the node's name, unless this life has ended.
     pub fn note(&self, what: std::fmt::Arguments<'_>) {
         if !self.0.is_over() {
             self.0.note(what);
@@ -206,13 +206,13 @@ impl Tracer {
     }
 }
 
-/// How a process ended by itself.
+/// The exit of a process that was not killed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exit {
-    /// On which machine.
+    /// The machine.
     pub node: Node,
-    /// In which of its lives.
+    /// The machine's boot count at the time.
     pub life: u64,
-    /// What went wrong, if something did.
+    /// The error, if the process failed.
     pub error: Option<String>,
 }

@@ -1,7 +1,7 @@
 //! Unauthenticated peers that begin handshakes with a machine and never continue them.
 //!
-//! They sit at a machine of their own, which answers when it is asked whether it is there,
-//! and hears nothing else: so none of its handshakes comes to an end.
+//! They run on their own machine, which receives only QUIC `Retry` packets. They therefore pass address validation, but
+//! never complete a handshake.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -17,13 +17,13 @@ use actors::{
 use super::{BootInfo, Machine, World};
 use crate::kernel::fault::{Fault, Node};
 
-/// How many are begun at a time: more than an orchestrator of the stage has places for.
+/// The number of concurrent handshakes, which exceeds a simulated orchestrator's limit.
 const HALVES: usize = 40;
-/// How long one is tried before the next begins: as long as an orchestrator waits for it.
+/// The duration of each attempt, which matches an orchestrator's handshake timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 impl World {
-    /// Lays siege to a machine for a while, if it listens.
+    /// Floods a machine with handshakes for `lasts`, if it is listening.
     pub(super) fn besiege(&mut self, target: Node, lasts: Duration) {
         let Some(door) = self.kernel.network(|network| network.door(target)) else { return };
         let number = self.slots.len() as u8;
@@ -35,7 +35,7 @@ impl World {
     }
 }
 
-/// Ends by itself, and does not begin again in another life.
+/// Runs the flood for `lasts`, on the first boot only.
 async fn siege(env: env::Env, info: BootInfo, door: SocketAddr, lasts: Duration) -> anyhow::Result<()> {
     if info.life > 1 {
         return Ok(());

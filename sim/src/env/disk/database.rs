@@ -1,35 +1,35 @@
-//! One database file: what was written, and what of it a loss of power leaves.
+//! A database file that tracks unsynced writes, so that a power loss can drop or tear them.
 
 use std::{io, ops::Range, sync::Mutex};
 
 use crate::kernel::{lock, rng::Stream};
 
-/// What a disk writes whole or not at all, in bytes.
+/// The size of an atomic disk write.
 pub const SECTOR_BYTES: usize = 512;
-/// Largest database of a simulated node: it is all in memory.
+/// Bounds memory use, because the whole file is held in memory.
 const DATABASE_BYTES_MAX: u64 = 256 << 20;
 
 /// One database file.
 #[derive(Debug, Default, Clone)]
 pub struct Database {
-    /// What a process reads.
+    /// The content that reads return, including unsynced changes.
     pub seen: Vec<u8>,
-    /// What would be there after a loss of power.
+    /// The content as of the last sync.
     pub durable: Vec<u8>,
-    /// What leads from the one to the other, in order.
+    /// The changes that turn `durable` into `seen`, in order.
     unsynced: Vec<Change>,
 }
 
 /// One change of a file.
 #[derive(Debug, Clone)]
 pub enum Change {
-    /// The length of the file.
+    /// Sets the file's length.
     Length(usize),
-    /// Some bytes of it.
+    /// Writes a range of bytes.
     Write {
-        /// Where.
+        /// The position in the file.
         offset: usize,
-        /// What.
+        /// The data.
         bytes: Vec<u8>,
     },
 }
@@ -48,7 +48,7 @@ impl Change {
         }
     }
 
-    /// Applies some of its sectors.
+    /// Simulates a torn write by applying a random subset of its sectors.
     fn tear(&self, file: &mut Vec<u8>, stream: &mut Stream) {
         let Self::Write { offset, bytes } = self else { return self.apply(file) };
         for (sector, bytes) in bytes.chunks(SECTOR_BYTES).enumerate() {
@@ -65,7 +65,7 @@ impl Database {
         Self { seen: content.clone(), durable: content, unsynced: Vec::new() }
     }
 
-    /// Makes everything durable; how many changes that took.
+    /// Makes all unsynced changes durable, and returns their number.
     pub fn sync(&mut self) -> usize {
         let changes = self.unsynced.len();
         for change in self.unsynced.drain(..) {
@@ -80,7 +80,7 @@ impl Database {
         self.unsynced.push(change);
     }
 
-    /// The machine loses power.
+    /// Simulates a power loss: keeps none, a prefix or a random subset of the unsynced changes, some of them torn.
     pub fn lose_power(&mut self, stream: &mut Stream) {
         let changes = std::mem::take(&mut self.unsynced);
         match stream.below(3) {
@@ -106,21 +106,21 @@ impl Database {
     }
 }
 
-/// An offset in a file that is held in memory.
+/// Converts an offset and length to a range. Fails with `StorageFull` beyond `DATABASE_BYTES_MAX`.
 pub fn place(offset: u64, length: usize) -> io::Result<Range<usize>> {
     let end = offset.checked_add(length as u64).filter(|end| *end <= DATABASE_BYTES_MAX);
     let end = end.ok_or(io::ErrorKind::StorageFull)?;
     Ok(offset as usize..end as usize)
 }
 
-/// Reads bytes that must all be there.
+/// Fills `out` from `offset`, or fails if the file is too short.
 pub fn read_at(file: &[u8], offset: u64, out: &mut [u8]) -> io::Result<()> {
     let place = place(offset, out.len())?;
     out.copy_from_slice(file.get(place).ok_or(io::ErrorKind::UnexpectedEof)?);
     Ok(())
 }
 
-/// A database in memory that nobody else sees.
+/// A private in-memory copy of a database.
 #[derive(Debug)]
 pub struct Copy(pub Mutex<Vec<u8>>);
 

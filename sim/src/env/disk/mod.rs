@@ -1,9 +1,7 @@
-//! A machine's data directory, in memory, with the gap between written and
-//! durable that real disks have.
+//! A machine's in-memory data directory, which distinguishes written data from durable data.
 //!
-//! Invariant: what was synced, or replaced by `replace`, survives everything but
-//! a wipe. Of what a database wrote since its last sync, a loss of power keeps
-//! nothing, a prefix, or any part of it in any order, torn at sectors.
+//! Invariant: data that was synced or written by `replace` survives crashes and power losses. Of a database's unsynced
+//! writes, a power loss keeps none, a prefix or any subset, possibly torn at sector boundaries.
 
 mod database;
 
@@ -19,10 +17,10 @@ use database::{Change, Copy, Database, place, read_at};
 
 use crate::kernel::{Life, fault::Moment, lock, rng::Stream};
 
-/// How large a disk says that it is.
+/// The capacity that a disk reports.
 const ROOM_BYTES: u64 = 1 << 40;
 
-/// What of the machine's data directory survives its lives.
+/// The contents of a machine's data directory, which persist across reboots.
 #[derive(Debug)]
 pub struct Drive {
     contents: Mutex<Contents>,
@@ -32,20 +30,19 @@ pub struct Drive {
 
 #[derive(Debug, Default)]
 struct Contents {
-    /// Whether syncs lie.
+    /// Whether database syncs report success without making anything durable.
     lies: bool,
     small: BTreeMap<String, Vec<u8>>,
-    /// The number of each small file: a copy has another.
+    /// The inode number of each small file. Rewriting or copying a file changes it.
     inodes: BTreeMap<String, u64>,
-    /// How many there have been.
+    /// The last inode number allocated.
     inodes_made: u64,
     databases: BTreeMap<String, Database>,
-    /// Names of open databases and taken locks, by the life that holds them.
+    /// The open databases and held locks, each with the number of the life that holds it.
     held: BTreeMap<(Holding, String), u64>,
 }
 
-/// A copy of a drive's contents, as a backup of the data directory makes it, or a snapshot
-/// of the whole disk.
+/// A copy of a drive's contents, which models a backup of the data directory or a disk snapshot.
 #[derive(Debug, Clone)]
 pub struct Image {
     small: BTreeMap<String, Vec<u8>>,
@@ -60,42 +57,42 @@ enum Holding {
 }
 
 impl Drive {
-    /// An empty one, whose syncs take so many microseconds.
+    /// Creates an empty drive. The duration of each sync is drawn from `sync_us`.
     pub fn new(sync_us: Range<u64>, costs: Stream) -> Self {
         Self { contents: Mutex::default(), sync_us, costs: Mutex::new(costs) }
     }
 
-    /// The machine lost power.
+    /// Simulates a power loss: releases all locks, and may lose unsynced writes.
     pub fn lose_power(&self, stream: &mut Stream) {
         let mut contents = lock(&self.contents);
         contents.held.clear();
         contents.databases.values_mut().for_each(|database| database.lose_power(stream));
     }
 
-    /// The process died: the system goes on, and writes what was written.
+    /// Simulates the death of the process: the operating system releases its locks and flushes its writes.
     pub fn release(&self) {
         let mut contents = lock(&self.contents);
         contents.held.clear();
         contents.databases.values_mut().for_each(|database| _ = database.sync());
     }
 
-    /// From now on syncs make nothing durable, and say that they did.
+    /// Makes later database syncs report success without making anything durable.
     pub fn lie(&self) {
         lock(&self.contents).lies = true;
     }
 
-    /// Everything is gone.
+    /// Erases the drive.
     pub fn wipe(&self) {
         let mut contents = lock(&self.contents);
         *contents = Contents { inodes_made: contents.inodes_made, ..Contents::default() };
     }
 
-    /// One database is gone, and nothing else. For a machine that is down.
+    /// Deletes one database. The machine must be down.
     pub fn lose(&self, database: &str) {
         lock(&self.contents).databases.remove(database);
     }
 
-    /// A copy of what is durable.
+    /// Copies the durable contents.
     pub fn image(&self) -> Image {
         let contents = lock(&self.contents);
         let durable = |database: &Database| Database::of(database.durable.clone());
@@ -106,7 +103,7 @@ impl Drive {
         }
     }
 
-    /// The files are copied back, as `cp -a` does. For a machine that is down.
+    /// Copies the files back like `cp -a`, so they get new inodes. The machine must be down.
     pub fn restore_files(&self, image: &Image) {
         self.roll_back(image);
         let mut contents = lock(&self.contents);
@@ -114,15 +111,14 @@ impl Drive {
         names.iter().for_each(|name| contents.renumber(name));
     }
 
-    /// The whole disk is put back to an earlier state, which no file tells. For a machine
-    /// that is down.
+    /// Restores a disk snapshot. Inodes are kept, so no file reveals the rollback. The machine must be down.
     pub fn roll_back(&self, image: &Image) {
         let Image { small, inodes, databases } = image.clone();
         let mut contents = lock(&self.contents);
         *contents = Contents { small, inodes, databases, inodes_made: contents.inodes_made, ..Contents::default() };
     }
 
-    /// A small file, as a checker sees it.
+    /// Reads a small file for a checker.
     pub fn small_file(&self, name: &str) -> Option<Vec<u8>> {
         lock(&self.contents).small.get(name).cloned()
     }
@@ -133,8 +129,7 @@ impl Drive {
         contents.small.keys().chain(contents.databases.keys()).cloned().collect()
     }
 
-    /// A private copy of a database as it would be after a loss of power that
-    /// keeps nothing unsynced, for a checker to open.
+    /// Copies a database as of its last sync, for a checker to open.
     pub fn durable_copy(&self, name: &str) -> Option<impl redb::StorageBackend> {
         let contents = lock(&self.contents);
         contents.databases.get(name).map(|database| Copy(Mutex::new(database.durable.clone())))
@@ -145,7 +140,7 @@ impl Drive {
     }
 }
 
-/// The data directory as one life reaches it.
+/// One life's handle to the data directory.
 #[derive(Debug)]
 pub struct SimDisk {
     life: Life,
@@ -169,7 +164,7 @@ impl SimDisk {
         Ok(Hold { life: self.life.clone(), drive: Arc::clone(&self.drive), key })
     }
 
-    /// Makes a change of whole files durable, as one step between two moments.
+    /// Changes a whole file atomically and durably. A power loss can be injected just before or after.
     fn commit(&self, name: &str, change: impl FnOnce(&mut Contents)) -> io::Result<()> {
         self.life.moment(Moment::BeforeSync);
         self.life.check()?;
@@ -186,14 +181,14 @@ impl SimDisk {
 }
 
 impl Contents {
-    /// A file was written anew.
+    /// Gives the file a new inode number.
     fn renumber(&mut self, name: &str) {
         self.inodes_made += 1;
         self.inodes.insert(name.to_owned(), self.inodes_made);
     }
 }
 
-/// Refuses what grows the disk while it is full.
+/// Fails while the disk is full.
 fn check_room(life: &Life) -> io::Result<()> {
     let full = life.kernel().machine(life.node(), |machine| machine.disk_full);
     if full == Some(true) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
@@ -261,7 +256,7 @@ impl SimDisk {
     }
 }
 
-/// Holds a name until it is dropped, or its life ends.
+/// Exclusive use of a database or lock, until the guard is dropped or its life ends.
 struct Hold {
     life: Life,
     drive: Arc<Drive>,
@@ -307,7 +302,7 @@ impl Backend {
         }
     }
 
-    /// Makes everything durable; how many changes that took.
+    /// Makes the unsynced changes durable unless the disk lies, and returns their number.
     fn commit(&self) -> io::Result<usize> {
         if lock(&self.disk.drive.contents).lies {
             return Ok(0);

@@ -77,7 +77,7 @@ fn a_killed_process_leaves_what_it_wrote_and_no_lock() {
     let second = again.file("db").unwrap();
     assert_eq!(content(&*second), b"unsynced");
     again.lock("lock").unwrap();
-    // The dead life's handles release nothing of the living one.
+    // Dropping the dead process's handle must not release the new process's lock.
     drop(backend);
     assert_eq!(again.file("db").unwrap_err().kind(), io::ErrorKind::WouldBlock);
     second.close().unwrap();
