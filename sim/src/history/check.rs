@@ -1,7 +1,7 @@
 //! Checks of the system's guarantees against a whole history.
 //!
-//! Invariant: an answer that was unclear is counted for whichever outcome breaks no
-//! promise, so what is reported was broken whatever happened behind unclear answers.
+//! Invariant: an unclear outcome is interpreted in the system's favour, so a reported violation is real whether or not
+//! those requests took effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,10 @@ use protocol::record::Version;
 
 use super::{Event, NEVER_MS, Outcome, What, is_refused_as_revoked, models};
 
-/// A revoked client gets nothing done that it began so long after the revocation.
+/// A client's requests must fail if they start more than this long after its revocation.
 const CUT_MS: u64 = 2_000;
 
-/// All that does not hold, each with the invariant it breaks.
+/// Runs all checks, and returns a message for each violation.
 pub fn violations(history: &[Event]) -> Vec<String> {
     let mut found = Vec::new();
     invariant_tokens_are_used_up(history, &mut found);
@@ -30,8 +30,7 @@ pub fn violations(history: &[Event]) -> Vec<String> {
     found
 }
 
-/// I4: no more machines join than a token has uses; and who was refused came when all
-/// uses may have been taken.
+/// I4: no more machines join than a token has uses, and a valid token is refused only if it may have been used up.
 fn invariant_tokens_are_used_up(history: &[Event], found: &mut Vec<String>) {
     for event in history {
         let What::Token { token, uses, .. } = &event.what else { continue };
@@ -58,7 +57,7 @@ fn invariant_tokens_are_used_up(history: &[Event], found: &mut Vec<String>) {
             if may_be_void {
                 continue;
             }
-            // Whoever may have taken a use before this was answered.
+            // The other machines that may have consumed a use before this refusal.
             let before: BTreeSet<&String> = tries
                 .iter()
                 .filter(|(try_, other, outcome)| {
@@ -77,7 +76,7 @@ fn invariant_tokens_are_used_up(history: &[Event], found: &mut Vec<String>) {
     }
 }
 
-/// I3: who was told that it joined is listed in the end, and nobody is listed who never asked.
+/// I3: the final client list has every acknowledged enrollment, and no more clients than machines asked to join.
 fn invariant_enrollments_stay(history: &[Event], found: &mut Vec<String>) {
     let Some((looked, listed)) = history.iter().rev().find_map(|event| match &event.what {
         What::Clients { clients } => Some((event, clients)),
@@ -105,8 +104,7 @@ fn invariant_enrollments_stay(history: &[Event], found: &mut Vec<String>) {
     }
 }
 
-/// I3: a snapshot that was acknowledged is listed in the end, after each that was
-/// acknowledged before it was asked for.
+/// I3: the final list has every acknowledged snapshot, after all that were acknowledged before its backup started.
 fn invariant_snapshots_stay_in_order(history: &[Event], found: &mut Vec<String>) {
     let mut lists: BTreeMap<&String, (&Event, &Vec<String>)> = BTreeMap::new();
     for event in history {
@@ -150,8 +148,8 @@ fn invariant_snapshots_stay_in_order(history: &[Event], found: &mut Vec<String>)
     }
 }
 
-/// I8, I11: what comes back is what went in. A snapshot of which its client was never told
-/// is one of those that it does not know to have failed.
+/// I8, I11: a restore yields the data that was backed up. A snapshot that was never acknowledged must match one of the
+/// client's backups with an unclear outcome.
 fn invariant_restores_are_what_was_backed_up(history: &[Event], found: &mut Vec<String>) {
     let (mut contents, mut unclear) = (BTreeMap::new(), BTreeSet::new());
     for event in history {
@@ -169,7 +167,7 @@ fn invariant_restores_are_what_was_backed_up(history: &[Event], found: &mut Vec<
     }
 }
 
-/// A revocation is terminal, and reaches everyone within two seconds.
+/// A revocation is permanent, and takes effect everywhere within two seconds.
 fn invariant_the_revoked_stay_out(history: &[Event], found: &mut Vec<String>) {
     for event in history {
         let What::Revoke { client, outcome: Outcome::Done } = &event.what else { continue };
@@ -188,7 +186,7 @@ fn invariant_the_revoked_stay_out(history: &[Event], found: &mut Vec<String>) {
     }
 }
 
-/// I2: in the end all orchestrators hold the same.
+/// I2: all orchestrators end with the same records and applied log index.
 fn invariant_replicas_agree(history: &[Event], found: &mut Vec<String>) {
     let mut replicas = history.iter().filter_map(|event| match &event.what {
         What::Replica { node, records, applied } => Some((node, records, applied)),
@@ -205,7 +203,7 @@ fn invariant_replicas_agree(history: &[Event], found: &mut Vec<String>) {
     }
 }
 
-/// I1: who has gone by a version of a policy goes by no older one.
+/// I1: no node follows an older version of a policy than it has followed before.
 fn invariant_policies_never_go_back(history: &[Event], found: &mut Vec<String>) {
     let mut newest: BTreeMap<(&String, &String), Version> = BTreeMap::new();
     for event in history {
@@ -218,7 +216,7 @@ fn invariant_policies_never_go_back(history: &[Event], found: &mut Vec<String>) 
     }
 }
 
-/// What was signed and taken stands in the audit trail, and stays there.
+/// Every accepted admin action appears in the audit trail, and the trail is append-only.
 fn invariant_acts_are_audited(history: &[Event], found: &mut Vec<String>) {
     let mut trails = history.iter().filter_map(|event| match &event.what {
         What::Audit { entries } => Some((event, entries)),
@@ -240,11 +238,11 @@ fn invariant_acts_are_audited(history: &[Event], found: &mut Vec<String>) {
     }
 }
 
-/// Once the faults are over, what is asked for is done or refused for a reason.
+/// Liveness: once faults stop, every request succeeds or is refused for a valid reason.
 fn invariant_calm_means_everything_works(history: &[Event], found: &mut Vec<String>) {
     let Some(calm) = history.iter().find(|event| event.what == What::Calm) else { return };
     let trouble = history.iter().find(|event| event.what == What::Trouble).map_or(NEVER_MS, |event| event.from_ms);
-    // What was still under way when the run ended is not judged.
+    // Skip requests that were still in flight when faults resumed or the run ended.
     let asked = history.iter().filter(|event| event.from_ms >= calm.to_ms && event.to_ms < trouble);
     for event in asked {
         let revoked = |client: &String| {
@@ -264,7 +262,7 @@ fn invariant_calm_means_everything_works(history: &[Event], found: &mut Vec<Stri
     }
 }
 
-/// Whether another backup of the same client was under way: one may make way for the other.
+/// Whether another backup of the same client overlapped this one, in which case either may displace the other.
 fn has_company(history: &[Event], backup: &Event) -> bool {
     let What::Backup { client, .. } = &backup.what else { return false };
     history.iter().any(|other| {

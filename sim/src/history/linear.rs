@@ -1,44 +1,44 @@
 //! Linearizability checker: tests whether a history can be explained by operations that took effect one at a time, each
 //! between its request and its response.
 //!
-//! The search is that of Wing and Gong ("Testing and verifying concurrent objects",
-//! 1993), with Lowe's memory of what was tried ("Testing for linearizability", 2017).
+//! It uses the search of Wing and Gong ("Testing and verifying concurrent objects", 1993) with Lowe's memoization
+//! ("Testing for linearizability", 2017).
 //!
-//! Invariant: what got no clear answer may have taken effect at any moment since it was
-//! asked for, or never; so a history that is refused has no explanation at all.
+//! Invariant: an operation with an unclear outcome may take effect at any time after its request, or never. A rejected
+//! history therefore has no valid order under any outcome.
 
 use std::collections::BTreeSet;
 
-/// States that are looked at before a history counts as too tangled to be judged.
+/// The search gives up after visiting this many states.
 const STATES_MAX: usize = 200_000;
 
 /// One operation.
 #[derive(Debug, Clone)]
 pub struct Op<A> {
-    /// When it was asked for, and answered.
+    /// The times of the request and the response.
     pub during: (u64, u64),
-    /// Whether it may have had no effect: nobody knows what came of it.
+    /// Whether the outcome is unknown, so that the operation may have had no effect.
     pub may_vanish: bool,
-    /// What it was.
+    /// The operation and its result, as input to the model.
     pub act: A,
 }
 
-/// What came of the search.
+/// The result of the search.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is such an order.
+    /// A valid sequential order exists.
     Linearizable,
-    /// There is none: of the operations, at most so many could be put in one.
+    /// No valid sequential order exists.
     Not {
-        /// The first that cannot follow the longest order that was found.
+        /// The index of the first operation that cannot extend the longest order found.
         stuck_at: usize,
     },
-    /// Too many orders are possible to try them all.
+    /// The search exceeded `STATES_MAX`.
     TooTangled,
 }
 
-/// Looks for an order. `apply` is the sequential object: the state after an operation, or
-/// none if it cannot have been answered so in that state.
+/// Searches for a valid sequential order. `apply` is the model: it returns the state after an operation, or `None` if
+/// the operation's result is impossible in the given state.
 pub fn linearize<S, A>(ops: &[Op<A>], first: S, apply: impl Fn(&S, &A) -> Option<S>) -> Verdict
 where
     S: Clone + Ord,
@@ -52,7 +52,7 @@ where
         if must.clone().next().is_none() {
             return Verdict::Linearizable;
         }
-        // Only what was asked for before every open answer can be the next.
+        // An operation can be next only if it started before the earliest response among those that remain.
         let first_answer = must.clone().map(|number| ops[number].during.1).min().unwrap_or(u64::MAX);
         if ops.len() - open().count() >= best {
             best = ops.len() - open().count();
@@ -78,7 +78,7 @@ where
 mod tests {
     use super::*;
 
-    /// A register: writes, and reads of what was written.
+    /// Operations on a register.
     #[derive(Debug, Clone, Copy)]
     enum Act {
         Write(u8),
@@ -99,20 +99,20 @@ mod tests {
     }
 
     #[test]
-    fn a_read_sees_the_write_before_it_and_either_side_of_one_at_the_same_time() {
+    fn read_must_see_earlier_writes_and_may_see_concurrent_ones() {
         use Act::{Read, Write};
         assert_eq!(judge(&[(0, 5, Write(1)), (6, 7, Read(1))], 0), Verdict::Linearizable);
         assert_eq!(judge(&[(0, 5, Write(1)), (6, 7, Read(0))], 0), Verdict::Not { stuck_at: 1 });
         for seen in [0, 1] {
             assert_eq!(judge(&[(0, 5, Write(1)), (3, 7, Read(seen))], 0), Verdict::Linearizable);
         }
-        // Once one has seen it, the next one does.
+        // Once a read has seen the write, later reads must see it too.
         let back = [(0, 9, Write(1)), (1, 2, Read(1)), (3, 4, Read(0))];
         assert_eq!(judge(&back, 0), Verdict::Not { stuck_at: 2 });
     }
 
     #[test]
-    fn what_got_no_answer_may_have_been_at_any_time_or_never() {
+    fn unanswered_write_may_take_effect_at_any_time_or_never() {
         use Act::{Read, Write};
         for seen in [0, 1] {
             assert_eq!(judge(&[(0, u64::MAX, Write(1)), (50, 51, Read(seen))], 1), Verdict::Linearizable);

@@ -1,9 +1,7 @@
 //! Histories: the requests that people and machines made to a cluster, with their times and responses.
 //!
-//! Invariant: the checks know nothing of how Nuthatch works, only what it promises. So
-//! one and the same set of them judges simulated runs, in which scenarios record what
-//! they ask for (`recorder`), and the lab's real processes (`deploy/lab`), which write
-//! their histories as lines of JSON.
+//! Invariant: the checks depend only on Nuthatch's guarantees, not on its implementation. They therefore apply both to
+//! simulated runs (`recorder`) and to the real processes of `deploy/lab`, which write histories as JSON lines.
 
 mod check;
 mod linear;
@@ -17,80 +15,80 @@ use serde::{Deserialize, Serialize};
 
 pub use check::violations;
 
-/// When an answer came that never did, as far as is known.
+/// The response time of a request that got no response.
 pub const NEVER_MS: u64 = u64::MAX;
 
-/// One thing that was asked for, and what came of it.
+/// One request and its outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// When it was asked for, in milliseconds since the start of the run.
+    /// The time of the request, in milliseconds since the start of the run.
     pub from_ms: u64,
-    /// When the answer was there; `NEVER_MS` if none came.
+    /// The time of the response, or `NEVER_MS`.
     pub to_ms: u64,
-    /// What it was.
+    /// The operation.
     #[serde(flatten)]
     pub what: What,
 }
 
-/// How it ended.
+/// The outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It was done, and is acknowledged.
+    /// It succeeded and was acknowledged.
     Done,
-    /// It was refused for good.
+    /// It was definitively refused.
     Refused,
     /// There was no clear answer: it may have happened, or happen later.
     Unclear,
 }
 
-/// What is asked for. Names are of the history's own choosing, but for the ids that a
-/// cluster gave out; a `digest` stands for all names and bytes of a tree.
+/// An operation or observation. Ids come from the cluster, and other names are chosen by the history's writer. A
+/// `digest` covers all names and contents of a file tree.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "did", rename_all = "snake_case", deny_unknown_fields)]
 pub enum What {
-    /// A token was made, good for so many clients.
+    /// An admin created a token.
     Token {
         /// Its name.
         token: String,
-        /// How many clients may join with it.
+        /// The number of clients that may enroll with it.
         uses: u32,
         /// Whether it was made.
         outcome: Outcome,
     },
-    /// A machine wanted to join. The same machine may ask again, with the same keys.
+    /// A machine tried to enroll. It may retry with the same keys.
     Join {
-        /// Which machine.
+        /// The machine's name.
         machine: String,
-        /// With which token.
+        /// The token's name.
         token: String,
         /// Whether it joined.
         outcome: Outcome,
-        /// As which client.
+        /// The client id that it received.
         #[serde(default)]
         client: Option<String>,
     },
     /// A client backed up.
     Backup {
-        /// Which client.
+        /// The client's id.
         client: String,
         /// Whether a snapshot was made.
         outcome: Outcome,
-        /// Which.
+        /// The new snapshot's id.
         #[serde(default)]
         snapshot: Option<String>,
-        /// Of what.
+        /// The digest of the source tree.
         digest: String,
     },
     /// A client restored a snapshot.
     Restore {
-        /// Which client.
+        /// The client's id.
         client: String,
-        /// Which snapshot.
+        /// The snapshot's id.
         snapshot: String,
         /// Whether it was restored.
         outcome: Outcome,
-        /// What came of it.
+        /// The digest of the restored tree.
         digest: String,
     },
     /// An admin began to forget a snapshot, so its data may be deleted.
@@ -100,125 +98,125 @@ pub enum What {
     },
     /// A client was revoked.
     Revoke {
-        /// Which client.
+        /// The client's id.
         client: String,
-        /// Whether it was.
+        /// Whether the revocation succeeded.
         outcome: Outcome,
     },
     /// A token was revoked, or has expired.
     Void {
         /// Its name.
         token: String,
-        /// Whether it was.
+        /// Whether the token became invalid.
         outcome: Outcome,
     },
-    /// A client uses what only clients may: it reads its policy, or asks for a right.
+    /// A client made a request that only enrolled clients may make, such as reading its policy.
     Use {
-        /// Which client.
+        /// The client's id.
         client: String,
         /// Whether it was served.
         outcome: Outcome,
     },
-    /// A client asked for a lease. The same attempt may be made again.
+    /// A client requested a lease. It may retry the same attempt.
     Grant {
-        /// Which client.
+        /// The client's id.
         client: String,
         /// Whether it was granted; an attempt whose lease has ended is refused.
         outcome: Outcome,
-        /// Which lease.
+        /// The lease's id.
         #[serde(default)]
         lease: Option<String>,
-        /// The snapshot after which it goes on.
+        /// The client's newest snapshot at the time of the grant.
         #[serde(default)]
         after: Option<String>,
         /// The number of the snapshot that may be made under it, from 1.
         number: u64,
     },
-    /// A client gave a lease back.
+    /// A client released a lease.
     Close {
-        /// Which client.
+        /// The client's id.
         client: String,
-        /// Which lease.
+        /// The lease's id.
         lease: String,
         /// Whether it has ended.
         outcome: Outcome,
     },
-    /// A client wanted to make a snapshot under a lease.
+    /// A client tried to commit a snapshot under a lease.
     Commit {
-        /// Which client.
+        /// The client's id.
         client: String,
-        /// Under which lease.
+        /// The lease's id.
         lease: String,
-        /// Which snapshot.
+        /// The snapshot's id.
         snapshot: String,
         /// Whether it was made.
         outcome: Outcome,
     },
-    /// All of a client's snapshots, as some orchestrator lists them meanwhile, oldest first.
+    /// An orchestrator listed all of a client's snapshots during the run, oldest first.
     Listed {
-        /// Whose.
+        /// The client's id.
         client: String,
         /// Their ids.
         snapshots: Vec<String>,
     },
     /// The roster was changed, by a keyset that the root signed.
     Roster {
-        /// The number of that keyset; 0 if nobody knows.
+        /// The keyset's number, or 0 if it is unknown.
         number: u64,
-        /// The names of all that are in it then, sorted.
+        /// The sorted names of the orchestrators after the change.
         members: Vec<String>,
-        /// Whether it was.
+        /// Whether the change succeeded.
         outcome: Outcome,
     },
-    /// The roster, as the orchestrators say that it is.
+    /// The orchestrators reported the roster.
     RosterSeen {
         /// The number of its keyset.
         number: u64,
-        /// The names of all that are in it, sorted.
+        /// The sorted names of the orchestrators.
         members: Vec<String>,
     },
-    /// Somebody goes by this version of a policy from now on: a keyset, a domain, a storage.
+    /// A node began to follow this version of a signed record, such as a keyset, domain or storage.
     GoesBy {
-        /// Who.
+        /// The node's name.
         who: String,
-        /// Which policy.
+        /// The record's name.
         policy: String,
         /// Its version.
         version: Version,
     },
-    /// An admin, or the root, has signed something and handed it in.
+    /// An admin or the root submitted a signed record.
     Act {
-        /// What it is about.
+        /// The record's subject.
         subject: String,
         /// Its version.
         version: Version,
-        /// Whether it was taken.
+        /// Whether it was accepted.
         outcome: Outcome,
     },
-    /// The audit trail, as the cluster tells it: subjects and versions, oldest first.
+    /// The cluster reported its audit trail: subjects and versions, oldest first.
     Audit {
         /// Its entries.
         entries: Vec<(String, Version)>,
     },
-    /// The faults are over: from here on everything that is right must work.
+    /// Faults have stopped, so every valid request must now succeed.
     Calm,
-    /// They begin again.
+    /// Faults have resumed.
     Trouble,
-    /// All clients, as the cluster lists them once it is calm.
+    /// The cluster's list of clients after faults have stopped.
     Clients {
         /// Their ids.
         clients: Vec<String>,
     },
-    /// A client's complete snapshots, as the cluster lists them once it is calm, oldest first.
+    /// The cluster's list of a client's complete snapshots after faults have stopped, oldest first.
     Snapshots {
-        /// Whose.
+        /// The client's id.
         client: String,
         /// Their ids.
         snapshots: Vec<String>,
     },
-    /// What an orchestrator holds in the end.
+    /// An orchestrator's final state.
     Replica {
-        /// Which orchestrator.
+        /// The orchestrator's name.
         node: String,
         /// A digest of its converging records.
         records: String,
@@ -233,8 +231,7 @@ pub fn parse(text: &str) -> Result<Vec<Event>, (usize, serde_json::Error)> {
     lines.map(|(number, line)| serde_json::from_str(line).map_err(|error| (number + 1, error))).collect()
 }
 
-/// Whether somebody was turned away who may have joined before, and was revoked since:
-/// that says nothing about the token.
+/// Whether the refused machine had enrolled and may have been revoked. Such a refusal says nothing about the token.
 fn is_refused_as_revoked(history: &[Event], refusal: &Event) -> bool {
     let What::Join { machine, outcome: Outcome::Refused, .. } = &refusal.what else { return false };
     let joined_as = |client: &String| {

@@ -1,8 +1,7 @@
-//! Sequential models of the linearizable objects: a token with its uses, a client's leases and snapshots, and the
-//! roster.
+//! Sequential models of the linearizable objects: a token's uses, a client's leases and snapshots, and the roster.
 //!
-//! Invariant: a model knows nothing of time but the order, and lets a lease end of itself
-//! at any moment: whatever is refused is allowed here, and judged elsewhere.
+//! Invariant: a model knows only the order of operations, so a lease may expire at any point. Refusals of lease and
+//! roster operations are therefore always allowed here, and checked elsewhere.
 
 use std::collections::BTreeSet;
 
@@ -11,12 +10,12 @@ use super::{
     linear::{Op, Verdict, linearize},
 };
 
-/// What may have happened, as an operation; none if it was refused.
+/// Converts an event to an operation, or to `None` if it was refused.
 fn op<A>(event: &Event, outcome: Outcome, act: A) -> Option<Op<A>> {
     let during = (event.from_ms, event.to_ms);
     match outcome {
         Outcome::Done => Some(Op { during, may_vanish: false, act }),
-        // It may happen later than it was given up.
+        // It may take effect after the caller gave up.
         Outcome::Unclear => Some(Op { during: (event.from_ms, u64::MAX), may_vanish: true, act }),
         Outcome::Refused => None,
     }
@@ -44,8 +43,7 @@ fn judge<S, A>(
     }
 }
 
-/// I4: a token's uses are taken one after the other, each by one machine, until none is
-/// left; who is refused came when none was left, or the token was void.
+/// I4: each use of a token goes to one machine. A machine is refused only if the token is used up, revoked or expired.
 pub fn invariant_tokens_are_linearizable(history: &[Event], found: &mut Vec<String>) {
     #[derive(Debug)]
     enum Act<'h> {
@@ -96,8 +94,8 @@ struct Chain {
     snapshots: Vec<String>,
 }
 
-/// I3, I9: a client has one lease at a time, which goes on from its newest snapshot and
-/// makes one at most; and whoever lists the snapshots lists just those.
+/// I3, I9: a client has one lease at a time, which follows its newest snapshot and commits at most one more. A listing
+/// returns exactly the committed snapshots.
 pub fn invariant_leases_are_linearizable(history: &[Event], found: &mut Vec<String>) {
     let who = |event: &Event| match &event.what {
         What::Grant { client, .. } | What::Commit { client, .. } | What::Listed { client, .. } => Some(client.clone()),
@@ -107,7 +105,7 @@ pub fn invariant_leases_are_linearizable(history: &[Event], found: &mut Vec<Stri
         let ops: Vec<Op<&What>> = history
             .iter()
             .filter_map(|event| match &event.what {
-                // A grant of which nothing is known only ends the lease before, which it may anyway.
+                // Skip unclear grants: their only effect is to end the previous lease, which may expire anyway.
                 What::Grant { client: whose, outcome: Outcome::Done, .. } if *whose == client => {
                     op(event, Outcome::Done, &event.what)
                 }
@@ -128,7 +126,7 @@ pub fn invariant_leases_are_linearizable(history: &[Event], found: &mut Vec<Stri
 impl Chain {
     fn after(&self, what: &What) -> Option<Self> {
         match what {
-            // The same attempt again.
+            // A retry of the same attempt.
             What::Grant { lease, .. } if *lease == self.open => Some(self.clone()),
             What::Grant { lease: Some(lease), after, number, .. } => {
                 let follows = after.as_ref() == self.snapshots.last() && *number == self.snapshots.len() as u64 + 1;
@@ -141,7 +139,7 @@ impl Chain {
                 let open = self.open.clone().filter(|open| open != lease);
                 Some(Self { open, ..self.clone() })
             }
-            // The same commit again.
+            // A retry of the same commit.
             What::Commit { snapshot, .. } if self.snapshots.contains(snapshot) => Some(self.clone()),
             What::Commit { lease, snapshot, .. } => (self.open.as_ref() == Some(lease)).then(|| {
                 let snapshots = self.snapshots.iter().chain([snapshot]).cloned().collect();
@@ -153,8 +151,7 @@ impl Chain {
     }
 }
 
-/// The roster changes by keysets of growing numbers, and whoever asks the orchestrators
-/// gets the newest.
+/// Roster changes have increasing keyset numbers, and a read returns the newest roster.
 pub fn invariant_rosters_are_linearizable(history: &[Event], found: &mut Vec<String>) {
     let ops: Vec<Op<&What>> = history
         .iter()
@@ -165,9 +162,9 @@ pub fn invariant_rosters_are_linearizable(history: &[Event], found: &mut Vec<Str
         })
         .collect();
     let apply = |(number, members): &(u64, Vec<String>), what: &&What| match what {
-        // Of a change that was interrupted nobody knows the number: it is the next at least.
+        // The keyset number of an interrupted change is unknown, but is at least the next one.
         What::Roster { number: 0, members, .. } => Some((number + 1, members.clone())),
-        // The same change again may be the same keyset.
+        // A retried change may reuse its keyset.
         What::Roster { number: next, members: to, .. } => {
             (next > number || (next == number && to == members)).then(|| (*next, to.clone()))
         }

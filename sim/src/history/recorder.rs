@@ -1,8 +1,7 @@
 //! Records a simulated machine's requests in the history.
 //!
-//! Invariant: what was asked for stands in the history from the moment it was asked,
-//! as something of which nobody knows what became of it. So a machine that dies in the
-//! middle leaves just that. Times are those of the world, not of the machine's clocks.
+//! Invariant: a request is recorded with an unclear outcome when it starts, so it stays unclear if the machine crashes
+//! before the response. Times come from the world's clock, not the machine's.
 
 use std::{
     collections::BTreeMap,
@@ -32,19 +31,18 @@ pub type Shared = Arc<Mutex<Vec<Event>>>;
 pub struct Recorder {
     kernel: Arc<Kernel>,
     history: Shared,
-    /// What a file held when its inode was last changed: trees are looked at again and
-    /// again, and hardly change.
+    /// Content hashes by inode, cached because trees are digested often and change little.
     seen: Arc<Mutex<BTreeMap<u64, Seen>>>,
 }
 
-/// A file's content, while its ctime and its length are these.
+/// A file's content hash, valid while its ctime and length are unchanged.
 struct Seen {
     ctime: FileTime,
     len: u64,
     hash: blake3::Hash,
 }
 
-/// Something that was asked for, until it is known what came of it.
+/// A recorded request that awaits its outcome.
 #[must_use]
 pub struct Asked {
     recorder: Recorder,
@@ -52,24 +50,24 @@ pub struct Asked {
 }
 
 impl Recorder {
-    /// Writes into this history, for a machine that begins a life.
+    /// Creates the recorder of a machine that is booting.
     pub fn new(kernel: &Arc<Kernel>, history: &Shared) -> Self {
         Self { kernel: Arc::clone(kernel), history: Arc::clone(history), seen: Arc::default() }
     }
 
-    /// Something is asked for now: `unclear` is what will have been if no answer comes.
+    /// Records the start of a request. `unclear` stays in the history if no response arrives.
     pub fn ask(&self, unclear: What) -> Asked {
         let mut history = lock(&self.history);
         history.push(Event { from_ms: self.now_ms(), to_ms: NEVER_MS, what: unclear });
         Asked { recorder: self.clone(), place: history.len() - 1 }
     }
 
-    /// Something is so now.
+    /// Records an instantaneous event.
     pub fn note(&self, what: What) {
         self.note_since(self.now_ms(), what);
     }
 
-    /// Something was found to be so, by whoever began to look then.
+    /// Records an observation that started at `from_ms` and ends now.
     pub fn note_since(&self, from_ms: u64, what: What) {
         lock(&self.history).push(Event { from_ms, to_ms: self.now_ms(), what });
     }
@@ -79,17 +77,16 @@ impl Recorder {
         self.kernel.now_ns() / 1_000_000
     }
 
-    /// What a clock would show that is right.
+    /// The true wall-clock time, without the machine's clock error.
     pub fn now(&self) -> UnixMillis {
         UnixMillis(EPOCH_NS / 1_000_000 + self.now_ms())
     }
 
-    /// A digest of all names, attributes and bytes below a path, as a restore must bring
-    /// them back.
+    /// Hashes everything below `root` that a restore must reproduce: names, attributes and contents.
     pub fn digest(&self, files: &dyn Files, root: &Path) -> std::io::Result<String> {
         let mut hasher = blake3::Hasher::new();
         let mut waiting = vec![PathBuf::new()];
-        // Names of one thing have one number, by the first of them.
+        // Number the inodes in traversal order, so that the digest covers which names are hard links to one file.
         let mut things: BTreeMap<(u64, u64), usize> = BTreeMap::new();
         while let Some(relative) = waiting.pop() {
             let path = root.join(&relative);
@@ -145,7 +142,7 @@ impl Recorder {
 }
 
 impl Asked {
-    /// This came of it, now.
+    /// Records the request's outcome at the current time.
     pub fn came_of(self, what: What) {
         let to_ms = self.recorder.now_ms();
         if let Some(event) = lock(&self.recorder.history).get_mut(self.place) {

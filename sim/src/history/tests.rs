@@ -27,7 +27,7 @@ fn restore(snapshot: &str, digest: &str) -> What {
     What::Restore { client, snapshot, outcome: Outcome::Done, digest }
 }
 
-/// A token of one use, two machines, two backups, a restore, and the last look.
+/// A valid history: a single-use token, two machines, two backups, a restore and the final listings.
 fn right() -> Vec<Event> {
     vec![
         at(0, 5, What::Token { token: "t".into(), uses: 1, outcome: Outcome::Done }),
@@ -46,7 +46,7 @@ fn right() -> Vec<Event> {
 }
 
 #[test]
-fn a_right_history_passes_and_survives_json() {
+fn valid_history_passes_and_round_trips_through_json() {
     assert_eq!(violations(&right()), Vec::<String>::new());
     let lines: Vec<String> = right().iter().map(|event| serde_json::to_string(event).unwrap()).collect();
     assert_eq!(parse(&lines.join("\n")).unwrap(), right());
@@ -54,7 +54,7 @@ fn a_right_history_passes_and_survives_json() {
 }
 
 #[test]
-fn each_broken_promise_is_found() {
+fn each_kind_of_violation_is_detected() {
     let broken = |change: &dyn Fn(&mut Vec<Event>), words: &str| {
         let mut history = right();
         change(&mut history);
@@ -92,7 +92,7 @@ fn each_broken_promise_is_found() {
 }
 
 #[test]
-fn a_policy_goes_back_and_an_act_is_in_no_trail() {
+fn policy_rollback_and_missing_audit_entry_are_detected() {
     let goes_by = |counter| What::GoesBy { who: "a".into(), policy: "p".into(), version: version(counter) };
     assert_eq!(violations(&[at(1, 1, goes_by(1)), at(2, 2, goes_by(2)), at(3, 3, goes_by(2))]), Vec::<String>::new());
     let found = violations(&[at(1, 1, goes_by(2)), at(2, 2, goes_by(1))]);
@@ -110,7 +110,7 @@ fn a_policy_goes_back_and_an_act_is_in_no_trail() {
 }
 
 #[test]
-fn who_is_revoked_is_served_for_two_seconds_and_no_longer() {
+fn revoked_client_may_be_served_for_at_most_two_seconds() {
     let revoke = at(0, 10, What::Revoke { client: "a".into(), outcome: Outcome::Done });
     let used = |from, outcome| at(from, from + 5, What::Use { client: "a".into(), outcome });
     assert_eq!(violations(&[revoke.clone(), used(1_900, Outcome::Done), used(3_000, Outcome::Refused)]).len(), 0);
@@ -131,16 +131,16 @@ fn listed(snapshots: &[&str]) -> What {
 }
 
 #[test]
-fn leases_and_snapshots_have_one_order() {
+fn leases_and_snapshots_must_be_linearizable() {
     let first = [at(0, 1, grant("l1", None, 1)), at(2, 9, commit("l1", "s1", Outcome::Done))];
     let told = |more: &[Event]| violations(&[&first[..], more].concat());
-    // During the commit either is right; after it only one is.
+    // A listing during the commit may omit the snapshot, but not after another listing has shown it.
     assert_eq!(told(&[at(3, 4, listed(&[])), at(5, 6, listed(&["s1"]))]), Vec::<String>::new());
     assert_eq!(told(&[at(3, 4, listed(&["s1"])), at(5, 6, listed(&[]))]).len(), 1);
     assert_eq!(told(&[at(10, 11, grant("l2", None, 1))]).len(), 1, "it forgets the snapshot");
     assert_eq!(told(&[at(10, 11, grant("l2", Some("s1"), 2))]), Vec::<String>::new());
     assert_eq!(told(&[at(10, 11, commit("l1", "s2", Outcome::Done))]).len(), 1, "the lease has ended");
-    // Nobody knows what became of it: both are right, but not one after the other.
+    // An unclear commit may take effect late, but cannot disappear once it was listed.
     let unclear = [at(10, 11, grant("l2", Some("s1"), 2)), at(12, 13, commit("l2", "s2", Outcome::Unclear))];
     let told = |more: &[Event]| told(&[&unclear[..], more].concat());
     assert_eq!(told(&[at(20, 21, listed(&["s1"])), at(30, 31, listed(&["s1", "s2"]))]), Vec::<String>::new());
@@ -148,14 +148,14 @@ fn leases_and_snapshots_have_one_order() {
 }
 
 #[test]
-fn a_lease_that_was_given_back_makes_no_snapshot() {
+fn commit_under_a_released_lease_is_a_violation() {
     let close = What::Close { client: "a".into(), lease: "l1".into(), outcome: Outcome::Done };
     let history = [at(0, 1, grant("l1", None, 1)), at(2, 3, close), at(4, 5, commit("l1", "s1", Outcome::Done))];
     assert!(violations(&history)[0].contains("not linearizable"));
 }
 
 #[test]
-fn the_roster_that_is_seen_is_the_newest() {
+fn stale_roster_read_is_a_violation() {
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     let change = |number, who: &[&str], outcome| What::Roster { number, members: names(who), outcome };
     let seen = |number, who: &[&str]| What::RosterSeen { number, members: names(who) };
@@ -169,7 +169,7 @@ fn the_roster_that_is_seen_is_the_newest() {
 }
 
 #[test]
-fn a_token_that_is_void_refuses_and_lets_nobody_in() {
+fn void_token_must_refuse_enrollment() {
     let token = at(0, 1, What::Token { token: "t".into(), uses: 2, outcome: Outcome::Done });
     let void = at(2, 3, What::Void { token: "t".into(), outcome: Outcome::Done });
     assert_eq!(violations(&[token.clone(), void.clone(), at(4, 5, join("a", Outcome::Refused))]), Vec::<String>::new());
@@ -178,7 +178,7 @@ fn a_token_that_is_void_refuses_and_lets_nobody_in() {
 }
 
 #[test]
-fn who_joined_and_was_revoked_may_be_refused_its_token_and_nobody_else_may() {
+fn valid_token_may_be_refused_only_to_a_revoked_client() {
     let token = at(0, 1, What::Token { token: "t".into(), uses: 2, outcome: Outcome::Done });
     let joined = at(2, 3, join("a", Outcome::Done));
     let revoke = at(4, 5, What::Revoke { client: "client of a".into(), outcome: Outcome::Done });
