@@ -1,7 +1,7 @@
 //! Scenarios: the workloads that run in a world, and the conditions that must hold.
 //!
-//! Invariant: a scenario's options, faults and play are functions of the seed;
-//! the faults are a list apart from the play, so that a shorter list can be tried.
+//! Invariant: a scenario's options, fault plan and workload are functions of the seed. The plan is separate from the
+//! workload, so that it can be shrunk.
 
 pub mod cluster;
 pub mod decay;
@@ -36,22 +36,21 @@ use crate::{
 /// One kind of run.
 #[derive(Debug)]
 pub struct Scenario {
-    /// How it is called on the command line.
+    /// The name on the command line.
     pub name: &'static str,
-    /// What it is about, in a line.
+    /// A one-line description.
     pub about: &'static str,
-    /// What its world is like.
+    /// Derives the world's configuration from the seed.
     pub options: fn(seed: u64) -> Options,
-    /// What goes wrong in it.
+    /// Derives the fault plan from the seed.
     pub plan: fn(seed: u64) -> Vec<Planned>,
-    /// Parts of what may be said by panics that belong to the play: of a library that
-    /// is known to panic, and must not take anything else with it.
+    /// Substrings of expected panic messages, from libraries whose panics the product must survive.
     pub panics: &'static [&'static str],
-    /// What happens in it. The error says what did not hold.
+    /// Runs the workload. The error describes the check that failed.
     pub play: fn(&mut World) -> anyhow::Result<()>,
 }
 
-/// Scenarios in which everything must hold.
+/// The scenarios that run by default, and must pass.
 pub const ALL: &[&Scenario] = &[
     &cluster::SCENARIO,
     &joins::SCENARIO,
@@ -81,13 +80,13 @@ pub const ALL: &[&Scenario] = &[
     &directed::hostile::SCENARIO,
 ];
 
-/// Scenarios that must fail, or the checks are blind.
+/// Negative controls, which must fail to show that the checks work.
 pub const CONTROLS: &[&Scenario] = &[&network::LYING_DISKS];
 
 /// Scenarios that take minutes, and are played only if they are named.
 pub const LONG: &[&Scenario] = &[&fleet::WEEK];
 
-/// The scenario that a seed plays if none is named: all have their turn.
+/// The scenario of a seed if none is named. Consecutive seeds cycle through `ALL`.
 pub fn of(seed: u64) -> &'static Scenario {
     ALL[(seed % ALL.len() as u64) as usize]
 }

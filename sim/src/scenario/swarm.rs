@@ -1,12 +1,9 @@
-//! Swarm-style faults: each seed draws the kinds of faults that occur at all, and then their frequency, times, victims
-//! and strength.
+//! Swarm-style faults: each seed enables a random subset of the fault kinds, and then draws their number, times,
+//! targets and strengths. This finds more bugs than a fixed mixture, because a disabled kind cannot mask another (Groce
+//! and others, "Swarm testing", 2012).
 //!
-//! That finds more than the same mixture on every seed (Groce and others, "Swarm
-//! testing", 2012): a kind that is left out cannot hide what another would show.
-//!
-//! Invariant: whatever strikes is over after `lasts`, apart from clocks that were
-//! stepped, which stay wrong by minutes at most, storages that were rolled back for good,
-//! and losses of power that are aimed at a moment: they wait for it until all is calm.
+//! Invariant: every fault ends after `lasts`, with these exceptions. Stepped clocks stay wrong, by minutes at most.
+//! Rollbacks and bad sectors are permanent. Faults that wait for a trigger stay armed until `Fault::Calm`.
 
 use std::{ops::Range, time::Duration};
 
@@ -15,22 +12,22 @@ use crate::kernel::{
     rng::Stream,
 };
 
-/// Kinds of trouble.
+/// The kinds of faults that a swarm can inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trouble {
     /// A process dies.
     Killed,
     /// A machine loses its power.
     Unpowered,
-    /// A machine loses its power at one of its own moments: at a sync, after sending.
+    /// A machine loses power at a `Moment`, such as a sync or a send.
     UnpoweredAt,
     /// A machine is cut off from all others.
     CutOff,
-    /// An orchestrator is cut off from the other orchestrators, and from nobody else.
+    /// A machine is cut off only from the swarm's other targets, usually the other orchestrators.
     Deserted,
     /// Packets pass between two machines in one direction only.
     CutOneWay,
-    /// A process does nothing.
+    /// A process is suspended.
     Paused,
     /// A disk is full.
     DiskFull,
@@ -38,10 +35,10 @@ pub enum Trouble {
     ClockStepped,
     /// Clocks run up to a tenth too fast or too slow.
     ClockDrifts,
-    /// A wall clock is off by days or years for a while. At most one in a run: if most of them
-    /// were, nothing could be stored, since storages look at dates.
+    /// A wall clock is temporarily off by hours to years. This happens at most once in a plan: the storage checks
+    /// request dates, so nothing could be uploaded if most clocks were wrong.
     ClockYearsOff,
-    /// Strangers hold up an orchestrator with handshakes that never end.
+    /// Unauthenticated peers flood an orchestrator with unfinished handshakes.
     Besieged,
     /// A machine does not reach the storage.
     StorageCut,
@@ -51,28 +48,27 @@ pub enum Trouble {
     StorageLapses,
     /// The storage refuses all credentials: they expired, or somebody mistyped them.
     StorageRefuses,
-    /// The storage's disk is not mounted: it shows nothing, and stores beside it.
+    /// The storage's disk is unmounted, so it appears empty and new objects vanish when the disk returns.
     StorageEmpty,
     /// The storage has an older disk for a while.
     StorageOld,
-    /// The storage goes on with an older copy, for good.
+    /// The storage permanently reverts to an older copy.
     StorageRolledBack,
-    /// The storage cannot read one object, for good.
+    /// One object becomes permanently unreadable.
     StorageSectorBroken,
     /// The storage holds another cluster's repository for a while.
     StorageForeign,
     /// The storage truncates new objects for a while.
     StorageTruncates,
-    /// Orchestrators lie in tickets.
+    /// Orchestrators issue tickets that point to the wrong location.
     TicketsMislead,
-    /// A machine's data directory is put back as it was some time ago.
+    /// A machine's data directory is restored from an older copy.
     DataOld,
 }
 
 use Trouble as T;
 
-/// What an orchestrator has to live with, and everyone who depends on it. A full disk is
-/// apart: it also refuses what is asked for.
+/// Process, network and clock faults. `DiskFull` is not included, because it also makes requests fail.
 pub const OF_MACHINES: &[Trouble] = &[
     T::Killed,
     T::Unpowered,
@@ -87,13 +83,13 @@ pub const OF_MACHINES: &[Trouble] = &[
     T::Besieged,
 ];
 
-/// What the storage does to those who depend on it.
+/// Transient storage faults.
 pub const OF_STORAGE: &[Trouble] = &[T::StorageDown, T::StorageLapses];
 
-/// What becomes of the storage's disk.
+/// Faults of the storage's disk.
 pub const OF_STORAGE_DISK: &[Trouble] = &[T::StorageEmpty, T::StorageOld, T::StorageRolledBack];
 
-/// What happens after a play has ended.
+/// The storage and client faults of the accident after a scenario.
 pub const AFTERWARDS: &[Trouble] = &[
     T::StorageDown,
     T::StorageLapses,
@@ -108,15 +104,15 @@ pub const AFTERWARDS: &[Trouble] = &[
     T::DataOld,
 ];
 
-/// What happens to orchestrators then.
+/// The orchestrator faults of that accident.
 pub const OF_ORCHESTRATORS: &[Trouble] =
     &[T::Killed, T::Unpowered, T::Paused, T::CutOff, T::ClockStepped, T::ClockYearsOff, T::Besieged];
 
-/// Lapses after which the same may be tried again.
+/// Transient storage errors, after which a request can be retried.
 pub const LAPSES_PASSING: &[Lapse] =
     &[Lapse::Internal, Lapse::Busy, Lapse::InternalAfter, Lapse::LostRequest, Lapse::LostAnswer];
 
-/// Answers that are wrong on top of that: something is said to be there, or taken, and is not.
+/// `LAPSES_PASSING`, plus false claims that an object exists or was stored.
 pub const LAPSES_FALSE: &[Lapse] = &[
     Lapse::Internal,
     Lapse::Busy,
@@ -127,7 +123,7 @@ pub const LAPSES_FALSE: &[Lapse] = &[
     Lapse::Forgotten,
 ];
 
-/// All that the storage may do wrong.
+/// Every lapse except `Forgotten`.
 pub const LAPSES_ALL: &[Lapse] = &[
     Lapse::Forbidden,
     Lapse::NotFound,
@@ -142,46 +138,46 @@ pub const LAPSES_ALL: &[Lapse] = &[
     Lapse::Corrupt,
 ];
 
-/// How far a wall clock jumps at most, in milliseconds. Tickets are good for 15 minutes.
+/// The largest ordinary clock step, well below a ticket's lifetime of 15 minutes.
 const STEP_MS_MAX: u64 = 120_000;
-/// How far it is off at most if it is far off: twenty years.
+/// The upper bound of a `ClockYearsOff` error: twenty years.
 const YEARS_MS_MAX: u64 = 20 * 365 * 86_400_000;
-/// And at least: more than the orchestrators take for right.
+/// Its lower bound, which exceeds the clock skew that orchestrators tolerate.
 const YEARS_MS_MIN: u64 = 3_600_000;
-/// How much too fast or too slow clocks run at most.
+/// The largest clock drift, in either direction.
 const DRIFT_PPM_MAX: u64 = 100_000;
-/// At which of the moments to come a machine loses its power, at most.
+/// The largest `count` of a `Fault::PowerLossAt`.
 const MOMENTS_MAX: u64 = 30;
-/// How old a storage's copy is at most, in milliseconds.
+/// The maximum age of the copy to which a storage reverts.
 const COPY_MS_MAX: u64 = 20_000;
 /// A storage that truncates objects keeps at least this many bytes, which is more than a marker has.
 const KEPT_BYTES_MIN: usize = 128;
 /// It keeps up to this many doublings of that.
 const KEPT_DOUBLINGS_MAX: u64 = 8;
-/// How many requests in a row the storage answers wrongly, at most.
+/// The maximum number of consecutive requests that one lapse affects.
 const LAPSES_IN_A_ROW_MAX: u64 = 3;
 
-/// Trouble for some machines in some time.
+/// The parameters from which random faults are drawn.
 #[derive(Debug, Clone)]
 pub struct Swarm<'a> {
-    /// Whom it strikes.
+    /// The machines to target.
     pub strikes: &'a [Node],
-    /// How many machines there are.
+    /// The total number of machines.
     pub machines: u32,
-    /// How often, at least and less than.
+    /// The number of faults.
     pub times: Range<u64>,
-    /// When it begins.
+    /// The period in which faults start.
     pub during: Range<Duration>,
-    /// How long each lasts.
+    /// The duration of each fault.
     pub lasts: Range<Duration>,
-    /// Which kinds there may be.
+    /// The kinds of faults to choose from.
     pub allowed: &'a [Trouble],
-    /// What the storage may do wrong.
+    /// The lapses that `StorageLapses` chooses from.
     pub lapses: &'a [Lapse],
 }
 
 impl Swarm<'_> {
-    /// Adds what the stream draws to a plan.
+    /// Draws faults from `stream`, and adds them to `plan`.
     pub fn add(&self, plan: &mut Plan, stream: &mut Stream) {
         let mut enabled: Vec<Trouble> = self.allowed.iter().copied().filter(|_| stream.chance(500_000)).collect();
         if enabled.is_empty() {
@@ -238,7 +234,7 @@ impl Swarm<'_> {
                 plan.at(at, Fault::ClockDrift { node, ppm }).at(over, Fault::ClockDrift { node, ppm: 0 })
             }
             T::ClockYearsOff => {
-                // Over the whole scale: an hour is as likely as a decade.
+                // Draw on a logarithmic scale, so that an hour is as likely as a decade.
                 let most =
                     YEARS_MS_MIN << stream.below(YEARS_MS_MAX.ilog2().saturating_sub(YEARS_MS_MIN.ilog2()).into());
                 let by_ms = stream.within(&(most..2 * most)).cast_signed();
@@ -268,7 +264,7 @@ impl Swarm<'_> {
             T::StorageLapses => {
                 let lapse = stream.choose(self.lapses).copied().unwrap_or(Lapse::Busy);
                 let times = 1 + stream.below(LAPSES_IN_A_ROW_MAX) as u32;
-                // These are answers to uploads.
+                // These lapses apply only to uploads.
                 let method = matches!(lapse, Lapse::Exists | Lapse::Forgotten).then_some(Method::Put);
                 plan.at(at, Fault::StorageLapse { node: None, method, lapse, times })
             }
@@ -317,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_strikes_is_over_in_time() {
+    fn every_temporary_fault_ends_within_its_duration() {
         let kinds = [OF_MACHINES, OF_STORAGE, OF_STORAGE_DISK, &[Trouble::DiskFull, Trouble::StorageCut]].concat();
         for seed in 0..50 {
             let plan = drawn(seed, &kinds);

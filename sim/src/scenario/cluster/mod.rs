@@ -1,10 +1,8 @@
-//! The basic scenario. The main job in a simulated world: three orchestrators of the real actor system, an operator and
-//! a client. The client joins with a token, backs up, sees an orchestrator die in the middle, backs up again after a
-//! change, and restores.
+//! The basic scenario, with three orchestrators, an operator and a client. The client enrolls, backs up a changing tree
+//! several times while an orchestrator fails, and restores.
 //!
-//! What must hold: every backup that was reported as done restores byte for byte;
-//! the operator and the client finish whatever happens to one orchestrator; no file
-//! name and no content stands in the storage.
+//! Checks: every acknowledged backup restores byte for byte, the operator and the client finish despite the failure,
+//! and the storage holds no file name or content in plaintext.
 
 mod roles;
 
@@ -36,17 +34,17 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const CLIENT: Node = Node(ORCHESTRATORS + 1);
-/// Backups, fail-overs and elections take seconds of simulated time; this is stuck.
+/// Backups, failovers and elections take seconds of simulated time, so a run that takes this long is stuck.
 const DEADLINE: Duration = Duration::from_secs(300);
-/// Enrollment and the backups are under way in this time.
+/// The period in which faults start, during enrollment and the backups.
 const FAULTS: std::ops::Range<Duration> = millis(500, 11_000);
 
-/// What is handed from one person to another, or told to the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
-    /// The token, from the operator to whoever sits at the client.
+    /// The enrollment token, once the operator has created it.
     token: Option<String>,
-    /// Set when the client has restored, and seen its token refused for other keys.
+    /// Set once the client has restored, and a second enrollment with its token was refused.
     refused: bool,
 }
 
@@ -55,7 +53,7 @@ fn options(seed: u64) -> Options {
     Options { weather, storage_ms: 40..400, ..Options::default() }
 }
 
-/// One orchestrator is lost, once. On some seeds the storage has a bad time as well.
+/// One orchestrator fails once. Some seeds add storage faults.
 fn plan(seed: u64) -> Vec<Planned> {
     let mut stream = Stream::new(seed, "cluster plan", 0);
     let (mut plan, orchestrators) = (Plan::default(), nodes(0..ORCHESTRATORS));
@@ -72,7 +70,7 @@ fn plan(seed: u64) -> Vec<Planned> {
     lost.add(&mut plan, &mut stream);
     let storage = Swarm { times: 0..2, lasts: millis(500, 4_000), allowed: OF_STORAGE, ..lost };
     storage.add(&mut plan, &mut stream);
-    // Aimed: an upload of the client is lost on its way, or its answer is.
+    // Targeted fault: one upload or its response is lost, or the storage falsely reports that the object exists.
     if stream.chance(300_000) {
         let kinds = [Lapse::LostRequest, Lapse::LostAnswer, Lapse::Exists];
         let lapse = stream.choose(&kinds).copied().unwrap_or(Lapse::LostRequest);
@@ -80,7 +78,7 @@ fn plan(seed: u64) -> Vec<Planned> {
         let (node, method) = (Some(CLIENT), Some(Method::Put));
         plan.at(at, Fault::StorageLapse { node, method, lapse, times: 1 });
     }
-    // Aimed: orchestrators lie for as long as it stores.
+    // Targeted fault: orchestrators issue false tickets throughout the backups.
     if stream.chance(150_000) {
         plan.at(FAULTS.start, Fault::TicketsMislead).at(FAULTS.end, Fault::TicketsServe);
     }
@@ -101,7 +99,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     check_storage(stage.world)
 }
 
-/// I5 and I10, as far as a reader of the storage can see: names and contents are sealed.
+/// I5, I10: no file name or content is readable in the storage.
 fn check_storage(world: &World) -> anyhow::Result<()> {
     for target in world.store().objects().into_keys() {
         let object = world.store().object(&target).unwrap_or_default();

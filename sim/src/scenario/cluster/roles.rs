@@ -19,7 +19,6 @@ use crate::{
     },
 };
 
-/// How many times the client backs up.
 const BACKUPS: usize = 5;
 
 /// The operator: makes the cluster, a storage, a domain and a token.

@@ -1,8 +1,8 @@
-//! A scenario of storage decay. The storage's disk dies slowly: it cannot read some of its objects any more, and each
-//! in its own way. Some fail at once, some only after longer than anybody waits, some in one part, and some are gone.
+//! A scenario of storage decay. Some objects become unreadable: their reads fail at once, hang past every timeout, or
+//! fail for one byte range. Other objects disappear.
 //!
-//! What must hold (I14, I15): whoever looks finds it, and what is backed up after that does
-//! not rely on it. And the orchestrators tell everybody who did not look.
+//! Checks (I14, I15): `verify` finds the damage, later backups do not reuse the damaged objects, and the orchestrators
+//! mark them as suspect for all other clients.
 
 mod roles;
 
@@ -34,29 +34,29 @@ pub const SCENARIO: Scenario = Scenario {
     play,
 };
 
-/// Machines with the same files.
+/// The number of clients, which start with the same files.
 const CLIENTS: u32 = 2;
-/// How many objects cannot be read.
+/// The number of objects that become unreadable.
 const BROKEN: std::ops::Range<u64> = 3..10;
-/// How many are gone: whoever repairs a file system finds some without their names.
+/// The number of objects that disappear, as after a file system repair.
 const GONE: std::ops::Range<u64> = 0..4;
-/// What hangs is waited for, by everyone and each time.
+/// This is long because every read of a hanging object waits for its timeout.
 const DEADLINE: Duration = Duration::from_secs(4 * 3600);
 
-/// What the machines tell each other.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
     token: Option<String>,
-    /// How many clients have backed up.
+    /// The number of clients that have finished their initial backups.
     stored: u32,
     is_broken: bool,
     /// Objects that a client found damaged.
     found: BTreeSet<ObjectKey>,
-    /// How many have backed up again since, and restored that.
+    /// The number of clients that have backed up and restored since the damage.
     mended: u32,
-    /// Packs that were found damaged, and are.
+    /// The reported packs that really are unreadable or missing.
     bad: Option<BTreeSet<ObjectName>>,
-    /// Whether everybody is told of them.
+    /// Whether the orchestrators list all of those as suspect.
     is_told: bool,
 }
 
@@ -64,7 +64,7 @@ fn options(seed: u64) -> Options {
     Options { weather: Weather::drawn(&mut Stream::new(seed, "decay options", 0)), ..Options::default() }
 }
 
-/// What goes wrong is the play itself.
+/// The plan is empty, because `play` injects the faults itself.
 fn plan(_: u64) -> Vec<Planned> {
     Vec::new()
 }
@@ -98,7 +98,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.wait("doubts about what was found damaged", |script| script.is_told)
 }
 
-/// Packs that a client found damaged, and that nobody can read.
+/// The packs that a client reported as damaged, and that really are unreadable or missing.
 fn bad_packs(stage: &Stage<'_, Script>) -> BTreeSet<ObjectName> {
     let store = stage.world.store();
     let objects = store.objects();

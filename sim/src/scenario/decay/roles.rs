@@ -20,13 +20,13 @@ use crate::scenario::stage::{
 
 /// Backups before the disk fails.
 const BACKUPS: usize = 3;
-/// How often somebody has to look until all is well: what hangs hides what lies behind it.
+/// The maximum number of verify passes. Several may be needed, because a hanging object hides the objects below it.
 const LOOKS_MAX: u32 = 12;
-/// Between two of them. What may be a moment's trouble is not given up at once.
+/// The pause between attempts. An error that may be transient does not count as damage at once.
 const BETWEEN: Duration = Duration::from_secs(60);
-/// How often they are asked whether they judged what was found.
+/// The number of times that a client polls the suspect set for the damage it reported.
 const ASKS: u32 = 10;
-/// What was not heard is told again by a later job, but not within the hour.
+/// The wait until a later job repeats an unconfirmed damage report, which it does not do within an hour.
 const LATER: Duration = Duration::from_secs(3700);
 const LATER_MAX: u32 = 2;
 
@@ -39,7 +39,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A client: backs up, looks whether that is sound, and backs up again.
+/// A client: backs up, verifies after the damage, and backs up again.
 pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
     person::join(&me, &token, &person::name_of(&me)).await?;
@@ -55,8 +55,7 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     me.script().stored += 1;
     me.until(|script| script.is_broken).await;
     for looks in 1.. {
-        // Whatever it finds: the next backup shows what came of it. One that is made without a look may need what
-        // vanished unseen (I15).
+        // Back up only after a completed verify: otherwise the backup may reuse objects that vanished unnoticed (I15).
         let done = match look(&me, &mut client).await {
             Ok(()) => person::back_up_and_restore(&me, &mut client).await,
             Err(error) => Err(error),
@@ -87,7 +86,7 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Verifies everything, and notes what it finds.
+/// Verifies all snapshots, and records the damaged objects in the script.
 async fn look(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
     let damages = person::look(client).await.context("not verified")?;
     me.note(format_args!("{} objects are damaged", damages.len()));
@@ -95,7 +94,7 @@ async fn look(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until the orchestrators tell everybody of these packs. Returns those of which they do not.
+/// Waits for the orchestrators to mark these packs as suspect. Returns those that stay unmarked.
 async fn not_told(
     me: &Player<Script>,
     client: &Client,

@@ -1,8 +1,8 @@
-//! A scenario of false uploads. A member stores and names far more than is there: packs that nobody stored, or packs
-//! that are none, whose own segment is lost. Another backs up meanwhile.
+//! A scenario of false uploads. One member commits index segments that list many nonexistent packs, or uploads many
+//! invalid packs without their segment. An honest member then backs up.
 //!
-//! What must hold (I16): what is in doubt on the word of one member leaves room for what others miss; and what the
-//! other stores is published all the same, restores and verifies.
+//! Checks (I16): one member cannot fill the suspect set and crowd out others' reports. The honest member's data is
+//! still published, and it restores and verifies.
 
 mod roles;
 
@@ -31,24 +31,24 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const DEADLINE: Duration = Duration::from_secs(600);
-/// On how many of a million seeds it stores packs that are none.
+/// The probability that the dishonest member uploads invalid packs instead of listing nonexistent ones.
 const STORED_PPM: u32 = 300_000;
-/// Two orchestrators may lead, one after the other, and each believes it so much.
+/// Each leader accepts `SUSPECTS_OWN_MAX` suspects from one member, and a run may have two leaders in turn.
 const BELIEVED_MAX: usize = 2 * limits::SUSPECTS_OWN_MAX;
-/// Packs that it names or stores.
+/// The number of false packs.
 const PACKS: usize = BELIEVED_MAX + 200;
 
-/// What the machines tell each other and the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
     token: Option<String>,
-    /// Whether it stores what it names.
+    /// Whether the dishonest member uploads invalid packs instead of listing nonexistent ones.
     stores: bool,
-    /// Whether it has committed all that.
+    /// Whether the dishonest member has committed.
     committed: bool,
-    /// How many objects are in doubt, once everything is published that can be.
+    /// The number of suspect objects once publishing has caught up.
     doubted: Option<usize>,
-    /// Whether the other has everything back.
+    /// Whether the honest member has restored its backup.
     restored: bool,
 }
 
@@ -56,7 +56,7 @@ fn options(_: u64) -> Options {
     Options::default()
 }
 
-/// One member is trouble enough.
+/// The dishonest member is the only fault.
 fn plan(_: u64) -> Vec<Planned> {
     Vec::new()
 }

@@ -21,13 +21,13 @@ use repo::ReadData;
 use super::{PACKS, Script};
 use crate::scenario::stage::{Player, founding::found, hand::Hand, person};
 
-/// How many segments name packs that nobody stored.
+/// The number of segments that list nonexistent packs.
 const SEGMENTS: usize = 4;
-/// Packs that are stored at the same time.
+/// The number of concurrent uploads.
 const AT_ONCE: usize = 32;
-/// The length of a pack that is none: less than any has.
+/// Too short for a valid pack.
 const PACK_BYTES: usize = TRAILER_LEN - 1;
-/// Backups that the other makes meanwhile.
+/// The number of further backups after the honest member's first.
 const BACKUPS: u64 = 3;
 
 /// The operator: makes the cluster and a token for all.
@@ -39,11 +39,11 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A member who commits one snapshot after the other, each with a segment about packs that are not there.
+/// The dishonest member: commits one snapshot that refers to the false packs.
 pub async fn exceed(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
     let token: Token = token.parse()?;
-    // Nobody plays its accidents in the end: it has to join again before it backs up.
+    // Bypass `person::join`, so that the checks after the scenario do not use this client.
     me.persist(|| enroll(&me.env, &token, "greedy")).await.context("enroll")?;
     let hand = Hand::open(&me.env).await?;
     let repository = hand.storage.repository;
@@ -56,7 +56,7 @@ pub async fn exceed(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Names packs that nobody stored, in several segments.
+/// Uploads segments that list nonexistent packs.
 async fn name(hand: &Hand, lease: &Lease) -> anyhow::Result<Vec<ObjectName>> {
     let mut segments = Vec::new();
     for _ in 0..SEGMENTS {
@@ -68,7 +68,7 @@ async fn name(hand: &Hand, lease: &Lease) -> anyhow::Result<Vec<ObjectName>> {
     Ok(segments)
 }
 
-/// A segment of packs that are invented.
+/// Builds a segment of `count` nonexistent packs.
 fn segment(hand: &Hand, lease: &Lease, count: usize) -> Vec<u8> {
     let rng = &hand.env.rng;
     let pack = |_| PackRow {
@@ -82,7 +82,7 @@ fn segment(hand: &Hand, lease: &Lease, count: usize) -> Vec<u8> {
     hand.segment(lease, &packs, rows.collect())
 }
 
-/// Stores packs that are none, and names a segment of them that nobody stored: they are asked themselves.
+/// Uploads invalid packs and returns a nonexistent segment's name, which makes the leader read the packs themselves.
 async fn store(hand: &Hand, lease: &Lease) -> anyhow::Result<Vec<ObjectName>> {
     let put = |_| async {
         let noise = Bytes::copy_from_slice(&hand.env.rng.array::<PACK_BYTES>());
@@ -102,7 +102,7 @@ async fn commit(hand: &Hand, lease: &Lease, segments: Vec<ObjectName>) -> anyhow
     hand.ask(call).await.context("commit")
 }
 
-/// The other member backs up, and waits until nothing of it waits to be published.
+/// The honest member: backs up, waits until its segments are published, verifies and restores.
 pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
     person::join(&me, &token, "client").await?;

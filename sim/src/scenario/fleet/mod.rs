@@ -1,10 +1,10 @@
-//! A scenario of fleet management. Agents follow their schedules and orders, and two admins change the policies at
-//! once, while machines are lost, hang and are cut off. Then one client falsely reports backups, and the leader dies
-//! just before it sends the alert, or falsely claims to have sent it. Sometimes it is the last orchestrator alive.
+//! A scenario of fleet management. Agents follow schedules and orders, and two admins change policies concurrently,
+//! while machines crash, hang and are partitioned. Then one client falsely reports backups. The leader either dies just
+//! before it sends the alert, or falsely claims to have sent it. On some seeds the other orchestrators then fail.
 //!
-//! What must hold: every change that an admin was told is made is in the policies, and none that was refused (I3). No order is
-//! carried out twice, and nothing of policies of which one is kept back (I1). Once it is calm, schedules go on (I14), and what
-//! they made is restored (I15). The backup that does not happen is told, and so is the end of that.
+//! Checks: the policies contain every acknowledged change and no refused one (I3). No order runs twice, and no client
+//! follows an incomplete set of policies (I1). Once faults stop, scheduled backups continue (I14) and restore (I15).
+//! The missed backup raises an alert, and its resolution is delivered too.
 
 mod roles;
 mod seams;
@@ -49,31 +49,31 @@ const SCHEDULED: Node = Node(FIRST_CLIENT);
 /// Backs up when it is ordered to.
 const ORDERED: Node = Node(FIRST_CLIENT + 1);
 const FAULTS: std::ops::Range<Duration> = millis(10_000, 50_000);
-/// Between two rounds of the admins.
+/// The interval between the admins' rounds of changes.
 const BETWEEN: Duration = Duration::from_secs(8);
-/// How long a client is given to follow what it must not.
+/// The time for which clients are offered the incomplete set of policies.
 const TEMPTED: Duration = Duration::from_secs(25);
-/// How long the next leader may take to tell: less than those wait who do not lead.
+/// The time in which the next leader must deliver the alert. It is shorter than the delay of followers' reminders.
 const BEFORE_REMINDERS: Duration = Duration::from_secs(45);
 const DEADLINE: Duration = Duration::from_secs(1800);
 
-/// How far it has come.
+/// The phase of the scenario.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     #[default]
     Trouble,
-    /// An index names a policy that nobody has.
+    /// The policy index lists a policy that no orchestrator has.
     Withheld,
-    /// The policies are whole again, and the scheduled client only says that it backs up.
+    /// The policies are complete again, and the scheduled client reports backups without making them.
     Lying,
-    /// It does again.
+    /// The scheduled client backs up again.
     Honest,
-    /// It restores.
+    /// The scheduled client restores.
     Restoring,
     Checked,
 }
 
-/// What the machines tell each other and the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
     step: Step,
@@ -82,23 +82,23 @@ struct Script {
     home: Untold<Option<Home>>,
     token: Untold<Option<String>>,
     clients: BTreeMap<Node, ClientId>,
-    /// Rounds that the admins are to have made, and that each has.
+    /// The number of rounds requested, and the last round that each admin has completed.
     wanted: u32,
     made: [u32; 2],
-    /// What admins were told is in the policies, and what they were told is not.
+    /// The exclude patterns whose addition was acknowledged, and those whose addition was refused.
     added: BTreeSet<String>,
     refused: BTreeSet<String>,
-    /// Orders that may have been given.
+    /// The number of orders attempted, including those with an unclear outcome.
     orders: usize,
-    /// The actions that have run, in their order.
+    /// The hooks that have run, in order.
     actions: Untold<Vec<(Node, String)>>,
-    /// Who is sending an alert just now.
+    /// The orchestrator that is currently sending the alert.
     sending: Option<Node>,
-    /// Whose alerts go nowhere, though it says that they were told.
+    /// The orchestrator that drops its alerts but reports them as delivered.
     mute: Option<Node>,
-    /// Alerts about late clients that have arrived, by their ids, and whether as over.
+    /// The delivered alerts about clients: each one's id, and whether it was resolved.
     heard: Vec<(String, bool)>,
-    /// Whether it is over, if an orchestrator has told that it has no majority.
+    /// Whether the last delivered `orchestrator_down` alert was resolved, or `None` before the first.
     alone: Option<bool>,
 }
 
@@ -155,7 +155,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
 
     go_on(&mut stage, Step::Withheld)?;
     stage.pass_until(stage.world.now() + TEMPTED)?;
-    // Not later: a run that is due by these policies may begin under the next, and have their actions.
+    // Count now, because a run that is due under these policies may start under the next ones and use their hooks.
     let begun = stage.script().ran(ORDERED, "before");
     go_on(&mut stage, Step::Lying)?;
     stage.wait("alert", |script| script.sending.is_some())?;
@@ -188,7 +188,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// All orchestrators but one are lost for a while, whether that leads or not.
+/// Powers off all orchestrators but `survivor`, which must send an alert and its resolution, leader or not.
 fn survive(stage: &mut Stage<'_, Script>, survivor: Node) -> anyhow::Result<()> {
     let lost: Vec<Node> = nodes(0..ORCHESTRATORS).into_iter().filter(|node| *node != survivor).collect();
     lost.iter().for_each(|node| stage.world.strike(Fault::PowerLoss(*node)));

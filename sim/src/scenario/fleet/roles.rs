@@ -24,7 +24,7 @@ use crate::{
 };
 
 const REFRESH: Duration = Duration::from_secs(10);
-/// Longer than the play lasts.
+/// The lifetime of an order, which outlasts the scenario.
 const WAITS: Duration = Duration::from_secs(86_400);
 
 pub async fn orchestrate(mut me: Player<Script>) -> anyhow::Result<()> {
@@ -87,7 +87,7 @@ pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Has the orchestrators serve an index of which they lack a policy: the one that would take an action out again.
+/// Submits a policy index with a missing entry: the client's policy, which could remove the `forbidden` hook.
 async fn withhold(me: &Player<Script>, operator: &Operator, client: &Selector) -> anyhow::Result<()> {
     let mut layer = Layer::default();
     let changes = ["sources=/data", "schedule=every 5s", "before+=forbidden"].map(Change::parse).into_iter();
@@ -109,14 +109,14 @@ pub async fn help(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until an admin is to make another round. None if there are no more.
+/// Waits for this admin's next round. Returns `None` once the rounds are over.
 async fn next_round(me: &Player<Script>, admin: usize) -> Option<u32> {
     me.until(|script| script.wanted > script.made[admin] || script.step > Step::Trouble).await;
     let script = me.script();
     (script.step == Step::Trouble).then_some(script.wanted)
 }
 
-/// One attempt at adding something to what all leave out.
+/// Tries once to add an exclude pattern to the cluster-wide policy, and records the outcome.
 async fn add(me: &Player<Script>, operator: &Operator, item: String) -> anyhow::Result<()> {
     match set_policy(operator, &Selector::Cluster, &[&format!("exclude+={item}")]).await {
         Ok(()) => _ = me.script().added.insert(item),
@@ -129,7 +129,7 @@ async fn add(me: &Player<Script>, operator: &Operator, item: String) -> anyhow::
     Ok(())
 }
 
-/// Starts the resident client of a machine that has joined.
+/// Starts the agent of an enrolled machine.
 pub async fn resident(me: &Player<Script>) -> anyhow::Result<System> {
     let (_, role) = agent(
         &me.env,
@@ -143,7 +143,7 @@ pub async fn resident(me: &Player<Script>) -> anyhow::Result<System> {
     Ok(System::start(&me.env, vec![role]).await?)
 }
 
-/// Joins, with actions that stand in the script.
+/// Installs the simulated hooks and enrolls.
 pub async fn join(me: &mut Player<Script>) -> anyhow::Result<()> {
     seams::fit(me);
     let token = me.told(|script| script.token.0.clone()).await;
@@ -170,7 +170,7 @@ pub async fn reside(mut me: Player<Script>) -> anyhow::Result<()> {
     restore_newest(&me).await
 }
 
-/// Restores what the schedule has made last.
+/// Restores the newest scheduled backup.
 pub async fn restore_newest(me: &Player<Script>) -> anyhow::Result<()> {
     let mut client = person::open(me).await?;
     let snapshot = me.persist(|| client.snapshots()).await?.pop().context("I14: the schedule has made no snapshot")?;

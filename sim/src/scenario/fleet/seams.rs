@@ -13,7 +13,7 @@ use crate::{
     scenario::stage::{Player, Shared},
 };
 
-/// How long an action or a message takes: long enough to die meanwhile.
+/// The duration of a hook or notification, long enough for a crash to interrupt it.
 const TAKES: Duration = Duration::from_secs(1);
 
 struct Scripted {
@@ -22,7 +22,7 @@ struct Scripted {
     script: Shared<Script>,
 }
 
-/// Gives a machine these.
+/// Installs the scripted `Host` and `Notifier` on a machine.
 pub fn fit(me: &mut Player<Script>) {
     let scripted = Arc::new(Scripted { node: me.info.node, clock: me.env.clock.clone(), script: me.shared() });
     (me.env.host, me.env.notifier) = (scripted.clone(), scripted);
@@ -56,7 +56,7 @@ impl Host for Scripted {
 #[async_trait]
 impl Notifier for Scripted {
     async fn send(&self, _: &Channel, notice: &Notice) -> Result<(), String> {
-        // The log's own, and no reminder of a node that has seen it for itself.
+        // The scenario waits for an alert from the replicated log, not a reminder that a node raised on its own.
         let is_awaited = lock(&self.script).step == Step::Lying && notice.alerts.iter().any(|alert| alert.entry > 0);
         lock(&self.script).sending = is_awaited.then_some(self.node);
         self.clock.sleep(TAKES).await;

@@ -1,8 +1,7 @@
-//! A scenario of one week: a laptop is off at the time of its nightly backup, and is offline for three days. The
-//! cluster runs throughout.
+//! A scenario of one week: a laptop is off at the time of its nightly backup, and is offline for three days.
 //!
-//! What must hold: each morning makes up for the night by one backup; it is late while it is away, which is told once, and
-//! so is the end of that.
+//! Checks: the laptop makes exactly one catch-up backup each morning. Its absence raises one `late` alert, which is
+//! resolved when it returns.
 
 use std::time::Duration;
 

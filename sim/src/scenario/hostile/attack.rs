@@ -22,12 +22,12 @@ use protocol::{
 
 use crate::{points::sometimes, scenario::stage::hand::send};
 
-/// How long one orchestrator may take to answer one call.
+/// The timeout of one call to one orchestrator.
 const TIMEOUT: Duration = Duration::from_secs(4);
-/// A term that no election of the play comes to.
+/// A Raft term higher than any election in this scenario reaches.
 const LATER_TERM: u64 = 1 << 30;
 
-/// Tries to adopt a node that waits for its owner, with all that it takes but the node's code. Whether it waited.
+/// Tries to adopt a node without its adoption code. Returns true if the node was still unadopted and refused.
 pub async fn as_owner(env: &Env, peer: &Peer) -> anyhow::Result<bool> {
     let welcome = peer.call(wire::Hello { agent: "owner".into() }, TIMEOUT).await?;
     let root = Signer::from_seed(&env.rng.array());
@@ -56,8 +56,8 @@ pub async fn as_owner(env: &Env, peer: &Peer) -> anyhow::Result<bool> {
     }
 }
 
-/// What strangers send: half a request, nonsense, too much of it, and gossip. The
-/// first stays open as long as the connection.
+/// Sends a partial request, random bytes and gossip as an unauthenticated peer. Returns the partial request's stream,
+/// so that the caller can keep it open.
 pub async fn as_stranger(env: &Env, peer: &Peer) -> anyhow::Result<Vec<quinn::SendStream>> {
     let noise: [u8; 64] = env.rng.array();
     let (mut half, _) = peer.connection().open_bi().await?;
@@ -65,14 +65,14 @@ pub async fn as_stranger(env: &Env, peer: &Peer) -> anyhow::Result<Vec<quinn::Se
     let (mut nonsense, mut answer) = peer.connection().open_bi().await?;
     nonsense.write_all(&noise).await?;
     nonsense.finish()?;
-    // An answer or the end of the stream: both are right, and so is being cut off.
+    // A reply, the end of the stream and a disconnect are all acceptable.
     let _ = answer.read_to_end(limits::FRAME_BYTES_MAX).await;
     let mut gossip = peer.connection().open_uni().await?;
     let _ = gossip.write_all(&poison(SocketAddr::from(([10, 0, 0, 9], 7400)))).await;
     Ok(vec![half])
 }
 
-/// What an orchestrator sends that was taken over.
+/// Sends malformed and oversized messages as a compromised orchestrator.
 pub async fn as_orchestrator(env: &Env, peer: &Peer, own: SocketAddr) -> anyhow::Result<()> {
     let noise: [u8; 64] = env.rng.array();
     for message in [noise.to_vec(), poison(own), poison(own)] {
@@ -103,8 +103,8 @@ pub async fn as_orchestrator(env: &Env, peer: &Peer, own: SocketAddr) -> anyhow:
     send(peer, &vec![0; limits::FRAME_BYTES_MAX + 1]).await
 }
 
-/// What is well made, and another's to say: another credential of the storage than an admin has given, and a
-/// promise of each voter that it never made.
+/// Sends well-formed messages that the sender has no authority for: a replacement for the storage credential, and a
+/// forged vote in the name of each other voter.
 pub async fn for_others(peer: &Peer, identity: &Identity) -> anyhow::Result<()> {
     let welcome = peer.call(wire::Hello { agent: "orchestrator".into() }, TIMEOUT).await?;
     let signed = welcome.keyset.context("an orchestrator has a keyset")?;
@@ -122,8 +122,8 @@ pub async fn for_others(peer: &Peer, identity: &Identity) -> anyhow::Result<()> 
         peer.call(wire::Push { records: vec![record.signed().clone()] }, TIMEOUT).await?;
     }
     for node in keyset.orchestrators.iter().filter(|node| node.key != identity.key()) {
-        // The first level, and the time of nobody. Then a vote, the second of the messages: of a term, for this voter, not
-        // committed, with no entry.
+        // The header is cluster version 1 and a zero time. The body is message variant 1, a vote request: the term and
+        // voter, not committed, and no last log entry.
         let vote = codec::encode(&(1_u32, (LATER_TERM, node.voter), false, None::<()>));
         let request =
             wire::Raft { to: welcome.card.voter, message: [&[1, 0, 0, 0, 0, 0, 0, 0, 0], &vote[..]].concat() };
@@ -133,8 +133,7 @@ pub async fn for_others(peer: &Peer, identity: &Identity) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// A message of chitchat 0.11 that tells of a node, and then of keys of it that are
-/// newer than its newest: the receiver's task fails an assertion.
+/// Builds a chitchat 0.11 message with a key newer than its node's maximum version, which makes the receiver panic.
 fn poison(own: SocketAddr) -> Vec<u8> {
     let mut id = Vec::new();
     text(&mut id, "nobody");
@@ -155,13 +154,13 @@ fn poison(own: SocketAddr) -> Vec<u8> {
     changes.push(2);
     changes.extend(999_u64.to_le_bytes());
 
-    // Magic, version, kind: answer to a greeting. Then a digest of one node.
+    // Magic number, protocol version and message type (SynAck), then a digest of one node.
     let mut message = 45_139_u16.to_le_bytes().to_vec();
     message.extend([0, 1]);
     message.extend(1_u16.to_le_bytes());
     message.extend(&id);
     message.extend([0; 24]);
-    // One block, not compressed, and the last.
+    // One uncompressed block, then the end marker.
     message.push(2);
     message.extend((changes.len() as u16).to_le_bytes());
     message.extend(changes);

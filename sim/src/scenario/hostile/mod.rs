@@ -1,12 +1,10 @@
 //! A scenario of hostile peers. Unauthenticated peers flood an orchestrator, and on some seeds stall all orchestrators
-//! with handshakes that never end. Another orchestrator is compromised, and sends the others every kind of invalid
-//! message.
+//! with unfinished handshakes. Another orchestrator is compromised, and sends invalid messages to the others.
 //!
-//! What must hold: nobody adopts a node without its code; strangers take no more than their share, and a client with a token
-//! joins meanwhile; the orchestrators that were not taken over go on deciding, also
-//! after their gossip died of what it was fed; once the third is itself again, all
-//! hold the same records (I2), also one that starts again, of whom it has made promises up; and the client, whose
-//! storage it has given another credential, backs up and restores.
+//! Checks: adoption needs the node's code. Unauthenticated peers stay within their connection limit, and a client
+//! enrolls during the flood. The honest orchestrators keep committing, even after their gossip tasks panic. After the
+//! attack all hold the same records (I2), including one that restarts after votes were forged in its name. The client
+//! backs up and restores despite the forged storage credential.
 
 mod attack;
 mod roles;
@@ -39,36 +37,36 @@ pub const SCENARIO: Scenario = Scenario {
     play,
 };
 
-/// The orchestrator that is taken over: the flood strikes the first.
+/// The compromised orchestrator. It is the last, because the flood targets the first.
 const TAKEN: Node = Node(ORCHESTRATORS - 1);
 const DEADLINE: Duration = Duration::from_secs(240);
-/// On how many of a million seeds all orchestrators are besieged.
+/// The probability that all orchestrators get a handshake flood.
 const BESIEGED_PPM: u32 = 300_000;
-/// For how long.
+/// The duration of the handshake flood.
 const SIEGE: Duration = Duration::from_secs(30);
-/// After how long all places are taken that can be.
+/// The time after which the flood occupies all handshake slots that it can.
 const SIEGE_STANDS: Duration = Duration::from_secs(2);
-/// Part of what gossip says when it dies of the message that it is fed here.
+/// Part of chitchat's panic message for the malformed gossip.
 const PANIC: &str = "node_delta.max_version >= self.max_version";
 
-/// What the machines tell each other.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
-    /// Whether a stranger has tried to adopt the orchestrators.
+    /// Whether the attacker has tried to adopt the orchestrators.
     tried: bool,
     /// The token, once it was made.
     token: Option<String>,
-    /// Whether the strangers stand at the door.
+    /// Whether the unauthenticated peers are connected.
     flooded: bool,
     /// Whether the client may try to join.
     open: bool,
     /// Whether the client has joined.
     joined: bool,
-    /// Whether the third orchestrator is someone else's.
+    /// Whether the third orchestrator is compromised.
     taken_over: bool,
-    /// Whether that one has done its worst.
+    /// Whether it has finished its attack.
     attacked: bool,
-    /// Whether decisions were made afterwards.
+    /// Whether the cluster has committed changes since the attack.
     decided: bool,
     /// Whether all orchestrators hold the same records again.
     agreed: bool,
@@ -80,8 +78,7 @@ fn options(seed: u64) -> Options {
     Options { weather: Weather::drawn(&mut Stream::new(seed, "hostile options", 0)), ..Options::default() }
 }
 
-/// Nobody is lost, as it is counted who is turned away; but clocks are wrong, and the
-/// storage answers badly.
+/// Only clock and storage faults. Crashes and partitions would distort the count of rejected connections.
 fn plan(seed: u64) -> Vec<Planned> {
     let (mut plan, orchestrators) = (Plan::default(), nodes(0..ORCHESTRATORS));
     let swarm = Swarm {
@@ -131,7 +128,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     ensure!(!stage.world.panics().is_empty(), "the gossip tasks did not die: the attack is too weak to show anything");
     stage.script().taken_over = false;
     stage.restart(TAKEN);
-    // What it was told of this one, and what this one was told of the storage, has to be true.
+    // Restart a victim, to check that neither the forged votes nor the forged credential take effect at boot.
     stage.restart(Node(0));
     stage.wait("agreement", |script| script.agreed)?;
     stage.wait("backup", |script| script.restored)

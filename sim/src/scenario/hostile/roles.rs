@@ -25,21 +25,21 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// How often who is cut off attacks again.
+/// The maximum number of attempts at an attack that the target interrupts.
 const ATTACKS_MAX: usize = 3;
-/// After how long an idle connection that the other side has closed is known to be closed.
+/// The time within which an idle connection notices that its peer has closed it.
 const HEARSAY: Duration = Duration::from_secs(25);
-/// How many strangers come: a few; on some seeds, more than one orchestrator lets in.
+/// The number of unauthenticated peers: usually a few, and on some seeds more than an orchestrator admits.
 const STRANGERS_FEW: usize = 24;
 const STRANGERS_MANY: usize = limits::UNAUTHENTICATED_MAX + 20;
 
-/// An orchestrator, until it is taken over.
+/// An orchestrator, which attacks the others if it boots while `taken_over` is set.
 pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
     if !me.script().taken_over {
         return founding::orchestrate(me).await;
     }
     let identity = Identity::load_or_create(&*me.env.disk, &*me.env.rng)?;
-    // At first it works as before: who asks it back is answered.
+    // Run normally during the first attack, so that peers which call back get an answer.
     let system = founding::start(&me).await?;
     attack(&me, &identity, None).await?;
     system.stop().await;
@@ -49,7 +49,7 @@ pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
     std::future::pending().await
 }
 
-/// Attacks each of the others: in another's name, or with what should never be sent `from` its own address.
+/// Sends each other orchestrator malformed messages if `from` is given, and impersonates others if not.
 async fn attack(me: &Player<Script>, identity: &Identity, from: Option<SocketAddr>) -> anyhow::Result<()> {
     let endpoint = Endpoint::bind(&me.env, identity, (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
     for other in 0..me.info.node.0 {
@@ -62,7 +62,7 @@ async fn attack(me: &Player<Script>, identity: &Identity, from: Option<SocketAdd
             if let Err(error) = &done {
                 me.note(format_args!("attack: {error:#}"));
             }
-            // To cut it off is right.
+            // The target may legitimately close the connection, so retry after an error.
             if done.is_ok() {
                 break;
             }
@@ -110,7 +110,7 @@ async fn see_each_other(me: &Player<Script>, operator: &Operator) -> anyhow::Res
     }
 }
 
-/// Strangers, each with a key of its own, who come to the first orchestrator and stay.
+/// Tries to adopt each orchestrator, then holds unauthenticated connections to the first, each with its own key.
 pub async fn flood(me: Player<Script>) -> anyhow::Result<()> {
     for number in 0..ORCHESTRATORS {
         let endpoint = stranger(&me)?;
@@ -138,8 +138,7 @@ pub async fn flood(me: Player<Script>) -> anyhow::Result<()> {
         halves.extend(attack::as_stranger(&me.env, &peer).await.unwrap_or_default());
         crowd.push((endpoint, peer));
     }
-    // Those that have to go may not have heard of it yet: the word may be lost on the way,
-    // and a stranger that waits says something only now and then.
+    // Rejected peers may not know it yet: the close packet can be lost, and idle peers rarely send keep-alives.
     me.env.clock.sleep(HEARSAY).await;
     let welcome = crowd.iter().filter(|(_, peer)| peer.is_open()).count();
     ensure!(welcome <= limits::UNAUTHENTICATED_MAX, "{welcome} strangers are let in");
@@ -169,7 +168,7 @@ async fn is_up(me: &Player<Script>) -> bool {
     welcome.is_ok_and(|welcome| welcome.keyset.is_some())
 }
 
-/// A client that joins while the strangers stand at the door.
+/// A client that enrolls during the flood.
 pub async fn join(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone().filter(|_| script.open)).await;
     person::join(&me, &token, "client").await?;

@@ -1,10 +1,8 @@
-//! A scenario of interrupted backups. A client whose backups are interrupted in every way: it loses its power, is
-//! stopped for longer than a lease lasts, is cut off, has a second backup take its place; its backups are cut into
-//! parts; orchestrators and the storage fail meanwhile.
+//! A scenario of interrupted backups. The client loses power, is suspended until its lease expires, is partitioned, or
+//! starts a second backup that takes over. Backups are split into parts, and orchestrators and the storage also fail.
 //!
-//! What must hold: every complete snapshot restores byte for byte to what the tree was
-//! when it was made; every part restores to a part of that; whoever is taken over from
-//! stops and says so; and once the faults are over, the next backup completes (I14).
+//! Checks: every complete snapshot restores byte for byte to the tree as it was, and every partial one to a subset of
+//! it. A superseded backup stops and reports that. Once faults stop, the next backup completes (I14).
 
 mod roles;
 
@@ -40,27 +38,27 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const CLIENT: Node = Node(ORCHESTRATORS + 1);
-/// How many complete backups the client makes before it waits for the faults to end.
+/// The number of complete backups that the client makes before it waits for the faults to end.
 const BACKUPS: usize = 3;
-/// When faults begin, and when they are over.
+/// The period in which faults start.
 const FAULTS: std::ops::Range<Duration> = millis(3_000, 50_000);
 const FAULTS_END: Duration = Duration::from_secs(90);
 const DEADLINE: Duration = Duration::from_secs(900);
-/// A lease is over after two hours.
+/// Longer than a lease's lifetime of two hours.
 const CLOCK_JUMP_MS: i64 = 3 * 3600 * 1000;
 
-/// What is handed from one person to another, or told to the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
-    /// The token, from the operator to whoever sits at the client.
+    /// The enrollment token, once the operator has created it.
     token: Option<String>,
-    /// The client's files, as anyone may see them.
+    /// The checker's view of the client's files.
     files: Untold<Option<SimFiles>>,
-    /// The next day's work that is to be done in the tree.
+    /// The last day whose edits were applied to the tree.
     day: usize,
-    /// The snapshots that were reported as complete, and what the tree was.
+    /// The snapshots that were reported as complete, each with its source tree.
     complete: Vec<(String, Untold<Tree>)>,
-    /// Backups that made way for another.
+    /// The number of backups that another one took over.
     superseded: usize,
     /// Set when the faults are over.
     calm: bool,
@@ -97,19 +95,19 @@ fn plan(seed: u64) -> Vec<Planned> {
         let at = Plan::moment(&mut stream, FAULTS.start, FAULTS.end);
         let lasts = Plan::moment(&mut stream, Duration::from_secs(1), Duration::from_secs(30));
         match stream.below(7) {
-            // At a request to the storage: in the middle of a backup, whenever that is.
+            // Lose power at a storage request, which ensures that a backup is in progress.
             0 | 1 => {
                 let (count, down_ms) = (1 + stream.below(12) as u32, 500 + stream.below(8_000));
                 plan.at(at, Fault::PowerLossAt { node: CLIENT, moment: Moment::AfterStorageRequest, count, down_ms });
             }
             2 => _ = plan.at(at, Fault::Kill(CLIENT)).at(at + lasts, Fault::Boot(CLIENT)),
-            // It sleeps, and its lease ends meanwhile: the orchestrators' clocks go on.
+            // Suspend the client, and let its lease expire meanwhile.
             3 | 4 => {
                 let for_ms = lasts.as_millis() as u64 + 4_000;
                 plan.at(at, Fault::Pause { node: CLIENT, for_ms });
                 jump(&mut plan, at + Duration::from_millis(500));
             }
-            // Its lease ends under its hands.
+            // Let the lease expire while the client is running.
             5 => jump(&mut plan, at),
             _ => _ = plan.isolate(at, CLIENT, &everyone, lasts),
         }
@@ -129,7 +127,7 @@ fn plan(seed: u64) -> Vec<Planned> {
     plan.finish()
 }
 
-/// The clocks of all orchestrators are some hours ahead for a while: leases end.
+/// Expires leases by briefly setting all orchestrators' clocks hours ahead.
 fn jump(plan: &mut Plan, at: Duration) {
     for node in (0..ORCHESTRATORS).map(Node) {
         plan.at(at, Fault::ClockStep { node, by_ms: CLOCK_JUMP_MS });
@@ -145,7 +143,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let files = stage.world.files(client).context("the client has files")?;
     let mut stream = stage.world.stream("tree");
     tree::plant(&files, &mut stream)?;
-    // Longer than a part may be.
+    // A file large enough to span several parts.
     let mut large = vec![0; 6 << 20];
     stream.fill(&mut large);
     files.write(PathBuf::from(SOURCE).join("d1/large"), &large)?;
@@ -172,7 +170,7 @@ fn check(script: &Script) -> anyhow::Result<()> {
     }
     for part in script.restored.iter().filter(|restored| !restored.complete) {
         let Ok(found) = files.entries(format!("{}{SOURCE}", part.at)) else { continue };
-        // Which day it was made on is not told; what is in it was there on one of them.
+        // The day of a partial snapshot is unknown, so each file may match its version of any day.
         for (path, entry) in found.iter().filter(|(_, entry)| entry.metadata.kind == env::files::Kind::File) {
             let trees = script.complete.iter().filter_map(|(_, tree)| tree.get(path));
             let known = trees.clone().next().is_none() || trees.clone().any(|known| known.content == entry.content);

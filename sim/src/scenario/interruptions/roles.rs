@@ -30,8 +30,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The person at the client, in each of its lives: joins, backs up until there are
-/// enough complete snapshots, restores them all.
+/// The client, on each boot: enrolls, backs up until there are enough complete snapshots, and restores them all.
 pub async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
     person::join(&me, &token, "laptop").await?;
@@ -52,8 +51,7 @@ pub async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
                 let tree = script.tree()?;
                 script.complete.push((outcome.snapshot.to_string(), Untold(tree)));
             }
-            // What a person does who reads "run it again". Refused tickets are those of
-            // orchestrators whose clocks are off.
+            // Retry, as a user would. `Denied` comes from tickets signed by orchestrators with wrong clocks.
             Err(error)
                 if !last && matches!(error.kind, Kind::Retry | Kind::Denied | Kind::Fenced | Kind::Superseded) =>
             {
@@ -68,7 +66,7 @@ pub async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A day's work in the tree, once for each complete snapshot.
+/// Applies one day's edits to the tree, once for each complete snapshot.
 fn work(me: &Player<Script>) -> anyhow::Result<()> {
     let mut script = me.script();
     if script.complete.len() > script.day {
@@ -80,7 +78,7 @@ fn work(me: &Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One backup; now and then a second one comes into its way.
+/// Runs one backup. In a third of the cases, a second one starts concurrently and waits or takes over.
 async fn back_up_once(me: &Player<Script>) -> Result<Outcome, RepoError> {
     let chance = |below: u8| me.env.rng.array::<1>()[0] % below;
     let part_bytes = [u64::MAX, 1 << 20, 3 << 20, 6 << 20][usize::from(chance(4))];
@@ -133,7 +131,7 @@ fn stamina(part_bytes: u64, contention: Contention) -> RetryPolicy {
     }
 }
 
-/// Restores every snapshot that there is, and verifies them. Nothing fails any more.
+/// Restores and verifies every snapshot. Faults have stopped, so nothing is retried.
 async fn restore_all(me: &Player<Script>) -> anyhow::Result<()> {
     let mut client = Client::open(&me.env, Pace::Busy)?;
     let snapshots = client.snapshots().await.context("snapshot list")?;

@@ -1,13 +1,10 @@
-//! A scenario of concurrent enrollment. Several clients race for one token that is good for fewer of them, while
-//! orchestrators are killed, lose power, are cut off, hang, and have no room on disk.
+//! A scenario of concurrent enrollment. Clients race for a token with too few uses, while orchestrators crash, lose
+//! power, are partitioned, hang and run out of disk space.
 //!
-//! What must hold: as many clients join as the token has uses, never more (I4), and
-//! each of them has what the token was for; the others are refused. All orchestrators
-//! lose power right after the first lease was acknowledged, and the lease and every
-//! acknowledged enrollment survive (I3). In the end the orchestrators' records are the
-//! same (I2), the release value is erased everywhere (I5), and a client that is revoked
-//! is cut off everywhere within two seconds and stays out; so is an admin that is removed.
-//! On some seeds somebody comes with another token after its end, and is turned away.
+//! Checks: exactly as many clients enroll as the token has uses (I4), each gets its secrets, and the rest are refused.
+//! The first lease and all acknowledged enrollments survive a power loss of all orchestrators (I3). In the end all
+//! orchestrators hold the same records (I2) and have erased the enrollment secret (I5). A revoked client and a removed
+//! admin are disconnected within two seconds and stay out. On some seeds an expired token is tried, and is refused.
 
 mod roles;
 
@@ -44,51 +41,50 @@ pub const SCENARIO: Scenario = Scenario {
     play,
 };
 
-/// Clients that want to join, and how many of them may.
+/// The number of clients that try to enroll, and the token's number of uses.
 const CLIENTS: u32 = 4;
 const USES: u32 = 2;
 const FIRST_CLIENT: u32 = ORCHESTRATORS + 1;
-/// On so many of a million seeds somebody comes too late.
+/// The probability that a machine tries an expired token.
 const TARDY_PPM: u32 = 250_000;
-/// How long the token is good for that is shown too late, and when it is shown: orchestrators'
-/// clocks are minutes off.
+/// That token's lifetime, and the delay before it is tried. The gap allows for clocks that are minutes off.
 const BRIEF_SECS: u64 = 60;
 const TARDY_SECS: u64 = 400;
-/// The joining is under way in this time.
+/// The period in which faults start, while clients enroll.
 const FAULTS: std::ops::Range<Duration> = millis(2_500, 9_000);
 const DEADLINE: Duration = Duration::from_secs(240);
 const DEADLINE_TARDY: Duration = Duration::from_secs(600);
 /// The orchestrator that is stopped and started again in the end.
 const RESTARTS: Node = Node(0);
-/// How long the orchestrators are without power.
+/// The duration of the power loss of all orchestrators.
 const BLACKOUT: Duration = Duration::from_millis(700);
-/// Orchestrators look every second or so for release values that nobody needs.
+/// The time allowed for erasing unneeded enrollment secrets, which orchestrators check for about once a second.
 const ERASED: Duration = Duration::from_secs(5);
-/// A revocation cuts live connections in this time.
+/// The time within which a revocation must close live connections.
 const CUT: Duration = Duration::from_secs(2);
 
-/// What the machines tell each other and the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
     /// The token, once it was made.
     token: Option<String>,
-    /// The clients that were told that they joined, and where they live.
+    /// The clients whose enrollment was acknowledged, with their machines.
     joined: BTreeMap<ClientId, Node>,
-    /// Those that were told that they may not.
+    /// The machines whose enrollment was refused.
     refused: BTreeSet<Node>,
     /// The first lease that was acknowledged.
     leased: Option<Lease>,
     /// Whether the orchestrators have lost power, and have it again.
     blackout_over: bool,
-    /// Those that have done all that they wanted.
+    /// The machines that were refused or have used their lease.
     done: BTreeSet<Node>,
     /// Set when the faults are over.
     calm: bool,
     /// Whether one orchestrator has been stopped and started again in one process.
     restarted: bool,
-    /// Those that are in the middle of a redemption.
+    /// The machines that are currently redeeming the token.
     redeeming: BTreeSet<Node>,
-    /// Clients that have connections to all orchestrators and wait for their end.
+    /// The clients that hold connections to all orchestrators and wait for the revocation.
     connected: BTreeSet<ClientId>,
     /// The client that was revoked.
     revoked: Option<ClientId>,
@@ -96,13 +92,13 @@ struct Script {
     cut: bool,
     /// Whether it was refused when it came back.
     stays_out: bool,
-    /// Whether the operator has seen all that it wanted to see.
+    /// Whether the operator's final checks have passed.
     agreed: bool,
-    /// Whether somebody comes too late.
+    /// Whether this run tries an expired token.
     has_tardy: bool,
-    /// The token for that.
+    /// The short-lived token.
     brief: Option<String>,
-    /// Whether whoever came too late was turned away.
+    /// Whether the expired token was refused.
     tardy_refused: bool,
 }
 
@@ -110,7 +106,7 @@ fn options(seed: u64) -> Options {
     Options { weather: Weather::drawn(&mut Stream::new(seed, "joins options", 0)), ..Options::default() }
 }
 
-/// Some orchestrators are lost, perhaps several at a time; a client may be as well.
+/// Orchestrators fail, possibly several at a time, and clients lose power.
 fn plan(seed: u64) -> Vec<Planned> {
     let mut stream = Stream::new(seed, "joins plan", 0);
     let (mut plan, orchestrators) = (Plan::default(), nodes(0..ORCHESTRATORS));
@@ -129,12 +125,12 @@ fn plan(seed: u64) -> Vec<Planned> {
         let client = Node(FIRST_CLIENT + stream.below(u64::from(CLIENTS)) as u32);
         plan.outage(at, client, Duration::from_secs(1));
     }
-    // Aimed: a client loses its power about when it writes down its keys, or who it is now.
+    // Targeted fault: a client loses power just as it saves its keys or its enrollment.
     if stream.chance(700_000) {
         let client = Node(FIRST_CLIENT + stream.below(u64::from(CLIENTS)) as u32);
         let moment = if stream.chance(500_000) { Moment::BeforeSync } else { Moment::AfterSync };
-        // Its keys, its enrollment, its welcome. It may be away until nobody else needs the
-        // token any more.
+        // The three syncs save its keys, enrollment and domain secrets. With the long downtime, all others may have
+        // finished with the token before it returns.
         let count = [1, 2, 3, 3][stream.below(4) as usize];
         let down_ms = if stream.chance(500_000) { 800 } else { 12_000 };
         plan.at(Duration::ZERO, Fault::PowerLossAt { node: client, moment, count, down_ms });
@@ -169,7 +165,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     let are_uses_lost = |script: &Script| script.refused.len() > (CLIENTS - USES) as usize;
     stage.wait("lease", |script| script.leased.is_some() || are_uses_lost(script))?;
     ensure!(!are_uses_lost(&stage.script()), "I4: a use of the token was spent on keys that no client has");
-    // Aimed, since it hardly ever happens by chance: all power goes right after an answer.
+    // Cut all power right after an acknowledgement, which random faults would rarely do.
     if !stage.script().redeeming.is_empty() {
         sometimes("joins: all power is lost in the middle of a redemption");
     }
@@ -188,7 +184,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.wait("revocation", |script| script.revoked.is_some())?;
     let by = stage.world.now() + CUT;
     let is_cut = stage.reach(by, |script| script.cut)?;
-    // It goes on asking for a while, in case anyone serves it.
+    // Let the revoked client keep calling, to detect any orchestrator that still serves it.
     stage.pass_until(by + CUT)?;
     ensure!(is_cut, "I17: a client that was revoked was still connected after {CUT:?}");
     stage.wait("agreement", |script| script.agreed && script.stays_out)?;
@@ -206,8 +202,7 @@ fn check(world: &World, script: &Script) -> anyhow::Result<()> {
     for node in nodes(0..ORCHESTRATORS) {
         let disk = world.disk(node).context("an orchestrator has a disk")?;
         let vault = open_durable(disk, "vault")?.with_context(|| format!("{node} has no vault"))?;
-        // A token that could not be made while a disk was full may have left its value, which
-        // opens nothing.
+        // Check only this token: a creation that failed on a full disk may have left a secret, which decrypts nothing.
         let is_left = vault.begin_read()?.open_table(RELEASES)?.get(&token.id().0)?.is_some();
         ensure!(!is_left, "I5: {node} keeps a release value that nobody needs");
     }

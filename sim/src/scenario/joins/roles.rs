@@ -31,18 +31,17 @@ use crate::{
     },
 };
 
-/// What failed if a system could not be started a second time.
+/// The error context of a failed restart within one process.
 pub const AGAIN: &str = "starting again in the same process";
-/// How long a system that was stopped may keep its socket: as long as QUIC waits for
-/// someone who began a handshake and fell silent.
+/// The time for which a stopped system may keep its socket, while QUIC waits for an abandoned handshake.
 const GOODBYE: Duration = Duration::from_secs(40);
-/// How long one orchestrator may take to answer one call.
+/// The timeout of one call to one orchestrator.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// After this time a revocation has reached everyone.
 const GRACE: Duration = Duration::from_millis(2_500);
 
-/// An orchestrator. Once it is calm, the first stops as a service does and starts
-/// again in the same process: what it had open must be closed by then.
+/// An orchestrator. Once faults stop, the first one shuts down and restarts in the same process, which checks that
+/// shutdown releases all its resources.
 pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
     let mut system = founding::start(&me).await?;
     if me.info.node == RESTARTS {
@@ -51,7 +50,7 @@ pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
             () = me.until(|script| script.calm) => {}
         }
         system.stop().await;
-        // Goodbyes to peers that do not answer keep the socket open for a moment longer.
+        // Closing connections to unresponsive peers keeps the socket open a little longer.
         let give_up = me.env.clock.monotonic() + GOODBYE;
         system = loop {
             match founding::start(&me).await {
@@ -65,11 +64,10 @@ pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The operator: makes the token, revokes a client in the end, and compares what the
-/// orchestrators say.
+/// The operator: creates the token, later revokes a client and an admin, and checks that the orchestrators agree.
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let founded = found(&me.env).await?;
-    // The disk of who is asked may be full. There will be room, and it opens its parts again.
+    // The orchestrator's disk may be full. It reopens its databases once there is space, so retry.
     let is_awaited = |script: &Script| script.has_tardy && script.brief.is_none();
     let is_full = |error: &anyhow::Error| format!("{error:#}").contains("the database vault");
     let token = loop {
@@ -110,10 +108,10 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A client: joins or is refused, whatever it takes; who joined uses what it got.
+/// A client: retries until it is enrolled or refused. If enrolled, it uses a lease and stays connected.
 pub async fn join(me: Player<Script>) -> anyhow::Result<()> {
     let token: Token = me.told(|script| script.token.clone()).await.parse()?;
-    // Some come at once, and some when orchestrators are being lost.
+    // Delay half of the clients, so that they enroll during the faults.
     let late: [u8; 1] = me.env.rng.array();
     if late[0].is_multiple_of(2) {
         me.env.clock.sleep(Duration::from_millis(30 * u64::from(late[0]))).await;
@@ -130,7 +128,7 @@ pub async fn join(me: Player<Script>) -> anyhow::Result<()> {
         Err(Failure { code: Code::Denied, .. }) => {
             let mut script = me.script();
             if script.revoked.is_some_and(|id| script.joined.get(&id) == Some(&me.info.node)) {
-                // Revoked in a life before this one.
+                // It was revoked before this boot.
                 return Ok(());
             }
             script.refused.insert(me.info.node);
@@ -149,7 +147,7 @@ pub async fn join(me: Player<Script>) -> anyhow::Result<()> {
     stay(&me, enrollment.client).await
 }
 
-/// Somebody who finds a token long after its end.
+/// A machine that tries to enroll with an expired token.
 pub async fn come_late(me: Player<Script>) -> anyhow::Result<()> {
     let brief: Token = me.told(|script| script.brief.clone()).await.parse()?;
     me.env.clock.sleep(Duration::from_secs(TARDY_SECS)).await;
@@ -183,8 +181,7 @@ async fn use_lease(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Keeps a connection to every orchestrator until somebody is revoked; who is, then tries
-/// to come back.
+/// Stays connected to every orchestrator until a client is revoked. The revoked client then tries to reconnect.
 async fn stay(me: &Player<Script>, id: ClientId) -> anyhow::Result<()> {
     let (profile, ..) = Profile::enrolled(&*me.env.disk)?;
     let endpoint = Endpoint::bind(&me.env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
@@ -202,7 +199,7 @@ async fn stay(me: &Player<Script>, id: ClientId) -> anyhow::Result<()> {
         me.pause().await;
     }
     me.script().cut = true;
-    // Perhaps somebody lets it in again later than at once.
+    // Wait before reconnecting, to detect an orchestrator that readmits the client after a delay.
     me.env.clock.sleep(GRACE).await;
     for number in 0..ORCHESTRATORS {
         used(me, id, knock(&endpoint, number)).await.ok();
@@ -217,7 +214,7 @@ async fn stay(me: &Player<Script>, id: ClientId) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An admin that is removed loses the connections that it has, and gets no others.
+/// Checks that a removed admin is disconnected and cannot reconnect, and that its forged record is replaced.
 async fn remove_admin(me: &Player<Script>, operator: &Operator, root: &Signer) -> anyhow::Result<()> {
     let identity = Identity::of_operator(me.env.rng.array());
     let admin = Admin::new("second", identity.key());
@@ -250,7 +247,7 @@ async fn remove_admin(me: &Player<Script>, operator: &Operator, root: &Signer) -
         }
     }
     endpoint.close().await;
-    // Clients may have seen the last version that there can be: they believe only what is newer.
+    // Clients may have seen the thief's maximum counter, so the replacement needs an even higher version.
     let after = me.persist(|| operator.records(vec![domain.subject()])).await?;
     let after = after.first().context("I1: the domain is gone with the admin who had changed it")?;
     ensure!(after.payload() == domain.payload(), "I1: what a thief signed is in force: {after:?}");
@@ -259,8 +256,7 @@ async fn remove_admin(me: &Player<Script>, operator: &Operator, root: &Signer) -
     Ok(())
 }
 
-/// Somebody has an admin's key, and signs the domain anew with the last version that there can be. The domain as it
-/// was before.
+/// Uses a stolen admin key to sign an altered domain with the maximum version counter. Returns the original record.
 async fn misuse_key(me: &Player<Script>, operator: &Operator, key: &Signer, peer: &Peer) -> anyhow::Result<Record> {
     let records = me.persist(|| operator.records(Vec::new())).await?;
     let before = records.into_iter().find(|record| matches!(record.payload(), Payload::Domain(_)));
@@ -274,7 +270,7 @@ async fn misuse_key(me: &Player<Script>, operator: &Operator, key: &Signer, peer
     Ok(before)
 }
 
-/// Records that a client uses what only clients may.
+/// Makes a client-only request and records it in the history.
 async fn used<T>(
     me: &Player<Script>,
     client: ClientId,
@@ -287,14 +283,14 @@ async fn used<T>(
     answer
 }
 
-/// Connects to one orchestrator and asks it for something that admins may have.
+/// Connects to one orchestrator and makes an admin-only call.
 async fn administer(endpoint: &Endpoint, number: u32) -> Result<Peer, Failure> {
     let peer = endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, TIMEOUT).await?;
     peer.call(wire::Status {}, TIMEOUT).await?;
     Ok(peer)
 }
 
-/// Connects to one orchestrator and asks it for something that clients may have.
+/// Connects to one orchestrator and makes a client-only call.
 async fn knock(endpoint: &Endpoint, number: u32) -> Result<Peer, Failure> {
     let peer = endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, TIMEOUT).await?;
     peer.call(wire::Configure {}, TIMEOUT).await?;

@@ -28,7 +28,7 @@ impl Client {
         answer
     }
 
-    /// Gives a lease back.
+    /// Releases a lease.
     pub(super) async fn ask_close(&self, lease: &Lease) -> Result<(), Failure> {
         let what = |outcome| What::Close { client: self.name(), lease: lease.id.to_string(), outcome };
         let asking = self.me.info.recorder.ask(what(Outcome::Unclear));
@@ -37,7 +37,7 @@ impl Client {
         answer.map(drop)
     }
 
-    /// Asks for a snapshot.
+    /// Commits a snapshot.
     pub(super) async fn ask_commit(&self, call: wire::Commit) -> Result<SnapshotId, Failure> {
         let (lease, snapshot) = (call.commit.lease.to_string(), SnapshotId(call.commit.object.hash.0).to_string());
         let what =
@@ -48,7 +48,7 @@ impl Client {
         answer
     }
 
-    /// These were listed, to whoever began to ask then.
+    /// Records a snapshot listing that was requested at `from_ms`.
     pub(super) fn record_list(&self, from_ms: u64, listed: &[SnapshotId]) {
         let snapshots = listed.iter().map(SnapshotId::to_string).collect();
         self.me.info.recorder.note_since(from_ms, What::Listed { client: self.name(), snapshots });

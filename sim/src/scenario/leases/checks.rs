@@ -8,8 +8,7 @@ use crate::{
     world::{World, open_durable},
 };
 
-/// I3: a disk that has entries of a term has a vote of that term or a later one; without
-/// it, its voter could vote in that term once more.
+/// I3: the durable vote's term is at least that of the last log entry. Otherwise the node could vote twice in a term.
 pub fn invariant_votes_cover_the_log(world: &World) -> anyhow::Result<()> {
     const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
     const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");

@@ -1,13 +1,10 @@
-//! A scenario of the lease protocol. Clients that speak the protocol by hand, each call at another orchestrator: they
-//! ask for leases, repeat themselves late, use leases that have ended, commit, lie about what they commit, and report
-//! packs that are gone. Meanwhile orchestrators suffer, all lose their power right after an answer, and one of them
-//! loses its log.
+//! A scenario of the lease protocol. Clients send raw calls to random orchestrators: they request leases, replay old
+//! calls, use ended leases, send true and false commits, and report missing packs. Meanwhile orchestrators fail, all
+//! lose power right after a response, and on some seeds one loses its log.
 //!
-//! What must hold: each client's history is one that a list of snapshots and at most one
-//! open lease explain (`model`), whichever orchestrator answered (I3); what a client may
-//! not have it does not get (I5, I10); a lease that has ended is of no use (I9); what is
-//! doubted is named to whoever asks afterwards (I12); and whatever is published as a
-//! home of a chunk is one (I11).
+//! Checks: each client's history matches the sequential `model`, whichever orchestrator answered (I3). Unauthorized
+//! requests are refused (I5, I10), an ended lease is unusable (I9), later views list all suspect objects (I12), and
+//! every published chunk location is correct (I11).
 
 mod asking;
 mod checks;
@@ -51,20 +48,20 @@ pub const SCENARIO: Scenario = Scenario {
     play,
 };
 
-/// Clients of one domain, and one of another.
+/// The domain of each client.
 const CLIENTS: [&str; 3] = ["home", "home", "other"];
-/// What each client does, in steps.
+/// The number of steps that each client takes.
 const STEPS: usize = 24;
 const FAULTS: std::ops::Range<Duration> = millis(4_000, 25_000);
-/// Clients come at about this time.
+/// The approximate period in which clients enroll.
 const JOINING: std::ops::Range<Duration> = millis(2_500, 4_500);
-/// Clients are at work by then.
+/// The period in which a clock may jump, when clients are already working.
 const JUMPS: std::ops::Range<Duration> = millis(5_000, 13_000);
 const DEADLINE: Duration = Duration::from_secs(400);
-/// A lease is over after two hours.
+/// Longer than a lease's lifetime of two hours.
 const CLOCK_JUMP_MS: i64 = 3 * 3600 * 1000;
 
-/// What the machines tell each other and the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
     /// Tokens for each domain, as text.
@@ -75,17 +72,17 @@ struct Script {
     spare: Option<TokenId>,
     storage: Option<Storage>,
     index_keys: BTreeMap<DomainId, IndexKeys>,
-    /// Who has joined, and in which domain.
+    /// The enrolled clients, with their domains.
     clients: Vec<(ClientId, DomainId)>,
-    /// Steps that were answered, of all clients.
+    /// The number of steps completed by all clients.
     steps: usize,
-    /// Of them: commits.
+    /// The number of successful commits.
     commits: usize,
-    /// How often all power was lost.
+    /// The number of times that all orchestrators lost power.
     blackouts: usize,
     /// Segments that were published in the end.
     published: Vec<(DomainId, ObjectName)>,
-    /// Clients, and the thief, that have done all that they wanted.
+    /// The clients that have finished, including the thief.
     done: BTreeSet<Node>,
 }
 
@@ -105,7 +102,7 @@ fn plan(seed: u64) -> Vec<Planned> {
         allowed: &[OF_MACHINES, &[Trouble::StorageLapses]].concat(),
         lapses: LAPSES_PASSING,
     };
-    // One clock is hours ahead for a while: leases are over, by that clock alone.
+    // One clock is hours ahead for a while, so only that orchestrator considers leases expired.
     if stream.chance(500_000) {
         let node = Node(stream.below(u64::from(ORCHESTRATORS)) as u32);
         let at = Plan::moment(&mut stream, JUMPS.start, JUMPS.end);
@@ -113,7 +110,7 @@ fn plan(seed: u64) -> Vec<Planned> {
         plan.at(at + Duration::from_secs(8), Fault::ClockStep { node, by_ms: -CLOCK_JUMP_MS });
     }
     swarm.add(&mut plan, &mut stream);
-    // One orchestrator does not hear who joins, and is asked all the same.
+    // One orchestrator misses the enrollments, but clients can still call it.
     if stream.chance(500_000) {
         let node = Node(stream.below(u64::from(ORCHESTRATORS)) as u32);
         let at = Plan::moment(&mut stream, JOINING.start, JOINING.end);
@@ -155,16 +152,15 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     checks::invariant_votes_cover_the_log(stage.world)
 }
 
-/// Lets time pass until so many steps were answered, and then another commit.
+/// Runs until `steps` steps are complete, and then until the next commit.
 fn wait_for_a_commit(stage: &mut Stage<'_, Script>, steps: usize) -> anyhow::Result<()> {
     stage.wait("steps", |script| script.steps >= steps)?;
     let commits = stage.script().commits;
-    // Near the end there may be none to come.
+    // Near the end of the run there may be no further commit.
     stage.wait("commit", |script| script.commits > commits || script.done.len() > CLIENTS.len() / 2)
 }
 
-/// All orchestrators lose their power, right after an answer, and have it again before an
-/// election is due.
+/// Cuts the power of all orchestrators, and boots those in `come_back` before an election is due.
 fn black_out(stage: &mut Stage<'_, Script>, stream: &mut Stream, come_back: &[Node]) {
     stage.script().blackouts += 1;
     for node in nodes(0..ORCHESTRATORS) {
@@ -172,16 +168,15 @@ fn black_out(stage: &mut Stage<'_, Script>, stream: &mut Stream, come_back: &[No
     }
     let lasts = 100 + stream.below(500);
     for node in come_back {
-        // Not at once: whoever led is alone for a moment, and knows little.
+        // Stagger the boots, so that the old leader may briefly be alone with stale state.
         let lasts = Duration::from_millis(lasts + stream.below(250));
         stage.world.schedule(stage.world.now() + lasts, Fault::Boot(*node));
     }
     stage.world.run_for(Duration::from_millis(1));
 }
 
-/// One orchestrator lags, the two others decide, and then one of these is down and the
-/// log of the other is gone: the one that lags and the one that forgot are a majority
-/// that knows less than was answered.
+/// Partitions one orchestrator while the other two commit, then keeps one of those down and deletes the other's log.
+/// The two that are running then form a majority that lacks acknowledged entries.
 fn lose_a_log(stage: &mut Stage<'_, Script>, stream: &mut Stream) -> anyhow::Result<()> {
     let first = stream.below(u64::from(ORCHESTRATORS)) as u32;
     let [away, lags, forgets] = [0, 1, 2].map(|turn| Node((first + turn) % ORCHESTRATORS));

@@ -1,8 +1,7 @@
 //! The sequential model that must explain one client's history.
 //!
-//! A client makes one call after the other, and each until it is clear what came of it.
-//! So all there is to know is which lease is open, which have ended, and the list of
-//! snapshots.
+//! A client makes one call at a time and retries it until the outcome is clear, so the model needs only the open lease,
+//! the ended leases and the list of snapshots.
 
 use anyhow::{bail, ensure};
 use protocol::{
@@ -13,7 +12,7 @@ use protocol::{
     wire,
 };
 
-/// A lease, and the call that brought it.
+/// A lease, with the request that obtained it.
 #[derive(Debug, Clone)]
 pub struct Held {
     pub lease: Lease,
@@ -26,14 +25,14 @@ pub struct Model {
     pub open: Option<Held>,
     pub ended: Vec<Held>,
     pub snapshots: Vec<SnapshotId>,
-    /// What this client was told is in doubt.
+    /// The objects that orchestrators have confirmed to this client as suspect.
     pub doubted: Vec<ObjectName>,
     /// The epoch of the last view that this client has asked for.
     pub epoch: u64,
 }
 
 impl Model {
-    /// A new lease was granted: it ends the one before, and goes on where the client is.
+    /// Checks and records a new lease, which ends the previous one.
     pub fn granted(&mut self, lease: Lease, grant: wire::Grant) -> anyhow::Result<()> {
         let newest = self.all().map(|held| held.lease.id).max();
         ensure!(newest < Some(lease.id), "lease {} is not above {newest:?}", lease.id);
@@ -44,7 +43,7 @@ impl Model {
         Ok(())
     }
 
-    /// The open lease has ended.
+    /// Marks the open lease as ended.
     pub fn end(&mut self) {
         self.ended.extend(self.open.take());
     }
@@ -53,7 +52,7 @@ impl Model {
         self.ended.iter().chain(&self.open)
     }
 
-    /// I3: a lease goes on from the newest snapshot that was acknowledged.
+    /// I3: a lease follows the newest acknowledged snapshot.
     fn invariant_lease_follows_the_snapshots(&self, lease: &Lease) -> anyhow::Result<()> {
         let (previous, next) = (self.snapshots.last().copied(), self.snapshots.len() as u64 + 1);
         let follows = (lease.previous, lease.sequence) == (previous, next);
@@ -62,8 +61,7 @@ impl Model {
         Ok(())
     }
 
-    /// I12: what was doubted before a lease was asked for, its view names, at an epoch
-    /// that its own covers.
+    /// I12: a lease's view lists every object that was suspect before the request, at an epoch no later than its own.
     fn invariant_view_names_what_is_doubted(&self, lease: &Lease) -> anyhow::Result<()> {
         let (granted, seen) = (lease.view.epoch, self.epoch);
         ensure!(seen <= granted, "I12: lease {} is granted at epoch {granted}, after a view of epoch {seen}", lease.id);
@@ -99,7 +97,7 @@ pub fn says_ended(failure: &Failure) -> bool {
     matches!(failure.code, Code::Fenced | Code::Superseded)
 }
 
-/// What must be refused was refused.
+/// Fails unless the request was refused.
 pub fn invariant_refused<T: std::fmt::Debug>(what: &str, answer: Result<T, Failure>) -> anyhow::Result<()> {
     match answer {
         Ok(got) => bail!("{what}: it was not refused, but answered with {got:?}"),
@@ -107,7 +105,7 @@ pub fn invariant_refused<T: std::fmt::Debug>(what: &str, answer: Result<T, Failu
     }
 }
 
-/// I9: a lease that has ended once is not open again.
+/// I9: replaying the request for an ended lease does not reopen it.
 pub fn invariant_stays_ended(lease: &LeaseId, answer: &Result<Lease, Failure>) -> anyhow::Result<()> {
     match answer {
         Ok(again) => bail!("I14: a late repetition of the call for lease {lease} was granted {}", again.id),

@@ -25,12 +25,12 @@ use crate::{
     scenario::stage::{ORCHESTRATORS, Player, founding::found, hand::Hand, person},
 };
 
-/// After each answer: power that is lost right after it finds the client without a call.
+/// The pause after each step, so that a power loss right after a response finds no call in flight.
 const BREATH: Duration = Duration::from_millis(5);
 
 /// The operator: two domains, a token for each, and two tokens that nobody can use.
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
-    // Every machine that is down boots when the faults are over, this one too.
+    // `Fault::Calm` also boots machines that have finished, so do not repeat the work.
     if me.script().void.is_some() {
         return Ok(());
     }
@@ -41,7 +41,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let spare: Token = founded.token(&me, "spare", 9).await?.parse()?;
     operator.revoke_token(void.id(), "it was lost").await.context("token revoke")?;
     me.info.recorder.note(What::Void { token: void.id().to_string(), outcome: Outcome::Done });
-    // Signed again after that, as by another admin who has not heard of it.
+    // Sign the token's terms again, as an admin would who has not seen the revocation.
     let terms = operator.records(vec![Subject::Token(void.id())]).await?;
     let terms = terms.iter().map(|record| record.payload().clone()).collect::<Vec<Payload>>();
     operator.submit(terms).await.context("token terms")?;
@@ -67,7 +67,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Somebody who has found the token that was revoked.
+/// The thief: tries to enroll with the revoked token.
 pub async fn steal(me: Player<Script>) -> anyhow::Result<()> {
     if me.script().done.contains(&me.info.node) {
         return Ok(());
@@ -97,7 +97,7 @@ pub async fn work(me: Player<Script>, domain: &'static str) -> anyhow::Result<()
     for _ in 0..STEPS {
         let seen = client.me.script().blackouts;
         match std::mem::replace(&mut blackouts, seen) < seen {
-            // Whoever leads now may not know yet what it has answered before.
+            // After a blackout, the leader may not yet have applied all acknowledged commits, so test a read.
             true => {
                 client.hand.hang_up();
                 client.list().await?;
@@ -110,7 +110,7 @@ pub async fn work(me: Player<Script>, domain: &'static str) -> anyhow::Result<()
     client.finish().await
 }
 
-/// One client, and what it has to see.
+/// One client, with the model that predicts its responses.
 pub(super) struct Client {
     pub(super) me: Player<Script>,
     pub(super) hand: Hand,
@@ -139,12 +139,12 @@ impl Client {
         }
     }
 
-    /// A new lease, which ends the one before.
+    /// Requests a new lease, which ends the previous one.
     async fn grant(&mut self) -> anyhow::Result<()> {
         let grant = self.wish(None);
         match self.ask_grant(&grant).await {
             Ok(lease) => self.model.granted(lease, grant),
-            // It was granted and ended by a clock that is hours ahead, before the answer came.
+            // The lease was granted, but a clock that is hours ahead expired it before the response.
             Err(failure) if says_ended(&failure) => {
                 self.model.end();
                 Ok(())
@@ -162,7 +162,7 @@ impl Client {
         }
     }
 
-    /// The same call again, at another orchestrator: the same answer.
+    /// Repeats the open lease's request at a random orchestrator, and expects the same lease.
     async fn repeat_grant(&mut self, held: Held) -> anyhow::Result<()> {
         match self.ask_grant(&held.grant).await {
             Ok(again) => {
@@ -174,14 +174,14 @@ impl Client {
         }
     }
 
-    /// A call for a lease that has ended, very late: it brings nothing, and ends nothing.
+    /// Replays an ended lease's request, which must neither grant a lease nor end the open one.
     async fn repeat_old_grant(&mut self) -> anyhow::Result<()> {
         let Some(old) = self.any_ended() else { return self.list().await };
         let answer = self.ask_grant(&old.grant).await;
         invariant_stays_ended(&old.lease.id, &answer)
     }
 
-    /// A process whose lease was taken over asks for the next one.
+    /// Requests a follow-up to a superseded lease, which must be refused.
     async fn come_back(&mut self, held: Held) -> anyhow::Result<()> {
         let Some(old) = self.model.ended.iter().find(|old| old.lease.id < held.lease.id) else {
             return self.list().await;
@@ -191,7 +191,7 @@ impl Client {
         invariant_refused(&what, self.ask_grant(&wish).await)
     }
 
-    /// I3: whichever orchestrator is asked.
+    /// I3: every orchestrator lists exactly the acknowledged snapshots.
     async fn list(&mut self) -> anyhow::Result<()> {
         let from_ms = self.me.info.recorder.now_ms();
         let listed = self.hand.ask(wire::ListSnapshots { client: None, after: None }).await?;
@@ -200,7 +200,7 @@ impl Client {
         self.model.invariant_snapshots_are_those_acknowledged(&listed)
     }
 
-    /// I9: no ticket under a lease that has ended, of an orchestrator that has heard of its end.
+    /// I9: an up-to-date orchestrator issues no ticket under an ended lease.
     async fn use_ended(&mut self) -> anyhow::Result<()> {
         let Some(old) = self.any_ended() else { return self.list().await };
         let number = self.hand.below(ORCHESTRATORS);
@@ -215,7 +215,7 @@ impl Client {
         invariant_refused("I9: a ticket under a lease that has ended", self.hand.ask_one(number, mint).await)
     }
 
-    /// I5 and I10: what belongs to others.
+    /// I5, I10: requests for other clients' and domains' objects and secrets are refused.
     async fn reach_for_others(&mut self, lease: &Lease) -> anyhow::Result<()> {
         let (domain, client) = {
             let (script, mine) = (self.me.script(), &self.hand.enrollment);
@@ -240,7 +240,7 @@ impl Client {
         invariant_refused("I5: the release value of another token", release)
     }
 
-    /// A commit that is on its way while its lease is given back comes too late.
+    /// A commit that arrives after its lease was released is refused.
     async fn close_and_commit(&mut self, lease: Lease) -> anyhow::Result<()> {
         let Some(call) = self.store_commit(&lease, |_| {}).await? else { return Ok(()) };
         self.ask_close(&lease).await.context("close")?;
@@ -248,15 +248,14 @@ impl Client {
         invariant_refused("I9: a commit under a lease that was closed", self.ask_commit(call).await)
     }
 
-    /// The same, while another backup takes its place.
+    /// A commit that arrives after its lease was superseded is refused.
     async fn supersede_and_commit(&mut self, lease: Lease) -> anyhow::Result<()> {
         let Some(call) = self.store_commit(&lease, |_| {}).await? else { return Ok(()) };
         self.grant().await?;
         invariant_refused("I9: a commit under a lease that was taken over", self.ask_commit(call).await)
     }
 
-    /// I12: a pack that is not there, and should be, is found missing, and doubted. I16: one of
-    /// which nobody has ever heard is not.
+    /// Reports two missing packs: one that a segment lists becomes suspect (I12), and an invented one does not (I16).
     async fn report(&mut self, lease: &Lease) -> anyhow::Result<()> {
         let salt: [u8; 8] = self.hand.env.rng.array();
         let invented = self.hand.name(lease, ObjectPrefix::Pack(lease.domain), &salt);
@@ -269,8 +268,7 @@ impl Client {
         Ok(())
     }
 
-    /// I6: what is no commit, or another one than is claimed, is not decided, and the lease
-    /// is open as before.
+    /// I6: a missing, misdescribed or out-of-sequence commit is refused, and the lease stays open.
     async fn lie(&mut self, lease: &Lease) -> anyhow::Result<()> {
         match self.hand.below(3) {
             0 => {
@@ -296,7 +294,7 @@ impl Client {
         self.mint(lease).await
     }
 
-    /// A ticket under the open lease.
+    /// Requests a ticket under the open lease.
     async fn mint(&mut self, lease: &Lease) -> anyhow::Result<()> {
         let key = self.hand.name(lease, ObjectPrefix::Pack(lease.domain), b"mine");
         let objects = vec![wire::PutRequest { key, len: 4 }];
@@ -310,7 +308,7 @@ impl Client {
         }
     }
 
-    /// A snapshot, with a segment that lies about its packs now and then.
+    /// Commits a snapshot, in half of the cases with a segment that has a false row or lists a missing pack.
     async fn commit(&mut self, lease: Lease) -> anyhow::Result<()> {
         let (mut segments, mut missing) = (Vec::new(), None);
         let kind = self.hand.below(4);
@@ -334,8 +332,7 @@ impl Client {
         }
     }
 
-    /// Somebody says that the open lease has ended: that is so if its time was over and it
-    /// was closed, and then everyone says so.
+    /// Handles a failure under the open lease. It is valid only if the lease expired, which a second call must confirm.
     pub(super) async fn ended_by_time(&mut self, failure: Failure) -> anyhow::Result<()> {
         ensure!(says_ended(&failure), "under an open lease: {failure}");
         let Some(held) = self.model.open.clone() else { return Ok(()) };

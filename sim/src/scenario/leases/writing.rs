@@ -16,8 +16,7 @@ use protocol::{
 use super::roles::Client;
 
 impl Client {
-    /// Stores a commit object; the call that would make it a snapshot. None if the lease
-    /// has ended meanwhile.
+    /// Uploads a commit object and returns the call that commits it, or `None` if the lease has ended.
     pub(super) async fn store_commit(
         &mut self,
         lease: &Lease,
@@ -33,8 +32,7 @@ impl Client {
         Ok(Some(wire::Commit { repository: lease.repository, commit: body.facts(key.name) }))
     }
 
-    /// Stores a pack with one chunk, and a segment of it that names a chunk more. Or the segment
-    /// alone.
+    /// Uploads a segment that lists two chunks in a pack that holds only one. The pack is uploaded only if `has_pack`.
     pub(super) async fn store_segment(
         &mut self,
         lease: &Lease,

@@ -1,12 +1,9 @@
-//! A scenario of a minority partition. One of three orchestrators is cut off from the two others for ten minutes, with
-//! a client on its side.
+//! A scenario of a minority partition. One of three orchestrators and one client are isolated for ten minutes.
 //!
-//! What must hold: the majority does everything meanwhile; the one that is alone goes on
-//! serving policy and rights to read to those it knows, takes records, and decides nothing;
-//! a client that has heard of something newer among the majority, and comes to the one that
-//! is alone, does not go back to what was before (I1); what an admin does on either side
-//! stands in the audit trail in the end; and when all are together again, what is on their disks is the same, byte for byte: the
-//! records (I2), the entries of the log, and snapshots of the ledger that cover the same.
+//! Checks: the majority works normally. The isolated orchestrator serves policies and read tickets to known clients and
+//! accepts records, but commits nothing. A client that moves from the majority to the minority does not revert to older
+//! records (I1). Admin actions on both sides reach the audit trail. After healing, all disks hold identical records
+//! (I2) and log entries, and Raft snapshots of the same log position are identical.
 
 mod roles;
 
@@ -41,22 +38,22 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const OPERATOR: Node = Node(ORCHESTRATORS);
-/// Is on the side of the majority.
+/// The client on the majority's side.
 const INSIDER: Node = Node(ORCHESTRATORS + 1);
-/// Is alone with the one that is cut off.
+/// The client on the minority's side.
 const ISLANDER: Node = Node(ORCHESTRATORS + 2);
-/// Joins while they are apart.
+/// The client that enrolls during the partition.
 const NEWCOMER: Node = Node(ORCHESTRATORS + 3);
-/// Goes over from the majority to the one that is alone.
+/// The client that moves from the majority's side to the minority's.
 const COMMUTER: Node = Node(ORCHESTRATORS + 4);
-/// So long all run together after the first backups.
+/// The time between the first backups and the partition.
 const HEARING: Duration = Duration::from_secs(5);
-/// How long they are apart, and when the commuter goes over.
+/// The duration of the partition, and the time into it at which the commuter changes sides.
 const APART: Duration = Duration::from_secs(600);
 const COMMUTES: Duration = Duration::from_secs(300);
 const DEADLINE: Duration = Duration::from_secs(900);
 
-/// How far it has come.
+/// The phase of the scenario.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     /// Both clients join and back up.
@@ -66,36 +63,36 @@ enum Step {
     Apart,
     /// It has healed.
     Healed,
-    /// All was looked at.
+    /// The final checks have passed.
     Checked,
 }
 
-/// What the machines tell each other and the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
     step: Step,
     token: Option<String>,
-    /// Which orchestrator is alone.
+    /// The isolated orchestrator.
     alone: Option<u32>,
-    /// The clients that joined, and the snapshots that they were told are made.
+    /// The acknowledged snapshots of each enrolled client.
     told: BTreeMap<ClientId, Vec<SnapshotId>>,
-    /// What the one that was alone did, so often.
+    /// The number of rounds in which it served reads, and in which it refused calls that need a quorum.
     served: u32,
     refused: u32,
-    /// Whether the operator has decided something on the side of the majority.
+    /// Whether the operator has made its change on the majority's side.
     ruled: bool,
-    /// Whether that is a new keyset, and not another version of a policy.
+    /// Whether that change is a new keyset rather than a new version of the domain.
     rekeyed: bool,
-    /// With what an admin works on the other side.
+    /// The admin's key seed and trust anchors, for use on the minority's side.
     admin: Option<([u8; 32], Trust)>,
-    /// Whether one did.
+    /// Whether the minority has accepted an admin's record.
     ruled_alone: bool,
     /// Whether somebody restored on the side of the majority.
     restored: bool,
-    /// How often the commuter has gone by what is new, and whether it has gone over.
+    /// The number of the commuter's successful refreshes on the majority's side.
     heard: u32,
     commuted: bool,
-    /// How often it asked the one that is alone.
+    /// The number of its attempts on the minority's side.
     asked_alone: u32,
 }
 
@@ -103,7 +100,7 @@ fn options(seed: u64) -> Options {
     Options { weather: Weather::drawn(&mut Stream::new(seed, "minority options", 0)), ..Options::default() }
 }
 
-/// What goes wrong is the play itself.
+/// The plan is empty, because `play` injects the faults itself.
 fn plan(_: u64) -> Vec<Planned> {
     Vec::new()
 }
@@ -118,7 +115,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     for (name, after) in [("insider", Step::Together), ("islander", Step::Together), ("newcomer", Step::Apart)] {
         let node = stage.person(name, move |me| roles::work(me, after));
         let files = stage.world.files(node).context("a machine has files")?;
-        // One large tree is enough: what is shown here is who decides.
+        // One large tree is enough, because this scenario tests consensus.
         match after {
             Step::Apart => tree::plant(&files, &mut stream)?,
             _ => tree::plant_little(&files, name)?,
@@ -132,7 +129,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         script.told.len() == clients && script.told.values().all(|snapshots| !snapshots.is_empty())
     };
     stage.wait("first backups", |script| has(script, 2))?;
-    // The one that will be alone hears of them as well.
+    // Let these backups replicate to the orchestrator that will be isolated.
     stage.pass_until(stage.world.now() + HEARING)?;
     let island = [Node(alone), ISLANDER];
     let mainland = (0..=COMMUTER.0).map(Node).filter(|node| !island.contains(node));
@@ -177,20 +174,19 @@ const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries")
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const PARTS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("parts");
 
-/// Parts of an image, by their keys.
+/// The parts of a Raft snapshot, by key.
 type Parts = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// What an orchestrator's disk holds of what all must have alike.
+/// The replicated state on an orchestrator's disk.
 struct Held {
     records: BTreeMap<[u8; 32], Vec<u8>>,
     entries: BTreeMap<u64, Vec<u8>>,
-    /// Up to where the image of the ledger goes, and its parts.
+    /// The Raft snapshot's log position and parts.
     image: Option<(Vec<u8>, Parts)>,
 }
 
 impl Held {
-    /// Whether two hold the same. Each cuts its log when it likes, so that one may lack
-    /// entries that another has.
+    /// Compares two disks. Each node truncates its log independently, so only entries on both are compared.
     fn agrees_with(&self, other: &Self) -> Result<(), String> {
         let differs =
             |(index, entry): &(&u64, &Vec<u8>)| other.entries.get(index).is_some_and(|theirs| theirs != *entry);
@@ -240,7 +236,7 @@ fn held(world: &World, node: Node) -> anyhow::Result<Held> {
 
 fn check_disks(world: &World) -> anyhow::Result<()> {
     let disks: Vec<Held> = (0..ORCHESTRATORS).map(|number| held(world, Node(number))).collect::<anyhow::Result<_>>()?;
-    // One that was sent the ledger as a snapshot may have no entry beside it.
+    // A node that caught up from a Raft snapshot may have no log entries.
     let last = disks.iter().filter_map(|disk| disk.entries.keys().next_back()).max();
     ensure!(last.is_some_and(|last| *last > 50), "the logs end at {last:?}");
     for (number, disk) in disks.iter().enumerate() {

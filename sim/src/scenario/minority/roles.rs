@@ -27,14 +27,14 @@ use crate::{
     },
 };
 
-/// Between two things that a person does.
+/// The pause between a client's actions.
 const BETWEEN: Duration = Duration::from_secs(20);
-/// After this time what was done while nobody could decide has been entered.
+/// The time allowed for actions taken without a quorum to reach the audit trail.
 const AUDITED: Duration = Duration::from_secs(5);
-/// How long one that is alone may take to say so: as long as it looks for a majority.
+/// The call timeout, which covers the time that an isolated orchestrator spends looking for a quorum.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The operator: founds, decides something while they are apart, and looks in the end.
+/// The operator: creates the cluster, makes changes during the partition, and runs the final checks.
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     ensure!(me.info.node == OPERATOR, "the operator comes first");
     let founded = found(&me.env).await?;
@@ -50,7 +50,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let nobody = ClientId([9; 16]);
     me.persist(|| founded.operator.revoke_client(nobody, "while apart")).await?;
     act(&me, Subject::ClientRevocation(nobody), Version::first(1));
-    // One of the two: either would tell the commuter that the other one lags as well.
+    // Make only one change: either reveals that the minority is stale, which would mask the check of the other.
     if rekeyed {
         let (root, admin) = (Signer::from_seed(&founded.root_seed), Signer::from_seed(&[7; 32]).public());
         let admin = Admin::new("another", admin);
@@ -72,7 +72,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
         let decided = me.persist(|| founded.operator.snapshots(client)).await?;
         person::record_snapshots(&me, from_ms, client, &decided);
         let decided: Vec<SnapshotId> = decided.iter().map(|snapshot| snapshot.id).collect();
-        // Work goes on: one more may be decided that its client has not heard of yet.
+        // Backups continue, so one more may be committed but not yet acknowledged.
         let since = me.script().told.get(&client).map_or(0, Vec::len);
         let as_told = decided.starts_with(&snapshots) && decided.len() <= since + 1;
         ensure!(as_told, "I3: {client} was told of {snapshots:?}, and has {decided:?}");
@@ -100,7 +100,7 @@ pub async fn work(me: Player<Script>, after: Step) -> anyhow::Result<()> {
             me.script().restored = true;
         }
         if me.info.node == ISLANDER {
-            // One is enough: from now on it asks the one that is alone, and no other.
+            // One backup is enough. During the partition it only probes the isolated orchestrator.
             me.until(|script| script.step >= last).await;
             break;
         }
@@ -122,7 +122,7 @@ pub async fn work(me: Player<Script>, after: Step) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An admin on the side of the minority: what is signed is taken, by whoever hears it.
+/// Submits a signed record on the minority's side, where it must be accepted without a quorum.
 async fn rule_alone(me: &Player<Script>) -> anyhow::Result<()> {
     let (admin_seed, trust) = me.script().admin.clone().context("there is an admin")?;
     let operator = Operator::new(&me.env, admin_seed, trust)?;
@@ -134,8 +134,7 @@ async fn rule_alone(me: &Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A client that hears what is new among the majority, and then reaches only the one that is
-/// alone: that one has nothing for it but what is older.
+/// A client that fetches new records from the majority, and then reaches only the minority with its older records.
 pub async fn commute(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
     person::join(&me, &token, "commuter").await?;
@@ -176,13 +175,13 @@ async fn dial(me: &Player<Script>) -> anyhow::Result<Peer> {
     Ok(me.persist(|| endpoint.dial(&address, None, Pace::Idle, TIMEOUT)).await?)
 }
 
-/// The one that is alone serves policy.
+/// Fetches the client's repository id from the isolated orchestrator.
 async fn alone_knows(me: &Player<Script>, client: &Client) -> anyhow::Result<RepositoryId> {
-    // By the client's own link: it finds the one that it can reach.
+    // Use the client's own link, which must fail over to the only reachable orchestrator.
     person::repository(me, client).await
 }
 
-/// What one that is alone must do, and must not.
+/// Checks that the isolated orchestrator serves policies and read tickets, and refuses calls that need a quorum.
 async fn ask_alone(me: &Player<Script>, repository: RepositoryId, client: &Client) -> anyhow::Result<()> {
     let peer = dial(me).await?;
     let records = peer.call(wire::Configure {}, TIMEOUT).await.context("policy of a minority")?;
@@ -213,7 +212,7 @@ async fn ask_alone(me: &Player<Script>, repository: RepositoryId, client: &Clien
     Ok(())
 }
 
-/// A minority decides nothing, and does not guess what was decided.
+/// Expects `Retry`, because a minority must neither commit nor serve stale reads.
 fn refuse(answer: Result<(), Failure>) -> anyhow::Result<()> {
     match answer {
         Err(Failure { code: Code::Retry, .. }) => Ok(()),

@@ -1,8 +1,7 @@
-//! A client: works through a fixed number of operations, whatever goes wrong, and
-//! keeps a ledger of what it was promised.
+//! A client: completes a fixed number of operations despite faults, and records the acknowledged writes.
 //!
-//! Invariant: the ledger records a promise after it was given and before anything
-//! else happens in the client, so a checker never asks for more than was promised.
+//! Invariant: a write is recorded immediately after its acknowledgement, so the checker never expects more than was
+//! acknowledged.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,22 +24,21 @@ use crate::{
     world::BootInfo,
 };
 
-/// How long a client waits for a connection, and for a reply.
+/// The timeout of a connection attempt, and of a call.
 const TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long it waits after a failure.
+/// The pause after a failure.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long it rests between two operations, in milliseconds, at most: so that
-/// its work lasts as long as the faults.
+/// The longest pause between operations, chosen so that the workload lasts as long as the faults.
 const REST_MS: u64 = 150;
 /// Bytes of an object, at most.
 const OBJECT_BYTES: u64 = 48 << 10;
 
-/// What clients were promised, by all their lives.
+/// The results that all clients have observed, across reboots.
 #[derive(Debug, Default, Clone)]
 pub struct Ledger {
     /// Values that a server acknowledged as durable, by server and key.
     pub kept: BTreeMap<(usize, u64), Vec<u8>>,
-    /// Values that a server was asked to keep, durable or not.
+    /// Values sent without requesting durability, which may be lost.
     pub lazy: BTreeMap<(usize, u64), Vec<u8>>,
     /// Objects that the storage said it has, by path.
     pub stored: BTreeMap<String, Sha256>,
@@ -48,7 +46,7 @@ pub struct Ledger {
     pub forged: BTreeSet<String>,
     /// Operations done, by client.
     pub done: Vec<u64>,
-    /// What a client saw that must not be.
+    /// The violations that clients have observed.
     pub broken: Vec<String>,
 }
 
@@ -68,18 +66,18 @@ struct Client {
     keys: u64,
 }
 
-/// What a client works on.
+/// A client's workload.
 #[derive(Clone)]
 pub struct Work {
-    /// Which client it is.
+    /// The client's index.
     pub number: usize,
     /// Names of the servers.
     pub servers: Vec<String>,
-    /// How many operations it does.
+    /// The number of operations to complete.
     pub operations: u64,
-    /// Where objects go.
+    /// The storage for its objects.
     pub storage: Storage,
-    /// Where promises are recorded.
+    /// The shared record of results.
     pub ledger: SharedLedger,
 }
 
@@ -135,7 +133,7 @@ impl Client {
         }
     }
 
-    /// A number that no life of any client has used or will use.
+    /// Allocates a key that is unique across clients and reboots.
     fn key(&mut self) -> u64 {
         self.keys += 1;
         ((self.number as u64) << 48) | (self.info.life << 24) | self.keys
@@ -197,7 +195,7 @@ impl Client {
         }
         match self.ticketed.put(&ticket, body.clone()).await {
             Ok(()) => {}
-            // Some earlier attempt, or a lapse: look.
+            // An earlier attempt may have succeeded, or the storage is misbehaving. Read the object to find out.
             Err(StoreError::Exists { .. } | StoreError::Unclear { .. }) => {
                 let Reply::ReadTicket(ticket) = self.call(server, &Request::MintGet { path: path.clone() }).await?
                 else {
@@ -214,7 +212,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sends a ticket's request with something in it changed: nothing may be stored.
+    /// Uploads with a tampered ticket or body, which the storage must refuse.
     async fn forge(&mut self, path: &str, ticket: &PutTicket, body: &Bytes) -> anyhow::Result<()> {
         lock(&self.ledger).forged.insert(path.to_owned());
         let (mut ticket, mut body) = (ticket.clone(), body.to_vec());
@@ -250,7 +248,7 @@ impl Client {
             Err(_) => Err(anyhow::anyhow!("server {server} did not answer")),
         };
         if reply.is_err() {
-            // It may have rebooted: a new connection finds out sooner than the old one.
+            // The server may have rebooted, and reconnecting is faster than waiting for the idle timeout.
             self.connections.remove(&server);
         }
         reply

@@ -1,11 +1,8 @@
-//! The simulator's own exercise: servers that keep values on redb, clients that
-//! write to them over QUIC and to the object storage with tickets, and everything
-//! that can go wrong with machines, links, disks and storage.
+//! A test of the simulator itself. Servers keep values in redb, and clients write to them over QUIC and to the object
+//! storage with tickets, under machine, network, disk and storage faults.
 //!
-//! What must hold: a value acknowledged after a sync is never lost; a value that
-//! is there is the one that was written; an object is there, whole, if the storage
-//! said so, and no changed ticket stored anything; once the faults stop, every
-//! client finishes.
+//! Checks: a value acknowledged after a sync is never lost, and no value is corrupted. Every acknowledged object is
+//! intact, and no tampered ticket stores anything. Once faults stop, every client finishes.
 
 mod client;
 mod server;
@@ -41,7 +38,7 @@ use crate::{
     world::{Machine, Options, World, open_durable},
 };
 
-/// The same on disks that lie about syncs: it must fail, or the checks are blind.
+/// A negative control: the same scenario on disks that lose synced writes, which the checks must detect.
 pub const LYING_DISKS: Scenario = Scenario {
     name: "lying-disks",
     about: "the scenario network on disks that lose what they synced: must fail",
@@ -68,19 +65,18 @@ const SERVERS: u32 = 3;
 const CLIENTS: u32 = 2;
 /// Operations of each client: at about ten a second they last as long as the faults.
 const OPERATIONS: u64 = 300;
-/// When faults begin and end.
+/// The period in which faults start.
 const FAULTS: std::ops::Range<Duration> = millis(2_000, 30_000);
-/// When all is right again. Not on the list of faults, which may be shortened.
+/// The time at which all faults end. It is outside the plan, so that shrinking cannot remove it.
 const CALM: Duration = Duration::from_secs(40);
-/// When everyone must have finished: a storage that does not answer costs a client
-/// 20 seconds each time, and virtual time costs little.
+/// This is generous, because each unanswered storage request costs a client 20 seconds, and virtual time is cheap.
 const DEADLINE: Duration = Duration::from_secs(600);
 
 fn options(seed: u64) -> Options {
     Options { weather: Weather::drawn(&mut Stream::new(seed, "network options", 0)), ..Options::default() }
 }
 
-/// Everything that can go wrong.
+/// Machine, network, disk and storage faults on all nodes.
 fn plan(seed: u64) -> Vec<Planned> {
     let (mut plan, everyone) = (Plan::default(), nodes(0..SERVERS + CLIENTS));
     let swarm = Swarm {
@@ -133,7 +129,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         };
         let stream = world.stream(&format!("client {number}"));
         world.add_node(machine, move |env, info| {
-            // Each life works on its own part of the stream.
+            // Derive a separate stream for each boot.
             let mut stream = stream.clone();
             let stream = (0..info.life).map(|_| Stream::new(stream.number(), "life", info.life)).last();
             let work = work.clone();
@@ -158,7 +154,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     check(world, &ledger)
 }
 
-/// Why a process ended, if not for want of room on its disk.
+/// The first error that ended a process, other than a full disk.
 fn unexplained(world: &World) -> Option<&str> {
     let errors = world.exits().iter().filter_map(|exit| exit.error.as_deref());
     let mut errors = errors.filter(|error| !error.contains("no storage space"));

@@ -23,7 +23,7 @@ pub const DATABASE: &str = "values";
 pub const VALUES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("values");
 /// A small file that is written at the first boot.
 pub const IDENTITY_FILE: &str = "identity";
-/// Where servers listen.
+/// The port on which servers listen.
 pub const PORT: u16 = 7000;
 /// Streams of one client that are served at a time.
 const STREAMS_MAX: usize = 64;
@@ -32,7 +32,7 @@ struct Server {
     env: Env,
     database: Guarded,
     store: Arc<dyn ObjectStore>,
-    /// What makes this process useless: a database that failed to write.
+    /// Reports a failed database write, which ends the process.
     ruin: mpsc::Sender<anyhow::Error>,
 }
 
@@ -63,7 +63,7 @@ pub async fn serve(env: Env, info: BootInfo, storage: Storage, key: StorageCrede
         while connections.try_join_next().is_some() {}
         let server = Arc::clone(&server);
         connections.spawn(async move {
-            // A connection that breaks is the client's to make again.
+            // The client reconnects if the handshake fails.
             if let Ok(connection) = incoming.await {
                 server.attend(connection).await;
             }
@@ -71,12 +71,12 @@ pub async fn serve(env: Env, info: BootInfo, storage: Storage, key: StorageCrede
     }
 }
 
-/// The file written in the first life must be there in every later one.
+/// Checks that the identity file is not torn, and creates it if it is missing.
 fn check_identity(env: &Env, life: u64) -> anyhow::Result<()> {
     match env.disk.read(IDENTITY_FILE) {
         Ok(bytes) if bytes.len() == 32 => Ok(()),
         Ok(bytes) => bail!("the identity file has {} bytes", bytes.len()),
-        // An earlier life may have died before this line.
+        // An earlier boot may have crashed before it wrote the file.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             env.disk.replace(IDENTITY_FILE, &env.rng.array::<32>())?;
             Ok(())
@@ -99,7 +99,7 @@ impl Server {
                     Ok(reply) => reply,
                     Err(error) => Reply::Failed(format!("{error:#}")),
                 };
-                // A reply that does not arrive is asked for again.
+                // The client retries if the reply is lost.
                 let _ = wire::send(&mut send, &reply).await;
             });
         }
@@ -130,8 +130,8 @@ impl Server {
         };
         let written = run_blocking(&*self.env.blocking, write).await;
         if let Err(error) = &written {
-            // Whatever redb says from now on, only its file is to be believed. If
-            // the channel is full, the end is near already.
+            // After a failed write, redb's in-memory state is unreliable, so restart from the file. A full channel
+            // means that the process is already exiting.
             let _ = self.ruin.try_send(anyhow!("writing failed: {error:#}"));
         }
         Ok(written?)

@@ -1,14 +1,14 @@
-//! Mutual TLS 1.3 as the product speaks it, between nodes with keys of one day.
+//! The product's mutual TLS 1.3, with throwaway keys.
 
 use std::{sync::Arc, time::Duration};
 
 use actors::{identity::Identity, net::tls::Credentials};
 use env::Env;
 
-/// How long a silent connection lives: a dead peer is noticed within it.
+/// The idle timeout, which bounds the time to detect a dead peer.
 const IDLE: Duration = Duration::from_secs(6);
 
-/// What a node needs to accept and make connections, with a new key and certificate.
+/// Builds the server and client configurations, with a new key and certificate.
 pub fn identity(env: &Env) -> anyhow::Result<(quinn::ServerConfig, quinn::ClientConfig)> {
     let credentials = Credentials::new(&Identity::of_client(env.rng.array(), env.rng.array()), &*env.rng)?;
     let mut transport = quinn::TransportConfig::default();

@@ -10,56 +10,38 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 /// Largest message, in bytes.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
-/// What a client asks.
+/// A client's request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Request {
     /// Keep a value, and answer once it is durable.
     Put {
-        /// Under which key; none is used twice.
+        /// The key, which is never reused.
         key: u64,
-        /// The value.
         value: Vec<u8>,
     },
-    /// Keep a value, durable or not.
+    /// Keep a value without waiting for a sync.
     PutLazily {
-        /// Under which key; none is used twice.
+        /// The key, which is never reused.
         key: u64,
-        /// The value.
         value: Vec<u8>,
     },
     /// Return a value.
-    Get {
-        /// Of which key.
-        key: u64,
-    },
-    /// The right to store an object.
-    MintPut {
-        /// Where.
-        path: String,
-        /// How long it is.
-        len: u64,
-        /// What it is.
-        hash: Sha256,
-    },
-    /// The right to read an object.
-    MintGet {
-        /// Which.
-        path: String,
-    },
+    Get { key: u64 },
+    /// Issue an upload ticket.
+    MintPut { path: String, len: u64, hash: Sha256 },
+    /// Issue a read ticket.
+    MintGet { path: String },
 }
 
-/// What a server answers.
+/// A server's reply.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Reply {
-    /// It is kept, as asked.
+    /// The value was written with the requested durability.
     Kept,
-    /// What stands under the key.
+    /// The key's value, if it has one.
     Value(Option<Vec<u8>>),
-    /// The right to store.
     PutTicket(PutTicket),
-    /// The right to read.
     ReadTicket(ReadTicket),
-    /// It could not be done.
     Failed(String),
 }
 

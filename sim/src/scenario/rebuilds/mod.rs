@@ -1,10 +1,9 @@
-//! A scenario of a cluster rebuild. All orchestrators are lost with their disks while clients back up, and the operator
-//! begins the cluster again on empty ones, from the ledger's backup and the commits that came after it. The operator's
-//! machine is killed on the way, and so are the new orchestrators; whoever sits there runs the same command again.
+//! A scenario of a cluster rebuild. All orchestrators lose their disks while clients back up. The operator rebuilds the
+//! cluster from the ledger's backup and the later commits, and reruns the command whenever its own machine or a new
+//! orchestrator is killed.
 //!
-//! What must hold: every snapshot that a client was told of is there again, and restores
-//! and verifies (I3); leases and epochs are of a new incarnation; clients go on by
-//! themselves, and the new life is backed up in its turn; and who was revoked stays so.
+//! Checks: every acknowledged snapshot is listed, restores and verifies (I3). Leases and epochs belong to a new
+//! incarnation, clients continue unaided, the new ledger is backed up, and a revoked client stays revoked.
 
 mod roles;
 
@@ -41,48 +40,48 @@ pub const SCENARIO: Scenario = Scenario {
 
 const OPERATOR: Node = Node(ORCHESTRATORS);
 const CLIENTS: u32 = 2;
-/// How often somebody is interrupted while the cluster begins again, at most.
+/// The maximum number of processes killed during the rebuild.
 const INTERRUPTIONS_MAX: u64 = 8;
-/// How long it goes on between two of them, at most, in milliseconds.
+/// The longest interval between two such kills.
 const GOES_ON_MS_MAX: u64 = 600;
-/// How often an orchestrator writes to its disk until it has begun, at most.
+/// An upper bound on the syncs that a new orchestrator makes while it initializes.
 const SYNCS_TO_BEGIN: u64 = 30;
 const DEADLINE: Duration = Duration::from_secs(600);
 
-/// How far it has come.
+/// The phase of the scenario.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
-    /// Everything is made, and clients back up.
+    /// The cluster is created, and clients back up.
     #[default]
     Working,
     /// The ledger was backed up with all clients in it.
     Kept,
     /// All orchestrators are lost.
     Lost,
-    /// The cluster is at work again.
+    /// The rebuild is complete.
     Rebuilt,
-    /// The clients are to end.
+    /// The clients should finish.
     Ending,
-    /// All was looked at.
+    /// The final checks have passed.
     Checked,
 }
 
-/// What the machines tell each other and the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
     step: Step,
-    /// What the operator keeps on its disk.
+    /// The operator's home directory, which survives its reboots.
     home: Option<Home>,
-    /// Where the clients' data and the ledger's backups are.
+    /// The storage with the clients' data and the ledger's backups.
     storage: Option<Storage>,
     token: Option<String>,
-    /// The snapshots that the clients were told are made.
+    /// The acknowledged snapshots of each enrolled client.
     told: BTreeMap<ClientId, Vec<SnapshotId>>,
     /// A client that was stolen, once it has joined.
     stolen: Option<ClientId>,
-    /// Whether it was turned away by the new ones.
+    /// Whether the rebuilt cluster has refused it.
     stays_out: bool,
-    /// The clients that have looked at all of theirs.
+    /// The number of clients that have restored and verified all their snapshots.
     ended: u32,
 }
 
@@ -96,7 +95,7 @@ fn options(seed: u64) -> Options {
     Options { weather: Weather::drawn(&mut Stream::new(seed, "rebuilds options", 0)), ..Options::default() }
 }
 
-/// What goes wrong is the play itself.
+/// The plan is empty, because `play` injects the faults itself.
 fn plan(_: u64) -> Vec<Planned> {
     Vec::new()
 }
@@ -116,7 +115,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.world.boot_all();
 
     stage.wait("backup of the ledger", |script| script.step == Step::Kept)?;
-    // What comes now is in no backup of the ledger.
+    // Wait for snapshots that are newer than the ledger's backup.
     let kept = stage.script().snapshots();
     stage.wait("later backups", |script| script.snapshots() > kept + 2)?;
     for node in (0..ORCHESTRATORS).map(Node) {
@@ -125,7 +124,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     }
     (0..ORCHESTRATORS).for_each(|node| stage.world.strike(Fault::Boot(Node(node))));
     if stream.chance(500_000) {
-        // One of the new ones loses its power while it makes its databases.
+        // One new orchestrator loses power while it creates its databases.
         let (node, count) = (Node(stream.below(ORCHESTRATORS.into()) as u32), 1 + stream.below(SYNCS_TO_BEGIN) as u32);
         stage.world.strike(Fault::PowerLossAt { node, moment: Moment::AfterSync, count, down_ms: 500 });
     }
@@ -141,7 +140,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         if stage.script().step > Step::Lost {
             break;
         }
-        // Mostly the operator, who is the last machine.
+        // Kill the operator in half of the cases, and otherwise an orchestrator.
         let struck = Node(stream.below(2 * u64::from(OPERATOR.0)).min(OPERATOR.0.into()) as u32);
         stage.restart(struck);
     }

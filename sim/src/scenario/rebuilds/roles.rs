@@ -29,7 +29,7 @@ use crate::{
 /// The incarnation of a ledger that was never lost.
 const FIRST_LIFE: u32 = 1;
 
-/// The operator, from wherever an earlier life of its machine stopped.
+/// The operator. After a reboot it resumes at the script's current step.
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     if me.script().home.is_none() {
         prepare(&me).await?;
@@ -53,7 +53,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes everything, and waits until the ledger's backup knows all clients.
+/// Creates the cluster, revokes the stolen client, and waits until the ledger's backup covers all clients.
 async fn prepare(me: &Player<Script>) -> anyhow::Result<()> {
     let founded = found(&me.env).await?;
     let token = founded.token(me, "all", CLIENTS + 1).await?;
@@ -72,7 +72,7 @@ async fn prepare(me: &Player<Script>) -> anyhow::Result<()> {
     let stolen = me.told(|script| script.stolen).await;
     me.persist(|| operator.revoke_client(stolen, "it was stolen")).await.context("client revoke")?;
     me.info.recorder.note(What::Revoke { client: stolen.to_string(), outcome: Outcome::Done });
-    // Clocks are off by less than that here. What changes later makes another backup due.
+    // Clocks differ by less than a second here. The token created afterwards triggers another ledger backup.
     let revoked = me.env.clock.now().plus_secs(1);
     me.env.clock.sleep(Duration::from_secs(2)).await;
     founded.token(me, "another", 1).await?;
@@ -93,7 +93,7 @@ pub async fn backed_up<S>(me: &Player<S>, operator: &Operator) -> anyhow::Result
     Ok(seen.filter_map(|seen| seen.backup).max_by_key(|backup| backup.at))
 }
 
-/// Runs the same command until it is done.
+/// Retries `cluster rebuild` until it succeeds.
 pub async fn rebuild_until_done<S>(me: &Player<S>, home: &Home, storage: &Storage) -> anyhow::Result<Rebuilt> {
     loop {
         match rebuild(me, home, storage).await {
@@ -121,7 +121,7 @@ async fn rebuild<S>(me: &Player<S>, home: &Home, storage: &Storage) -> Result<Re
     remains.rebuild(&me.env, &candidates, &root, admin, &home.trust).await
 }
 
-/// I3: what clients were told is there, in another incarnation.
+/// I3: all acknowledged snapshots are listed, and the ledger has a new incarnation and a backup.
 async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     let told = me.script().told.clone();
     founding::invariant_told_is_listed(me, operator, &told).await?;
@@ -137,7 +137,7 @@ async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whoever has a client that was revoked before the loss: the new orchestrators turn it away, too.
+/// A client that was revoked before the loss, which the rebuilt cluster must also refuse.
 pub async fn steal(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
     let (_, enrollment) = person::join(&me, &token, "stolen").await?;
@@ -152,7 +152,7 @@ pub async fn steal(me: Player<Script>) -> anyhow::Result<()> {
     Ok(client.close().await?)
 }
 
-/// A client: joins, backs up through everything, and looks at all of its snapshots.
+/// A client: enrolls, backs up throughout, and then restores and verifies all its snapshots.
 pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
     let name = format!("client {}", me.info.node.0);
@@ -177,7 +177,7 @@ pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Aimed: what was published since the ledger's backup is not published again yet.
+/// Restores right after the rebuild, before segments newer than the ledger's backup have been published again.
 async fn read_at_once(me: &Player<Script>) -> anyhow::Result<()> {
     me.until(|script| script.step >= Step::Rebuilt).await;
     let mut client = person::open(me).await?;
@@ -185,7 +185,7 @@ async fn read_at_once(me: &Player<Script>) -> anyhow::Result<()> {
     Ok(client.close().await?)
 }
 
-/// Restores and verifies all there is.
+/// Restores and verifies all of the client's snapshots.
 async fn read(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
     let snapshots = client.snapshots().await.context("snapshot list")?;
     for snapshot in &snapshots {

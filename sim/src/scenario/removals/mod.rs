@@ -1,11 +1,10 @@
-//! A scenario of removing an admin during a partition. The removed admin reaches one orchestrator, and there signs
-//! harmful records with the highest possible version, before or after the removal. A client hears from both sides. Then
-//! the network heals. On some seeds the operator reaches all orchestrators, and only one knows whom the admin has
-//! revoked.
+//! A scenario of removing an admin during a partition. The admin reaches one orchestrator, and submits harmful records
+//! with the highest possible version there, before or after its removal. A client reaches both sides. On some seeds the
+//! operator reaches all orchestrators instead, and only one of them holds a revocation that the admin signed.
 //!
-//! What must hold (I1, I2): afterwards all orchestrators hold the same records; nothing that the admin has said
-//! since counts, though it came later, and what it said as one of them still does; the client believes those who
-//! stayed, backs up and restores; and no orchestrator takes anything more from who has gone.
+//! Checks (I1, I2): after healing, all orchestrators hold the same records. The admin's harmful records have no effect
+//! despite their versions, and its legitimate ones remain in force. The client trusts the remaining admin, backs up and
+//! restores. No orchestrator accepts further records from the removed admin.
 
 mod roles;
 
@@ -38,20 +37,20 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const DEADLINE: Duration = Duration::from_secs(300);
-/// Founding is done by then, and the split lasts until the last of these is over.
+/// The period in which faults start. The cluster exists by its start, and the partition lasts at least to its end.
 const FAULTS: std::ops::Range<Duration> = millis(8_000, 24_000);
-/// On how many of a million seeds the admin is removed before it has said its worst.
+/// The probability that the removal does not wait for the admin's harmful records.
 const AT_ONCE_PPM: u32 = 400_000;
 
-/// On how many of a million seeds only the orchestrators are split from each other.
+/// The probability that the operator still reaches all orchestrators during the partition.
 const BETWEEN_THEM_PPM: u32 = 250_000;
 
-/// What the machines tell each other and the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
     /// The seed of the key that is to be removed, once it is an admin's.
     leaves: Option<[u8; 32]>,
-    /// The client's token, and its domain as it should be.
+    /// The client's token, and its unaltered domain.
     token: Option<(String, Domain)>,
     /// Whether the admin has done honest work.
     worked: bool,
@@ -59,21 +58,21 @@ struct Script {
     client: Option<ClientId>,
     /// The orchestrator that the admin reaches, once they are split.
     alone: Option<u32>,
-    /// Whether the operator reaches that one, too.
+    /// Whether the operator also reaches that orchestrator.
     is_reached: bool,
-    /// Whether it is removed whatever it has said by then.
+    /// Whether the removal starts without waiting for `said`.
     at_once: bool,
-    /// Whether it has said its worst.
+    /// Whether the admin has submitted its first record to the isolated orchestrator.
     said: bool,
-    /// Whether the client has listened.
+    /// Whether the client has finished refreshing its records during the partition.
     listened: bool,
-    /// Whether it is removed.
+    /// Whether the admin was removed.
     removed: bool,
-    /// Whether all are together again.
+    /// Whether the partition has healed.
     healed: bool,
     /// Whether the operator has seen them agree.
     agreed: bool,
-    /// Whether all turn the admin away.
+    /// Whether all orchestrators have refused the removed admin.
     refused: bool,
     /// Whether the client has backed up, and restored.
     restored: bool,
@@ -83,16 +82,16 @@ fn options(seed: u64) -> Options {
     Options { weather: Weather::drawn(&mut Stream::new(seed, "removals options", 0)), ..Options::default() }
 }
 
-/// Whether only the orchestrators are split from each other.
+/// Draws whether the operator still reaches all orchestrators during the partition.
 fn is_between_them(stream: &mut Stream) -> bool {
     stream.chance(BETWEEN_THEM_PPM)
 }
 
-/// Orchestrators are lost for a while. None is cut off: the end of that would end the split.
+/// Orchestrators fail temporarily. No links are cut, because healing them would also heal the partition.
 fn plan(seed: u64) -> Vec<Planned> {
     use Trouble as T;
     if is_between_them(&mut Stream::new(seed, "scenario removals split", 0)) {
-        // What the one that is lost knows, nobody else can know.
+        // No faults: only one orchestrator holds the revocation, so it must be up during the removal.
         return Vec::new();
     }
     let (mut plan, orchestrators) = (Plan::default(), nodes(0..ORCHESTRATORS));

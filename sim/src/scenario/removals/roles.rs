@@ -27,16 +27,16 @@ use crate::{
     },
 };
 
-/// How long one orchestrator may take to answer one call.
+/// The timeout of one call to one orchestrator.
 const TIMEOUT: Duration = Duration::from_secs(4);
-/// How often the client looks whom to believe while they are split.
+/// The maximum number of times that the client refreshes its records during the partition.
 const LOOKS: usize = 12;
-/// A client that the admin revoked as it should.
+/// A client that the admin revoked legitimately.
 const FORMER: ClientId = ClientId([0xf0; 16]);
-/// What the admin calls the domain in the end.
+/// The name that the admin's harmful record gives the domain.
 const STOLEN: &str = "stolen";
 
-/// The operator: makes the cluster, lets the other be an admin, and removes it.
+/// The operator: creates the cluster, adds a second admin, and removes it.
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let founded = found(&me.env).await?;
     let (operator, root) = (&founded.operator, Signer::from_seed(&founded.root_seed));
@@ -58,7 +58,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// I1: those who stayed have the last word, and what was said by right still counts.
+/// I1: the remaining admin's records are in force, and the legitimate revocation survives.
 async fn check(me: &Player<Script>, operator: &Operator, domain: &Domain) -> anyhow::Result<()> {
     let client = me.script().client.context("a client has joined")?;
     let subjects = [Subject::Domain(domain.id), Subject::ClientRevocation(client), Subject::ClientRevocation(FORMER)];
@@ -76,7 +76,7 @@ async fn check(me: &Player<Script>, operator: &Operator, domain: &Domain) -> any
     Ok(())
 }
 
-/// The other admin: works as it should, and then tells the one orchestrator that it reaches whatever does harm.
+/// The second admin: revokes a client legitimately, then submits harmful records to the isolated orchestrator.
 pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
     let (seed, domain) = me.told(|script| Some((script.leaves?, script.token.clone()?.1))).await;
     let identity = Identity::of_operator(seed);
@@ -84,7 +84,7 @@ pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
     let admin = Leaver { signer: Signer::from_seed(&seed), endpoint, me };
     let (me, is_reached) = (&admin.me, admin.me.script().is_reached);
     let former = Payload::ClientRevocation(Revocation::new(FORMER, "left"));
-    // Each orchestrator, if the operator does not reach them all: whoever is alone later has it, too.
+    // If the operator will be partitioned too, submit to every orchestrator, so that both sides have the record.
     for number in (0..ORCHESTRATORS).filter(|_| !is_reached) {
         me.persist(|| admin.say(number, 1, former.clone())).await.context("honest work")?;
     }
@@ -112,7 +112,7 @@ pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
     admin.is_refused(&revoked).await
 }
 
-/// An admin, on its own.
+/// An admin that signs and submits records with raw calls.
 struct Leaver {
     signer: Signer,
     endpoint: Endpoint,
@@ -120,7 +120,7 @@ struct Leaver {
 }
 
 impl Leaver {
-    /// Signs this for the newest keyset that an orchestrator knows, and hands it in there.
+    /// Signs `payload` under the newest keyset that orchestrator `number` knows, and submits it there.
     async fn say(&self, number: u32, counter: u64, payload: Payload) -> Result<(), Failure> {
         let peer = self.endpoint.dial(&format!("o{number}:{PORT}"), None, Pace::Busy, TIMEOUT).await?;
         let said = async {
@@ -136,7 +136,7 @@ impl Leaver {
         said
     }
 
-    /// Sees to it that no orchestrator takes anything more from this one.
+    /// Checks that every orchestrator refuses this admin's records.
     async fn is_refused(&self, payload: &Payload) -> anyhow::Result<()> {
         for number in 0..ORCHESTRATORS {
             let answer = self.me.persist(|| self.say(number, u64::MAX, payload.clone())).await;
@@ -147,7 +147,7 @@ impl Leaver {
     }
 }
 
-/// The client: looks several times whom to believe while they are split, and works when they are together again.
+/// The client: refreshes its records repeatedly during the partition, and backs up and restores afterwards.
 pub async fn stay(me: Player<Script>) -> anyhow::Result<()> {
     let (token, domain) = me.told(|script| script.token.clone()).await;
     let (_, enrollment) = person::join(&me, &token, "client").await?;
@@ -155,7 +155,7 @@ pub async fn stay(me: Player<Script>) -> anyhow::Result<()> {
     me.until(|script| script.said).await;
     for _ in 0..LOOKS {
         let mut client = Client::open(&me.env, Pace::Busy)?;
-        // Each look is at another of them, as likely as not; and one may be away.
+        // Each new link may pick a different orchestrator, which may be down.
         let _ = client.refresh().await;
         let is_misled = client.works_by().get(&Subject::Domain(domain.id)).is_some_and(|at| at.counter == u64::MAX);
         client.close().await?;

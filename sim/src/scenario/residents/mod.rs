@@ -1,9 +1,8 @@
-//! A scenario of agents. An operator changes their configuration repeatedly, while orchestrators and clients are lost,
-//! hang and are cut off.
+//! A scenario of agents. An operator changes their configuration repeatedly, while orchestrators and clients crash,
+//! hang and are partitioned.
 //!
-//! What must hold: no client ever goes by an older version than before, whatever it is told
-//! and by whom (I1). Once it is calm, all of them come to the newest; and a change that is
-//! decided then reaches each of them within seconds, though none asks by itself.
+//! Checks: no client ever reverts to an older version (I1). Once faults stop, all reach the newest version, and a
+//! further change is pushed to each of them within seconds, without polling.
 
 mod roles;
 
@@ -40,30 +39,29 @@ pub const SCENARIO: Scenario = Scenario {
 
 const CLIENTS: u32 = 3;
 const FIRST_CLIENT: u32 = ORCHESTRATORS + 1;
-/// While trouble begins, and changes are made.
+/// The period in which faults start and changes are made.
 const FAULTS: std::ops::Range<Duration> = millis(4_000, 40_000);
-/// Between two changes, at least.
+/// The minimum interval between changes.
 const BETWEEN: Duration = Duration::from_secs(3);
-/// A change goes to all orchestrators, and from there to the clients: a few round trips, the
-/// pause that a client makes between two waits, and what packets that are lost cost.
+/// The time in which a change must reach all clients. It covers a few round trips, a client's pause between long polls,
+/// and retransmissions.
 const SOON: Duration = Duration::from_secs(5);
-/// How long they are left alone before that is asked of them: longer than a silent
-/// connection is kept, and than any one wait lasts.
+/// The quiet period before the last change, which is longer than the idle timeout and than any long poll.
 const REST: Duration = Duration::from_secs(100);
 const DEADLINE: Duration = Duration::from_secs(600);
 
-/// What the machines tell each other and the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
     token: Option<Token>,
     domain: Option<Domain>,
-    /// Changes that the operator is to have made.
+    /// The number of changes requested of the operator.
     wanted: u64,
-    /// Changes that it has made.
+    /// The number of changes that it has made.
     made: u64,
-    /// The version of the domain's record that it was told is kept.
+    /// The highest acknowledged version of the domain's record.
     decided: Version,
-    /// The version by which each client goes.
+    /// The version that each client follows.
     goes_by: BTreeMap<Node, Version>,
 }
 

@@ -16,10 +16,10 @@ use crate::{
     scenario::stage::{Player, founding::found, person},
 };
 
-/// Nobody asks by itself in this time, unless nobody tells it.
+/// The agents' polling interval, a fallback for when no change is pushed.
 const REFRESH: Duration = Duration::from_secs(20);
 
-/// The operator: changes the domain whenever it is to.
+/// The operator: changes the domain whenever the script requests it.
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let founded = found(&me.env).await?;
     let token = founded.token(&me, "all", CLIENTS).await?;
@@ -35,8 +35,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
         let kept = me.persist(|| founded.operator.records(vec![subject])).await?;
         let version = kept.first().context("the domain is kept")?.version();
         let mut script = me.script();
-        // One that is away may be the only one that has the last change. Then this change
-        // and that one have one number, and whichever wins is the same for all.
+        // The previous change may exist only on an offline orchestrator. Both changes then have the same version, and
+        // all nodes pick the same winner.
         if version <= script.decided {
             sometimes("residents: a change is made where the last one has not arrived");
         }
@@ -45,7 +45,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A resident client, and somebody who looks at what it goes by.
+/// Runs an agent, and monitors the version of the domain that it follows.
 pub async fn reside(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
     person::join(&me, &token.to_text(), &format!("resident {}", me.info.node)).await?;
@@ -65,7 +65,7 @@ pub async fn reside(me: Player<Script>) -> anyhow::Result<()> {
     }
 }
 
-/// I1. In all lives of the machine.
+/// I1: the version that a client follows never decreases, even across reboots.
 fn look(me: &Player<Script>, version: Version) -> anyhow::Result<()> {
     let mut script = me.script();
     let before = script.goes_by.insert(me.info.node, version);

@@ -1,8 +1,8 @@
-//! A scenario of restores under faults. A client restores over what it restored before, while the storage loses bits of
-//! packs and the client is killed on the way.
+//! A scenario of restores under faults. A client restores over an earlier restore, while packs suffer bit rot and the
+//! client loses power.
 //!
-//! What must hold (I8): what bears a file's name is whole: what the snapshot has, or, if
-//! somebody was told that it could not be restored, what was there before.
+//! Checks (I8): no file is left partly written. Each has the snapshot's content, or is reported as failed and is
+//! unchanged or absent.
 
 mod roles;
 
@@ -45,20 +45,20 @@ const CLIENT: Node = Node(ORCHESTRATORS + 1);
 const FAULTS: std::ops::Range<Duration> = millis(16_000, 40_000);
 const DEADLINE: Duration = Duration::from_secs(300);
 
-/// What the machines tell each other and the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
-    /// The token, from the operator to whoever sits at the client.
+    /// The enrollment token, once the operator has created it.
     token: Option<String>,
-    /// The client's files, as anyone may see them.
+    /// The checker's view of the client's files.
     files: Untold<Option<SimFiles>>,
-    /// The snapshots that were made, each with what the tree was.
+    /// The snapshots, each with its source tree.
     made: Vec<(String, Untold<Tree>)>,
     /// Whether the first was restored.
     restored: bool,
-    /// Whether packs have rotted.
+    /// Whether the step that corrupts packs is over.
     rotten: bool,
-    /// Paths that the last restore could not restore, as it said.
+    /// The paths that the last restore reported as failed.
     told: Option<Vec<PathBuf>>,
 }
 
@@ -67,7 +67,7 @@ fn options(seed: u64) -> Options {
     Options { weather, storage_ms: 20..200, ..Options::default() }
 }
 
-/// The client loses its power in the middle of restoring, once or twice, on half of the seeds.
+/// The client loses power at a storage request up to twice, at about the time of its restores.
 fn plan(seed: u64) -> Vec<Planned> {
     let mut stream = Stream::new(seed, "restores plan", 0);
     let mut plan = Plan::default();
@@ -102,7 +102,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     invariant_named_is_whole(&script, &found)
 }
 
-/// A bit of one or two packs is another.
+/// Flips a bit in one or two packs.
 fn rot(world: &World, stream: &mut Stream) {
     let packs: Vec<String> = world.store().objects().into_keys().filter(|target| target.contains("/pack/")).collect();
     for _ in 0..1 + stream.below(2) {
@@ -117,8 +117,7 @@ fn rot(world: &World, stream: &mut Stream) {
     }
 }
 
-/// I8: each file has the content of the snapshot, or somebody was told, and it is as it
-/// was before or not there.
+/// I8: each file has the snapshot's content, or was reported as failed and is unchanged or absent.
 fn invariant_named_is_whole(script: &Script, found: &Tree) -> anyhow::Result<()> {
     let [(_, before), (_, wanted)] = script.made.as_slice() else { anyhow::bail!("two snapshots") };
     let told = script.told.as_deref().unwrap_or_default();
@@ -126,7 +125,7 @@ fn invariant_named_is_whole(script: &Script, found: &Tree) -> anyhow::Result<()>
     for path in wanted.keys() {
         let is = content(found, path);
         let is_right = is == content(wanted, path);
-        // A directory that could not be read takes all that is in it with it.
+        // A reported directory covers everything below it.
         let was_told = told.iter().any(|told| path.starts_with(told));
         ensure!(is_right || was_told, "I8: {} is not what was backed up, and nobody was told", path.display());
         let is_whole = is_right || is.is_none() || is == content(before, path);

@@ -32,8 +32,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The client, in each of its lives: backs up twice, restores the first snapshot, and then
-/// the second over it.
+/// The client: makes two snapshots, and restores the second over the first. It resumes after a reboot.
 pub async fn work(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
     person::join(&me, &token, "laptop").await?;
@@ -79,7 +78,7 @@ async fn snapshots(me: &Player<Script>, client: &Client) -> anyhow::Result<Vec<S
     me.persist(|| client.snapshots()).await.context("snapshot list")
 }
 
-/// Restores over what is there; what it says that it could not restore.
+/// Restores over the existing files, and returns the reported problems.
 async fn restore(me: &Player<Script>, client: &mut Client, snapshot: &SnapshotRecord) -> anyhow::Result<Problems> {
     loop {
         let request = RestoreRequest {
@@ -96,7 +95,7 @@ async fn restore(me: &Player<Script>, client: &mut Client, snapshot: &SnapshotRe
     }
 }
 
-/// Another content of the same length, as of a later time, in every third file.
+/// Gives every third file and the sparse image new content of the same length, and a new mtime.
 fn edit_in_place(me: &Player<Script>) -> anyhow::Result<()> {
     let entries = me.script().files.as_ref().context("files")?.entries(SOURCE)?;
     let salt: [u8; 8] = me.env.rng.array();

@@ -1,10 +1,8 @@
-//! A scenario of a returning orchestrator. One of three orchestrators is lost while clients join and back up all the
-//! time, and comes back: with an empty disk, with an older copy of its files, with a disk that was put back whole to an
-//! earlier state, or late and unharmed.
+//! A scenario of a returning orchestrator. One of three fails while clients enroll and back up. It returns with an
+//! empty disk, an older copy of its files, a rolled-back disk, or late with its disk intact.
 //!
-//! What must hold: no client sees an error, and nothing that one was told is gone in the
-//! end (I3); a disk that is not the newest is recognised, and not voted with; whoever takes
-//! the lost one's place is whole within a minute, and a majority with it decides.
+//! Checks: no client sees an error, and nothing acknowledged is lost (I3). A node with a stale disk detects that and
+//! does not vote. The returned or replacement node catches up within a minute, and can then form a quorum.
 
 mod roles;
 
@@ -37,63 +35,61 @@ pub const SCENARIO: Scenario = Scenario {
 
 /// Machines that join, one after the other, and then back up again and again.
 const CLIENTS: u32 = 5;
-/// How many have joined when the lost one's disk is copied, and when it is lost.
+/// The number of enrolled clients at which the orchestrator's disk is copied, and at which it fails.
 const COPIED_AT: usize = 2;
 const LOST_AT: usize = 3;
-/// How many are left to join when the lost one is back.
+/// Clients from this index on enroll only after the orchestrator has returned.
 const LAST_AT: usize = 4;
-/// Which of them restores what it has, in the end.
+/// The client that restores at the end.
 const RESTORER: u32 = 0;
-/// How long one that comes back by itself is away.
+/// The extra downtime of an orchestrator that returns with its disk intact.
 const AWAY: Duration = Duration::from_secs(90);
 const DEADLINE: Duration = Duration::from_secs(600);
-/// By which a node remembers that its disk was found to be an old one.
+/// The marker file that a node writes when it detects a stale disk.
 const OLD_FILE: &str = "disk-old";
 
-/// With what the lost one comes back.
+/// The disk with which the orchestrator returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Disk {
-    /// An empty one.
     Empty,
     /// An older copy of its files.
     Copied,
-    /// One that was put back whole: no file tells.
+    /// A rolled-back disk image, which file metadata cannot reveal.
     PutBack,
-    /// Its own.
+    /// Its current disk, intact.
     Own,
 }
 
-/// How far it has come.
+/// The phase of the scenario.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
-    /// Everything is being made, and the first clients join.
+    /// The cluster is created, and the first clients enroll.
     #[default]
     Working,
-    /// The lost one is back with an old disk: it has to be recognised.
+    /// The orchestrator is back with a stale disk, which must be detected.
     Returned,
-    /// It has an empty disk, and is to be given its place.
+    /// It has an empty disk, and the operator should add it as its own replacement.
     Replacing,
-    /// It is whole again.
+    /// It is back with its disk intact.
     Whole,
-    /// Another one is down: it is needed for a majority.
+    /// Another orchestrator is down, so the quorum depends on the returned one.
     Needed,
     /// The clients are done.
     Done,
-    /// All was looked at.
+    /// The final checks have passed.
     Checked,
 }
 
-/// What the machines tell each other and the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
     step: Step,
-    /// What the operator keeps on its disk.
+    /// The operator's home directory, which survives its reboots.
     home: Option<Home>,
     token: Option<String>,
-    /// The clients that were told that they joined, and the snapshots that they were told
-    /// are made.
+    /// The acknowledged snapshots of each enrolled client.
     told: BTreeMap<ClientId, Vec<SnapshotId>>,
-    /// How many snapshots were restored in the end.
+    /// The number of snapshots restored at the end.
     restored: usize,
 }
 
@@ -111,7 +107,7 @@ fn options(seed: u64) -> Options {
     Options { weather: Weather::drawn(&mut Stream::new(seed, "returns options", 0)), ..Options::default() }
 }
 
-/// What goes wrong is the play itself.
+/// The plan is empty, because `play` injects the faults itself.
 fn plan(_: u64) -> Vec<Planned> {
     Vec::new()
 }
@@ -128,7 +124,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     for number in 0..CLIENTS {
         let client = stage.person(&format!("c{number}"), move |me| roles::work(me, number as usize));
         let files = stage.world.files(client).context("a machine has files")?;
-        // One large tree is enough: what is shown here is that work goes on.
+        // One large tree is enough, because this scenario tests availability.
         match number {
             RESTORER => tree::plant(&files, &mut stream)?,
             _ => tree::plant_little(&files, "a note")?,
@@ -163,7 +159,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         }
     }
     stage.wait("replacement", |script| script.step == Step::Needed)?;
-    // From here on nothing is decided without the one that came back.
+    // From here on, every commit needs the returned orchestrator.
     stage.world.strike(Fault::Kill(other));
     let before = stage.script().snapshots();
     stage.wait("backups with it", |script| {
@@ -172,7 +168,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.script().step = Step::Done;
     stage.world.strike(Fault::Boot(other));
     stage.wait("agreement", |script| script.step == Step::Checked && script.restored == 2)?;
-    // Only what was put back is found to be old, and that disk was wiped since.
+    // Any stale disk has been wiped by now, so a remaining marker is a false positive.
     for node in (0..ORCHESTRATORS).map(Node) {
         let old = stage.world.disk(node).and_then(|disk| disk.small_file(OLD_FILE));
         ensure!(old.is_none(), "the newest disk of {node} was taken for an old one");

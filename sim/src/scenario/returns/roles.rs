@@ -20,14 +20,14 @@ use crate::{
     },
 };
 
-/// How long whoever takes a lost one's place may take until it is whole.
+/// The time in which the returned or replacement orchestrator must catch up.
 const WHOLE_WITHIN: Duration = Duration::from_secs(60);
-/// How long it may take to recognise an old disk.
+/// The time in which a stale disk must be detected.
 const RECOGNISED_WITHIN: Duration = Duration::from_secs(30);
-/// Between two backups of a client.
+/// The pause between a client's backups.
 const BETWEEN: Duration = Duration::from_secs(2);
 
-/// The operator: founds, replaces what is lost, and looks at everything in the end.
+/// The operator: creates the cluster, replaces the failed orchestrator, and runs the final checks.
 pub async fn operate(me: Player<Script>, lost: Node) -> anyhow::Result<()> {
     let founded = found(&me.env).await?;
     let token = founded.token(&me, "all", super::CLIENTS).await?;
@@ -48,7 +48,7 @@ pub async fn operate(me: Player<Script>, lost: Node) -> anyhow::Result<()> {
     if step != Step::Whole {
         let newcomer = candidate(lost.0);
         let replaces = newcomer.name.clone();
-        // Until its machine is up with an empty disk, its place is not to be had.
+        // The replacement cannot succeed until the machine is up with an empty disk.
         let given = loop {
             match operator.add_orchestrator(&newcomer, Some(&replaces), &root).await {
                 Ok(changed) if changed.replaced.is_some() => break changed,
@@ -71,7 +71,7 @@ pub async fn operate(me: Player<Script>, lost: Node) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An old disk is not voted with: its node answers, and says that it takes no part.
+/// Waits until the node with the stale disk reports that it has withdrawn from the cluster.
 async fn recognise(me: &Player<Script>, operator: &Operator, lost: Node) -> anyhow::Result<()> {
     let give_up = me.env.clock.monotonic() + RECOGNISED_WITHIN;
     let name = candidate(lost.0).name;
@@ -88,7 +88,7 @@ async fn recognise(me: &Player<Script>, operator: &Operator, lost: Node) -> anyh
     }
 }
 
-/// Waits until all orchestrators are in step, while the log goes on.
+/// Waits until all orchestrators' applied indexes are close. They need not be equal, because the log keeps growing.
 async fn agree_at_work(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     let give_up = me.env.clock.monotonic() + WHOLE_WITHIN;
     loop {
@@ -102,7 +102,7 @@ async fn agree_at_work(me: &Player<Script>, operator: &Operator) -> anyhow::Resu
     }
 }
 
-/// I3: what clients were told is there.
+/// I3: all acknowledged enrollments and snapshots are listed.
 async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     let clients = me.persist(|| operator.clients()).await?;
     let told = me.script().told.clone();
@@ -113,17 +113,17 @@ async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
         let decided: Vec<SnapshotRecord> = me.persist(|| operator.snapshots(client)).await?;
         person::record_snapshots(me, from_ms, client, &decided);
         let decided: Vec<SnapshotId> = decided.iter().map(|snapshot| snapshot.id).collect();
-        // One backup may have been under way when all was done, and be told of later.
+        // One last backup may be committed but not yet acknowledged.
         let told_all = decided.starts_with(&snapshots) && decided.len() <= snapshots.len() + 1;
         ensure!(told_all, "I3: {client} was told of {snapshots:?}, and has {decided:?}");
     }
     Ok(())
 }
 
-/// A client: joins in its turn, and backs up until all is done. It sees no error.
+/// A client: enrolls in its turn, and backs up until the scenario ends. Any error fails the run.
 pub async fn work(me: Player<Script>, number: usize) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
-    // The last ones join when the lost one is back.
+    // The last clients enroll after the orchestrator has returned.
     let after = if number >= LAST_AT { Step::Needed } else { Step::Working };
     me.until(|script| script.joined() == number && script.step >= after).await;
     let (token, name) = (token.parse()?, format!("c{number}"));
@@ -153,7 +153,7 @@ pub async fn work(me: Player<Script>, number: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One file changes.
+/// Adds one file to the source tree.
 fn edit(me: &Player<Script>, round: i64) -> anyhow::Result<()> {
     let content = tree::page(&format!("round {round} of {}", me.info.node));
     let mtime = FileTime { secs: 1_700_000_000 + round, nanos: 7 };

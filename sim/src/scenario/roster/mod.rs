@@ -1,11 +1,10 @@
-//! A scenario of membership changes. Orchestrators come and go: a fourth joins, one is lost with its disk and removed,
-//! its machine joins again as a new node in the place of another. Meanwhile orchestrators are killed, lose power, hang
-//! and are cut off, and so is the operator, who begins again with whatever was under way.
+//! A scenario of membership changes. A fourth orchestrator joins, one loses its disk and is removed, and that machine
+//! then replaces another as a new node. Meanwhile orchestrators and the operator crash, hang and are partitioned. The
+//! operator repeats any interrupted command.
 //!
-//! What must hold: whoever had joined is still enrolled in the end (I3), all that are in
-//! the roster hold the same records and the same log (I2), and each of them can serve:
-//! a client joins with a token that was made before all this, and gets tickets, while
-//! one of the orchestrators is down; and one that was away all the time finds them again.
+//! Checks: no enrollment is lost (I3), and all members end with the same records and log (I2). While one orchestrator
+//! is down, a client enrolls with a token from before the changes and gets tickets from each of the others. A client
+//! that was offline throughout finds the cluster again.
 
 mod roles;
 
@@ -39,52 +38,52 @@ pub const SCENARIO: Scenario = Scenario {
     play,
 };
 
-/// Machines of orchestrators: the cluster begins with all but the last.
+/// The number of orchestrator machines. The cluster starts with all but the last.
 const MACHINES: u32 = ORCHESTRATORS + 1;
 const OPERATOR: Node = Node(MACHINES);
-/// How many clients there are: one joins before anything changes, one when all has.
+/// One client enrolls before the changes, and one after them.
 const CLIENTS: u32 = 2;
-/// Whose disk is lost.
+/// The orchestrator that loses its disk.
 const LOST: Node = Node(0);
-/// Whose place that machine takes when it is back.
+/// The orchestrator that `LOST` replaces when it returns.
 const REPLACED: Node = Node(1);
-/// Who is down when the late client joins.
+/// The orchestrator that is down when the late client enrolls.
 const DOWN: Node = Node(2);
-/// The roster changes in this time.
+/// The period in which faults start, while the roster changes.
 const FAULTS: std::ops::Range<Duration> = millis(10_000, 34_000);
-/// How long a second one is away while one is lost.
+/// The downtime of a second orchestrator that fails together with `LOST`.
 const AWAY: Duration = Duration::from_secs(5);
 const DEADLINE: Duration = Duration::from_secs(400);
 
-/// How far the operator has come: each step is begun again after an interruption.
+/// The operator's current step, which it repeats after an interruption.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
-    /// Nothing is there.
+    /// The cluster is being created.
     #[default]
     Founding,
-    /// The fourth joins.
+    /// The fourth orchestrator joins.
     Adding,
-    /// One is lost and leaves.
+    /// `LOST` is removed.
     Removing,
-    /// Its machine is back, empty, and takes another's place.
+    /// `LOST` returns with an empty disk, and replaces `REPLACED`.
     Replacing,
     /// The last client joins.
     Joining,
-    /// All is done, and was looked at.
+    /// The final checks have passed.
     Checked,
 }
 
-/// What the machines tell each other and the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
     step: Step,
-    /// What the operator keeps on its disk.
+    /// The operator's home directory, which survives its reboots.
     home: Option<Home>,
     /// The token, once it was made.
     token: Option<String>,
-    /// The clients that were told that they joined.
+    /// The clients whose enrollment was acknowledged.
     joined: Vec<ClientId>,
-    /// Whether the one that was away is back.
+    /// Whether the offline client has reconnected.
     is_back: bool,
 }
 
@@ -92,9 +91,9 @@ fn options(seed: u64) -> Options {
     Options { weather: Weather::drawn(&mut Stream::new(seed, "roster options", 0)), ..Options::default() }
 }
 
-/// Short ones, since a roster may rightly wait for those that are away.
+/// Faults are short, because a membership change may legitimately wait for offline nodes.
 fn plan(seed: u64) -> Vec<Planned> {
-    // Not the one that is to be lost: when its machine boots is a part of the play.
+    // Spare `LOST`, because `play` controls when it boots.
     let (mut plan, strikes) = (Plan::default(), nodes(LOST.0 + 1..OPERATOR.0 + 1));
     let swarm = Swarm {
         strikes: &strikes,
@@ -122,8 +121,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.wait("fourth orchestrator", |script| script.step == Step::Removing)?;
     stage.world.strike(Fault::Kill(LOST));
     stage.world.strike(Fault::DiskWipe(LOST));
-    // Aimed, since it hardly ever happens by chance: another one is away just then, and
-    // those that are left are no majority without the lost one.
+    // Take down a second orchestrator at the same time, so that there is no quorum. Random faults rarely do this.
     if stage.world.stream("roster").chance(500_000) {
         stage.world.strike(Fault::PowerLoss(REPLACED));
         stage.world.schedule(stage.world.now() + AWAY, Fault::Boot(REPLACED));

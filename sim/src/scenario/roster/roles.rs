@@ -28,10 +28,10 @@ use crate::{
     },
 };
 
-/// How long one orchestrator may take to answer one call.
+/// The timeout of one call to one orchestrator.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The operator, from wherever an earlier life of its machine stopped.
+/// The operator. After a reboot it resumes at the script's current step.
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     if me.script().home.is_none() {
         let founded = found(&me.env).await?;
@@ -90,7 +90,7 @@ async fn add(
     me.decide(|| operator.settled()).await.map(drop)
 }
 
-/// Takes the lost one out. Where an earlier life has done that, there is nothing to find.
+/// Removes `LOST`. `NotFound` means that this was already done before a reboot.
 async fn remove(me: &Player<Script>, operator: &Operator, root: &Signer) -> Result<(), Failure> {
     let name = candidate(LOST.0).name;
     let changed = me.decide(|| operator.remove_orchestrator(&name, root));
@@ -101,7 +101,7 @@ async fn remove(me: &Player<Script>, operator: &Operator, root: &Signer) -> Resu
     me.decide(|| operator.settled()).await.map(drop)
 }
 
-/// Records that the roster is changed to these.
+/// Runs a roster change to `members`, and records it in the history.
 async fn recorded(
     me: &Player<Script>,
     members: &[&str],
@@ -118,7 +118,7 @@ async fn recorded(
     answer
 }
 
-/// I2 and I3, and that the roster is what it was made.
+/// Checks the final roster, that its members agree (I2), and that no enrollment was lost (I3).
 async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     let give_up = me.env.clock.monotonic() + Duration::from_secs(60);
     loop {
@@ -145,7 +145,7 @@ async fn check(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Gets a right to read from every orchestrator that runs: each has the credential.
+/// Gets a read ticket from each running orchestrator, which shows that each has the storage credential.
 async fn use_each(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let (profile, enrollment, _) = Profile::enrolled(&*me.env.disk)?;
     let endpoint = Endpoint::bind(&me.env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
@@ -167,7 +167,7 @@ async fn use_each(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A client that joins at the beginning, and is away until the roster has changed three times.
+/// A client that enrolls at the start, and stays offline until the roster has changed three times.
 pub async fn go_away(me: Player<Script>) -> anyhow::Result<()> {
     let (id, client) = join(&me).await?;
     client.close().await?;
@@ -178,8 +178,7 @@ pub async fn go_away(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A client that joins when the roster has changed, and asks for what needs the storage's
-/// credential.
+/// A client that enrolls after the roster changes, and requests tickets.
 pub async fn come_late(me: Player<Script>) -> anyhow::Result<()> {
     me.until(|script| script.step > Step::Replacing).await;
     let (id, client) = join(&me).await?;
@@ -195,7 +194,7 @@ async fn join(me: &Player<Script>) -> anyhow::Result<(ClientId, Client)> {
     Ok((enrollment.client, person::open(me).await?))
 }
 
-/// A client has done what it joined for.
+/// Adds a client to `joined`, once.
 fn note(me: &Player<Script>, id: ClientId) {
     let mut script = me.script();
     if !script.joined.contains(&id) {

@@ -29,7 +29,7 @@ pub fn next_credential() -> StorageCredential {
     StorageCredential::new("next", "the next secret")
 }
 
-/// What is made of the script's seeds.
+/// The keys derived from the script's seeds.
 struct Keys {
     second: Admin,
     next_root: Signer,
@@ -63,7 +63,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
                 me.once(Step::AdminRemoved, remove(&me, &operator, &keys)).await?;
                 me.after(Step::Succeeded).await;
                 rotate(&me, &operator, &domain).await?;
-                // It may have got new keys just then.
+                // The spare machine may have changed its keys during the rotation, so deliver the secrets again.
                 me.after(Step::Done(SPARE, day)).await;
                 me.decide(|| operator.deliver(&domain.id)).await.context("domain deliver")?;
             }
@@ -94,7 +94,7 @@ async fn begin(me: &Player<Script>) -> anyhow::Result<()> {
     let (root, second) = (founded.home().root(), Keys::of(me).second);
     me.decide(|| founded.operator.add_admin(second.clone(), &root)).await.context("admin add")?;
     let token = founded.token(me, "all", 3).await?;
-    // It would have the secrets of the first day.
+    // Discard the spare token, whose domain secrets will be outdated.
     me.info.copies.forget_token();
     founded.operator.close().await;
     let mut script = me.script();
@@ -108,13 +108,13 @@ async fn ask_for_escrow(me: &Player<Script>, operator: &Operator, home: &Home, d
     Ok(me.decide(|| operator.set_escrow(&domain.id, Some(key), &root)).await?)
 }
 
-/// A member leaves, and whatever it or anybody else may know is followed by something else.
+/// Revokes a member, then rotates the domain's secrets, the root key and the storage credential.
 async fn renew_all(me: &Player<Script>, operator: &Operator, home: &Home, domain: &Domain) -> anyhow::Result<()> {
     let leaver = me.script().clients[&LEAVER];
     let revoke = async {
         me.info.recorder.note(What::Revoke { client: leaver.to_string(), outcome: Outcome::Unclear });
         me.persist(|| operator.revoke_client(leaver, "has left")).await?;
-        // Whoever rotates leaves out those of whom the orchestrator that it asks knows.
+        // A rotation excludes only the revocations that its orchestrator knows, so wait until all know this one.
         while agree(me, operator).await.is_err() {
             me.pause().await;
         }
@@ -158,7 +158,7 @@ async fn remove(me: &Player<Script>, operator: &Operator, keys: &Keys) -> anyhow
     Ok(())
 }
 
-/// Who can read what after a year.
+/// Checks which snapshots the recovery kit, the escrow key and the share can read after a year.
 async fn check(me: &Player<Script>, operator: &Operator, domain: &Domain) -> anyhow::Result<()> {
     me.after(Step::Calm).await;
     let (laptop, away, kit) = {
@@ -184,12 +184,12 @@ async fn check(me: &Player<Script>, operator: &Operator, domain: &Domain) -> any
     agree(me, operator).await
 }
 
-/// What the laptop has shared.
+/// The laptop's share.
 pub fn share(me: &Player<Script>) -> anyhow::Result<ShareToken> {
     Ok(me.script().share.as_deref().context("the laptop has shared")?.parse()?)
 }
 
-/// Restores what a reader shows. The history's checker sees whether that is what was backed up.
+/// Restores the wanted complete snapshots. The history checker compares the results with the backups.
 pub async fn restore_all(
     me: &Player<Script>,
     client: ClientId,

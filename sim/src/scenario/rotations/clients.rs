@@ -30,12 +30,12 @@ use crate::{
     scenario::stage::{MayRetry as _, Player, founding::candidate, person, tree},
 };
 
-/// How long one orchestrator may take to answer the thief.
+/// The timeout of one call to one orchestrator.
 const TIMEOUT: Duration = Duration::from_secs(4);
-/// Between two backups of who backs up while keys change.
+/// The pause between backups while keys change.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Joins as somebody's machine, and backs up once its domain asks for escrow.
+/// Enrolls with this ownership, and backs up once the domain has an escrow key.
 async fn join(me: &Player<Script>, ownership: Ownership) -> anyhow::Result<Client> {
     let token = me.told(|script| script.token.0.clone()).await;
     let (_, enrollment) = person::join(me, &token, &person::name_of(me)).await?;
@@ -47,13 +47,13 @@ async fn join(me: &Player<Script>, ownership: Ownership) -> anyhow::Result<Clien
     Ok(client)
 }
 
-/// Backs up with something new, whatever it takes.
+/// Adds a file and backs up, retrying transient errors.
 async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
     let round = u64::from_le_bytes(me.env.rng.array());
     Box::pin(person::back_up_until(me, client, &mut (round >> 1..), |_, _| true)).await
 }
 
-/// Backs up until the client has the newest secret that an admin was told of, and then once more.
+/// Backs up until the client has the newest acknowledged domain secret, and then once more.
 async fn back_up_under_newest(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
     let newest = me.script().generations.last().copied();
     loop {
@@ -124,7 +124,7 @@ async fn keep_kit_and_share(me: &Player<Script>, client: &mut Client) -> anyhow:
     Ok(())
 }
 
-/// The thief leaves a key ring that opens nothing, and wants keys that no kit of the owner's ends.
+/// The thief deposits a useless key ring, and tries to install keys that the owner's recovery kit cannot revoke.
 async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     let (profile, enrollment, secrets) = Profile::enrolled(&*me.env.disk)?;
     let author = profile.present().author();
@@ -154,13 +154,13 @@ async fn spoil(me: &Player<Script>, client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The machine that takes the laptop's place, with the kit of the first day, gets new keys once more, and later takes
-/// that place a second time.
+/// The spare machine: recovers the laptop's client with the first day's kit, and rotates its keys. On the last day it
+/// recovers that client a second time.
 pub async fn take_over(me: Player<Script>) -> anyhow::Result<()> {
     let work = async |day| {
         if day < LAST_DAY {
             me.after(Step::Spoilt).await;
-            // In each life: it goes on with whichever was interrupted.
+            // This runs on every boot, so that it resumes an interrupted recovery or rotation.
             succeed(&me, 2).await?;
             me.script().done.insert(Step::Succeeded);
             let mut client = person::open(&me).await?;
@@ -175,7 +175,7 @@ pub async fn take_over(me: Player<Script>) -> anyhow::Result<()> {
     Box::pin(me.today(work)).await
 }
 
-/// Gets the keys of this authority, backs up, and restores every snapshot with an empty cache.
+/// Obtains key certificate number `authority`, backs up, and restores every snapshot with an empty cache.
 async fn hold(me: &Player<Script>, authority: u64) -> anyhow::Result<()> {
     let work = async {
         succeed(me, authority).await?;
@@ -195,7 +195,7 @@ async fn hold(me: &Player<Script>, authority: u64) -> anyhow::Result<()> {
     me.once(Step::Held(authority), Box::pin(work)).await
 }
 
-/// `recover`, or `key rotate`, until this machine has the keys of this authority.
+/// Runs `recover` or `key rotate` until this machine has key certificate number `authority`.
 async fn succeed(me: &Player<Script>, authority: u64) -> anyhow::Result<()> {
     let words = me.script().kit.0.clone().context("the laptop has a kit")?;
     person::take_over(me, &words, authority).await
@@ -217,7 +217,7 @@ pub async fn be_away(me: Player<Script>) -> anyhow::Result<()> {
     Box::pin(me.today(work)).await
 }
 
-/// The member that is revoked, and goes on asking.
+/// The revoked member, which tries to fetch the rotated secrets.
 pub async fn leave(me: Player<Script>) -> anyhow::Result<()> {
     let work = async |day| {
         if day == 0 {

@@ -1,11 +1,11 @@
-//! A scenario of one year of rotations: a domain's secrets, by two admins at once; an admin; the root key; the
-//! storage's credential; and a client's keys, after its machine was stolen. One client is offline throughout. The
-//! simulation runs on four days of the year, and on each of them machines are lost, hang and are cut off.
+//! A scenario of one year of rotations: a domain's secrets, by two admins at once; an admin; the root key; the storage
+//! credential; and a stolen client's keys. One client is offline throughout. The simulation runs on four days of the
+//! year, and on each of them machines crash, hang and are partitioned.
 //!
-//! What must hold: the kit of the first day opens the last snapshot, and all before it (I8). Who was away goes on, under
-//! the newest secret and the newest root (I1, I14). The thief and who has left get nothing (I4), and escrow only what
-//! it may. On the last day the laptop and the spare machine take their place back from each other. Every holder of the
-//! keys writes a snapshot, and restores those of all earlier holders.
+//! Checks: the first day's recovery kit decrypts all snapshots (I8). The offline client resumes with the newest secret
+//! and root key (I1, I14). The thief and the revoked member get nothing (I4), and escrow decrypts no personal backup
+//! without consent. On the last day the laptop and the spare machine recover the client from each other. Every holder
+//! of the keys writes a snapshot, and restores those of all earlier holders.
 
 mod admins;
 mod clients;
@@ -44,16 +44,16 @@ pub const SCENARIO: Scenario = Scenario {
 
 const OPERATOR: Node = Node(ORCHESTRATORS);
 const SECOND: Node = Node(ORCHESTRATORS + 1);
-/// A person's own. It is stolen on the third day, and found on the last.
+/// A personal machine, which is stolen on the third day and found on the last.
 const LAPTOP: Node = Node(ORCHESTRATORS + 2);
-/// It takes the laptop's place.
+/// The machine that replaces the laptop.
 const SPARE: Node = Node(ORCHESTRATORS + 3);
-/// The company's.
+/// A company machine, which is offline between the first and the last day.
 const AWAY: Node = Node(ORCHESTRATORS + 4);
-/// It is revoked on the second day.
+/// The member that is revoked on the second day.
 const LEAVER: Node = Node(ORCHESTRATORS + 5);
 
-/// Whose machines are on, day by day.
+/// The machines that run on each day, besides the orchestrators.
 const DAYS: [&[Node]; 4] = [
     &[OPERATOR, LAPTOP, AWAY, LEAVER],
     &[OPERATOR, SECOND, LAPTOP, LEAVER],
@@ -62,34 +62,34 @@ const DAYS: [&[Node]; 4] = [
 ];
 const LAST_DAY: usize = DAYS.len() - 1;
 const BETWEEN: Duration = Duration::from_secs(122 * 86_400);
-/// When in a day trouble begins, and how long it lasts.
+/// The period of each day in which faults start, and their duration.
 const FAULTS: std::ops::Range<Duration> = millis(300, 12_000);
 const LASTS: std::ops::Range<Duration> = millis(300, 5_000);
-/// How long a day's work may take.
+/// The time limit of one day's work.
 const TIMEOUT: Duration = Duration::from_secs(900);
 
-/// What happens once.
+/// A milestone, which is recorded so that a rebooted machine does not repeat it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     EscrowSet,
     LeaverRevoked,
-    /// The domain, by this admin on this day.
+    /// This admin has rotated the domain's secrets on this day.
     Rotated(Node, usize),
     RootRotated,
     CredentialRenewed,
     AdminRemoved,
-    /// The thief has done his worst.
+    /// The thief has finished its attack.
     Spoilt,
-    /// The spare machine has the laptop's place.
+    /// The spare machine has recovered the laptop's client.
     Succeeded,
-    /// The machine with the keys of this authority has backed up, and restored all snapshots.
+    /// The holder of this key certificate number has backed up, and restored all snapshots.
     Held(u64),
     Calm,
-    /// Whoever sits here has done all of this day.
+    /// This machine has finished this day's work.
     Done(Node, usize),
 }
 
-/// What the machines tell each other and the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
     day: usize,
@@ -100,16 +100,16 @@ struct Script {
     token: Untold<Option<String>>,
     /// Seeds of the second admin's key, the next root key and the escrow key.
     seeds: Untold<[[u8; 32]; 3]>,
-    /// The laptop's recovery kit, and what it has shared.
+    /// The laptop's recovery kit and share.
     kit: Untold<Option<KitWords>>,
     share: Untold<Option<String>>,
     clients: BTreeMap<Node, ClientId>,
-    /// The generations that admins were told they had made.
+    /// The secret generations whose creation was acknowledged.
     generations: BTreeSet<u32>,
 }
 
 impl Player<Script> {
-    /// Does something, unless an earlier life of this machine has.
+    /// Runs `work` unless `step` was completed before a reboot.
     async fn once(&self, step: Step, work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
         if !self.has_happened(step) {
             Box::pin(work).await.with_context(|| format!("{step:?}"))?;
@@ -149,7 +149,7 @@ fn plan(seed: u64) -> Vec<Planned> {
     use Trouble as T;
     let (mut plan, mut stream) = (Plan::default(), Stream::new(seed, "rotations plan", 0));
     for day in 0..DAYS.len() {
-        // Founding is in other scenarios.
+        // Spare the operator on the first day, because other scenarios cover cluster creation.
         let strikes: Vec<Node> = machines(day).into_iter().filter(|node| day > 0 || *node != OPERATOR).collect();
         let swarm = Swarm {
             strikes: &strikes,
@@ -189,7 +189,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         background::resume(stage.world);
         stage.pass_until(morning(day) + FAULTS.end + LASTS.end)?;
         let is_done = |script: &Script, node: &Node| script.done.contains(&Step::Done(*node, day));
-        // The operator looks at it all when it is calm.
+        // On the last day, the operator runs its checks only after faults have stopped.
         let work = |stage: &mut Stage<'_, Script>, people: &[Node]| {
             let all = stage.reach(morning(day) + TIMEOUT, |script| people.iter().all(|node| is_done(script, node)))?;
             ensure!(all, "I14: stuck on day {day}: {:?}", stage.script());
@@ -207,7 +207,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Until the next day. One that has just lost its power comes back by itself.
+/// Kills all machines until the next day. It repeats, because a machine that just lost power has a boot scheduled.
 fn switch_off(stage: &mut Stage<'_, Script>) -> anyhow::Result<()> {
     stage.world.record(What::Trouble);
     loop {

@@ -1,12 +1,11 @@
-//! A scenario of deduplication. Two clients of a domain back up the same files, while the orchestrators that publish
-//! index segments lose power in the middle of that work. On some seeds the domain's members do not trust each other,
-//! and a third member has first stored data that differs from what its packs and segments claim.
+//! A scenario of deduplication. Two clients of a domain back up the same files, while orchestrators lose power in the
+//! middle of publishing index segments. On some seeds the domain is untrusting, and a dishonest member has first
+//! uploaded data that differs from what its packs and segments claim.
 //!
-//! What must hold: whoever leads goes on with the work until nothing waits; then the
-//! second client stores next to nothing of what the first has; both restore byte for
-//! byte, and everything that was committed verifies (I11, I12). Among strangers nothing that
-//! a liar stored is published for others, and orchestrators say that its snapshot is hollow; and
-//! nothing that it says while the first backs up, in any message, keeps that from its work.
+//! Checks: each new leader continues publishing until nothing is pending, and the second client then uploads almost
+//! nothing. Both restore byte for byte, and all their snapshots verify (I11, I12). In an untrusting domain, the false
+//! data is never published for others, its snapshot is attested as missing chunks, and no request of the dishonest
+//! member obstructs the first client's backups.
 
 mod roles;
 
@@ -50,36 +49,36 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const DEADLINE: Duration = Duration::from_secs(600);
-/// The first client backs up and its segments are published in this time.
+/// The period in which faults start, while the first client backs up and its segments are published.
 const FAULTS: std::ops::Range<Duration> = millis(3_000, 25_000);
-/// On so many of a million seeds clients find no orchestrator, for so long.
+/// The probability and duration of an outage of all orchestrators.
 const LEFT_ALONE_PPM: u32 = 300_000;
 const LEFT_ALONE: Duration = Duration::from_secs(80);
-/// How many backups the first client makes: enough that runs are merged.
+/// The number of the first client's backups, enough to make index runs merge.
 const BACKUPS: usize = 10;
 
-/// What is handed from one person to another, or told to the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
-    /// Whether members are strangers to each other, and one of them lies.
+    /// Whether the domain is untrusting and has a dishonest member.
     has_liar: bool,
-    /// The larger files that the clients have: what strangers share.
+    /// The contents of the files that are large enough to be shared in an untrusting domain.
     shared: Untold<Vec<Vec<u8>>>,
-    /// The token, from the operator to whoever sits at the clients.
+    /// The enrollment token, once the operator has created it.
     token: Option<String>,
-    /// Whether the liar has stored what it wanted to.
+    /// Whether the dishonest member has committed its false data.
     lied: bool,
-    /// Whether orchestrators have noticed.
+    /// Whether the orchestrators have detected its missing chunks.
     found_out: bool,
-    /// What the first client stored in all.
+    /// The total bytes that the first client uploaded.
     stored: u64,
-    /// Set when the first client has backed up and nothing waits to be published.
+    /// Set once all of the first client's backups are published.
     published: bool,
-    /// Who has joined first since.
+    /// The honest client that enrolled first.
     first: Option<ClientId>,
-    /// Clients that have restored and verified.
+    /// The number of clients that have restored and verified.
     done: usize,
-    /// What was published for the second client in the end, and what opens it.
+    /// The segments in the second client's final view, with their keys.
     seen: Option<Seen>,
 }
 
@@ -97,8 +96,8 @@ fn options(seed: u64) -> Options {
     Options { weather, storage_ms: 40..300, ..Options::default() }
 }
 
-/// Orchestrators ask the storage for commits and for what they publish: at some of these
-/// requests each loses its power. One or two are lost besides, whatever they do.
+/// Each orchestrator loses power at a storage request, which it makes to check a commit or to publish. One or two
+/// random faults are added.
 fn plan(seed: u64) -> Vec<Planned> {
     let mut stream = Stream::new(seed, "sharing plan", 0);
     let (mut plan, orchestrators) = (Plan::default(), nodes(0..ORCHESTRATORS));
@@ -126,7 +125,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.person("operator", roles::operate);
     let clients = [stage.person("first", roles::come_first), stage.person("second", roles::come_second)];
     for client in clients {
-        // The same stream: the same files.
+        // Identical streams give both clients the same files.
         let files = stage.world.files(client).context("a client has files")?;
         tree::plant(&files, &mut stage.world.stream("tree"))?;
     }
@@ -140,7 +139,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.world.boot_all();
     if stage.world.stream("sharing").chance(LEFT_ALONE_PPM) {
         stage.wait("publication", |script| script.published)?;
-        // While one restores and the other backs up, for longer than a command waits.
+        // The outage hits one client's restore and the other's backup, and outlasts a command's timeout.
         for node in nodes(0..ORCHESTRATORS) {
             stage.world.strike(Fault::PowerLoss(node));
             stage.world.schedule(stage.world.now() + LEFT_ALONE, Fault::Boot(node));

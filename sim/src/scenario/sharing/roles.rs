@@ -39,7 +39,7 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A member who comes first, where members are strangers, and says that it has what the others have.
+/// The dishonest member of an untrusting domain: claims the others' chunks before they upload them.
 pub async fn lie(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
     let contents = {
@@ -59,8 +59,7 @@ pub async fn lie(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The person at the first client backs up, day after day, and waits until nothing of it
-/// waits to be published.
+/// The first client: backs up a changing tree, waits for each backup to be published, and restores.
 pub async fn come_first(me: Player<Script>) -> anyhow::Result<()> {
     me.until(|script| script.token.is_some() && (script.lied || !script.has_liar)).await;
     let mut client = join(&me, "first").await?;
@@ -70,7 +69,7 @@ pub async fn come_first(me: Player<Script>) -> anyhow::Result<()> {
         }
         let outcome = back_up(&me, &mut client).await?;
         me.script().stored += outcome.stats.bytes_stored;
-        // Each is published by itself, as if days lay between.
+        // Let each backup be published separately, as if they were days apart.
         while !survey(&me, &client).await?.own.is_empty() {
             me.pause().await;
         }
@@ -79,7 +78,7 @@ pub async fn come_first(me: Player<Script>) -> anyhow::Result<()> {
     restore(&me, client).await
 }
 
-/// The person at the second has the same files and comes after.
+/// The second client: backs up the same files after the first, and checks the deduplication.
 pub async fn come_second(me: Player<Script>) -> anyhow::Result<()> {
     let mut client = join(&me, "second").await?;
     me.until(|script| script.published).await;
@@ -90,7 +89,7 @@ pub async fn come_second(me: Player<Script>) -> anyhow::Result<()> {
         let script = me.script();
         (script.stored, script.has_liar)
     };
-    // Strangers keep small files to themselves.
+    // An untrusting domain does not share small files.
     ensure!(has_liar || stored < all / 10, "{stored} bytes of {all} were stored twice: {:?}", outcome.stats);
     let view = loop {
         match survey(&me, &client).await? {

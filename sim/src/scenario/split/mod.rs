@@ -2,9 +2,8 @@
 //! on each side: the same subjects and versions with different contents, and different keysets of the same number. A
 //! client backs up. Then the network heals.
 //!
-//! What must hold (I2): each side takes records while it is alone, a minority too.
-//! Afterwards all orchestrators hold the same records, byte for byte, on their disks;
-//! nothing that was acknowledged is missing, and nothing that was replaced is left.
+//! Checks (I2): both sides accept records during the partition. Afterwards all orchestrators' disks hold identical
+//! records, with no acknowledged record missing and no superseded one left.
 
 mod roles;
 
@@ -46,13 +45,13 @@ pub const SCENARIO: Scenario = Scenario {
     play,
 };
 
-/// Who submits records, one on each side.
+/// The machines that submit records, one on each side.
 const ADMINS: [Node; 2] = [Node(ORCHESTRATORS + 1), Node(ORCHESTRATORS + 2)];
-/// Founding is done by then, and the split lasts until the last of these is over.
+/// The period in which faults start. The cluster exists by its start, and the partition lasts at least to its end.
 const FAULTS: std::ops::Range<Duration> = millis(6_000, 20_000);
 const DEADLINE: Duration = Duration::from_secs(240);
 
-/// What the machines tell each other and the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
     /// The seeds of the root and the admin key, once the cluster is founded.
@@ -63,11 +62,11 @@ struct Script {
     is_restored: bool,
     /// The orchestrators that each admin reaches, once they are split.
     sides: Option<[Vec<u32>; 2]>,
-    /// What was acknowledged.
+    /// The acknowledged records.
     taken: Untold<Vec<SignedRecord>>,
-    /// The admins that have submitted all that they wanted.
+    /// The sides whose admin has finished.
     done: BTreeSet<usize>,
-    /// Whether all are together again.
+    /// Whether the partition has healed.
     healed: bool,
     /// Whether the founder has seen them agree.
     agreed: bool,
@@ -77,7 +76,7 @@ fn options(seed: u64) -> Options {
     Options { weather: Weather::drawn(&mut Stream::new(seed, "split options", 0)), ..Options::default() }
 }
 
-/// Orchestrators are lost for a while. None is cut off: the end of that would end the split.
+/// Orchestrators fail temporarily. No links are cut, because healing them would also heal the partition.
 fn plan(seed: u64) -> Vec<Planned> {
     use Trouble as T;
     let (mut plan, orchestrators) = (Plan::default(), nodes(0..ORCHESTRATORS));
@@ -152,7 +151,7 @@ fn check(world: &World, script: &Script) -> anyhow::Result<()> {
         let is_there = matches!(set.judge(&record), Inserted::Known | Inserted::Superseded);
         ensure!(is_there, "{:?} was acknowledged and is gone", record.subject());
     }
-    // And the majority's keyset.
+    // The extra record is the majority's keyset.
     let (taken, all) = (script.taken.len(), ADMINS.len() * roles::RECORDS_PER_SIDE + 1);
     ensure!(taken == all, "{taken} of {all} records were acknowledged");
     ensure!(set.keyset().is_some_and(|(number, _)| number == 2), "neither side's keyset counts");

@@ -26,22 +26,22 @@ use crate::{
     },
 };
 
-/// How long one orchestrator may take to answer one call.
+/// The timeout of one call to one orchestrator.
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// Clients that each side revokes; every third is revoked by both.
 const REVOKED: u32 = 120;
 /// Domains that both sides change, and how often each does.
 const DOMAINS: u8 = 5;
 const VERSIONS: u64 = 3;
-/// How often a minority is given its keyset.
+/// The number of times that the keyset is submitted to the minority.
 const ATTEMPTS: usize = 5;
 /// Records in one call.
 const BATCH: usize = 40;
 
-/// How many records one side submits beside its keyset.
+/// The number of records that one side submits, not counting its keyset.
 pub const RECORDS_PER_SIDE: usize = REVOKED as usize + DOMAINS as usize * VERSIONS as usize + 2;
 
-/// Makes the cluster, and in the end compares what the orchestrators say.
+/// Creates the cluster, and checks after healing that the orchestrators agree.
 pub async fn found_and_compare(me: Player<Script>) -> anyhow::Result<()> {
     let founded = found(&me.env).await?;
     let token = founded.token(&me, "client", 1).await?;
@@ -55,7 +55,7 @@ pub async fn found_and_compare(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A client that reaches both sides, whatever they think of each other.
+/// A client that reaches both sides of the partition.
 pub async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
     let token = me.told(|script| script.token.clone()).await;
     person::join(&me, &token, "client").await?;
@@ -68,7 +68,7 @@ pub async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
 
 /// Submits records to the orchestrators of one side.
 pub async fn decide(me: Player<Script>, number: usize) -> anyhow::Result<()> {
-    // Every machine that is down boots when the faults are over, this one too.
+    // `Fault::Calm` also boots machines that have finished, so do not repeat the work.
     if me.script().done.contains(&number) {
         return Ok(());
     }
@@ -133,8 +133,7 @@ impl Side {
         }
     }
 
-    /// A keyset is acknowledged when a majority has it: this side keeps it, and may not
-    /// say so.
+    /// Checks that the minority does not acknowledge a keyset. It stores it, but an acknowledgement needs a quorum.
     async fn submit_in_vain(&self, submit: wire::Submit) -> anyhow::Result<()> {
         for turn in 0..ATTEMPTS {
             match self.call(turn, submit.clone()).await {
@@ -161,7 +160,7 @@ impl Side {
         Record::sign(signer, self.cluster, Version { keyset: 1, counter }, payload)
     }
 
-    /// Another keyset than the other side's, of the same number.
+    /// Alters the keyset so that it conflicts with the other side's.
     fn another(&self, mut keyset: Keyset) -> Keyset {
         keyset.founds = false;
         let key = Signer::from_seed(&[self.members.len() as u8; 32]).public();
@@ -169,8 +168,8 @@ impl Side {
         keyset
     }
 
-    /// Revocations: some by both sides, for other reasons; and a token, which one side
-    /// changes and the other revokes.
+    /// Adds client revocations, some of which the other side also signs with a different reason. Also adds conflicting
+    /// terms and a revocation for one token.
     fn add_revocations(&self, admin: &Signer, salt: u32, records: &mut Vec<Record>) {
         for number in 0..REVOKED {
             let salt = if number.is_multiple_of(3) { 0 } else { salt };
@@ -196,7 +195,7 @@ impl Side {
         records.push(self.sign(admin, 1, Payload::TokenRevocation(revocation)));
     }
 
-    /// Each version of each domain, in other words than the other side's.
+    /// Adds every version of every domain, with contents that differ from the other side's.
     fn add_domains(&self, admin: &Signer, records: &mut Vec<Record>) {
         for (number, version) in (0..DOMAINS).flat_map(|number| (1..=VERSIONS).map(move |version| (number, version))) {
             let domain = Domain {

@@ -1,11 +1,8 @@
-//! An ordinary accident after a scenario has ended well, and the users' response: they verify their backups, back up
-//! again, and restore.
+//! Injects further faults after a scenario has passed, while its clients verify, back up and restore. This tests such
+//! accidents in the final state of every scenario, without the scenario's involvement.
 //!
-//! So every scenario has such accidents, in whatever state it leaves a cluster, and none has
-//! to know of them.
-//!
-//! Invariant: what a storage does for a while costs that while (I16). Once it is over, every
-//! client's next backup completes (I14), and restores as it was.
+//! Invariant: a temporary storage fault has only temporary effects (I16). Once it ends, every client's next backup
+//! completes (I14) and restores correctly.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -39,49 +36,49 @@ use crate::{
     world::{Machine, World},
 };
 
-/// After how many in a million plays something happens.
+/// The probability of a random accident.
 const HAPPENS_PPM: u32 = 400_000;
-/// The share of the other plays after which the storage hides its newest objects for a while, in millionths.
+/// The probability, in the other runs, that the storage temporarily hides its newest objects.
 const HIDES_PPM: u32 = 250_000;
-/// How long it lasts.
+/// The duration of each fault.
 const LASTS: std::ops::Range<Duration> = millis(2_000, 15_000);
-/// How soon it begins.
+/// The period in which the faults start.
 const SOON: Duration = Duration::from_secs(3);
-/// How long everybody may take once it is over. Whatever hangs is waited for again and again.
+/// The time for clients to finish after the accident. Each read of a hanging object waits for its timeout.
 const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
-/// How long it may take until what is there again counts.
+/// The time in which objects that have returned must leave the suspect set.
 const RELIED_WITHIN: Duration = Duration::from_secs(30 * 60);
-/// Number of the first file that comes to the tree then.
+/// The first round number for new files, chosen to avoid the names of earlier rounds.
 const ROUND: u64 = 1_000_000;
 
-/// How many in a million members lie, of those that can.
+/// The probability that a dishonest member joins an untrusting domain.
 const LIES_PPM: u32 = 500_000;
-/// How long is what they lie about: strangers share no small files.
+/// The size of the file that it claims to have stored. An untrusting domain does not share small files.
 const LIE_BYTES: usize = 2 * limits::PRIVATE_FILE_BYTES_MAX as usize;
 
-/// What people know of it.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
-    /// What a member said that it had stored, and had not.
+    /// The file content that the dishonest member falsely claims to have stored.
     lie: Option<Vec<u8>>,
-    /// Who has that before something happens: the others come when his is published.
+    /// The client that gets this file before the accident. The others get it later, once that copy is published.
     first: Option<Node>,
     is_over: bool,
-    /// Whether the play has destroyed single objects in silence.
+    /// Whether individual objects were silently destroyed.
     is_spoiled: bool,
-    /// Whether the storage has all in the end that it had before.
+    /// Whether the storage ends up with all objects that it had before the accident.
     is_back: bool,
-    /// Whether a member lies, or may have: what he stored is in doubt for ever.
+    /// Whether a dishonest member may have uploaded objects, which stay suspect forever.
     has_liar: bool,
-    /// The objects that the storage has truncated. They are listed, and rightly stay in doubt.
+    /// The objects that the storage has truncated. They are listed, but rightly stay suspect.
     truncated: BTreeSet<ObjectName>,
-    /// Snapshots of which clients were told before.
+    /// The snapshots that were acknowledged before the accident.
     made: BTreeSet<String>,
     /// Machines whose newest backup was made, and restored.
     done: BTreeSet<Node>,
 }
 
-/// Lets something happen, perhaps, and every client live through it.
+/// Injects an accident in some runs, and checks that every client recovers from it.
 pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
     let mut stream = world.stream("accident");
     let clients = clients(world);
@@ -195,7 +192,7 @@ pub fn clients(world: &World) -> Vec<Node> {
     machines.collect::<BTreeSet<Node>>().into_iter().collect()
 }
 
-/// Where members are strangers to each other, one more joins, perhaps, and lies. About what.
+/// Sometimes adds a dishonest member to an untrusting domain. Returns the content that it claims to have stored.
 fn lie(world: &mut World, stream: &mut Stream) -> anyhow::Result<Option<Vec<u8>>> {
     let Some(token) = world.copies().token().filter(|_| stream.chance(LIES_PPM)) else { return Ok(None) };
     let mut content = vec![0; LIE_BYTES];
@@ -217,7 +214,7 @@ fn lie(world: &mut World, stream: &mut Stream) -> anyhow::Result<Option<Vec<u8>>
     Ok(Some(content))
 }
 
-/// Whoever sits at a client.
+/// A client's workload during and after the accident.
 async fn live_on(me: Player<Script>) -> anyhow::Result<()> {
     let node = me.info.node;
     let mut client = Client::open(&me.env, Pace::Busy)?;
@@ -234,7 +231,7 @@ async fn live_on(me: Player<Script>) -> anyhow::Result<()> {
     let trouble = async {
         while !me.script().is_over {
             tree::add(&*me.env.files, rounds.next().context("a round")?)?;
-            // Whatever comes of it: something is wrong, and people look what it is.
+            // Verify and back up, as a worried user would. Both may fail during the accident.
             let _ = person::look(&mut client).await;
             let _ = person::back_up(&me, &mut client, RetryPolicy::default()).await;
             me.pause().await;
@@ -261,7 +258,7 @@ async fn live_on(me: Player<Script>) -> anyhow::Result<()> {
     while let Err(error) = person::back_up_and_restore(&me, &mut client).await {
         let is_spoiled = me.script().is_spoiled;
         ensure!(is_spoiled, "{error:#}");
-        // Whoever looks finds what was destroyed in silence, and then it is stored again.
+        // Verifying reports the destroyed objects, so that the next backup uploads their data again.
         let _ = person::look(&mut client).await;
         me.pause().await;
     }
@@ -274,15 +271,14 @@ async fn live_on(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The client gets a file of which a member said that it had stored it.
+/// Gives the client the file that the dishonest member claims to have stored.
 fn take_up(me: &Player<Script>, lie: Option<&[u8]>) -> anyhow::Result<()> {
     let Some(content) = lie else { return Ok(()) };
     let directory = me.env.files.directory(tree::SOURCE.as_ref())?;
     Ok(tree::make(&*directory, &format!("shared{}", me.info.life), content, FileTime::default())?)
 }
 
-/// Once a storage is whole again, everything can be read, though this client has stored nothing since, and nobody has
-/// given a command (I16).
+/// I16: once the storage has recovered, the oldest snapshot restores without a new backup or a repair command.
 async fn restore_earliest(me: &Player<Script>) -> anyhow::Result<()> {
     let env = Env { cache: Arc::<MemoryCache>::default(), ..me.env.clone() };
     let mut client = Client::open(&env, Pace::Busy)?;
@@ -299,7 +295,7 @@ async fn restore_earliest(me: &Player<Script>) -> anyhow::Result<()> {
     Ok(client.close().await?)
 }
 
-/// What is there again is relied upon again, by itself.
+/// Waits until the objects that have returned leave the suspect set, which must happen without a command.
 async fn rely_again(me: &Player<Script>, client: &Client, storage: &Storage) -> anyhow::Result<()> {
     let store = me.env.storages.store(storage, &founding::credential())?;
     let give_up = me.env.clock.monotonic() + RELIED_WITHIN;
@@ -309,7 +305,7 @@ async fn rely_again(me: &Player<Script>, client: &Client, storage: &Storage) -> 
             me.pause().await;
             continue;
         };
-        // What is shorter was never one of its kind.
+        // Shorter objects were never valid, and stay suspect.
         let there = there.iter().filter(|(_, len)| *len >= TRAILER_LEN as u64);
         let there: BTreeSet<ObjectName> =
             there.filter_map(|(path, _)| Some(path.parse::<ObjectKey>().ok()?.name)).collect();
@@ -326,7 +322,7 @@ async fn rely_again(me: &Player<Script>, client: &Client, storage: &Storage) -> 
     }
 }
 
-/// The newest backup comes back for somebody who has nothing of it in a cache.
+/// Restores the newest snapshot with an empty cache.
 async fn restore_elsewhere(me: &Player<Script>) -> anyhow::Result<()> {
     let env = Env { cache: Arc::<MemoryCache>::default(), ..me.env.clone() };
     let mut client = Client::open(&env, Pace::Busy)?;
@@ -343,8 +339,7 @@ async fn restore_elsewhere(me: &Player<Script>) -> anyhow::Result<()> {
     Ok(client.close().await?)
 }
 
-/// A storage that has lost everything for good, its marker too, is told to begin again. Backups
-/// wait for that.
+/// Runs `storage add --start-over` after the accident. Backups wait for it if the storage has lost even its marker.
 async fn start_over(me: &Player<Script>, cluster: &ClusterId, storage: &Storage) -> anyhow::Result<()> {
     me.until(|script| script.is_over).await;
     let credential = founding::credential();

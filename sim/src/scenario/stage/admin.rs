@@ -53,7 +53,7 @@ pub async fn forget_now<S>(
     me.decide(|| operator.mark_snapshots((client, &review), MarkAction::ForgetNow, &chosen)).await
 }
 
-/// Waits until the state of pruning in the only domain is as `is_reached` wants it, and returns it.
+/// Waits until the pruning state of the only domain satisfies `is_reached`, and returns it.
 pub async fn await_pruning<S>(
     me: &Player<S>,
     operator: &Operator,

@@ -1,8 +1,7 @@
 //! Checks that backups can be restored from what remains after a run: the storage and the clients' keys.
 //!
-//! Invariant: a fresh machine that has nothing else restores every snapshot that a client was
-//! told of, just as it was (I8, I15). Excused is only what needs an object that was destroyed
-//! later: with such objects put back, it comes back as well.
+//! Invariant: a fresh machine with nothing else restores every acknowledged snapshot exactly (I8, I15). A snapshot is
+//! excused only if it needs objects that were destroyed after the backup, and restores once they are put back.
 
 use std::{
     collections::BTreeMap,
@@ -32,35 +31,34 @@ use crate::{
     world::{BootInfo, Machine, World},
 };
 
-/// How long fresh machines may take for all, by the world's time.
+/// The virtual time in which a fresh machine must finish all its restores.
 const TIMEOUT: Duration = Duration::from_secs(4 * 3600);
-/// How long one of them may take for a snapshot of a few files. Bad sectors keep it for minutes; whoever waits for
-/// longer believes that it hangs.
+/// The time limit for one small snapshot. Bad sectors cost minutes, but a user would take a longer wait for a hang.
 const RESTORE_MAX: Duration = Duration::from_secs(30 * 60);
 
-/// How old the news of a success may be, in milliseconds: what was destroyed since then was there. A second for a
-/// machine that works without a pause and is ahead of the world, one for an answer that needs no second look, and one
-/// in which a backup tells of damage before it ends.
+/// Objects destroyed this shortly before a backup returned count as destroyed after it. This allows one second each for
+/// a busy machine that is ahead of the world's time, a response that is recent enough not to be checked again, and the
+/// backup's final damage report.
 const NEWS_MS: u64 = 3000;
 
-/// A snapshot that its client was told of.
+/// An acknowledged snapshot.
 #[derive(Debug, Clone)]
 struct Made {
     client: String,
     snapshot: String,
-    /// Of what.
+    /// The digest of its source tree.
     digest: String,
-    /// When its client was told, in milliseconds since the start of the run.
+    /// The time of the acknowledgement, since the start of the run.
     at_ms: u64,
 }
 
-/// What a fresh machine is to do, and has come to.
+/// The input and results of a fresh machine's restores.
 #[derive(Debug, Default)]
 struct Errand {
     made: Vec<Made>,
-    /// The cluster's root keys, the first one first.
+    /// The seeds of the cluster's root keys, oldest first.
     roots: Vec<[u8; 32]>,
-    /// What does not come back, and why.
+    /// The snapshots that did not restore, with the errors.
     failed: Vec<(Made, String)>,
     is_done: bool,
 }
@@ -86,14 +84,14 @@ pub fn invariant_everything_comes_back(world: &mut World) -> anyhow::Result<()> 
     world.store().allow_reading(&credential());
     let roots = if world.store().disk(|disk| disk.is_whole()) { world.copies().roots() } else { Vec::new() };
     let first = restore(world, made, roots)?;
-    // What comes back the second time was there the first time.
+    // A snapshot that restores on the second try was intact, so the first failure was a bug.
     let mut failed = if first.is_empty() { Vec::new() } else { restore(world, made_of(&first), Vec::new())? };
     if let Some((made, why)) =
         first.iter().find(|(made, _)| failed.iter().all(|(other, _)| other.snapshot != made.snapshot))
     {
         bail!("I8: {} comes back only the second time: {why}", made.snapshot);
     }
-    // The newest first, so that nothing is put back that was gone when one was made.
+    // Newest first, so that no snapshot benefits from an object that was already gone when it was made.
     failed.sort_by_key(|(made, _)| std::cmp::Reverse(made.at_ms));
     let mut is_put_back = false;
     for (made, why) in failed {
@@ -116,13 +114,12 @@ fn made_of(failed: &[(Made, String)]) -> Vec<Made> {
     failed.iter().map(|(made, _)| made.clone()).collect()
 }
 
-/// What may read, and nothing else.
+/// A read-only storage credential.
 fn credential() -> StorageCredential {
     StorageCredential::new("reader", "the reader's secret")
 }
 
-/// Lets a fresh machine restore these snapshots; those that it cannot, and why. With the root keys it reads the
-/// ledger's backup as well.
+/// Restores `made` on a fresh machine, and returns the failures. Given `roots`, it also reads the ledger's backup.
 fn restore(world: &mut World, made: Vec<Made>, roots: Vec<[u8; 32]>) -> anyhow::Result<Vec<(Made, String)>> {
     let errand = Arc::new(Mutex::new(Errand { made, roots, ..Errand::default() }));
     let number = world.nodes().len();
@@ -151,7 +148,7 @@ async fn work(env: Env, info: BootInfo, errand: Arc<Mutex<Errand>>) -> anyhow::R
         let storage = founding::storage(RepositoryId([0; 16]));
         let mut reader = match StorageReader::open(&env, &storage, &credential()).await {
             Ok(reader) => reader,
-            // Its only commit may be what was destroyed: then that is put back, as any other object is.
+            // The client's only commit may have been destroyed. It is then put back like any other object.
             Err(error) => {
                 failed.extend(made.into_iter().map(|made| (made, format!("opening the storage: {}", error.told()))));
                 continue;
@@ -183,7 +180,7 @@ async fn work(env: Env, info: BootInfo, errand: Arc<Mutex<Errand>>) -> anyhow::R
     Ok(())
 }
 
-/// A storage that has lost nothing has a backup of the ledger that can be read, if it has any, and none that cannot.
+/// Checks that the ledger's backups in an intact storage, if there are any, are readable.
 async fn read_ledger(env: &Env, known: &Trust, root: &Signer) -> anyhow::Result<()> {
     let storage = founding::storage(RepositoryId([0; 16]));
     if env.storages.store(&storage, &credential())?.list(HEADS).await?.is_empty() {
@@ -196,7 +193,7 @@ async fn read_ledger(env: &Env, known: &Trust, root: &Signer) -> anyhow::Result<
     Ok(())
 }
 
-/// Restores a snapshot; the digest of what came of it.
+/// Restores a snapshot, and returns the digest of the restored tree.
 pub async fn restore_one(
     env: &Env,
     info: &BootInfo,

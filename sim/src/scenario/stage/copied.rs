@@ -1,8 +1,8 @@
 //! Cloning of a client after a scenario, as when a virtual machine or a data directory is copied. Both machines act as
 //! one client until the copy is separated.
 //!
-//! Invariant: both are told of each other, and once they have parted each backs up and restores
-//! what is its own, and takes no snapshot of the other for its newest.
+//! Invariant: both learn that they are clones. After separation, each backs up and restores its own files, and never
+//! mistakes the other's snapshot for its newest.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -22,41 +22,41 @@ use crate::{
     world::{Machine, World},
 };
 
-/// After how many in a million plays it happens.
+/// The probability that a run clones a client.
 const HAPPENS_PPM: u32 = 200_000;
-/// How much older than the original's the copy's disk is at most, in milliseconds.
+/// The maximum age of the copied disk when the clone boots.
 const OLDER_MS_MAX: u64 = 20_000;
-/// How long both may take until they are clients of their own.
+/// The time in which the clones must separate and finish.
 const TIMEOUT: Duration = Duration::from_secs(1200);
 /// The number of backups after which a machine only announces itself until both have parted. A few are enough to
 /// detect a clone, and backing up for the whole timeout would take many minutes of real time.
 const SHARED_BACKUPS_MAX: usize = 8;
 /// The pause between those later announcements.
 const ANNOUNCE_PAUSE: Duration = Duration::from_secs(5);
-/// Number of the first file that comes to the trees then.
+/// The first round number for new files, chosen to avoid the names of earlier rounds.
 const ROUND: u64 = 2_000_000;
 
 const ORIGINAL: &str = "original";
 const COPY: &str = "copy";
 
-/// What the people at both know.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
-    /// Whether the original has been heard of as itself.
+    /// Whether the original has announced its presence.
     is_known: bool,
     /// Whether the copy has started.
     is_copied: bool,
-    /// Who was told of the other.
+    /// The machines that have learned of their clone.
     told: BTreeSet<&'static str>,
     have_parted: bool,
-    /// Who has backed up and restored since.
+    /// The machines that have backed up and restored since the separation.
     done: BTreeSet<&'static str>,
 }
 
-/// Copies a machine, perhaps, and lets both live on.
+/// Clones a client in some runs, and checks that the clones are detected and can separate.
 pub fn invariant_copies_part(world: &mut World) -> anyhow::Result<()> {
     let mut stream = world.stream("copied");
-    // Where single objects were destroyed in silence, much has to be looked at before a backup is made.
+    // Skip runs with silently destroyed objects, in which a good backup first needs several verify passes.
     let is_spoiled = world.store().disk(|disk| disk.is_spoiled);
     let clients = accident::clients(world);
     let Some(original) = stream.choose(&clients).copied().filter(|_| stream.chance(HAPPENS_PPM) && !is_spoiled) else {
@@ -95,7 +95,7 @@ pub fn invariant_copies_part(world: &mut World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The copy has files of the same names and lengths, with something else in each.
+/// Gives the copy files with the original's names and lengths, but different contents.
 fn diverge(original: &SimFiles, copy: &SimFiles) -> anyhow::Result<()> {
     copy.create_dir_all(tree::SOURCE)?;
     for (path, entry) in original.entries(tree::SOURCE)? {
@@ -107,7 +107,7 @@ fn diverge(original: &SimFiles, copy: &SimFiles) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whoever sits at one of the two.
+/// The workload of either clone.
 async fn live(me: Player<Script>, name: &'static str) -> anyhow::Result<()> {
     let mut client = Client::open(&me.env, Pace::Busy)?;
     let mut rounds = ROUND + 1000 * me.info.life..;
@@ -128,13 +128,13 @@ async fn live(me: Player<Script>, name: &'static str) -> anyhow::Result<()> {
         }
         shared_backups += usize::from(me.script().is_copied);
         tree::add(&*me.env.files, rounds.next().context("a round")?)?;
-        // The other one's backup may end it.
+        // The other clone's backup may supersede this one.
         let _ = person::back_up(&me, &mut client, RetryPolicy::default()).await;
         me.pause().await;
     }
     client.close().await?;
     let mut client = person::open(&me).await?;
-    // Twice: the first time there is no parent, or the other machine's.
+    // Back up twice, because the first backup has no parent snapshot, or the other machine's.
     let mut made = None;
     person::back_up_until(&me, &mut client, &mut rounds, |_, snapshot| made.replace(snapshot).is_some()).await?;
     restore(&me, &mut client, made.context("a snapshot")?).await?;
@@ -143,7 +143,7 @@ async fn live(me: Player<Script>, name: &'static str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `separate`.
+/// Runs `separate`, retrying transient errors.
 async fn part(me: &Player<Script>, client: &mut Client) -> anyhow::Result<()> {
     loop {
         match client.separate(COPY, "somebody").await {

@@ -25,19 +25,19 @@ use crate::{
     world::Invitation,
 };
 
-/// Where orchestrators listen.
+/// The port on which orchestrators listen.
 pub const PORT: u16 = 7400;
-/// How many handshakes of strangers they bear: few, so that a few strangers are a siege.
+/// The limit on concurrent handshakes of unauthenticated peers. It is low, so that a small flood reaches it.
 const HANDSHAKES: usize = 16;
-/// How long a token is good for: clocks jump in some of these worlds.
+/// The lifetime of a token. It is long, because some scenarios step clocks.
 const TOKEN_SECS: u64 = 90 * 86_400;
-/// How many of 256 domains have the slower cipher.
+/// The chance, out of 256, that a domain uses ChaCha20-Poly1305.
 const HALF: u8 = 128;
-/// In how many of 256 members are strangers to each other.
+/// The chance, out of 256, that a domain is untrusting.
 const STRANGERS: u8 = 90;
-/// After how long a person tries once more to make a cluster.
+/// The pause before a failed setup command is retried.
 const INIT_AGAIN: Duration = Duration::from_secs(1);
-/// How long orchestrators that run may take to come to agree.
+/// The time in which running orchestrators must converge.
 const AGREE: Duration = Duration::from_secs(20);
 
 /// The credential that orchestrators use.
@@ -45,7 +45,7 @@ pub fn credential() -> StorageCredential {
     StorageCredential::new("minter", "the minter's secret")
 }
 
-/// The storage, as a repository of this id.
+/// The simulated storage's record, with this repository id.
 pub fn storage(repository: RepositoryId) -> Storage {
     Storage {
         repository,
@@ -61,7 +61,7 @@ pub fn storage(repository: RepositoryId) -> Storage {
     }
 }
 
-/// An orchestrator, until it dies.
+/// Runs an orchestrator until it stops.
 pub async fn orchestrate<S>(me: Player<S>) -> anyhow::Result<()> {
     let mut system = start(&me).await?;
     system.ended().await;
@@ -73,7 +73,7 @@ pub async fn start<S>(me: &Player<S>) -> anyhow::Result<System> {
     start_as(me, ClusterVersions::OWN).await
 }
 
-/// Starts an orchestrator that speaks these levels, as another version of the program does.
+/// Starts an orchestrator that supports these cluster versions, to simulate another release.
 pub async fn start_as<S>(me: &Player<S>, levels: ClusterVersions) -> anyhow::Result<System> {
     let settings =
         Settings { levels, handshakes: HANDSHAKES, address: None, code: Some(code()), ..Settings::default() };
@@ -81,17 +81,17 @@ pub async fn start_as<S>(me: &Player<S>, levels: ClusterVersions) -> anyhow::Res
     Ok(System::start(&me.env, vec![bound.role]).await?)
 }
 
-/// The orchestrator of this number, as an operator names it.
+/// The name, address and adoption code of this orchestrator.
 pub fn candidate(number: u32) -> Candidate {
     Candidate { name: format!("o{number}"), address: format!("o{number}:{PORT}"), code: code() }
 }
 
-/// By which the simulated orchestrators are adopted. Strangers do not have it.
+/// The adoption code of all simulated orchestrators. The simulated attackers do not know it.
 fn code() -> AdoptionCode {
     AdoptionCode::new([7; 10])
 }
 
-/// What an operator has made: a cluster with one storage and one domain.
+/// A newly created cluster with one storage and one domain.
 pub struct Founded {
     /// The connection to it.
     pub operator: Operator,
@@ -105,14 +105,14 @@ pub struct Founded {
     pub admin_seed: [u8; 32],
 }
 
-/// The operator's directory: what a later life of its machine goes on from.
+/// The operator's home directory, from which it resumes after a reboot.
 #[derive(Debug, Clone)]
 pub struct Home {
     /// The root key's seed.
     pub root_seed: [u8; 32],
     /// The admin key's seed.
     pub admin_seed: [u8; 32],
-    /// Whom it trusts.
+    /// The cluster's trust anchors.
     pub trust: Trusted,
 }
 
@@ -129,7 +129,7 @@ impl Home {
 }
 
 impl Founded {
-    /// What the operator keeps.
+    /// The state that the operator saves.
     pub fn home(&self) -> Home {
         Home { root_seed: self.root_seed, admin_seed: self.admin_seed, trust: self.operator.trust() }
     }
@@ -139,12 +139,12 @@ impl Founded {
         self.token_for(me, &self.domain, &self.secrets, name, uses).await
     }
 
-    /// The same for one that is good for so many seconds.
+    /// Makes a single-use token that expires after `secs` seconds.
     pub async fn brief_token<S>(&self, me: &Player<S>, name: &str, secs: u64) -> anyhow::Result<String> {
         self.make_token(me, &self.domain, &self.secrets, (name, 1, secs)).await
     }
 
-    /// The same for another domain.
+    /// Makes a token for the given domain.
     pub async fn token_for<S>(
         &self,
         me: &Player<S>,
@@ -197,7 +197,7 @@ pub async fn found(env: &Env) -> anyhow::Result<Founded> {
     found_with(env, None).await
 }
 
-/// The same with a domain of this trust, if one is given.
+/// Like `found`, but uses the given trust mode for the domain instead of a random one.
 pub async fn found_with(env: &Env, wanted_trust: Option<Trust>) -> anyhow::Result<Founded> {
     let root_seed: [u8; 32] = env.rng.array();
     let root = Signer::from_seed(&root_seed);
@@ -205,7 +205,7 @@ pub async fn found_with(env: &Env, wanted_trust: Option<Trust>) -> anyhow::Resul
     let candidates: Vec<Candidate> = (0..ORCHESTRATORS).map(candidate).collect();
     let keyset = loop {
         match init(env, "simulated", &candidates, &root, admin_seed, "operator").await {
-            // All of them have to be there. Whoever runs it again goes on from where it was.
+            // `init` needs all orchestrators to be up, and resumes when it is run again.
             Err(failure) if failure.may_retry() => env.clock.sleep(INIT_AGAIN).await,
             made => break made.context("cluster init")?,
         }
@@ -216,7 +216,7 @@ pub async fn found_with(env: &Env, wanted_trust: Option<Trust>) -> anyhow::Resul
     let wanted = storage(RepositoryId(env.rng.array()));
     let storage = loop {
         match operator.add_storage(wanted.clone(), &credential(), Expect::Nothing).await {
-            // It has asked several times. Who is told that nobody answered runs it again.
+            // The command has exhausted its own retries, so run it again as a user would.
             Err(failure) if failure.may_retry() => env.clock.sleep(INIT_AGAIN).await,
             added => break added.context("storage add")?,
         }
@@ -229,12 +229,12 @@ pub async fn found_with(env: &Env, wanted_trust: Option<Trust>) -> anyhow::Resul
     Ok(Founded { operator, domain, secrets, root_seed, admin_seed })
 }
 
-/// Records that something was signed, handed in and taken.
+/// Records in the history that a signed record was accepted.
 pub fn act<S>(me: &Player<S>, subject: Subject, version: Version) {
     me.info.recorder.note(What::Act { subject: format!("{subject:?}"), version, outcome: Outcome::Done });
 }
 
-/// Makes a cluster and its first token, as text, and goes.
+/// Creates a cluster, disconnects, and returns a single-use token.
 pub async fn found_with_token<S>(me: &Player<S>) -> anyhow::Result<String> {
     let founded = found(&me.env).await?;
     let token = founded.token(me, "first", 1).await?;
@@ -242,7 +242,7 @@ pub async fn found_with_token<S>(me: &Player<S>) -> anyhow::Result<String> {
     Ok(token)
 }
 
-/// I3: the snapshots that clients were told are made are listed.
+/// I3: all acknowledged snapshots are listed.
 pub async fn invariant_told_is_listed<S>(
     me: &Player<S>,
     operator: &Operator,
@@ -285,8 +285,8 @@ pub async fn record_clients<S>(me: &Player<S>, operator: &Operator) -> anyhow::R
     Ok(())
 }
 
-/// Records the audit trail as it is now. An orchestrator that is lost may take with it what
-/// it was told seconds before, so this is for those that were not.
+/// Records the current audit trail. Use this only in runs where no orchestrator fails, because one that does may lose
+/// the actions of its last few seconds.
 pub async fn record_audit<S>(me: &Player<S>, operator: &Operator) -> anyhow::Result<()> {
     let from_ms = me.info.recorder.now_ms();
     let trail = me.persist(|| operator.audit()).await.context("audit")?;

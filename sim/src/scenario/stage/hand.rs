@@ -1,4 +1,4 @@
-//! A client that makes each call by hand, at an orchestrator of its choice.
+//! A client that makes raw protocol calls, each to an orchestrator of its choice.
 
 use std::{
     collections::BTreeMap,
@@ -35,26 +35,25 @@ use crate::{
     scenario::stage::{ORCHESTRATORS, founding::PORT},
 };
 
-/// Between two attempts: short, to be there when an orchestrator has just come back.
+/// The pause between attempts. It is short, so that calls reach an orchestrator right after it restarts.
 const PAUSE: Duration = Duration::from_millis(40);
-/// How long one may take to answer a dial.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(400);
-/// How long an answer is waited for that is of no interest.
+/// The time to wait for a response that will be discarded.
 const HEEDLESS: Duration = Duration::from_secs(2);
-/// How long one orchestrator may take to answer one call.
+/// The timeout of one call to one orchestrator.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The client.
+/// An enrolled client that bypasses the product's client code.
 pub struct Hand {
     /// Its environment.
     pub env: Env,
     /// Its keys.
     pub profile: Profile,
-    /// As whom the log knows it.
+    /// Its enrollment in the ledger.
     pub enrollment: Enrollment,
     /// Its domain's secrets.
     pub welcome: Welcome,
-    /// Where its domain's objects are.
+    /// Its domain's storage.
     pub storage: Storage,
     /// Its domain.
     pub domain: Domain,
@@ -64,7 +63,7 @@ pub struct Hand {
 }
 
 impl Hand {
-    /// A client that has joined.
+    /// Loads an enrolled client's keys, and fetches its domain and storage.
     pub async fn open(env: &Env) -> anyhow::Result<Self> {
         let (profile, enrollment, welcome) = Profile::enrolled(&*env.disk)?;
         let endpoint = Endpoint::bind(env, &profile.identity(), (Ipv4Addr::UNSPECIFIED, 0).into(), false)?;
@@ -84,7 +83,7 @@ impl Hand {
         Ok(Self { env: env.clone(), profile, enrollment, welcome, storage, domain, endpoint, peers, ticketed })
     }
 
-    /// Gives all connections up: who is at their other end has forgotten them.
+    /// Closes all connections, which are stale after the orchestrators have restarted.
     pub fn hang_up(&self) {
         std::mem::take(&mut *lock(&self.peers)).into_values().for_each(|peer| peer.close());
     }
@@ -94,7 +93,7 @@ impl Hand {
         u32::from_le_bytes(self.env.rng.array()) % below
     }
 
-    /// Calls one orchestrator after the other until one gives a clear answer.
+    /// Calls random orchestrators until one answers with anything but `Retry`.
     pub async fn ask<C: Call>(&self, call: C) -> Result<C::Reply, Failure> {
         ask(&self.env, &self.endpoint, &self.peers, call).await
     }
@@ -104,7 +103,7 @@ impl Hand {
         ask_one(&self.endpoint, &self.peers, number, call).await
     }
 
-    /// Sends this to any orchestrator, whatever comes back.
+    /// Sends a request to a random orchestrator, and ignores the response.
     pub async fn throw(&self, request: wire::Request) {
         let number = self.below(ORCHESTRATORS);
         let Ok(peer) = connect(&self.endpoint, &self.peers, number).await else { return };
@@ -114,12 +113,12 @@ impl Hand {
         }
     }
 
-    /// An address under a lease, for these bytes.
+    /// The key of an object with these bytes under this lease.
     pub fn name(&self, lease: &Lease, place: ObjectPrefix, bytes: &[u8]) -> ObjectKey {
         place.object(ObjectName { lease: lease.id, hash: Sha256::of(bytes) })
     }
 
-    /// What a commit under a lease says, if it says nothing of its files.
+    /// Builds the body of a commit without files.
     pub fn body(&self, lease: &Lease) -> CommitBody {
         CommitBody {
             repository: lease.repository,
@@ -143,14 +142,14 @@ impl Hand {
         }
     }
 
-    /// Seals an index segment of packs, which are sorted, and of rows.
+    /// Builds an encrypted and signed index segment. `packs` must be sorted.
     pub fn segment(&self, lease: &Lease, packs: &[PackRow], mut rows: Vec<ChunkRow>) -> Vec<u8> {
         rows.sort_unstable();
         let scope = Scope { repository: lease.repository, domain: lease.domain, edition: 0 };
         index::segment(scope, &rows, packs, &self.welcome.index, &self.profile.commit_signer())
     }
 
-    /// Stores an object under a lease, whatever it takes.
+    /// Uploads an object under a lease, retrying all storage errors.
     pub async fn put(&self, lease: &Lease, key: ObjectKey, body: &Bytes) -> Result<(), Failure> {
         loop {
             let objects = vec![wire::PutRequest { key, len: body.len() as u64 }];
@@ -159,17 +158,17 @@ impl Hand {
             let ticket = tickets.first().ok_or_else(|| Failure::internal("no ticket"))?;
             match self.ticketed.put(ticket, body.clone()).await {
                 Ok(()) | Err(StoreError::Exists { .. }) => return Ok(()),
-                // A ticket of a clock that is hours off is refused.
+                // Get a new ticket: the storage refuses one signed by a clock that is hours off.
                 Err(_) => self.env.clock.sleep(PAUSE).await,
             }
         }
     }
 }
 
-/// Sends one request; what comes back is of no interest.
+/// Sends one raw frame, and discards the response.
 pub async fn send(peer: &Peer, frame: &[u8]) -> anyhow::Result<()> {
     let (mut stream, mut answer) = peer.connection().open_bi().await?;
-    // One that is too long is not read to its end.
+    // The write may fail, because the peer stops reading an oversized frame.
     if stream.write_all(frame).await.is_ok() {
         let _ = stream.finish();
     }

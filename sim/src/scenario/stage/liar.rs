@@ -28,18 +28,18 @@ use repo::{ChunkEncryptor, Cutter};
 use super::{MayRetry as _, ORCHESTRATORS, Player, hand::Hand, person};
 use crate::points::sometimes;
 
-/// How often it looks whether it is found out.
+/// The interval at which it polls its attestation.
 const PAUSE: Duration = Duration::from_secs(2);
-/// One of so many liars asks in a loop as well, at most so often.
+/// One in `LOOPS_OF` dishonest members also sends a burst of up to `LOOP_MAX` requests.
 const LOOPS_OF: u32 = 3;
 const LOOP_MAX: usize = 400;
-/// Between two rounds of nonsense.
+/// The pause between rounds of invalid requests.
 const BREATH: Duration = Duration::from_millis(1500);
 
 /// A pack that the liar's segment names under a lease that the liar never held.
 pub const FOREIGN_PACK: ObjectName = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([9; 32]) };
 
-/// Joins, stores and commits: these contents are said to be there.
+/// Enrolls, and commits a pack of zeros that claims to hold the chunks of `contents`.
 pub async fn lie<S>(me: &Player<S>, token: &str, contents: &[Vec<u8>]) -> anyhow::Result<Hand> {
     person::join(me, token, "liar").await?;
     let hand = Hand::open(&me.env).await?;
@@ -73,8 +73,7 @@ pub async fn lie<S>(me: &Player<S>, token: &str, contents: &[Vec<u8>]) -> anyhow
     Ok(hand)
 }
 
-/// Returns when orchestrators, who hold no key that opens anything, say that its snapshot needs what was never
-/// stored.
+/// Waits until the orchestrators, which cannot decrypt the snapshot, attest that it needs chunks never stored.
 pub async fn is_found_out(hand: &Hand) -> anyhow::Result<()> {
     loop {
         let found = hand.ask(wire::ListAttests { after: None, lacking: true }).await.context("attests")?;
@@ -105,7 +104,7 @@ pub async fn backs_up_only_with_its_keeper_key<S>(me: &Player<S>) -> anyhow::Res
     Ok(client.close().await?)
 }
 
-/// The chunks of a file as every member makes them: their ids, and lengths as they are stored.
+/// Chunks and encrypts a file as an honest member would. Returns each chunk's id and stored length.
 fn chunks(hand: &Hand, mut content: &[u8]) -> anyhow::Result<Vec<(ChunkId, usize)>> {
     let generation = hand.welcome.generations.last().context("the domain has a secret")?;
     let (key, gear) = (keys::chunk_key(generation), keys::gear_table(&generation.secret));
@@ -121,9 +120,9 @@ fn chunks(hand: &Hand, mut content: &[u8]) -> anyhow::Result<Vec<(ChunkId, usize
     Ok(chunks)
 }
 
-/// Says all that a member can say, none of it true or its business, until that is over.
+/// Sends false and unauthorized requests of every kind until `is_over` holds.
 pub async fn pester<S>(me: &Player<S>, hand: &Hand, other: ClientId, is_over: impl Fn(&S) -> bool) {
-    // A client has one, and by a false one nothing could be told of its snapshots.
+    // Register a false keeper key. A client has only one, so its snapshots could then not be attested.
     let _ = hand.ask(wire::StoreKeeperKey { keeper: KeeperKey([9; 32]) }).await;
     if hand.below(LOOPS_OF) == 0 {
         ask_in_a_loop(hand).await;
@@ -141,7 +140,7 @@ pub async fn pester<S>(me: &Player<S>, hand: &Hand, other: ClientId, is_over: im
     }
 }
 
-/// Has the log decide something again and again, until that is refused.
+/// Repeats a request that writes to the Raft log until the rate limit refuses it.
 async fn ask_in_a_loop(hand: &Hand) {
     let (number, lease) = (hand.below(ORCHESTRATORS), LeaseId { incarnation: 1, index: 1 });
     for _ in 0..LOOP_MAX {
@@ -154,7 +153,7 @@ async fn ask_in_a_loop(hand: &Hand) {
     }
 }
 
-/// One of each call that a member may make, about what is invented or others'; and of those that it may not.
+/// Builds client calls with invented arguments or another client's, and calls that clients may not make at all.
 fn untruths(hand: &Hand, lease: Option<&Lease>, other: ClientId) -> Vec<wire::Request> {
     let (rng, repository, domain) = (&hand.env.rng, hand.storage.repository, hand.domain.id);
     let invented = LeaseId { incarnation: 1, index: u64::from(hand.below(10_000)) };

@@ -1,8 +1,7 @@
-//! The stage that most scenarios share: three orchestrators of the real actor system, people at their own machines, and
-//! a script that all of them read and write.
+//! The setup that most scenarios share: three real orchestrators, machines that run scripted users, and a script, which
+//! is state that they all share outside the simulated network.
 //!
-//! Invariant: a person whose process ends in an error, and a panic that the scenario
-//! does not expect, fail the run wherever it is.
+//! Invariant: an error exit of a user's process, or an unexpected panic, fails the run at once.
 
 pub mod accident;
 pub mod admin;
@@ -40,16 +39,16 @@ use crate::{
     world::{Machine, World},
 };
 
-/// How many orchestrators there are, if the scenario does not say otherwise: nodes 0 and on.
+/// The default number of orchestrators. They are the first nodes.
 pub const ORCHESTRATORS: u32 = 3;
 
-/// Of a million storages, so many let orchestrators delete.
+/// The probability that the orchestrators' storage credential permits deletes.
 const MAY_DELETE_PPM: u32 = 300_000;
 
-/// What the machines of a run tell each other and the checker, outside the simulated world.
+/// State that the machines and the checker share outside the simulated world.
 pub type Shared<S> = Arc<Mutex<S>>;
 
-/// A world with a cluster in it, and the script of what is played.
+/// A world with a cluster, and the scenario's shared script.
 pub struct Stage<'w, S> {
     /// The world.
     pub world: &'w mut World,
@@ -60,23 +59,23 @@ pub struct Stage<'w, S> {
 }
 
 impl<'w, S: Default + fmt::Debug + Send + 'static> Stage<'w, S> {
-    /// An empty stage, whose storage knows the orchestrators' credential. Whatever is
-    /// waited for has happened by the deadline, since the start of the run.
+    /// Creates an empty stage whose storage accepts the orchestrators' credential. `wait` fails at `deadline`, which
+    /// counts from the start of the run.
     pub fn set(world: &'w mut World, scenario: &Scenario, deadline: Duration) -> Self {
-        // Some let orchestrators delete, though they should not.
+        // Some credentials permit deletes even if the scenario needs none.
         let may_delete = world.stream("credential").chance(MAY_DELETE_PPM);
         world.store().allow(&founding::credential(), may_delete);
         let rules = Rules { orchestrators: 0, unforgiven: |_| false, panics: scenario.panics, seen: (0, 0) };
         Self { world, script: Shared::default(), deadline, people: 0, rules }
     }
 
-    /// Which errors of orchestrators fail the run: none, if nothing is said. They may end
-    /// for want of room on their disks, and are started again.
+    /// Selects the orchestrator errors that fail the run. By default none does, because an orchestrator may exit on a
+    /// full disk and is then restarted.
     pub fn unforgiven(&mut self, unforgiven: fn(&str) -> bool) {
         self.rules.unforgiven = unforgiven;
     }
 
-    /// Adds an orchestrator, as `o0` and on. They come before all people.
+    /// Adds an orchestrator named `o0`, `o1` and so on. Call this before `person`.
     pub fn orchestrator<F, P>(&mut self, role: F) -> Node
     where
         F: Fn(Player<S>) -> P + Send + Sync + 'static,
@@ -87,14 +86,14 @@ impl<'w, S: Default + fmt::Debug + Send + 'static> Stage<'w, S> {
         self.add(&format!("o{}", number - 1), Ipv4Addr::new(10, 0, 0, number), role)
     }
 
-    /// Adds all orchestrators, which do their work and nothing else.
+    /// Adds `ORCHESTRATORS` ordinary orchestrators.
     pub fn orchestrators(&mut self) {
         for _ in 0..ORCHESTRATORS {
             self.orchestrator(founding::orchestrate);
         }
     }
 
-    /// Adds a machine at which somebody sits.
+    /// Adds a machine that runs a scripted user.
     pub fn person<F, P>(&mut self, name: &str, role: F) -> Node
     where
         F: Fn(Player<S>) -> P + Send + Sync + 'static,
@@ -114,7 +113,7 @@ impl<'w, S: Default + fmt::Debug + Send + 'static> Stage<'w, S> {
         self.world.add_node(machine, move |env, info| role(Player::new(env, info, Arc::clone(&script))))
     }
 
-    /// Ends what runs on a machine, and starts it in another role.
+    /// Kills a machine's process, and boots it with a new role.
     pub fn recast<F, P>(&mut self, node: Node, role: F)
     where
         F: Fn(Player<S>) -> P + Send + Sync + 'static,
@@ -130,7 +129,7 @@ impl<'w, S: Default + fmt::Debug + Send + 'static> Stage<'w, S> {
         lock(&self.script)
     }
 
-    /// Lets time pass until something stands in the script.
+    /// Runs until the script satisfies `reached`. Fails at the deadline, with `what` in the message.
     pub fn wait(&mut self, what: &str, reached: impl Fn(&S) -> bool) -> anyhow::Result<()> {
         let script = Arc::clone(&self.script);
         let finished = self.run_until(self.deadline, || reached(&lock(&script)))?;
@@ -138,14 +137,13 @@ impl<'w, S: Default + fmt::Debug + Send + 'static> Stage<'w, S> {
         Ok(())
     }
 
-    /// Lets time pass until something stands in the script, or until so long after the start
-    /// of the run. Whether it does.
+    /// Runs until the script satisfies `reached` or the run's time is `by`. Returns whether it was satisfied.
     pub fn reach(&mut self, by: Duration, reached: impl Fn(&S) -> bool) -> anyhow::Result<bool> {
         let script = Arc::clone(&self.script);
         self.run_until(by, || reached(&lock(&script)))
     }
 
-    /// Lets time pass until so long after the start of the run; everyone still has to do well.
+    /// Runs until the run's time is `moment`. Process errors and panics still fail the run.
     pub fn pass_until(&mut self, moment: Duration) -> anyhow::Result<()> {
         self.run_until(moment, || false).map(drop)
     }
@@ -166,14 +164,14 @@ impl<'w, S: Default + fmt::Debug + Send + 'static> Stage<'w, S> {
     }
 }
 
-/// What must not happen in any scenario.
+/// The failure conditions common to all scenarios.
 struct Rules {
     orchestrators: u32,
-    /// Which errors of orchestrators count.
+    /// Selects the orchestrator errors that fail the run.
     unforgiven: fn(&str) -> bool,
-    /// Parts of what expected panics say.
+    /// Substrings of expected panic messages.
     panics: &'static [&'static str],
-    /// How many exits and panics were looked at: every event asks.
+    /// The numbers of exits and panics already checked, kept because the check runs after every event.
     seen: (usize, usize),
 }
 
@@ -192,7 +190,7 @@ impl Rules {
     }
 }
 
-/// A part of a script that is too long to be told.
+/// Hides a large field of a script from `Debug` output.
 #[derive(Clone, Default)]
 pub struct Untold<T>(pub T);
 

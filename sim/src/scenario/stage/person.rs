@@ -25,14 +25,14 @@ use crate::{
     world::KeyCopy,
 };
 
-/// Until what is in the source tree counts as old: files younger than two seconds are
-/// read again the next time, on purpose.
+/// The wait until new files can count as unchanged. A backup deliberately rereads files that were under two seconds old
+/// at the previous one.
 pub const SETTLING: Duration = Duration::from_secs(3);
 
-/// Between two backups.
+/// The pause between a client's backups.
 const BETWEEN: Duration = Duration::from_secs(2);
 
-/// Joins with a token, whatever it takes.
+/// Enrolls with a token, retrying transient errors.
 pub async fn join<S>(me: &Player<S>, token: &str, name: &str) -> anyhow::Result<(Token, Enrollment)> {
     let token: Token = token.parse()?;
     let asked = me.persist(|| enroll(&me.env, &token, name));
@@ -40,8 +40,7 @@ pub async fn join<S>(me: &Player<S>, token: &str, name: &str) -> anyhow::Result<
     Ok((token, enrollment))
 }
 
-/// Records that a machine wants to join, and what comes of it. A machine that has other
-/// keys has another name.
+/// Runs an enrollment and records it in the history. Each set of keys needs its own `machine` name.
 pub async fn recorded_join<S>(
     me: &Player<S>,
     machine: &str,
@@ -59,13 +58,13 @@ pub async fn recorded_join<S>(
     Ok(enrollment)
 }
 
-/// A client's keys are copied to another place, once.
+/// Saves a copy of the client's keys outside the machine, unless one exists.
 fn keep_keys<S>(me: &Player<S>, client: &ClientId) -> std::io::Result<()> {
     let copy = || Ok(KeyCopy { node: me.info.node, keys: me.env.disk.read("client")? });
     me.info.copies.keep(&client.to_string(), copy)
 }
 
-/// Runs `recover`, or `key rotate`, until this machine has the keys of this authority, and copies them elsewhere.
+/// Runs `recover` or `key rotate` until this machine has key certificate number `authority`, and saves a key copy.
 pub async fn take_over<S>(me: &Player<S>, words: &KitWords, authority: u64) -> anyhow::Result<()> {
     let addresses: Vec<String> = (0..ORCHESTRATORS).map(|number| candidate(number).address).collect();
     let attempt = || async {
@@ -83,12 +82,12 @@ pub async fn take_over<S>(me: &Player<S>, words: &KitWords, authority: u64) -> a
     Ok(())
 }
 
-/// Under which name this machine stands in the history.
+/// This machine's name in the history.
 pub fn name_of<S>(me: &Player<S>) -> String {
     me.info.node.to_string()
 }
 
-/// What an answer is in the history: what may be tried again is not clear.
+/// Classifies a response for the history. Retryable and internal errors are unclear.
 pub fn outcome<T>(answer: &Result<T, Failure>) -> Done {
     match answer {
         Ok(_) => Done::Done,
@@ -97,7 +96,7 @@ pub fn outcome<T>(answer: &Result<T, Failure>) -> Done {
     }
 }
 
-/// A client that has joined, and knows what it works by.
+/// Opens an enrolled client and fetches its records, retrying transient errors.
 pub async fn open<S>(me: &Player<S>) -> anyhow::Result<Client> {
     let mut client = Client::open(&me.env, Pace::Busy)?;
     while let Err(failure) = client.refresh().await {
@@ -134,8 +133,8 @@ pub async fn back_up<S>(me: &Player<S>, client: &mut Client, stamina: RetryPolic
     done
 }
 
-/// Backs up again and again, with something new each time, whatever it takes, counting
-/// `rounds`. `done` is told each snapshot that was made, and says whether it was the last.
+/// Adds a file and backs up in each round, retrying transient errors. Calls `done` with each new snapshot, and stops
+/// when it returns true.
 pub async fn back_up_until<S>(
     me: &Player<S>,
     client: &mut Client,
@@ -172,7 +171,7 @@ pub async fn restore<S>(
 ) -> anyhow::Result<()> {
     let (who, id) = (client.enrollment().client.to_string(), snapshot.id.to_string());
     let what = |outcome, digest| What::Restore { client: who.clone(), snapshot: id.clone(), outcome, digest };
-    // What a part holds is for the scenario to say.
+    // Record only complete snapshots. The scenario checks the contents of partial ones.
     let asking = snapshot.commit.complete.then(|| me.info.recorder.ask(what(Done::Unclear, String::new())));
     let root = PathBuf::from(format!("{target}{}", tree::SOURCE));
     let options = RestoreOptions { overwrite: repo::Overwrite::Always, ..RestoreOptions::default() };
@@ -187,15 +186,14 @@ pub async fn restore<S>(
     Ok(())
 }
 
-/// Records the snapshots that the cluster says a client has, in the end, to whoever began
-/// to ask then.
+/// Records the final list of a client's complete snapshots, which was requested at `from_ms`.
 pub fn record_snapshots<S>(me: &Player<S>, from_ms: u64, client: ClientId, snapshots: &[SnapshotRecord]) {
     let complete = snapshots.iter().filter(|snapshot| snapshot.commit.complete);
     let snapshots = complete.map(|snapshot| snapshot.id.to_string()).collect();
     me.info.recorder.note_since(from_ms, What::Snapshots { client: client.to_string(), snapshots });
 }
 
-/// Verifies snapshots: nothing may be wrong with them.
+/// Verifies snapshots, and fails on any damage.
 pub async fn verify(client: &mut Client, snapshots: &[SnapshotRecord], read: ReadData) -> anyhow::Result<()> {
     let progress = Arc::new(Progress::default());
     let verified = client.verify(snapshots, read, JobLimits::default(), progress, CancellationToken::new()).await?;
@@ -203,7 +201,7 @@ pub async fn verify(client: &mut Client, snapshots: &[SnapshotRecord], read: Rea
     Ok(())
 }
 
-/// The repository of the client's domain, as the orchestrators tell.
+/// Fetches the repository id of the client's domain from the orchestrators.
 pub async fn repository<S>(me: &Player<S>, client: &Client) -> anyhow::Result<RepositoryId> {
     let signed: Vec<_> = me.persist(|| client.link().call(wire::Configure {})).await?;
     let cluster = ClusterId::of_root(&client.link().trust().root);
@@ -216,7 +214,7 @@ pub async fn repository<S>(me: &Player<S>, client: &Client) -> anyhow::Result<Re
     domains.next().context("no domain among the records")
 }
 
-/// Backs up, and restores that as it was.
+/// Backs up and restores the new snapshot, retrying transient errors.
 pub async fn back_up_and_restore<S>(me: &Player<S>, client: &mut Client) -> anyhow::Result<()> {
     let outcome = loop {
         match back_up(me, client, RetryPolicy::default()).await {
@@ -228,7 +226,7 @@ pub async fn back_up_and_restore<S>(me: &Player<S>, client: &mut Client) -> anyh
     loop {
         let snapshots = me.persist(|| client.snapshots()).await?;
         let newest = snapshots.iter().find(|snapshot| snapshot.id == outcome.snapshot);
-        // One of its own: a damaged file leaves its rest beside itself.
+        // Use a separate target, because the restore of a damaged file leaves a partial file behind.
         let target = format!("/after/{}", outcome.snapshot);
         match restore(me, client, newest.context("the newest snapshot is not listed")?, &target).await {
             Err(error) if error.may_retry() => me.pause().await,
@@ -237,7 +235,7 @@ pub async fn back_up_and_restore<S>(me: &Player<S>, client: &mut Client) -> anyh
     }
 }
 
-/// Verifies all that there is, and so tells the orchestrators what is damaged. Returns that.
+/// Verifies all snapshots, which reports damage to the orchestrators. Returns the damage.
 pub async fn look(client: &mut Client) -> anyhow::Result<Vec<Damage>> {
     let snapshots = client.snapshots().await?;
     let (means, progress) = (JobLimits::default(), Arc::new(Progress::default()));

@@ -9,14 +9,14 @@ use repo::{Kind, RepoError};
 use super::Shared;
 use crate::{kernel::lock, points::sometimes, world::BootInfo};
 
-/// Between two looks at something that others must do first, or after something failed.
+/// The interval for polling the script and for retries.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// One life of one process, with the script that it shares with the others.
+/// One run of a machine's process, with the script that all machines share.
 pub struct Player<S> {
     /// Its environment.
     pub env: Env,
-    /// Where it runs.
+    /// Its machine and boot count.
     pub info: BootInfo,
     script: Shared<S>,
 }
@@ -31,7 +31,7 @@ impl<S> Player<S> {
         lock(&self.script)
     }
 
-    /// The script, for what outlives a look.
+    /// A handle to the script that can be kept without holding its lock.
     pub fn shared(&self) -> Shared<S> {
         self.script.clone()
     }
@@ -46,14 +46,14 @@ impl<S> Player<S> {
         self.env.clock.sleep(PAUSE).await;
     }
 
-    /// Waits until something is so.
+    /// Waits until the script satisfies `reached`.
     pub async fn until(&self, reached: impl Fn(&S) -> bool) {
         while !reached(&lock(&self.script)) {
             self.pause().await;
         }
     }
 
-    /// Waits until something is told.
+    /// Waits until `look` finds a value in the script, and returns it.
     pub async fn told<T>(&self, look: impl Fn(&S) -> Option<T>) -> T {
         loop {
             if let Some(told) = look(&lock(&self.script)) {
@@ -63,7 +63,7 @@ impl<S> Player<S> {
         }
     }
 
-    /// Repeats what may be repeated until it is clear what came of it.
+    /// Repeats `attempt` until it succeeds or fails with an error that is not retryable.
     pub async fn persist<T, E, A>(&self, mut attempt: impl FnMut() -> A) -> Result<T, E>
     where
         E: MayRetry,
@@ -77,8 +77,7 @@ impl<S> Player<S> {
         }
     }
 
-    /// The same for what a majority has to decide. What those who answer now could not decide is tried again as well:
-    /// in here they all come back.
+    /// Like `persist`, but also retries when there is no quorum, because simulated orchestrators always return.
     pub async fn decide<T, A>(&self, mut attempt: impl FnMut() -> A) -> Result<T, Failure>
     where
         A: Future<Output = Result<T, Failure>>,
@@ -95,9 +94,9 @@ impl<S> Player<S> {
     }
 }
 
-/// An error that tells whether what failed may be tried again.
+/// Classifies errors as retryable or final.
 pub trait MayRetry {
-    /// Whether it may.
+    /// Whether the failed operation may be retried.
     fn may_retry(&self) -> bool;
 }
 
@@ -109,7 +108,7 @@ impl MayRetry for Failure {
 
 impl MayRetry for RepoError {
     fn may_retry(&self) -> bool {
-        // Somebody will see to it that the storage takes its credentials again.
+        // In the simulation, the storage refuses credentials only temporarily.
         matches!(self.kind, Kind::Retry | Kind::Fenced) || self.message.starts_with("the storage refused")
     }
 }

@@ -13,7 +13,7 @@ use protocol::{
 
 use crate::{env::store::address, world::World};
 
-/// I11: where a published segment says that a chunk is, there are bytes that hash to its id.
+/// I11: every location in a published segment holds bytes that hash to the chunk's id.
 pub fn invariant_published_rows_are_true(
     world: &World,
     storage: &Storage,
@@ -29,7 +29,7 @@ pub fn invariant_published_rows_are_true(
     let bytes =
         object(ObjectPrefix::Index(domain).object(name)).with_context(|| format!("{name} is published and gone"))?;
     for (pack, row) in rows(&bytes, index)? {
-        // What is not there at all is in doubt, and its rows stay.
+        // A missing pack becomes suspect, but its rows stay in the index.
         let Some(pack) = object(ObjectPrefix::Pack(domain).object(pack.name)) else { continue };
         let range = row.offset as usize..row.offset as usize + row.len as usize;
         let is_there = pack.get(range).is_some_and(|sealed| *blake3::hash(sealed).as_bytes() == row.id.0);

@@ -18,25 +18,24 @@ use crate::{
     kernel::rng::Stream,
 };
 
-/// Where they are.
+/// The directory that clients back up.
 pub const SOURCE: &str = "/data";
-/// Below it they are restored.
+/// The directory into which they restore.
 pub const TARGET: &str = "/restored";
 
-/// What is in a tree.
+/// The entries of a file tree, by relative path.
 pub type Tree = BTreeMap<PathBuf, Entry>;
 
-/// Stands in no object's name and no object's bytes.
+/// A file name that must not appear in any object's name or bytes.
 pub const MARKED_NAME: &str = "the-marked-file";
-/// Likewise. Long enough to survive in a compressed chunk, were it not sealed.
+/// File content that must not appear there either. It is long enough to stay visible if it were only compressed.
 pub const MARKED_CONTENT: &str = "content-that-nobody-else-may-read-0123456789";
 
-/// A file with a hole, as disks of virtual machines are.
+/// A sparse file, like a virtual machine's disk image.
 pub const IMAGE: &str = "image";
 const IMAGE_BYTES: usize = 300 << 10;
 const HOLE_BYTES: usize = 128 << 10;
-/// A file that changes a little every day, on some machines: so large that the page cache
-/// keeps what its chunks were.
+/// A file on some machines that changes slightly in each round. It is large enough for its chunk list to be cached.
 const DATABASE: &str = "database";
 const DATABASE_BYTES: u64 = 9 << 19;
 const DATABASE_PPM: u32 = 70_000;
@@ -44,7 +43,7 @@ const DATABASE_PPM: u32 = 70_000;
 const DIRECTORIES: u64 = 6;
 const FILES_PER_DIRECTORY: u64 = 12;
 
-/// Makes small and larger files, empty ones, links of both kinds, odd names and modes.
+/// Creates a tree with empty, small and large files, symbolic and hard links, and unusual names and modes.
 pub fn plant(files: &SimFiles, stream: &mut Stream) -> anyhow::Result<()> {
     let root = Path::new(SOURCE);
     files.create_dir_all(root)?;
@@ -83,12 +82,12 @@ pub fn plant(files: &SimFiles, stream: &mut Stream) -> anyhow::Result<()> {
     Ok(d0.hold(Name::new("f3")?)?.set_attributes(&attributes)?)
 }
 
-/// Makes such a tree where there is none.
+/// Calls `plant` unless the source directory exists.
 pub fn plant_if_none(files: &SimFiles, stream: &mut Stream) -> anyhow::Result<()> {
     if files.directory(Path::new(SOURCE)).is_ok() { Ok(()) } else { plant(files, stream) }
 }
 
-/// What is in the image: its hole is where there were bytes before, and the other way round.
+/// Generates the content of `IMAGE`. The later version has its hole at the other end.
 pub fn image(stream: &mut Stream, is_later: bool) -> Vec<u8> {
     let mut image: Vec<u8> = (0..IMAGE_BYTES).map(|_| stream.number() as u8 | 1).collect();
     let hole = if is_later { 0..HOLE_BYTES } else { IMAGE_BYTES - HOLE_BYTES..IMAGE_BYTES };
@@ -96,19 +95,19 @@ pub fn image(stream: &mut Stream, is_later: bool) -> Vec<u8> {
     image
 }
 
-/// Makes a small file and nothing else, for whoever only has to back up.
+/// Creates a tree with one small file, for scenarios in which the data does not matter.
 pub fn plant_little(files: &SimFiles, content: &str) -> anyhow::Result<()> {
     let root = Path::new(SOURCE);
     files.create_dir_all(root)?;
     Ok(files.write(root.join("note"), &page(content))?)
 }
 
-/// A text again and again, so that it is a chunk: what is shorter lies in its directory's list, and is shared with nobody.
+/// Repeats `text` until it is stored as a chunk. Shorter files are inlined in their directory, and not deduplicated.
 pub fn page(text: &str) -> Vec<u8> {
     text.repeat(1 + limits::INLINE_BYTES_MAX / text.len()).into_bytes()
 }
 
-/// A day's work: one file goes, two come, one of them large.
+/// Applies one day's edits: removes a file, and adds a small and a large one.
 pub fn edit(files: &dyn Files, day: usize, salt: &[u8; 32]) -> std::io::Result<()> {
     let root = Path::new(SOURCE);
     files.directory(&root.join("d2"))?.remove(Name::new(&format!("f{day}"))?)?;
@@ -129,7 +128,7 @@ pub fn make(directory: &dyn Directory, name: &str, content: &[u8], mtime: FileTi
     file.finish(content.len() as u64, &attributes)
 }
 
-/// Half text-like, half not.
+/// Generates either compressible text or random bytes, with equal probability.
 fn bytes(stream: &mut Stream, len: u64) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(len as usize + 8);
     let text = stream.chance(500_000);
@@ -145,8 +144,7 @@ fn bytes(stream: &mut Stream, len: u64) -> Vec<u8> {
     bytes
 }
 
-/// One more file, for each round of a person who backs up again and again, and a change in the
-/// database if there is one.
+/// Adds a file for this backup round, and changes `DATABASE` if it exists.
 pub fn add(files: &dyn Files, round: u64) -> std::io::Result<()> {
     let mtime = FileTime { secs: 1_700_000_000, nanos: 7 };
     let directory = files.directory(Path::new(SOURCE))?;
@@ -171,7 +169,7 @@ pub fn touch_up(directory: &dyn Directory, name: &str, round: u64) -> std::io::R
     directory.rename(Name::new("draft")?, Name::new(name)?)
 }
 
-/// Says what differs between what was backed up and what was restored, if anything does.
+/// Fails with the first difference between the source tree and the restored tree.
 pub fn compare(before: &Tree, after: &Tree) -> anyhow::Result<()> {
     let told = |entry: &Entry| (entry.metadata.mode, entry.metadata.mtime, entry.metadata.links, entry.content.len());
     for (path, entry) in before {
@@ -185,7 +183,7 @@ pub fn compare(before: &Tree, after: &Tree) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The same for a machine's tree as it is, and what was restored of it.
+/// Compares a machine's current source tree with its restore under `TARGET`.
 pub fn compare_restored(files: &SimFiles) -> anyhow::Result<()> {
     compare(&files.entries(SOURCE)?, &files.entries(format!("{TARGET}{SOURCE}"))?)
 }

@@ -26,7 +26,7 @@ use crate::{
     world::{Machine, World},
 };
 
-/// The share of plays after which it happens, in millionths.
+/// The probability that a run clones an orchestrator.
 const HAPPENS_PPM: u32 = 150_000;
 /// The share of those in which all orchestrators start again with the copy.
 const RESTART_PPM: u32 = 700_000;
@@ -36,7 +36,7 @@ const DELAY_MS_MAX: u64 = 4_000;
 const LASTS: Duration = Duration::from_secs(8);
 /// The time that each step may take.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// The time that an orchestrator has to say whether it takes part.
+/// The timeout for asking an orchestrator whether it is active.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of the first file that is added to the client's tree.
 const ROUND: u64 = 3_000_000;
@@ -44,7 +44,7 @@ const ROUND: u64 = 3_000_000;
 /// The state that the client and the checker share.
 #[derive(Debug, Default)]
 struct Script {
-    /// The hosts of the roster if all of them take part, and none otherwise.
+    /// The roster's host names, or an empty list unless all orchestrators are active.
     hosts: Option<Vec<String>>,
     is_over: bool,
     is_done: bool,
@@ -108,7 +108,7 @@ pub fn invariant_twins_stop_nothing(world: &mut World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Backs up again and again, until one backup has begun and completed after the copy has had its time.
+/// Backs up repeatedly, until one backup has started and completed after `is_over` was set.
 async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
     let mut client = Client::open(&me.env, Pace::Busy)?;
     let mut rounds = ROUND + 1000 * me.info.life..;
@@ -130,7 +130,7 @@ async fn back_up(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the host names of these orchestrators if every one of them takes part, and none otherwise.
+/// Returns the host names of these orchestrators, or an empty list unless all are active.
 async fn healthy_hosts(me: &Player<Script>, roster: &[String]) -> anyhow::Result<Vec<String>> {
     let identity = Identity::of_client(me.env.rng.array(), me.env.rng.array());
     let endpoint = Endpoint::bind(&me.env, &identity, (me.info.address, 0).into(), false)?;

@@ -29,7 +29,7 @@ use crate::{
     world::World,
 };
 
-/// Of a million runs, so many lose an object.
+/// The probability that a run loses an object.
 const LOSES_PPM: u32 = 333_000;
 /// The time that all clients may take. A restore waits for minutes on each object that hangs.
 const TIMEOUT: Duration = Duration::from_secs(8 * 3600);
@@ -133,7 +133,7 @@ async fn check(me: Player<Script>) -> anyhow::Result<()> {
     let snapshots = me.persist(|| client.snapshots()).await?;
     let newest = snapshots.last().map(|snapshot| snapshot.id);
     for snapshot in snapshots {
-        // Complete snapshots that no backup reported may have been made by hand, and hold no files.
+        // Unacknowledged complete snapshots may come from `Hand`, and hold no files.
         let is_real = !snapshot.commit.complete || me.script().acknowledged.contains(&snapshot.id.to_string());
         if snapshot.client == own && is_real {
             // From an intact storage `comeback` restores every complete snapshot, so the newest is enough here.

@@ -1,10 +1,10 @@
 //! A scenario of a rolling upgrade. Orchestrators are upgraded one at a time while clients back up, so two versions
-//! work side by side. Then one is restarted with the old version, and another with that version tries to join. The
+//! work side by side. Then a node with the old version tries to join, and one orchestrator is downgraded. The
 //! operator's program is newer than all of them, and makes calls that they do not know.
 //!
-//! What must hold: the log stays at the old level until the last one is up to date, and
-//! rises then; the old program refuses the newer log by name, and harms nothing; nothing
-//! that a client was told is gone in the end (I3), nor what the operator said, and all agree (I2).
+//! Checks: the cluster version rises only once the last orchestrator is upgraded. The old program refuses the newer log
+//! with an error that names the versions, and damages nothing. No acknowledged snapshot (I3) or record is lost, and all
+//! orchestrators agree (I2).
 
 mod roles;
 
@@ -39,35 +39,35 @@ pub const SCENARIO: Scenario = Scenario {
     play,
 };
 
-/// The level to which the log rises, and what programs speak before and after.
+/// The cluster version after the upgrade, and the ranges that the old and new programs support.
 const NEXT: u8 = cluster_version::BACKUPS_NOTED;
 const OLD: ClusterVersions = ClusterVersions { first: cluster_version::FIRST, last: NEXT - 1 };
 const NEW: ClusterVersions = ClusterVersions { first: cluster_version::FIRST, last: NEXT };
-/// Who wants to join with the old program.
+/// The node that tries to join with the old program.
 const NEWCOMER: Node = Node(ORCHESTRATORS);
 const OPERATOR: Node = Node(ORCHESTRATORS + 1);
 const CLIENTS: u32 = 2;
-/// While trouble begins: the programs are changed in this time.
+/// The period in which faults start, during the upgrades.
 const FAULTS: std::ops::Range<Duration> = millis(8_000, 40_000);
 const DEADLINE: Duration = Duration::from_secs(600);
 
-/// What the machines tell each other and the checker.
+/// The state that the machines and the checker share.
 #[derive(Debug, Default)]
 struct Script {
-    /// Which orchestrators have the new program.
+    /// Whether each orchestrator has the new program.
     newer: [bool; ORCHESTRATORS as usize],
-    /// With how many of them the operator found everything as it should be.
+    /// The number of upgraded orchestrators at the operator's last successful check.
     seen: Option<usize>,
-    /// What the old program said of the newer log.
+    /// The error with which the old program refused the newer log.
     refused: Option<String>,
     /// Whether the newcomer was turned away.
     turned_away: bool,
     token: Option<String>,
-    /// The snapshots that the clients were told are made.
+    /// The acknowledged snapshots of each enrolled client.
     told: BTreeMap<ClientId, Vec<SnapshotId>>,
-    /// Whether the clients are to end.
+    /// Whether the clients should finish.
     done: bool,
-    /// The clients that have ended.
+    /// The number of clients that have finished.
     ended: u32,
     checked: bool,
 }

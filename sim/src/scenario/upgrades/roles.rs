@@ -25,9 +25,9 @@ use crate::scenario::stage::{
     person,
 };
 
-/// How long the log is watched staying where it is: several looks of its leader.
+/// The time for which the cluster version must stay unchanged. It spans several of the leader's version checks.
 const WATCHED: Duration = Duration::from_secs(6);
-/// How long a call is waited for.
+/// The timeout of one call to one orchestrator.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An orchestrator, with the program that the script gives it.
@@ -47,7 +47,7 @@ pub async fn orchestrate(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The operator: founds, watches the level, and looks at everything in the end.
+/// The operator: creates the cluster, monitors its version, and runs the final checks.
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let founded = found(&me.env).await?;
     let token = founded.token(&me, "all", CLIENTS).await?;
@@ -81,8 +81,8 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Says what none of these programs knows, as an operator does whose own is newer: a record of another kind,
-/// and something more about the domain. They keep it and pass it on, and clients back up under it.
+/// Submits an unknown record kind and an unknown domain extension, as a newer program would. Orchestrators must store
+/// and replicate both, and clients must still back up.
 async fn say_more(me: &Player<Script>, operator: &Operator) -> anyhow::Result<Vec<Payload>> {
     /// The last kind that admins may sign, and an extension that may be skipped.
     const LATER: (u32, u32) = (159, 1000);
@@ -99,8 +99,7 @@ async fn say_more(me: &Player<Script>, operator: &Operator) -> anyhow::Result<Ve
     Ok(news)
 }
 
-/// Makes a call that none of these programs knows, as a later one does, and then one that they know on the same
-/// connection: it hears that the first is too new, and goes on.
+/// Checks that an unknown call gets a specific error, and that the connection still works afterwards.
 async fn ask_more(me: &Player<Script>) -> Result<(), Failure> {
     const LATER: u32 = 1000;
     let broken = |error: &dyn std::fmt::Display| Failure::retry(error.to_string());
@@ -124,8 +123,7 @@ async fn ask_more(me: &Player<Script>) -> Result<(), Failure> {
     asked
 }
 
-/// The level of the log at each orchestrator, and the highest that its program speaks.
-/// None until all of them answer.
+/// Each orchestrator's active and highest supported cluster version, or `None` unless all answer.
 async fn levels(me: &Player<Script>, operator: &Operator) -> anyhow::Result<Option<Vec<(u8, u8)>>> {
     let roster: Roster = me.persist(|| operator.roster()).await?;
     let speeches = operator.ask_each(&roster, wire::GetVersions {}).await;
@@ -134,7 +132,7 @@ async fn levels(me: &Player<Script>, operator: &Operator) -> anyhow::Result<Opti
     Ok(each.collect())
 }
 
-/// While one of them has the old program, the log stays where it is.
+/// Checks that the cluster version does not rise while an orchestrator has the old program.
 async fn stays(me: &Player<Script>, operator: &Operator, updated: usize) -> anyhow::Result<()> {
     let mut since = None;
     loop {
@@ -151,7 +149,7 @@ async fn stays(me: &Player<Script>, operator: &Operator, updated: usize) -> anyh
     }
 }
 
-/// Once all have the new one, it rises, and the trail says so.
+/// Waits for the cluster version to rise, and checks that the audit trail records that once.
 async fn rises(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     while !levels(me, operator).await?.is_some_and(|levels| levels.iter().all(|(active, _)| *active == NEXT)) {
         me.pause().await;
@@ -162,7 +160,7 @@ async fn rises(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A node with the old program is not made an orchestrator: nothing is signed.
+/// Checks that a node with the old program is refused before a new keyset is signed.
 async fn turn_away(me: &Player<Script>, operator: &Operator, root: &Signer) -> anyhow::Result<()> {
     let (newcomer, before) = (candidate(NEWCOMER.0), me.persist(|| operator.roster()).await?.record.version().keyset);
     loop {
@@ -181,7 +179,7 @@ async fn turn_away(me: &Player<Script>, operator: &Operator, root: &Signer) -> a
     Ok(())
 }
 
-/// I2. The one that went back may still be starting.
+/// I2: checks that the orchestrators agree, once the downgraded one has restarted with the new program.
 async fn agreed(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
     let back = |levels: &Vec<(u8, u8)>| levels.iter().all(|level| *level == (NEXT, NEXT));
     while !levels(me, operator).await?.as_ref().is_some_and(back) {

@@ -54,7 +54,7 @@ pub struct Needs {
     commits: BTreeMap<SnapshotId, Commit>,
     /// Snapshots that a later commit names as its predecessor.
     followed: BTreeSet<SnapshotId>,
-    /// The number of changes so far, and those of the last fault and of each node's last listing of packs.
+    /// The number of changes so far, and its value at the last damage and at each node's last listing of packs.
     position: u64,
     damaged_at: u64,
     listed_at: BTreeMap<Node, u64>,
@@ -63,7 +63,7 @@ pub struct Needs {
 /// A commit object that was stored. It may never become a snapshot.
 struct Commit {
     stored_at: u64,
-    /// All that it needs, or the reason why that is unknown.
+    /// The chunks that it needs, or the reason why they are unknown.
     needs: Result<BTreeSet<Chunk>, String>,
     /// The first loss that a delete has caused.
     loss: Option<String>,
