@@ -1,7 +1,6 @@
 //! Campaigns: many runs in parallel, one for each processor, and a summary of their results.
 //!
-//! Invariant: each seed of the range is played once, in whatever order; a run that could
-//! not even be made counts as failed.
+//! Invariant: each seed of the range runs once, in any order. A run that yields no report counts as failed.
 
 use std::{
     collections::BTreeMap,
@@ -20,33 +19,33 @@ use crate::{
     scenario::{self, Scenario},
 };
 
-/// How often a line tells of the progress where nobody watches.
+/// The interval between progress lines when stderr is not a terminal.
 const PROGRESS: Duration = Duration::from_secs(60);
 
-/// Which runs to make.
+/// A range of seeds to run.
 #[derive(Debug, Clone, Copy)]
 pub struct Campaign {
-    /// What to play; none: each scenario in its turn.
+    /// The scenario to run. With `None`, each seed selects one.
     pub scenario: Option<&'static Scenario>,
     /// The first seed.
     pub from: u64,
-    /// How many seeds at most.
+    /// The maximum number of seeds.
     pub seeds: u64,
-    /// After how long no further run begins.
+    /// The time after which no new run starts.
     pub lasts: Option<Duration>,
-    /// How many at a time.
+    /// The number of parallel runs.
     pub jobs: usize,
 }
 
-/// What came of one seed.
+/// The result of one seed.
 pub struct Done {
     /// The report of its run, if there is one.
     pub report: Option<Report>,
-    /// What is wrong, as it is to be printed.
+    /// The failure message, ready to print.
     pub failure: Option<String>,
 }
 
-/// What came of the runs of one scenario.
+/// The totals of one scenario.
 #[derive(Debug, Default, Clone, Copy)]
 struct Row {
     runs: u64,
@@ -57,11 +56,11 @@ struct Row {
     real: Duration,
 }
 
-/// What came of all.
+/// The totals of a campaign.
 #[derive(Debug, Default)]
 pub struct Tally {
     rows: BTreeMap<&'static str, Row>,
-    /// In how many runs each path was taken.
+    /// The number of runs that reached each coverage point.
     reached: BTreeMap<String, u64>,
     real: Duration,
 }
@@ -72,7 +71,7 @@ fn now() -> Instant {
 }
 
 impl Campaign {
-    /// Plays all of it; failures are printed as they come.
+    /// Calls `play` for each seed, and prints failures as they occur.
     pub fn run(&self, play: impl Fn(&'static Scenario, u64) -> Done + Sync) -> Tally {
         let started = now();
         let next = AtomicU64::new(0);
@@ -115,7 +114,7 @@ impl Campaign {
     }
 }
 
-/// A line on a terminal that changes; elsewhere one every minute.
+/// A progress line that is updated in place on a terminal, and otherwise printed once a minute.
 struct Progress {
     is_terminal: bool,
     goal: String,
@@ -184,12 +183,12 @@ impl Tally {
         })
     }
 
-    /// Whether every run did well.
+    /// Whether every run passed.
     pub fn is_sound(&self) -> bool {
         self.all().failed == 0
     }
 
-    /// Prints a table of the scenarios, what was reached, and the sums.
+    /// Prints a table of the scenarios, the coverage and the totals.
     pub fn tell(&self, out: &mut dyn Write) -> io::Result<()> {
         let line = |out: &mut dyn Write, name: &str, row: &Row| {
             let (hours, each) = (hours(row.simulated), row.real.as_secs_f64() / row.runs.max(1) as f64);
@@ -220,7 +219,7 @@ impl Tally {
         )
     }
 
-    /// How often each path was taken, and which never was, of those that could be.
+    /// Prints how many runs reached each coverage point, and the reachable points that no run reached.
     fn tell_paths(&self, out: &mut dyn Write) -> io::Result<()> {
         if !probe::LIVE {
             return writeln!(out, "this build has no probes: which paths were taken is not known");
@@ -239,7 +238,7 @@ impl Tally {
         writeln!(out)
     }
 
-    /// Whether a path is of a scenario that was played, or of none.
+    /// Whether this prefix of a coverage point names a scenario that ran, or is not a scenario's name.
     fn could_play(&self, scenario: &str) -> bool {
         self.rows.contains_key(scenario) || scenario::find(scenario).is_none()
     }

@@ -28,7 +28,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Takes events of this level and more important ones.
+    /// Records events at `level` or more severe.
     pub fn new(kernel: Arc<Kernel>, level: LevelFilter) -> Self {
         Self { kernel, level, spans: AtomicU64::new(1) }
     }
@@ -48,7 +48,7 @@ impl Visit for Line {
 
 impl Subscriber for Journal {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        // Libraries are heard only when they warn: their chatter is not ours to compare.
+        // Keep only the warnings and errors of libraries: their other output should not affect trace comparisons.
         let foreign = ["quinn", "rustls", "mio", "tokio", "openraft", "chitchat"];
         let is_foreign = foreign.iter().any(|name| metadata.target().starts_with(name));
         metadata.is_event() && *metadata.level() <= self.level && (!is_foreign || *metadata.level() <= Level::WARN)

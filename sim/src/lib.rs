@@ -1,12 +1,9 @@
 //! The deterministic simulator: runs whole clusters of the real actor system in one thread, from one seed.
 //!
-//! Each node is an unmodified tokio runtime on a simulated machine: its clocks,
-//! entropy, network, disk, files and object storage are the `kernel`'s and the
-//! `env`'s here. A `World` holds machines and lets faults strike; a `scenario`
-//! says what they do and what must hold.
+//! Each node is an unmodified tokio runtime. `kernel` and `env` simulate its clocks, entropy, network, disk, files and
+//! object storage. A `World` holds the machines and injects faults, and a `scenario` defines the workload and checks.
 //!
-//! Invariant: a run is a function of its seed. The same seed twice, in two
-//! processes, writes the same trace byte for byte (`sim meta` proves it).
+//! Invariant: a seed produces a byte-identical trace in every process. `sim meta` checks this.
 
 pub mod campaign;
 pub mod env;

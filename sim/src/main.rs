@@ -21,9 +21,9 @@ use sim::{
 };
 use tracing::level_filters::LevelFilter;
 
-/// Runs that a search for a shorter list of faults may take: some minutes.
+/// The maximum number of runs for shrinking, which take a few minutes.
 const SHRINK_TRIES_MAX: usize = 500;
-/// How many seeds lie between those of two soaks that begin one second apart.
+/// The distance between the first seeds of two soaks that start one second apart.
 const SEEDS_PER_SECOND: u64 = 1000;
 
 /// Runs whole clusters in a simulated world, from seeds.
@@ -131,7 +131,7 @@ enum Command {
 }
 
 impl Command {
-    /// Whether a person asks for a planted fault. A child process never builds: it fails without the faults.
+    /// Whether the command needs the build with planted faults. A child process never builds it, and fails instead.
     fn needs_faults(&self) -> bool {
         match self {
             Self::Planted { list, .. } => !list,
@@ -158,7 +158,7 @@ fn parse_plant(name: &str) -> Result<&'static Fault, String> {
     planted::list::find(name).ok_or_else(|| "there is no such fault; `sim planted --list` lists them".to_owned())
 }
 
-/// Places in a plan.
+/// Indexes of faults in a plan.
 #[derive(Clone)]
 struct Only(Vec<usize>);
 
@@ -186,7 +186,7 @@ struct Chosen {
 struct Choice(Option<&'static Scenario>);
 
 impl Chosen {
-    /// What this seed plays.
+    /// The scenario to run for this seed.
     fn of(&self, seed: u64) -> &'static Scenario {
         self.scenario.0.unwrap_or_else(|| scenario::of(seed))
     }
@@ -241,7 +241,7 @@ fn main() -> ExitCode {
     match run(Cli::parse().command) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
-        // Whoever read our output has seen enough.
+        // The reader closed the pipe, as `head` does.
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("sim: {error:#}");
@@ -302,7 +302,7 @@ fn judge(file: &std::path::Path) -> anyhow::Result<bool> {
     Ok(found.is_empty())
 }
 
-/// A seed that hardly anyone has tried.
+/// A seed derived from the current time, so that it is unlikely to have been run before.
 fn fresh_seed() -> u64 {
     #[expect(clippy::disallowed_methods, reason = "what is wanted is that it differs from run to run")]
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -338,7 +338,7 @@ fn run_twice(scenario: &'static Scenario, seed: u64) -> Done {
     }
 }
 
-/// What a person needs to look into a failure.
+/// Formats a failure with its fault plan, the Git commit and the commands that reproduce it.
 fn failed(scenario: &Scenario, seed: u64, what: &str, names: &[String]) -> String {
     let mut faults = Vec::new();
     // Writing to memory cannot fail.
@@ -364,8 +364,7 @@ fn commit() -> Option<String> {
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }
 
-/// What tells two runs of one seed apart. A run that fails twice in the same way
-/// is deterministic; that it fails is for `run` to say.
+/// Describes the first difference between two runs of one seed. Identical failures are left for `sim run` to report.
 fn difference(one: &Report, other: &Report) -> Option<String> {
     if let Some((line, a, b)) = first_difference(&one.trace, &other.trace) {
         let (a, b) = (String::from_utf8_lossy(a), String::from_utf8_lossy(b));
@@ -417,7 +416,7 @@ fn explain(scenario: &'static Scenario, run: &Run) -> anyhow::Result<bool> {
 fn shrink(scenario: &'static Scenario, seed: u64) -> anyhow::Result<bool> {
     let plan = (scenario.plan)(seed);
     let fails = |only: &[usize]| {
-        // A run that cannot even be made is no answer; it does not count as failing.
+        // A run that yields no report does not count as reproducing the failure.
         let run = Run { only: Some(only.to_vec()), ..Run::of(seed) };
         process::run_apart(scenario, &run).is_ok_and(|report| report.failure.is_some())
     };

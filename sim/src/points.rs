@@ -1,8 +1,7 @@
 //! Coverage points of the simulated world and of scenarios, in addition to those in the product. A scenario's points
 //! begin with its name.
 
-/// All of them. What stands here and is never reached shows that a scenario has become
-/// too gentle.
+/// All coverage points. One that is never reached shows that a scenario no longer exercises that case.
 pub const POINTS: &[&str] = &[
     "a PUT finds that an earlier one took effect",
     "a PUT is acknowledged, and nothing is stored",
@@ -51,7 +50,7 @@ pub const POINTS: &[&str] = &[
     "split: a minority keeps a keyset, and does not acknowledge it",
 ];
 
-/// Records that such a path was taken.
+/// Records that a coverage point was reached.
 pub fn sometimes(name: &'static str) {
     debug_assert!(POINTS.contains(&name), "{name:?} is not on the list");
     probe::sometimes(name);

@@ -1,9 +1,7 @@
-//! Runs of seeds, each in a process of its own.
+//! Runs each seed in its own process.
 //!
-//! Invariant: nothing that one run left behind in a process (statics, hashers'
-//! keys, the layout of the heap) reaches another. Each gets a fresh process with
-//! its own address space layout, and in it a fresh thread, so that whatever is
-//! seeded from an address shows as a difference instead of hiding.
+//! Invariant: no state of one run (statics, hash keys, heap layout) reaches another. Each run gets a fresh thread in a
+//! fresh process with its own address space layout, so a dependence on addresses shows up as differing traces.
 
 use std::{fmt, os::unix::process::ExitStatusExt as _, process::Command, thread, time::Duration};
 
@@ -25,63 +23,62 @@ use crate::{
 
 /// The subcommand that runs one seed and writes its report to standard output.
 pub const CHILD: &str = "child";
-/// The very program that runs, even if its file was replaced meanwhile.
+/// The running executable, even if its file has been replaced since it started.
 const THIS_PROGRAM: &str = "/proc/self/exe";
-/// The processor time that a run may take, in seconds. One that takes longer hangs.
+/// A run that uses more processor time than this is assumed to hang.
 const PROCESSOR_SECONDS_MAX: u32 = 600;
-/// The same of a scenario that is long.
+/// The same limit for the scenarios in `scenario::LONG`.
 const LONG_SECONDS_MAX: u32 = 4 * 3600;
 /// The factor by which real time may exceed that, so that a busy machine fails no run. Only a deadlock reaches it.
 const REAL_TIME_FACTOR: u32 = 6;
-/// Bytes of stack: what a real node's main thread has.
+/// The stack size of a real node's main thread.
 const STACK_BYTES: usize = 8 << 20;
 
-/// One run, as it is asked for.
+/// The parameters of one run.
 #[derive(Debug, Clone, Default)]
 pub struct Run {
     /// Its seed.
     pub seed: u64,
-    /// Whether the bytes of its trace are wanted.
+    /// Whether to return the trace, and not only its hash.
     pub keep_trace: bool,
-    /// Which faults of its plan strike, by their place in it; none: all.
+    /// The indexes of the planned faults to inject, or `None` for all.
     pub only: Option<Vec<usize>>,
-    /// The least important events of nodes that are wanted, if not those that the
-    /// scenario wants. They change the trace, and nothing else.
+    /// Overrides the scenario's log level. This affects only the trace.
     pub log: Option<LevelFilter>,
     /// The planted fault that is switched on.
     pub plant: Option<&'static Fault>,
 }
 
 impl Run {
-    /// A run of this seed, as it is planned.
+    /// A run of this seed with its whole fault plan.
     pub fn of(seed: u64) -> Self {
         Self { seed, ..Self::default() }
     }
 
-    /// The same, with its trace.
+    /// Makes the run return its trace.
     pub fn traced(self) -> Self {
         Self { keep_trace: true, ..self }
     }
 }
 
-/// What came of one run.
+/// The result of one run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Report {
     /// Its seed.
     pub seed: u64,
-    /// What was wrong, if something was.
+    /// The failure message, if the run failed.
     pub failure: Option<String>,
     /// The hash of the trace, in hexadecimal.
     pub hash: String,
-    /// How much virtual time passed.
+    /// The elapsed virtual time.
     pub time: Duration,
-    /// Events, lines of the trace, packets.
+    /// The numbers of events, trace lines and packets.
     pub counts: (u64, u64, u64),
     /// The machines' names.
     pub names: Vec<String>,
-    /// How often the planted fault has struck.
+    /// The number of times that the planted fault was reached.
     pub struck: u64,
-    /// The paths that were taken, and how often.
+    /// The coverage points that were reached, with their counts.
     pub reached: Vec<(String, u64)>,
     /// The trace, if it was asked for.
     pub trace: Vec<u8>,
@@ -101,7 +98,7 @@ impl fmt::Display for TimedOut {
 
 impl std::error::Error for TimedOut {}
 
-/// Runs one seed in this process, which should have done nothing before.
+/// Runs one seed in this process, which must be fresh for the run to be deterministic.
 pub fn run_here(scenario: &'static Scenario, run: &Run) -> anyhow::Result<Report> {
     let is_long = crate::scenario::LONG.iter().any(|long| long.name == scenario.name);
     let seconds = if is_long { LONG_SECONDS_MAX } else { PROCESSOR_SECONDS_MAX };
@@ -134,7 +131,7 @@ fn play(scenario: &Scenario, run: &Run) -> anyhow::Result<Report> {
         .and_then(|()| verdicts::invariant_verdicts_are_true(&mut world))
         .and_then(|()| comeback::invariant_everything_comes_back(&mut world));
     world.check_deletions();
-    // A wrong delete is the cause of whatever else has failed.
+    // Report a wrong delete in preference to other failures, which it probably caused.
     let mut failure = world.violation().map(str::to_owned).or(played.err().map(|error| format!("{error:#}")));
     let expected = |panic: &&String| scenario.panics.iter().any(|part| panic.contains(part));
     if let Some(panic) = world.panics().iter().find(|panic| !expected(panic)) {
@@ -157,7 +154,7 @@ fn play(scenario: &Scenario, run: &Run) -> anyhow::Result<Report> {
     })
 }
 
-/// What a run's history shows says more than that somebody waits in vain, so it comes first.
+/// Checks the history. A violation is listed before `failure`, which is often only a less informative timeout.
 fn invariant_promises_are_kept(world: &World, failure: Option<String>) -> Option<String> {
     let Some(first) = history::violations(&world.history()).into_iter().next() else { return failure };
     Some(match failure {
@@ -166,7 +163,7 @@ fn invariant_promises_are_kept(world: &World, failure: Option<String>) -> Option
     })
 }
 
-/// What a child process writes to standard output.
+/// Encodes the report that a child process writes to standard output.
 pub fn encode(report: &Report) -> anyhow::Result<Vec<u8>> {
     Ok(postcard::to_allocvec(report)?)
 }

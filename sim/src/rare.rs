@@ -1,8 +1,8 @@
 //! The rates at which the product takes rare but legal paths in one run.
 //!
-//! Swarm style: each seed draws which points there are at all, and how often each says
-//! yes, so that no point hides what another would show. Some seeds also shrink sizes, so that
-//! their small trees fill several packs, segments, batches and pages.
+//! As in swarm testing, each seed enables a random subset of the `buggify` points at random rates, so that one point
+//! cannot always mask another. Some seeds also shrink size limits, so that small trees fill several packs, segments,
+//! batches and pages.
 
 use std::ops::Range;
 
@@ -10,16 +10,16 @@ use probe::{Limit, Point};
 
 use crate::kernel::rng::Stream;
 
-/// Of a million seeds, so many have a point at all.
+/// The probability that a seed enables a given point.
 const ENABLED_PPM: u64 = 400_000;
-/// A point that there is says yes at least, and at most, so often, in millionths.
+/// The bounds of the rate at which an enabled point fires.
 const SHARE_PPM_MIN: u64 = 10_000;
 const SHARE_PPM_MAX: u64 = 500_000;
 
-/// Of a million seeds, so many shrink sizes; each of those shrinks about half of them.
+/// The probability that a seed shrinks limits. Such a seed shrinks about half of them.
 const SHRUNK_PPM: u32 = 400_000;
 
-/// Switches the points of this process on as this seed draws them.
+/// Configures this process's rare paths and shrunk limits from the seed.
 pub fn loosen(seed: u64) {
     let mut stream = Stream::new(seed, "rare", 0);
     let shares: Vec<u32> = Point::ALL.iter().map(|_| share_ppm(&mut stream)).collect();
@@ -46,7 +46,7 @@ fn share_ppm(stream: &mut Stream) -> u32 {
     if !stream.chance(ENABLED_PPM as u32) {
         return 0;
     }
-    // As likely rarely as often.
+    // Cap half of the rates at 10%, so that low rates are as common as high ones.
     let most = if stream.chance(500_000) { 100_000 } else { SHARE_PPM_MAX };
     (SHARE_PPM_MIN + stream.below(most - SHARE_PPM_MIN)) as u32
 }

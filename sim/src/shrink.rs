@@ -1,11 +1,9 @@
-//! Finds a short list of faults that still makes a run fail.
+//! Finds a short list of faults that still makes a run fail, using ddmin (Zeller and Hildebrandt, "Simplifying and
+//! isolating failure-inducing input", 2002).
 //!
-//! Invariant: what is returned fails, and fails no longer if any one of its
-//! entries is taken out (Zeller and Hildebrandt, "Simplifying and isolating
-//! failure-inducing input", 2002: ddmin).
+//! Invariant: the result fails. Unless the tries ran out, removing any one entry makes it pass.
 
-/// Shortens the list of the numbers below `count`, which fails as a whole, with at
-/// most `tries` calls of `fails`.
+/// Minimizes the failing list `0..count`, with at most `tries` calls of `fails`.
 pub fn shrink(count: usize, tries: usize, mut fails: impl FnMut(&[usize]) -> bool) -> Vec<usize> {
     let mut list: Vec<usize> = (0..count).collect();
     let mut parts = 2;
@@ -41,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_needed_is_left() {
+    fn shrinking_keeps_only_the_necessary_faults() {
         let needed = [3, 17, 18];
         let fails = |list: &[usize]| needed.iter().all(|number| list.contains(number));
         assert_eq!(shrink(40, 1000, fails), needed);

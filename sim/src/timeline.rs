@@ -1,7 +1,6 @@
 //! A readable timeline of a run, with one event on each line. Packets and disk syncs are counted but not listed.
 //!
-//! Invariant: every other line of the trace is there, in its order; names stand for the
-//! numbers of nodes, and long lines are cut.
+//! Invariant: all other trace lines appear in order, with node numbers replaced by names and long lines truncated.
 
 use std::{
     fmt::Write as _,
@@ -10,9 +9,9 @@ use std::{
 
 use crate::kernel::fault::Planned;
 
-/// Columns of a line at most: what nodes log can be a page long.
+/// Lines are truncated to this width, because a log message can be a page long.
 const COLUMNS_MAX: usize = 200;
-/// What stands in place of a name where the world itself acts.
+/// The name shown for events that belong to no node.
 const WORLD: &str = "*";
 
 /// Writes a trace as a timeline.
@@ -39,7 +38,7 @@ pub fn tell(out: &mut dyn Write, trace: &[u8], names: &[String]) -> io::Result<(
     writeln!(out, "left out: {packets} packets, {syncs} syncs of disks")
 }
 
-/// Writes a list of faults, with their places in the plan; a dash marks those that do not strike.
+/// Writes a plan's faults with their indexes. A dash marks those that `only` excludes.
 pub fn tell_plan(out: &mut dyn Write, plan: &[Planned], names: &[String], only: Option<&[usize]>) -> io::Result<()> {
     for (number, planned) in plan.iter().enumerate() {
         let mark = if only.is_none_or(|only| only.contains(&number)) { ' ' } else { '-' };
@@ -49,24 +48,24 @@ pub fn tell_plan(out: &mut dyn Write, plan: &[Planned], names: &[String], only: 
     Ok(())
 }
 
-/// The name of the node that `word` stands for: `n` and its number.
+/// Resolves a word such as `n3` to that node's name.
 fn name<'a>(word: &str, names: &'a [String]) -> Option<&'a str> {
     names.get(word.strip_prefix('n')?.parse::<usize>().ok()?).map(String::as_str)
 }
 
-/// Replaces nodes by their names wherever they stand as words.
+/// Replaces words such as `n3` with node names.
 pub fn with_names(text: &str, names: &[String]) -> String {
     let mut said = String::with_capacity(text.len());
     for piece in text.split_inclusive(|c: char| !c.is_ascii_alphanumeric()) {
         let word = piece.trim_end_matches(|c: char| !c.is_ascii_alphanumeric());
-        // A word of its own only if what stands before it does not belong to it, as in `1-n2`.
+        // Keep the separator that follows the word.
         let rest = &piece[word.len()..];
         let _ = write!(said, "{}{rest}", name(word, names).unwrap_or(word));
     }
     said
 }
 
-/// What a node logged, without the path of the module that said it; faults in capitals.
+/// Shortens a log line's target to its last module, and marks faults with `FAULT`.
 fn shorter(what: &str) -> String {
     if let Some(fault) = what.strip_prefix("fault ") {
         return format!("FAULT {fault}");
@@ -91,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_says_when_who_and_what_and_leaves_packets_out() {
+    fn timeline_names_nodes_and_omits_packets_and_syncs() {
         let names = ["o0".to_owned(), "client".to_owned()];
         let trace = "    0.000000 seed 7 hashers 00\n\
             \x20   1.500400 fault 3: packets from n1 to n0 vanish\n\
@@ -111,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lines_are_cut_between_letters() {
+    fn long_lines_are_cut_at_character_boundaries() {
         let line = "ä".repeat(COLUMNS_MAX + 1);
         assert_eq!(cut(&line).chars().count(), COLUMNS_MAX);
         assert_eq!(cut("short"), "short");

@@ -1,5 +1,4 @@
-//! The simulated storage does what every storage has to do: it passes the same
-//! checks as real ones.
+//! Runs the storage conformance suite against the simulated storage.
 #![allow(clippy::unwrap_used, reason = "tests fail by panic")]
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
@@ -19,7 +18,7 @@ use sim::{
     world::{Machine, Options, World},
 };
 
-/// Hands requests to the storage past every ticketed store.
+/// Sends requests directly to the storage, bypassing `TicketedStore`.
 struct SimRaw {
     store: Arc<StorageServer>,
     clock: Arc<dyn Clock>,

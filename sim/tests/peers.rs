@@ -36,9 +36,9 @@ fn keyset(root: &Signer, number: u64, orchestrators: &[Orchestrator]) -> Record 
     Record::sign(root, ClusterId::of_root(&root.public()), Version::first(number), Payload::Keyset(keyset))
 }
 
-/// Places are kept for orchestrators where strangers crowd the door.
+/// This decides who gets the connection slots that are reserved for orchestrators during a flood.
 #[test]
-fn only_an_address_at_which_an_orchestrator_was_reached_is_one() {
+fn address_counts_as_an_orchestrator_only_after_a_successful_call() {
     let mut world = World::new(1, Options::default()).unwrap();
     let callee = Arc::new(Mutex::new(None));
     let told = callee.clone();

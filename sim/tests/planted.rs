@@ -36,7 +36,7 @@ fn a_build_without_the_faults_refuses_to_run_one() {
 }
 
 #[test]
-fn the_list_has_all_of_them_and_an_unknown_one_is_wrong_usage() {
+fn all_faults_are_listed_and_an_unknown_name_is_a_usage_error() {
     let (output, said) = sim(&["planted", "--list"]);
     assert_eq!(output.status.code(), Some(0));
     assert_eq!(said.lines().count(), list::all().count());
@@ -54,8 +54,8 @@ fn a_fault_is_caught_by_the_invariant_that_it_breaks() {
 
 #[test]
 #[ignore = "builds the copy of the workspace"]
-fn a_fault_that_nothing_shows_is_told_and_fails() {
-    // No run at all: so it is not found.
+fn uncaught_fault_is_reported_and_fails_the_search() {
+    // With no seeds, the fault cannot be caught.
     let (output, said) = sim(&["planted", "--fault", "AttemptForgotten", "--seeds-max", "0"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("NOT CAUGHT") && said.contains("0 of 1"), "{said}");

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, io, path::Path};
 
 use probe::{Limit, PATHS, Point};
 
-/// Where the product is, from here.
+/// The product's source directories, relative to this crate.
 const PRODUCT: &[&str] = &["../actors/control/src", "../actors/repo/src", "../actors/src", "../node/src"];
 
 /// All of the product's sources.
@@ -29,7 +29,7 @@ fn add(directory: &Path, text: &mut String) -> io::Result<()> {
     Ok(())
 }
 
-/// What follows each occurrence of `call`, up to `end`.
+/// The text between each occurrence of `call` and the next `end`.
 fn arguments<'t>(product: &'t str, call: &str, end: char) -> Vec<&'t str> {
     product.split(call).skip(1).filter_map(|rest| rest.trim_start().split_once(end)).map(|(name, _)| name).collect()
 }
@@ -46,7 +46,7 @@ fn every_path_is_recorded_at_one_place() {
 }
 
 #[test]
-fn every_rare_point_stands_in_the_product() {
+fn every_rare_point_is_used_in_the_product() {
     let product = product();
     let points: BTreeSet<&str> = arguments(&product, "probe::buggify(Point::", ')').into_iter().collect();
     assert_eq!(points, Point::ALL.iter().map(|point| point.name()).collect());

@@ -1,5 +1,4 @@
-//! The simulator as its users run it: the program, its exit codes, and above all
-//! that a seed is a run.
+//! Tests of the `sim` binary: its output, its exit codes, and the determinism of each seed.
 
 use std::process::{Command, Output};
 
@@ -12,14 +11,13 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// The main job: three orchestrators and a client of the real actor system join,
-/// back up, lose an orchestrator, and restore.
+/// A client enrolls, backs up while one of three orchestrators fails, and restores.
 #[test]
 fn a_simulated_backup_and_restore_is_the_same_twice() {
     let replay = || sim(&["replay", "2", "--scenario", "cluster", "--trace", "-"]);
     let (output, again) = (replay(), replay());
     assert!(output.status.success(), "{}", text(&output.stderr));
-    // Too long to be shown.
+    // Not `assert_eq`, which would print both traces.
     assert!(output.stdout == again.stdout, "the traces differ");
     let trace = text(&output.stdout);
     for what in ["backup 4: ", "fault ", "storage > Put", "failovers "] {
@@ -35,11 +33,11 @@ fn the_same_seed_twice_writes_the_same_trace() {
 }
 
 #[test]
-fn a_run_is_told_as_a_timeline_and_many_as_a_table() {
+fn explain_prints_a_timeline_and_run_prints_a_summary() {
     let told = text(&sim(&["explain", "1", "--scenario", "network"]).stdout);
     assert!(told.contains("FAULT 0: ") && told.contains(" s  server0 "), "{told}");
     assert!(!told.lines().any(|line| line.contains(" s  ") && line.contains(" packet ")), "{told}");
-    // Two seeds in a row play two scenarios.
+    // Consecutive seeds run different scenarios.
     let said = text(&sim(&["run", "--seeds", "2", "--from", "1"]).stdout);
     for part in ["joins", "roster", "paths taken", "2 seeds, 0 failed"] {
         assert!(said.contains(part), "{said}");
@@ -66,7 +64,7 @@ fn traces_of_different_seeds_differ_and_hold_what_happened() {
 }
 
 #[test]
-fn what_must_hold_holds_for_some_seeds() {
+fn network_scenario_passes_for_several_seeds() {
     let output = sim(&["run", "--seeds", "5", "--from", "100", "--scenario", "network"]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stdout));
 }

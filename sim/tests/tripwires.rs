@@ -1,12 +1,12 @@
 //! Tests of the tripwires, which abort a run that uses a source of nondeterminism.
 //!
-//! A tripwire aborts, so each of these tests starts itself again and watches.
+//! Each test reruns itself in a child process, and checks that the child aborts.
 
 use std::{os::unix::process::ExitStatusExt, process::Command, thread, time::Duration};
 
 use sim::world::{Machine, Options, World};
 
-/// Says that this is the process that is to be aborted.
+/// The environment variable that marks the child process.
 const INSIDE: &str = "SIM_TEST_INSIDE";
 /// The signal of `abort`.
 const SIGABRT: i32 = 6;

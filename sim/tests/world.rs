@@ -1,4 +1,4 @@
-//! Worlds of a few machines, on the test's own thread: time, faults and fences.
+//! Tests of time, faults and crashes in small worlds, which run on the test's own thread.
 
 use std::{
     net::SocketAddr,
@@ -36,7 +36,7 @@ const fn secs(seconds: u64) -> Duration {
 }
 
 #[test]
-fn hours_pass_at_once_and_clocks_are_as_wrong_as_they_were_made() {
+fn virtual_time_applies_clock_drift_and_steps() {
     let mut world = world();
     let seen = Seen::default();
     let give = Arc::clone(&seen);
@@ -61,12 +61,12 @@ fn hours_pass_at_once_and_clocks_are_as_wrong_as_they_were_made() {
     let (wall_ms, monotonic) = seen.lock().unwrap()[0];
     assert_eq!(monotonic.as_secs(), 3 * 3600);
     assert_eq!(wall_ms / 1000, 3 * 3600 + 60);
-    // Two hours on its clock are 6545.45 seconds.
+    // Two hours on its fast clock are 6545.45 seconds of true time.
     assert_eq!(world.now().as_secs(), 3600 + 6545);
 }
 
 #[test]
-fn power_is_lost_at_the_very_moment_that_was_aimed_at() {
+fn power_loss_triggers_exactly_before_or_after_a_sync() {
     for (moment, survives) in [(Moment::BeforeSync, false), (Moment::AfterSync, true)] {
         let mut world = world();
         let returned = Seen::default();
@@ -136,7 +136,7 @@ fn a_cut_stops_one_direction_only() {
     world.schedule(Duration::ZERO, Fault::Cut { from: Node(0), to: Node(1) });
     world.boot_all();
     world.run_for(secs(1));
-    // Node 0 sends before node 1 has a socket: only its answers could arrive anyway.
+    // Only the packets from node 1 to node 0 arrive.
     assert_eq!(*arrived.lock().unwrap(), [(1, 0); 10]);
 }
 
@@ -196,7 +196,7 @@ fn a_request_takes_effect_even_if_its_sender_dies() {
 }
 
 #[test]
-fn a_process_that_fails_is_started_again_and_panics_are_known() {
+fn failed_process_restarts_and_panics_are_recorded() {
     let mut world = world();
     let node = world.add_node(machine(0), |_, info| async move {
         match info.life {

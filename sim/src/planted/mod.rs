@@ -31,39 +31,38 @@ use crate::{
 /// Whether this program was built from the copy. `sim/faults/switch.toml` sets it there.
 pub const IS_COPY: bool = false;
 
-/// How much of what failed fits in a line of the table.
+/// The length at which a failure message is cut to fit the table.
 const TOLD_CHARS: usize = 110;
 
-/// Which faults are looked for, and how long.
+/// A search for seeds that detect planted faults.
 #[derive(Debug, Clone)]
 pub struct Search {
-    /// Only this fault; none: all.
+    /// The fault to search for, or `None` for all.
     pub fault: Option<&'static Fault>,
     /// Seeds of each scenario after which a fault counts as not found.
     pub seeds_max: u64,
     /// The first seed.
     pub from: u64,
-    /// Processes at a time.
+    /// The number of parallel processes.
     pub jobs: usize,
 }
 
-/// How a fault was found.
+/// A run that failed with the fault enabled.
 #[derive(Debug)]
 struct Found {
     scenario: &'static Scenario,
     seed: u64,
     /// The run, counted over all scenarios of the fault.
     number: u64,
-    /// What did not hold.
     failure: String,
-    /// Whether the watchdog ended the run, and no check.
+    /// Whether the watchdog ended the run, rather than a failed check.
     is_timeout: bool,
 }
 
-/// What became of the search for one fault.
+/// The result of the search for one fault.
 enum End {
     Found(Found),
-    /// How often it struck in all those runs.
+    /// No run failed, although the fault's code was reached `struck` times.
     NotFound {
         struck: u64,
     },
@@ -75,7 +74,7 @@ pub fn check_present() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints what is planted.
+/// Prints the list of planted faults.
 pub fn print_list() {
     for fault in list::all() {
         let scenarios: Vec<&str> = fault.scenarios.iter().map(|scenario| scenario.name).collect();
@@ -84,8 +83,7 @@ pub fn print_list() {
 }
 
 impl Search {
-    /// Looks for the faults, and prints how each was found. True if all were, and nothing
-    /// else.
+    /// Searches for each fault and prints the result. Returns true if all were caught and no seed failed without one.
     pub fn run(&self) -> anyhow::Result<bool> {
         check_present()?;
         println!("{:22} {:9} {:>5} {:22} caught by", "fault", "breaks", "runs", "scenario, seed");
@@ -113,7 +111,7 @@ impl Search {
                     let without = without.map_or_else(|error| Some(format!("{error:#}")), |report| report.failure);
                     let place = format!("{}, {seed}", scenario.name);
                     if let Some(failure) = without {
-                        // That is a fault of our own.
+                        // The seed also fails without the planted fault, so this is a real bug.
                         println!(
                             "{name:22} {breaks:9} {:>5} {place:22} FAILS WITHOUT IT: {}",
                             number + 1,
@@ -134,7 +132,7 @@ impl Search {
         }
     }
 
-    /// Plays the fault's scenarios in turn, from this run on, until one fails.
+    /// Runs the fault's scenarios in turn, starting with run number `first`, until one fails.
     fn search(&self, fault: &'static Fault, first: u64) -> anyhow::Result<End> {
         let scenarios = fault.scenarios;
         let end = self.seeds_max.checked_mul(scenarios.len() as u64).context("too many seeds")?;
@@ -142,7 +140,7 @@ impl Search {
         let found: Mutex<Option<Found>> = Mutex::default();
         let play = || loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
-            // Runs that began before another has failed are waited for: the first one counts.
+            // Runs in progress finish even after a failure, so that the lowest failing run is reported.
             if number >= end || lock(&found).is_some() {
                 return;
             }
@@ -170,7 +168,7 @@ impl Search {
     }
 }
 
-/// A failure in one line.
+/// The first line of a failure, cut to fit the table.
 fn told(failure: &str) -> String {
     let line = failure.lines().next().unwrap_or_default();
     line.chars().take(TOLD_CHARS).collect()

@@ -24,7 +24,7 @@ pub fn planted(name: &str) -> bool {
     strikes
 }
 
-/// How often the enabled fault was reached.
+/// The number of times that the enabled fault was reached.
 pub fn struck() -> u64 {
     STRUCK.load(Relaxed)
 }
