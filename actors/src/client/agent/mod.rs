@@ -1,9 +1,8 @@
 //! The agent, a client's background process: it stays connected to an orchestrator and follows configuration changes.
 //!
-//! It is told of changes as they happen (`Watch`), and asks from time to time where nobody
-//! tells it.
+//! It long-polls for changes with `Watch`, and falls back to periodic polling.
 //!
-//! Invariant: it is one of very many: what all of them do on the same occasion, each does at a random moment.
+//! Invariant: reactions to a fleet-wide event are jittered, so that agents do not all call at once.
 
 mod ordered_restore;
 pub mod run_log;
@@ -32,37 +31,36 @@ use crate::{
     tasks::{Tasks, start_error},
 };
 
-/// How long the actions after a backup may take when the node is to stop.
+/// Time allowed for the after-backup hooks at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Over which time a fleet spreads what it does after one event: a change that all hear of,
-/// an orchestrator that all lose.
+/// The jitter after a fleet-wide event, such as a configuration change or the loss of an orchestrator.
 const SPREAD: Duration = Duration::from_secs(2);
 
-/// What a resident client is told at its start.
+/// The agent's settings.
 #[derive(Clone)]
 pub struct AgentSettings {
-    /// How often it asks for news where nobody tells it.
+    /// The polling interval when `Watch` is unavailable.
     pub refresh: Duration,
-    /// What it does.
+    /// The work that the agent does.
     pub duty: AgentDuties,
     /// The directory below which orders may restore files. Without one, such orders are refused.
     pub restore_dir: Option<PathBuf>,
-    /// Where it says how its runs went.
+    /// The registry for metrics about its runs.
     pub metrics: Metrics,
 }
 
-/// What a resident client does beside being present and informed.
+/// An agent's work besides staying connected and following the configuration.
 #[derive(Clone)]
 pub enum AgentDuties {
     /// Nothing.
     None,
-    /// It follows its schedule and orders, and upgrades if it has what that takes.
+    /// Follow the schedule and orders, and self-upgrade if an `Upgrader` is given.
     Schedule(Option<Upgrader>),
-    /// It reports, and says so by this: it is a new program, which the one before tries.
+    /// Send one status report, then cancel the token. The installed version tests a new one this way.
     Trial(CancellationToken),
 }
 
-/// Whether a resident client follows the schedule of this data directory.
+/// Whether an agent is running the scheduler for this data directory.
 pub fn is_scheduled(env: &Env) -> bool {
     env.disk.lock(scheduler::LOCK).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
 }
@@ -92,7 +90,7 @@ struct State {
     link: Link,
     tasks: Tasks,
     stop: CancellationToken,
-    /// Says that the scheduler has ended.
+    /// Cancelled when the scheduler has ended.
     stopped: CancellationToken,
 }
 
@@ -139,7 +137,7 @@ impl Actor for Agent {
         Ok(State { link, tasks, stop, stopped })
     }
 
-    /// Its supervisor starts it again, with the keys that there are now.
+    /// Fails, so that the supervisor restarts the agent with the current keys.
     async fn handle(&self, _: ActorRef<()>, (): (), _: &mut State) -> Result<(), ActorProcessingErr> {
         Err("this machine's keys have changed, or its scheduler has stopped".into())
     }
@@ -153,8 +151,7 @@ impl Actor for Agent {
     }
 }
 
-/// Asks how things are, and then waits to be told of every change. When that ends, it
-/// asks again. Returns if this machine has got other keys.
+/// Alternates between fetching the configuration and watching it, until this machine's keys are replaced.
 async fn attend(env: Env, mut client: Client, refresh: Duration, told: &PolicySender) {
     let mut reached = true;
     while !client.is_replaced() {
@@ -176,8 +173,8 @@ async fn attend(env: Env, mut client: Client, refresh: Duration, told: &PolicySe
     }
 }
 
-/// Takes up a domain's new secrets and follows its escrow, without waiting for the next backup.
-/// That asks for the configuration once more, so it may bring news, too. For which `about_keys` it is done, if it is.
+/// Deposits the key ring now, so that new domain secrets and escrow changes do not wait for the next backup. This also
+/// refetches the configuration. On success, returns the record versions that the deposit reflects.
 async fn deposit(client: &mut Client, told: &PolicySender) -> Option<(u64, Option<Version>)> {
     let done = client.deposit().await;
     told.send_replace(client.followed());
@@ -185,15 +182,14 @@ async fn deposit(client: &mut Client, told: &PolicySender) -> Option<(u64, Optio
     Some(about_keys(client))
 }
 
-/// The versions of all that says which secrets a client has, and who may open its backups.
+/// The versions of the keyset and domain records, which determine a client's secrets and escrow key.
 fn about_keys(client: &Client) -> (u64, Option<Version>) {
     let domain = Subject::Domain(client.enrollment().domain);
     (client.link().trust().keyset_floor, client.works_by().get(&domain).copied())
 }
 
-/// Waits to be told of changes for as long as there is somebody who does. After which
-/// time to ask instead: soon, if the orchestrator in use is gone; if it never told
-/// anything, since it is of an older version or refuses, not sooner than before.
+/// Watches for changes until a call fails. Returns the delay before the next fetch: short if the orchestrator went
+/// offline, and the full `refresh` if it refuses `Watch` or is too old to support it.
 async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &PolicySender) -> Duration {
     let mut deposited = deposit(client, told).await;
     let began = env.clock.monotonic();
@@ -208,13 +204,13 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, told: &Policy
             Ok(true) => {
                 tracing::info!("applied a new configuration from the orchestrators");
                 told.send_replace(client.followed());
-                // Not at once: the orchestrator is still telling the others.
+                // Wait, because the orchestrator is still notifying the other clients.
                 env.clock.sleep(SPREAD / 2 + env.rng.part_of(SPREAD / 2)).await;
                 if deposited != Some(about_keys(client)) {
                     deposited = deposit(client, told).await;
                 }
             }
-            // Each is told so at a moment of its own. One that did not wait is not asked in a loop.
+            // Watch timeouts are already staggered. Avoid a busy loop if the orchestrator answers immediately.
             Ok(false) if now - asked < SPREAD => env.clock.sleep(SPREAD).await,
             Ok(false) => {}
             Err(_) if client.is_replaced() => return Duration::ZERO,

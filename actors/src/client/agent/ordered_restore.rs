@@ -40,7 +40,7 @@ use crate::{
 const BASE_MODE: u32 = 0o755;
 const PRIVATE_MODE: u32 = 0o700;
 
-/// A failure: the cause that the orchestrators hear, and the details for the machine's own log.
+/// A failure: the cause that is reported to the orchestrators, and details for the local log.
 struct Refusal(Cause, String);
 
 impl From<RepoError> for Refusal {
@@ -103,7 +103,7 @@ impl Client {
         let (files, new) = (env.files.clone(), subdirectory.clone());
         let held = run_blocking(&*env.blocking, move || create_private(&*files, &new)).await.map_err(unwritable)?;
 
-        // A directory's content goes directly into the target, and anything else gets its name there.
+        // A restore puts a directory's content directly into the target, and anything else under its own name.
         let copy = subdirectory.join(path.file_name().unwrap_or_default());
         let target = if is_directory { copy.clone() } else { subdirectory };
         let (options, means) = (Default::default(), JobLimits::default());
@@ -125,7 +125,7 @@ impl Client {
         let snapshots = self.snapshots().await.map_err(RepoError::from)?;
         let address = SnapshotAddress { snapshot, path: Some(path.into()) };
         let snapshot = select(self, &snapshots, &[], &address, &SnapshotFilter::default(), &mut |_| {}).await?;
-        // A listing shows the entries of a directory, and anything else itself.
+        // Listing a directory yields its entries; listing anything else yields the path itself.
         let mut is_directory = true;
         let mut visit = |listed: &Path, _: &Entry| {
             is_directory = listed != path;

@@ -1,6 +1,6 @@
 //! The `runs` file, which records a machine's runs, pauses and orders. The agent and the commands share it.
 //!
-//! Invariant: it is changed under a lock, as it is on disk. One that is lost or damaged costs a backup too many.
+//! Invariant: each change rereads the file under a lock. Losing the file only causes an extra backup.
 
 use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
 
@@ -23,15 +23,14 @@ use crate::{AGENT, client::policy::Followed, small_file};
 const FILE: &str = "runs";
 const LOCK_TRIES: u32 = 100;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
-/// Bytes of what is said of one run.
 const DETAILS_BYTES_MAX: usize = 1800;
 
-/// A run, and what went wrong in it.
+/// A finished run and its errors.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finished {
-    /// As orchestrators hear it.
+    /// The summary that is reported to the orchestrators.
     pub run: Run,
-    /// For whoever may know the names of files.
+    /// Error messages. They may contain file names, so orchestrators must not see them.
     pub details: String,
 }
 
@@ -40,7 +39,7 @@ impl Finished {
         Self { run: Run { at, ..Run::default() }, details: String::new() }
     }
 
-    /// The first failure counts.
+    /// Records a failure. The run keeps the cause of its first one.
     pub(in crate::client) fn fail(&mut self, cause: Cause, why: &str) {
         self.run.failed.get_or_insert(cause);
         self.say(why);
@@ -58,24 +57,24 @@ impl Finished {
     }
 }
 
-/// What the resident client is about to do.
+/// The status of the agent's next backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outlook {
-    /// When the next backup is due.
+    /// The time at which the next backup is due.
     pub next_run: Option<UnixMillis>,
-    /// Why one that is due does not begin.
+    /// The reason why a due backup has not started.
     pub waits: Option<Cause>,
 }
 
-/// Actions after a backup.
+/// Pending after-backup hooks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::client) struct Owed {
     pub actions: Vec<String>,
-    /// How long each may take.
+    /// The timeout of each hook.
     pub timeout: Duration,
 }
 
-/// All of it.
+/// The contents of the `runs` file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunLog {
     pub(in crate::client) backups: Runs,
@@ -84,28 +83,28 @@ pub struct RunLog {
     pub backup: Option<Finished>,
     /// The last verification or test restore.
     pub check: Option<Finished>,
-    /// What comes next.
+    /// The status of the next backup.
     pub outlook: Outlook,
-    /// Until when no scheduled run is under way.
+    /// The time until which scheduled runs are paused.
     pub paused: Option<UnixMillis>,
-    /// When the order was given that has last set or ended that.
+    /// The issue time of the last pause or resume order that was applied.
     pub(in crate::client) pause_ordered: UnixMillis,
-    /// Actions that have to run, as those before them have.
+    /// After-backup hooks that must run because the before-backup hooks did.
     pub(in crate::client) owed: Owed,
-    /// The orders that were begun, by when they expire.
+    /// Started orders, sorted by expiry.
     begun: BTreeSet<(UnixMillis, OrderId)>,
-    /// Those of them that have not ended.
+    /// Started orders that have not finished.
     pub(in crate::client) unanswered: Vec<OrderId>,
     answers: Vec<OrderAnswer>,
 }
 
 impl RunLog {
-    /// What is remembered; nothing, if that cannot be read.
+    /// Reads the file. Returns an empty log if it is missing or unreadable.
     pub fn load(env: &Env) -> Self {
         small_file::read(&*env.disk, FILE).ok().flatten().unwrap_or_default()
     }
 
-    /// Changes it.
+    /// Reads, modifies and writes the file under its lock.
     pub async fn change<T>(env: &Env, change: impl FnOnce(&mut Self) -> T) -> Result<T, Failure> {
         let mut tries = 0..LOCK_TRIES;
         let guard = loop {
@@ -120,7 +119,7 @@ impl RunLog {
         let (mut log, disk) = (before.clone(), env.disk.clone());
         let changed = change(&mut log);
         if log != before {
-            // The lock goes with the write, also if nobody waits for that any more.
+            // The closure owns the lock, so it is held until the write ends even if this future is dropped.
             run_blocking(&*env.blocking, move || (small_file::write(&*disk, FILE, &log), guard).0).await?;
         }
         Ok(changed)
@@ -135,7 +134,7 @@ impl RunLog {
         self.begun.iter().any(|(_, begun)| begun == order)
     }
 
-    /// Notes that an order is begun. False if it was before.
+    /// Marks an order as started. Returns false if it already was.
     pub(in crate::client) fn begin(&mut self, order: &Order) -> bool {
         let is_new = !self.has_begun(&order.id);
         if is_new {
@@ -148,7 +147,7 @@ impl RunLog {
         is_new
     }
 
-    /// Forgets an order of which nothing was done.
+    /// Unmarks an order that could not be started, so that it is retried.
     pub(in crate::client) fn give_back(&mut self, order: &OrderId) {
         self.begun.retain(|(_, other)| other != order);
         self.unanswered.retain(|other| other != order);
@@ -163,7 +162,7 @@ impl RunLog {
         self.answers.drain(..self.answers.len().saturating_sub(limits::ANSWERS_MAX));
     }
 
-    /// What orchestrators hear of it, and of the policy that is followed.
+    /// Builds the status report for the orchestrators from the run log and the current policy.
     pub(in crate::client) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
         let (policy, not_understood) = followed.map_or((0, 0), |it| (it.number, it.layers.resolve().not_understood()));
         let log = Self::load(env);

@@ -1,7 +1,7 @@
 //! The agent's scheduler: starts runs that are due, executes orders, and reports on both.
 //!
-//! Invariant: the clock is looked at every few seconds and never slept on, so suspend and steps need no care of their
-//! own. An order is on disk as begun before it is, so it is carried out once at most.
+//! Invariant: the wall clock is polled every few seconds, so suspend and clock steps need no special handling. An order
+//! is recorded on disk before it starts, so it is executed at most once.
 
 use std::{
     path::PathBuf,
@@ -42,33 +42,33 @@ use crate::{
     net::{Link, Pace},
 };
 
-/// Between two looks at the clock, the machine and the file of runs.
+/// The interval between checks of the clock, the machine's state and the run log.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// After what could not be begun, or not be remembered.
+/// Retry delays after a run could not be started, and after its result could not be saved.
 const HINDERED: Duration = Duration::from_secs(30);
 const UNREMEMBERED: Duration = Duration::from_secs(3600);
-/// It is held while a scheduler works.
+/// The lock that a running scheduler holds.
 pub const LOCK: &str = "scheduler";
 
-/// The policy, once an orchestrator has told it.
+/// The current policy, or `None` until an orchestrator has sent it.
 pub type News = watch::Receiver<Option<Arc<Followed>>>;
 
-/// Follows a policy.
+/// Runs backups, checks and orders according to the policy.
 pub struct Scheduler {
     env: Env,
-    /// That of the resident client.
+    /// Shared with the agent.
     link: Link,
     news: News,
     stop: CancellationToken,
-    /// There is something to tell.
+    /// Signals that the status report may have changed.
     changed: Notify,
-    /// To upgrade: after each, orchestrators may have the report of another program.
+    /// Counts upgrade attempts. Each forces a new report, because the trial run may have replaced ours.
     attempts: AtomicU32,
     /// The directory below which orders may restore files.
     restore_dir: Option<PathBuf>,
 }
 
-/// What takes long.
+/// A long-running job.
 #[derive(Clone, Copy)]
 enum Work<'a> {
     Backup,
@@ -76,7 +76,7 @@ enum Work<'a> {
     Restore(&'a Order),
 }
 
-/// The form in which the log names it.
+/// The form used in log messages.
 impl std::fmt::Debug for Work<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -92,12 +92,12 @@ impl Scheduler {
         Self { env, link, news, stop, changed: Notify::new(), attempts: AtomicU32::new(0), restore_dir }
     }
 
-    /// Works until it is stopped, and then until the actions after a backup have run.
+    /// Runs until it is stopped and the after-backup hooks have finished.
     pub async fn work(&self, upgrader: Option<Upgrader>) {
         let _guard = loop {
             match self.env.disk.lock(LOCK) {
                 Ok(guard) => break guard,
-                // Somebody looks whether there is one.
+                // `is_scheduled` holds the lock briefly to test it.
                 Err(_) if !self.stop.is_cancelled() => self.env.clock.sleep(Duration::from_secs(1)).await,
                 Err(_) => return,
             }
@@ -116,7 +116,7 @@ impl Scheduler {
         }
     }
 
-    /// Tells how things are, as soon as an orchestrator has told the policy, and until one has taken that.
+    /// Waits for the policy, then sends a status report, retrying until it is accepted.
     pub async fn report_once(&self) {
         loop {
             let followed = self.news.borrow().clone();
@@ -138,10 +138,10 @@ impl Scheduler {
         let (mut news, mut may_settle) = (self.news.clone(), true);
         while !self.stop.is_cancelled() {
             let followed = news.borrow_and_update().clone();
-            // Whatever else waits: a database may be stopped.
+            // Pending after-backup hooks must not be delayed: they may have to restart a database.
             may_settle = may_settle && settle(&self.env).await;
             let pause = match followed {
-                // First: a backup may be what this program dies of.
+                // Upgrade first, in case this version crashes during backups.
                 Some(followed) if self.upgrade(upgrader, &followed).await => Duration::ZERO,
                 Some(followed) => self.turn(&followed).await,
                 None => POLL_INTERVAL,
@@ -154,11 +154,12 @@ impl Scheduler {
         }
     }
 
-    /// Makes an attempt to upgrade, if one is due and a scheduled run could be under way. Whether it has.
+    /// Attempts an upgrade if one is due and scheduled runs are allowed. Returns whether it tried.
     async fn upgrade(&self, upgrader: Option<&Upgrader>, followed: &Followed) -> bool {
         let (Some(upgrader), values) = (upgrader, followed.layers.resolve().values()) else { return false };
         let Some(attempt) = upgrader.due(&self.env, followed, &values).await else { return false };
-        // A later keyset may have another release key. And who pauses a bad program wants to be rid of it.
+        // A newer keyset may change the release key. A downgrade is never held back, because the agent may have been
+        // paused precisely because this version is bad.
         let is_current = self.is_connected() && followed.keyset >= self.link.trust().keyset_floor;
         if !is_current || !attempt.undoes() && self.hindrance(followed).await.is_some() {
             return false;
@@ -186,13 +187,13 @@ impl Scheduler {
         true
     }
 
-    /// Does the next thing that is to be done. How long to wait then.
+    /// Runs the next order or due job. Returns the delay before the next call.
     async fn turn(&self, followed: &Followed) -> Duration {
         let (log, now, values) = (RunLog::load(&self.env), self.env.clock.now(), followed.layers.resolve().values());
         let (client, zone) = (&followed.member.client, self.env.host.time_zone());
         let (backups, verifications) = (values.backups(client, zone.clone()), values.verifications(client, zone));
         let ordered = open_orders(followed, &log, now).find_map(|(order, _)| Some((order, work_of(order)?)));
-        // One that cannot be noted, as on a full disk, keeps no scheduled run waiting.
+        // An order that cannot be recorded, as on a full disk, must not block scheduled runs.
         if let Some((order, work)) = ordered.filter(|_| self.is_connected())
             && self.note(|log| log.begin(order)).await == Some(true)
         {
@@ -205,7 +206,7 @@ impl Scheduler {
         } else {
             None
         };
-        // What is due at once stays so, and is not news at each look.
+        // A due time of 0 means "immediately". Keep the first timestamp, so that not every poll causes a report.
         let since =
             |due: UnixMillis| if due.0 > 0 { due } else { log.outlook.next_run.filter(|at| *at <= now).unwrap_or(now) };
         let next_run = match waits {
@@ -225,7 +226,7 @@ impl Scheduler {
         }
         if !is_due && verifications.due(&log.verifications, now).is_some_and(|due| due <= now) {
             let mut retry = None;
-            // The first is not made at once: a backup looks at what it has stored.
+            // Skip the first verification: a backup checks what it has stored.
             if !log.verifications.is_new() {
                 if !self.is_connected() || self.hindrance(followed).await.is_some() {
                     return POLL_INTERVAL;
@@ -261,8 +262,8 @@ impl Scheduler {
         pause
     }
 
-    /// Does something, and stops it if the policy wants a scheduled run to wait, or somebody pauses. None if it was not begun.
-    /// With it, how long to wait then.
+    /// Runs a job, and cancels it on a pause or, if it is scheduled, when the policy no longer allows it. Returns the
+    /// result and the delay before the next job, or `None` if it could not start.
     async fn perform(&self, work: Work<'_>, is_scheduled: bool) -> Option<(Finished, Duration)> {
         let (cancel, paused) = (self.stop.child_token(), RunLog::load(&self.env).paused);
         let mut performed = pin!(self.perform_until(work, cancel.clone()));
@@ -330,7 +331,7 @@ impl Scheduler {
             }
             Work::Check(check) => {
                 let checked = client.check(check, &cancel).await;
-                // Nothing but a verification that is carried through says anything against damage that was found.
+                // Only a completed verification may replace a result that found damage.
                 let is_damaged = RunLog::load(&self.env).check.is_some_and(|it| it.run.failed == Some(Cause::DAMAGED));
                 let is_news = match checked.run.failed {
                     Some(Cause::INTERRUPTED | Cause::NO_SNAPSHOT) => false,
@@ -356,7 +357,7 @@ impl Scheduler {
         performed
     }
 
-    /// Why no scheduled run may be under way now.
+    /// The reason, if any, why scheduled runs are not allowed now.
     async fn hindrance(&self, followed: &Followed) -> Option<Cause> {
         let (values, host, now): (Values, _, _) =
             (followed.layers.resolve().values(), &self.env.host, self.env.clock.now());
@@ -375,21 +376,21 @@ impl Scheduler {
         self.link.report().connected.is_some()
     }
 
-    /// Changes what is remembered, and has that told. None if it cannot be written.
+    /// Updates the run log and triggers a report. Returns `None` if the write fails.
     async fn note<T>(&self, change: impl FnOnce(&mut RunLog) -> T) -> Option<T> {
         let noted = RunLog::change(&self.env, change).await;
-        // Or whoever is woken tries the same again, without a pause.
+        // Notify only on success, or the woken task would retry in a busy loop.
         noted.iter().for_each(|_| self.changed.notify_one());
         noted.inspect_err(|failure| tracing::warn!(%failure, "cannot save this machine's run history")).ok()
     }
 
-    /// Beside whatever takes long: carries out the orders that do not, and tells how things are when that has changed.
+    /// Executes instant orders and reports status changes, concurrently with long-running jobs.
     async fn attend(&self) {
         let (mut news, mut told, mut has_changed) = (self.news.clone(), None, false);
         let mut look = self.env.clock.monotonic() + self.env.rng.part_of(POLL_INTERVAL);
         loop {
             let (followed, now) = (news.borrow_and_update().clone(), self.env.clock.monotonic());
-            // A change of the policies reaches all at once, and each tells of it at a look of its own.
+            // A policy change reaches all agents at once, so each reports it at its own jittered poll.
             let is_time = has_changed || look <= now;
             if look <= now {
                 look = now + POLL_INTERVAL;
@@ -438,7 +439,7 @@ impl Scheduler {
         }
     }
 
-    /// What went wrong lately, sealed to who asks.
+    /// Describes the latest runs and errors, encrypted to the author of the order.
     fn diagnose(&self, log: &RunLog, author: &PublicKey) -> Option<encryption::EncryptedBox> {
         let (host, now) = (&self.env.host, self.env.clock.now());
         let zone = host.time_zone().iana_name().unwrap_or("unnamed").to_owned();
@@ -468,7 +469,7 @@ impl Scheduler {
     }
 }
 
-/// The orders that are yet to be begun.
+/// The unexpired orders that have not been started.
 fn open_orders<'a>(
     followed: &'a Followed,
     log: &'a RunLog,

@@ -22,21 +22,21 @@ use repo::{CancellationToken, ReadData, RepoError};
 use super::run_log::Finished;
 use crate::client::{Client, JobLimits, Reader, RestoreRequest, backup::by_policy::cause};
 
-/// Files of a test restore, and how long each may be.
+/// The number of files in a test restore, and the maximum size of each.
 const SAMPLE_FILES: usize = 16;
 const SAMPLE_BYTES_MAX: u64 = 64 << 20;
 
-/// How a snapshot is looked at.
+/// A way to check a snapshot.
 #[derive(Debug, Clone, Copy)]
 pub enum Check {
-    /// Its structure, and so many of a hundred packs.
+    /// Verify its structure, and read this percentage of its packs.
     Verify(u8),
-    /// Some files are restored to a scratch place, and compared with those that have not changed since.
+    /// Restore sample files to a temporary directory, and compare them with the originals that are unchanged.
     Restore,
 }
 
 impl Client {
-    /// Looks at the newest complete snapshot. An import counts with its original time.
+    /// Checks the newest complete snapshot. Imports are ordered by their original time.
     pub async fn check(&mut self, check: Check, cancel: &CancellationToken) -> Finished {
         let mut finished = Finished::at(self.env.clock.now());
         let done = async {
@@ -102,7 +102,7 @@ impl Client {
             let restored = self.restore(request, Arc::default(), cancel.clone()).await;
             let (files, original) = (env.files.clone(), path.clone());
             let is_same = run_blocking(&*env.blocking, move || is_same(&*files, &copy, &original, &entry)).await;
-            // What cannot be removed now is the next time.
+            // Empty the temporary directory. If this fails, the next call does it.
             let _ = scratch().await;
             let restored = restored?;
             finished.run.files += 1;
@@ -116,7 +116,7 @@ impl Client {
         Ok(())
     }
 
-    /// Some files, each as likely as any other (Vitter's algorithm R). None that could not be removed again.
+    /// Samples files uniformly (Vitter's algorithm R). Skips files whose flags would prevent deleting the copy.
     async fn sample(
         &mut self,
         snapshot: &SnapshotRecord,
@@ -139,7 +139,7 @@ impl Client {
     }
 }
 
-/// Whether a copy is whole, and has what the original has unless that has changed since.
+/// Whether a copy has the stored length and, if the original is unchanged since the backup, the same content.
 fn is_same(files: &dyn Files, copy: &Path, original: &Path, entry: &Entry) -> bool {
     let read = |path| files.place(path).and_then(|(directory, name)| directory.file(name)).and_then(digest);
     let Ok((len, restored)) = read(copy) else { return false };

@@ -1,8 +1,8 @@
 //! Self-upgrade: the agent installs the version that its policy names.
 //!
-//! Invariant: nothing is run unless an admin has named its version, the release key has signed its bytes, and the
-//! machine's owner lets them. Nothing is installed that has not reported from this machine, and until it has made a
-//! backup it takes itself back if it keeps dying.
+//! Invariant: a program runs only if an admin named its version, the release key signed it, and the machine's owner
+//! allows upgrades. It is installed only after a trial run has reported from this machine. Until its first backup,
+//! repeated crashes roll it back.
 
 use std::sync::Arc;
 
@@ -30,32 +30,31 @@ use crate::{
 };
 
 const FILE: &str = "upgrades";
-/// Bytes of what is said of one attempt.
 const DETAILS_BYTES_MAX: usize = 600;
 
-/// Why an attempt has failed: for orchestrators, and for a person.
+/// A failed attempt: the cause for the orchestrators, and a message for the user.
 type Failed = (Cause, String);
 
-/// What it takes to upgrade a machine.
+/// The dependencies and settings of self-upgrade.
 #[derive(Clone)]
 pub struct Upgrader {
-    /// How it gets another program.
+    /// Downloads and installs programs.
     pub installer: Arc<dyn Installer>,
-    /// Whether its owner lets the policy do that. If he has not said: if it is the company's.
+    /// Whether the owner allows upgrades by policy. By default, only company-owned machines do.
     pub allowed: Option<bool>,
 }
 
-/// What a machine remembers of its upgrades; nothing, if that cannot be read.
+/// Reads the upgrade state. Returns the default if it is missing or unreadable.
 pub fn remembered(disk: &dyn Disk) -> Upgrades {
     small_file::read(disk, FILE).ok().flatten().unwrap_or_default()
 }
 
-/// Counts a start of the node, before all that it could die of. Blocks.
+/// Counts a start of the node. Call it before anything that could crash. Blocks.
 pub fn start(disk: &dyn Disk, now: UnixMillis) -> Start {
     version_of(AGENT).and_then(|own| change(disk, |upgrades| upgrades.start(&own, now))).unwrap_or(Start::Proven)
 }
 
-/// Notes that it has ended in order. Blocks.
+/// Records a clean shutdown. Blocks.
 pub fn stop(disk: &dyn Disk) {
     change(disk, Upgrades::note_stopped);
 }
@@ -72,7 +71,7 @@ pub(in crate::client) struct Attempt<'a> {
 }
 
 impl Upgrader {
-    /// Takes note of what the policy wants. What is due now, if anything.
+    /// Records the version that the policy requests, and returns an attempt if one is due.
     pub(in crate::client) async fn due<'a>(
         &'a self,
         env: &'a Env,
@@ -94,12 +93,12 @@ impl Upgrader {
 }
 
 impl Attempt<'_> {
-    /// Whether it undoes an upgrade.
+    /// Whether this is a downgrade.
     pub fn undoes(&self) -> bool {
         *self.wanted < self.own
     }
 
-    /// Makes it. Whether the program was replaced.
+    /// Runs the attempt. Returns whether the program was replaced.
     pub async fn make(self) -> bool {
         let (env, version) = (self.env, self.wanted.to_string());
         if note(env, |upgrades| upgrades.note_begun(self.values.retry, env.clock.now())).await.is_none() {
@@ -138,7 +137,7 @@ impl Attempt<'_> {
 
         tracing::info!(version, "testing the new version");
         let agent = candidate.try_out(self.values.upgrade_timeout).await.map_err(because(Cause::TAKEN_BACK))?;
-        // Or it would install itself for ever.
+        // A program that reports another version would reinstall itself forever.
         if version_of(&agent).as_ref() != Some(self.wanted) {
             return Err((Cause::TAKEN_BACK, format!("the new program identifies itself as {agent}")));
         }
@@ -148,7 +147,7 @@ impl Attempt<'_> {
     }
 }
 
-/// Changes what is remembered: only who has the node's lock does. None if it cannot be written.
+/// Updates the upgrade state. The caller must hold the node's lock. Returns `None` if the write fails.
 fn change<T>(disk: &dyn Disk, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
     let before = remembered(disk);
     let mut upgrades = before.clone();
@@ -156,7 +155,7 @@ fn change<T>(disk: &dyn Disk, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T>
     (upgrades == before || write(disk, &upgrades)).then_some(changed)
 }
 
-/// The same without blocking.
+/// Like `change`, but writes on a blocking thread.
 async fn note<T>(env: &Env, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
     let (before, disk) = (remembered(&*env.disk), env.disk.clone());
     let mut upgrades = before.clone();

@@ -1,7 +1,6 @@
 //! Damage handling on the client: reports missing or damaged objects, and continues without them.
 //!
-//! Invariant: what a job found damaged, the next backups do not rely on, whether or not the
-//! orchestrators find it damaged too.
+//! Invariant: later backups do not reuse an object that a job found damaged, even if no orchestrator confirms it.
 
 pub(super) mod read_failures;
 
@@ -28,28 +27,27 @@ use serde::{Deserialize, Serialize};
 use super::Client;
 use crate::{net::link::Link, small_file};
 
-/// For how long a person waits after a job until orchestrators have looked at what it found.
+/// The time that a finished job waits for the orchestrators to scrub the objects that it reported.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
-/// And who is in a hurry: a backup's success is to be told while it is news.
+/// A shorter wait, for results that must not be delayed, such as a backup's success.
 pub(super) const BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
-/// Where it stands what was found damaged and not confirmed.
+/// Lists damaged objects that no orchestrator has confirmed.
 const UNCONFIRMED_FILE: &str = "unconfirmed";
 const UNCONFIRMED_LOCK: &str = "unconfirmed-lock";
 const LOCK_TRIES: u32 = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
-/// How often orchestrators are asked to look at an object before that counts as heard: each time after
-/// twice as long, and so for six weeks, as nobody can look while the storage refuses the orchestrators.
+/// The maximum number of reports per object. The interval doubles each time, for six weeks in all, because
+/// orchestrators cannot scrub while the storage refuses them.
 const ASKED_MAX: u8 = 11;
 const ASKED_PAUSE_MS: u64 = 3600 * 1000;
-/// For how long a backup does without what nobody has confirmed: until monthly ones, too, have stored
-/// anew what they need of it.
+/// The time for which backups avoid an unconfirmed pack: enough for monthly backups to store its chunks again.
 const SHUNNED_MS: u64 = 40 * 24 * 3600 * 1000;
-/// How often a publisher looks for something to publish, about.
+/// The approximate interval at which orchestrators publish index segments.
 const PUBLISHED_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a client looks for what was published, before it takes a chunk for lost.
+/// The number of polls for new index segments before a chunk is considered lost.
 const PUBLISHED_POLLS: u32 = 20;
 
-/// What was found damaged in a repository, and that nobody has confirmed.
+/// The damaged objects of a repository that no orchestrator has confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Unconfirmed {
     repository: RepositoryId,
@@ -59,40 +57,39 @@ struct Unconfirmed {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Finding {
     found: UnixMillis,
-    /// How often orchestrators were asked to look at it, and when for the last time.
+    /// The number of reports so far. `last` is the time of the latest.
     asked: u8,
     last: UnixMillis,
 }
 
 impl Finding {
-    /// Whether it was asked for just now. One that was still busy may have refused, so that more than one
-    /// time in an hour does not count.
+    /// Whether it was reported within the last hour. Repeats in that hour count as one report, because a busy
+    /// orchestrator may have refused them.
     fn is_asked_now(&self, now: UnixMillis) -> bool {
         self.asked > 0 && now.0.abs_diff(self.last.0) < ASKED_PAUSE_MS
     }
 
-    /// Whether orchestrators are to be asked now.
+    /// Whether it should be reported now.
     fn is_due(&self, now: UnixMillis) -> bool {
         let pause = ASKED_PAUSE_MS << self.asked.saturating_sub(1).min(ASKED_MAX);
         self.asked < ASKED_MAX && (self.is_asked_now(now) || self.asked == 0 || now.0.abs_diff(self.last.0) >= pause)
     }
 
-    /// Whether this is to be remembered still.
+    /// Whether this finding must still be kept.
     fn is_of_use(&self, place: ObjectPrefix, now: UnixMillis) -> bool {
         self.asked < ASKED_MAX || is_shunned(place) && now.0.saturating_sub(self.found.0) < SHUNNED_MS
     }
 }
 
-/// Whether backups do without an object though nobody has confirmed that it is damaged. An orchestrator
-/// sees whether one has the bytes of its name, but not whether what is in a pack was sealed rightly; and
-/// packs are relied upon without being read.
+/// Whether backups avoid such an object even if its damage is unconfirmed. They avoid packs: an orchestrator can check
+/// a pack's hash but not the encryption of its chunks, and backups reuse packs without reading them.
 fn is_shunned(place: ObjectPrefix) -> bool {
     matches!(place, ObjectPrefix::Pack(_))
 }
 
 impl Unconfirmed {
     fn load(env: &Env, repository: RepositoryId) -> Self {
-        // Whoever needs one of them finds it damaged again.
+        // An unreadable list is ignored: a job that needs one of the objects finds the damage again.
         let kept = small_file::read::<Self>(&*env.disk, UNCONFIRMED_FILE).ok().flatten();
         let mut objects =
             kept.filter(|kept| kept.repository == repository).map(|kept| kept.objects).unwrap_or_default();
@@ -101,7 +98,7 @@ impl Unconfirmed {
         Self { repository, objects }
     }
 
-    /// Changes what is remembered, if no other process is about to.
+    /// Reads, modifies and writes the list. Waits briefly for its lock, then proceeds without it.
     async fn change(env: &Env, repository: RepositoryId, change: impl FnOnce(&mut Self) + Send) -> Self {
         let mut guard = env.disk.lock(UNCONFIRMED_LOCK);
         for _ in 0..LOCK_TRIES {
@@ -122,11 +119,11 @@ impl Unconfirmed {
         after
     }
 
-    /// A job found these damaged.
+    /// Adds objects that a job found damaged.
     fn add(&mut self, objects: impl IntoIterator<Item = ObjectKey>, found: UnixMillis) {
         for key in objects {
             let fresh = Finding { found, asked: 0, last: UnixMillis(0) };
-            // It is told again within the hour, but behind what nobody has heard of.
+            // A known object is reported again within an hour, but after those that were never reported.
             let known = self.objects.entry(key).or_insert(fresh);
             *known = Finding { found, asked: known.asked.min(1), ..*known };
         }
@@ -135,13 +132,13 @@ impl Unconfirmed {
         }
     }
 
-    /// These are in doubt, and so everybody does without them.
+    /// Drops objects that are now suspect, since all clients avoid those.
     fn confirm(&mut self, doubted: &[ObjectName]) {
         let doubted: BTreeSet<&ObjectName> = doubted.iter().collect();
         self.objects.retain(|key, _| !doubted.contains(&key.name));
     }
 
-    /// Orchestrators are asked to look at these.
+    /// Counts a report of these objects.
     fn ask(&mut self, asked: &[ObjectKey], now: UnixMillis) {
         for key in asked {
             self.objects.entry(*key).and_modify(|finding| {
@@ -152,7 +149,7 @@ impl Unconfirmed {
         }
     }
 
-    /// What orchestrators are to be asked: first what they have heard of least.
+    /// The objects that are due to be reported, least reported first.
     fn unanswered(&self, now: UnixMillis) -> Vec<ObjectKey> {
         let mut unanswered: Vec<_> = self.objects.iter().filter(|(_, finding)| finding.is_due(now)).collect();
         unanswered.sort_by_key(|(_, finding)| (finding.asked, finding.last));
@@ -160,56 +157,57 @@ impl Unconfirmed {
     }
 }
 
-/// Tells a backup what earlier jobs found damaged, and nobody has confirmed.
+/// Passes the unconfirmed damage from earlier jobs to a backup.
 pub(super) fn warn_of(env: &Env, repository: RepositoryId, distrust: &DamagedObjects) {
     for key in Unconfirmed::load(env, repository).objects.into_keys() {
         match key.place {
             place if is_shunned(place) => distrust.tell(key),
-            // This machine may have in its cache what nobody else can read: then nobody misses the packs in it.
+            // Bypass the cache: if only this machine can still read the segment, nobody notices that its packs are
+            // unindexed.
             ObjectPrefix::Index(_) => distrust.reread(key.name),
             _ => {}
         }
     }
 }
 
-/// What a reader does without, though nobody has confirmed that it is damaged.
+/// The packs that readers avoid although their damage is unconfirmed.
 pub(super) fn shunned(env: &Env, repository: RepositoryId) -> impl Iterator<Item = ObjectKey> {
     Unconfirmed::load(env, repository).objects.into_keys().filter(|key| is_shunned(key.place))
 }
 
 impl Client {
-    /// Remembers objects that seem lost or damaged, and tells the orchestrators of them. What they
-    /// confirm is doubted, so that nobody's backup relies on it any more.
+    /// Records and reports objects that seem missing or damaged. Those that the orchestrators confirm become suspect,
+    /// so that no backup reuses them.
     pub(super) async fn report(&self, repository: RepositoryId, found: &[ObjectKey], timeout: Duration) {
         let own = found.iter().copied().filter(|key| match key.place {
             ObjectPrefix::Pack(_) | ObjectPrefix::Index(_) => true,
-            // What this machine stored as the client that it was is nobody's any more.
+            // Skip objects that this machine stored under a former client identity.
             ObjectPrefix::Snapshot(client) => client == self.enrollment.client,
         });
         let now = self.env.clock.now();
-        // First of all: the rest may take long, and be ended.
+        // Save first, because reporting can be slow and may be cancelled.
         let unconfirmed = Unconfirmed::change(&self.env, repository, |unconfirmed| unconfirmed.add(own, now)).await;
         if !unconfirmed.unanswered(now).is_empty() {
-            // For what earlier jobs found nobody waits.
+            // Do not keep the user waiting for the findings of earlier jobs.
             let timeout = if found.is_empty() { BRIEF_TIMEOUT } else { timeout };
             let _ = tokio::time::timeout(timeout, self.tell(repository)).await;
         }
     }
 
-    /// Tells the orchestrators what they have not heard yet. Best effort: the next job goes on.
+    /// Sends the reports that are due. This is best effort: the next job continues it.
     async fn tell(&self, repository: RepositoryId) {
         let Ok(view) = self.link.call(wire::GetView { repository }).await else { return };
         let doubted: Vec<ObjectName> = view.doubted.iter().map(|doubted| doubted.name).collect();
         let change = |unconfirmed: &mut Unconfirmed| unconfirmed.confirm(&doubted);
         let unanswered = Unconfirmed::change(&self.env, repository, change).await.unanswered(self.env.clock.now());
         for objects in unanswered.chunks(limits::REPORT_OBJECTS_MAX) {
-            // Before the answer: whoever does not wait for it has asked all the same.
+            // Count the report before the call, which may be cancelled after it was sent.
             let now = self.env.clock.now();
             let change = |unconfirmed: &mut Unconfirmed| unconfirmed.ask(objects, now);
             Unconfirmed::change(&self.env, repository, change).await;
             let bad = match self.link.call_to_scrub(wire::Report { repository, objects: objects.to_vec() }).await {
                 Ok(bad) => bad,
-                // It is looking, and hears of the others later.
+                // The orchestrator is still scrubbing. Report the rest later.
                 Err(failure) if matches!(failure.code, Code::Retry | Code::Unavailable) => {
                     tracing::warn!(%failure, "the orchestrators have not yet confirmed the damage that this job found");
                     return;
@@ -225,13 +223,13 @@ impl Client {
                     "the orchestrators confirmed that the object is missing or damaged; it will not be reused"
                 );
             }
-            // That the others are sound may only mean that nobody could look.
+            // Keep the others: the orchestrator may just have been unable to check them.
             let change = |unconfirmed: &mut Unconfirmed| unconfirmed.objects.retain(|key, _| !bad.contains(key));
             Unconfirmed::change(&self.env, repository, change).await;
         }
     }
 
-    /// The same after a job that a person waits for, and may end.
+    /// Like `report`, but gives up shortly after the user cancels.
     pub(super) async fn report_with_retries(
         &self,
         repository: RepositoryId,
@@ -249,13 +247,13 @@ impl Client {
     }
 }
 
-/// Where a client that reads looks when the segments it was told of lack a chunk.
+/// Supplies more index segments when a reader's segments lack a chunk.
 pub(super) struct FallbackIndex {
     link: Link,
     clock: Arc<dyn Clock>,
     client: ClientId,
     repository: RepositoryId,
-    /// The published segments that it knows.
+    /// The published segments that the reader already has.
     known: Mutex<BTreeSet<ObjectName>>,
 }
 
@@ -317,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_confirmed_is_told_until_it_is_heard() {
+    fn unconfirmed_damage_is_reported_with_backoff() {
         let mut unconfirmed = Unconfirmed { repository: RepositoryId([0; 16]), objects: BTreeMap::new() };
         unconfirmed.add([key(1), key(2), key(3)], UnixMillis(0));
         let mut ask = |keys: &[ObjectKey], hours: u64| {
@@ -347,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_not_read_is_done_without_on_nobodys_word() {
+    fn only_packs_are_avoided_without_confirmation() {
         let (pack, segment) = (key(1).place, ObjectPrefix::Index(DomainId([0; 16])));
         let (found, last) = (UnixMillis(5), UnixMillis(0));
         let is_of_use = |place, now, asked| Finding { found, asked, last }.is_of_use(place, UnixMillis(now));

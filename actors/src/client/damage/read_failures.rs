@@ -1,7 +1,7 @@
 //! Distinguishes an unreadable object from an outage of the whole storage.
 //!
-//! A storage whose disk is not mounted says of everything that it is not there; and one with a bad
-//! sector fails to read one object, for ever. The object that was read last shows which it is.
+//! A storage with an unmounted disk reports every object as missing, while a bad sector makes one object fail
+//! permanently. Rereading a recently read object shows which case applies.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -14,17 +14,16 @@ use repo::{Kind, RepoError};
 
 use crate::{client::ticketed_objects::ATTEMPTS_MAX, damage::unreadable::UnreadableObjects};
 
-/// What is known of objects.
+/// Recent read successes and failures.
 #[derive(Debug, Default)]
 pub struct ReadFailures {
-    /// Those that were read last: where one of them has a bad sector, there is another.
+    /// The last two objects read, so that one is left for comparison if the other fails.
     last: Mutex<[Option<ObjectKey>; 2]>,
     /// Those that could not be read, though others could.
     unread: UnreadableObjects,
 }
 
-/// For how long an object that was given up is not tried: a disk may take a minute to fail with each
-/// of its parts.
+/// The time before a given-up object is tried again. A failing disk can take a minute for each range of it.
 const LEFT_ALONE: Duration = Duration::from_secs(600);
 
 impl ReadFailures {
@@ -37,19 +36,19 @@ impl ReadFailures {
         self.unread.tried(key).is_some()
     }
 
-    /// Why an object is not even tried now.
+    /// Returns an error if the object has been given up and should not be tried now.
     pub fn given_up(&self, key: &ObjectKey, now: Duration) -> Option<RepoError> {
         let tried = self.unread.tried(key)?;
         let is_given_up = tried.left().is_none() && now.saturating_sub(tried.last) < LEFT_ALONE;
         is_given_up.then(|| alone().because(RepoError::new(Kind::Retry, "retries failed for several minutes")))
     }
 
-    /// How often reading an object is worth being tried.
+    /// The retry budget for reading an object.
     pub fn attempts_max(&self, key: &ObjectKey) -> u32 {
         if self.is_unreadable(key) { 1 } else { ATTEMPTS_MAX }
     }
 
-    /// An object was read.
+    /// Records a successful read.
     pub fn note(&self, key: &ObjectKey) {
         self.unread.was_read(key);
         self.with(|last| {
@@ -63,8 +62,8 @@ impl ReadFailures {
         self.with(|last| last.iter().flatten().find(|known| *known != key).copied())
     }
 
-    /// Whether the storage's word that it has no such object can be believed: it still shows
-    /// another one, or is in order, and has lost both.
+    /// Whether a "not found" can be trusted: another object is still readable, or the storage is healthy and has lost
+    /// both.
     pub async fn is_gone<F: Future<Output = bool>>(
         &self,
         key: &ObjectKey,
@@ -82,8 +81,7 @@ impl ReadFailures {
         is_lost
     }
 
-    /// Whether others can be read while this one cannot. If nothing else was read here, somebody
-    /// else must say that it `is_bad`.
+    /// Whether other objects are readable while this one is not. If no other has been read, `is_bad` decides.
     pub async fn is_alone<F: Future<Output = bool>>(
         &self,
         key: &ObjectKey,
@@ -96,7 +94,7 @@ impl ReadFailures {
         }
     }
 
-    /// What came of reading it once more, when others could be read.
+    /// Records the result of a retry that was made while other objects were readable.
     pub fn judged<T>(&self, key: &ObjectKey, read: Result<T, StoreError>, now: Duration) -> Result<T, RepoError> {
         match read {
             Ok(read) => {
@@ -107,7 +105,7 @@ impl ReadFailures {
         }
     }
 
-    /// What it means that it could not be read then either.
+    /// Classifies the error of such a retry, and marks the object as unreadable if it applies.
     fn unreadable_for(&self, key: &ObjectKey, error: StoreError, now: Duration) -> RepoError {
         let is_unreadable = matches!(error, StoreError::Unclear { .. } | StoreError::Refused { .. });
         let error = RepoError::from(error);
@@ -123,7 +121,7 @@ fn alone() -> RepoError {
     RepoError::corrupt("the storage cannot read this object, although it can read others")
 }
 
-/// What to say of a storage that shows nothing any more.
+/// The error for a storage that reports all objects as missing.
 pub fn out_of_order(key: &ObjectKey) -> RepoError {
     let reason = format!(
         "{key} is missing from the storage, as are objects that it had a moment ago: check that its disk is mounted"
@@ -143,14 +141,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn another_object_shows_whose_trouble_it_is() {
+    async fn second_object_distinguishes_damage_from_outage() {
         let key = |number| {
             let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([number; 32]) };
             ObjectPrefix::Pack(DomainId([0; 16])).object(name)
         };
         let readable = ReadFailures::default();
         let is_alone = async |answers: bool| readable.is_alone(&key(1), |_| ready(answers), ready(!answers)).await;
-        // Nothing was read yet, or nothing else.
+        // First nothing has been read, then only the object itself.
         for _ in 0..2 {
             assert!(readable.is_gone(&key(1), |_| ready(false), ready(false)).await);
             assert!(!is_alone(true).await && is_alone(false).await);
@@ -160,7 +158,7 @@ mod tests {
         assert!(readable.is_gone(&key(1), |other| ready(other == key(2)), ready(false)).await);
         assert!(!readable.is_gone(&key(1), |_| ready(false), ready(false)).await);
         assert!(is_alone(true).await && !is_alone(false).await);
-        // Both are lost, and so nothing is known any more.
+        // Both are lost, which leaves no object to compare with.
         assert!(readable.is_gone(&key(1), |_| ready(false), ready(true)).await);
         assert!(readable.is_gone(&key(1), |_| ready(false), ready(false)).await);
         let (what, answer, reason) = (String::new(), String::new(), String::new());

@@ -1,9 +1,8 @@
 //! Clone detection: finds other machines that use this client's keys, such as a cloned disk or a restored data
 //! directory whose original still runs.
 //!
-//! Invariant: a mark is on disk before it is shown to an orchestrator, and stays the next one
-//! until that has answered. So whatever is interrupted, the original goes on from the last mark
-//! that the log knows, and a copy does not.
+//! Invariant: each random mark is saved before it is sent, and is resent until it is acknowledged. So after any
+//! interruption the original continues from the ledger's last mark, while a clone presents a stale one.
 
 use std::time::Duration;
 
@@ -18,41 +17,40 @@ use serde::{Deserialize, Serialize};
 
 use crate::{client::Client, small_file};
 
-/// It is there as soon as a client has worked.
+/// This file exists in every data directory that a client has used.
 pub const FILE: &str = "presence";
-/// It is there once another machine was seen at work as the same client: from then on what that one made is not taken for
-/// this one's, also when it has become a client of its own.
+/// This file is created when an active clone is first seen. From then on the clone's snapshots are not treated as this
+/// machine's, even after it has become a separate client.
 const SHARED: &str = "shared";
 /// Leases that a machine remembers as its own: ten years of daily backups.
 const LEASES_MAX: usize = 4096;
-/// Another command of this machine has the file for a moment.
+/// Other local commands hold the lock only briefly.
 const LOCK_TRIES: u32 = 50;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
-/// What a machine remembers of itself, which no copy of its disk knows.
+/// The local state that distinguishes a machine from earlier copies of its disk.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Memory {
-    /// The last mark that was answered.
+    /// The last acknowledged mark.
     last: Option<MarkId>,
-    /// The one that is shown next, or was shown without an answer.
+    /// The mark to send next. It may have been sent without an acknowledgement.
     next: Option<MarkId>,
     /// The leases under which this machine has backed up, oldest first.
     leases: Vec<LeaseId>,
 }
 
 impl Memory {
-    /// What is remembered; nothing, if that cannot be read.
+    /// Reads the state. Returns the default if it is missing or unreadable.
     pub fn load(env: &Env) -> Self {
         small_file::read(&*env.disk, FILE).ok().flatten().unwrap_or_default()
     }
 
-    /// The mark by which the log knows this machine.
+    /// The mark that identifies this machine in the ledger.
     pub fn mark(&self) -> Option<MarkId> {
         self.last.or(self.next)
     }
 
-    /// Whether this machine made a snapshot; also if it was made before there was anything to
-    /// remember, when the machines were still one.
+    /// Whether this machine made a snapshot. Those older than the first recorded lease count as its own.
     pub fn made(&self, snapshot: &SnapshotRecord) -> bool {
         self.had(snapshot.commit.lease)
     }
@@ -61,13 +59,13 @@ impl Memory {
         self.leases.first().is_none_or(|first| lease < *first) || self.leases.contains(&lease)
     }
 
-    /// A client that nobody has heard of yet has no mark. What this machine made stays its own.
+    /// Resets the marks after this machine got new keys. Keeps the leases, so that its snapshots remain its own.
     pub async fn begin_anew(env: &Env) {
         let _ = Self::change(env, |memory| (memory.last, memory.next) = (None, None)).await;
         let _ = env.disk.remove(SHARED);
     }
 
-    /// Changes what is remembered. None if that did not work.
+    /// Updates the file under its lock. Returns `None` on failure.
     async fn change<T>(env: &Env, change: impl FnOnce(&mut Self) -> T) -> Option<T> {
         let _guard = lock(env).await?;
         let mut memory = Self::load(env);
@@ -88,8 +86,8 @@ async fn lock(env: &Env) -> Option<Box<dyn Guard>> {
 }
 
 impl Client {
-    /// Says that this machine, called `host`, works as the client, and finds out who else does.
-    /// Nobody, if that cannot be told: it is no reason not to go on.
+    /// Records this machine's presence under the name `host`, and returns the client's clones. Returns none on failure,
+    /// which must not stop the caller's job.
     pub async fn appear(&self, host: &str) -> Clones {
         let fresh = MarkId(self.env.rng.array());
         let marks = Memory::change(&self.env, |memory| (memory.last, *memory.next.get_or_insert(fresh))).await;
@@ -103,12 +101,12 @@ impl Client {
             }
         };
         let answered = |memory: &mut Memory| {
-            // Another command of this machine may have shown the same one, and gone on.
+            // Another local command may have sent the same mark and already advanced.
             if memory.next == Some(next) {
                 (memory.last, memory.next) = (Some(next), None);
             }
         };
-        // If this is lost, the same mark is shown once more.
+        // If this write fails, the same mark is sent again.
         let _ = Memory::change(&self.env, answered).await;
         if company.at_work && !self.is_shared() {
             let _ = self.env.disk.replace(SHARED, b"");
@@ -116,7 +114,7 @@ impl Client {
         company
     }
 
-    /// Whether another machine was ever seen at work as this client.
+    /// Whether an active clone of this client was ever seen.
     pub(in crate::client) fn is_shared(&self) -> bool {
         self.env.disk.exists(SHARED).unwrap_or(false)
     }
@@ -133,7 +131,7 @@ impl Client {
     }
 }
 
-/// A machine's name as the log takes it.
+/// Turns a host name into a label that the ledger accepts.
 fn name(host: &str) -> String {
     let mut name: String = host.chars().filter(|letter| !letter.is_control()).collect();
     while name.len() > limits::LABEL_BYTES_MAX {
@@ -147,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_before_there_was_a_memory_is_this_machines_too() {
+    fn leases_before_the_first_recorded_one_count_as_own() {
         let lease = |index| LeaseId { incarnation: 1, index };
         let memory = Memory { leases: vec![lease(5), lease(8)], ..Memory::default() };
         let had: Vec<u64> = (3..10).filter(|index| memory.had(lease(*index))).collect();

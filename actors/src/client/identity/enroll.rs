@@ -17,7 +17,7 @@ use crate::net::{
     link::{Link, Remedy, Trust},
 };
 
-/// What a person can do when all orchestrators have moved since the token was made.
+/// Advice for the case that all orchestrators have moved since the token was created.
 const REMEDY: Remedy =
     Remedy { text: "ask the operator for a new token, which contains their current addresses", told: |_| None };
 
@@ -30,10 +30,9 @@ pub struct Joined {
     pub is_name_in_use: bool,
 }
 
-/// Redeems a token for this machine, under a name for people.
+/// Redeems a token to enroll this machine under a display name.
 ///
-/// It may be repeated after any interruption: the keys stay the same, and so does
-/// the answer.
+/// It is safe to retry after an interruption: the keys and the result stay the same.
 pub async fn enroll(env: &Env, token: &Token, name: &str) -> Result<Enrollment, Failure> {
     Ok(join_cluster(env, token, name).await?.enrollment)
 }
@@ -60,9 +59,8 @@ pub async fn join_cluster(env: &Env, token: &Token, name: &str) -> Result<Joined
     joined
 }
 
-/// A machine that is enrolled keeps its enrollment; one that was interrupted goes on
-/// with the same keys. None if it tried another token, and that did not work: the
-/// cluster may have those keys under that token for ever, so this one needs new keys.
+/// Returns the profile if it was made for this token, and fails if the machine is enrolled with another. Returns `None`
+/// after a failed attempt with another token: the cluster may have bound the keys to that one, so new keys are needed.
 fn resume(profile: Profile, token: &Token) -> Result<Option<Profile>, Failure> {
     if *profile.token() == token.id() {
         return Ok(Some(profile));
@@ -110,27 +108,26 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
         let welcome = link.exchange(|peer| async move {
             let released =
                 peer.call(wire::GetEnrollmentSecret { token: token.id() }, crate::client::REDEEM_TIMEOUT).await?;
-            // One orchestrator that gives out a wrong value must not keep us out.
-            // Nor one that names another domain than the token is for.
+            // Fail over if this orchestrator sends a wrong secret or names the wrong domain.
             let opened = token.open_welcome(&released.value, &enrollment.domain, &released.terms.welcome);
             opened.map_err(|error| Failure::retry(format!("cannot decrypt the secrets in the token: {error}")))
         });
         let mut welcome = welcome.await?;
         if let Some(PolicyTerms { tags, floor }) = welcome.take_terms() {
-            // Which policies are its own is no orchestrator's to say.
+            // Tags select policies, so take them from the token instead of trusting an orchestrator.
             profile.enrollment = Some(Enrollment { tags, ..enrollment.clone() });
             profile.raise_floors(&[(Subject::Policies, floor.unwrap_or_default())])?;
         }
         profile.welcome = Some(welcome);
     }
     profile.learn(link.trust());
-    // On disk before the acknowledgement: after it the release value may be gone.
+    // Save before acknowledging, which allows the enrollment secret to be erased.
     profile.save(&*env.disk)?;
     link.call(wire::Acknowledge { token: token.id() }).await?;
     Ok(Joined { enrollment, is_name_in_use })
 }
 
-/// An orchestrator that does not know the token is right more often than not.
+/// Turns "unknown token" into a final refusal, since the orchestrator is most likely right.
 fn explain(failure: Failure) -> Failure {
     match failure.code {
         Code::NotFound => {
@@ -140,7 +137,7 @@ fn explain(failure: Failure) -> Failure {
     }
 }
 
-/// Takes one of the client's locks, or says who has it.
+/// Takes one of the client's locks without waiting.
 fn lock(env: &Env, name: &str) -> Result<Box<dyn Guard>, Failure> {
     env.disk.lock(name).map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => Failure::retry(format!(

@@ -1,7 +1,7 @@
 //! The recovery kit and escrow, which can decrypt a client's backups after its machine is lost.
 //!
-//! Invariant: the kit leaves the disk only when it was read back; from then on a thief of the disk cannot take the
-//! client's place. Nothing is sealed to an escrow key but by `control::escrow::Consent`.
+//! Invariant: the kit is erased from disk only after the user has entered it; from then on a stolen disk cannot be used
+//! to take over the client. Only `control::escrow::Consent` permits encryption to an escrow key.
 
 use control::escrow::Consent;
 use env::Env;
@@ -18,7 +18,7 @@ use protocol::{
 
 use crate::client::{Client, Profile, configuration::Configuration};
 
-/// Fails unless this is the kit of the client that a machine is, and says whose it is then.
+/// Checks that this is the machine's current kit. The error says whose kit it is instead.
 pub fn recognize(profile: &Profile, words: &KitWords) -> Result<(), Failure> {
     Err(Failure::invalid(match profile.all().rev().position(|keys| keys.client().0.starts_with(&words.beginning())) {
         _ if profile.present().has_kit(words) => return Ok(()),
@@ -34,8 +34,8 @@ pub fn recognize(profile: &Profile, words: &KitWords) -> Result<(), Failure> {
     }))
 }
 
-/// A person has shown these kits: that of the client first, and perhaps those of what this machine was before.
-/// They leave its disk.
+/// Erases the kits that the user has entered from disk. The first must be the current kit; the others may belong to
+/// former identities.
 pub async fn check(env: &Env, kits: &[KitWords]) -> Result<(), Failure> {
     let forget = |profile: &mut Profile| {
         kits.iter().take(1).try_for_each(|words| recognize(profile, words))?;
@@ -47,22 +47,22 @@ pub async fn check(env: &Env, kits: &[KitWords]) -> Result<(), Failure> {
 }
 
 impl Client {
-    /// What the client keeps of itself.
+    /// The client's persistent profile.
     pub fn profile(&self) -> &Profile {
         &self.profile
     }
 
-    /// Where the client's backups lie now.
+    /// The storage that the client currently backs up to.
     pub async fn storage(&mut self) -> Result<Storage, Failure> {
         Ok(self.configure().await?.storage)
     }
 
-    /// The key to which the root wants the client's domain to seal.
+    /// The escrow key that the root key has set for the client's domain.
     pub async fn escrow_asked(&mut self) -> Result<Option<EscrowKey>, Failure> {
         Ok(self.configure().await?.escrow())
     }
 
-    /// Whoever is at this machine says what may go into escrow from now on.
+    /// Saves the local user's consent to escrow.
     pub async fn consent(&mut self, consent: Consent) -> Result<(), Failure> {
         self.profile.consent = consent;
         let change = |profile: &mut Profile| {
@@ -72,7 +72,7 @@ impl Client {
         Profile::change(&self.env, change).await
     }
 
-    /// Leaves the client's key ring with the orchestrators, and tells them who can open it; unless this process has.
+    /// Deposits the key ring and its custody with the orchestrators, unless this process has already done so.
     pub async fn deposit(&mut self) -> Result<Custody, Failure> {
         let configuration = self.configure().await?;
         let custody = self.custody(&configuration)?;
@@ -82,7 +82,7 @@ impl Client {
         Ok(custody)
     }
 
-    /// What the orchestrators have last confirmed of it.
+    /// The custody of the last acknowledged deposit.
     pub fn deposited(&self) -> Option<Custody> {
         *self.deposited.read()
     }
@@ -103,7 +103,7 @@ impl Client {
     }
 
     fn custody(&self, configuration: &Configuration) -> Result<Custody, Failure> {
-        // A person may have said something since this process began.
+        // Reload the profile: the user may have changed the consent or confirmed the kit since this process started.
         let (profile, ..) = Profile::enrolled(&*self.env.disk)?;
         Ok(Custody {
             kit_kept: profile.present().is_kit_kept() && profile.present().is_same(self.profile.present()),

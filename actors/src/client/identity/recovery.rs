@@ -1,8 +1,8 @@
 //! Client recovery and key rotation: a machine uses the recovery kit to take over a client's identity with new keys.
 //!
-//! Invariant: nothing that an orchestrator says is believed before the kit has opened a key ring whose authority it
-//! signed itself: that names the root key. The new keys are on disk before anybody sees them, and open all that the
-//! old ones did.
+//! Invariant: an orchestrator's answer is trusted only after the kit has decrypted a key ring whose key certificate the
+//! kit itself signed; that certificate names the root key. The new keys are saved before they are used, and decrypt
+//! everything that the old ones did.
 
 use std::time::Duration;
 
@@ -24,24 +24,24 @@ use crate::{
     net::{Endpoint, Link, Pace, Trust},
 };
 
-/// How long orchestrators are looked for, how long one may take to answer a dial, and how long to wait between rounds.
+/// The time allowed for finding an orchestrator, over all addresses and retries.
 const TIMEOUT: Duration = Duration::from_secs(15);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// A client whose place can be taken. Nothing was changed yet.
+/// A client that was found by its recovery kit and can be taken over. Nothing has been changed yet.
 pub struct Recovery {
     words: KitWords,
-    /// What the orchestrators know of it.
+    /// The orchestrators' information about the client.
     pub found: wire::Predecessor,
     trust: Trust,
     authority: KeyCertificate,
-    /// All secrets that it has had.
+    /// All of the client's past and current secrets.
     ring: Ring,
 }
 
 impl Recovery {
-    /// Looks for the client of a kit: at these addresses, and where this machine knows its cluster to be.
+    /// Looks up a kit's client, at these addresses and at those in the local profile.
     pub async fn find(env: &Env, words: &KitWords, addresses: &[String]) -> Result<Self, Failure> {
         let known = Self::vacancy(env, words)?.map(|profile| profile.trust());
         let all = addresses.iter().chain(known.iter().flat_map(|known| &known.addresses));
@@ -69,7 +69,7 @@ impl Recovery {
         found
     }
 
-    /// The profile of the kit's client, if this machine has it. Fails if it is another client.
+    /// The local profile, if it belongs to the kit's client. Fails if another client is enrolled here.
     fn vacancy(env: &Env, words: &KitWords) -> Result<Option<Profile>, Failure> {
         let Some(profile) = Profile::load(&*env.disk)? else { return Ok(None) };
         match (&profile.enrollment, &profile.welcome) {
@@ -80,7 +80,7 @@ impl Recovery {
                 env.disk.place(),
                 enrollment.name
             ))),
-            // Nothing was ever sealed with its keys.
+            // The keys of an unfinished enrollment have encrypted nothing and can be discarded.
             _ => Ok(None),
         }
     }
@@ -112,7 +112,7 @@ impl Recovery {
         Ok(Self { words: words.clone(), found, trust, authority, ring })
     }
 
-    /// Whether this machine has the client's keys of now.
+    /// Whether this machine has the client's current keys.
     pub fn is_done(&self, env: &Env) -> bool {
         Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| profile.keys().commit == self.authority.commit)
     }
@@ -125,13 +125,13 @@ impl Recovery {
         Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| has(&profile))
     }
 
-    /// Gives the client new keys, which this machine has, and with `new_kit` another recovery kit. `me` is who does it,
-    /// for others who want to back up meanwhile.
+    /// Gives the client new keys on this machine, and with `new_kit` a new recovery kit. `me` names the holder of the
+    /// backup lock.
     pub async fn succeed(&self, env: &Env, new_kit: bool, me: &str) -> Result<Enrollment, Failure> {
         let _locks = (turn(env, me)?, Profile::lock_soon(env).await?);
         let (mut ring, known) = (self.ring.clone(), Self::vacancy(env, &self.words)?);
         if let Some(profile) = &known {
-            // What this machine has sealed with counts, whatever was left with the orchestrators since.
+            // Local secrets take precedence over the deposited ring, because backups were encrypted with them.
             let told = ring.clone();
             ring.own = profile.present().author().own;
             if let Some(welcome) = &profile.welcome {
@@ -141,11 +141,11 @@ impl Recovery {
         }
         let secrets = ring.welcome();
         let mut next = MachineKeys::next(&*env.rng, &self.words.kit(), &self.authority, ring, new_kit)?;
-        // A kit that nobody has shown yet is all that there is of it.
+        // Keep a kit that the user has not confirmed yet: this may be its only copy.
         if !new_kit && known.as_ref().is_some_and(|profile| profile.present().kit().as_ref() == Some(&self.words)) {
             next.set_kit(Some(self.words.kit()));
         }
-        // It agrees to no escrow: what is said of the old machine, its thief may have said.
+        // Start without consent to escrow: a thief may have given the old machine's consent.
         let new = || Profile::of(next.clone(), self.found.status.enrollment.token, self.trust.clone());
         let mut profile = known.unwrap_or_else(new);
         profile.welcome = Some(secrets);
@@ -154,7 +154,7 @@ impl Recovery {
         finish(env, profile).await?.ok_or_else(|| Failure::internal("the new keys are missing"))
     }
 
-    /// Goes on with a succession that was interrupted on this machine. None if there is none, or it came to nothing.
+    /// Resumes an interrupted succession. Returns `None` if there is none, or if it was superseded or denied.
     pub async fn resume(env: &Env, me: &str) -> Result<Option<Enrollment>, Failure> {
         let is_begun = |profile: &Profile| profile.next().is_some_and(|next| next.succession().is_some());
         if !Profile::load(&*env.disk)?.as_ref().is_some_and(is_begun) {
@@ -169,7 +169,7 @@ impl Recovery {
     }
 }
 
-/// Has the log decide the succession that a profile is prepared for, if there is one.
+/// Commits the profile's pending succession, if there is one.
 async fn finish(env: &Env, mut profile: Profile) -> Result<Option<Enrollment>, Failure> {
     let Some((next, succession)) = profile.next().and_then(|next| Some((next, next.succession()?.clone()))) else {
         return Ok(None);
@@ -177,7 +177,7 @@ async fn finish(env: &Env, mut profile: Profile) -> Result<Option<Enrollment>, F
     let trust = profile.trust();
     let endpoint = Endpoint::bind(env, &next.identity(), any_port(&trust.addresses), false)?;
     let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
-    // The old keys are given up for good.
+    // Get a second confirmation, because giving up the old keys cannot be undone.
     let decided = link.call_twice(wire::ReplaceKeys { succession }).await;
     link.close().await;
     let enrollment = decided?;

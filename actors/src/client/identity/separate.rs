@@ -1,8 +1,7 @@
 //! Turns one of two machines with the same keys into a separate client.
 //!
-//! Invariant: the new keys are on disk before anyone sees them, and an attempt that was
-//! interrupted is gone on with by the same ones. The old keys stay, to read what was made with
-//! them; nothing is written under them any more.
+//! Invariant: the new keys are saved before they are used, and an interrupted attempt resumes with the same keys. The
+//! old keys are kept only to read old snapshots.
 
 use protocol::{
     codec,
@@ -16,8 +15,7 @@ use super::{clone_detection::Memory, profile::MachineKeys};
 use crate::client::{Client, Profile, backup::lock};
 
 impl Client {
-    /// Makes this machine a client of its own, under this name. `me` is who does it, for others
-    /// who want to back up meanwhile.
+    /// Makes this machine a separate client called `name`. `me` names the holder of the backup lock.
     pub async fn separate(&mut self, name: &str, me: &str) -> Result<Enrollment, Failure> {
         let disk = self.env.disk.clone();
         let busy = || Failure::retry("a backup of this machine is running: wait for it to finish");
@@ -51,7 +49,7 @@ impl Client {
             more: Default::default(),
         };
         let separation = Signed::new(&signer, sign::SEPARATION, codec::encode(&separation));
-        // The old keys are given up for good.
+        // Get a second confirmation, because giving up the old keys cannot be undone.
         let enrollment = self.link.call_twice(wire::Separate { separation }).await?;
         profile.replace(enrollment.clone(), &*disk)?;
         self.profile = profile;

@@ -40,24 +40,24 @@ impl Seeds {
     }
 }
 
-/// All that a machine has as one client.
+/// The secrets of one client identity on a machine.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct MachineKeys {
     client: ClientId,
     seeds: Seeds,
-    /// Seal trees and manifests, the newest last: see FORMAT.md.
+    /// The secrets that encrypt trees and manifests, newest last. See FORMAT.md.
     own: Vec<OwnSecret>,
-    /// What the client's kit says of the commit key.
+    /// The key certificate in which the recovery kit signs the commit key.
     authority: Signed,
     ring_key: RingKey,
-    /// The recovery kit, until a person has it: whoever has that can take this machine's place.
+    /// The recovery kit. It allows taking over the client, so it is kept only until the user has saved it.
     kit: Option<Kit>,
-    /// By which the client has got these keys, unless they are its first.
+    /// The succession that introduced these keys. `None` for a client's first keys.
     succession: Option<Signed>,
 }
 
 impl MachineKeys {
-    /// Those of a new client.
+    /// Generates the keys of a new client.
     pub fn new(rng: &dyn Rng, root: PublicKey) -> Self {
         Self::first(Seeds::new(rng), rng.array(), Kit::new(rng.array()), root)
     }
@@ -70,8 +70,8 @@ impl MachineKeys {
         Self { client, seeds, own, authority, ring_key, kit: Some(kit), succession: None }
     }
 
-    /// Those that follow the `last` ones of a client, by the word of its `kit`, and open all that this ring does.
-    /// With a `new_kit` that one opens nothing of what is made from then on.
+    /// Generates successors to the keys in `last`, signed by `kit`. They decrypt everything that `ring` does. With
+    /// `new_kit`, the old kit cannot decrypt later backups.
     pub fn next(
         rng: &dyn Rng,
         kit: &Kit,
@@ -86,7 +86,7 @@ impl MachineKeys {
         let ring_key = next_kit
             .ring_key(&authority)
             .ok_or_else(|| Failure::internal("the recovery kit does not match the key certificate that it signed"))?;
-        // Some way after all that there are: a ledger that was rebuilt may not know of the last succession.
+        // Leave a random gap to avoid reusing a number: a rebuilt ledger may lack the last succession.
         let highest = ring.own.iter().map(|own| own.number).max().unwrap_or(1);
         let number = highest.saturating_add(1 + u32::from(u8::from_le_bytes(rng.array())));
         ring.own.push(OwnSecret { number, secret: rng.array() });
@@ -109,48 +109,48 @@ impl MachineKeys {
         })
     }
 
-    /// Which client.
+    /// The client's id.
     pub fn client(&self) -> ClientId {
         self.client
     }
 
-    /// The public halves.
+    /// The public keys.
     pub fn public(&self) -> ClientKeys {
         self.seeds.public()
     }
 
-    /// Whether these have the same public halves, which take long to compute.
+    /// Whether the keys are equal. This is faster than deriving and comparing the public keys.
     pub fn is_same(&self, other: &Self) -> bool {
         self.seeds == other.seeds
     }
 
-    /// The keys with which it speaks TLS and opens what is sealed for it.
+    /// The client's TLS and decryption keys.
     pub fn identity(&self) -> Identity {
         Identity::of_client(self.seeds.tls, self.seeds.sealing)
     }
 
-    /// What makes snapshots, and opens them.
+    /// The keys that sign, encrypt and decrypt snapshots.
     pub fn author(&self) -> Author {
         let (own, authority, ring_key) = (self.own.clone(), self.authority.clone(), self.ring_key.clone());
         Author { signer: Signer::from_seed(&self.seeds.commit), own, authority, ring_key }
     }
 
-    /// The kit's word by which the client gets these keys, unless they are its first.
+    /// The kit-signed succession that introduces these keys. `None` for a client's first keys.
     pub fn succession(&self) -> Option<&Signed> {
         self.succession.as_ref()
     }
 
-    /// Whether another recovery kit has come with them.
+    /// Whether the succession also replaced the recovery kit.
     pub fn has_new_kit(&self) -> bool {
         self.succession.as_ref().is_some_and(|succession| succession.author != self.authority.author)
     }
 
-    /// Whether the recovery kit is not on this machine: somebody has shown that it is elsewhere.
+    /// Whether the user has proved to have the recovery kit, so that it is no longer on this machine.
     pub fn is_kit_kept(&self) -> bool {
         self.kit.is_none()
     }
 
-    /// The recovery kit as people keep it, while it is here; None also if it has no words.
+    /// The recovery kit as words. `None` if it is not on this machine or cannot be written as words.
     pub fn kit(&self) -> Option<KitWords> {
         KitWords::new(self.kit.as_ref()?, &self.client)
     }
@@ -160,7 +160,7 @@ impl MachineKeys {
         self.authority.author == words.kit().keys().signing && self.client.0.starts_with(&words.beginning())
     }
 
-    /// From now on the kit is on this machine, or only with a person.
+    /// Stores or erases the local copy of the kit.
     pub fn set_kit(&mut self, kit: Option<Kit>) {
         self.kit = kit;
     }

@@ -1,9 +1,8 @@
 //! A client's persistent profile: its keys, its trust anchors and its domain's secrets.
 //!
-//! Invariant: the keys are on disk before they are shown to anyone, and who redeems a
-//! token again does so with the same keys. They are replaced only while nothing has
-//! been sealed with them: when another token is tried before any has worked; or by others that open all that they did. A machine that
-//! becomes a client of its own keeps the keys that it had, to read what it made with them.
+//! Invariant: keys are saved before they are used, and a repeated redemption uses the same keys. They are replaced only
+//! if they have encrypted nothing (another token is tried before enrollment succeeds), or by keys that decrypt all that
+//! they did. A machine that becomes a separate client keeps its old keys to read its old snapshots.
 
 mod keys;
 mod previous;
@@ -39,17 +38,17 @@ pub struct Profile {
     /// The token by which the client has joined.
     token: TokenId,
     trust: Trust,
-    /// The highest version seen of each record that the client works by.
+    /// The highest version seen of each configuration record, to prevent rollbacks.
     floors: BTreeMap<Subject, Version>,
-    /// Set once the log has decided the enrollment.
+    /// Set once the enrollment is committed.
     pub enrollment: Option<Enrollment>,
-    /// Set once the welcome was opened.
+    /// Set once the token's welcome has been decrypted.
     pub welcome: Option<Welcome>,
-    /// The keys that this machine is about to have: as a client of its own, or by a succession.
+    /// The pending keys of an unfinished separation or succession.
     next: Option<MachineKeys>,
-    /// Those of the clients that it was before, oldest first.
+    /// The keys of this machine's former client identities, oldest first.
     former: Vec<MachineKeys>,
-    /// What may go into escrow from here.
+    /// The local user's consent to escrow.
     pub consent: Consent,
 }
 
@@ -83,7 +82,7 @@ impl Profile {
         }
     }
 
-    /// Fails if a client has worked here whose keys are gone.
+    /// Fails if a client has used this directory. Called when there is no profile, to detect lost keys.
     pub fn check_vacant(disk: &dyn Disk) -> Result<(), Failure> {
         if !disk.exists(clone_detection::FILE).map_err(|error| small_file::failure("read", disk, &error))? {
             return Ok(());
@@ -96,12 +95,12 @@ impl Profile {
         )))
     }
 
-    /// New keys, not on disk yet.
+    /// Creates an unsaved profile with new keys.
     pub fn create(rng: &dyn Rng, token: TokenId, trust: &Trust) -> Self {
         Self::of(MachineKeys::new(rng, trust.root), token, trust.clone())
     }
 
-    /// That of a machine which has nothing but these keys yet.
+    /// Creates an unenrolled profile with these keys.
     pub(in crate::client) fn of(keys: MachineKeys, token: TokenId, trust: Trust) -> Self {
         let (floors, enrollment, welcome, next, former, consent) = Default::default();
         Self { keys, token, trust, floors, enrollment, welcome, next, former, consent }
@@ -112,7 +111,7 @@ impl Profile {
         small_file::write_next(disk, FILE, self)
     }
 
-    /// Changes the profile of a client that is enrolled, as it is on disk.
+    /// Reads, modifies and writes an enrolled client's profile under its lock.
     pub async fn change<T>(env: &Env, change: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
         let _guard = Self::lock_soon(env).await?;
         let (mut profile, ..) = Self::enrolled(&*env.disk)?;
@@ -120,9 +119,8 @@ impl Profile {
         profile.save(&*env.disk).map(|()| changed)
     }
 
-    /// Writes what was learnt to disk, beside what another process of this client has
-    /// learnt meanwhile. If that one is at it right now, it is left for the next time. Keys and consent are
-    /// not learnt: those on disk stay.
+    /// Merges trust anchors, version floors and domain secrets into the profile on disk, whose keys and consent stay.
+    /// Does nothing if another process holds the lock or has replaced the keys.
     pub fn keep(&mut self, disk: &dyn Disk) -> Result<(), Failure> {
         let Ok(_guard) = disk.lock(LOCK) else { return Ok(()) };
         if let Some(mut kept) = Self::load(disk)? {
@@ -140,41 +138,41 @@ impl Profile {
         self.save(disk)
     }
 
-    /// Whether this machine has got other keys since this was read.
+    /// Whether the keys on disk have been replaced since this profile was read.
     pub fn is_replaced(&self, disk: &dyn Disk) -> bool {
         matches!(Self::load(disk), Ok(Some(other)) if !other.keys.is_same(&self.keys))
     }
 
-    /// The keys that this machine was about to have when it was interrupted.
+    /// The pending keys of an unfinished separation or succession.
     pub fn next(&self) -> Option<&MachineKeys> {
         self.next.as_ref()
     }
 
-    /// This machine is about to have these keys, or not any more. On disk when this returns.
+    /// Sets or clears the pending keys, and saves the profile.
     pub fn prepare(&mut self, next: Option<MachineKeys>, disk: &dyn Disk) -> Result<(), Failure> {
         self.next = next;
         self.save(disk)
     }
 
-    /// From now on this machine has those keys.
+    /// Makes the pending keys current, and saves the profile.
     pub fn replace(&mut self, enrollment: Enrollment, disk: &dyn Disk) -> Result<(), Failure> {
         let next =
             self.next.take().filter(|next| (next.client(), next.public()) == (enrollment.client, enrollment.keys));
         let next = next.ok_or_else(|| Failure::corrupt("the orchestrator returned another client's enrollment"))?;
         let before = std::mem::replace(&mut self.keys, next);
         self.former.extend(Some(before).filter(|before| before.client() != enrollment.client));
-        // What a machine knows of its tags, no orchestrator changes.
+        // Keep the known tags: an orchestrator must not be able to change them.
         let tags = self.enrollment.take().map_or_else(|| enrollment.tags.clone(), |known| known.tags);
         self.enrollment = Some(Enrollment { tags, ..enrollment });
         self.save(disk)
     }
 
-    /// Locks the keys against another process of this machine that learns something.
+    /// Locks the profile against other processes, without waiting.
     pub fn lock(disk: &dyn Disk) -> Result<Box<dyn Guard>, Failure> {
         disk.lock(LOCK).map_err(|_| Failure::retry("another nuthatch command is using this data directory: try again"))
     }
 
-    /// The same, once whoever is at it has learnt it.
+    /// Like `lock`, but waits briefly for the current holder.
     pub async fn lock_soon(env: &Env) -> Result<Box<dyn Guard>, Failure> {
         for _ in 0..LOCK_TRIES {
             if let Ok(guard) = env.disk.lock(LOCK) {
@@ -190,12 +188,12 @@ impl Profile {
         &self.token
     }
 
-    /// Whom the client believes.
+    /// The client's trust anchors.
     pub fn trust(&self) -> Trust {
         self.trust.clone()
     }
 
-    /// Takes over what a link has learnt, unless a newer keyset is known. True if anything is new.
+    /// Adopts a link's trust anchors, unless a newer keyset is known. Returns whether they changed.
     pub fn learn(&mut self, trust: Trust) -> bool {
         let is_new = trust.keyset_floor >= self.trust.keyset_floor && trust != self.trust;
         if is_new {
@@ -217,7 +215,7 @@ impl Profile {
         }
     }
 
-    /// Remembers the versions of records, after the same check. True if one is new.
+    /// Checks the versions as `check_floors` does, and records them. Returns whether a floor was raised.
     pub fn raise_floors(&mut self, versions: &[(Subject, Version)]) -> Result<bool, Failure> {
         self.check_floors(versions)?;
         let mut new = false;
@@ -229,22 +227,22 @@ impl Profile {
         Ok(new)
     }
 
-    /// The version of each record that the client works by.
+    /// The highest version seen of each configuration record.
     pub fn works_by(&self) -> &BTreeMap<Subject, Version> {
         &self.floors
     }
 
-    /// The keys with which it speaks TLS and opens what is sealed for it.
+    /// The client's TLS and decryption keys.
     pub fn identity(&self) -> Identity {
         self.keys.identity()
     }
 
-    /// The public halves.
+    /// The public keys.
     pub fn keys(&self) -> ClientKeys {
         self.keys.public()
     }
 
-    /// What the client's kit says of its commit key.
+    /// The key certificate in which the recovery kit signs the commit key.
     pub fn authority(&self) -> Signed {
         self.keys.author().authority
     }
@@ -259,22 +257,21 @@ impl Profile {
         self.keys.author().signer
     }
 
-    /// What this machine has as the client that it is.
+    /// The keys of the current client identity.
     pub fn present(&self) -> &MachineKeys {
         &self.keys
     }
 
-    /// The same of all that it has been, the present one last.
+    /// The keys of all of this machine's identities, the current one last.
     pub fn all(&self) -> impl DoubleEndedIterator<Item = &MachineKeys> {
         self.former.iter().chain([&self.keys])
     }
 
-    /// The same, to be changed.
     pub(in crate::client) fn all_mut(&mut self) -> impl Iterator<Item = &mut MachineKeys> {
         self.former.iter_mut().chain([&mut self.keys])
     }
 
-    /// What opens what a client made: this one, or one that this machine was before.
+    /// The snapshot keys of `client`, if it is this machine's current identity or a former one.
     pub fn author(&self, client: &ClientId) -> Option<Author> {
         self.all().find(|keys| keys.client() == *client).map(MachineKeys::author)
     }

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_file_has_the_keys_that_it_had() {
+    fn version_2_profile_migrates_with_its_keys() {
         let (seeds, secret, kit, root) =
             ([[1_u8; 32], [2; 32], [3; 32]], [4_u8; 32], Kit::new([5; 16]), PublicKey([7; 32]));
         // No floors, enrollment, welcome, next or former keys.
