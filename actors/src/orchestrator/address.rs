@@ -1,7 +1,6 @@
 //! Announces this orchestrator's address to the other orchestrators and the clients.
 //!
-//! Invariant: it says nothing of itself that one other alone has claimed. Most of the others
-//! say so, or it has found itself there.
+//! Invariant: an observed address is announced only if most peers report it or this node has verified it itself.
 
 use std::{
     collections::BTreeMap,
@@ -18,22 +17,22 @@ use protocol::{
 
 use super::context::Context;
 
-/// What is known of where this node is. Clones share it.
+/// This node's configured and observed addresses. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct Address {
-    /// As the configuration names it.
+    /// The configured address.
     named: Option<String>,
-    /// Where the others say that they reach it.
+    /// The address at which each peer reports reaching this node.
     sightings: Arc<Mutex<BTreeMap<NodeId, String>>>,
 }
 
 impl Address {
-    /// Nobody has said anything yet but the configuration.
+    /// Starts with only the configured address.
     pub fn new(named: Option<String>) -> Self {
         Self { named, sightings: Arc::default() }
     }
 
-    /// Notes where another one reaches this node. Whether most of `others` say the same.
+    /// Records where a peer reaches this node. Returns whether most of the `others` agree.
     pub fn note(&self, by: NodeId, at: &str, others: usize) -> bool {
         let mut sightings = self.sightings.lock().unwrap_or_else(PoisonError::into_inner);
         sightings.insert(by, at.to_owned());
@@ -41,7 +40,7 @@ impl Address {
     }
 }
 
-/// Signs where this node is reached, if that is news, and tells it.
+/// Signs and distributes a new address record if this node's address has changed.
 pub async fn tell_address(context: &Context, seen: Option<&str>) -> Result<(), Failure> {
     let record = {
         let records = context.records.set().read();
@@ -54,7 +53,7 @@ pub async fn tell_address(context: &Context, seen: Option<&str>) -> Result<(), F
         };
         tracing::info!(named = news.named, seen = news.seen, "announcing this orchestrator's new address");
         let version = records.winner(&Subject::Address(context.me)).map(Record::version).unwrap_or_default();
-        // Under no keyset: one that was away while there was a new one believes it as well.
+        // Do not bind it to the current keyset, so that a peer that missed a keyset change accepts it too.
         let Some(version) = version.next(version.keyset) else { return Ok(()) };
         let cluster = *context.log.ledger().read().cluster();
         Record::sign(&context.identity.signer(), cluster, version, Payload::Address(news))

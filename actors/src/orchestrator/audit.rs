@@ -1,8 +1,7 @@
 //! The queue of admin actions that wait to be committed to the audit trail.
 //!
-//! Invariant: a record is taken whether or not a majority answers. If one does, its entry is
-//! decided before the admin hears that it was taken; if not, it waits here, in memory, until
-//! one does: should this node be lost before, the record may be there without its entry.
+//! Invariant: a record is accepted with or without a quorum. With one, its audit entry is committed before the admin
+//! gets the reply. Otherwise the entry waits in memory, and is lost if this node fails before the quorum returns.
 
 use std::{
     collections::VecDeque,
@@ -21,18 +20,17 @@ use protocol::{
 
 use crate::{consensus::Log, shared::Shared};
 
-/// How long an admin is kept waiting for the entry of what it did: the record is in force
-/// without.
+/// The time that an admin's request waits for its audit entry. The record takes effect either way.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Acts that are entered at once: after a partition there are many.
+/// The number of entries proposed concurrently. A partition can leave a long queue.
 const AT_ONCE: usize = 64;
 
-/// Acts that wait to be entered. Clones share them.
+/// Admin actions that await their audit entries. Clones share the queue.
 #[derive(Clone, Default)]
 pub struct Acts {
     waiting: Arc<Mutex<VecDeque<SignedRecord>>>,
-    /// Held by whoever enters them, so that they are entered once and in order.
+    /// Held while the queue is flushed, so that entries are committed once and in order.
     entering: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -41,7 +39,7 @@ impl Acts {
         look(&mut self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Notes what was submitted. Of too many, the oldest are given up.
+    /// Queues submitted records, dropping the oldest on overflow.
     pub fn note(&self, records: Vec<SignedRecord>) {
         self.with(|waiting| {
             waiting.extend(records);
@@ -56,7 +54,7 @@ impl Acts {
         });
     }
 
-    /// Has what waits entered into the audit trail.
+    /// Commits the queued actions to the audit trail.
     pub async fn enter(&self, log: &Log, records: &Shared<RecordSet>) -> Result<(), Failure> {
         let _entering = self.entering.lock().await;
         loop {
@@ -67,9 +65,9 @@ impl Acts {
             let entered = join_all(next.iter().map(|record| enter(log, records, record))).await;
             for (record, entered) in next.iter().zip(entered) {
                 match entered {
-                    // What was entered after it is entered once, though it is told again.
+                    // Later entries of this batch will be proposed again; the ledger ignores duplicates.
                     Err(failure) if failure.code == Code::Retry => return Err(failure),
-                    // Its author may have been removed since: then nobody believes it anyway.
+                    // Its author may have been removed since, which also invalidates the record.
                     Err(failure) => tracing::warn!(%failure, "cannot add an admin action to the audit trail"),
                     Ok(()) => {}
                 }
@@ -82,7 +80,7 @@ impl Acts {
         }
     }
 
-    /// Has what waits entered now, if a majority answers soon.
+    /// Flushes the queue, waiting at most `ENTRY_TIMEOUT` for a quorum.
     pub async fn enter_soon(&self, log: &Log, records: &Shared<RecordSet>) {
         if !matches!(tokio::time::timeout(ENTRY_TIMEOUT, self.enter(log, records)).await, Ok(Ok(()))) {
             tracing::info!("an admin action will be added to the audit trail when there is a quorum");
@@ -93,8 +91,8 @@ impl Acts {
 async fn enter(log: &Log, records: &Shared<RecordSet>, record: &SignedRecord) -> Result<(), Failure> {
     let witness = || log.propose(Command::AppendAudit { record: record.clone() });
     match witness().await {
-        // Its author may have become an admin by a keyset that the log has not admitted.
-        // Not before: one that was removed since has acted while it still was one.
+        // The author may be an admin only in a keyset that the ledger has not admitted yet. Admit it only after a
+        // denial, because it may instead remove an author who was still an admin when acting.
         Err(failure) if failure.code == Code::Denied => {
             log.admit_newest(records).await?;
             witness().await.map(drop)

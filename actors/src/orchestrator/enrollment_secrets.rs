@@ -1,9 +1,8 @@
 //! The store of enrollment secrets. A token and its enrollment secret together decrypt the domain's secrets for a new
 //! client.
 //!
-//! Invariant: a value is outside the log and outside every backup. Who has received
-//! it is decided in the log, so that all orchestrators erase their copy once each use
-//! of the token has acknowledged receipt, or the token has expired.
+//! Invariant: a secret never enters the Raft log or a backup. Only its receipt is committed, so that all orchestrators
+//! erase their copy once every use of the token is acknowledged, or the token has expired.
 
 use std::{
     collections::BTreeMap,
@@ -33,16 +32,16 @@ struct Kept {
     expires: UnixMillis,
 }
 
-/// How long a token has to have expired, without a break and as this process sees it, until its
-/// value is erased: a clock that is wrong for a while costs nobody a token.
+/// A secret is erased only after this process has seen its token as expired for this long without a break, so that a
+/// briefly wrong clock destroys no token.
 const EXPIRED_FOR: Duration = Duration::from_secs(3600);
 
-/// The release values of this node. redb serializes its writers, so this needs no actor.
+/// This node's enrollment secrets. redb serializes its writers, so this needs no actor.
 #[derive(Clone)]
 pub struct EnrollmentSecrets {
     db: Db,
     clock: Arc<dyn Clock>,
-    /// Since when tokens have expired, by the monotonic clock.
+    /// The monotonic time at which each token was first seen as expired.
     expired: Arc<Mutex<BTreeMap<TokenId, Duration>>>,
 }
 
@@ -66,12 +65,12 @@ impl EnrollmentSecrets {
 
     fn read<T>(&self, work: impl FnOnce(&SecretsTable) -> Io<T>) -> Result<T, Failure> {
         let read = |transaction: &ReadTransaction| work(&transaction.open_table(SECRETS)?);
-        // The others' disks may be well.
+        // Retryable, because another orchestrator's disk may be healthy.
         let elsewhere = |error| Failure::retry(format!("{}; try another orchestrator", self.db.failure(&error)));
         self.db.read(read).map_err(elsewhere)
     }
 
-    /// Keeps a release value until it expires.
+    /// Stores an enrollment secret until it expires.
     pub async fn put(&self, put: PutEnrollmentSecret) -> Result<(), Failure> {
         self.change(move |table| {
             let known = table.get(&put.token.0)?.is_some();
@@ -84,7 +83,7 @@ impl EnrollmentSecrets {
         .await
     }
 
-    /// All that is kept, to be handed to another orchestrator.
+    /// All stored secrets, for transfer to another orchestrator.
     pub fn all(&self) -> Result<Vec<PutEnrollmentSecret>, Failure> {
         self.read(|releases| {
             let mut all = Vec::new();
@@ -97,7 +96,7 @@ impl EnrollmentSecrets {
         })
     }
 
-    /// The release value of a token, if it is still kept.
+    /// A token's enrollment secret, unless it has been erased.
     pub fn get(&self, token: &TokenId) -> Result<Option<[u8; 32]>, Failure> {
         self.read(|releases| {
             let Some(bytes) = releases.get(&token.0)? else { return Ok(None) };
@@ -105,8 +104,7 @@ impl EnrollmentSecrets {
         })
     }
 
-    /// Erases what expired long ago, as far as it is known what time it is, and what nobody needs
-    /// any more.
+    /// Erases the secrets of finished tokens and, if the time is known, of tokens that expired `EXPIRED_FOR` ago.
     pub async fn sweep(&self, now: Option<UnixMillis>, is_done: impl Fn(&TokenId) -> bool) -> Result<(), Failure> {
         let over = self.read(|releases| {
             let mut over = Vec::new();
@@ -132,7 +130,7 @@ impl EnrollmentSecrets {
         .await
     }
 
-    /// Whether a token has expired for long enough, if it has now.
+    /// Whether a token has been expired for `EXPIRED_FOR`. `now` says whether it is currently expired.
     fn is_expired(&self, token: TokenId, now: bool) -> bool {
         let at = self.clock.monotonic();
         self.expired(|expired| {

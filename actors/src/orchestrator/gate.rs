@@ -1,6 +1,6 @@
 //! The entry point for incoming calls: answers them itself before the node is adopted, and forwards them afterwards.
 //!
-//! Invariant: once `close` has returned, no call holds anything of what it was passed on to.
+//! Invariant: once `close` has returned, no call holds a reference to the request handlers.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -25,42 +25,42 @@ use crate::{
     shared::Shared,
 };
 
-/// More than there can be calls: their number is bounded where they come in.
+/// Effectively unlimited: the server already bounds the number of calls.
 const VISITS_MAX: u32 = u32::MAX >> 4;
 
-/// What others meet first.
+/// The service that receives all incoming calls.
 pub struct Gate {
     identity: Identity,
     levels: ClusterVersions,
     code: Option<AdoptionCode>,
     open: Shared<Option<Open>>,
-    /// The keyset that does not name this node any more.
+    /// The keyset that removed this node.
     removed_by: Shared<Option<SignedRecord>>,
-    /// Why this node does not take part, if its disk is not one to vote with, or fails.
+    /// The reason why this node cannot participate: its disk fails or is unsafe to vote with.
     unfit: Shared<Option<String>>,
     client_bytes: Arc<Meter>,
     actor: ActorRef<Message>,
 }
 
-/// What calls are passed on to.
+/// The state of an open gate.
 #[derive(Clone)]
 struct Open {
     requests: Requests,
-    /// Set when it is to be closed.
+    /// Set to cancel the calls in progress.
     ended: watch::Sender<bool>,
     /// One permit is taken by each call under way.
     visits: Arc<Semaphore>,
 }
 
 impl Gate {
-    /// A gate that passes nothing on.
+    /// Creates a closed gate.
     pub fn new(identity: Identity, settings: &Settings, client_bytes: Arc<Meter>, actor: ActorRef<Message>) -> Self {
         let (open, removed_by, unfit) = (Shared::new(None), Shared::new(None), Shared::new(None));
         let (levels, code) = (settings.levels, settings.code.clone());
         Self { identity, levels, code, open, removed_by, unfit, client_bytes, actor }
     }
 
-    /// From now on calls are passed on.
+    /// Starts forwarding calls.
     pub fn open(&self, requests: Requests) {
         let visits = Arc::new(Semaphore::new(VISITS_MAX as usize));
         let open = Open { requests, ended: watch::Sender::new(false), visits };
@@ -69,18 +69,17 @@ impl Gate {
         self.open.write(|now| *now = Some(open));
     }
 
-    /// From now on callers hear that this node was removed, and by which keyset: it
-    /// names those to ask instead.
+    /// Marks this node as removed. Callers receive the keyset, which names the orchestrators to use instead.
     pub fn removed(&self, keyset: SignedRecord) {
         self.removed_by.write(|removed_by| *removed_by = Some(keyset));
     }
 
-    /// From now on, until it opens, callers hear why this node cannot take part.
+    /// Sets the reason for not participating that callers receive until the gate opens.
     pub fn unfit(&self, why: String) {
         self.unfit.write(|unfit| *unfit = Some(why));
     }
 
-    /// From now on nothing is passed on. Calls under way are given up.
+    /// Stops forwarding, cancels the calls in progress and waits for them to end.
     pub async fn close(&self) {
         let Some(Open { requests, ended, visits }) = self.open.write(Option::take) else { return };
         drop(requests);
@@ -89,7 +88,7 @@ impl Gate {
         let _ = visits.acquire_many(VISITS_MAX).await;
     }
 
-    /// What it passes calls on with, if it does.
+    /// The handlers' context, if the gate is open.
     pub fn context(&self) -> Option<Context> {
         self.open.read().as_ref().map(|open| open.requests.context.clone())
     }
@@ -117,20 +116,20 @@ impl Gate {
     }
 
     async fn adopt(&self, incoming: &Incoming, adopt: wire::Adopt) -> Result<(), Failure> {
-        // Here, where many can be checked at a time, so that strangers cannot keep the actor busy.
+        // Verify outside the actor, so that unauthenticated peers cannot keep it busy.
         check_adoption(&adopt, &self.identity)?;
         let keyset = adopt.keyset.clone();
         let is_proved = self.proof(incoming, Side::Operator(keyset.hash()))? == Some(adopt.proof);
         ractor::call!(self.actor, |reply| Message::Adopt(Box::new(adopt), is_proved, reply))
             .map_err(|_| Failure::retry("the node is restarting: try again"))??;
-        // One that was away for long may know none of the others any more: this says who they are.
+        // A node that was offline for long may know no current peer. The keyset names them.
         match self.context() {
             Some(context) => context.records.insert(context.records.open(vec![keyset])?).await,
             None => Ok(()),
         }
     }
 
-    /// Whether this node is to take part, and why nothing is passed on.
+    /// This node's readiness, and the reason why the gate is closed.
     fn readiness(&self) -> (wire::Readiness, String) {
         match (&*self.unfit.read(), &*self.removed_by.read()) {
             (Some(why), _) => (wire::Readiness::Unfit, why.clone()),
@@ -204,13 +203,13 @@ impl Ranks for Gate {
             Standing::Orchestrator(_) | Standing::Admin(_) => Rank::Member,
             Standing::Client(_) | Standing::Guest(_) | Standing::Person(_) => Rank::Client,
             Standing::Revoked => Rank::Refused,
-            // It hears of each call why not.
+            // A replaced key may stay connected, so that each call can return the reason for its refusal.
             Standing::Unauthenticated | Standing::Replaced => Rank::Unauthenticated,
         })
     }
 }
 
-/// A keyset signed by the root that names this node as it is.
+/// Checks that the request has a root-signed keyset that lists this node with its current keys.
 fn check_adoption(adopt: &wire::Adopt, identity: &Identity) -> Result<(), Failure> {
     let record = Record::open(adopt.keyset.clone(), &ClusterId::of_root(&adopt.root))?;
     let Payload::Keyset(keyset) = record.payload() else {

@@ -1,17 +1,13 @@
 //! Membership, failure detection and digests of the records, by chitchat over QUIC.
 //!
-//! A gossip peer can rewrite another's keys, and a malformed message can panic the
-//! gossip task. So only orchestrators may speak it, and what it carries is a hint and
-//! never a fact.
+//! A gossip peer can rewrite another's keys, and a malformed message can panic the gossip task. So only orchestrators
+//! may gossip, and the data is only a hint.
 //!
-//! chitchat knows nodes by socket addresses. The ones it is given here are made from
-//! node ids: where a node really listens is looked up in the newest keyset, and
-//! resolved, whenever it is dialed. So whoever joins, leaves or moves does so without
-//! a restart.
+//! chitchat identifies nodes by socket address, and gets synthetic addresses made from node ids. The real address is
+//! looked up and resolved on each dial, so nodes can join, leave or move without a restart.
 //!
-//! Invariant: a gossip task that died is started anew, as a new life of this node,
-//! and nothing else ends with it: an orchestrator that gossips nonsense must not stop
-//! the others from deciding.
+//! Invariant: a failed gossip task restarts on its own under a new generation, so that a peer's malformed gossip cannot
+//! stop consensus.
 
 use std::{
     collections::BTreeSet,
@@ -42,17 +38,16 @@ use super::records::Records;
 use crate::{net::Peers, shared::Shared, tasks::Tasks};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// How long the state of a dead node is kept. chitchat's default is a day.
+/// The retention time of a dead node's state. chitchat's default is a day.
 const GRACE: Duration = Duration::from_secs(15 * 60);
 /// Gossip messages that wait to be read; more are dropped, as UDP would.
 const INBOX_MAX: usize = 256;
 const DIGEST_KEY: &str = "records";
-/// Between the death of the gossip task and the next.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
-/// The port of all addresses: it stands for nothing.
+/// The dummy port of the synthetic addresses.
 const PORT: u16 = 1;
-/// chitchat greets its seeds when it knows nobody, and now and then. It has this one:
-/// whoever in the roster is next.
+/// The only seed address, which stands for each peer in turn. chitchat contacts a seed occasionally, and whenever it
+/// knows no peer.
 const ANYONE: SocketAddr = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), PORT);
 
 type Inbox = mpsc::Sender<(SocketAddr, ChitchatMessage)>;
@@ -64,14 +59,14 @@ pub struct Gossip {
     inbox: Shared<Option<Inbox>>,
 }
 
-/// What gossip is started with.
+/// This node's gossip identity.
 #[derive(Clone)]
 pub struct Start {
     /// The cluster.
     pub cluster: ClusterId,
     /// This node.
     pub me: NodeId,
-    /// How often this node has started: tells its lives apart.
+    /// Increases with each restart, so that peers can distinguish this node's runs.
     pub generation: u64,
 }
 
@@ -109,9 +104,8 @@ impl Gossip {
     }
 }
 
-/// Reads a message. None if it is none, or would take far more memory than it has bytes:
-/// each of its blocks may be a zstd frame of 64 KiB, and every frame begins with the
-/// same four bytes (RFC 8878).
+/// Decodes a message. Returns `None` if it is malformed or a decompression bomb. Each block may be a zstd frame that
+/// expands to 64 KiB, so frames are first counted by their magic number (RFC 8878).
 pub fn read(message: &[u8]) -> Option<ChitchatMessage> {
     const FRAME: [u8; 4] = 0xFD2F_B528_u32.to_le_bytes();
     let blocks = message.windows(FRAME.len()).filter(|bytes| *bytes == FRAME).count();
@@ -121,16 +115,16 @@ pub fn read(message: &[u8]) -> Option<ChitchatMessage> {
     ChitchatMessage::deserialize(&mut &*message).ok()
 }
 
-/// By which address chitchat knows a node.
+/// A node's synthetic address in chitchat.
 fn address_of(node: NodeId) -> SocketAddr {
     SocketAddr::from((Ipv6Addr::from(node.0), PORT))
 }
 
-/// The node that chitchat knows by an address.
+/// The inverse of `address_of`.
 fn node_of(address: SocketAddr) -> Option<NodeId> {
     match address.ip() {
         IpAddr::V6(ip) => Some(NodeId(ip.octets())),
-        // Nobody here makes such a one: a peer has.
+        // Synthetic addresses are IPv6, so a peer made this one up.
         IpAddr::V4(_) => None,
     }
 }
@@ -175,7 +169,7 @@ struct Quic {
 struct QuicSocket {
     peers: Peers,
     receive: mpsc::Receiver<(SocketAddr, ChitchatMessage)>,
-    /// Whom in the roster `ANYONE` means next.
+    /// The roster position that `ANYONE` last stood for.
     turn: usize,
 }
 
@@ -205,7 +199,7 @@ impl Socket for QuicSocket {
 }
 
 impl QuicSocket {
-    /// One of the roster after the other.
+    /// Picks peers round-robin.
     fn next(&mut self) -> Option<NodeId> {
         let others = self.peers.others();
         self.turn = self.turn.wrapping_add(1);
@@ -272,7 +266,7 @@ impl Actor for Gossiper {
                 });
             }
             Message::Restart => {
-                // What it knew may be what killed it: nothing is taken over.
+                // Start with empty state, since the old state may have caused the crash.
                 state.start.generation += 1;
                 let (handle, inbox) = spawn(&state.start, &state.peers).await?;
                 state.handle = handle;
@@ -298,7 +292,7 @@ impl State {
         });
     }
 
-    /// Says in the log who went and who came back: the operator's first look.
+    /// Updates the set of live nodes, and logs the changes for the operator.
     fn note_alive(&self, now: BTreeSet<NodeId>) {
         self.gossip.alive.write(|alive| {
             for node in alive.difference(&now).filter(|node| **node != self.start.me) {
@@ -336,7 +330,7 @@ impl State {
                     .collect()
             })
             .await;
-        // Gossip may tell of nodes that nobody named.
+        // Ignore nodes that are not in the roster.
         let seen: Vec<_> = seen.into_iter().filter(|(node, _)| *node == me || others.contains(node)).collect();
         self.note_alive(seen.iter().map(|(node, _)| *node).collect());
         for (node, digest) in seen.into_iter().filter(|(node, _)| *node != me) {
@@ -385,7 +379,7 @@ mod tests {
         0x7f, 0x16, 0x0d, 0x80, 0xc3, 0x2e, 0xc0, 0x02,
     ];
 
-    /// An `Ack` about one node, with so many blocks of those.
+    /// An `Ack` about one node, with `blocks` copies of `OPERATIONS`.
     fn message(blocks: usize) -> Vec<u8> {
         const ACK: u8 = 2;
         const COMPRESSED: u8 = 1;
@@ -408,10 +402,10 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_swells_is_refused() {
+    fn decompression_bomb_is_rejected() {
         assert!(read(&ChitchatMessage::BadCluster.serialize_to_vec()).is_some());
         assert!(read(&message(limits::GOSSIP_BLOCKS_MAX)).is_some());
-        // Nothing else is wrong with it.
+        // The message is valid apart from its number of blocks.
         let more = message(limits::GOSSIP_BLOCKS_MAX + 1);
         assert!(ChitchatMessage::deserialize(&mut &*more).is_ok());
         assert!(read(&more).is_none());

@@ -1,6 +1,6 @@
 //! The service on the public address of an orchestrator that accepts administrative commands at a separate address.
 //!
-//! Invariant: here an admin's key, a person's or the root's is good for nothing but to hear where that is.
+//! Invariant: on this address, the key of an admin, a person or the root can only obtain the referral.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -15,10 +15,10 @@ use protocol::{
 use super::gate::Gate;
 use crate::net::{Incoming, Rank, Ranks, Service};
 
-/// Stands before the gate.
+/// Filters calls before they reach the gate.
 pub struct Referral {
     pub gate: Arc<Gate>,
-    /// Where people are sent.
+    /// The address for administrative commands.
     pub to: SocketAddr,
 }
 

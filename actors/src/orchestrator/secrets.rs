@@ -1,8 +1,8 @@
 //! The secrets that orchestrators share, and the storage connections, which are opened on first use with their
 //! decrypted credentials.
 //!
-//! Invariant: a secret counts if an admin's word commits to it, whoever sealed it and under whatever version: no
-//! orchestrator can put another in its place. It is opened in memory only, and forgotten when another counts.
+//! Invariant: a secret is valid if it matches an admin-signed commitment, regardless of its record's author and
+//! version, so no orchestrator can substitute another. It is decrypted only in memory, and dropped when replaced.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +22,7 @@ use protocol::{
 use super::marker_check::VerifiedStore;
 use crate::{identity::Identity, shared::Shared};
 
-/// Opens the secrets that orchestrators share, and keeps the storages opened with them.
+/// Decrypts the shared secrets, and caches the storage connections that use them.
 #[derive(Clone)]
 pub struct Secrets(Arc<Inner>);
 
@@ -31,12 +31,12 @@ struct Inner {
     identity: Identity,
     records: Shared<RecordSet>,
     made: Mutex<BTreeMap<RepositoryId, Made>>,
-    /// Records that were found to have the secret of this hash.
+    /// The cache of `is_good`: the record hash and commitment last verified for each secret.
     good: Mutex<BTreeMap<SecretId, (Hash, Hash)>>,
 }
 
 struct Made {
-    /// The record it was made from.
+    /// The hash of the storage record that it was built from.
     from: Hash,
     store: Arc<VerifiedStore>,
 }
@@ -53,7 +53,7 @@ impl Secrets {
         Ok(self.marked(repository)?)
     }
 
-    /// The same store, for callers that ask about its marker.
+    /// Like `store`, but with access to the repository marker.
     pub fn marked(&self, repository: &RepositoryId) -> Result<Arc<VerifiedStore>, Failure> {
         let inner = &*self.0;
         let records = inner.records.read();
@@ -61,8 +61,7 @@ impl Secrets {
             return Err(Failure::not_found(format!("the storage of repository {repository} was removed")));
         }
         let storage_record = records.winner(&Subject::Storage(*repository));
-        // Whoever asks works by a record that names the repository: another orchestrator has
-        // heard of its storage, if this one was away when it was added.
+        // Retryable: the caller has a record that names the repository, so this node has just not received it yet.
         let storage_record = storage_record.ok_or_else(|| {
             Failure::retry(format!("the storage of repository {repository} has not reached this orchestrator yet"))
         })?;
@@ -83,7 +82,7 @@ impl Secrets {
         Ok(store)
     }
 
-    /// A secret that orchestrators share, whatever it is.
+    /// Decrypts a shared secret.
     pub fn open(&self, id: &SecretId) -> Result<Committed, Failure> {
         self.find(&self.0.records.read(), id)
     }
@@ -94,14 +93,14 @@ impl Secrets {
         Ok(codec::decode("index keys", opened.secret())?)
     }
 
-    /// The same, from these records.
+    /// Decrypts a shared secret from these records.
     pub fn find(&self, records: &RecordSet, id: &SecretId) -> Result<Committed, Failure> {
         let missing = || Failure::retry(format!("the secret {id:?} has not reached this orchestrator yet"));
         let wanted = records.commitment(id).ok_or_else(missing)?;
         records.sealed(*id).into_iter().find_map(|record| self.open_in(record, id, wanted)).ok_or_else(missing)
     }
 
-    /// Whether a record has the secret that counts, in all of its boxes.
+    /// Whether every box of a record holds the secret with the commitment `wanted`.
     pub fn is_good(&self, record: &Record, id: &SecretId, wanted: &Hash) -> bool {
         let known = (*record.hash(), *wanted);
         if lock(&self.0.good).get(id) == Some(&known) {

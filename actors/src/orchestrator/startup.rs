@@ -1,7 +1,7 @@
 //! Starts and stops the components of an adopted orchestrator.
 //!
-//! Invariant: nothing of the log is answered before it is known that this disk is one to
-//! vote with; and once all is closed, the databases are.
+//! Invariant: no Raft message is answered until the disk is known to be safe to vote with. Stopping the components
+//! closes their databases.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -44,8 +44,7 @@ use crate::{
 const GENERATION_FILE: &str = "generation";
 
 impl State {
-    /// Ends what callers have under way and the actors, so that their databases
-    /// are closed.
+    /// Cancels the calls in progress and stops the actors, which closes their databases.
     pub(super) async fn close_parts(&mut self, myself: &ActorRef<Message>) {
         self.gate.close().await;
         if let Some(log) = self.log.take() {
@@ -94,7 +93,7 @@ impl State {
         let opening = Opening { voter: self.identity.voter(), empty, doubtful, levels: self.settings.levels };
         let log = Log::start(env, opening, peers.clone(), &supervisor).await?;
         self.log = Some(log.clone());
-        // Nothing reaches the log before this was asked.
+        // This check must precede any Raft message.
         let began = match LogMarker::check(env, &log).await {
             Err(Failure { code: Code::Corrupt, message }) => {
                 self.stand_aside(myself, message).await;
@@ -129,7 +128,7 @@ impl State {
             records_backed_up: Shared::new(None),
             unreached: Shared::new(Vec::new()),
             acts: self.acts.clone(),
-            // A cluster begins with keyset 1; one that begins with a later one was lost before.
+            // A new cluster starts with keyset 1, so a later founding keyset means a rebuild.
             rebuilds: keyset.version().keyset > 1 && founding.is_some(),
             publishing: Arc::default(),
             signed_dates: Shared::new(BTreeMap::new()),
@@ -166,13 +165,13 @@ impl State {
         self.watch_memory(myself, &log);
         self.watch_duplicate(myself, &context);
         self.gate.open(Requests::new(context));
-        // Who came while there was nobody to judge them is looked at now.
+        // Rank the connections that were accepted while the gate was closed.
         self.connections.review(&*self.gate);
         Ok(())
     }
 }
 
-/// Counts the starts of this node, durably: gossip tells its lives apart by it.
+/// Increments and saves the generation by which gossip distinguishes this node's runs.
 fn next_generation(env: &Env) -> Result<u64, Failure> {
     let disk = &*env.disk;
     let last = match disk.read(GENERATION_FILE) {
@@ -180,7 +179,7 @@ fn next_generation(env: &Env) -> Result<u64, Failure> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
         Err(error) => return Err(small_file::failure("read", disk, &error)),
     };
-    // The wall clock joins in, so that a lost count does not bring back an old life.
+    // Include the wall clock, so that losing the file does not reuse an old generation.
     let next = last.max(env.clock.now().0) + 1;
     disk.replace(GENERATION_FILE, &next.to_le_bytes()).map_err(|error| small_file::failure("write", disk, &error))?;
     Ok(next)

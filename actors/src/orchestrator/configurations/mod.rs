@@ -1,8 +1,7 @@
 //! A cache of client configurations, for the clients that watch for changes.
 //!
-//! Invariant: who waits is woken by a change of what is said to its domain, of the policies or of the orders, and by no
-//! other. What is said to a domain is put together once for each change of the records, however many of its clients
-//! wait; of domains for which nobody waits, nothing is kept.
+//! Invariant: a watcher wakes only when its domain's configuration, the policies or the orders change. Each domain's
+//! configuration is built once per change of the records, however many clients watch. Unwatched domains are dropped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,33 +19,33 @@ use protocol::{
 };
 use tokio::sync::watch;
 
-/// One configuration.
+/// The records that all clients of a domain receive.
 #[derive(Debug, Clone)]
 pub struct Configuration {
-    /// Tells it from others.
+    /// The hash of `records`.
     pub hash: Hash,
-    /// The keyset, the domain, its storage, and where orchestrators are that moved.
+    /// The keyset, the domain, its storage, and the addresses of orchestrators that have moved.
     pub records: Arc<Vec<SignedRecord>>,
 }
 
 /// The newest configuration of a domain. None while a record of it is missing here.
 type Newest = Option<Configuration>;
 
-/// The configurations for which somebody waits. Clones share them.
+/// The watched configurations. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct Configurations {
     domains: Arc<Mutex<BTreeMap<DomainId, watch::Sender<Newest>>>>,
-    /// Stands for all that `of_member` is made of, whoever that is.
+    /// A hash of the inputs of `of_member` for all clients.
     fleet: watch::Sender<Hash>,
 }
 
 impl Configurations {
-    /// Follows the policies and orders.
+    /// Subscribes to changes of the policies and orders.
     pub fn follow_fleet(&self) -> watch::Receiver<Hash> {
         self.fleet.subscribe()
     }
 
-    /// Wakes everybody if these have changed.
+    /// Wakes all watchers if the policies or orders have changed.
     pub fn update_fleet(&self, records: &RecordSet, ledger: &Ledger) {
         let policies = records.policy_index().ok().flatten().into_iter().flat_map(|index| index.policies.values());
         let storages = records.storages().map(|storage| Subject::Storage(storage.repository));
@@ -60,16 +59,16 @@ impl Configurations {
         self.fleet.send_if_modified(|known| std::mem::replace(known, now) != now);
     }
 
-    /// Follows what is said to a domain's clients.
+    /// Subscribes to a domain's configuration.
     pub fn follow(&self, domain: DomainId, records: &RecordSet) -> watch::Receiver<Newest> {
         let mut followed = self.domains.lock().unwrap_or_else(PoisonError::into_inner);
         let sender = followed.entry(domain).or_insert_with(|| watch::Sender::new(newest(&domain, records)));
-        // The records may have changed, and `update` not have come to it yet.
+        // The records may have changed since the last `update`.
         replace(sender, &domain, records);
         sender.subscribe()
     }
 
-    /// After a change of the records: wakes those to whom it matters.
+    /// Rebuilds the configurations after a change of the records, and wakes the affected watchers.
     pub fn update(&self, records: &RecordSet) {
         let mut followed = self.domains.lock().unwrap_or_else(PoisonError::into_inner);
         followed.retain(|_, sender| sender.receiver_count() > 0);
@@ -79,7 +78,7 @@ impl Configurations {
     }
 }
 
-/// What a domain's clients work by.
+/// The records that all clients of a domain need. `None` if one is missing.
 pub fn configuration(domain: &DomainId, records: &RecordSet) -> Option<Vec<SignedRecord>> {
     let repository = records.domain(domain)?.repository;
     let subjects = [Subject::Keyset, Subject::Domain(*domain), Subject::Storage(repository)];
@@ -88,15 +87,15 @@ pub fn configuration(domain: &DomainId, records: &RecordSet) -> Option<Vec<Signe
     needed.chain(moved.map(Some)).map(|record| record.map(|record| record.signed().clone())).collect()
 }
 
-/// The storages beside the domain's own in which its members have stored.
+/// The storages other than the domain's own that hold data of its members.
 pub fn storages<'a>(domain: &'a DomainId, records: &'a RecordSet, ledger: &'a Ledger) -> impl Iterator<Item = Subject> {
     let own = records.domain(domain).map(|domain| domain.repository);
     let others = records.storages().map(|storage| storage.repository).filter(move |other| Some(*other) != own);
     others.filter(|other| ledger.has_stored(other, domain)).map(Subject::Storage)
 }
 
-/// What one client works by beside that: the index, the policies that select it, its storages, and its orders with the
-/// word for who gave them.
+/// The additional records that one client needs: the policy index, the policies that select it, its storages, and its
+/// orders with the records that authorize their authors.
 pub fn of_member(
     enrollment: &Enrollment,
     records: &RecordSet,

@@ -79,7 +79,7 @@ fn records() -> RecordSet {
 }
 
 #[test]
-fn who_waits_is_woken_by_what_concerns_it_and_by_nothing_else() {
+fn watcher_wakes_only_for_changes_to_its_domain() {
     let (configurations, mut set) = (Configurations::default(), records());
     let mut waits = configurations.follow(OURS, &set);
     let first = waits.borrow_and_update().clone().unwrap();
@@ -99,7 +99,7 @@ fn who_waits_is_woken_by_what_concerns_it_and_by_nothing_else() {
 }
 
 #[test]
-fn who_comes_between_a_change_and_its_update_sees_the_change() {
+fn new_watcher_sees_a_change_before_update_runs() {
     let (configurations, mut set) = (Configurations::default(), records());
     let mut early = configurations.follow(OURS, &set);
     early.mark_unchanged();
@@ -111,7 +111,7 @@ fn who_comes_between_a_change_and_its_update_sees_the_change() {
 }
 
 #[test]
-fn a_domain_that_is_not_here_yet_is_waited_for_and_one_for_which_nobody_waits_is_forgotten() {
+fn unknown_domain_can_be_watched_and_unwatched_domain_is_dropped() {
     let (configurations, mut set) = (Configurations::default(), records());
     let waits = configurations.follow(OTHER, &set);
     assert!(waits.borrow().is_none());
@@ -124,7 +124,7 @@ fn a_domain_that_is_not_here_yet_is_waited_for_and_one_for_which_nobody_waits_is
 }
 
 #[test]
-fn a_client_follows_no_policy_of_an_orchestrator_and_can_read_while_one_is_withheld() {
+fn client_rejects_policies_signed_by_an_orchestrator() {
     let (trust, cluster) =
         (crate::net::Trust::new(root().public(), 1, Vec::new()), ClusterId::of_root(&root().public()));
     let (key, node) = (admin().public(), Signer::from_seed(&[3; 32]));
@@ -146,7 +146,7 @@ fn a_client_follows_no_policy_of_an_orchestrator_and_can_read_while_one_is_withh
     Change::apply_all(&[Change::parse("before+=wipe").unwrap()], &mut layer, None, None);
     let policy = Policy { salt: [0; 16], layer, more: Default::default() };
     let index = PolicyIndex { number: 1, policies: [(Selector::Cluster, policy.hash())].into(), ..Default::default() };
-    // The actions that it would run; none at all, if it only reads.
+    // `followed` returns the number of hooks that the client would run, or `None` if it cannot back up.
     let sign = |by: &Signer, payload| Record::sign(by, cluster, Version::first(1), payload).signed().clone();
     let followed = |index_by: &Signer, policy: SignedRecord| {
         let mut told = configuration(&OURS, &records()).unwrap();

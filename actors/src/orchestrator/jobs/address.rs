@@ -1,10 +1,9 @@
 //! The address job, which lets the orchestrators find each other again after their addresses change.
 //!
-//! One that moves alone is found by the others (`net::peers`). If all move at once, nobody
-//! knows where anybody is. What all of them still reach is the storage: so each leaves there
-//! where it is, whenever that is news, and one that reaches nobody looks there for the others.
+//! `net::peers` handles the move of a single node. If all move at once, they can still reach the storage. So each
+//! writes its new address record there, and a node that reaches no peer reads the others' records.
 //!
-//! Invariant: what is found there is believed because of its signature, like any other record.
+//! Invariant: a record from the storage is trusted only by its signature, like any other.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -24,19 +23,18 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(3);
-/// Rounds without any other orchestrator after which this one looks for them: the others may
-/// only be starting.
+/// Rounds without a peer before the first lookup. The peers may just be starting.
 const ROUNDS_ALONE: u32 = 3;
-/// Rounds between two looks, once there have been many.
+/// After this many rounds without a peer, lookups slow down to one per this many rounds.
 const ROUNDS_BETWEEN_LOOKUPS: u32 = 20;
-/// Rounds after which what a storage did not take is tried again.
+/// Rounds before a failed write is retried.
 const ROUNDS_AFTER_TROUBLE: u32 = 20;
-/// Words of each that are looked at.
+/// The number of address records read per peer.
 const WORDS: usize = 8;
-/// How long a storage may take.
+/// The timeout of storage requests and name resolution.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts it.
+/// Starts the job.
 pub async fn start(context: Context, supervisor: &ActorCell) -> Result<(), ractor::SpawnErr> {
     Actor::spawn_linked(None, AddressKeeper, (context, Tasks::new()), supervisor.clone()).await.map(|_| ())
 }
@@ -53,7 +51,7 @@ impl Actor for AddressKeeper {
         _: ActorRef<()>,
         (context, tasks): (Context, Tasks),
     ) -> Result<Tasks, ActorProcessingErr> {
-        // Beside the actor, so that it stops at once when the orchestrator ends.
+        // Run in a separate task, so that shutdown need not wait for a round.
         let mut work = Work { context, alone: 0, left: BTreeSet::new(), pause: 0 };
         tasks.spawn(async move {
             loop {
@@ -71,7 +69,7 @@ struct Work {
     context: Context,
     /// Rounds in a row without any other orchestrator.
     alone: u32,
-    /// In which storages which record of this node lies.
+    /// The address records already written, by storage and hash.
     left: BTreeSet<(RepositoryId, Hash)>,
     /// Rounds to wait before a storage is tried again.
     pause: u32,
@@ -91,7 +89,7 @@ impl Work {
         Ok(())
     }
 
-    /// Where this node is by its own view, unless the name in the keyset leads there.
+    /// This node's local address, or its name in the keyset if that resolves to it.
     async fn own_address(&self) -> Option<String> {
         let own = self.context.peers.own_address()?;
         let named = {
@@ -115,7 +113,7 @@ impl Work {
         storages.into_iter().filter_map(store).collect()
     }
 
-    /// Leaves in each storage where this node is, if it has moved and that is not there yet.
+    /// Writes this node's address record, if it has one, to each storage that lacks it.
     async fn leave_word(&mut self) {
         self.pause = self.pause.saturating_sub(1);
         let record = {
@@ -131,14 +129,14 @@ impl Work {
                 continue;
             }
             match tokio::time::timeout(TIMEOUT, store.put_new(&path, bytes.clone())).await {
-                // The same name has the same bytes.
+                // The name contains the hash, so an existing object is identical.
                 Ok(Ok(()) | Err(StoreError::Exists { .. })) => _ = self.left.insert((storage, *record.hash())),
                 _ => self.pause = ROUNDS_AFTER_TROUBLE,
             }
         }
     }
 
-    /// Looks in the storages where the others are.
+    /// Reads the peers' address records from the storages.
     async fn look_for_others(&self) -> Result<(), Failure> {
         let others: Vec<NodeId> = self.context.peers.others().iter().map(|other| other.id()).collect();
         let mut found: Vec<SignedRecord> = Vec::new();
@@ -149,7 +147,7 @@ impl Work {
             }
         }
         let before = self.context.peers.others();
-        // One that does not verify is of no use, and takes none of the others with it.
+        // Insert them one by one, so that an invalid record does not reject the rest.
         for signed in found {
             if let Err(failure) = self.context.records.take(vec![signed]).await {
                 tracing::debug!(%failure, "ignoring an address record in the storage that cannot be verified");
@@ -163,8 +161,7 @@ impl Work {
     }
 }
 
-/// The newest words of an orchestrator in a storage, or what is called so: whoever writes to the
-/// storage may have put something there.
+/// An orchestrator's newest address records in a storage. They are unverified: any writer could have put them there.
 async fn newest(store: &dyn ObjectStore, node: &NodeId) -> Result<Vec<SignedRecord>, StoreError> {
     let mut found = Vec::new();
     for (path, _) in store.list(&address::place(node)).await?.iter().rev().take(WORDS) {

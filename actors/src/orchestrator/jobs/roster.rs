@@ -1,7 +1,6 @@
 //! Puts a new keyset into effect: commits it, adjusts the Raft voters, and gives new orchestrators the shared secrets.
 //!
-//! Invariant: each of these is looked for anew in every round, from what the records and
-//! the log hold, so that an interruption anywhere is no more than a delay.
+//! Invariant: every round derives the remaining work from the records and the log, so an interruption only delays it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,9 +19,9 @@ use crate::{
     orchestrator::{context::Context, secrets::box_for},
 };
 
-/// Steps of one change of the voters that are taken in one round.
+/// The maximum number of membership changes per round.
 const STEPS_MAX: usize = 4;
-/// On so many of 256 rounds an orchestrator does what another one should have done.
+/// The chance per round, out of 256, that an orchestrator re-encrypts a secret although another is first in line.
 const OTHERS_CHANCE: u8 = 16;
 
 /// Brings the voters in line with the keyset that the log has admitted. For the
@@ -35,7 +34,7 @@ pub async fn follow_roster(context: &Context) -> Result<(), Failure> {
         if context.log.follows(&roster) {
             return Ok(());
         }
-        // Asked directly, and only now: gossip may not know a newcomer yet.
+        // Ask directly, because gossip may not know a new node yet.
         let alive = answering(context).await;
         match context.log.follow_roster(&roster, &alive).await? {
             Some(step) => tracing::info!(step = said(&step), "updating the Raft voters to match the keyset"),
@@ -45,7 +44,7 @@ pub async fn follow_roster(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The nodes of the roster that answer and can take the log, this one among them.
+/// The nodes of the roster that respond and support the cluster version, including this one.
 async fn answering(context: &Context) -> BTreeSet<NodeId> {
     let level = context.log.ledger().read().level();
     let speeches = speeches(context).await;
@@ -53,7 +52,7 @@ async fn answering(context: &Context) -> BTreeSet<NodeId> {
     fit.map(|(node, _)| *node).chain([context.me]).collect()
 }
 
-/// What the others say that they speak, as far as they answer.
+/// The supported versions of the peers that respond.
 async fn speeches(context: &Context) -> Vec<(NodeId, wire::SupportedVersions)> {
     let calls = context.peers.others().into_iter().map(|other| async move {
         let answer = context.peers.call(other.id(), wire::GetVersions {}, PASS_ON_TIMEOUT).await;
@@ -62,7 +61,7 @@ async fn speeches(context: &Context) -> Vec<(NodeId, wire::SupportedVersions)> {
     futures_util::future::join_all(calls).await.into_iter().flatten().collect()
 }
 
-/// Raises the log as far as all of the roster speak. For the leader.
+/// Raises the cluster version to the highest that the whole roster supports. For the leader.
 pub async fn raise_cluster_version(context: &Context) -> Result<(), Failure> {
     for _ in context.levels.first..context.levels.last {
         raise_once(context).await?;
@@ -95,9 +94,8 @@ async fn raise_once(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Asks the others for their keyset: one that was removed while it was away hears
-/// of it in no other way. And one that was away until all that it knew were replaced hears of
-/// the others by this one's.
+/// Exchanges keysets with the peers. This is the only way for a node that was offline to learn that it was removed, or
+/// that all the peers it knew were replaced.
 pub async fn ask_for_keyset(context: &Context) -> Result<(), Failure> {
     let Some(own) = context.records.set().read().keyset_record().cloned() else { return Ok(()) };
     let Some(root) = own.first_root() else { return Ok(()) };
@@ -117,8 +115,8 @@ pub async fn ask_for_keyset(context: &Context) -> Result<(), Failure> {
     if newer.is_empty() { Ok(()) } else { context.records.insert(newer).await }
 }
 
-/// Seals the shared secrets again, of which someone in the roster has no box that this node finds good: at once
-/// if no other orchestrator that is alive comes first in the roster, else after a while.
+/// Re-encrypts each shared secret that lacks a valid record for the whole roster. The first live holder in the roster
+/// does so at once, the others after a random delay.
 pub async fn wrap_for_newcomers(context: &Context) -> Result<(), Failure> {
     let sealed: Vec<Record> = {
         let records = context.records.set().read();
@@ -134,7 +132,7 @@ pub async fn wrap_for_newcomers(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One secret, sealed to everyone in the roster by this node, if that is needed and its turn.
+/// Encrypts one secret to the whole roster, if that is needed and it is this node's turn.
 fn seal_again(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId) -> Option<Record> {
     let wanted = records.commitment(&id)?;
     let has_box = |record: &Record, member: &Orchestrator| box_for(record, member.sealing).is_some();
@@ -143,14 +141,14 @@ fn seal_again(context: &Context, records: &RecordSet, keyset: &Keyset, id: Secre
     if complete.any(|record| context.secrets.is_good(record, &id, wanted)) {
         return None;
     }
-    // Whoever sealed it may have left: what counts is what is in the boxes.
+    // The record's author may have been removed. Only the content is verified.
     let committed = context.secrets.find(records, &id).ok()?;
     let alive = context.gossip.alive();
     let is_holder = |member: &&Orchestrator| {
         let is_there = member.id() == context.me || alive.contains(&member.id());
         is_there && records.sealed(id).into_iter().any(|record| has_box(record, member))
     };
-    // The first one that may have it does it at once. It may not be able to: then others do, after a while.
+    // The first holder acts at once. In case it cannot, the others act after a random number of rounds.
     let is_first = keyset.orchestrators.iter().find(is_holder).is_some_and(|holder| holder.id() == context.me);
     let [chance] = context.env.rng.array();
     if !is_first && chance >= OTHERS_CHANCE {
@@ -170,7 +168,7 @@ fn seal_again(context: &Context, records: &RecordSet, keyset: &Keyset, id: Secre
     Some(Record::sign(&context.identity.signer(), cluster, before.next(before.keyset)?, Payload::Secret(sealed)))
 }
 
-/// A roster as the log names its members.
+/// Maps the roster's voter ids to node ids.
 fn members(keyset: &Keyset) -> BTreeMap<u64, NodeId> {
     keyset.orchestrators.iter().map(|member| (member.voter, member.id())).collect()
 }

@@ -20,14 +20,14 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const CLOSES_MAX: usize = 64;
 /// Rounds after which the others are asked for their keyset.
 const ROUNDS_PER_KEYSET: u64 = 8;
-/// Rounds after which the others are asked what they speak.
+/// Rounds between queries for the peers' supported versions.
 const ROUNDS_PER_VERSION_CHECK: u64 = 4;
-/// In so many first rounds they are asked each time: clients wait for the log of a new cluster.
+/// Versions are queried in each of these first rounds, because clients wait for a new cluster to reach its version.
 const ROUNDS_EARLY: u64 = 16;
-/// Rounds after which all connections are looked at: by the log, too, keys and shares end.
+/// Rounds between reviews of all connections. Keys and shares also end through the ledger, with no record change.
 const ROUNDS_PER_REVIEW: u64 = 60;
 
-/// Starts it.
+/// Starts the job.
 pub async fn start(
     context: Context,
     service: Arc<dyn Service>,
@@ -39,7 +39,7 @@ pub async fn start(
 
 enum Message {
     Tick,
-    /// A node did not take the release values.
+    /// Sending the enrollment secrets to this node failed.
     NotHanded(NodeId),
 }
 
@@ -49,7 +49,7 @@ struct State {
     context: Context,
     service: Arc<dyn Service>,
     rounds: u64,
-    /// Who has been given the release values since it came.
+    /// The peers that were sent the enrollment secrets since they came online.
     handed: BTreeSet<NodeId>,
     tasks: Tasks,
 }
@@ -60,7 +60,7 @@ impl Actor for Upkeep {
     type Arguments = State;
 
     async fn pre_start(&self, myself: ActorRef<Message>, state: State) -> Result<State, ActorProcessingErr> {
-        // Beside the chores, which wait for a majority: a revocation must not.
+        // A separate task, because a revocation must not wait for a quorum as the rounds do.
         let (context, service) = (state.context.clone(), state.service.clone());
         let mut changes = context.records.changes();
         state.tasks.spawn(async move {
@@ -70,21 +70,21 @@ impl Actor for Upkeep {
                 context.tell_fleet();
             }
         });
-        // Likewise: what the log has decided for clients reaches them, whoever has proposed it.
+        // A separate task that delivers committed changes to clients, whichever node proposed them.
         let context = state.context.clone();
         state.tasks.spawn(async move {
             loop {
-                // What fails is tried again.
+                // The next round retries on failure.
                 let _ = context.serve_decided().await;
                 context.tell_fleet();
                 rounds::wait(&*context.env.clock, INTERVAL).await;
             }
         });
-        // Likewise: it waits for a majority, and nothing waits for it.
+        // A separate task, so that nothing else is delayed while audit entries wait for a quorum.
         let context = state.context.clone();
         state.tasks.spawn(async move {
             loop {
-                // What fails is tried again.
+                // The next round retries on failure.
                 let _ = context.acts.enter(&context.log, context.records.set()).await;
                 rounds::wait(&*context.env.clock, INTERVAL).await;
             }
@@ -117,7 +117,7 @@ impl Actor for Upkeep {
 }
 
 impl State {
-    /// The next round comes a while after this one is done, however long it took.
+    /// Schedules the next round relative to the end of this one.
     fn tick_later(&self, myself: &ActorRef<Message>) {
         let (clock, myself) = (self.context.env.clock.clone(), myself.clone());
         self.tasks.spawn(async move {
@@ -126,7 +126,7 @@ impl State {
         });
     }
 
-    /// One round of what all do for those that joined or came back.
+    /// Shares keysets and secrets with new or returning peers. Runs on every orchestrator.
     async fn share(&mut self, myself: &ActorRef<Message>) {
         self.rounds += 1;
         if self.rounds.is_multiple_of(ROUNDS_PER_KEYSET)
@@ -151,7 +151,7 @@ impl State {
         }
     }
 
-    /// One round of the leader's chores. What fails is tried again in the next.
+    /// One round of the leader's work. The next round retries failures.
     async fn lead(&self) {
         let commands: Vec<Command> = {
             let (now, ledger) = (self.context.log.time(), self.context.log.ledger().read());

@@ -1,7 +1,6 @@
 //! One reconciliation of records with one peer: fetches those missing here, and pushes those missing there.
 //!
-//! Invariant: an exchange that breaks off leaves what it has brought, and the next one
-//! goes on from there: nothing of it is remembered but records.
+//! Invariant: the records are the only lasting state, so the next exchange continues an interrupted one.
 
 use std::time::Duration;
 
@@ -20,10 +19,9 @@ use protocol::{
 use super::Records;
 use crate::net::Peers;
 
-/// How long one call of the comparison may take.
+/// The timeout of one comparison call.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a frame full of records may take: with `limits::RECORDS_BYTES_MAX` it asks
-/// for 70 KiB a second.
+/// The timeout for a frame of records. A full one (`limits::RECORDS_BYTES_MAX`) needs 70 KiB/s.
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An exchange of records with a peer.
@@ -34,10 +32,10 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// Compares these ranges, and evens out what differs.
+    /// Compares these ranges, and transfers the differences.
     pub async fn run(&self, ranges: Vec<Prefix>, direction: Direction) {
         let mut session = Session::new(ranges, direction);
-        // Others may have what this peer did not give, and it is asked again soon.
+        // A failure is harmless: other peers may have the records, and this one is retried soon.
         if let Err(failure) = self.go_on(&mut session).await {
             tracing::debug!(peer = %self.peer, %failure, "cannot synchronize records");
         }
@@ -61,7 +59,7 @@ impl Exchange {
             let call = wire::Fetch { hashes: asked.to_vec() };
             let mut given = self.peers.call(self.peer, call, RECORDS_TIMEOUT).await?;
             rest = &rest[served(asked, given.last().map(SignedRecord::hash))..];
-            // What was not asked for is of no use: it may be anything.
+            // Ignore records that were not requested.
             given.retain(|signed| asked.contains(&signed.hash()));
             self.records.take(given).await?;
         }

@@ -1,8 +1,7 @@
 //! An orchestrator's store of signed records: kept on disk, and reconciled with peers whose records differ.
 //!
-//! Invariant: a record is on disk before anyone is told that it was taken, and what it
-//! replaced is gone with the same transaction. This actor is the only writer of the
-//! shared set.
+//! Invariant: a record is on disk before it is acknowledged, and the same transaction deletes those that it replaces.
+//! This actor is the only writer of the shared set.
 
 mod exchange;
 
@@ -52,7 +51,7 @@ pub struct Records {
 }
 
 impl Records {
-    /// Takes over what `load` has read, and starts the actor.
+    /// Starts the actor with the loaded records.
     pub async fn start(
         env: &Env,
         loaded: Loaded,
@@ -82,7 +81,7 @@ impl Records {
         self.changed.clone()
     }
 
-    /// Checks records from outside. All are good, or none is taken.
+    /// Verifies untrusted records. Fails if any is invalid.
     pub fn open(&self, records: Vec<SignedRecord>) -> Result<Vec<Record>, Failure> {
         open(records, &self.cluster)
     }
@@ -93,8 +92,7 @@ impl Records {
             .map_err(|_| Failure::retry("the record store is restarting on this orchestrator: try again"))?
     }
 
-    /// Checks and adds the records of a peer: all, or none. Its signatures are checked
-    /// off the asynchronous threads, and only those of records that are not here yet.
+    /// Verifies and adds a peer's records, all or none. Only new records are verified, on a blocking thread.
     pub async fn take(&self, mut records: Vec<SignedRecord>) -> Result<(), Failure> {
         {
             let set = self.set.read();
@@ -118,8 +116,7 @@ impl Records {
         Ok(self.set.read().fetch(&call.hashes).map(|record| record.signed().clone()).collect())
     }
 
-    /// Fetches what a peer has more in these ranges, and pushes what it has less. One
-    /// at a time with each peer: while one is under way, this does nothing.
+    /// Starts reconciling these ranges with a peer, unless an exchange with it is in progress.
     pub fn reconcile(&self, peer: NodeId, ranges: Vec<Prefix>) {
         let _ = self.actor.cast(Message::Reconcile(peer, ranges));
     }
@@ -217,7 +214,7 @@ impl Actor for Keeper {
                         actor: myself.clone(),
                         changed: self.changed.clone(),
                     };
-                    // The two may find out at the same moment: they walk towards each other.
+                    // Both peers may start at once. Opposite directions keep them from duplicating work.
                     let direction = if state.me < peer { Direction::Up } else { Direction::Down };
                     let exchange = Exchange { records, peers: state.peers.clone(), peer };
                     state.tasks.spawn(async move {

@@ -1,6 +1,6 @@
 //! Removes the oldest ledger backups from a storage that lets orchestrators delete.
 //!
-//! Invariant: no volume goes that a backup names which stays.
+//! Invariant: no volume is deleted that a remaining backup references.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,26 +21,26 @@ use super::writing::TIMEOUT;
 
 /// Old backups that are removed in one round.
 const REMOVED_MAX: usize = 4;
-/// In so many rounds a head is read that cannot be.
+/// The number of rounds in which an unreadable head is tried before it is ignored.
 const READS_MAX: usize = 3;
-/// How few backups are kept in a simulation.
+/// A lower number of backups to keep, for the simulator.
 const FEW: usize = 2;
-/// How long a storage is believed that refuses to delete, as it should.
+/// The pause after a storage refuses a deletion, which is normal with a restricted credential.
 const REFUSED: Duration = Duration::from_secs(24 * 3600);
 
 /// The backups in one storage.
 #[derive(Default)]
 pub struct Heads {
-    /// The volumes that each head of this cluster names. Of others, none.
+    /// The volumes that each head references. `None` for a damaged head or one of another cluster.
     known: BTreeMap<String, Option<Vec<ObjectName>>>,
-    /// How often a head could not be read.
+    /// The number of failed reads of each head.
     unread: BTreeMap<String, usize>,
-    /// Until when nothing is removed, by the monotonic clock.
+    /// The monotonic time until which no deletion is tried.
     refused_until: Duration,
 }
 
 impl Heads {
-    /// Removes the oldest. What does not work is tried again after the next backup.
+    /// Deletes the oldest backups. Failures are retried after the next backup.
     pub async fn tidy(&mut self, env: &Env, store: &dyn ObjectStore, cluster: &ClusterId, newest: &ObjectName) {
         let now = env.clock.monotonic();
         if now < self.refused_until {
@@ -59,11 +59,11 @@ impl Heads {
         let needed: BTreeSet<ObjectName> = rest.into_iter().flat_map(|(_, volumes)| volumes).collect();
         for (path, volumes) in old {
             let volumes = volumes.iter().filter(|volume| !needed.contains(volume));
-            // The head last: without it, nobody knows of the volumes.
+            // Delete the head last: it is the only reference to the volumes.
             for path in volumes.map(|volume| format!("{VOLUMES}/{volume}")).chain([path]) {
                 match tokio::time::timeout(TIMEOUT, store.delete(&path)).await {
                     Ok(Ok(())) => probe::sometimes("an old backup of the ledger is removed"),
-                    // It keeps what is young, perhaps.
+                    // The storage may have a retention lock on recent objects.
                     Ok(Err(StoreError::Refused { .. })) => return self.refused_until = now + REFUSED,
                     _ => return,
                 }
@@ -71,7 +71,7 @@ impl Heads {
         }
     }
 
-    /// The heads of this cluster, the oldest first, if there are more than `most`. None if none may be removed.
+    /// This cluster's heads, oldest first, if there are more than `most`. `None` if the storage refuses deletions.
     async fn own(
         &mut self,
         store: &dyn ObjectStore,
@@ -80,7 +80,7 @@ impl Heads {
         most: usize,
     ) -> Option<Vec<(String, Vec<ObjectName>)>> {
         let Ok(Ok(listed)) = tokio::time::timeout(TIMEOUT, store.list(HEADS)).await else { return Some(Vec::new()) };
-        // What bears a later name is nobody's, and counts for none.
+        // Ignore names that sort after the newest backup: they must not displace real backups.
         let named = |path: &str| path.rsplit_once('/').and_then(|(_, name)| name.parse::<ObjectName>().ok());
         let listed: Vec<(String, u64)> =
             listed.into_iter().filter(|(path, _)| named(path).is_some_and(|name| name <= *newest)).collect();
@@ -89,7 +89,7 @@ impl Heads {
         if listed.len() <= most {
             return Some(Vec::new());
         }
-        // Where nothing may be removed there are more and more, and all of them would be read for nothing.
+        // Test deletion on a nonexistent object first. Where it is refused, heads pile up and reading them is wasted.
         let nothing = name(newest.lease.incarnation, newest.lease.index, Sha256([0; 32]));
         let tried = tokio::time::timeout(TIMEOUT, store.delete(&format!("{VOLUMES}/{nothing}"))).await;
         if matches!(tried, Ok(Err(StoreError::Refused { .. }))) {
@@ -99,13 +99,13 @@ impl Heads {
         for (path, len) in listed {
             if !self.known.contains_key(&path) {
                 let len = usize::try_from(len).unwrap_or(usize::MAX).min(limits::OBJECT_BYTES_MAX);
-                // Another cluster may keep its own here; and nobody can name the volumes of a damaged one.
+                // Skip another cluster's heads, and damaged ones, whose volumes are unknown.
                 let volumes = match tokio::time::timeout(TIMEOUT, store.get(&path, len)).await {
                     Ok(Ok(bytes)) => Head::open(&bytes, cluster).ok().map(|(_, head)| head.volumes),
                     _ => {
                         let reads = self.unread.entry(path.clone()).or_default();
                         *reads += 1;
-                        // What it names must not go if it can be read tomorrow.
+                        // Delete nothing yet: the failure may be temporary, and this head's volumes must survive.
                         if *reads < READS_MAX {
                             return Some(Vec::new());
                         }

@@ -1,8 +1,7 @@
 //! The leader's job of backing up the ledger to every storage. `cluster rebuild` starts from these backups when all
 //! orchestrators are lost.
 //!
-//! Invariant: a backup that could not be written is tried again, and its trouble is told. No
-//! storage waits for another.
+//! Invariant: a failed backup is retried and reported. No storage waits for another.
 
 mod cleanup;
 mod writing;
@@ -41,23 +40,22 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long a storage that failed is left alone while none has a backup; and how long all wait for a missing secret.
+/// The retry delay for a failed storage while no storage has a backup, and for a missing secret.
 const AFTER_TROUBLE: Duration = Duration::from_secs(10);
-/// How long it is left alone if another storage has one.
+/// The retry delay for a failed storage once a backup exists.
 const AWAY: Duration = Duration::from_secs(60);
-/// Trouble is told once it has lasted so long: after a change of the roster, secrets are
-/// sealed again within seconds.
+/// A failure is reported only after this time, because secrets are missing for a few seconds after a roster change.
 const TOLD_AFTER: Duration = Duration::from_secs(30);
 
-/// How the backups are, for those who ask. None before this node has led.
+/// The status of the ledger backups. `None` unless this node is the leader.
 pub type Report = watch::Receiver<Option<BackupStatus>>;
 
-/// Makes what this job reports with.
+/// Creates the status channel.
 pub fn report() -> (watch::Sender<Option<BackupStatus>>, Report) {
     watch::channel(None)
 }
 
-/// Starts it.
+/// Starts the job.
 pub async fn start(
     context: Context,
     report: watch::Sender<Option<BackupStatus>>,
@@ -81,7 +79,7 @@ impl Actor for LedgerBackups {
     type Arguments = State;
 
     async fn pre_start(&self, _: ActorRef<()>, state: State) -> Result<State, ActorProcessingErr> {
-        // Beside the actor, so that it stops at once when the orchestrator ends.
+        // Run in a separate task, so that shutdown need not wait for a round.
         let mut work = Work::new(state.context.clone(), state.report.clone());
         state.tasks.spawn(async move {
             loop {
@@ -96,25 +94,25 @@ impl Actor for LedgerBackups {
 struct Work {
     context: Context,
     report: watch::Sender<Option<BackupStatus>>,
-    /// The storages at which nothing is done now.
+    /// The idle storages.
     places: BTreeMap<RepositoryId, BackupTarget>,
-    /// What is done at the others, and which these are.
+    /// The tasks of the other storages. `busy` maps each task to its storage.
     at_work: JoinSet<(BackupTarget, Done)>,
     busy: BTreeMap<task::Id, RepositoryId>,
     /// The newest backup in each storage, and the digest of its records.
     newest: BTreeMap<RepositoryId, (LedgerBackup, Hash)>,
-    /// What is wrong with a storage, or with all backups, and since when, by the monotonic clock.
+    /// Current failures with their monotonic start times, by storage. The key `None` applies to all storages.
     troubles: BTreeMap<Option<RepositoryId>, (Duration, Reason)>,
-    /// A backup that the log is to remember, and what sees to that.
+    /// The next backup to record in the ledger. `noting` holds the proposal in progress.
     to_note: Option<LedgerBackup>,
     noting: JoinSet<()>,
 }
 
-/// A storage, as far as this node has written backups into it while it led.
+/// The state of one storage's backups since this node became the leader.
 #[derive(Default)]
 struct BackupTarget {
     last: Option<Newest>,
-    /// Until when it is left alone, by the monotonic clock.
+    /// The monotonic time before which it is not retried.
     rests_until: Duration,
     heads: Heads,
 }
@@ -122,12 +120,12 @@ struct BackupTarget {
 /// The newest backup in a storage.
 struct Newest {
     of: Fingerprint,
-    /// When it was begun, by the monotonic clock.
+    /// The monotonic start time.
     began: Duration,
     written: Written,
 }
 
-/// What was done at a storage.
+/// The result of a storage's task.
 enum Done {
     Written(LedgerBackup, Hash),
     Failed(Failed),
@@ -140,7 +138,6 @@ impl BackupTarget {
         Some(Last { of: *of, age: now.saturating_sub(*began), bytes: written.bytes_awaited() })
     }
 
-    /// Gives it a backup.
     async fn write(mut self, context: &Context, storage: &RepositoryId, content: &Content) -> (Self, Done) {
         let began = context.env.clock.monotonic();
         let before = self.last.as_ref().map(|last| &last.written);
@@ -167,12 +164,12 @@ impl Work {
         Self { context, report, places, at_work, busy, newest, troubles, to_note, noting }
     }
 
-    /// Begins the backups for which it is time. How long to wait for the next look.
+    /// Starts the backups that are due. Returns the delay before the next round.
     async fn round(&mut self) -> Duration {
         self.take_all_back();
         if !self.context.log.leads() {
-            // What is under way is as good as ever. Whoever leads next writes the next, and may have written more by
-            // the time this leads again.
+            // Let running backups finish, since they are still valid. Then drop the state, which the next leader's
+            // backups make stale.
             if self.at_work.is_empty() {
                 *self = Self::new(self.context.clone(), self.report.clone());
             }
@@ -208,8 +205,8 @@ impl Work {
         }
     }
 
-    /// The storages that get a backup now. All together, as far as there is news: each is as good as the others to
-    /// begin again from. One that fails does not hurry them.
+    /// The storages to back up now. If a healthy one is due, all that are behind join it, so that each is equally good
+    /// for a rebuild. Retries of a failing storage do not trigger the others.
     fn due(&mut self, state: &Fingerprint, now: Duration) -> Vec<RepositoryId> {
         let known: BTreeSet<RepositoryId> =
             self.context.records.set().read().storages().map(|storage| storage.repository).collect();
@@ -238,13 +235,13 @@ impl Work {
         self.busy.insert(task.id(), storage);
     }
 
-    /// Something was done at a storage.
+    /// Handles the result of a storage's task.
     fn take_back(&mut self, storage: RepositoryId, mut place: BackupTarget, done: Done) {
         let now = self.context.env.clock.monotonic();
         match done {
             Done::Tidied => {}
             Done::Failed(Failed { why, bytes }) => {
-                // Whoever has none yet is not left without for long.
+                // Retry sooner while there is no backup at all.
                 let rest = if self.newest.is_empty() { AFTER_TROUBLE } else { AWAY };
                 place.rests_until = now + rest.max(time_for(bytes));
                 self.trouble(Some(storage), Some(why), now);
@@ -267,13 +264,13 @@ impl Work {
         self.places.insert(storage, place);
     }
 
-    /// Notes what is wrong with a storage, or with all backups, or that nothing is.
+    /// Sets or clears the failure of one storage, or with `None` of all.
     fn trouble(&mut self, about: Option<RepositoryId>, why: Option<Reason>, now: Duration) {
         let since = self.troubles.remove(&about).map_or(now, |(since, _)| since);
         self.troubles.extend(why.map(|why| (about, (since, why))));
     }
 
-    /// Tells what the storages have, all of them that are well, and what is wrong if it lasts.
+    /// Publishes the status: the newest backup that all healthy storages have reached, and any lasting failures.
     fn tell(&mut self, now: Duration) {
         let lasts = |(since, _): &(Duration, Reason)| now.saturating_sub(*since) >= TOLD_AFTER;
         let is_well = |storage: &RepositoryId| !self.troubles.get(&Some(*storage)).is_some_and(lasts);
@@ -311,8 +308,8 @@ impl Work {
         }
     }
 
-    /// Has the log remember the last backup, so that the next leader knows of it. One at a time: without a majority
-    /// that takes long.
+    /// Records the last backup in the ledger for the next leader. Only one proposal runs at a time, because it is slow
+    /// without a quorum.
     fn note(&mut self) {
         while self.noting.try_join_next().is_some() {}
         if !self.noting.is_empty() || self.context.log.ledger().read().level() < cluster_version::BACKUPS_NOTED {
@@ -330,7 +327,8 @@ impl Work {
         });
     }
 
-    /// What the ledger is now. None if there is nothing to be backed up, or nowhere.
+    /// The ledger's current fingerprint. `None` if there is no storage, or the ledger is being imported or was
+    /// superseded.
     fn fingerprint(&self) -> Option<Fingerprint> {
         let (records, ledger) = (self.context.records.set().read(), self.context.log.ledger().read());
         records.storages().next()?;
@@ -346,12 +344,12 @@ impl Work {
         })
     }
 
-    /// Everything that a backup has. None if a secret is missing that may still come.
+    /// Collects the content of a backup. Returns `None` while a missing secret may still arrive.
     fn content(&mut self, of: Fingerprint, now: Duration) -> Option<Arc<Content>> {
         let (records, ledger) = (self.context.records.set().read().clone(), self.context.log.ledger().read().clone());
         let (secrets, missing) = self.secrets(&records);
         self.trouble(None, missing.clone().map(Reason::from), now);
-        // One that is missing for long may be lost for good: then the rest is kept all the same.
+        // A secret that stays missing may be lost, so back up the rest without it.
         let lasts = self.troubles.get(&None).is_some_and(|(since, _)| now.saturating_sub(*since) >= TOLD_AFTER);
         if missing.is_some() && !lasts {
             return None;
@@ -375,7 +373,7 @@ impl Work {
         Some(Arc::new(Content { of, head, ledger, records, secrets, root, author }))
     }
 
-    /// The secrets that orchestrators share, as this one can open them, and what is to be said of those that it cannot.
+    /// The shared secrets that this node can decrypt, and an error message for the rest.
     fn secrets(&self, records: &RecordSet) -> (BTreeMap<SecretId, Committed>, Option<String>) {
         let (mut found, mut missing) = (BTreeMap::new(), Vec::new());
         for id in records.secrets() {

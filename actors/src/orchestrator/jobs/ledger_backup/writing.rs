@@ -1,7 +1,7 @@
 //! Writes a ledger backup to one storage, uploading only the parts that it does not have yet.
 //!
-//! Invariant: a head is written after the volumes that it names, so that whoever finds it finds
-//! everything. Those of earlier backups are looked at now and then, and written anew if one is missing.
+//! Invariant: a head is written after its volumes, so every head describes a complete backup. Earlier volumes are
+//! checked periodically, and a missing one causes a full backup.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,24 +26,24 @@ use protocol::{
     record::{Committed, Payload, Record, SecretId, Subject},
 };
 
-/// How long a storage may take for one small object.
+/// The timeout for a request on a small object.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-/// What a line carries at least, in bytes a second: a volume takes longer than a head.
+/// The lowest expected throughput, which extends the timeout for large objects.
 const LINE_BYTES_PER_SEC: usize = 16 << 10;
-/// How often it is asked to take one that gives no clear answer, and how long to wait in between.
+/// The number of attempts for an upload whose outcome is unclear.
 const PUTS_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_secs(1);
-/// How often it is looked whether a storage still has what earlier backups wrote, and at how much at once.
+/// The interval between checks that the earlier volumes still exist.
 const SEEN_EACH: Duration = Duration::from_secs(600);
 const CHECKS_AT_ONCE: usize = 16;
-/// How often it is asked that gives no clear answer.
+/// The number of attempts for a check whose outcome is unclear.
 const CHECK_ATTEMPTS_MAX: usize = 3;
-/// Volumes that must be left for the next backup's changes: with fewer, it writes everything anew.
+/// A full backup is made when the chain comes this close to the limit on volumes.
 const WHOLE_MARGIN: usize = 16;
 
 const NO_ANSWER: &str = "the request timed out";
 
-/// Everything that a backup is to have.
+/// The content of one backup.
 pub struct Content {
     pub of: Fingerprint,
     /// Its head, without volumes.
@@ -51,49 +51,48 @@ pub struct Content {
     pub ledger: Ledger,
     pub records: RecordSet,
     pub secrets: BTreeMap<SecretId, Committed>,
-    /// To whom it is sealed.
+    /// The key that the volumes are encrypted to.
     pub root: EncryptionKey,
     pub author: Signer,
 }
 
-/// What a storage has, as this node wrote it.
+/// The chain that this node has written to a storage: a full backup and the incremental ones after it.
 pub struct Written {
-    /// None once the next backup writes everything anew.
+    /// The base for the next increment. `None` once the next backup must be a full one.
     ledger: Option<Ledger>,
-    /// The record of the storage: with another, it may be another storage.
+    /// The hash of the storage's record. A changed record may point to another bucket.
     storage: Option<Hash>,
     keyset: Hash,
     records: BTreeSet<Hash>,
-    /// By the admins' commitments.
+    /// The commitment hash of each secret written.
     secrets: BTreeMap<SecretId, Hash>,
-    /// With their lengths.
+    /// The name and length of each volume.
     volumes: Vec<(ObjectName, u64)>,
-    /// When it began with everything, by the monotonic clock, in how many volumes, and how large it was.
+    /// The monotonic time of the full backup. `whole` is its size in volumes and bytes.
     began: Duration,
     whole: (usize, u64),
-    /// Up to how many bytes everything is written anew each time.
+    /// The size in bytes up to which every backup is a full one.
     small: u64,
-    /// When the storage was last seen to have all of it, and how often.
+    /// The time of the last check of all volumes, and the number of such checks.
     seen: (Duration, usize),
     /// The name of the head.
     pub head: ObjectName,
-    /// How much the last backup wrote.
+    /// The bytes that the last backup wrote.
     pub bytes: u64,
 }
 
 /// A backup that was not written.
 pub struct Failed {
-    /// Why.
     pub why: Reason,
-    /// How much was sent in vain.
+    /// The bytes uploaded before the failure.
     pub bytes: u64,
 }
 
-/// Why something cannot be written.
+/// The cause of a failed write.
 pub struct Reason {
-    /// For a person.
+    /// A message for the operator.
     pub text: String,
-    /// Whether the storage has no room: then it takes nobody's backups.
+    /// Whether the storage is full, which also blocks the clients' backups.
     pub is_full: bool,
 }
 
@@ -115,13 +114,13 @@ impl From<String> for Failed {
     }
 }
 
-/// How long a storage may take for an object of this length.
+/// The timeout for transferring an object of this length.
 fn timeout(len: usize) -> Duration {
     TIMEOUT + Duration::from_secs((len / LINE_BYTES_PER_SEC) as u64)
 }
 
 impl Written {
-    /// Whether the next backup writes everything anew.
+    /// Whether the next backup must be a full one.
     fn ends(&self, now: Duration) -> bool {
         let (volumes, whole) = self.whole;
         let all: u64 = self.volumes.iter().map(|(_, len)| len).sum();
@@ -134,21 +133,22 @@ impl Written {
         chain.ends(self.small) || self.volumes.len() >= limits::LEDGER_VOLUMES_MAX - WHOLE_MARGIN
     }
 
-    /// For how many bytes the next backup waits. None after a large whole: `Series::ends` holds the next whole back.
+    /// The bytes that count toward the delay before the next backup. A large full backup counts as 0, because
+    /// `Series::ends` already limits how often those happen.
     pub fn bytes_awaited(&self) -> u64 {
         let is_whole = self.volumes.len() == self.whole.0;
         if is_whole && self.whole.1 > self.small { 0 } else { self.bytes }
     }
 
-    /// Lets go of what is not needed any more: a storage may be away for long.
+    /// Frees the copy of the ledger once the chain has ended, since a storage may be offline for long.
     pub fn forget(&mut self, now: Duration) {
         if self.ledger.is_some() && self.ends(now) {
             self.ledger = None;
         }
     }
 
-    /// Whether a backup can name these volumes again. What does not count any more must not come back: a new keyset
-    /// may have left it out.
+    /// Whether a backup can extend this chain. After a change of keyset or secrets it cannot, because a rebuild would
+    /// bring back what is no longer valid.
     fn fits(&self, content: &Content, storage: Option<Hash>) -> bool {
         let counts = |(id, hash): (&SecretId, &Hash)| {
             content.secrets.contains_key(id) || content.records.commitment(id) == Some(hash)
@@ -156,8 +156,8 @@ impl Written {
         self.storage == storage && self.keyset == content.head.keyset.hash() && self.secrets.iter().all(counts)
     }
 
-    /// Whether the storage still has all volumes: it may have been put back, or fail. One of which it says nothing
-    /// for long counts as gone.
+    /// Whether the storage, which may have been rolled back or damaged, still has all volumes. A volume that cannot be
+    /// checked counts as missing.
     async fn is_there(&self, env: &Env, store: &dyn ObjectStore) -> bool {
         let looks = self.volumes.clone().into_iter();
         let looks = looks.map(|(name, len)| async move { has(env, store, VOLUMES, &name, len).await });
@@ -167,7 +167,7 @@ impl Written {
                 return false;
             }
         }
-        // One is read each time.
+        // Each check also reads and hashes one volume, in rotation.
         let Some((name, len)) = self.volumes.get(self.seen.1 % self.volumes.len().max(1)) else { return false };
         let (path, len) = (format!("{VOLUMES}/{name}"), usize::try_from(*len).unwrap_or(usize::MAX));
         for _ in 0..CHECK_ATTEMPTS_MAX {
@@ -180,7 +180,7 @@ impl Written {
     }
 }
 
-/// Whether the storage has this object of a backup, as long as it is. None if it does not say.
+/// Whether the storage has this object with the expected length. `None` if it gives no clear answer.
 async fn has(env: &Env, store: &dyn ObjectStore, place: &str, name: &ObjectName, len: u64) -> Option<bool> {
     for _ in 0..CHECK_ATTEMPTS_MAX {
         match tokio::time::timeout(TIMEOUT, store.head(&format!("{place}/{name}"))).await {
@@ -192,7 +192,7 @@ async fn has(env: &Env, store: &dyn ObjectStore, place: &str, name: &ObjectName,
     None
 }
 
-/// Writes a backup after the one `before`.
+/// Writes a backup, as an increment to `before` if possible.
 pub async fn write(
     env: &Env,
     store: &dyn ObjectStore,
@@ -206,7 +206,7 @@ pub async fn write(
     let mut going_on =
         before.filter(|before| before.ledger.is_some() && !before.ends(now) && before.fits(content, storage));
     if let Some(before) = going_on {
-        // A storage that was put back lacks what is newest.
+        // A rolled-back storage lacks the newest volume.
         let mut is_there = match before.volumes.last() {
             Some((name, len)) => has(env, store, VOLUMES, name, *len).await.ok_or_else(|| NO_ANSWER.to_owned())?,
             None => false,
@@ -223,7 +223,7 @@ pub async fn write(
     let mut volumes = going_on.map(|before| before.volumes.clone()).unwrap_or_default();
     let known = volumes.len();
     if let Err(why) = put_changes(env, store, content, going_on, &mut volumes).await {
-        // Nobody names them, so nobody would ever remove them.
+        // Delete the new volumes: no head references them, so cleanup would never find them.
         let in_vain = volumes.split_off(known);
         let bytes = in_vain.iter().map(|(_, len)| len).sum();
         let removed = in_vain.into_iter().map(|(name, _)| async move {
@@ -233,11 +233,11 @@ pub async fn write(
         return Err(Failed { why, bytes });
     }
     let head = Head { volumes: volumes.iter().map(|(name, _)| *name).collect(), ..content.head.clone() };
-    // If there is no clear answer, it may be there, and needs them.
+    // Keep the volumes if this fails, because the head may have been stored anyway.
     let sealed = Bytes::from(head.seal(&content.author));
     let bytes = volumes.iter().skip(known).map(|(_, len)| len).sum();
     let head = put(env, store, HEADS, &head, &sealed).await.map_err(|why| Failed { why, bytes })?;
-    // What a storage says that it took, or that it has already, it may not have.
+    // Verify that the objects exist: a storage may acknowledge an upload and lose it.
     let mut is_kept = has(env, store, HEADS, &head, sealed.len() as u64).await == Some(true);
     for (name, len) in volumes.iter().skip(known) {
         is_kept = is_kept && has(env, store, VOLUMES, name, *len).await == Some(true);
@@ -247,7 +247,7 @@ pub async fn write(
                    objects, or was too busy to respond";
         return Err(Failed { why: why.to_owned().into(), bytes });
     }
-    // Those of earlier volumes are still there for whoever reads them.
+    // The secrets in earlier volumes remain part of the backup.
     let mut secrets = going_on.map(|before| before.secrets.clone()).unwrap_or_default();
     secrets.extend(content.secrets.iter().map(|(id, secret)| (*id, secret.hash(id))));
     Ok(Written {
@@ -270,7 +270,7 @@ fn small() -> u64 {
     if probe::buggify(Point::BackupOfChanges) { 0 } else { limits::LEDGER_VOLUME_BYTES as u64 }
 }
 
-/// Writes what the storage lacks, and appends it to the volumes.
+/// Uploads the changes since `before`, and appends their volumes to `volumes`.
 async fn put_changes(
     env: &Env,
     store: &dyn ObjectStore,
@@ -294,14 +294,14 @@ async fn put_changes(
         }
         let sealed = seal(env, content.root, std::mem::take(&mut volume)).await?;
         bytes = 0;
-        // Also if it is not heard whether the storage took it.
+        // List it before the upload, so that it is cleaned up even if the outcome is unknown.
         volumes.push((named(&content.head, &sealed), sealed.len() as u64));
         put(env, store, VOLUMES, &content.head, &sealed).await?;
     }
     Ok(())
 }
 
-/// What a storage lacks that has what was written `before`, each with about how long it is.
+/// The items that changed since `before`, each with its approximate size.
 fn changes<'a>(content: &'a Content, before: Option<&'a Written>) -> impl Iterator<Item = (Kept, usize)> + 'a {
     let is_new = move |record: &&Record| before.is_none_or(|before| !before.records.contains(record.hash()));
     let records = lasting(&content.records).filter(is_new).map(|record| Kept::Record(record.signed().clone()));
@@ -323,8 +323,7 @@ fn changes<'a>(content: &'a Content, before: Option<&'a Written>) -> impl Iterat
     records.chain(secrets).map(measured).chain(parts)
 }
 
-/// The records that outlive their orchestrators. Tokens do not, and what is sealed to keys
-/// that are lost is of no use.
+/// The records that a rebuild needs. Tokens do not survive it, and secrets are encrypted to lost orchestrator keys.
 fn lasting(records: &RecordSet) -> impl Iterator<Item = &Record> {
     records.iter().filter(|record| !matches!(record.payload(), Payload::Secret(_) | Payload::Token(_)))
 }
@@ -341,7 +340,7 @@ fn named(head: &Head, bytes: &[u8]) -> ObjectName {
     name(head.incarnation, head.applied, Sha256::of(bytes))
 }
 
-/// Writes an object of a backup. Its name.
+/// Uploads an object of a backup, and returns its name.
 async fn put(
     env: &Env,
     store: &dyn ObjectStore,
@@ -361,7 +360,7 @@ async fn put(
         store.put_new(&path, bytes.clone()).await
     };
     match tokio::time::timeout(timeout(bytes.len()), put).await {
-        // The same name has the same bytes.
+        // The name contains the hash, so an existing object is identical.
         Ok(Ok(()) | Err(StoreError::Exists { .. })) => Ok(named),
         Ok(Err(error)) => Err(error.into()),
         Err(_) => Err(NO_ANSWER.to_owned().into()),
@@ -373,7 +372,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_volume_may_take_as_long_as_a_slow_line_does() {
+    fn timeout_grows_with_object_size() {
         assert_eq!(timeout(100), TIMEOUT);
         assert_eq!(timeout(10 * LINE_BYTES_PER_SEC), TIMEOUT + Duration::from_secs(10));
     }
