@@ -25,41 +25,40 @@ impl Clocks {
         Self { env: env.clone(), peers: peers.clone(), known: Arc::default() }
     }
 
-    /// What this node's clock shows, right or wrong.
+    /// The local clock's time, which may be wrong.
     pub fn own(&self) -> UnixMillis {
         self.env.clock.now()
     }
 
-    /// Waits, by this node's.
     pub async fn sleep(&self, duration: Duration) {
         self.env.clock.sleep(duration).await;
     }
 
-    /// Another's clock shows this, says that one.
+    /// Records a peer's clock reading.
     pub fn note(&self, node: NodeId, time: UnixMillis) {
         let at = self.env.clock.monotonic();
         self.known(|known| known.note(node, time, at));
     }
 
-    /// A majority's clocks show this, says the leader.
+    /// Records the majority time that the leader reports.
     pub fn tell(&self, time: UnixMillis) {
         let at = self.env.clock.monotonic();
         self.known(|known| known.tell(time, at));
     }
 
-    /// What a majority of the clocks shows, by their own word.
+    /// The time that a majority agrees on, from the peers' own readings.
     pub fn majority(&self) -> Option<UnixMillis> {
         let (others, at) = (self.others(), self.env.clock.monotonic());
         self.known(|known| known.majority(&others, self.own(), at))
     }
 
-    /// What time it is, as far as this node can know.
+    /// This node's best estimate of cluster time.
     pub fn time(&self) -> Option<UnixMillis> {
         let (others, at) = (self.others(), self.env.clock.monotonic());
         self.known(|known| known.time(&others, self.own(), at))
     }
 
-    /// Refuses what needs a clock that is right, if this node's is not.
+    /// Fails if the local clock disagrees with cluster time.
     pub fn check(&self) -> Result<(), Failure> {
         let own = self.own();
         match self.time().filter(|time| are_apart(own, *time)) {

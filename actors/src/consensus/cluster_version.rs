@@ -1,7 +1,7 @@
 //! Tracks the highest cluster version in this node's log, so that an older program refuses to open it.
 //!
-//! Invariant: the mark is on disk no later than the entry that raises the log, decided or
-//! not, and whoever is sent anything of this log hears of it first. It never falls.
+//! Invariant: this high-water mark is saved no later than the entry that raises the version, committed or not, and
+//! precedes every Raft message. It never decreases.
 
 use std::sync::{
     Arc,
@@ -16,7 +16,7 @@ use protocol::{
 
 use super::types::RaftEntry;
 
-/// The mark, and what this program speaks. Clones share it.
+/// The high-water mark, and the versions that this program supports. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Mark {
     levels: ClusterVersions,
@@ -24,7 +24,7 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// The mark that a disk bears, if this program speaks it. `place` is where that is.
+    /// Fails unless this program supports the saved mark. `place` names the directory in the error.
     pub fn new(levels: ClusterVersions, mark: u8, place: &str) -> Result<Self, Failure> {
         if levels.speaks(mark) {
             return Ok(Self { levels, mark: Arc::new(AtomicU8::new(mark)) });
@@ -40,7 +40,7 @@ impl Mark {
         )))
     }
 
-    /// The highest level that the log was raised to, decided or not.
+    /// The highest cluster version in the log, committed or not.
     pub fn get(&self) -> u8 {
         self.mark.load(Ordering::Acquire)
     }
@@ -50,12 +50,12 @@ impl Mark {
         entries.iter().flat_map(commands).filter_map(raises).max().filter(|level| *level > self.get())
     }
 
-    /// Raises it, once that is on disk.
+    /// Raises the mark. The new value must already be on disk.
     pub fn raise(&self, level: u8) {
         self.mark.fetch_max(level, Ordering::AcqRel);
     }
 
-    /// Refuses what comes from a log of another level than this program speaks.
+    /// Fails unless this program supports the cluster version.
     pub fn check(&self, level: u8) -> Result<(), Failure> {
         if self.levels.speaks(level) {
             return Ok(());

@@ -1,13 +1,12 @@
 //! Rollback detection: checks whether this disk is the one on which the node voted, or an old copy of it.
 //!
-//! A file system gives a copied file another number, and a host that puts a virtual machine
-//! back to a snapshot changes its generation: such a disk is not voted with. A file that was
-//! written over in place cannot be told from one that was given other attributes, which some
-//! systems do at each start: then all others have to be asked first what they remember
-//! (`super::promises`). A disk that was put back so that none of these can see it is outside of I3.
+//! A copied file has a new inode, and a reverted virtual machine has a new generation id; such a node does not vote. A
+//! file overwritten in place only has a new ctime, which some systems also cause at each start by setting attributes.
+//! In that case all peers are consulted first (`super::promises`). I3 does not cover a rollback that none of this
+//! detects.
 //!
-//! Invariant: from the moment at which this node may first have promised anything, the
-//! identity file's mark is on disk beside it, and is replaced only on a person's word.
+//! Invariant: the identity file's mark is saved before this node first votes or acknowledges an entry. From then on,
+//! only `vouch` accepts a different inode or generation id.
 
 use std::io;
 
@@ -17,12 +16,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{consensus::log_marker, identity, small_file};
 
-/// What the mark was.
+/// Holds the saved mark of the identity file.
 const MARK_FILE: &str = "disk-mark";
-/// Says that another voter has found this disk to be an old one, and why.
+/// Exists if a peer has revealed a rollback, and holds the explanation.
 const OLD_FILE: &str = "disk-old";
 
-/// What the mark file holds.
+/// The contents of `MARK_FILE`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Kept {
     inode: u64,
@@ -37,7 +36,7 @@ impl Kept {
         Self { inode, born_ns, changed_ns, machine }
     }
 
-    /// What differs, for a person. What cannot be told, then or now, tells nothing.
+    /// Describes the difference, if any. Ignores fields that are unknown on either side.
     fn differs_from(&self, now: &Self) -> Option<&'static str> {
         let is_copy = self.inode != now.inode || self.born_ns.zip(now.born_ns).is_some_and(|(then, now)| then != now);
         match (&self.machine, &now.machine) {
@@ -48,18 +47,18 @@ impl Kept {
     }
 }
 
-/// What a disk is.
+/// The result of the rollback check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// The one that the voter promised on.
+    /// This is the disk on which the node last voted.
     Newest,
-    /// That one, or its files were written over: the others have to be asked.
+    /// Files may have been overwritten in place, so the peers must be consulted.
     Doubtful,
-    /// Not one to be voted with: why, and what to do.
+    /// The node must not vote. The message gives the reason and the remedy.
     Old(String),
 }
 
-/// Looks what this disk is. Until the log begins on it, it may be moved and copied.
+/// Checks the disk for a rollback. It may be moved or copied freely until it holds a Raft log.
 pub fn check(env: &Env) -> Result<Verdict, Failure> {
     let place = env.disk.place();
     if let Some(why) = small_file::read::<String>(&*env.disk, OLD_FILE)? {
@@ -80,23 +79,21 @@ pub fn check(env: &Env) -> Result<Verdict, Failure> {
     }
 }
 
-/// What to do with an old disk.
 const REMEDY: &str = "start the node with an empty data directory, and replace the old node with it (on the \
                       operator's machine: `nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME`; if most \
                       orchestrators are affected, `nuthatch cluster rebuild`)";
 
-/// All others were asked, and none remembers more than this disk holds.
+/// Saves the current mark, after all peers have confirmed that this disk lost nothing.
 pub fn settle(env: &Env) -> Result<(), Failure> {
     note(env, mark(env)?)
 }
 
-/// Another voter has found that this disk forgot something: noted for good.
+/// Permanently records that a peer has revealed a rollback.
 pub fn condemn(env: &Env, why: &str) -> Result<(), Failure> {
     small_file::write(&*env.disk, OLD_FILE, &why)
 }
 
-/// Takes a person's word that this is the disk on which the node ran last, as it was then.
-/// Fails if another voter knows better.
+/// Accepts the operator's assurance that this disk was not rolled back. Fails if a peer has shown that it was.
 pub fn vouch(env: &Env) -> Result<(), Failure> {
     if let Some(why) = small_file::read::<String>(&*env.disk, OLD_FILE)? {
         return Err(Failure::denied(format!("{why}: {REMEDY}")));
@@ -116,7 +113,7 @@ fn mark(env: &Env) -> Result<Kept, Failure> {
 
 fn note(env: &Env, mut now: Kept) -> Result<(), Failure> {
     let kept = small_file::read::<Kept>(&*env.disk, MARK_FILE)?;
-    // A generation that cannot be told this time is remembered for the next.
+    // Keep the old generation id if it cannot be read this time.
     now.machine = now.machine.or_else(|| kept.as_ref().and_then(|kept| kept.machine.clone()));
     if kept.as_ref() == Some(&now) { Ok(()) } else { small_file::write(&*env.disk, MARK_FILE, &now) }
 }
@@ -129,7 +126,7 @@ mod tests {
     use crate::testing::{self, MemoryDisk};
 
     #[test]
-    fn a_disk_that_was_touched_is_in_doubt_until_it_is_settled() {
+    fn changed_ctime_needs_peer_confirmation_and_changed_inode_needs_vouching() {
         let disk = Arc::new(MemoryDisk::default());
         let env = testing::env(disk.clone());
         disk.mark_as(7, 1);

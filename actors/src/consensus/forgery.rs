@@ -1,7 +1,7 @@
 //! Records that a leader has sent a forged Raft snapshot of the ledger.
 //!
-//! Invariant: it is on disk before the image is, and stays until a person removes its file. The image is taken over all
-//! the same: a voter that refused an honest one, by a defect, could never vote again.
+//! Invariant: the record is saved before the snapshot, and stays until an operator deletes its file. The snapshot is
+//! still installed, because a voter that refused a genuine one through a bug could never vote again.
 
 use env::Env;
 use protocol::{failure::Failure, time::UnixMillis};
@@ -11,20 +11,20 @@ use crate::{shared::Shared, small_file};
 
 const FILE: &str = "forgery";
 
-/// An image that cannot have come of what this node knew to be decided.
+/// A Raft snapshot that contradicts entries which this node knew to be committed.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Forgery {
-    /// The voter that led when it came.
+    /// The leader at the time.
     pub by: Option<u64>,
-    /// When, by this node's clock.
+    /// The local time of its arrival.
     pub at: UnixMillis,
-    /// The first thing that is wrong with it.
+    /// The first contradiction.
     pub first: String,
-    /// How many things are.
+    /// The number of contradictions.
     pub count: u64,
 }
 
-/// The first one that this node was handed. Clones share it.
+/// Holds the first forgery that this node received. Clones share it.
 #[derive(Clone)]
 pub struct Forgeries {
     env: Env,
@@ -40,7 +40,7 @@ impl Forgeries {
         self.first.read().clone()
     }
 
-    /// Notes that a voter has sent an image with these contradictions, if there are any.
+    /// Records a forgery if `contradictions` is not empty.
     pub fn note(&self, by: Option<u64>, contradictions: &[String]) {
         let (Some(first), count) = (contradictions.first(), contradictions.len() as u64) else { return };
         probe::sometimes(probe::FORGERY);

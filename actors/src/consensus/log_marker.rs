@@ -1,8 +1,7 @@
 //! The marker file that records that this disk has held a Raft log, so that a lost log is detected.
 //!
-//! Invariant: before this node first acknowledges anything of the log, a file says so.
-//! A log that is empty after that is a lost one, and its voter must not vote again: it
-//! could forget what it promised (I3).
+//! Invariant: the marker is written before this node's first Raft reply. An empty log with a marker was lost, and the
+//! node must not vote again, because it could contradict its earlier votes and acknowledgements (I3).
 
 use std::{
     io,
@@ -27,7 +26,7 @@ pub struct LogMarker {
 }
 
 impl LogMarker {
-    /// What the disk says. Fails if the log began here and is gone.
+    /// Reads the marker. Fails if the log was lost.
     pub async fn check(env: &Env, log: &Log) -> Result<Self, Failure> {
         let (disk, noted) = (&*env.disk, is_noted(env)?);
         let is_gone = log.is_lost() || noted && !log.has_begun().await;
@@ -41,7 +40,7 @@ impl LogMarker {
         Ok(Self { env: env.clone(), noted: Arc::new(AtomicBool::new(noted)) })
     }
 
-    /// Notes it, if it has begun by now. Asked before each answer to another voter.
+    /// Writes the marker once the log is initialized. Called before each reply to another voter.
     pub async fn note(&self, log: &Log) -> Result<(), Failure> {
         if self.noted.load(Ordering::Acquire) || !log.has_begun().await {
             return Ok(());
@@ -53,7 +52,7 @@ impl LogMarker {
     }
 }
 
-/// Whether the disk says that the log has begun on it.
+/// Whether the marker exists.
 pub fn is_noted(env: &Env) -> Result<bool, Failure> {
     match env.disk.read(FILE) {
         Ok(_) => Ok(true),

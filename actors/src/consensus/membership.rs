@@ -1,7 +1,7 @@
 //! Raft membership changes: the leader adjusts the voters to the committed keyset, one step at a time.
 //!
-//! Invariant: the steps are decided in `control::voting::voters`, and each is a decision of the
-//! log. One that was interrupted is found in the log's membership and gone on with.
+//! Invariant: `control::voting::voters` chooses the steps, and each is committed. An interrupted change resumes from
+//! the membership in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +15,11 @@ use protocol::{failure::Failure, ids::NodeId, replicated::Command};
 use super::{ATTEMPT_TIMEOUT, Core, Log, types::Member};
 use crate::shared::Shared;
 
-/// Entries by which a newcomer may lag and vote: with those it is done in a moment.
+/// A learner may become a voter when it lags by at most this many entries, which it quickly catches up on.
 const LAG_ENTRIES_MAX: u64 = 32;
 
 impl Log {
-    /// Has the log admit the newest keyset known here, if it has not.
+    /// Commits the newest keyset known here, unless the ledger already has it.
     pub async fn admit_newest(&self, records: &Shared<RecordSet>) -> Result<(), Failure> {
         let keyset = {
             let admitted = self.ledger().read().keyset().map(|(number, _)| number);
@@ -55,8 +55,7 @@ impl Log {
         }
     }
 
-    /// Whether the voters are those of a roster and no change is under way, as far as
-    /// this node has heard.
+    /// Whether, in this node's view, the voters match the roster and no change is in progress.
     pub fn follows(&self, roster: &BTreeMap<u64, NodeId>) -> bool {
         let metrics = self.core.raft.metrics();
         let metrics = metrics.borrow();
@@ -67,7 +66,7 @@ impl Log {
             && known.eq(roster.iter().map(|(voter, node)| (*voter, *node)))
     }
 
-    /// Whether this node takes part in the log, as far as it has heard.
+    /// Whether this node is a voter or learner, in its own view.
     pub fn takes_part(&self) -> bool {
         let metrics = self.core.raft.metrics();
         let metrics = metrics.borrow();
@@ -76,7 +75,7 @@ impl Log {
 }
 
 impl Core {
-    /// How the log looks to its leader. None on any other node.
+    /// The membership and replication progress. `None` unless this node is the leader.
     fn voters(&self) -> Option<Voters> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();

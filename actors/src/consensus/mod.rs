@@ -1,11 +1,9 @@
 //! The replicated Raft log, and its interface to the rest of an orchestrator.
 //!
-//! Any orchestrator takes proposals: they are gathered into one entry, which the
-//! leader writes. A proposal that got no clear answer is proposed again; commands
-//! are made so that this is harmless.
+//! Any orchestrator accepts proposals and batches them into an entry, which the leader writes. A proposal with an
+//! unclear outcome is retried; commands are idempotent.
 //!
-//! Invariant: `propose` returns what a majority has decided and this node has
-//! applied, so a later look at the shared ledger sees it.
+//! Invariant: `propose` returns after the command is committed and applied here, so later reads of the ledger see it.
 
 mod clocks;
 mod cluster_version;
@@ -60,20 +58,18 @@ use crate::{
     shared::Shared,
 };
 
-/// Well above fsync plus round trip on slow disks, since an append lives that long.
+/// This is also the timeout of an append, so it is well above a round trip plus an fsync on a slow disk.
 const HEARTBEAT_MS: u64 = 250;
-/// A client must go on within 5 seconds of a leader's death.
+/// Short enough for clients to resume within 5 seconds of a leader's failure.
 const ELECTION_MS: std::ops::Range<u64> = 900..1500;
-/// Entries after which the ledger is written out and the log cut.
+/// Entries after which a Raft snapshot is written and the log is compacted.
 const ENTRIES_PER_SNAPSHOT: u64 = 2_000;
-/// Entries kept behind a snapshot for a voter that lags a little, or has just taken one over: enough for the time
-/// in which that came.
+/// Entries kept after compaction for lagging voters. They must cover the duration of a snapshot transfer.
 const ENTRIES_KEPT: u64 = 2 * ENTRIES_PER_SNAPSHOT;
 /// Entries in one message of replication: together they fit in a frame.
 const ENTRIES_PER_MESSAGE: u64 = 8;
-/// How long a proposal is tried: several elections.
+/// The retry budget of a proposal, which spans several elections.
 const TIMEOUT: Duration = Duration::from_secs(12);
-/// How long one attempt may take.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A handle to the log. Clones are cheap.
@@ -88,7 +84,7 @@ pub struct Log {
     forgeries: Forgeries,
 }
 
-/// What the handle and the actor share.
+/// State shared by the handle and the actor.
 #[derive(Clone)]
 pub struct Core {
     env: Env,
@@ -101,7 +97,7 @@ pub struct Core {
     levels: ClusterVersions,
 }
 
-/// How the log looks from here.
+/// This node's view of the Raft state.
 #[derive(Debug, Clone)]
 pub struct LogStatus {
     /// The voter believed to lead.
@@ -114,15 +110,15 @@ pub struct LogStatus {
     pub voters: Vec<NodeId>,
 }
 
-/// How a log is opened.
+/// The parameters of `Log::start`.
 pub struct Opening {
-    /// As which voter.
+    /// This node's voter id.
     pub voter: u64,
     /// The ledger before the first entry.
     pub empty: Ledger,
-    /// Whether all others are asked what they remember before this node takes part.
+    /// Whether the disk may have been rolled back, so that all peers must be consulted first.
     pub doubtful: bool,
-    /// What the program speaks.
+    /// The cluster versions that this program supports.
     pub levels: ClusterVersions,
 }
 
@@ -165,12 +161,12 @@ impl Log {
         Ok(Self { actor, core, network, credit, syncs: Arc::default(), is_lost, forgeries })
     }
 
-    /// Whether this disk has lost the log, though an image of the ledger is left.
+    /// Whether this disk has a Raft snapshot but has lost its log.
     pub fn is_lost(&self) -> bool {
         self.is_lost
     }
 
-    /// The first image that a leader must have made up.
+    /// The first forged Raft snapshot that this node received.
     pub fn forgery(&self) -> Option<Forgery> {
         self.forgeries.first()
     }
@@ -199,12 +195,12 @@ impl Log {
         &self.core.ledger
     }
 
-    /// Has a command decided. One whose caller goes away may be decided or not.
+    /// Commits a command. If the future is dropped, the command may or may not be committed.
     pub async fn propose(&self, command: Command) -> Result<Applied, Failure> {
         self.decide(command.caller(), command).await
     }
 
-    /// The same on the word of the client that has this TLS key.
+    /// Like `propose`, on behalf of the client with this TLS key.
     pub async fn propose_for(&self, key: &PublicKey, command: Command) -> Result<Applied, Failure> {
         let client = command.caller();
         let command = self.ledger().read().under(key, command)?;
@@ -230,23 +226,23 @@ impl Log {
         }
     }
 
-    /// Waits until this node has applied everything that was decided before the call.
+    /// Waits until this node has applied everything that was committed before the call.
     pub async fn sync(&self) -> Result<(), Failure> {
         self.syncs.join(|| self.core.sync()).await
     }
 
-    /// The decided index, if this node leads.
+    /// The commit index, if this node is the leader.
     pub async fn read_index(&self) -> Result<u64, Failure> {
         self.core.read_index().await
     }
 
-    /// Has another orchestrator's commands decided, if this node leads.
+    /// Commits another orchestrator's commands, if this node is the leader.
     pub async fn take_proposals(&self, mut commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
         if commands.len() > limits::COMMANDS_PER_ENTRY_MAX {
             return Err(Failure::invalid(format!("a proposal with {} commands exceeds the limit", commands.len())));
         }
         check_size(&commands)?;
-        // These are the leader's alone: or a follower that was taken over could say of each alert that it was told.
+        // Only the leader may update alerts, or a compromised follower could mark them all as delivered.
         for command in &mut commands {
             if let Command::UpdateAlerts { changes } = command {
                 changes.clear();
@@ -255,7 +251,7 @@ impl Log {
         self.core.write(commands).await
     }
 
-    /// Takes a message of replication from a node.
+    /// Handles a Raft message from a peer.
     pub async fn take_raft(&self, from: (NodeId, Process), call: &wire::Raft) -> Result<Vec<u8>, Failure> {
         if call.to != self.core.voter {
             return Err(Failure::denied(format!("voter {} is no longer at this node: its disk was replaced", call.to)));
@@ -263,27 +259,27 @@ impl Log {
         network::take(&self.core.raft, &self.network, from, &call.message).await
     }
 
-    /// What this node remembers of a voter's promises.
+    /// The latest vote and acknowledgement that this node has seen from a voter.
     pub fn recall(&self, voter: u64) -> Option<wire::Promise> {
         self.network.memory.of(voter)
     }
 
-    /// Whether this node waits until all others were asked.
+    /// Whether this node must still consult all peers about a possible rollback.
     pub fn doubt(&self) -> watch::Receiver<bool> {
         self.network.memory.doubt()
     }
 
-    /// Why this voter may not vote any more, once another has told.
+    /// The reason why this node must stop voting, once a peer has revealed a rollback.
     pub fn verdict(&self) -> watch::Receiver<Option<String>> {
         self.network.memory.verdict()
     }
 
-    /// What time it is, as far as this node can know; none if too few clocks agree.
+    /// Cluster time, or `None` if too few clocks agree.
     pub fn time(&self) -> Option<UnixMillis> {
         self.core.clocks.time()
     }
 
-    /// Refuses what needs a clock that is right, if this node's is not.
+    /// Fails if the local clock disagrees with cluster time.
     pub fn check_clock(&self) -> Result<(), Failure> {
         self.core.clocks.check()
     }
@@ -293,7 +289,7 @@ impl Log {
         self.core.leader().is_some_and(|(voter, _)| voter == self.core.voter)
     }
 
-    /// How the log looks from here.
+    /// This node's view of the Raft state.
     pub fn status(&self) -> LogStatus {
         let metrics = self.core.raft.metrics().borrow().clone();
         LogStatus {
@@ -310,7 +306,7 @@ impl Log {
 
     /// Stops replication.
     pub async fn stop(&self) {
-        // The actor first: it would take the end of replication for a failure.
+        // Stop the actor first, or it would treat Raft's shutdown as a failure.
         let _ = self.actor.stop_and_wait(None, None).await;
         let _ = self.core.raft.shutdown().await;
     }
@@ -354,7 +350,7 @@ impl Core {
         }
     }
 
-    /// What some voter could not read is not written, whoever proposes it.
+    /// Rejects commands above the cluster version, which some voter might be unable to decode.
     fn check_levels(&self, commands: &[Command]) -> Result<(), Failure> {
         let level = self.ledger.read().level();
         let early = |command: &&Command| match command {
@@ -380,8 +376,8 @@ impl Core {
         }
     }
 
-    /// The decided index. Nothing decided before this call lies beyond it: the index is
-    /// taken first, and then a majority confirms that this node still leads.
+    /// An index that covers everything committed before this call. It is read first, and then a quorum confirms that
+    /// this node is still the leader.
     async fn read_index(&self) -> Result<u64, Failure> {
         let read = self.raft.get_read_log_id().await;
         let (read, _) =
@@ -389,7 +385,7 @@ impl Core {
         Ok(read.map_or(0, |read| read.index))
     }
 
-    /// Tries something at the leader, wherever that is, until it works or time is up.
+    /// Runs `here` if this node is the leader and `there` otherwise, retrying until the timeout.
     async fn at_leader<T, Here, There, A, B>(&self, here: Here, there: There) -> Result<T, Failure>
     where
         Here: Fn() -> A,
@@ -423,7 +419,7 @@ impl Core {
     }
 }
 
-/// What travels between orchestrators fits in a frame, also when it is replicated.
+/// Checks that the commands fit in a frame, both when forwarded and when replicated.
 fn check_size(commands: &[Command]) -> Result<(), Failure> {
     let bytes: usize = commands.iter().map(|command| codec::encode(command).len()).sum();
     if bytes <= limits::ENTRY_BYTES_MAX {
@@ -435,8 +431,8 @@ fn check_size(commands: &[Command]) -> Result<(), Failure> {
     )))
 }
 
-/// A view may fill a frame, and an answer may carry as many as an entry has commands:
-/// each proposer fills it in from its own ledger.
+/// Strips a lease's view. One view can fill a frame and a reply can hold many leases, so each proposer restores the
+/// view from its own ledger.
 fn without_view(outcome: Outcome) -> Outcome {
     match outcome {
         Ok(Applied::Granted(mut lease)) => {
@@ -448,7 +444,7 @@ fn without_view(outcome: Outcome) -> Outcome {
     }
 }
 
-/// The log decided something, and not what it was asked.
+/// The error for a result that does not match the proposed command.
 pub fn unexpected(decided: &Applied) -> Failure {
     Failure::internal(format!("the ledger returned an unexpected result: {decided:?}"))
 }

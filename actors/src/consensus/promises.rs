@@ -1,10 +1,9 @@
-//! Rollback detection by peers: voters remember each other's votes and acknowledgements, and notice when one has lost
-//! them.
+//! Rollback detection by peers: voters remember each other's votes and acknowledgements (promises), and notice when one
+//! has lost them.
 //!
-//! Invariant: before a message of replication passes between this node and another, in
-//! either direction, that one was asked in this life what it remembers of this voter. Once
-//! somebody remembers more than this disk holds, no such message passes any more. If the
-//! disk is in doubt, all are asked before the first such message to or from anyone.
+//! Invariant: after each start, this node asks a peer for its record of this voter before exchanging any Raft message
+//! with it. If a record is ahead of this disk, all Raft traffic stops. If a rollback is suspected, all peers are asked
+//! before the first message.
 
 use std::{
     collections::BTreeSet,
@@ -22,23 +21,23 @@ use tokio::sync::watch;
 
 use crate::net::Peers;
 
-/// How long another may take to remember: it looks it up in memory.
+/// Short, because the peer answers from memory.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// What this node remembers of others, and others of it. Clones share it.
+/// The peers' promises, and the state of this node's own rollback check. Clones share it.
 #[derive(Clone)]
 pub struct Memory(Arc<Inner>);
 
 struct Inner {
     voter: u64,
-    /// What this disk held when this life began.
+    /// This node's latest promise on disk at startup.
     kept: Promise,
     others: Mutex<Others>,
-    /// Who was asked in this life.
+    /// The peers consulted since startup.
     met: Mutex<BTreeSet<NodeId>>,
-    /// Who remembers what this disk does not hold.
+    /// The explanation, once a peer has revealed a rollback.
     verdict: watch::Sender<Option<String>>,
-    /// Whether this disk may be an old one, so that everybody has to be asked.
+    /// Whether a rollback is suspected, so that all peers must be consulted.
     doubt: watch::Sender<bool>,
 }
 
@@ -48,19 +47,19 @@ struct Others {
 }
 
 impl Memory {
-    /// The memory of a voter whose disk holds `kept`, with what it remembers of others.
+    /// Starts from this node's saved promise `kept` and the peers' saved `promises`.
     pub fn new(voter: u64, kept: Promise, promises: Promises) -> Self {
         let others = Mutex::new(Others { promises, unsaved: false });
         let (verdict, doubt) = (watch::Sender::new(None), watch::Sender::new(false));
         Self(Arc::new(Inner { voter, kept, others, met: Mutex::default(), verdict, doubt }))
     }
 
-    /// Says whether this disk may be an old one.
+    /// Sets whether a rollback is suspected.
     pub fn doubt_disk(&self, doubtful: bool) {
         self.0.doubt.send_replace(doubtful);
     }
 
-    /// Whether it may be, still.
+    /// Watches whether a rollback is still suspected.
     pub fn doubt(&self) -> watch::Receiver<bool> {
         self.0.doubt.subscribe()
     }
@@ -73,24 +72,24 @@ impl Memory {
         }
     }
 
-    /// What is remembered of a voter.
+    /// A voter's latest known promise.
     pub fn of(&self, voter: u64) -> Option<Promise> {
         lock(&self.0.others).promises.of(voter)
     }
 
-    /// What is to be written to disk, if anything has changed since the last time.
+    /// The promises to save, if they have changed since the last call.
     pub fn unsaved(&self) -> Option<Promises> {
         let mut others = lock(&self.0.others);
         std::mem::take(&mut others.unsaved).then(|| others.promises.clone())
     }
 
-    /// Why this node may not vote, once it is known.
+    /// Watches for a detected rollback, which forbids voting.
     pub fn verdict(&self) -> watch::Receiver<Option<String>> {
         self.0.verdict.subscribe()
     }
 
-    /// Asks a node what it remembers, if it was not asked yet; all of them, if this disk is
-    /// in doubt. Fails if one does not answer, or if this disk is an old one.
+    /// Consults a peer once per run, or all peers if a rollback is suspected. Fails if one does not respond or reveals
+    /// a rollback.
     pub async fn meet(&self, peers: &Peers, node: NodeId) -> Result<(), Failure> {
         if *self.0.doubt.borrow() {
             for other in peers.others() {
@@ -111,8 +110,7 @@ impl Memory {
         let remembered = heard(peers.call(node, GetPromise { voter: self.0.voter }, TIMEOUT).await)?;
         let kept = self.0.kept;
         let mut met = lock(&self.0.met);
-        // Two may ask at the same time. Once one of them knew, promises of this life were
-        // made, and what the other heard may be those.
+        // A concurrent call may have finished first. This reply may then include promises made since startup.
         if met.contains(&node) {
             return Ok(());
         }
@@ -135,10 +133,10 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What another remembers. Who does not answer may remember anything.
+/// Interprets a `GetPromise` reply. No response is an error, since the peer may remember anything.
 fn heard(answer: Result<Option<Promise>, Failure>) -> Result<Option<Promise>, Failure> {
     match answer {
-        // A program from before there was this question.
+        // An older program that does not know this call.
         Err(failure) if failure.code == Code::Invalid => Ok(None),
         answer => answer,
     }
@@ -149,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_is_no_answer() {
+    fn unanswered_promise_query_is_an_error() {
         assert!(heard(Err(Failure::retry("nobody there"))).is_err());
         assert_eq!(heard(Err(Failure::invalid("what is this?"))), Ok(None));
         let promise = Promise::default();

@@ -20,19 +20,18 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::Core;
 use crate::tasks::Tasks;
 
-/// How long a proposer waits that has no reason to: several round trips.
+/// A delay of several round trips that the simulator injects.
 const RARE_WAIT: Duration = Duration::from_millis(300);
 
-/// A command that waits to be decided.
+/// A command that waits to be committed.
 pub struct Pending {
     command: Command,
     reply: RpcReplyPort<Result<(u64, Outcome), Failure>>,
-    /// Bounds how many wait: given back when this is dropped.
+    /// Bounds the number of pending commands.
     _permit: OwnedSemaphorePermit,
 }
 
 impl Pending {
-    /// A command that waits, and where its outcome goes.
     pub fn new(
         command: Command,
         reply: RpcReplyPort<Result<(u64, Outcome), Failure>>,
@@ -42,20 +41,16 @@ impl Pending {
     }
 }
 
-/// What the proposer is told.
 pub enum Message {
-    /// Have this decided.
     Propose(Box<Pending>),
-    /// What became of an entry.
+    /// The result of committing a batch.
     Finished(Vec<Pending>, Result<wire::ProposalResult, Failure>),
     /// Replication has ended, and why.
     Died(String),
 }
 
-/// The actor.
 pub struct Proposer;
 
-/// Its state.
 pub struct State {
     core: Core,
     waiting: VecDeque<Pending>,
@@ -116,8 +111,7 @@ impl Actor for Proposer {
         Ok(())
     }
 
-    /// ractor hands the state to the supervisor, which may itself be waiting for those who
-    /// wait here: they are let go now.
+    /// Releases the waiting callers now. ractor passes the state to the supervisor, which may be waiting for them.
     async fn post_stop(&self, _: ActorRef<Message>, state: &mut State) -> Result<(), ActorProcessingErr> {
         state.waiting.clear();
         state.tasks.abort_all();
@@ -144,7 +138,7 @@ impl State {
     }
 }
 
-/// Gives each proposer its outcome. One that has gone is of no concern.
+/// Sends each caller its outcome, ignoring callers that have gone.
 fn answer(batch: Vec<Pending>, decision: Result<wire::ProposalResult, Failure>) {
     match decision {
         Ok(wire::ProposalResult { index, outcomes }) if outcomes.len() == batch.len() => {

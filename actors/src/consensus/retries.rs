@@ -5,11 +5,10 @@ use std::time::Duration;
 use env::Clock;
 use protocol::failure::{Code, Failure};
 
-/// Between attempts: while there is no leader, mostly.
+/// The delay between attempts, typically while there is no leader.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Tries until there is an answer, also a refusal, or time is up. An attempt that nobody
-/// answered is None.
+/// Retries until success, a non-retryable error or the timeout. An attempt returns `None` if it got no response.
 pub(super) async fn until_answered<T, A>(
     clock: &dyn Clock,
     timeout: Duration,
@@ -46,7 +45,7 @@ mod tests {
 
     use super::*;
 
-    /// On which a pause is over at once.
+    /// A clock whose sleeps end immediately.
     struct Hasty;
 
     #[async_trait::async_trait]
@@ -81,7 +80,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_may_be_tried_again_is_until_time_is_up() {
+    async fn retryable_failures_are_retried_until_the_timeout() {
         let third = |attempt| match attempt {
             1 => None,
             2 => Some(Err(Failure::retry("not yet"))),

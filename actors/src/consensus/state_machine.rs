@@ -22,7 +22,7 @@ use super::{
 };
 use crate::shared::Shared;
 
-/// The state machine. In memory; rebuilt from the last image and the log after it.
+/// The in-memory state machine, rebuilt from the last Raft snapshot and the entries after it.
 pub struct Machine {
     ledger: Shared<Ledger>,
     applied: Option<LogId>,
@@ -34,7 +34,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Starts from the image that counts. `progress` tells the index applied.
+    /// Starts from the current Raft snapshot. `progress` publishes the applied index.
     pub fn restore(store: Store, forgeries: Forgeries, clock: Arc<dyn Clock>, progress: watch::Sender<u64>) -> Self {
         let (applied, membership, image) = match store.images().kept() {
             Some(Kept { meta, image }) => (meta.last_log_id, meta.last_membership, image),
@@ -51,7 +51,7 @@ impl Machine {
         self.ledger.clone()
     }
 
-    /// Enters who votes into the audit trail, once a change of that is complete.
+    /// Records the voters in the audit trail once a membership change is complete.
     fn note_voters(&self) {
         let membership = self.membership.membership();
         if membership.get_joint_config().len() == 1 {
@@ -66,7 +66,7 @@ impl Machine {
     }
 }
 
-/// Makes one image of a copy of the state.
+/// Saves a copy of the state as a Raft snapshot.
 pub struct Builder {
     kept: Kept,
     store: Store,
@@ -122,7 +122,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         Builder { kept: Kept { meta, image }, store: self.store.clone() }
     }
 
-    /// openraft demands it. Nobody calls it: images arrive by `network::handover`.
+    /// Required by openraft but never called: snapshots arrive through `network::snapshot_transfer`.
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<RaftSnapshot>, StorageError> {
         Ok(Box::new(self.store.images().empty()))
     }

@@ -1,11 +1,10 @@
-//! The Raft log on disk: entries and the vote in one redb database. The Raft snapshot (`raft_snapshot`) is in another, so that
-//! writing it delays no entry.
+//! The Raft log on disk: entries and the vote in one redb database. The Raft snapshot (`raft_snapshot`) is in another,
+//! so that writing it delays no entry.
 //!
-//! Invariant: what openraft is told to be durable has been through a commit of
-//! redb with `Durability::Immediate`, that is, an fsync. Only the committed index
-//! and what others promised are written with the next entry: the one is a hint, and a restarted
-//! leader does not lead by its old vote (see `read_vote`); the other guards against rare mishaps.
-//! A transaction of their own would write as many pages as the entry does.
+//! Invariant: everything reported to openraft as durable has been fsynced (`Durability::Immediate`). The commit index
+//! and the peers' promises are only saved with the next entry, since a separate transaction would double the pages
+//! written. That is safe: the index is a hint, as a restarted leader must be re-elected (see `read_vote`), and the
+//! promises only guard against rare accidents.
 
 #![expect(clippy::result_large_err, reason = "openraft chose the size of its errors")]
 
@@ -39,7 +38,7 @@ use super::{
 };
 use crate::db::{self, Db, Io};
 
-/// What to do about a log, or an image of the ledger, that is damaged.
+/// Advice for a damaged log or Raft snapshot.
 pub const REMEDY: &str = "this node can no longer vote, because it may have lost votes or log entries that it \
                           acknowledged: remove it from the cluster and replace it with a node that has an empty data \
                           directory, which fetches the log from the others";
@@ -59,26 +58,25 @@ pub struct Store {
     memory: Memory,
     mark: Mark,
     images: RaftSnapshotStore,
-    /// Up to where the log is decided, as far as openraft has said. The disk may be an entry behind.
+    /// The last commit index from openraft. The saved one may be an entry behind.
     committed: Arc<Mutex<Option<LogId>>>,
-    /// Whether the log is gone, and an image of the ledger is not.
+    /// Whether the log is lost while a Raft snapshot remains.
     is_lost: bool,
-    /// Up to which entry an image that counts has the ledger.
     covered: watch::Sender<Covered>,
 }
 
-/// What an image that counts has.
+/// The part of the log that the current Raft snapshot covers.
 #[derive(Debug, Clone, Copy, Default)]
 struct Covered {
-    /// Up to which entry.
+    /// The last covered entry.
     index: Option<u64>,
-    /// Whether one that arrived could not be taken over.
+    /// Whether installing a received snapshot has failed.
     is_broken: bool,
 }
 
 impl Store {
-    /// Opens the log of a voter in the node's data directory, whose ledger was `empty` before the
-    /// first entry. One of a level that the program does not speak is `Invalid`, and left as it is.
+    /// Opens the log in the data directory. `empty` is the ledger before the first entry. An unsupported cluster
+    /// version is `Invalid`, and the log is left unchanged.
     pub async fn open(env: &Env, voter: u64, levels: ClusterVersions, empty: Ledger) -> Result<Self, Failure> {
         let database = Db::open(env, DATABASE).await?;
         // Both tables exist from the start, so that readers never meet a missing one.
@@ -105,7 +103,7 @@ impl Store {
         };
         let read = database.read(read).map_err(|error| database.failure(&error))?;
         let ((promised, promises), committed, purged, is_lost) = read;
-        // Nobody gets an image before it has voted, or followed a vote. What this life writes must not hide that.
+        // A snapshot without a vote means that the log was lost. Save that fact, so that a later vote cannot hide it.
         if is_lost {
             let note = |transaction: &redb::WriteTransaction| {
                 transaction.open_table(META)?.insert(LOST, codec::encode(&true).as_slice())?;
@@ -131,17 +129,17 @@ impl Store {
         })
     }
 
-    /// Up to which level the log may have been raised.
+    /// The highest cluster version in the log.
     pub fn mark(&self) -> &Mark {
         &self.mark
     }
 
-    /// Whether this disk has lost its log, though an image is left: with that alone nobody knows what was promised.
+    /// Whether the log is lost while a Raft snapshot remains, which does not record this node's promises.
     pub fn is_lost(&self) -> bool {
         self.is_lost
     }
 
-    /// What voters promised each other.
+    /// The voters' promises.
     pub fn memory(&self) -> &Memory {
         &self.memory
     }
@@ -158,7 +156,7 @@ impl Store {
         self.database.write(Durability::Immediate, work).await.map_err(|error| self.write_error(error))
     }
 
-    /// Says in the log of the program what to do: what openraft makes of it does not.
+    /// Logs the error with its remedy, which openraft's own message omits.
     fn read_error(&self, error: redb::Error) -> StorageError {
         tracing::error!("{}", self.database.failure(&error));
         openraft::StorageIOError::read(&error).into()
@@ -182,7 +180,7 @@ impl Store {
         self.database.read(|transaction| meta(transaction, key)).map_err(|error| self.read_error(error))
     }
 
-    /// From now on this image counts, and the one before does not, unless that one is newer.
+    /// Saves a Raft snapshot as the current one, unless that is newer.
     pub async fn keep_raft_snapshot(&self, kept: Kept) -> Result<(), StorageError> {
         let (last, level) = (kept.last(), kept.image.0.level());
         let counts = self.images.keep(kept).await.map_err(|error| {
@@ -192,18 +190,17 @@ impl Store {
         })?;
         if counts {
             self.mark.raise(level);
-            // Another may have been kept since.
+            // A newer snapshot may have been saved meanwhile.
             self.covered.send_modify(|covered| covered.index = covered.index.max(last.map(|last| last.index)));
         }
         Ok(())
     }
 
-    /// One that arrived cannot be taken over: nobody waits for it.
+    /// Signals that a received snapshot could not be installed, so that `purge` stops waiting.
     pub fn give_up_raft_snapshot(&self) {
         self.covered.send_modify(|covered| covered.is_broken = true);
     }
 
-    /// Where images are kept.
     pub fn images(&self) -> &RaftSnapshotStore {
         &self.images
     }
@@ -215,7 +212,7 @@ fn last_entry(transaction: &ReadTransaction) -> Io<Option<RaftEntry>> {
     codec::decode("log entry", bytes.value()).map(Some).map_err(|error| undecodable(&error))
 }
 
-/// The latest promise that this disk can hold to, with an image up to an entry.
+/// The latest promise that the saved vote, the log and the snapshot's position back up.
 fn kept(transaction: &ReadTransaction, image: Option<LogId>) -> Io<Promise> {
     let vote: Option<Vote<u64>> = meta(transaction, VOTE)?;
     let purged: Option<LogId> = meta(transaction, PURGED)?;
@@ -319,8 +316,8 @@ impl RaftLogStorage<TypeConfig> for Store {
         .await
     }
 
-    /// An image that arrives is taken over beside this. Until it counts, these entries are all that there is,
-    /// and none may follow that does not join on to them.
+    /// Waits until a saved snapshot covers `through`. A received snapshot is installed concurrently; until then these
+    /// entries are the only copy, and new ones must not leave a gap after them.
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         let mut covered = self.covered.subscribe();
         let is_settled = |covered: &Covered| covered.is_broken || covered.index >= Some(through.index);

@@ -29,13 +29,13 @@ openraft::declare_raft_types!(
 
 /// The log of this cluster.
 pub type Raft = openraft::Raft<TypeConfig>;
-/// One entry of it.
+/// A log entry.
 pub type RaftEntry = openraft::Entry<TypeConfig>;
-/// What goes wrong in its storage.
+/// An error of the log storage or the state machine.
 pub type StorageError = openraft::StorageError<u64>;
-/// What an image covers.
+/// The log position and membership of a Raft snapshot.
 pub type SnapshotMeta = openraft::SnapshotMeta<u64, Member>;
-/// Who votes.
+/// The voters and learners.
 pub type Membership = openraft::StoredMembership<u64, Member>;
-/// A place in the log.
+/// A log position.
 pub type LogId = openraft::LogId<u64>;

@@ -1,11 +1,10 @@
 //! Raft replication over QUIC.
 //!
-//! openraft gives up a message after one heartbeat interval and sends it anew. Over a link
-//! on which it takes longer than that, none would ever arrive; so a message with entries
-//! travels on, and whoever asks for it again waits for the one that is under way. Heartbeats
-//! beside it tell that both sides live.
+//! openraft cancels and resends a message after one heartbeat interval, so on a slow link no entries would ever arrive.
+//! Here the transfer continues in a task, and a resend waits for it. Concurrent heartbeats show that both sides are
+//! alive.
 //!
-//! A voter that lags behind all entries that are left gets the ledger itself (`snapshot_transfer`).
+//! A voter that needs compacted entries gets a Raft snapshot (`snapshot_transfer`).
 
 mod snapshot_transfer;
 
@@ -32,15 +31,13 @@ use super::{
 };
 use crate::net::{Peers, Process};
 
-/// How long replication waits after a peer was unreachable.
+/// The delay after a peer was unreachable.
 const BACKOFF: Duration = Duration::from_millis(200);
-/// How long a message with entries may travel: the largest one, over a link of two megabits
-/// a second.
+/// Enough for the largest message of entries at 2 Mbit/s.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A message of replication, with openraft's types in it. Before it go the level of the
-/// sender's log, without which nobody knows whether it can be read, and what time it is; before
-/// the answer, what the callee's clock shows.
+/// A Raft message. On the wire it is prefixed with the sender's cluster version, which says whether it can be decoded,
+/// and with cluster time. The reply is prefixed with the callee's clock reading.
 #[derive(Serialize, Deserialize)]
 enum Message {
     Append(AppendEntriesRequest<TypeConfig>),
@@ -51,15 +48,13 @@ enum Message {
 /// Makes connections to voters.
 #[derive(Clone)]
 pub struct Network {
-    /// The nodes behind them.
     pub peers: Peers,
-    /// What they promised.
+    /// The peers' votes and acknowledgements.
     pub memory: Memory,
-    /// The level of this node's log.
+    /// The highest cluster version in this node's log.
     pub mark: Mark,
-    /// What time it is.
     pub clocks: Clocks,
-    /// Images of the ledger that others send.
+    /// Incoming Raft snapshots.
     pub arrivals: Arrivals,
 }
 
@@ -70,13 +65,13 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// One voter, as another sees it.
+/// The Raft client for one peer.
 pub struct Voter {
     route: Route,
     transfer: Option<Transfer>,
 }
 
-/// The way to a voter.
+/// Sends messages to one voter.
 #[derive(Clone)]
 struct Route {
     network: Network,
@@ -87,7 +82,7 @@ struct Route {
 type Vote = openraft::Vote<u64>;
 type Appended = Result<AppendEntriesResponse<u64>, RPCError<u64, Member, RaftError<u64>>>;
 
-/// Entries on their way to a voter. Dropping it calls them back.
+/// Entries in flight to a voter. Dropping it cancels the transfer.
 struct Transfer {
     vote: Vote,
     prev: Option<LogId>,
@@ -97,13 +92,13 @@ struct Transfer {
 }
 
 impl Transfer {
-    /// Whether this is what is to be sent, or the beginning of it.
+    /// Whether this transfer carries the request's entries, or a prefix of them.
     fn begins(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
         let has_last = || request.entries.iter().any(|entry| Some(entry.log_id) == self.last);
         self.vote == request.vote && self.prev == request.prev_log_id && has_last()
     }
 
-    /// What became of it. May be asked again if this future is dropped.
+    /// Waits for the result. Cancel-safe.
     async fn answer(&mut self) -> Appended {
         match self.task.join_next().await {
             Some(Ok(answer)) => answer,
@@ -123,7 +118,7 @@ impl Route {
         E: DeserializeOwned + std::error::Error,
     {
         let Network { peers, memory, mark, clocks, .. } = &self.network;
-        // Taken before anything of the message can be: the mark is there before the entry.
+        // The mark is raised before an entry is stored as durable, so it covers this message.
         let mut bytes = vec![mark.get()];
         bytes.extend(clocks.majority().unwrap_or_default().0.to_be_bytes());
         bytes.extend(codec::encode(message));
@@ -140,7 +135,7 @@ impl Route {
         }
     }
 
-    /// Sends entries, and takes down what the voter has promised by taking them.
+    /// Sends entries, and records the voter's acknowledgement.
     async fn append(&self, request: AppendEntriesRequest<TypeConfig>, timeout: Duration) -> Appended {
         let sent = promised(&request.vote, last_of(&request));
         let answer = self.send(&Message::Append(request), timeout).await?;
@@ -167,8 +162,7 @@ impl Route {
 
 impl RaftNetwork<TypeConfig> for Voter {
     async fn append_entries(&mut self, request: AppendEntriesRequest<TypeConfig>, option: RPCOption) -> Appended {
-        // All that waits here ends before openraft drops the future at its hard limit, so that
-        // silence is counted.
+        // Time out before openraft drops the future at its hard limit, so that the missing reply is counted.
         let timeout = option.soft_ttl();
         if request.entries.is_empty() {
             return self.route.append(request, timeout).await;
@@ -192,7 +186,7 @@ impl RaftNetwork<TypeConfig> for Voter {
         let answer = tokio::select! {
             biased;
             arrived = transfer.answer() => match arrived {
-                // More may be asked for by now than what was under way.
+                // The request may now have more entries than the transfer carried.
                 Ok(AppendEntriesResponse::Success) if transfer.last != last => {
                     Ok(AppendEntriesResponse::PartialSuccess(transfer.last))
                 }
@@ -200,7 +194,7 @@ impl RaftNetwork<TypeConfig> for Voter {
             },
             lives = lives => match lives {
                 Ok(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) => {
-                    // openraft knows no success with nothing.
+                    // openraft does not accept a partial success without a log id.
                     let nothing_new = AppendEntriesResponse::PartialSuccess(prev_log_id);
                     return prev_log_id.map(|_| nothing_new).ok_or_else(slow);
                 }
@@ -254,9 +248,9 @@ impl RaftNetwork<TypeConfig> for Voter {
 }
 
 impl Network {
-    /// Refuses a term that there cannot be yet: after the last one there could never be another election. An
-    /// election takes longer than a millisecond, so terms never come near the time in milliseconds; and whoever
-    /// claims the latest that there may be has it come to nothing a moment later.
+    /// Rejects a term above the current time in milliseconds, since `u64::MAX` would prevent all future elections. Real
+    /// terms never come close, because an election takes over a millisecond. The limit keeps rising, so a peer that
+    /// claims the highest allowed term blocks elections only for a moment.
     fn check_term(&self, vote: &Vote) -> Result<(), Failure> {
         match vote.leader_id().term <= self.clocks.own().0.max(limits::CLOCK_MS_MIN) {
             true => Ok(()),
@@ -265,7 +259,7 @@ impl Network {
     }
 }
 
-/// What a voter promises under a vote, with the log up to an entry.
+/// The promise that a voter makes by accepting `vote` and the entries up to `last`.
 fn promised(vote: &Vote, last: Option<LogId>) -> Promise {
     let leader = vote.leader_id();
     let candidate = leader.voted_for().unwrap_or_default();
@@ -276,8 +270,8 @@ fn last_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
-/// Whether entries follow each other, and what is decided lies where its term says. openraft believes both, and ends if it
-/// is not so: a leader could stop all its voters, who are to tell of it.
+/// Whether the entries are consecutive and the commit index is consistent with its term. openraft assumes both and
+/// stops otherwise, so a malicious leader could stop the very followers that should report it.
 fn is_in_order(request: &AppendEntriesRequest<TypeConfig>) -> bool {
     let first = request.prev_log_id.map_or(0, |last| last.index.saturating_add(1));
     let follow = request.entries.iter().zip(first..=u64::MAX).all(|(entry, index)| entry.log_id.index == index);
@@ -286,7 +280,7 @@ fn is_in_order(request: &AppendEntriesRequest<TypeConfig>) -> bool {
     follow && !beyond
 }
 
-/// Takes a message of replication from another voter, at node `from`, and makes the answer.
+/// Handles a Raft message from node `from`, and returns the encoded reply.
 pub async fn take(
     raft: &Raft,
     network: &Network,
@@ -304,10 +298,9 @@ pub async fn take(
         }
     }
     network.memory.meet(&network.peers, from).await?;
-    // The meeting may have made the first connection to that node, and it may lead to another process.
+    // `meet` may have opened the first connection to that node, which may lead to a different process.
     network.peers.admit(from, process).await?;
-    // Who sends holds to what it sends: it is the first to whom a candidate gives its vote,
-    // and the first to whom a leader sends its entries.
+    // A message is also a promise by its sender: a candidate has voted for itself, and a leader has its own entries.
     let (vote, last) = match &message {
         Message::Append(request) => (&request.vote, last_of(request)),
         Message::Vote(request) => (&request.vote, None),
@@ -315,7 +308,7 @@ pub async fn take(
     };
     let sent = promised(vote, last);
     network.check_term(vote)?;
-    // Nobody promises anything in another's name. (What a voter says that others promised, it may still make up.)
+    // Record a promise only for the sender's own voter id. (A voter can still lie about others' promises when asked.)
     let is_own = network.peers.others().iter().any(|other| (other.id(), other.voter) == (from, sent.candidate));
     if is_own {
         network.memory.note(sent.candidate, sent);
@@ -340,7 +333,7 @@ pub async fn take(
     Ok([&network.clocks.own().0.to_be_bytes()[..], &answer].concat())
 }
 
-/// The eight bytes of a time, and what follows them.
+/// Splits off the eight-byte timestamp.
 fn split_time(bytes: &[u8]) -> Result<(UnixMillis, &[u8]), Failure> {
     let (time, rest) = bytes.split_first_chunk().ok_or_else(too_short)?;
     Ok((UnixMillis(u64::from_be_bytes(*time)), rest))
@@ -358,7 +351,7 @@ mod tests {
     use crate::consensus::types::RaftEntry;
 
     #[test]
-    fn what_no_log_can_have_is_refused() {
+    fn inconsistent_append_requests_are_rejected() {
         let id = |(term, index)| LogId::new(CommittedLeaderId::new(term, 1), index);
         let taken = |indexes: &[u64], decided| {
             let entry = |index: &u64| RaftEntry { log_id: id((2, *index)), payload: EntryPayload::Blank };

@@ -1,9 +1,9 @@
 //! Transfers a Raft snapshot to a voter that needs entries which the log no longer has.
 //!
-//! The voter lists what stands for the parts that it has, and gets what it lacks: little, if it was
-//! away for an hour. Each step may be lost or repeated.
+//! The voter lists the hashes of the ledger parts that it has, and receives only the differences. Each step may be lost
+//! or repeated.
 //!
-//! Invariant: a voter takes over a whole image, or nothing of it.
+//! Invariant: a voter installs a snapshot completely or not at all.
 
 #![expect(clippy::result_large_err, reason = "openraft chose the size of its errors")]
 
@@ -34,24 +34,21 @@ use crate::consensus::{
     types::{LogId, Member, Raft, SnapshotMeta},
 };
 
-/// Bytes that go at once, and how long they may take: a link of half a megabit a second is enough, also
-/// for the heartbeats beside them.
+/// The size and timeout of one piece. 0.5 Mbit/s is enough for it and the concurrent heartbeats.
 const PIECE_BYTES: usize = 128 << 10;
 const PIECE_TIMEOUT: Duration = Duration::from_secs(12);
-/// How often a piece is sent that gets no answer.
 const PIECE_TRIES: usize = 5;
 /// Hashes in one answer: as many bytes as a piece has.
 const LISTED_MAX: usize = 8 << 10;
-/// More parts no ledger has.
+/// An upper bound on the number of parts in a ledger.
 const PARTS_MAX: u64 = 16 << 20;
-/// No part is longer.
 const PART_BYTES_MAX: usize = 64 << 20;
-/// Parts that are looked at without a pause.
+/// The number of parts compared between yields to the runtime.
 const LOOKED_AT_MAX: usize = 256;
-/// How long a voter may take to look through a large ledger, or to write it to its disk, and how often it is asked.
+/// The time allowed for a voter to hash or save a large ledger, and the polling interval meanwhile.
 const WORK_TIMEOUT: Duration = Duration::from_secs(600);
 const WORK_PAUSE: Duration = Duration::from_millis(200);
-/// openraft sends no heartbeats to a voter that an image is on its way to.
+/// openraft sends no heartbeats during a snapshot transfer, so this module does.
 const HEARTBEAT: Duration = Duration::from_millis(consensus::HEARTBEAT_MS);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -59,31 +56,30 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Serialize, Deserialize)]
 pub struct Step {
     pub vote: Vote,
-    /// Of the image.
     meta: SnapshotMeta,
     ask: Ask,
 }
 
 #[derive(Serialize, Deserialize)]
 enum Ask {
-    /// What stands for the parts that are there, from this place on. Asked for the first until they are known.
+    /// List the voter's part hashes from this offset. Offset 0 is polled until they are computed.
     List(u64),
-    /// The next bytes of the changes, and their place from 0.
+    /// A piece of the encoded changes, with its sequence number from 0.
     Take(u64, Blob),
-    /// That was all: the image is to be taken over. Asked until it is.
+    /// Install the snapshot. Polled until that is done.
     End,
 }
 
-/// What the voter says.
+/// The voter's reply to a step.
 #[derive(Serialize, Deserialize)]
 pub enum Answer {
-    /// What stands for its parts. None are left if this is empty.
+    /// A page of part hashes. An empty page ends the list.
     Listed(Vec<PartHash>),
-    /// It has that; or it is at work on what it was asked for.
+    /// The piece was received, or the requested work is still in progress.
     Taken,
-    /// It has nothing of what came before, or cannot use it: whoever sends begins anew.
+    /// The transfer's state is missing or unusable, so the sender must start over.
     Lost,
-    /// The image is taken over; or, by its vote, whoever sends it does not lead any more.
+    /// The snapshot is installed or, if this vote is higher, the sender is no longer the leader.
     Over(Vote),
 }
 
@@ -91,7 +87,7 @@ type Asked = Result<Answer, RPCError<u64, Member, Fatal<u64>>>;
 pub type Sent = Result<SnapshotResponse<u64>, RPCError<u64, Member, Fatal<u64>>>;
 
 impl Route {
-    /// Sends an image, and takes down what the voter has promised by taking it.
+    /// Sends a Raft snapshot, and records the voter's acknowledgement.
     pub async fn send_raft_snapshot(&self, vote: Vote, meta: SnapshotMeta, image: &RaftSnapshot) -> Sent {
         let lost = || Err(unreachable(&Failure::retry("the voter has lost the partly transferred Raft snapshot")));
         let over = |own: Vote| {
@@ -144,7 +140,7 @@ impl Route {
         }
     }
 
-    /// Asks until the voter has done what it is asked for. Its connection may end while its disk is busy.
+    /// Polls until the voter has finished. Tolerates lost connections, which a busy disk can cause.
     async fn await_work(&self, message: &Message) -> Asked {
         let done = tokio::time::timeout(WORK_TIMEOUT, async {
             loop {
@@ -169,11 +165,11 @@ impl Route {
         self.send(&message, PIECE_TIMEOUT).await
     }
 
-    /// Tells a voter who leads, for as long as this is polled.
+    /// Sends heartbeats until the future is dropped.
     pub async fn keep_known(&self, vote: Vote) -> std::convert::Infallible {
         loop {
             let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-            // Whether it is heard shows in what is sent beside it.
+            // Ignore errors: the concurrent transfer notices them.
             let _: Appended =
                 self.send::<AppendEntriesResponse<u64>, _>(&Message::Append(heartbeat), HEARTBEAT_TIMEOUT).await;
             self.network.clocks.sleep(HEARTBEAT).await;
@@ -181,7 +177,7 @@ impl Route {
     }
 }
 
-/// Takes images from others. Clones share what has arrived.
+/// Receives Raft snapshots. Clones share the transfer in progress.
 #[derive(Clone)]
 pub struct Arrivals {
     images: RaftSnapshotStore,
@@ -190,61 +186,60 @@ pub struct Arrivals {
     arriving: Arc<Mutex<Option<Arriving>>>,
 }
 
-/// An image of which something is here.
+/// A partly received Raft snapshot.
 struct Arriving {
     vote: Vote,
     last: Option<LogId>,
-    /// What is changed.
+    /// The local snapshot that the changes apply to.
     base: RaftSnapshot,
     work: Work,
-    /// How many pieces are here.
+    /// The number of pieces received.
     pieces: u64,
     /// The beginning of a change whose rest has not come yet.
     rest: Vec<u8>,
     changes: Changes,
 }
 
-/// What is done about it.
+/// The phase of a transfer.
 enum Work {
-    /// The base is looked through.
+    /// Hashing the parts of the base.
     Lists(JoinSet<Vec<PartHash>>),
-    /// Changes arrive.
+    /// Receiving changes.
     Takes(Vec<PartHash>),
-    /// It is taken over.
+    /// Installing the snapshot.
     Ends(JoinSet<Result<SnapshotResponse<u64>, TransferError>>),
-    /// It was taken over, or refused by this vote. Kept for the case that this answer is lost.
+    /// Installed, or refused because of this vote. Kept in case the reply is lost.
     Done(Vote),
 }
 
-/// Why an image is not taken over.
+/// A failure to install a Raft snapshot.
 enum TransferError {
     Raft(Fatal<u64>),
     Unreadable(Failure),
 }
 
 impl Arrivals {
-    /// For a voter that keeps its images there.
     pub fn new(images: RaftSnapshotStore, mark: Mark, blocking: Arc<dyn Blocking>) -> Self {
         Self { images, mark, blocking, arriving: Arc::default() }
     }
 
-    /// Lets go of what has arrived: the voter gets entries again.
+    /// Discards the transfer's state, once the voter receives entries again.
     pub fn forget(&self) {
         if let Ok(mut arriving) = self.arriving.try_lock() {
             *arriving = None;
         }
     }
 
-    /// Takes one step.
+    /// Handles one step of a transfer.
     pub async fn take(&self, raft: &Raft, step: Step) -> Result<Result<Answer, Fatal<u64>>, Failure> {
         let Step { vote, meta, ask } = step;
         let last = meta.last_log_id;
         let mut arriving = self.arriving.lock().await;
-        // While it takes an image over, openraft answers nothing.
+        // Skip this check for `End`: openraft does not respond while it installs a snapshot.
         if !matches!(ask, Ask::End) {
             match raft.with_raft_state(|state| *state.vote_ref()).await {
                 Ok(own) if own > vote => return Ok(Ok(Answer::Over(own))),
-                // Who leads says so beside this. Until that is heard, nothing is made ready for it.
+                // Prepare nothing until the sender's heartbeat has established it as the leader.
                 Ok(own) if own != vote => {
                     let begins = matches!(ask, Ask::List(0));
                     return Ok(Ok(if begins { Answer::Taken } else { Answer::Lost }));
@@ -259,7 +254,7 @@ impl Arrivals {
                 *arriving = None;
                 return Ok(Ok(Answer::Over(vote)));
             }
-            // Whoever lists again after the first piece begins anew.
+            // A new listing after the first piece restarts the transfer.
             if arriving.as_mut().filter(is_this).is_none_or(|begun| begun.pieces > 0) {
                 *arriving = Some(self.begin(vote, last));
             }
@@ -271,7 +266,7 @@ impl Arrivals {
             Ask::End => self.end(begun, raft, meta),
         };
         match answer {
-            // Whoever hears this begins anew.
+            // The sender will start over.
             Ok(Answer::Lost) => {
                 *arriving = None;
                 Ok(Ok(Answer::Lost))
@@ -295,7 +290,7 @@ impl Arrivals {
         Arriving { vote, last, base, work: Work::Lists(lists), pieces: 0, rest, changes }
     }
 
-    /// Begins to take the image over, or looks how that goes.
+    /// Starts the installation, or polls its progress.
     fn end(&self, begun: &mut Arriving, raft: &Raft, meta: SnapshotMeta) -> Result<Answer, TransferError> {
         let vote = begun.vote;
         match &mut begun.work {
@@ -344,7 +339,7 @@ impl Arriving {
         Answer::Listed(rest.take(LISTED_MAX).copied().collect())
     }
 
-    /// Reads the changes that are whole with this piece.
+    /// Appends a piece, and decodes the changes that it completes.
     fn read(&mut self, number: u64, bytes: Vec<u8>) -> Answer {
         if number != self.pieces {
             return if number < self.pieces { Answer::Taken } else { Answer::Lost };

@@ -1,7 +1,7 @@
 //! The Raft snapshot: the ledger's state at one log position, which lets the entries up to there be deleted.
 //!
-//! Invariant: an image counts once all of it is on disk, and is the ledger that it was made of.
-//! On disk it lies in parts, of which only those are written that the next image has otherwise.
+//! Invariant: a snapshot becomes current only when it is completely on disk, and reads back as the same ledger. It is
+//! stored in parts, and only changed parts are rewritten.
 
 #[cfg(test)]
 mod tests;
@@ -34,7 +34,7 @@ pub(super) const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("
 const CLUSTER_VERSION: &str = "level";
 const POSITION: &str = "place";
 
-/// The state of the ledger that an image has. Clones share it.
+/// An immutable copy of the ledger. Clones share it.
 #[derive(Clone)]
 pub struct RaftSnapshot(pub Arc<Ledger>);
 
@@ -44,7 +44,7 @@ impl fmt::Debug for RaftSnapshot {
     }
 }
 
-/// An image, and what openraft has to know of it.
+/// A Raft snapshot with openraft's metadata.
 #[derive(Debug, Clone)]
 pub struct Kept {
     pub meta: SnapshotMeta,
@@ -58,19 +58,19 @@ impl Kept {
     }
 }
 
-/// Where a node keeps its image. Clones share it.
+/// Stores a node's current Raft snapshot. Clones share it.
 #[derive(Clone)]
 pub struct RaftSnapshotStore {
     database: Db,
     empty: RaftSnapshot,
     kept: Shared<Option<Kept>>,
-    /// What is on disk. None if nothing is, or if nobody knows, since a write has failed.
+    /// The snapshot on disk. `None` if there is none, or if it is unknown after a failed write.
     written: Arc<Mutex<Option<RaftSnapshot>>>,
 }
 
 impl RaftSnapshotStore {
-    /// Opens the image of a node, and reads it into an `empty` ledger. One of a level that the program does not
-    /// speak is `Invalid`, and left as it is.
+    /// Opens the store and reads its snapshot into `empty`. An unsupported cluster version is `Invalid`, and the
+    /// snapshot is left unchanged.
     pub async fn open(env: &Env, levels: ClusterVersions, empty: Ledger) -> Result<(Self, Option<Kept>), Failure> {
         let database = Db::open(env, DATABASE).await?;
         // Both tables exist from the start, so that readers never meet a missing one.
@@ -92,10 +92,9 @@ impl RaftSnapshotStore {
         Ok((images, kept))
     }
 
-    /// From now on this image counts, unless the one that does is newer. Whether it does. When this returns, it is
-    /// on disk.
+    /// Durably saves a snapshot as the current one. Returns false, without saving, if the current one is newer.
     pub async fn keep(&self, new: Kept) -> Io<bool> {
-        // One that arrives and one that is made here may be ready at the same time.
+        // A received snapshot and a locally built one may be ready at the same time.
         let mut written = self.written.lock().await;
         if self.kept.read().as_ref().is_some_and(|kept| kept.last() > new.last()) {
             return Ok(false);
@@ -109,7 +108,7 @@ impl RaftSnapshotStore {
         Ok(true)
     }
 
-    /// The image that counts.
+    /// The current snapshot.
     pub fn kept(&self) -> Option<Kept> {
         self.kept.read().clone()
     }
@@ -119,13 +118,13 @@ impl RaftSnapshotStore {
         self.empty.clone()
     }
 
-    /// What went wrong, for a person.
+    /// Converts a database error into a message for the operator.
     pub fn failure(&self, error: &redb::Error) -> Failure {
         self.database.failure(error)
     }
 }
 
-/// Writes what an image has otherwise than the one that is there, or all of it.
+/// Writes the parts that differ from `before`, or all parts without it.
 fn write(transaction: &WriteTransaction, before: Option<&RaftSnapshot>, Kept { meta, image }: &Kept) -> Io<()> {
     if before.is_none() {
         transaction.delete_table(PARTS)?;
@@ -144,7 +143,7 @@ fn write(transaction: &WriteTransaction, before: Option<&RaftSnapshot>, Kept { m
     Ok(())
 }
 
-/// Reads the image that is there, if any, into an empty ledger.
+/// Reads the stored snapshot, if any, into an empty ledger.
 fn read(transaction: &ReadTransaction, mut ledger: Ledger) -> Io<Option<Kept>> {
     let Some(meta) = meta(transaction, POSITION)? else { return Ok(None) };
     for part in transaction.open_table(PARTS)?.iter()? {
@@ -155,7 +154,7 @@ fn read(transaction: &ReadTransaction, mut ledger: Ledger) -> Io<Option<Kept>> {
     Ok(Some(Kept { meta, image: RaftSnapshot(Arc::new(ledger)) }))
 }
 
-/// What stands there in the table `META` of a database.
+/// Reads a value from the `META` table.
 pub(super) fn meta<T: DeserializeOwned>(transaction: &ReadTransaction, key: &'static str) -> Io<Option<T>> {
     let table = transaction.open_table(META)?;
     let bytes = table.get(key)?;

@@ -17,7 +17,7 @@ fn empty() -> Ledger {
     Ledger::new(ClusterId::of_root(&root), root, 1)
 }
 
-/// One entry more.
+/// Applies one more entry.
 fn go_on(ledger: &mut Ledger, index: u64) {
     ledger.apply(index, &Entry { at: Some(UnixMillis(index * 1000)), commands: Vec::new() });
     ledger.note_voters(vec![NodeId([index as u8; 16])]);
@@ -47,15 +47,15 @@ fn found(database: &Guarded) -> Option<(SnapshotMeta, Ledger)> {
 }
 
 #[test]
-fn what_is_written_in_parts_is_read_as_a_whole() {
+fn incrementally_written_snapshot_round_trips() {
     let memory = Memory::default();
     let database = open(Box::new(memory.clone())).unwrap();
     let mut last = after(&empty(), 1);
-    // Nobody knows what was there before.
+    // A write without `before` replaces unknown contents.
     put(&database, None, &after(&last, 2));
     put(&database, None, &last);
     assert_eq!(found(&database), Some((kept(&last).meta, last.clone())));
-    // More entries than one byte can number the parts of.
+    // Enough entries that part numbers exceed one byte.
     for round in 1..=5 {
         let before = last.clone();
         (4_000 * round..4_000 * (round + 1)).for_each(|index| go_on(&mut last, index));

@@ -1,25 +1,24 @@
 //! Linearizable read barrier; concurrent callers share one round trip.
 //!
-//! Invariant: whoever asked gets the result of a look that began after it asked, so
-//! that the look has seen all that was decided before. However many ask, one look is
-//! under way at a time: a crowd of callers is no crowd of heartbeats.
+//! Invariant: a caller only uses a round trip that started after its call, and so sees all earlier commits. One round
+//! trip is in flight at a time, so many callers do not cause many heartbeats.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use protocol::failure::Failure;
 use tokio::sync::Mutex;
 
-/// Looks that began, and looks that succeeded.
+/// The barrier's sequence numbers.
 #[derive(Debug, Default)]
 pub struct Syncs {
-    /// The number of the newest look that began.
+    /// The latest round trip that started.
     begun: AtomicU64,
-    /// The number of the newest look that succeeded. Held while one is under way.
+    /// The latest round trip that succeeded. Locked while one is in flight.
     succeeded: Mutex<u64>,
 }
 
 impl Syncs {
-    /// Looks, or shares the look of another who asked meanwhile.
+    /// Makes a round trip, unless one that started after this call has succeeded meanwhile.
     pub async fn join<L, F>(&self, look: L) -> Result<(), Failure>
     where
         L: FnOnce() -> F,

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 
 use super::Syncs;
 
-/// Counts looks, and lets each finish when it is given a permit.
+/// Counts round trips, and lets each finish when it is given a permit.
 struct RoundTrips {
     syncs: Syncs,
     begun: AtomicU32,
@@ -32,7 +32,7 @@ impl RoundTrips {
 }
 
 #[tokio::test]
-async fn a_crowd_that_came_during_a_look_shares_the_next() {
+async fn callers_during_a_round_trip_share_the_next() {
     let looks = RoundTrips::new();
     let first = tokio_spawn(looks.clone().join(true));
     while looks.begun.load(Ordering::SeqCst) == 0 {
@@ -45,12 +45,12 @@ async fn a_crowd_that_came_during_a_look_shares_the_next() {
     looks.finish.add_permits(100);
     assert!(first.await.unwrap().is_ok());
     assert!(join_all(crowd).await.into_iter().all(|joined| joined.unwrap().is_ok()));
-    // The first look began before the crowd came: it has not seen what they must see.
+    // The first round trip started before the others called, so they need a second.
     assert_eq!(looks.begun.load(Ordering::SeqCst), 2);
 }
 
 #[tokio::test]
-async fn each_that_comes_alone_looks_for_itself() {
+async fn sequential_callers_each_make_a_round_trip() {
     let looks = RoundTrips::new();
     looks.finish.add_permits(3);
     for _ in 0..3 {
@@ -60,7 +60,7 @@ async fn each_that_comes_alone_looks_for_itself() {
 }
 
 #[tokio::test]
-async fn a_look_that_failed_serves_nobody() {
+async fn failed_round_trip_is_not_reused() {
     let looks = RoundTrips::new();
     looks.finish.add_permits(3);
     assert!(looks.clone().join(false).await.is_err());
