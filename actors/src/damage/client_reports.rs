@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{ids::ClientId, limits, names::ObjectName};
 
-/// The objects that came to be in doubt, since this orchestrator started, for what a client says of
-/// itself: nobody else can tell whether they were ever there.
+/// The objects that became suspect on each client's claim alone since this orchestrator started. Nobody else can
+/// confirm that they ever existed.
 #[derive(Debug, Clone, Default)]
 pub struct Charged(BTreeMap<ClientId, BTreeSet<ObjectName>>);
 
 impl Charged {
-    /// Charges a client with these, once each. False: that is too much, and is not believed.
+    /// Counts these objects against a client's quota, once each. Returns false, counting none, if they exceed it.
     pub fn charge(&mut self, client: &ClientId, objects: &[ObjectName]) -> bool {
         let charged = self.0.entry(*client).or_default();
         let fresh: BTreeSet<ObjectName> = objects.iter().filter(|name| !charged.contains(name)).copied().collect();
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_takes_the_room_of_others() {
+    fn suspect_quota_is_per_client() {
         let (mut charged, [one, other]) = (Charged::default(), [ClientId([1; 16]), ClientId([2; 16])]);
         let name = |index| ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([0; 32]) };
         let all: Vec<ObjectName> = (0..=limits::SUSPECTS_OWN_MAX as u64).map(name).collect();

@@ -1,10 +1,10 @@
 //! Checks that the storage still has the expected objects before a backup relies on them.
 //!
-//! A storage may be yesterday's, or forget. Its newest objects show that at once, so these
-//! are looked at each time; if one is missing, all are compared with what is listed.
+//! A storage may be rolled back or lose writes. Its newest objects reveal that, so they are checked each time; if one
+//! is missing, the whole index is compared with the storage's listing.
 //!
-//! Invariant: what was found missing is in doubt before anyone is answered, and what is
-//! there again is not (I15, I16). Nobody waits for what another member alone says that there is.
+//! Invariant: missing objects are marked suspect before the call returns, and those that are back are cleared (I15,
+//! I16). No client waits for a check of objects that only another client claims to exist.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -32,18 +32,16 @@ use crate::orchestrator::{
     },
 };
 
-/// Requests at the same time.
 pub(super) const CHECKS_IN_FLIGHT: usize = 16;
-/// Members whose newest snapshots are looked at.
+/// The number of members whose newest snapshots are checked.
 const SNAPSHOTS: usize = 3;
-/// Own snapshots that are looked at: the newest may have been stored after the storage lost what
-/// it relies upon.
+/// The number of the client's own snapshots that are checked. The newest may postdate the loss of data that it needs.
 const SNAPSHOTS_OWN: usize = 3;
-/// Segments that are looked at, of those that are published.
+/// The number of published segments that are checked.
 const SEGMENTS: usize = 2;
-/// How long finding out which packs one names may take.
+/// The timeout for reading a segment's list of packs.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(15);
-/// Packs of each that are looked at.
+/// The number of packs checked per segment.
 pub(super) const PACKS: usize = 8;
 
 /// Fails if the storage does not hold the repository.
@@ -52,29 +50,28 @@ pub async fn in_order(context: &Context, repository: &RepositoryId) -> Result<()
     store.require(store.marker().await.map_err(|error| unanswered(&error))?)
 }
 
-/// What came of earlier looks.
+/// The results of earlier checks.
 #[derive(Debug, Default)]
 pub struct Compared {
-    /// When the last one began of which all was well, by the monotonic clock.
+    /// The monotonic start time of the last successful check.
     looked: Option<Duration>,
-    /// The epoch of doubt in which all was last compared. That takes longer than a call where
-    /// there is much: whoever asks again need not begin again.
+    /// The suspect epoch of the last full comparison. That can outlast a call, and a retry must not repeat it.
     epoch: Option<u64>,
 }
 
 impl Compared {
-    /// Whether all was compared since one of these objects was found missing.
+    /// Whether a full comparison has run since the last of these objects became suspect.
     fn covers(&self, store: &DomainStore, newest: &[Wanted]) -> bool {
         let since = newest.iter().filter_map(|wanted| store.suspects_since(&wanted.key)).max();
         since.is_none() || since <= self.epoch
     }
 }
 
-/// What should be in the storage.
+/// An object that should be in the storage.
 #[derive(Clone, Copy)]
 struct Wanted {
     key: ObjectKey,
-    /// How long it should be, where that is known.
+    /// Its expected length, if known.
     len: Option<u32>,
 }
 
@@ -89,15 +86,14 @@ impl Wanted {
         Self { key: store.pack(pack.name), len: Some(pack.len) }
     }
 
-    /// Whether it can be as long as this: a storage that lost power may have cut it short, or left nothing but its name.
+    /// Whether `len` is plausible. A power loss can leave an object truncated or empty.
     fn may_be(&self, len: u64) -> bool {
         self.len.map_or(len > 0, |wanted| u64::from(wanted) == len)
     }
 }
 
-/// Looks at the newest of what the members of a domain share, unless somebody else has done so since
-/// this was `asked`. All of it was in the storage: what is published was looked at, and so was
-/// every commit.
+/// Checks a domain's newest shared objects, unless a check that started after `asked` has succeeded. They are known to
+/// have existed, because publishing and committing verified them.
 pub async fn check(
     context: &Context,
     (repository, domain): (RepositoryId, DomainId),
@@ -119,8 +115,8 @@ pub async fn check(
     Ok(())
 }
 
-/// Looks at the newest of what only one client knows and may rely upon. `believe` says whether
-/// these objects may be in doubt by its word alone.
+/// Checks the newest objects that only one client may reuse. `believe` decides whether objects may become suspect on
+/// that client's claim alone.
 pub async fn check_own(
     context: &Context,
     (repository, domain): (RepositoryId, DomainId),
@@ -132,7 +128,7 @@ pub async fn check_own(
     let store = DomainStore::open(context, repository, domain)?;
     let (commits, segments) = newest_own(context, &store, client);
     let mut newest = segments_and_packs(&store, newest_published(&store, Some(client)), early).await?;
-    // What it says of their lengths counts for nothing.
+    // Ignore the lengths in the client's own segments, which are unverified.
     newest.extend(segments_and_packs(&store, segments, early).await?.iter().map(|wanted| Wanted::from(wanted.key)));
     newest.extend(commits.into_iter().map(Wanted::from));
     let private = || {
@@ -142,11 +138,11 @@ pub async fn check_own(
     check_newest(&store, newest, early, compared, Some(Word { client, believe }), &private).await
 }
 
-/// What only one client says.
+/// Marks a check as based on one client's unverified claims.
 #[derive(Clone, Copy)]
 struct Word<'a> {
     client: ClientId,
-    /// Whether these objects may be in doubt by it alone.
+    /// Decides whether these objects may become suspect on that client's claim alone.
     believe: &'a (dyn Fn(&[ObjectName]) -> bool + Sync),
 }
 
@@ -215,7 +211,7 @@ async fn packs_of(store: &DomainStore, segment: ObjectName, early: &Prefetched) 
     let newest = tokio::time::timeout(SEGMENT_TIMEOUT, lookup::newest_packs(store, segment)).await;
     let packs = match newest.unwrap_or_else(|_| Err(Failure::retry("the storage timed out"))) {
         Ok(packs) => packs,
-        // One that cannot be read says nothing of others.
+        // An unreadable segment does not fail the check, as long as the storage responds.
         Err(failure) => {
             store.objects.head(MARKER).await.map_err(|error| unanswered(&error))?;
             tracing::warn!(segment = %store.segment(segment), %failure, "cannot read an index segment");
@@ -225,7 +221,7 @@ async fn packs_of(store: &DomainStore, segment: ObjectName, early: &Prefetched) 
     Ok(packs.iter().rev().take(PACKS).map(|pack| Wanted::pack(store, pack)).collect())
 }
 
-/// Looks at these objects. If one is missing, all is compared that `segments` name.
+/// Checks these objects. If one is missing, compares everything that `segments` reference with the listing.
 async fn check_newest(
     store: &DomainStore,
     newest: Vec<Wanted>,
@@ -240,7 +236,7 @@ async fn check_newest(
     let now = store.env.clock.monotonic();
     unknown.retain(|wanted| !early.length(&wanted.key, now).is_some_and(|len| wanted.may_be(len)));
     let CheckResult { bad, unclear } = look(store, unknown).await?;
-    // Whoever found that some are missing may not have come to the end of it.
+    // An earlier check may have marked objects as suspect without finishing the full comparison.
     if bad.is_empty() && compared.covers(store, &known) {
         return unclear.map_or(Ok(()), Err);
     }
@@ -252,8 +248,8 @@ async fn check_newest(
         );
     }
     compare(store, segments, word).await?;
-    // What is left stands in no segment that counts. It comes last: who finds it in doubt takes it
-    // that all was compared.
+    // The rest is in no current segment. Mark it last, because a later check may take that to mean that the comparison
+    // has finished.
     let doubted = store.doubted();
     let left: Vec<Suspect> = bad.into_iter().filter(|doubt| !doubted.contains(&doubt.key)).collect();
     mark_suspect(store, &left, word, |_| true).await?;
@@ -261,7 +257,7 @@ async fn check_newest(
     unclear.map_or(Ok(()), Err)
 }
 
-/// Puts objects in doubt, if a client is believed of which it alone says that they were there.
+/// Marks objects as suspect. Fails if those known only from a client's claim exceed its quota.
 async fn mark_suspect(
     store: &DomainStore,
     bad: &[Suspect],
@@ -278,16 +274,15 @@ async fn mark_suspect(
     store.doubt(bad).await
 }
 
-/// Looks whether all is there that members of a domain share, the oldest too: nothing that is
-/// backed up daily says so when a storage lost what was stored long ago.
+/// Checks all of a domain's published objects, since daily backups do not reveal the loss of old ones.
 pub async fn check_all(context: &Context, repository: RepositoryId, domain: DomainId) -> Result<(), Failure> {
     in_order(context, &repository).await?;
     let store = DomainStore::open(context, repository, domain)?;
     compare(&store, &|| names(store.published(|_| true)), None).await
 }
 
-/// Leaves out what nobody could rely upon: names that a client has invented take no room. Of what
-/// it alone knows, `charge` says whether one more is believed.
+/// Drops reported objects that no backup could reuse, so that invented names cannot fill the suspect set. `charge`
+/// applies the client's quota to objects that only it knows.
 pub async fn known(
     context: &Context,
     (repository, domain): (RepositoryId, DomainId),
@@ -308,17 +303,17 @@ pub async fn known(
         });
         let mut looks = looks.buffer_unordered(READS_IN_FLIGHT);
         while let Some((is_own, found)) = looks.next().await {
-            // One that cannot be read may name them all.
+            // An unreadable segment might reference any of the packs.
             let found = found.ok().flatten();
             all_read &= found.is_some();
             found.into_iter().flatten().for_each(|pack| *named.entry(pack).or_insert(true) &= is_own);
         }
-        // Of a storage that shows nothing at all, nothing follows.
+        // Conclude nothing if the whole storage is unavailable.
         if !all_read {
             in_order(context, &repository).await?;
         }
     }
-    // What stands in a client's own segments only itself can tell.
+    // A pack that appears only in the client's own segments counts against its quota.
     let is_known = |doubt: &Suspect| match doubt.key.place {
         ObjectPrefix::Pack(_) => match named.get(&doubt.key.name) {
             Some(is_own) => !is_own || charge(doubt.key.name),
@@ -330,29 +325,28 @@ pub async fn known(
     Ok(doubts.into_iter().filter(is_known).collect())
 }
 
-/// What came of looking at objects.
 struct CheckResult {
-    /// Which are not there, or of another length, or cannot be read.
+    /// The objects that are missing, damaged or unreadable.
     bad: Vec<Suspect>,
-    /// Why it could not be told of one yet.
+    /// The error of an inconclusive check, if there was one.
     unclear: Option<Failure>,
 }
 
-/// Judges an object by its bytes. Fails if that cannot be told yet.
+/// Scrubs an object. Fails if the result is inconclusive.
 async fn judge(store: &DomainStore, key: ObjectKey) -> Result<Option<Suspect>, Failure> {
     store.judge(key).await.map(|judged| judged.map(|(doubt, _)| doubt))
 }
 
-/// Looks whether these are there, and as long as they should be.
+/// Checks that these objects exist with the expected lengths.
 async fn look(store: &DomainStore, wanted: Vec<Wanted>) -> Result<CheckResult, Failure> {
     let looks = stream::iter(wanted).map(|wanted| async move {
         let key = wanted.key;
         match store.objects.head(&key.to_string()).await {
             Ok(len) if wanted.may_be(len) => Ok(Ok(None)),
-            // Its own bytes decide, not who says how many they are.
+            // The expected length may be wrong, so let the content decide.
             Ok(_) => Ok(judge(store, key).await),
             Err(StoreError::NotFound { .. }) => Ok(Ok(Some(Suspect { key, is_missing: true }))),
-            // One object of which the storage says nothing keeps nobody waiting for ever.
+            // Scrub it if the storage otherwise responds, so that one failing object cannot block backups forever.
             Err(error) => match store.objects.head(MARKER).await {
                 Ok(_) => Ok(judge(store, key).await),
                 Err(_) => Err(unanswered(&error)),
@@ -370,7 +364,7 @@ async fn look(store: &DomainStore, wanted: Vec<Wanted>) -> Result<CheckResult, F
     Ok(looked)
 }
 
-/// Compares all that these index segments name with what the storage lists.
+/// Compares the objects that these index segments reference with the storage's listing.
 async fn compare(
     store: &DomainStore,
     segments: &(dyn Fn() -> Vec<ObjectName> + Sync),
@@ -396,7 +390,7 @@ async fn compare(
                     let (_, only): &mut (Wanted, bool) = known.get_mut();
                     *only &= by_word;
                 }
-                // One more than it is believed of: the rest need not be held in mind.
+                // The client's quota is already exceeded, so save the memory.
                 Entry::Vacant(_) if by_word && by_word_alone > limits::SUSPECTS_OWN_MAX => {}
                 Entry::Vacant(entry) => {
                     by_word_alone += usize::from(by_word);
@@ -409,7 +403,7 @@ async fn compare(
             if listed.contains_key(&segment) {
                 let by_word = unchecked.binary_search(&segment).is_ok();
                 match lookup::packs(store, segment).await {
-                    // Its bytes are not what they were, or it is in doubt already.
+                    // The segment cannot be opened and is not suspect yet.
                     Ok(None) if !doubted.contains(&store.segment(segment)) => {
                         match judge(store, store.segment(segment)).await {
                             Ok(doubt) => rotten.extend(doubt),
@@ -420,7 +414,7 @@ async fn compare(
                         true => miss(store.pack(pack.name).into(), true),
                         false => miss(Wanted::pack(store, pack), false),
                     }),
-                    // The others are looked at all the same.
+                    // Continue with the other segments.
                     Err(failure) => unread = Some(failure),
                 }
             }
@@ -438,7 +432,7 @@ async fn compare(
             );
             mark_suspect(store, &bad, word, |name| unlisted.get(name).is_some_and(|(_, only)| *only)).await?;
         }
-        // Where a published segment is in doubt, those that it had replaced count again.
+        // Repeat after a change: a suspect segment reactivates those that it had replaced.
         if store.epoch() == epoch {
             return unread.map_or(Ok(()), Err);
         }

@@ -1,7 +1,7 @@
 //! Finds the chunks that snapshots need and the storage is missing, without a client's key.
 //!
-//! Invariant: a chunk counts as there only if a published segment names a pack that has it, and that pack
-//! is not in doubt. Whatever a client has stored and committed, a look takes no more than so much memory.
+//! Invariant: a chunk is present only if a published segment locates it in a pack that is not suspect. Memory use is
+//! bounded, whatever a client has committed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,47 +27,47 @@ use crate::orchestrator::index::{
     store::{DomainStore, Location},
 };
 
-/// Nodes whose homes are looked up together.
+/// The number of nodes per index lookup.
 const NODES_AT_ONCE: usize = 1024;
-/// Chunks that are looked up together: each time, much of the index may be read.
+/// The number of chunks per index lookup. It is large because each lookup may read much of the index.
 const CHUNKS_AT_ONCE: usize = 256 << 10;
-/// Ids that a look may hold in mind: 200 MB.
+/// The limit on ids in memory: 200 MB.
 const IDS_MAX: usize = 4 << 20;
-/// Up to this many bytes between two nodes are read along, and so many at once.
+/// Reads of nodes are merged across gaps of up to `GAP_MAX` bytes, into ranges of up to `RANGE_MAX`.
 const GAP_MAX: u32 = 64 << 10;
 const RANGE_MAX: u32 = 8 << 20;
 /// Ranges that are read at the same time.
 const RANGES_IN_FLIGHT: usize = 4;
 
-/// What is missing of a snapshot.
+/// The missing data of a snapshot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Missing {
-    /// How many chunks and nodes.
+    /// The number of missing chunks and nodes.
     pub chunks: u64,
-    /// Whether no segment knows some of them.
+    /// Whether some of them are in no index segment.
     pub never_stored: bool,
 }
 
-/// What was read where a node should be.
+/// The result of reading a tree node at one location.
 enum Read {
-    /// What it needs.
+    /// The nodes and chunks that it references.
     Needs(Needs),
-    /// It is there, and none of the client's keys opens it: what it needs nobody can tell.
+    /// It exists, but none of the client's keeper keys decrypts its references.
     Closed,
     /// It is not there.
     Other,
 }
 
-/// Where chunks are, in packs that are not in doubt.
+/// The locations of chunks in packs that are not suspect.
 type Homes = BTreeMap<ChunkId, Vec<Location>>;
 
-/// Looks for what a client's snapshots need.
+/// Finds the missing chunks of one client's snapshots.
 pub struct MissingChunkFinder<'a> {
     store: &'a DomainStore,
     keepers: Vec<KeeperKey>,
     published: Vec<(ObjectName, Published)>,
     heads: Heads,
-    /// Whether all segments could be read that were asked.
+    /// Whether every consulted segment was readable.
     all_read: AtomicBool,
 }
 
@@ -82,8 +82,8 @@ impl<'a> MissingChunkFinder<'a> {
         Self { store, keepers, published, heads: Heads::default(), all_read: AtomicBool::new(true) }
     }
 
-    /// What is missing of all that is found through these nodes. Nothing is missing of what is found through
-    /// `base`: so only what differs is read.
+    /// Counts the missing chunks below `roots`. The trees below `base` are known to be complete, so only the
+    /// differences are read.
     pub async fn missing(&self, roots: &[ChunkId], base: &[ChunkId]) -> Result<Missing, Failure> {
         let (mut missing, mut seen, mut chunks) = (Missing::default(), BTreeSet::new(), BTreeSet::new());
         let mut fresh: BTreeSet<ChunkId> = roots.iter().copied().collect();
@@ -96,12 +96,12 @@ impl<'a> MissingChunkFinder<'a> {
                 break;
             }
             let (mut below_known, mut needed_known) = (BTreeSet::new(), BTreeSet::new());
-            // What cannot be read of the base says nothing, and is no part of this.
+            // Ignore unreadable nodes of the base, which only serves to save work.
             let mut unread = Missing::default();
             for some in known.into_iter().collect::<Vec<_>>().chunks(probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE))
             {
                 self.needs(some, &mut unread, &mut |needs| {
-                    // What is known of a large base saves reading as far as there is room for it.
+                    // Use only as much of a large base as fits in half the memory budget.
                     if below_known.len() + needed_known.len() + needs.nodes.len() + needs.chunks.len() <= IDS_MAX / 2 {
                         below_known.extend(needs.nodes);
                         needed_known.extend(needs.chunks);
@@ -131,7 +131,7 @@ impl<'a> MissingChunkFinder<'a> {
         Ok(missing)
     }
 
-    /// Counts those of these chunks that have no home.
+    /// Adds the chunks without a usable location to `missing`.
     async fn count(&self, chunks: BTreeSet<ChunkId>, missing: &mut Missing) -> Result<(), Failure> {
         for some in chunks.into_iter().collect::<Vec<_>>().chunks(CHUNKS_AT_ONCE) {
             self.homes(some, missing).await?;
@@ -139,7 +139,7 @@ impl<'a> MissingChunkFinder<'a> {
         Ok(())
     }
 
-    /// Where these chunks are, in packs that are not in doubt. Counts those that are nowhere.
+    /// Locates chunks in packs that are not suspect, and adds the others to `missing`.
     async fn homes(&self, ids: &[ChunkId], missing: &mut Missing) -> Result<Vec<Location>, Failure> {
         if ids.is_empty() {
             return Ok(Vec::new());
@@ -157,7 +157,7 @@ impl<'a> MissingChunkFinder<'a> {
         Ok(found)
     }
 
-    /// Tells what these nodes need, one after the other. Counts those that are nowhere as they should be.
+    /// Passes each node's references to the callback, and adds nodes without an intact copy to `missing`.
     async fn needs(
         &self,
         nodes: &[ChunkId],
@@ -169,7 +169,7 @@ impl<'a> MissingChunkFinder<'a> {
             homes.entry(home.id).or_default().push(home);
         }
         while !homes.is_empty() {
-            // Each in one of its homes; in the next, if it is not there.
+            // Try one location per node in each pass.
             let mut now: Vec<Location> = homes.values_mut().filter_map(Vec::pop).collect();
             now.sort_unstable_by_key(|home| (home.pack.name, home.offset));
             let near = |one: &Location, next: &Location| {
@@ -185,7 +185,7 @@ impl<'a> MissingChunkFinder<'a> {
                             homes.remove(&home.id);
                             tell(needs)?;
                         }
-                        // Elsewhere it is the same.
+                        // Any other copy has the same bytes, so do not try it.
                         Read::Closed => missing.chunks += u64::from(homes.remove(&home.id).is_some()),
                         Read::Other => _ = false_packs.insert(home.pack.name),
                     }
@@ -200,7 +200,7 @@ impl<'a> MissingChunkFinder<'a> {
         Ok(())
     }
 
-    /// Puts packs in doubt that are not what they should be: then the next backup does without them.
+    /// Scrubs these packs and marks the damaged ones as suspect, so that the next backup avoids them.
     async fn judge(&self, packs: BTreeSet<ObjectName>) -> Result<(), Failure> {
         for pack in packs {
             if let Some((doubt, reason)) = self.store.judge(self.store.pack(pack)).await? {
@@ -241,7 +241,7 @@ fn check(ids: usize) -> Result<(), Failure> {
     }
 }
 
-/// Pieces that are not too long to be read at once.
+/// Splits neighbouring locations into ranges of at most `RANGE_MAX` bytes.
 fn cut(homes: &[Location]) -> Vec<Vec<Location>> {
     let mut pieces = Vec::new();
     let mut rest = homes;

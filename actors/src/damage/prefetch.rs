@@ -35,7 +35,7 @@ use crate::orchestrator::{
 const REQUESTS_MAX: usize = 48;
 /// A prefetch that takes longer is abandoned, which bounds the delay that a hanging request adds to a check.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the answers are used. A check that had to wait, such as for an election, asks again.
+/// The time for which answers stay valid. A check that had to wait, such as for an election, asks again.
 const LIFETIME: Duration = Duration::from_secs(1);
 /// Segments whose newest packs are remembered, at about a kilobyte each. Beyond that, all are forgotten.
 const SEGMENTS_MAX: usize = 4096;

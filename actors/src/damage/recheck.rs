@@ -50,11 +50,11 @@ pub async fn reread(store: &DomainStore) -> Result<(), Failure> {
     damaged.rotate_left(first);
     let (mut sound, clock) = (Vec::new(), &store.env.clock);
     let give_up = clock.monotonic() + REREAD_TIMEOUT;
-    // The rest has its turn in an hour: whoever publishes waits for this.
+    // Publishing waits for this, so leave the rest to the next hourly run.
     for key in damaged.into_iter().take_while(|_| clock.monotonic() < give_up) {
         match store.judge(key).await {
             Ok(None) => sound.push(key),
-            // One that hangs keeps no other out of use.
+            // Only a failure of the first object ends the loop, so that one bad object cannot keep the rest suspect.
             Ok(Some(_)) | Err(_) if sound.is_empty() => break,
             Ok(Some(_)) | Err(_) => {}
         }
@@ -74,7 +74,7 @@ async fn there(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Vec<ObjectKe
                         store.doubt(&[damaged]).await?;
                         false
                     }
-                    // It is as it was, whatever that is.
+                    // This program does not understand the pack's format, which is not damage.
                     Err(failure) if failure.code == Code::Invalid => true,
                     Err(failure) => return Err(failure),
                 },

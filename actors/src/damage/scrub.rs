@@ -1,9 +1,7 @@
 //! Reads and checks an object that was reported as damaged.
 //!
-//! Invariant: an object is judged bad only by bytes that the storage gave, by its
-//! plain word that there is no such object (`marker_check` says what that takes), or if it
-//! does not give this one again and again, before and after it gives another; a storage that
-//! gives nothing proves nothing.
+//! Invariant: an object is judged bad only from its content, from a definite "not found" (see `marker_check`), or from
+//! repeated read failures before and after another object was read. An outage proves nothing.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -23,39 +21,36 @@ use protocol::{
 
 use super::unreadable::UnreadableObjects;
 
-/// How long reading one object may take. What does not move at all ends sooner.
+/// The timeout for reading one object. A stalled transfer fails sooner.
 pub const TIMEOUT: Duration = Duration::from_secs(300);
-/// How often it is tried, and how long to wait in between.
 const ATTEMPTS: u32 = 3;
 const BEFORE_LAST: u32 = ATTEMPTS - 1;
 const PAUSE: Duration = Duration::from_secs(2);
 /// The time for which an archived object is reported. The leader tries a suspect object again every hour.
 const ARCHIVED_REPORT: Duration = Duration::from_secs(6 * 3600);
 
-/// What was found.
+/// The result of a scrub.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is what its name says.
+    /// The content matches the hash in its name.
     Sound,
-    /// It is not, or is not there: why.
+    /// The object is damaged, unreadable or missing.
     Bad { doubt: Suspect, reason: String },
-    /// Nothing was found out: why. Some if whoever looked is to look again, after that long.
+    /// The scrub was inconclusive. If `again` is set, the caller should retry after that delay.
     Unknown { reason: String, again: Option<Duration> },
 }
 
-/// Looks at objects. Clones share what it remembers.
+/// Scrubs objects. Clones share the record of failures.
 #[derive(Debug, Clone, Default)]
 pub struct Scrubber {
-    /// What cannot be read for now, and is not given up yet.
     unread: UnreadableObjects,
     /// The object that was last found in an archive class against the admin's will, and when, by the monotonic clock.
     archived: Arc<Mutex<Option<(ObjectKey, Duration)>>>,
 }
 
 impl Scrubber {
-    /// Reads an object whole and judges it. A pack is bad as well if its table of contents
-    /// promises chunks that are not there: its bytes are those of its name, but whoever
-    /// wrote it lied. If it is refused, one of the `others` must not be.
+    /// Reads a whole object and verifies it. A pack with the right hash is still bad if its table of contents lists
+    /// chunks that it lacks. A refused read counts against the object only if one of the `others` is readable.
     pub async fn scrub(
         &self,
         env: &Env,
@@ -91,7 +86,7 @@ impl Scrubber {
         }
     }
 
-    /// An object can be read.
+    /// Clears the recorded failures of an object that was read.
     pub fn was_read(&self, key: &ObjectKey) {
         self.unread.was_read(key);
         self.last_archived().take_if(|(archived, _)| archived == key);
@@ -107,14 +102,14 @@ impl Scrubber {
     }
 }
 
-/// Why there are no bytes.
+/// A failure to read an object.
 enum Failed {
     NotFound,
     TooLong(String),
     Archived {
         is_intended: bool,
     },
-    /// Only this one cannot be read: it lies on a bad sector, or was encrypted anew.
+    /// Only this object is unreadable, as with a bad sector or a changed server-side encryption key.
     Alone(String),
     Unclear(String),
 }
@@ -134,7 +129,7 @@ async fn read(env: &Env, store: &dyn ObjectStore, key: &ObjectKey, others: &[Obj
         };
         match attempt {
             ATTEMPTS => return Err(Failed::Alone(reason)),
-            // Before the last attempt, so that what ends meanwhile is no reason.
+            // Probe before the last attempt, so that an outage that ends meanwhile is not blamed on the object.
             BEFORE_LAST => {
                 let others = if is_refused { others } else { &[] };
                 gives_any(store, others).await.map_err(|error| Failed::Unclear(error.to_string()))?;
@@ -146,8 +141,8 @@ async fn read(env: &Env, store: &dyn ObjectStore, key: &ObjectKey, others: &[Obj
     Err(Failed::Unclear("no read was attempted".into()))
 }
 
-/// Whether the storage gives one of these, or its marker if there are none. Who may read the marker
-/// may still be refused all of a domain.
+/// Checks that one of these objects is readable, or the marker if there are none. The marker is weaker evidence,
+/// because access to a whole domain may be denied.
 async fn gives_any(store: &dyn ObjectStore, others: &[ObjectKey]) -> Result<(), StoreError> {
     let mut given = store.get(MARKER, limits::MARKER_BYTES_MAX).await.map(drop);
     for other in others {
@@ -168,7 +163,7 @@ fn judge_bytes(key: &ObjectKey, bytes: &[u8], index: &IndexKeys) -> Verdict {
         ObjectPrefix::Pack(_) => match false_chunks(bytes, index) {
             Ok(0) => Verdict::Sound,
             Ok(count) => bad(format!("{count} chunks listed in its table of contents are not in it")),
-            // Its bytes are those of its name, and another program may read them.
+            // The hash matches, and a newer program may understand the format.
             Err(error) if error.is_ours() => Verdict::Sound,
             Err(error) => bad(error.to_string()),
         },
@@ -176,7 +171,7 @@ fn judge_bytes(key: &ObjectKey, bytes: &[u8], index: &IndexKeys) -> Verdict {
     }
 }
 
-/// How many chunks of a pack's table do not hash to their ids.
+/// Counts the chunks in a pack's table that do not hash to their ids.
 fn false_chunks(bytes: &[u8], index: &IndexKeys) -> Result<usize, DecodeError> {
     let (rows, _) = pack::open(index, bytes)?;
     let is_false = |row: &&pack::Row| {

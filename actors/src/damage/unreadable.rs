@@ -1,7 +1,7 @@
 //! Tracks how long objects have been unreadable while others in the same storage can be read.
 //!
-//! A bad sector stays bad. But a storage may also be too busy for some of what it has, or refuse it by
-//! a setting that somebody is just mending: only time tells these apart.
+//! Only time distinguishes a permanent fault, such as a bad sector, from overload or a wrong setting that is being
+//! fixed.
 
 use std::{
     collections::BTreeMap,
@@ -11,16 +11,16 @@ use std::{
 
 use protocol::{limits, names::ObjectKey};
 
-/// For how long the storage has to give others, and not this one, until it is given up.
+/// An object is given up after failing for this long while others are readable.
 pub const UNREAD_MIN: Duration = Duration::from_secs(120);
-/// If nobody tried it for as long as this, it was another trouble. Some look once an hour only.
+/// Failures this far apart are treated as unrelated. Some jobs retry only once an hour.
 const UNSEEN_MAX: Duration = Duration::from_secs(2 * 3600);
 
 /// Objects that could not be read when they were tried last. Clones share what they remember.
 #[derive(Debug, Clone, Default)]
 pub struct UnreadableObjects(Arc<Mutex<BTreeMap<ObjectKey, Tried>>>);
 
-/// When an object was tried in vain, by the monotonic clock.
+/// The monotonic times of an object's first and last failed read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tried {
     pub first: Duration,
@@ -28,7 +28,7 @@ pub struct Tried {
 }
 
 impl Tried {
-    /// For how long it must go on until the object is given up; none if it is.
+    /// The remaining time until the object is given up, or `None` if it has been.
     pub fn left(&self) -> Option<Duration> {
         UNREAD_MIN.checked_sub(self.last.saturating_sub(self.first)).filter(|left| !left.is_zero())
     }
@@ -39,25 +39,25 @@ impl UnreadableObjects {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An object was tried in vain.
+    /// Records a failed read.
     pub fn note(&self, key: &ObjectKey, now: Duration) -> Tried {
         let mut all = self.all();
         all.retain(|_, tried| now.saturating_sub(tried.last) < UNSEEN_MAX);
         let first = all.get(key).map_or(now, |tried| tried.first);
         let tried = Tried { first, last: now };
-        // Where there are more, the storage is out of order, and none of the others is given up.
+        // More failures than this indicate a storage fault, so further objects are never given up.
         if all.len() < limits::DAMAGED_OBJECTS_MAX || all.contains_key(key) {
             all.insert(*key, tried);
         }
         tried
     }
 
-    /// An object can be read.
+    /// Clears the failures of an object that was read.
     pub fn was_read(&self, key: &ObjectKey) {
         self.all().remove(key);
     }
 
-    /// When an object was tried, if it could not be read.
+    /// The times of an object's failed reads, if its last read failed.
     pub fn tried(&self, key: &ObjectKey) -> Option<Tried> {
         self.all().get(key).copied()
     }
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_given_up_for_a_moment() {
+    fn object_is_given_up_only_after_sustained_failures() {
         let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([1; 32]) };
         let segment = ObjectPrefix::Index(DomainId([0; 16])).object(name);
         let (unread, now) = (UnreadableObjects::default(), Duration::from_secs(10));

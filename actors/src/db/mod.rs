@@ -1,9 +1,7 @@
 //! A wrapper around the redb databases in the node's data directory.
 //!
-//! Invariant: whatever became of a database's file, what comes out of it is what was
-//! put in, or a failure that names the file and says what to do. Every page is checked
-//! when a database is opened, before anything is written to it; what redb says of
-//! damage by a panic ends the operation and nothing else.
+//! Invariant: however a file is damaged, a read returns what was written, or an error that names the file and a remedy.
+//! Opening verifies every page before anything is written. A panic in redb fails only the current operation.
 
 mod overlay;
 #[cfg(test)]
@@ -30,7 +28,7 @@ use crate::small_file;
 /// few megabytes; redb's default is a gigabyte.
 const CACHE_BYTES: usize = 16 << 20;
 
-/// What any operation may come to.
+/// The result of a database operation.
 pub type Io<T> = Result<T, redb::Error>;
 
 /// A database of a node, and what a person can do when it is damaged.
@@ -38,7 +36,7 @@ pub type Io<T> = Result<T, redb::Error>;
 pub struct What {
     /// The name of its file.
     pub name: &'static str,
-    /// What to do if it is damaged: a whole sentence without its full stop.
+    /// Advice for a damaged file: a sentence without its full stop.
     pub remedy: &'static str,
 }
 
@@ -57,14 +55,13 @@ impl Db {
         Ok(Self { blocking: env.blocking.clone(), file: Arc::new(file) })
     }
 
-    /// Reads, here and now.
+    /// Runs a read transaction on the calling thread.
     pub fn read<T>(&self, work: impl FnOnce(&ReadTransaction) -> Io<T>) -> Io<T> {
         self.file.database().read(work)
     }
 
-    /// Runs one write transaction, off the asynchronous threads. Durable when this
-    /// returns, unless `durability` says otherwise. After a failure of the disk, a full one
-    /// above all, the next one opens the file again.
+    /// Runs a write transaction on a blocking thread. After an I/O error, such as a full disk, the next write reopens
+    /// the file.
     pub async fn write<T, F>(&self, durability: Durability, work: F) -> Io<T>
     where
         T: Send + 'static,
@@ -74,13 +71,13 @@ impl Db {
         run_blocking(&*self.blocking, move || file.write(durability, work)).await
     }
 
-    /// A failure of this database, for a person.
+    /// Converts a database error into a message for the operator.
     pub fn failure(&self, error: &redb::Error) -> Failure {
         self.file.what.failure(&self.file.disk.place(), error)
     }
 }
 
-/// What clones share. Blocks.
+/// The shared state of a `Db`. Its methods block.
 struct DbFile {
     what: What,
     disk: Arc<dyn Disk>,
@@ -113,7 +110,7 @@ impl DbFile {
     fn open_again(&self) -> Io<()> {
         let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
         if self.has_failed.load(Ordering::Acquire) {
-            // A file is opened once at a time.
+            // Close the file first: it cannot be open twice.
             *database = Guarded(None);
             *database = open(self.disk.file(self.what.name)?)?;
             self.has_failed.store(false, Ordering::Release);
@@ -124,9 +121,8 @@ impl DbFile {
 }
 
 impl What {
-    /// Opens the database, or makes it. Until it is made there is a second file that says
-    /// so: redb takes several steps to make one, and to it what a crash left between them is
-    /// no database at all. Without that second file, such a thing is damage.
+    /// Opens or creates the database. redb's creation is not atomic, so an `.unmade` marker exists meanwhile. A file
+    /// with that marker was left by a crash and is recreated; an invalid file without it is damage.
     fn open_or_create(self, disk: &dyn Disk) -> Result<Guarded, Failure> {
         let failed = |error: io::Error| small_file::failure("open", disk, &error);
         let unmade = format!("{}.unmade", self.name);
@@ -168,11 +164,10 @@ impl What {
     }
 }
 
-/// Opens a database in this storage, making it if the storage is empty.
+/// Opens a database in this backend, creating it if the backend is empty.
 ///
-/// redb mends what a loss of power may leave, and cannot tell that from damage: it may
-/// go back to what was there before. So it is first let at a copy in which nothing that
-/// it writes reaches the file, and the file is opened only if that copy is whole.
+/// redb's crash recovery cannot distinguish a power loss from damage, and may roll back a transaction. So it first runs
+/// on an in-memory overlay, and the real file is opened only if that passes the integrity check.
 pub fn open(backend: Box<dyn StorageBackend>) -> Io<Guarded> {
     let file: Arc<dyn StorageBackend> = Arc::from(backend);
     guard(|| {
@@ -191,7 +186,7 @@ fn create(backend: impl StorageBackend) -> Io<Database> {
     Ok(redb::Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(backend)?)
 }
 
-/// A file that is too short, or is no database at all, is told as an error of reading.
+/// Reclassifies the I/O errors that redb returns for a truncated or foreign file as corruption.
 fn as_damage(error: redb::Error) -> redb::Error {
     match error {
         redb::Error::Io(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => {
@@ -205,7 +200,7 @@ fn as_damage(error: redb::Error) -> redb::Error {
 pub struct Guarded(Option<Database>);
 
 impl Guarded {
-    /// Reads.
+    /// Runs one read transaction.
     pub fn read<T>(&self, work: impl FnOnce(&ReadTransaction) -> Io<T>) -> Io<T> {
         guard(|| work(&self.database()?.begin_read()?))
     }
@@ -229,7 +224,7 @@ impl Guarded {
 impl Drop for Guarded {
     fn drop(&mut self) {
         let database = self.0.take();
-        // There is nobody to tell, and what it was damaged by was told when it was met.
+        // Ignore errors: `drop` cannot return them, and any damage was reported when it was found.
         let _ = guard(|| {
             drop(database);
             Ok(())
@@ -242,8 +237,8 @@ thread_local! {
     static GUARDED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Has panics that become errors here told as errors only: the words in which redb
-/// gives up help nobody. For the start of a process, since it is for all its threads.
+/// Suppresses the unhelpful messages of panics that this module turns into errors. The hook is global, so call this at
+/// process start.
 pub fn hush_panics() {
     let before = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {

@@ -10,7 +10,7 @@ use std::{
 
 use redb::StorageBackend;
 
-/// What is copied when a byte of it is written.
+/// The unit of copy-on-write.
 const BLOCK_BYTES: u64 = 4096;
 
 /// A file, and what was written over it.
@@ -23,13 +23,12 @@ pub struct Overlay {
 #[derive(Debug)]
 struct Written {
     len: u64,
-    /// Up to here the file's own bytes still count.
+    /// The length of the underlying file that has not been truncated away.
     file_len: u64,
     blocks: BTreeMap<u64, Box<[u8; BLOCK_BYTES as usize]>>,
 }
 
 impl Overlay {
-    /// Nothing written yet.
     pub fn new(file: Arc<dyn StorageBackend>) -> io::Result<Self> {
         let len = file.len()?;
         Ok(Self { file, written: Mutex::new(Written { len, file_len: len, blocks: BTreeMap::new() }) })
@@ -51,8 +50,7 @@ impl Overlay {
     }
 }
 
-/// The blocks that some bytes lie in: of each its number, where in it they begin, and
-/// how many there are.
+/// Splits a byte range into (block number, offset in the block, length).
 fn blocks(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, usize)> {
     let (mut at, end) = (offset, offset.saturating_add(len as u64));
     std::iter::from_fn(move || {
@@ -91,7 +89,7 @@ impl StorageBackend for Overlay {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut written = self.written();
         if len < written.len {
-            // What is cut off is zeros if the file grows again.
+            // Truncated bytes must read as zeros if the file grows again.
             let (last, keep) = (len / BLOCK_BYTES, (len % BLOCK_BYTES) as usize);
             written.blocks.split_off(&(last + u64::from(keep > 0)));
             if let Some(block) = written.blocks.get_mut(&last) {

@@ -16,13 +16,13 @@ use super::*;
 use crate::testing::{Memory, MemoryDisk};
 
 const ROWS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("rows");
-/// Transactions in the database that is damaged, and rows in each.
+/// The number of transactions in the test database.
 const COMMITS: u64 = 3;
 const ROWS_PER_COMMIT: u64 = 40;
 
 type Rows = BTreeMap<u64, Vec<u8>>;
 
-/// redb says of some damages by a panic, and a backtrace takes longer than a test may.
+/// redb panics on some damage, and printing backtraces would make the tests too slow.
 fn hush() {
     static ONCE: Once = Once::new();
     ONCE.call_once(hush_panics);
@@ -68,8 +68,8 @@ fn sound() -> (Vec<u8>, Vec<u8>, Vec<Rows>) {
     (stopped, killed, states)
 }
 
-/// Opens what may be damaged, reads all of it and writes to it. What comes out is one
-/// of the `states`, or an error; and an error leaves the file as it was.
+/// Opens, reads and writes a possibly damaged file, and returns whether it opened. It must hold one of the `states`, or
+/// fail and stay unchanged.
 fn examine(bytes: &[u8], states: &[Rows], what: &str) -> bool {
     let file = Memory::of(bytes);
     let database = match open(Box::new(file.clone())) {
@@ -90,7 +90,7 @@ fn examine(bytes: &[u8], states: &[Rows], what: &str) -> bool {
     true
 }
 
-/// Where to damage a file: all over its header, and in each page that is not empty.
+/// The offsets to corrupt: throughout the header, and in each non-empty page.
 fn places(bytes: &[u8]) -> Vec<usize> {
     let header = (0..320).step_by(5);
     let parts = bytes.chunks(2048).enumerate().filter(|(_, part)| part.iter().any(|byte| *byte != 0));
@@ -98,7 +98,7 @@ fn places(bytes: &[u8]) -> Vec<usize> {
 }
 
 #[test]
-fn a_sound_database_opens_however_it_ended() {
+fn intact_database_opens_after_shutdown_or_kill() {
     let (stopped, killed, states) = sound();
     assert!(examine(&stopped, &states[2..], "stopped"));
     assert!(examine(&killed, &states[2..], "killed"));
@@ -109,8 +109,7 @@ fn a_sound_database_opens_however_it_ended() {
 fn flipped_bits_are_an_error_or_harmless() {
     hush();
     let (stopped, killed, states) = sound();
-    // After a kill, what does not match may be a transaction that was under way: then
-    // the one before it counts, as redb has it.
+    // After a kill, redb treats a bad last transaction as unfinished and falls back to the previous one.
     for (name, sound, states) in [("stopped", &stopped, &states[2..]), ("killed", &killed, &states[1..])] {
         let mut refused = 0;
         let places = places(sound);
@@ -144,7 +143,7 @@ fn a_file_that_was_cut_or_zeroed_is_an_error() {
 }
 
 #[test]
-fn a_damaged_file_is_named_with_what_to_do() {
+fn error_names_the_damaged_file_and_the_remedy() {
     hush();
     let what = What { name: "nuts", remedy: "look for them" };
     let (stopped, ..) = sound();
@@ -160,7 +159,7 @@ fn a_damaged_file_is_named_with_what_to_do() {
     assert!(failure.message.contains("free some space"), "{failure}");
 }
 
-/// A disk, and a file of it, that fail for good after some steps: for what uses them, a kill.
+/// A disk that fails permanently after a number of operations, to simulate a kill.
 #[derive(Clone)]
 struct Dying {
     disk: Arc<MemoryDisk>,
@@ -239,11 +238,11 @@ impl StorageBackend for DyingFile {
 }
 
 #[test]
-fn a_database_is_made_whenever_its_maker_was_killed() {
+fn creation_survives_a_kill_at_any_step() {
     hush();
     let what = What { name: "nuts", remedy: "look for them" };
     let disk = Arc::new(MemoryDisk::default());
-    // However often it is killed, and wherever.
+    // Kill it one step later each time, until creation succeeds.
     let kills = (0..).take_while(|steps| {
         let dying = Dying { disk: disk.clone(), steps: Arc::new(AtomicI32::new(*steps)) };
         let made = what
@@ -261,7 +260,7 @@ fn a_database_is_made_whenever_its_maker_was_killed() {
 }
 
 #[test]
-fn a_database_goes_on_when_there_is_room_again() {
+fn writes_resume_after_disk_errors() {
     let what = What { name: "nuts", remedy: "look for them" };
     let steps = Arc::new(AtomicI32::new(i32::MAX));
     let file = DbFile::open(Arc::new(Dying { disk: Arc::default(), steps: steps.clone() }), what).unwrap();
@@ -304,7 +303,7 @@ proptest! {
 
     /// An overlay reads as the file would, and the file stays as it is.
     #[test]
-    fn an_overlay_is_the_file_as_if_it_were_written(
+    fn overlay_behaves_like_a_file_and_leaves_the_original_unchanged(
         file in proptest::collection::vec(any::<u8>(), 0..9000),
         changes in proptest::collection::vec((0..14_000_usize, 0..6000_usize, 0..4_u8), 0..12),
     ) {

@@ -1,8 +1,7 @@
 //! Tracks and limits the incoming connections of this node.
 //!
-//! Invariant: what strangers hold open is bounded, whoever they say they are, never
-//! takes the place of someone who is known here, and keeps out no stranger from
-//! elsewhere (`control::network::slots`).
+//! Invariant: unauthenticated connections are bounded, never displace an authenticated one, and cannot lock out callers
+//! from other networks (`control::network::slots`).
 
 use std::{
     collections::BTreeMap,
@@ -17,19 +16,19 @@ use quinn::{Connection, VarInt};
 
 use super::peer::{CLOSE_DENIED, CLOSE_FULL};
 
-/// What a caller is told when it is cut off.
+/// The close reason for a revoked client.
 const REVOKED: &[u8] = b"this client was revoked: ask the operator why. To enroll again, use a new token and another \
                          data directory, and keep this one";
 
-/// What an admin or orchestrator is told that is one no more.
+/// The close reason for a removed admin or orchestrator.
 const REMOVED: &[u8] = b"this key no longer belongs to an admin or orchestrator: a newer keyset does not list it";
 
-/// What a caller may occupy, by who it is.
+/// A class of callers, which determines their resource limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rank {
-    /// Revoked: may not stay.
+    /// A revoked client, which is disconnected.
     Refused,
-    /// Nobody that is known here, or not yet.
+    /// A key that this node does not know.
     Unauthenticated,
     /// An enrolled client.
     Client,
@@ -38,7 +37,7 @@ pub enum Rank {
 }
 
 impl Rank {
-    /// Calls that it may have under way.
+    /// The limit on concurrent calls.
     pub(super) const fn streams_max(self) -> u32 {
         match self {
             Self::Refused | Self::Unauthenticated => limits::STREAMS_PER_UNAUTHENTICATED_MAX,
@@ -47,7 +46,6 @@ impl Rank {
         }
     }
 
-    /// The longest request that is read from it, in bytes.
     pub(super) const fn request_bytes_max(self) -> usize {
         match self {
             Self::Refused | Self::Unauthenticated | Self::Client => limits::REQUEST_BYTES_MAX,
@@ -55,7 +53,7 @@ impl Rank {
         }
     }
 
-    /// Bytes that may be on their way from it and not yet read.
+    /// The QUIC receive window.
     const fn window_bytes(self) -> u32 {
         match self {
             Self::Refused | Self::Unauthenticated | Self::Client => limits::WINDOW_BYTES_MIN,
@@ -70,10 +68,9 @@ impl Rank {
     }
 }
 
-/// Says what a key may occupy now.
+/// Classifies callers by their keys.
 pub trait Ranks {
-    /// The rank of a key, or `None` while there is nobody here who could tell: that is
-    /// no reason to take anything from a caller who has it.
+    /// The rank of a key. `None` means that it cannot be determined now, and connections keep their current rank.
     fn rank(&self, key: &PublicKey) -> Option<Rank>;
 }
 
@@ -84,7 +81,7 @@ pub struct Connections(Arc<Mutex<Listing>>);
 struct Listing {
     by_key: BTreeMap<PublicKey, Vec<Entry>>,
     count: usize,
-    /// Those that were strangers when they came.
+    /// The connections that were unauthenticated when they were accepted.
     strangers: Slots<(PublicKey, usize)>,
 }
 
@@ -99,7 +96,7 @@ struct Entry {
     rank: Rank,
 }
 
-/// A place in the list, given back when it is dropped.
+/// Unregisters a connection when dropped.
 pub(super) struct ConnectionSlot {
     connections: Connections,
     key: PublicKey,
@@ -117,7 +114,7 @@ impl Connections {
         look(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Lists a connection, if there is room for it and its key may stay.
+    /// Registers a connection, or closes it if a limit is reached or its key is revoked.
     pub(super) fn add(
         &self,
         key: PublicKey,
@@ -138,7 +135,7 @@ impl Connections {
             return None;
         }
         let place = ConnectionSlot { connections: self.clone(), key, id };
-        // Asked after it was listed: a revocation that comes now finds it in the list.
+        // Rank it after registering it, so that a concurrent revocation finds it.
         let rank = ranks.rank(&key).unwrap_or(Rank::Unauthenticated);
         self.with(|listing| listing.rank(&key, id, rank));
         if rank == Rank::Unauthenticated {
@@ -157,7 +154,7 @@ impl Connections {
         })
     }
 
-    /// Where the holder of a key calls from now.
+    /// The remote address of a key's newest open connection.
     pub fn from(&self, key: &PublicKey) -> Option<SocketAddr> {
         self.with(|listing| {
             let newest = listing.by_key.get(key)?.iter().rfind(|entry| entry.connection.close_reason().is_none());
@@ -165,8 +162,7 @@ impl Connections {
         })
     }
 
-    /// Looks at every key anew: cuts those that may not stay, and gives the others
-    /// what they may occupy.
+    /// Ranks every key again, closing unauthorized connections and updating the limits of the others.
     pub fn review(&self, ranks: &dyn Ranks) {
         let keys: Vec<PublicKey> = self.with(|listing| listing.by_key.keys().copied().collect());
         for key in keys {
@@ -197,10 +193,10 @@ impl Listing {
         }
     }
 
-    /// One more stranger: of too many, one has to go.
+    /// Counts an unauthenticated connection, and evicts one if there are too many.
     fn add_stranger(&mut self, key: PublicKey, connection: &Connection, ranks: &dyn Ranks, now: Duration) {
         if self.strangers.is_full() {
-            // Whoever has joined since is a stranger no more.
+            // Free the slots of callers that have enrolled since.
             self.strangers.retain(|(key, _)| matches!(ranks.rank(key), Some(Rank::Unauthenticated) | None));
         }
         let (own, from) = ((key, connection.stable_id()), connection.remote_address().ip());
@@ -235,7 +231,7 @@ impl Entry {
         } else if self.rank == Rank::Member && rank == Rank::Unauthenticated {
             self.connection.close(CLOSE_DENIED, REMOVED);
         } else if self.rank == Rank::Client && rank == Rank::Unauthenticated {
-            // Strangers are counted when they come.
+            // Force a reconnect, because unauthenticated connections are only counted on accept.
             self.connection.close(CLOSE_FULL, b"this key no longer belongs to a client or a share");
         } else if rank != self.rank {
             rank.grant(&self.connection);

@@ -18,17 +18,16 @@ use super::{
 };
 use crate::identity::Identity;
 
-/// How long a closing server waits for its connections to drain.
+/// The time that a closing server waits for its connections to drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a closing client waits, which is enough to send the close frames. Draining takes three probe timeouts, about
-/// 0.1 s even on loopback, and only serves to repeat a lost frame. A server that misses it times the connection out.
+/// The time that a closing client waits, which is enough to send the close frames. Draining takes three probe timeouts,
+/// about 0.1 s even on loopback, and only repeats a lost frame. A server that misses it times the connection out.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(5);
 
-/// How soon a connection notices that the other side is gone. The shorter of the
-/// two sides' choices holds.
+/// A connection's keep-alive interval and idle timeout. The shorter timeout of the two sides applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
-    /// Work is under way, and fail-over must be quick (DESIGN: within 5 seconds).
+    /// Work is in progress, so failover must happen within 5 seconds.
     Busy,
     /// One of very many connections that mostly wait.
     Idle,
@@ -49,8 +48,8 @@ impl Pace {
         }
     }
 
-    /// `streams`: how many the other side may open. One that dials answers no calls;
-    /// one that is dialed allows more once it knows who dialed.
+    /// `streams` limits the streams that the other side may open. A dialer allows none; a server raises the limit once
+    /// it has ranked the caller.
     fn transport(self, streams: u32, window_bytes: u32) -> Arc<TransportConfig> {
         let mut config = TransportConfig::default();
         config.max_idle_timeout(Some(VarInt::from_u32(self.idle_timeout_ms()).into()));
@@ -80,8 +79,8 @@ impl Endpoint {
             Failure::internal(format!("cannot listen on {listen}: {error}; is another program using that port?"))
         };
         let credentials = Arc::new(Credentials::new(identity, &*env.rng)?);
-        // A reset key that survives restarts: a node that came back answers packets of
-        // its old life with a stateless reset, and peers drop the dead connection at once.
+        // A reset key that survives restarts lets the node answer packets of its old connections with a stateless
+        // reset, so that peers drop them at once.
         let reset_seed = blake3::derive_key("nuthatch v2 stateless reset", identity.tls_seed());
         let reset = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &reset_seed);
         let mut config = EndpointConfig::new(Arc::new(reset));
@@ -102,7 +101,7 @@ impl Endpoint {
         Ok(Self { quinn, credentials, env: env.clone(), is_persons: false, accepts })
     }
 
-    /// The same for a person: it goes where orchestrators take people's commands.
+    /// Makes dials follow referrals to the address for administrative commands.
     pub fn of_person(self) -> Self {
         Self { is_persons: true, ..self }
     }
@@ -122,7 +121,7 @@ impl Endpoint {
         self.quinn.accept().await
     }
 
-    /// Where this node is reached, as far as its own machine can tell.
+    /// The bound address, with the machine's own IP address in place of a wildcard.
     pub fn own_address(&self) -> Option<SocketAddr> {
         let bound = self.address().ok()?;
         let ip = if bound.ip().is_unspecified() { self.env.net.own_ip()? } else { bound.ip() };
@@ -143,7 +142,7 @@ impl Endpoint {
         if self.is_persons { self.follow(peer, pace, timeout).await } else { Ok(peer) }
     }
 
-    /// The same node, where it takes people's commands.
+    /// Reconnects to the peer's address for administrative commands, if it has a separate one.
     async fn follow(&self, peer: Peer, pace: Pace, timeout: Duration) -> Result<Peer, Failure> {
         let mut to: SocketAddr = match peer.call(wire::GetReferral {}, timeout).await {
             Ok(Some(to)) => to
@@ -204,7 +203,7 @@ impl Endpoint {
         connecting.await.map_err(|error| error.to_string())
     }
 
-    /// Says goodbye on every connection and stops accepting.
+    /// Closes every connection and stops accepting.
     pub async fn close(&self) {
         self.quinn.close(CLOSE_DONE, b"shutting down");
         let timeout = if self.accepts { DRAIN_TIMEOUT } else { FLUSH_TIMEOUT };
@@ -225,7 +224,7 @@ where
             Err(failure) => failures.push(failure),
         }
     }
-    // What may be tried again may succeed, whatever became of the others.
+    // The combined failure is retryable if any of them is.
     let codes = || failures.iter().map(|failure| failure.code);
     let code = codes().find(|code| *code == Code::Retry).or(codes().next());
     let said: Vec<&str> = failures.iter().map(|failure| failure.message.as_str()).collect();

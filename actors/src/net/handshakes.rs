@@ -1,14 +1,12 @@
 //! Tracks and limits the handshakes in progress.
 //!
-//! A caller that begins one and does not go on costs nothing but its place, for as long as
-//! an honest one may take. So places are what is fought for, and they are given fairly.
+//! A stalled handshake only occupies a slot until the timeout, so slots are the resource to share fairly.
 //!
-//! Invariant: beyond a few, only who has shown that it receives at its address takes one;
-//! nobody keeps out who comes from elsewhere (`control::network::slots`); and orchestrators have
-//! places of their own, which nobody takes who is not where they are.
+//! Invariant: under load, only a caller with a validated address gets a slot; callers cannot lock out those from other
+//! networks (`control::network::slots`); and some slots are reserved for the addresses of orchestrators.
 //!
-//! What is left to an attacker: to hold up those who share his address, strangers and clients
-//! if he has more networks than there are places, and what handshakes cost to compute.
+//! An attacker can still delay callers that share its address, delay all but orchestrators if it has more networks than
+//! there are slots, and consume CPU time.
 
 use std::{
     net::SocketAddr,
@@ -21,30 +19,29 @@ use protocol::limits;
 use quinn::Connection;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// How long a handshake may take: a few round trips, some of them lost.
+/// Enough for a few round trips with some packet loss.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The handshakes that are under way. Clones share them.
 #[derive(Clone)]
 pub struct Handshakes {
-    /// From so many on, callers must first show that they are where they say: a flood from
-    /// invented addresses then takes no place.
+    /// The number of used slots from which addresses are validated, so that a spoofed flood takes no more.
     trusting: usize,
-    /// Whoever loses a place hears of it by the end of what is kept there.
+    /// Eviction drops the slot's sender, which cancels its handshake.
     places: Arc<Mutex<Slots<oneshot::Sender<()>>>>,
     of_peers: Arc<Semaphore>,
 }
 
-/// A handshake that may go on.
+/// An admitted handshake.
 pub(super) struct Handshake {
     incoming: quinn::Incoming,
     right: Right,
 }
 
 enum Right {
-    /// One of the places that all callers share.
+    /// A slot from the shared pool.
     Shared(HandshakeSlot),
-    /// One of those for orchestrators.
+    /// A slot reserved for orchestrators.
     Peer(#[expect(dead_code, reason = "given back when it is dropped")] OwnedSemaphorePermit),
 }
 
@@ -61,7 +58,7 @@ impl Drop for HandshakeSlot {
 }
 
 impl Handshakes {
-    /// So many places for all callers; an orchestrator has `limits::HANDSHAKES_MAX`.
+    /// Creates a pool with this many shared slots. An orchestrator uses `limits::HANDSHAKES_MAX`.
     pub fn new(places: usize) -> Self {
         Self {
             trusting: places / 4,
@@ -74,8 +71,7 @@ impl Handshakes {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets somebody in who knocks, or turns it away. `is_peer` says whether an orchestrator
-    /// is at an address.
+    /// Admits or rejects a connection attempt. `is_peer` says whether an address belongs to an orchestrator.
     pub(super) fn admit(
         &self,
         incoming: quinn::Incoming,
@@ -110,12 +106,12 @@ impl Handshakes {
 }
 
 impl Handshake {
-    /// Waits for its end. None if it fails, takes too long, or loses its place.
+    /// Completes the handshake. Returns `None` on failure, timeout or eviction.
     pub(super) async fn done(mut self) -> Option<Connection> {
         let shaken = tokio::time::timeout(TIMEOUT, self.incoming);
         let lost = async {
             match &mut self.right {
-                // Nothing is ever sent.
+                // This resolves only when the sender is dropped.
                 Right::Shared(place) => drop((&mut place.lost).await),
                 Right::Peer(_) => std::future::pending().await,
             }

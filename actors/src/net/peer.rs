@@ -15,11 +15,11 @@ use super::tls;
 
 /// Closed because its owner is done with it.
 pub(crate) const CLOSE_DONE: VarInt = VarInt::from_u32(0);
-/// Closed because the peer does not (or no longer) belong here.
+/// Closed because the peer is not authorized.
 pub(crate) const CLOSE_DENIED: VarInt = VarInt::from_u32(1);
-/// Closed because there is no room.
+/// Closed because of a connection limit.
 pub(crate) const CLOSE_FULL: VarInt = VarInt::from_u32(3);
-/// Closed because nothing came back in time.
+/// Closed because calls timed out.
 pub(crate) const CLOSE_SILENT: VarInt = VarInt::from_u32(2);
 
 /// A peer that has proved to hold `key`.
@@ -43,7 +43,7 @@ impl Peer {
         &self.key
     }
 
-    /// Where it was reached: the one `host:port` of several that answered.
+    /// The `host:port` that answered, out of those dialed.
     pub fn address(&self) -> &str {
         &self.address
     }
@@ -70,8 +70,7 @@ impl Peer {
         self.ask(call, timeout).await?
     }
 
-    /// Like `call`, telling what the peer answered (inside) from what became of the
-    /// request on its way (outside).
+    /// Like `call`, but separates transport errors (outer result) from the peer's answer (inner result).
     pub(super) async fn ask<C: Call>(&self, call: C, timeout: Duration) -> Result<Result<C::Reply, Failure>, Failure> {
         let request = call.into();
         let name = request.name();
@@ -91,7 +90,7 @@ impl Peer {
         }))
     }
 
-    /// Why a call failed with its connection: a peer that turned us away said so.
+    /// Classifies a lost connection: final if the peer denied access, and otherwise retryable.
     fn broken(&self, name: &str, reason: &str) -> Failure {
         match self.connection.close_reason() {
             Some(ConnectionError::ApplicationClosed(close)) if close.error_code == CLOSE_DENIED => Failure::denied(

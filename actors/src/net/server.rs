@@ -1,8 +1,7 @@
 //! The server loop: accepts connections and hands each call to a `Service`.
 //!
-//! Invariant: who a caller is comes from TLS, and is passed along with every
-//! message, so that the service can ask its records anew each time. What a
-//! connection asked for ends with it, and all connections end with `serve`.
+//! Invariant: the caller's key comes from TLS and accompanies every message, so that the service can authorize each
+//! one. Calls are cancelled when their connection ends, and all connections end with `serve`.
 
 use std::{
     net::SocketAddr,
@@ -33,18 +32,18 @@ use super::{
 };
 use crate::tasks::Tasks;
 
-/// How long a caller may take to send a request, and to read a reply.
+/// The time allowed for a caller to send its request, and to read the reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest that a request is worked on, whatever its caller says.
+/// The cap on the timeout that a caller requests.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// One call as it came in.
 pub struct Incoming {
     /// The key that the caller has proved to hold.
     pub caller: PublicKey,
-    /// What it asks.
+    /// The decoded request.
     pub request: Request,
-    /// How long it will wait.
+    /// The caller's timeout.
     pub timeout: Duration,
     connection: Connection,
 }
@@ -68,7 +67,7 @@ pub trait Service: Ranks + Send + Sync + 'static {
     async fn answer(&self, incoming: Incoming) -> Answer;
     /// Takes one gossip message. Must not wait.
     fn gossip(&self, from: &PublicKey, message: Vec<u8>);
-    /// Whether another orchestrator is at this address: it is not kept out by strangers.
+    /// Whether this is another orchestrator's address, which may use the reserved handshake slots.
     fn is_peer(&self, address: SocketAddr) -> bool;
     /// A connection has ended, after receiving this many bytes (UDP payloads).
     fn left(&self, key: &PublicKey, received: u64);
@@ -146,7 +145,7 @@ async fn serve_call(
             }
             Err(failure) => Err(failure),
         },
-        // It may be longer than a stranger's because a member sent it.
+        // Retryable: the caller's rank is not known yet, and it may be entitled to a larger request.
         Ok(Err(error)) if rank.is_none() => {
             Err(Failure::retry(format!("the orchestrator did not read the request: {error}")))
         }
@@ -158,7 +157,7 @@ async fn serve_call(
         let answer: Answer = Err(Failure::internal("the reply exceeds the maximum frame size"));
         frame = codec::encode(&answer);
     }
-    // A caller that does not read its reply must not keep it here.
+    // A caller that does not read its reply must not tie up memory.
     if let Ok(Ok(())) = tokio::time::timeout(REQUEST_TIMEOUT, send.write_all(&frame)).await {
         let _ = send.finish();
     } else {
@@ -175,7 +174,7 @@ impl Meter {
     pub fn add(&self, bytes: u64) {
         self.0.fetch_add(bytes, Ordering::Relaxed);
     }
-    /// What closed connections had received.
+    /// The bytes received over connections that have closed.
     pub fn closed(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

@@ -1,9 +1,8 @@
 //! TLS 1.3 with self-signed certificates.
 //!
-//! Invariant: a certificate proves possession of an Ed25519 key and nothing else.
-//! Names, dates and issuers in it are ignored; who the key is stands in signed
-//! records and is asked for on every message. The serial number is drawn at each start, so that two
-//! processes with one key can be distinguished (`ProcessId`).
+//! Invariant: a certificate only proves possession of an Ed25519 key. Its names, dates and issuer are ignored; the
+//! key's owner is looked up in the signed records for every message. The serial number is random at each start, so that
+//! two processes with one key can be distinguished (`ProcessId`).
 
 use std::sync::Arc;
 
@@ -28,10 +27,10 @@ use crate::identity::Identity;
 /// PKCS #8 version 1 around a 32-byte Ed25519 seed (RFC 8410, section 7).
 const PKCS8_ED25519_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
-/// What stands before an Ed25519 key in a certificate (RFC 8410).
+/// The DER prefix of an Ed25519 SubjectPublicKeyInfo (RFC 8410).
 const SPKI_ED25519: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// A node's certificate and what is needed to make configurations from it.
+/// A node's TLS certificate and private key.
 pub struct Credentials {
     provider: Arc<CryptoProvider>,
     certificate: CertificateDer<'static>,
@@ -54,7 +53,7 @@ impl Credentials {
         Ok(Self { provider: Arc::new(ring::default_provider()), certificate, key })
     }
 
-    /// What a listener needs.
+    /// The TLS configuration for accepting connections.
     pub fn server(&self) -> Result<QuicServerConfig, Failure> {
         let verifier = Arc::new(PossessionVerifier { provider: self.provider.clone(), expected: None });
         let mut config = rustls::ServerConfig::builder_with_provider(self.provider.clone())
@@ -69,7 +68,7 @@ impl Credentials {
         QuicServerConfig::try_from(config).map_err(|error| Failure::internal(error.to_string()))
     }
 
-    /// What a dialer needs. `expected` pins the callee's key.
+    /// The TLS configuration for dialing. `expected` pins the callee's key.
     pub fn client(&self, expected: Option<PublicKey>) -> Result<QuicClientConfig, Failure> {
         let verifier = Arc::new(PossessionVerifier { provider: self.provider.clone(), expected });
         let mut config = rustls::ClientConfig::builder_with_provider(self.provider.clone())
@@ -137,7 +136,7 @@ impl PossessionVerifier {
     }
 }
 
-/// What rustls asks of both verifiers alike.
+/// The methods that the server and client verifiers share.
 macro_rules! signature_checks {
     () => {
         fn verify_tls12_signature(

@@ -1,8 +1,7 @@
 //! The connection from a client or operator to the cluster, with failover between orchestrators.
 //!
-//! Invariant: an orchestrator is believed to be one because a keyset that the root
-//! signed, no older than any seen before, names its key. Calls are made so that
-//! repeating them at another orchestrator loses and repeats nothing.
+//! Invariant: a node is trusted as an orchestrator only if its key is in a root-signed keyset that is no older than any
+//! seen before. Calls are idempotent, so they can be retried at another orchestrator.
 
 mod cluster_version;
 mod reachability;
@@ -37,34 +36,31 @@ use crate::{
     net::{Endpoint, Pace, Peer, endpoint::first_of},
 };
 
-/// How long one orchestrator may take to answer a dial: two dead ones and the third
-/// fit in five seconds.
+/// Short enough to try two dead orchestrators and reach a third within five seconds.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long one orchestrator may take to answer a call. A dead one is noticed
-/// sooner, by the silence of its connection.
+/// The timeout of one attempt. The connection's idle timeout detects a dead orchestrator sooner.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a call is tried at all orchestrators in turn.
+/// The total time for a call, across all orchestrators.
 const RETRY_BUDGET: Duration = Duration::from_secs(45);
-/// The same for a call for which an orchestrator looks into the storage, which may be slow.
+/// The timeout and retry budget of calls that make the orchestrator read the storage, which may be slow.
 const SCRUB_TIMEOUT: Duration = Duration::from_secs(55);
 const SCRUB_RETRY_BUDGET: Duration = Duration::from_secs(120);
-/// How long, if none has ever answered: each can be tried several times, and a person
-/// who mistyped an address or is offline hears of it soon.
+/// The retry budget before the first connection. It allows several tries per orchestrator, but reports a mistyped
+/// address or a missing network quickly.
 const FIRST_RETRY_BUDGET: Duration = Duration::from_secs(12);
-/// After this time without an answer, a person is told what is waited for; and again after
-/// twice as long each time.
+/// The delay before the first warning that a call is still waiting. It doubles after each warning.
 const NOTICE: Duration = Duration::from_secs(5);
-/// Between attempts after an orchestrator asked to try again.
+/// The delay after a retryable failure.
 const PAUSE: Duration = Duration::from_millis(150);
 
-/// How a link has fared.
+/// A link's state and statistics.
 #[derive(Debug, Clone, Default)]
 pub struct LinkReport {
     /// The orchestrator in use.
     pub connected: Option<Orchestrator>,
-    /// How often another orchestrator had to be found.
+    /// The number of connections made after the first.
     pub failovers: u64,
-    /// When the last of them had been found, by the monotonic clock.
+    /// The monotonic time at which the last failover finished.
     pub failover_done: Option<Duration>,
     /// Bytes sent to orchestrators in all, on the wire.
     pub bytes_sent: u64,
@@ -72,12 +68,12 @@ pub struct LinkReport {
     pub bytes_received: u64,
 }
 
-/// What a person can do when all orchestrators have moved.
+/// The ways to recover when all orchestrators have moved.
 #[derive(Clone, Copy)]
 pub struct Remedy {
-    /// In words.
+    /// Advice for the user.
     pub text: &'static str,
-    /// Where they are, as another command has found them meanwhile.
+    /// Reads the addresses that another command may have saved meanwhile.
     pub told: fn(&dyn Disk) -> Option<Trust>,
 }
 
@@ -92,21 +88,21 @@ struct Inner {
     cluster: ClusterId,
     trust: Mutex<Trust>,
     candidates: Mutex<Candidates>,
-    /// Held while a connection is looked for, so that callers look together.
+    /// Locked while connecting, so that concurrent callers share one dial.
     current: tokio::sync::Mutex<Option<Connected>>,
     report: Mutex<Accounts>,
-    /// Who answered last, and where.
+    /// The key and address of the orchestrator that answered last.
     reached: Mutex<Option<(PublicKey, String)>>,
     remedy: Remedy,
-    /// What it was told last.
+    /// The addresses last seen on disk.
     told: Mutex<Vec<String>>,
-    /// After this time no call is tried again.
+    /// An additional cap on each call's retry budget.
     tries_for: Mutex<Duration>,
 }
 
 #[derive(Clone)]
 struct Connected {
-    /// As it stands among the candidates.
+    /// Its entry in `candidates`.
     address: String,
     peer: Peer,
 }
@@ -138,7 +134,7 @@ impl Link {
         }))
     }
 
-    /// From now on no call is tried again after so long. One that is under way is waited for.
+    /// Caps the retry budget of later calls. An attempt in progress is not cut short.
     pub fn try_for(&self, timeout: Duration) {
         *lock(&self.0.tries_for) = timeout;
     }
@@ -152,8 +148,8 @@ impl Link {
         .await
     }
 
-    /// Like `call`, where too much depends on the answer to believe one orchestrator: another has to answer as well, if
-    /// there is one, and with the same tags: these select the client's policies.
+    /// Like `call`, for results too important to trust one orchestrator with. A second one, if there is one, must
+    /// confirm with the same tags, because those select the client's policies.
     pub(crate) async fn call_twice<C: Call<Reply = Enrollment> + Sync>(&self, call: C) -> Result<Enrollment, Failure> {
         let first = self.call(call.clone()).await?;
         self.look_elsewhere(&self.report()).await;
@@ -166,7 +162,7 @@ impl Link {
         }
     }
 
-    /// Like `call`, where the storage must be looked into for an answer.
+    /// Like `call`, with longer timeouts for calls that read the storage.
     pub async fn call_to_scrub<C: Call + Sync>(&self, call: C) -> Result<C::Reply, Failure> {
         self.exchange_for(SCRUB_RETRY_BUDGET, "the orchestrators are still checking the storage", |peer| {
             let call = call.clone();
@@ -175,8 +171,7 @@ impl Link {
         .await
     }
 
-    /// Like `call`, where a reply may be wrong: then another orchestrator is asked, if `check`
-    /// says `Retry`.
+    /// Like `call`, but validates the reply, and fails over if `check` returns `Retry`.
     pub async fn call_checked<C: Call + Sync>(
         &self,
         call: C,
@@ -192,7 +187,7 @@ impl Link {
         .await
     }
 
-    /// Like `call`, for a call that is made anew for each connection.
+    /// Like `call`, for a request that depends on the connection.
     pub async fn exchange<T, F, A>(&self, attempt: F) -> Result<T, Failure>
     where
         F: Fn(Peer) -> A,
@@ -206,7 +201,7 @@ impl Link {
         .await
     }
 
-    /// `silence` is what it means that there is no answer yet.
+    /// `silence` is the error message until an attempt has produced its own.
     async fn exchange_for<T, F, A>(&self, timeout: Duration, silence: &str, attempt: F) -> Result<T, Failure>
     where
         F: Fn(Peer) -> A,
@@ -242,8 +237,8 @@ impl Link {
         }
     }
 
-    /// One attempt, at the orchestrator in use. One that asks to try again is left, and
-    /// whether to try is the caller's to say: for calls that take longer than `call` would wait.
+    /// Makes one attempt at the current orchestrator, and disconnects after a retryable failure. For calls that outlast
+    /// the timeout of `call`; the caller handles retries.
     pub(crate) async fn once<T, F, A>(&self, attempt: F) -> Result<T, Failure>
     where
         F: Fn(Peer) -> A,
@@ -257,14 +252,13 @@ impl Link {
         outcome
     }
 
-    /// Tells a person, now and then, what a call waits for.
+    /// Periodically warns the user that a call is still waiting, and why.
     async fn tell_waiting(&self, began: Duration, timeout: Duration, last: &Mutex<Failure>) -> Infallible {
         let mut pause = NOTICE;
         loop {
             self.0.env.clock.sleep(pause).await;
             pause *= 2;
-            // A resident client has nobody who waits, and a fleet of them must not
-            // knock at what is left of the orchestrators.
+            // An agent has no waiting user, and a whole fleet must not probe the remaining orchestrators.
             if matches!(self.0.pace, Pace::Idle) {
                 continue;
             }
@@ -275,7 +269,7 @@ impl Link {
         }
     }
 
-    /// Looks which orchestrators can be reached, all at the same time.
+    /// Probes all orchestrators concurrently.
     async fn reach(&self) -> Reachability {
         let addresses: Vec<String> = lock(&self.0.candidates).addresses().map(str::to_owned).collect();
         let looks = addresses.into_iter().map(|address| async move {
@@ -305,7 +299,7 @@ impl Link {
         }
     }
 
-    /// How the link has fared.
+    /// The link's state and statistics.
     pub fn report(&self) -> LinkReport {
         let accounts = lock(&self.0.report);
         let mut report = accounts.report.clone();
@@ -317,12 +311,12 @@ impl Link {
         report
     }
 
-    /// What the link believes now: to be kept for the next time.
+    /// The current trust anchors and addresses, for the caller to save.
     pub fn trust(&self) -> Trust {
         lock(&self.0.trust).clone()
     }
 
-    /// Says goodbye.
+    /// Closes the connection and the endpoint.
     pub async fn close(&self) {
         if let Some(connected) = self.0.current.lock().await.take() {
             self.settle();
@@ -345,7 +339,7 @@ impl Link {
         let address = self.next_address().await?;
         match self.introduce(&address).await {
             Ok((peer, orchestrator)) => {
-                // What was learnt with it may have given it another place among the candidates.
+                // The keyset that it sent may have changed its entry in `candidates`.
                 let is_its = |known: &&String| addresses::each(known).any(|one| one == peer.address());
                 let address = lock(&self.0.trust).addresses.iter().find(is_its).cloned().unwrap_or(address);
                 lock(&self.0.candidates).worked(&address);
@@ -361,7 +355,7 @@ impl Link {
         }
     }
 
-    /// Has the next call go to another orchestrator, unless that was so since a report of the link.
+    /// Makes the next call use another orchestrator, unless a failover has happened since the report `since`.
     pub(crate) async fn look_elsewhere(&self, since: &LinkReport) {
         if self.report().failovers == since.failovers {
             let connected = self.0.current.lock().await.clone();
@@ -399,16 +393,16 @@ impl Link {
         }
     }
 
-    /// Dials, says hello, and checks that the callee is an orchestrator: at all the places where
-    /// one may be, since somebody else may answer where it was.
+    /// Connects and verifies that the callee is an orchestrator. All of its addresses are verified concurrently,
+    /// because another node may answer at an old one.
     async fn introduce(&self, address: &str) -> Result<(Peer, Orchestrator), Failure> {
         first_of(addresses::each(address).map(|single| self.introduce_at(single))).await
     }
 
     async fn introduce_at(&self, address: &str) -> Result<(Peer, Orchestrator), Failure> {
         let peer = self.0.endpoint.dial(address, None, self.0.pace, DIAL_TIMEOUT).await?;
-        // TLS succeeds for the dialer even if the callee then refuses it: only a first
-        // reply shows that the connection stands.
+        // The dialer's TLS handshake succeeds even if the callee then refuses it, so only a reply proves the
+        // connection.
         let welcome = peer.call(Hello { agent: AGENT.into() }, DIAL_TIMEOUT).await?;
         let Some(keyset) = welcome.keyset else { return Err(why_idle(&peer, address).await) };
         let keyset = self.believe(keyset)?;
@@ -421,14 +415,14 @@ impl Link {
         Ok((peer, Orchestrator { address: address.to_owned(), ..orchestrator }))
     }
 
-    /// Looks whether an orchestrator is at an address, and remembers it.
+    /// Verifies that an orchestrator is at `address`, and remembers the address.
     pub async fn find(&self, address: &str) -> Result<Orchestrator, Failure> {
         let (peer, orchestrator) = self.introduce(address).await?;
         peer.close();
         Ok(orchestrator)
     }
 
-    /// Books what a connection that is no longer used has carried.
+    /// Adds the traffic of the abandoned connection to the totals.
     fn settle(&self) {
         let mut accounts = lock(&self.0.report);
         if let Some(peer) = accounts.open.take() {
@@ -452,7 +446,7 @@ impl Link {
     }
 }
 
-/// Why a node shows no keyset.
+/// Explains why a node has no keyset.
 async fn why_idle(peer: &Peer, address: &str) -> Failure {
     let seen = peer.call(Inspect {}, DIAL_TIMEOUT).await;
     let is_unfit = seen.is_ok_and(|seen| seen.readiness == Readiness::Unfit);

@@ -2,7 +2,7 @@
 
 use protocol::failure::Failure;
 
-/// Each address that was tried, and what came of it.
+/// The result of probing each address.
 pub struct Reachability(pub Vec<(String, Result<(), Failure>)>);
 
 impl Reachability {
@@ -14,7 +14,7 @@ impl Reachability {
         self.reached() > self.0.len() / 2
     }
 
-    /// What a call waits for that was last answered so.
+    /// Describes what a call is waiting for, given its last failure.
     pub fn waits_for(&self, last: &Failure) -> String {
         let (reached, all) = (self.reached(), self.0.len());
         match reached {
@@ -26,8 +26,7 @@ impl Reachability {
         }
     }
 
-    /// Why a call came to nothing, naming each orchestrator that could not be reached, and what
-    /// to do if they are somewhere else.
+    /// Builds a call's final error, which names the unreachable orchestrators and says what to do if they have moved.
     pub fn explain(&self, last: Failure, remedy: &str) -> Failure {
         let all = self.0.len();
         if self.has_majority() || all == 0 {
@@ -57,7 +56,7 @@ impl Reachability {
 const UDP: &str =
     "Nuthatch uses UDP, not TCP: check that every firewall and router on the way passes UDP to that port.";
 
-/// What goes on without orchestrators.
+/// Advice for a cluster without a quorum.
 const READING: &str = "Use --from-storage to read backups without the orchestrators";
 
 #[cfg(test)]
@@ -76,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_person_hears_how_many_answer_and_in_the_end_which() {
+    fn messages_count_and_name_reachable_orchestrators() {
         let last = Failure::retry("the log is restarting");
         assert!(reach(0).waits_for(&last).contains("none of 3"));
         assert!(reach(1).waits_for(&last).contains("1 of 3 can be reached"));

@@ -1,6 +1,6 @@
 //! Updates a link's list of orchestrators and their addresses from verified records.
 //!
-//! Invariant: a keyset counts if the root signed it, and if it is no older than any seen before.
+//! Invariant: a keyset is accepted only if the root signed it and it is no older than any seen before.
 
 use control::{RecordSet, network::addresses};
 use protocol::{
@@ -11,13 +11,13 @@ use protocol::{
 use super::{Link, Trust, lock};
 
 impl Link {
-    /// From now on orchestrators are looked for there.
+    /// Replaces the orchestrator addresses.
     pub fn look_at(&self, addresses: Vec<String>) {
         lock(&self.0.candidates).replace(&addresses);
         lock(&self.0.trust).addresses = addresses;
     }
 
-    /// Looks where another command has found them meanwhile: who waits for them may do so for hours.
+    /// Picks up addresses that another command has saved meanwhile, since this process may wait for hours.
     pub(super) fn look_where_told(&self) {
         let told = (self.0.remedy.told)(&*self.0.env.disk);
         let Some(Trust { addresses, .. }) = told.filter(|told| told.keyset_floor >= self.trust().keyset_floor) else {
@@ -28,18 +28,18 @@ impl Link {
         }
     }
 
-    /// Notes what other commands are told from now on. Whether that is new.
+    /// Records the addresses that are saved on disk. Returns whether they changed.
     pub(crate) fn note_told(&self, addresses: &[String]) -> bool {
         std::mem::replace(&mut *lock(&self.0.told), addresses.to_vec()) != addresses
     }
 
-    /// Remembers a keyset that came another way, if it is newer than the last.
+    /// Verifies and applies a keyset that the caller obtained elsewhere.
     pub(crate) fn learn_keyset(&self, keyset: SignedRecord) -> Result<(), Failure> {
         self.note_keyset(&self.believe(keyset)?);
         Ok(())
     }
 
-    /// The same, and where those are that have moved, as they say.
+    /// Like `learn_keyset`, and also applies the address records of orchestrators that have moved.
     pub(crate) fn learn(&self, records: &RecordSet) -> Result<(), Failure> {
         let Some(keyset) = records.keyset_record() else { return Ok(()) };
         self.believe_opened(keyset)?;

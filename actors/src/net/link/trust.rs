@@ -7,48 +7,48 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What a link believes before it has seen anything.
+/// The trust anchors and addresses that a link starts with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trust {
     /// The cluster's first root key, by which it is named.
     pub root: PublicKey,
-    /// The newest that was seen, if that one was followed by others.
+    /// The newest known root key, if the first has been rotated.
     pub later_root: Option<PublicKey>,
-    /// The lowest keyset number that is believed.
+    /// The lowest acceptable keyset number.
     pub keyset_floor: u64,
-    /// Where to look for orchestrators, one address for each (`control::network::addresses`).
+    /// One entry per orchestrator, in the format of `control::network::addresses`.
     pub addresses: Vec<String>,
 }
 
 impl Trust {
-    /// What who knows of no later root key believes.
+    /// Creates trust anchors without a rotated root key.
     pub fn new(root: PublicKey, keyset_floor: u64, addresses: Vec<String>) -> Self {
         Self { root, later_root: None, keyset_floor, addresses }
     }
 
-    /// What a token says.
+    /// The trust anchors in a token.
     pub fn of(token: &Token) -> Self {
         Self { later_root: token.later_root, ..Self::new(token.root, token.keyset_floor, token.addresses.clone()) }
     }
 
-    /// A token of these random bits that says this.
+    /// Creates a token with this secret and these trust anchors.
     pub fn token(&self, secret: [u8; 32]) -> Token {
         let mut token = Token::new(secret, self.root, self.keyset_floor, self.addresses.clone());
         token.later_root = self.later_root;
         token
     }
 
-    /// The cluster.
+    /// The cluster's id.
     pub fn cluster(&self) -> ClusterId {
         ClusterId::of_root(&self.root)
     }
 
-    /// The root key that is believed, with those that follow it.
+    /// The newest known root key. Its successors are trusted too.
     pub fn newest_root(&self) -> PublicKey {
         self.later_root.unwrap_or(self.root)
     }
 
-    /// No records yet, of which those will be kept that are believed.
+    /// An empty record set that accepts only records trusted under this root.
     pub fn records(&self) -> RecordSet {
         RecordSet::new(self.cluster(), self.newest_root())
     }

@@ -1,10 +1,9 @@
 //! An orchestrator's outgoing connections to the other orchestrators.
 //!
-//! One that has moved calls us from where it is now: there it is dialed as well, and told.
+//! A peer that has moved is dialed at the address that it calls from, and is notified of that address.
 //!
-//! Invariant: at most one connection is dialed to a node at a time, in a task of
-//! its own, so that a caller that gives up never aborts a handshake; the callee's
-//! key is pinned to what the newest keyset says.
+//! Invariant: each node has at most one dial in progress, in its own task, so that a cancelled caller never aborts a
+//! handshake. The callee's key is pinned to the newest keyset.
 
 mod duplicates;
 
@@ -29,9 +28,8 @@ use self::duplicates::WatchedCopy;
 use super::{Connections, Endpoint, Pace, Peer, peer::CLOSE_SILENT};
 use crate::{shared::Shared, tasks::Tasks};
 
-/// How long one dial may take.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long an orchestrator waits for another when it passes something on.
+/// The timeout of best-effort calls between orchestrators.
 pub const PASS_ON_TIMEOUT: Duration = Duration::from_secs(2);
 /// Calls in a row without an answer after which a connection is given up: the peer
 /// may have restarted without our noticing.
@@ -48,7 +46,7 @@ enum Dial {
 struct Slot {
     dial: watch::Sender<Dial>,
     silences: u32,
-    /// Where it was reached last.
+    /// The address at which it was last reached.
     at: Option<SocketAddr>,
     /// A second process that was seen with its key.
     copy: Option<WatchedCopy>,
@@ -58,7 +56,7 @@ struct Inner {
     endpoint: Endpoint,
     records: Shared<RecordSet>,
     me: NodeId,
-    /// Those who call us.
+    /// The incoming connections.
     callers: Connections,
     slots: Mutex<BTreeMap<NodeId, Slot>>,
     /// The orchestrator that has refused this process, because it works with another that has our key.
@@ -100,12 +98,12 @@ impl Peers {
         !others.is_empty() && !others.iter().any(is_near)
     }
 
-    /// Where this node is reached, as far as its own machine can tell.
+    /// This node's address as seen locally.
     pub fn own_address(&self) -> Option<SocketAddr> {
         self.0.endpoint.own_address()
     }
 
-    /// Whether whoever answers at an address holds this key.
+    /// Whether the node at `address` holds this key.
     pub async fn is_there(&self, address: &str, key: PublicKey) -> bool {
         let dialed = self.0.endpoint.dial(address, Some(key), Pace::Busy, DIAL_TIMEOUT).await;
         dialed.is_ok_and(|peer| {
@@ -117,7 +115,7 @@ impl Peers {
     /// Calls a node of the roster.
     pub async fn call<C: Call>(&self, node: NodeId, call: C, timeout: Duration) -> Result<C::Reply, Failure> {
         let called = tokio::time::timeout(timeout, async {
-            // Leave the inner time-out to the outer one: both end at the same moment.
+            // The outer timeout also covers the dial, so it is the one that matters.
             self.peer(node).await?.ask(call, timeout).await
         })
         .await
@@ -132,7 +130,7 @@ impl Peers {
         answer
     }
 
-    /// Passes something on to all others. Returns what those said that answered soon.
+    /// Calls all peers, and returns the successful replies that arrive within `PASS_ON_TIMEOUT`.
     pub async fn tell_all<C: Call + Sync>(&self, call: C) -> Vec<C::Reply> {
         let calls = self.others().into_iter().map(|other| {
             let call = call.clone();
@@ -141,7 +139,7 @@ impl Peers {
         futures_util::future::join_all(calls).await.into_iter().flatten().collect()
     }
 
-    /// Sends a gossip message, or loses it.
+    /// Sends a gossip message, best effort.
     pub fn gossip(&self, node: NodeId, message: Vec<u8>) {
         let this = self.clone();
         self.0.tasks.spawn(async move {
@@ -154,7 +152,7 @@ impl Peers {
         });
     }
 
-    /// Whether a node of the roster was reached at this address, whence it also calls.
+    /// Whether a peer was last reached at this address, which is also the source address of its calls.
     pub fn is_at(&self, address: SocketAddr) -> bool {
         let slots = self.0.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let there = slots.iter().filter(|(_, slot)| slot.at == Some(address)).map(|(node, _)| *node);
@@ -173,7 +171,7 @@ impl Peers {
         }))
     }
 
-    /// Counts silences, and gives up a connection that has been silent too often.
+    /// Counts consecutive unanswered calls, and closes the connection at `SILENCES_MAX`.
     fn note(&self, node: NodeId, silent: bool) {
         self.with_slot(node, |slot| {
             slot.silences = if silent { slot.silences + 1 } else { 0 };
@@ -186,8 +184,7 @@ impl Peers {
         });
     }
 
-    /// Whether the newest keyset names the holder of a key. One that it does not name
-    /// any more is hung up on.
+    /// Whether the newest keyset lists the peer. Closes the connection if not.
     fn in_roster(&self, peer: &Peer) -> bool {
         let records = self.0.records.read();
         let named =
@@ -237,7 +234,7 @@ impl Peers {
 }
 
 impl Peers {
-    /// Dials a node where it is said to be, and then where it calls from.
+    /// Dials a node at its recorded address, then at the source address of its calls.
     async fn reach(&self, other: &Orchestrator) -> Result<Peer, Failure> {
         let dial = async |address: &str| self.0.endpoint.dial(address, Some(other.key), Pace::Busy, DIAL_TIMEOUT).await;
         let refused = match dial(&other.address).await {
@@ -255,7 +252,7 @@ impl Peers {
     fn tell_moved(&self, peer: &Peer) {
         let told = peer.clone();
         self.0.tasks.spawn(async move {
-            // If it does not hear, it is told when it is dialed next.
+            // If this is lost, the next dial repeats it.
             let _ = told.call(wire::Moved { to: told.address().into() }, DIAL_TIMEOUT).await;
         });
     }
