@@ -23,7 +23,7 @@ pub fn reached() -> Vec<(&'static str, u64)> {
     Vec::new()
 }
 
-/// No point has said yes.
+/// No point has fired.
 pub fn buggified() -> Vec<(Point, u64)> {
     Vec::new()
 }

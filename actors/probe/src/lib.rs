@@ -1,13 +1,11 @@
-//! The simulator's instrumentation of the product: coverage points (`sometimes`), rare but legal behaviour
-//! (`buggify`) and smaller sizes (`limit`).
+//! The simulator's instrumentation of the product: coverage points (`sometimes`), rare but legal behaviour (`buggify`)
+//! and smaller sizes (`limit`).
 //!
-//! Invariant: without `debug_assertions` none of it exists: the three functions are
-//! constants there, and what stands behind an `if` on them is not compiled in. With
-//! them, nothing happens either until somebody switches it on, which only the simulator
-//! and some tests do. The switches belong to the process, so the simulator runs one seed in each.
+//! Invariant: without `debug_assertions` the three functions are constants, and code that they guard is optimized out.
+//! With them, behaviour changes only when the simulator or a test enables it. The switches are global, so the simulator
+//! runs one seed per process.
 //!
-//! A name that is written at a place in the product is used at no other, so that a report
-//! names the place.
+//! Each name is used at only one site in the product, so that a report identifies the site.
 
 #[cfg(not(debug_assertions))]
 mod absent;
@@ -21,17 +19,16 @@ mod switches;
 use absent as switches;
 pub use limit::Limit;
 pub use point::Point;
-/// What the simulator switches, and what it reads afterwards.
+/// The simulator's switches and counters.
 pub use switches::{buggified, loosen, reached, shrink};
 
 /// Whether this build has probes at all.
 pub const LIVE: bool = cfg!(debug_assertions);
 
-/// Shares are given in millionths.
+/// A probability of 1, in parts per million.
 pub const ALWAYS_PPM: u32 = 1_000_000;
 
-/// Paths that a good set of runs takes now and then, each recorded by `sometimes` at
-/// one place in the product.
+/// The code paths that the simulations should cover. `sometimes` records each at one site.
 pub const PATHS: &[&str] = &[
     "a client fails over",
     "another admin's rotation has come first",
@@ -74,7 +71,7 @@ pub const PATHS: &[&str] = &[
     "a machine separates again, with the same keys",
 ];
 
-/// A path that no run may take, as no leader lies there.
+/// A path that no simulation may reach, because simulated leaders are honest.
 pub const FORGERY: &str = "a voter is handed a ledger that contradicts its own";
 
 /// Records that an interesting path was taken. `name` is one of `PATHS`, or `FORGERY`.
@@ -83,7 +80,7 @@ pub fn sometimes(name: &'static str) {
     switches::reach(name);
 }
 
-/// Whether to do here what is rare but legal. Asked each time: a share of the answers is yes.
+/// Whether to take the rare but legal branch here. Each call is a new random draw.
 #[must_use]
 #[inline(always)]
 pub fn buggify(point: Point) -> bool {

@@ -1,7 +1,6 @@
-//! Enums whose variants are all known, with their names.
+//! A macro for enums that can list and name their variants.
 
-/// An enum without data, the list of its variants, and their names: as they are
-/// written in the code, so that one search finds every place.
+/// Defines a fieldless enum with `ALL`, `name` and `of_name`. Names equal the identifiers, so they are easy to grep.
 macro_rules! named {
     ($(#[$about:meta])* $kind:ident { $($(#[doc = $doc:literal])+ $name:ident,)+ }) => {
         $(#[$about])*
@@ -12,17 +11,17 @@ macro_rules! named {
         }
 
         impl $kind {
-            /// All of them, in the order of their declaration.
+            /// All variants, in declaration order.
             pub const ALL: &[Self] = &[$(Self::$name),+];
 
-            /// Its name.
+            /// The variant's identifier.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$name => stringify!($name),)+
                 }
             }
 
-            /// The one of this name.
+            /// Finds a variant by its identifier.
             pub fn of_name(name: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|one| one.name() == name)
             }

@@ -5,35 +5,35 @@ use crate::names::named;
 named! {
     /// One such place.
     Point {
-        /// The proposer makes an entry of fewer commands than wait.
+        /// The proposer ends a batch although more commands would fit.
         EntryOfOne,
         /// The proposer waits before it proposes.
         ProposerWaits,
-        /// The ledger is written out after a few entries, and the log cut.
+        /// A Raft snapshot is taken and the log compacted after only a few entries.
         SnapshotEarly,
-        /// A round of the publisher ends before its time.
+        /// A round of the publisher ends early.
         PublisherRests,
-        /// All that is shared is compared with the storage before its day.
+        /// The daily comparison of all shared objects with the storage runs early.
         ComparisonEarly,
-        /// A read ticket that is good is minted again.
+        /// A read ticket is requested again although it is still valid.
         TicketForgotten,
-        /// A client leaves an orchestrator that does well, for another.
+        /// A client fails over from a healthy orchestrator.
         LinkLeaves,
-        /// A read of a file brings little.
+        /// A file read is short.
         ReadsLittle,
-        /// A pack of trees is closed although it has room.
+        /// A tree pack is closed before it is full.
         PackEarly,
-        /// Backups of a small ledger, too, write only what has changed.
+        /// Ledger backups are incremental even for a small ledger.
         BackupOfChanges,
-        /// Of the ledger's backups few are kept.
+        /// Only a few ledger backups are kept.
         FewBackupsKept,
         /// A rebuild hands over one piece of the ledger at a time.
         PieceByPiece,
-        /// A rebuild ends in the middle of handing over, as if its machine had.
+        /// A rebuild stops in the middle of the ledger transfer, as if its machine had crashed.
         RebuildBreaksOff,
         /// The next round of the publisher comes late.
         PublisherSleeps,
-        /// It takes long to read a snapshot of the ledger, as if that were large.
+        /// Installing a Raft snapshot is slow, as for a large ledger.
         SnapshotReadSlowly,
     }
 }

@@ -1,7 +1,7 @@
 //! The switches and counters of this process.
 //!
-//! Invariant: what `draw` answers is a function of the seed and of how often it was
-//! asked about the same point, so a run that is single-threaded replays.
+//! Invariant: `draw` depends only on the seed and the number of earlier draws for the same point, so a single-threaded
+//! run is reproducible.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,7 @@ use std::{
 
 use crate::{ALWAYS_PPM, Limit, Point};
 
-/// How often each path was taken.
+/// The hit count of each path.
 static REACHED: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
 
 /// The largest value of each limit.
@@ -53,7 +53,7 @@ pub(crate) fn ceiling(limit: Limit) -> usize {
     CEILINGS[limit as usize].load(Relaxed)
 }
 
-/// Odd, and far from any pattern: the step of SplitMix64 (Steele, Lea, Flood 2014).
+/// The increment of SplitMix64 (Steele, Lea, Flood 2014).
 const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The output function of SplitMix64.
@@ -63,7 +63,7 @@ fn mix(state: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// Switches rare behaviour on: each point by its share, in millionths, drawn from this seed.
+/// Seeds `buggify`, and sets each point's probability in parts per million.
 pub fn loosen(seed: u64, share_ppm: impl Fn(Point) -> u32) {
     for (number, point) in (1_u64..).zip(Point::ALL) {
         let dice = &DICE[*point as usize];
@@ -79,12 +79,12 @@ pub fn shrink(mut size: impl FnMut(Limit) -> Option<usize>) {
     }
 }
 
-/// The paths that were taken in this process, with how often.
+/// The paths taken in this process, with their hit counts.
 pub fn reached() -> Vec<(&'static str, u64)> {
     lock_reached().iter().map(|(name, count)| (*name, *count)).collect()
 }
 
-/// How often each point has said yes in this process.
+/// The number of times that each point has fired in this process.
 pub fn buggified() -> Vec<(Point, u64)> {
     Point::ALL.iter().map(|point| (*point, DICE[*point as usize].yes.load(Relaxed))).collect()
 }

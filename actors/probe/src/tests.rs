@@ -1,6 +1,6 @@
 use super::*;
 
-/// One test: the switches are the process's.
+/// A single test, because the switches are global.
 #[test]
 fn nothing_happens_until_it_is_switched_on_and_never_without_debug_assertions() {
     let rare = Point::ALL[0];
@@ -24,7 +24,7 @@ fn nothing_happens_until_it_is_switched_on_and_never_without_debug_assertions() 
 }
 
 #[test]
-fn names_are_found_and_stand_for_one_thing() {
+fn point_names_round_trip_and_paths_are_unique() {
     assert!(Point::ALL.iter().all(|point| Point::of_name(point.name()) == Some(*point)));
     assert_eq!(Point::of_name("nonsense"), None);
     let mut paths = PATHS.to_vec();

@@ -16,7 +16,7 @@ fn profile() -> Profile {
 }
 
 #[test]
-fn what_is_kept_is_read_back() {
+fn saved_profile_round_trips() {
     let disk = MemoryDisk::default();
     assert!(Profile::load(&disk).unwrap().is_none());
     let made = profile();
@@ -29,7 +29,7 @@ fn what_is_kept_is_read_back() {
 }
 
 #[test]
-fn records_never_go_back() {
+fn older_record_versions_are_rejected() {
     let mut profile = profile();
     let (one, two) = (Subject::Domain(DomainId([1; 16])), Subject::Domain(DomainId([2; 16])));
     let at = |keyset, counter| Version { keyset, counter };
@@ -37,10 +37,10 @@ fn records_never_go_back() {
     assert!(!profile.raise_floors(&[(one, at(1, 5)), (two, at(1, 1))]).unwrap());
     let refused = profile.raise_floors(&[(two, at(1, 9)), (one, at(1, 4))]).unwrap_err();
     assert_eq!(refused.code, Code::Denied);
-    // Nothing of what was refused is remembered.
+    // A refused update raises no floor.
     profile.check_floors(&[(two, at(1, 1)), (one, at(1, 5))]).unwrap();
     assert!(profile.check_floors(&[(one, at(1, 4))]).is_err());
-    // The next keyset's first word is newer than the last one under this.
+    // Any version under a newer keyset outranks all versions under an older one.
     assert!(profile.raise_floors(&[(one, at(2, 0))]).unwrap());
     profile.raise_floors(&[(one, at(1, u64::MAX))]).unwrap_err();
 }

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use actors::tasks::Tasks;
 use tokio::sync::oneshot;
 
-/// Lets all that is ready run, on the runtime's one thread.
+/// Lets all ready tasks run on the single-threaded runtime.
 async fn settle() {
     for _ in 0..10 {
         tokio::task::yield_now().await;
@@ -31,7 +31,7 @@ async fn tasks_end_with_their_group() {
 }
 
 #[tokio::test]
-async fn a_group_of_a_group_ends_with_it() {
+async fn nested_group_ends_with_its_parent() {
     let (give, take) = oneshot::channel::<()>();
     let outer = Tasks::new();
     outer.spawn(async move {

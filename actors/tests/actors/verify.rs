@@ -1,4 +1,4 @@
-//! Tests of a verification that prune runs overtake.
+//! Tests of a verification with concurrent prunes.
 
 use std::sync::{
     Arc,
