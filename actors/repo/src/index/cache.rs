@@ -10,16 +10,16 @@ use protocol::{
 };
 use tokio::sync::OnceCell;
 
-/// A segment whose head was opened.
+/// A segment with its decrypted header.
 pub(super) struct Opened {
     pub name: ObjectName,
     pub segment: IndexObject,
 }
 
-/// Where a head is, or will be: whoever comes first reads it, others wait.
+/// A lazily loaded header. The first caller reads it while the others wait.
 pub(super) type HeadCell = Arc<OnceCell<Arc<Opened>>>;
 
-/// The heads that were used last.
+/// An LRU cache of headers.
 #[derive(Default)]
 pub(super) struct Heads {
     uses: u64,
@@ -27,7 +27,7 @@ pub(super) struct Heads {
 }
 
 impl Heads {
-    /// The place of a head, used now.
+    /// Returns a header's cell, and marks it as recently used.
     pub fn place(&mut self, name: &ObjectName) -> HeadCell {
         self.uses += 1;
         let (used, cell) = self.by_name.entry(*name).or_default();
@@ -35,7 +35,7 @@ impl Heads {
         cell.clone()
     }
 
-    /// Forgets the heads that were used longest ago, until the rest is within a bound of bytes.
+    /// Evicts the least recently used headers until the rest fit in `bytes_max`.
     pub fn trim(&mut self, bytes_max: u64) {
         let len = |cell: &HeadCell| cell.get().map_or(0, |opened| opened.segment.head_end());
         let mut total: u64 = self.by_name.values().map(|(_, cell)| len(cell)).sum();
@@ -52,11 +52,11 @@ impl Heads {
 /// A segment, the kind of a table in it, and the number of a block there.
 pub(super) type BlockKey = (ObjectName, u32, usize);
 
-/// The blocks that were used last.
+/// An LRU cache of blocks.
 #[derive(Default)]
 pub(super) struct Blocks {
     uses: u64,
-    /// With their rows, whose type follows from the kind of table.
+    /// Each block's last use and its rows, whose type depends on the kind of table.
     by_place: BTreeMap<BlockKey, (u64, Arc<dyn Any + Send + Sync>)>,
 }
 
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn the_heads_used_last_stay_within_the_bound() {
+    fn header_cache_evicts_least_recently_used() {
         let mut heads = Heads::default();
         let all: Vec<Arc<Opened>> = (0..4).map(opened).collect();
         for head in &all {

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::error::RepoError;
 
-/// What is read of a segment at first: enough for the head of 90,000 chunks.
+/// The size of the first read of a segment: enough for the header of 90,000 chunks.
 const HEAD_GUESS: u64 = 128 << 10;
 
 impl Index {
@@ -68,8 +68,8 @@ impl Index {
         if scope.repository != keys.repository || scope.domain != keys.domain.id {
             return Err(RepoError::corrupt(format!("{key} was written for another repository or domain")));
         }
-        // A published one may be signed by any orchestrator that there ever was: the log
-        // decided its name, and the name is the hash of its bytes.
+        // Any past orchestrator may have signed a published segment. It is trusted because the ledger lists its name,
+        // which contains its hash.
         if named.origin == Origin::Own && !keys.commit_keys().contains(segment.author()) {
             return Err(RepoError::corrupt(format!("{key} is not signed by this client's key")));
         }
@@ -105,7 +105,7 @@ impl Index {
                 }
                 Err(error) => {
                     self.tolerate(opened.name, error)?;
-                    // Kept like others: many chunks may be looked for in it, and each time takes long.
+                    // Cache the empty result, or every lookup in this block would repeat a slow failure.
                     Vec::new()
                 }
             },
@@ -120,7 +120,7 @@ impl Index {
         let mut bytes = self.context.objects.get(&key, opened.segment.block_range::<R>(number)).await?;
         let mut rows = opened.segment.open_block(number, &bytes);
         if rows.is_err() {
-            // One reply may have been wrong.
+            // Retry once, in case the corruption was transient.
             bytes = self.context.objects.get(&key, opened.segment.block_range::<R>(number)).await?;
             rows = opened.segment.open_block(number, &bytes);
         }

@@ -1,16 +1,12 @@
 //! The chunk index, which maps chunk ids to packs through the index segments that a job may use.
 //!
-//! A lookup asks each segment's filter, then its block directory, then one block of
-//! rows and one of the pack table, which come from memory, the cache, or the store.
-//! Nothing is read before the first lookup, and of a segment whose range of ids a
-//! lookup misses not even its head. Lookups come in batches, in the order of ids, so
-//! that each head and block is needed once for a batch.
+//! A lookup consults each segment's filter, its block directory, one block of rows and one block of the pack table,
+//! which come from memory, the cache or the store. Loading is lazy, and skips segments whose id range does not match.
+//! Lookups are batched and sorted by id, so each header and block is needed once per batch.
 //!
-//! Invariant: who builds upon what is found consults only the segments named to [`Index::new`], and those added since;
-//! who only reads asks an [`FallbackIndex`] for more, and without orchestrators packs' own tables as well. What a cache or
-//! store returns is used only if it is what its author signed. No home is in a pack that is in
-//! doubt or distrusted, but for a
-//! job that only reads, and finds no other.
+//! Invariant: a backup uses only the segments passed to [`Index::new`] and those that it added. A read-only job also
+//! uses a [`FallbackIndex`] and, without orchestrators, the packs' own tables. Data from a cache or store is checked
+//! against its author's signature. Suspect or damaged packs are used only by read-only jobs, as a last resort.
 
 mod cache;
 mod load;
@@ -57,14 +53,14 @@ use crate::{
 /// Heads, or blocks of one segment, that are read at the same time.
 const READS_IN_FLIGHT: usize = 8;
 
-/// Where a chunk is.
+/// The location of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Home {
-    /// In which pack.
+    /// The pack that holds it.
     pub pack: PackRow,
-    /// Where its sealed bytes start.
+    /// The offset of the ciphertext in the pack.
     pub offset: u32,
-    /// Length of its sealed bytes.
+    /// The length of the ciphertext.
     pub len: u32,
 }
 
@@ -72,7 +68,7 @@ pub struct Home {
 #[derive(Default)]
 struct Published {
     named: Vec<Named>,
-    /// Whether more was waited for in vain.
+    /// Whether a wait for more segments has already timed out.
     was_awaited: bool,
 }
 
@@ -80,12 +76,12 @@ struct Published {
 pub struct Index {
     context: Context,
     segments: Segments,
-    /// In the order in which they are asked.
+    /// The segments in lookup order.
     named: Vec<Named>,
     fallback_index: OnceCell<Vec<Named>>,
-    /// What was published since, as far as anyone had to wait for it.
+    /// Segments published since the job started, fetched on demand.
     published: tokio::sync::Mutex<Published>,
-    /// What packs say of themselves, if anyone had to ask them.
+    /// The packs' tables of contents, read on demand.
     tables: OnceCell<Tables>,
     heads: Mutex<Heads>,
     blocks: Mutex<Blocks>,
@@ -93,7 +89,7 @@ pub struct Index {
     added: Mutex<Vec<Arc<Opened>>>,
     /// Segments of which something could not be read, and why.
     damaged: Mutex<BTreeMap<ObjectName, RepoError>>,
-    /// What was distrusted, or in doubt, when the job began.
+    /// The objects known to be damaged or suspect when the job started.
     shunned_first: BTreeSet<ObjectName>,
     sample: Mutex<Sample>,
 }
@@ -126,14 +122,13 @@ impl Index {
         }
     }
 
-    /// One place for each of these chunks, in their order.
+    /// Returns one location for each chunk, in the order of `ids`.
     pub async fn find_all(&self, ids: &[ChunkId]) -> Result<Vec<Option<Home>>, RepoError> {
         let found = self.search(ids, false).await?;
         Ok(found.into_iter().map(|homes| homes.first().map(|(home, _)| *home)).collect())
     }
 
-    /// Which of these chunks are stored already, in their order. Of those that others may
-    /// have stored, some are read again before the job commits.
+    /// Returns whether each chunk is already stored. Chunks from shared segments are sampled for `check_sample`.
     pub async fn reuse(&self, ids: &[ChunkId]) -> Result<Vec<bool>, RepoError> {
         let found = self.search(ids, false).await?;
         let mut sample = lock(&self.sample);
@@ -145,13 +140,13 @@ impl Index {
         Ok(found.iter().map(|homes| !homes.is_empty()).collect())
     }
 
-    /// All places where segments say that the chunk is; the first is the one that `find_all` gives.
-    /// Everyone is asked, so this is for a chunk that was not found whole in the first.
+    /// All indexed locations of a chunk, starting with the one from `find_all`. This consults every segment, so use it
+    /// only when the first copy is damaged.
     pub async fn homes(&self, id: &ChunkId) -> Result<Vec<Home>, RepoError> {
         Ok(self.homes_of(self.search(std::slice::from_ref(id), true).await?))
     }
 
-    /// Where packs themselves say that it is. To ask all of them may take long.
+    /// A chunk's locations according to the packs' own tables, which can be slow to read.
     pub async fn homes_by_packs(&self, id: &ChunkId) -> Result<Vec<Home>, RepoError> {
         let mut wanted = Wanted::new(std::slice::from_ref(id), true);
         self.ask_packs(&mut wanted).await?;
@@ -166,19 +161,19 @@ impl Index {
         homes
     }
 
-    /// Reads the heads of all segments, and tells of which something was missing or damaged.
+    /// Reads all headers, and returns the segments found missing or damaged.
     pub async fn damaged(&self) -> Result<Vec<(ObjectName, RepoError)>, RepoError> {
         let mut heads = stream::iter(self.named.clone()).map(|named| self.opened(named)).buffered(READS_IN_FLIGHT);
         while heads.next().await.transpose()?.is_some() {}
         Ok(self.damaged_so_far())
     }
 
-    /// Segments of which something was missing or damaged, as far as lookups went.
+    /// The segments that lookups have found missing or damaged so far.
     pub fn damaged_so_far(&self) -> Vec<(ObjectName, RepoError)> {
         lock(&self.damaged).iter().map(|(name, error)| (*name, error.clone())).collect()
     }
 
-    /// Takes in a segment that this job wrote.
+    /// Adds a segment that this job wrote.
     pub fn add(&self, name: ObjectName, bytes: &Bytes) -> Result<(), RepoError> {
         let opened = IndexObject::open(bytes, &self.context.keys.secrets.index);
         let opened = Opened { name, segment: opened.map_err(|error| RepoError::decoding(name, error))? };
@@ -191,9 +186,8 @@ impl Index {
         Ok(())
     }
 
-    /// Goes on without what is damaged: other segments may still have what is
-    /// needed, and if not, the lookup finds nothing. So it is, for who only reads, with what a
-    /// newer program wrote, or somebody who pretends to be one. Other errors are the caller's.
+    /// Records a damaged or missing segment and continues, since others may have the chunk. Read-only jobs also skip
+    /// segments that claim a newer format. Other errors are returned.
     fn tolerate(&self, name: ObjectName, error: RepoError) -> Result<(), RepoError> {
         if error.kind == Kind::Invalid && self.segments.last_resort {
             tracing::warn!(segment = %name, error = error.told(), "cannot decode an index segment");
@@ -215,12 +209,12 @@ impl Index {
         self.segments.doubted.contains(pack) || self.context.distrust.has(pack)
     }
 
-    /// The homes of these chunks: all of them, or the first that is found.
+    /// Finds all locations of these chunks, or only the first of each.
     async fn search(&self, ids: &[ChunkId], all: bool) -> Result<Vec<Vec<(Home, Origin)>>, RepoError> {
         let mut wanted = Wanted::new(ids, all);
         self.ask_everyone(&mut wanted).await?;
         if self.segments.last_resort && (all || wanted.misses()) {
-            // Who reads without orchestrators learns of all segments only here.
+            // Without orchestrators, this is where a reader first discovers the remaining segments.
             self.ask_later(&mut wanted, false).await?;
             wanted.ask_again();
             self.ask_everyone(&mut wanted).await?;
@@ -246,8 +240,8 @@ impl Index {
         Ok(())
     }
 
-    /// Asks what is published in the meantime, until nothing is missed or nothing comes, which may be
-    /// waited for. Who wants all homes misses some until then.
+    /// Searches newly published segments until all chunks are found or no more appear, optionally waiting for them. A
+    /// search for all locations continues until no more appear.
     async fn ask_later(&self, wanted: &mut Wanted<'_>, waits: bool) -> Result<(), RepoError> {
         let Some(fallback_index) = &self.segments.fallback_index else { return Ok(()) };
         let mut asked = 0;
@@ -270,7 +264,7 @@ impl Index {
         Ok(())
     }
 
-    /// Asks packs themselves, where nobody else sees to it that every chunk is indexed.
+    /// Searches the packs' own tables, for readers without an orchestrator to repair the index.
     async fn ask_packs(&self, wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
         let Some(fallback_index) = &self.segments.fallback_index else { return Ok(()) };
         let read = || async { Tables::read(&self.context, fallback_index.packs().await?).await };
@@ -319,13 +313,13 @@ impl Index {
         let mut blocks = stream::iter(questions)
             .map(|(block, ids)| async move { self.rows::<ChunkRow>(opened, block).await.map(|rows| (rows, ids)) })
             .buffered(READS_IN_FLIGHT);
-        // One block after the other: a batch may need more of them than are kept.
+        // Process blocks as they arrive: a batch may need more than the cache holds.
         while let Some((rows, ids)) = blocks.next().await.transpose()? {
             for number in ids {
                 let id = wanted.id(number);
                 let start = rows.partition_point(|row| row.id < *id);
                 let homes = rows[start..].iter().take_while(|row| row.id == *id);
-                // An honest segment has no more, and no longer ones.
+                // Bound the number and length of locations; only a forged segment exceeds these limits.
                 let homes = homes.take(limits::CHUNK_HOMES_MAX).filter(|row| row.len as usize <= chunk::ENCRYPTED_MAX);
                 found.extend(homes.map(|row| (number, *row)));
             }

@@ -1,9 +1,8 @@
 //! Spot checks of deduplicated data: before it commits, a backup reads a sample of the chunks that it reused from
 //! others.
 //!
-//! Invariant: each chunk that was reused is in the sample with the same chance
-//! (Vitter's algorithm R, 1985), so who stores what it did not read cannot know
-//! which of it will be looked at.
+//! Invariant: every reused chunk is equally likely to be sampled (Vitter's algorithm R, 1985), so a client that uploads
+//! false chunks cannot predict which are checked.
 
 use env::Rng;
 use futures_util::{StreamExt as _, stream};
@@ -16,7 +15,7 @@ use protocol::{
 use super::{Home, Index, READS_IN_FLIGHT, lock};
 use crate::error::{Kind, RepoError};
 
-/// The sample.
+/// A reservoir sample of reused chunks.
 #[derive(Default)]
 pub(super) struct Sample {
     offered: u64,
@@ -39,8 +38,8 @@ impl Sample {
 }
 
 impl Index {
-    /// Reads the sample. If a chunk in it is not what it should be, its pack is
-    /// distrusted, and the job cannot be committed: it may need more of that pack.
+    /// Verifies the sampled chunks. A bad one marks its pack as damaged and fails the job, which may depend on other
+    /// chunks of that pack.
     pub async fn check_sample(&self) -> Result<(), RepoError> {
         let mut taken = std::mem::take(&mut *lock(&self.sample)).taken;
         let mut bytes_left = limits::SAMPLE_BYTES_MAX;
@@ -74,8 +73,7 @@ impl Index {
         }
     }
 
-    /// Fails if a pack turned out to be missing or damaged while the job was under way: what
-    /// was decided before may rely on it.
+    /// Fails if a pack was found missing or damaged during the job, which may already have reused its chunks.
     pub fn check_trust(&self) -> Result<(), RepoError> {
         let is_news =
             |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_)) && !self.shunned_first.contains(&key.name);

@@ -11,28 +11,25 @@ use protocol::{
 
 use crate::error::RepoError;
 
-/// Where rows may be that none of the segments named at first has. Only for reading.
+/// Further sources for chunks that the initial segments lack. Only read-only jobs use it.
 #[async_trait]
 pub trait FallbackIndex: fmt::Debug + Send + Sync {
-    /// The client's own segments that published ones have replaced: they lie in the storage
-    /// still, and have the same rows. Asked for once.
+    /// The client's own segments that published ones have replaced but that are still stored. Called once.
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError>;
 
-    /// Segments published since this was last asked, or since the first ones were named. If
-    /// there are none, it can `wait` a while for some.
+    /// The segments published since the last call or the start of the job. With `wait`, it waits a while for some.
     ///
-    /// Not every row is published at every moment: a cluster that was rebuilt, or has lost a
-    /// published segment, makes them again one by one.
+    /// The index can be temporarily incomplete while a cluster republishes it after a rebuild or the loss of a segment.
     async fn published(&self, wait: bool) -> Result<Vec<SharedSegment>, RepoError>;
 
-    /// All packs of the domain, the newest first, whose own tables are asked about what is in
-    /// no segment. None, where somebody sees to it that every chunk comes to be in one.
+    /// All packs of the domain, newest first, whose tables are searched for unindexed chunks. Empty if orchestrators
+    /// maintain the index.
     async fn packs(&self) -> Result<Vec<ListedPack>, RepoError> {
         Ok(Vec::new())
     }
 }
 
-/// A pack of which nothing is known but that it is there.
+/// A pack known only from the storage's listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListedPack {
     /// Its name.
@@ -41,29 +38,29 @@ pub struct ListedPack {
     pub len: u64,
 }
 
-/// Names of index segments, and of what they must not be believed about.
+/// The index segments that a job may use, and the objects that it must avoid.
 #[derive(Debug, Clone, Default)]
 pub struct Segments {
     /// The client's own, oldest first.
     pub own: Vec<ObjectName>,
     /// Published ones.
     pub shared: Vec<SharedSegment>,
-    /// Objects that are never to be used.
+    /// The suspect objects.
     pub doubted: BTreeSet<ObjectName>,
-    /// Whether they are used after all where nothing else is left: to read, not to build upon.
+    /// Whether to use suspect objects when there is no other copy. Only for read-only jobs.
     pub last_resort: bool,
-    /// What is asked when all of them lack a chunk.
+    /// Consulted when no segment has a chunk.
     pub fallback_index: Option<Arc<dyn FallbackIndex>>,
 }
 
 impl Segments {
-    /// What a lease may reuse.
+    /// The segments that a lease may reuse.
     pub fn of_view(view: &View) -> Self {
         let doubted = view.doubted.iter().map(|doubted| doubted.name).collect();
         Self { own: view.own.clone(), shared: view.shared.clone(), doubted, last_resort: false, fallback_index: None }
     }
 
-    /// To read by, not to build upon: whatever may have the bytes is tried.
+    /// Enables the fallbacks of a read-only job, which tries every possible copy.
     pub fn reading(self, fallback_index: Arc<dyn FallbackIndex>) -> Self {
         Self { last_resort: true, fallback_index: Some(fallback_index), ..self }
     }
@@ -77,14 +74,14 @@ impl Segments {
         self.own.iter().copied().chain(self.shared.iter().map(|segment| segment.name)).collect()
     }
 
-    /// What a client's snapshots in one repository wrote.
+    /// The segments that a client's snapshots in one repository wrote.
     pub fn of_snapshots(snapshots: &[SnapshotRecord], client: &ClientId, repository: &RepositoryId) -> Self {
         let mine = snapshots.iter().filter(|snapshot| snapshot.client == *client && snapshot.repository == *repository);
         Self { own: mine.flat_map(|snapshot| snapshot.commit.segments.iter().copied()).collect(), ..Self::default() }
     }
 }
 
-/// Where a segment comes from.
+/// The source of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     /// The client wrote it.
@@ -95,7 +92,7 @@ pub(super) enum Origin {
     Shared,
 }
 
-/// A segment that may be asked.
+/// A segment's name, origin and range of chunk ids.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Named {
     pub name: ObjectName,
@@ -114,7 +111,7 @@ impl Named {
         Self { name: segment.name, origin, first: segment.first, last: segment.last }
     }
 
-    /// Whether it is worth asking about this chunk.
+    /// Whether the chunk's id is in the segment's range.
     pub fn may_have(&self, id: &ChunkId) -> bool {
         (self.first..=self.last).contains(&id.leading())
     }

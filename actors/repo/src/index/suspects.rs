@@ -13,10 +13,10 @@ use protocol::{
 use super::{Index, cache::Opened};
 use crate::error::RepoError;
 
-/// Chunks that are looked up at once: an answer takes more memory than a question.
+/// The batch size of lookups, whose results take more memory than the ids.
 const LOOKED_UP: usize = 32 << 10;
 
-/// Chunks whose homes are all lost, sorted.
+/// The chunks with no remaining copy, sorted.
 #[derive(Debug, Default)]
 pub struct Suspects(Vec<ChunkId>);
 
@@ -26,7 +26,7 @@ impl Suspects {
         self.0.is_empty()
     }
 
-    /// These are not lost.
+    /// Removes chunks that were found.
     pub fn clear(&mut self, found: BTreeSet<ChunkId>) {
         self.0.retain(|id| !found.contains(id));
     }
@@ -38,9 +38,8 @@ impl Suspects {
 }
 
 impl Index {
-    /// Chunks that were in these packs and are nowhere else. None if that cannot be
-    /// told, as a segment is damaged, or if they are too many: then nothing may be taken
-    /// over.
+    /// The chunks whose only copies were in these packs. Returns `None` if a segment is damaged or there are too many;
+    /// then no entry of an earlier snapshot may be reused.
     pub async fn suspects(&self, holes: &BTreeSet<ObjectName>) -> Result<Option<Suspects>, RepoError> {
         let mut lost = BTreeSet::new();
         for named in self.named.iter().copied().filter(|_| !holes.is_empty()) {

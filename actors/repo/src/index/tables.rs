@@ -1,10 +1,8 @@
 //! A fallback index built from the packs' tables of contents, for chunks that are in no index segment.
 //!
-//! Each pack's own table of contents is read once, so that a storage without any index
-//! still gives back everything.
+//! Each table is read once, so that everything can be restored from a storage without an index.
 //!
-//! Invariant: a row leads to the bytes of a chunk, and proves nothing: whoever follows it
-//! checks them against the chunk's whole id.
+//! Invariant: a row is only a hint. The reader verifies the bytes against the chunk's full id.
 
 use futures_util::{StreamExt as _, stream};
 use protocol::{
@@ -22,14 +20,14 @@ use crate::{
     error::{Kind, RepoError},
 };
 
-/// Tables that are read at the same time: each is small, and what takes time is the way.
+/// The number of concurrent reads. Tables are small, so latency dominates.
 const TABLES_IN_FLIGHT: usize = 16;
 
 /// A chunk in a pack.
 struct Row {
     /// The first bytes of its id: enough to find it by.
     lead: u64,
-    /// Which pack, by its place in the list.
+    /// An index into `Tables::packs`.
     pack: u32,
     offset: u32,
     len: u32,
@@ -73,13 +71,13 @@ impl Tables {
         self.packs.push(pack);
         let row = |row: &pack::Row| Row { lead: lead(&row.id), pack: number, offset: row.offset, len: row.len };
         let mut rows: Vec<Row> = rows.iter().map(row).collect();
-        // A pack has each chunk once. One that says otherwise was made to take the room of others.
+        // Drop duplicates, with which a malicious pack could use up the row limit.
         rows.sort_unstable_by_key(|row| row.lead);
         rows.dedup_by_key(|row| row.lead);
         self.rows.extend(rows);
     }
 
-    /// Where the chunk may be.
+    /// The candidate locations of a chunk.
     pub fn homes(&self, id: &ChunkId) -> impl Iterator<Item = Home> {
         let lead = lead(id);
         let start = self.rows.partition_point(|row| row.lead < lead);
@@ -99,7 +97,7 @@ async fn table(context: &Context, pack: ListedPack) -> Result<(PackRow, Vec<pack
     let index = &context.keys.secrets.index;
     let last = |count: u64| context.objects.get(&key, Some(pack.len.saturating_sub(count)..pack.len));
     let end = match last(TAIL_LEN_USUAL).await {
-        // What cannot be read may lie before the table.
+        // The unreadable bytes may precede the table, so retry with only the trailer.
         Err(error) if error.kind == Kind::Corrupt => last(TRAILER_LEN as u64).await?,
         end => end?,
     };
@@ -108,6 +106,6 @@ async fn table(context: &Context, pack: ListedPack) -> Result<(PackRow, Vec<pack
         opened = pack::open_end(index, &last(tail_len.into()).await?, pack.len).map_err(fail)?;
     }
     let (rows, tail) = opened.table().map_err(fail)?;
-    // A pack whose table could be read is no longer than any object may be.
+    // The cast is safe: a pack whose table decodes is within the object size limit.
     Ok((PackRow { name: pack.name, len: pack.len as u32, tail }, rows))
 }

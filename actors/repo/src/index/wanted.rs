@@ -12,18 +12,17 @@ use super::{
 /// Chunks that are looked up together.
 pub(super) struct Wanted<'a> {
     ids: &'a [ChunkId],
-    /// Numbers of `ids`, in the order of the ids; those that need no more are taken out.
+    /// The indexes into `ids` that are still being searched, sorted by id.
     open: Vec<usize>,
-    /// Whether all homes are wanted, or the first of each.
+    /// Whether to find all locations of each chunk, or only the first.
     pub all: bool,
-    /// Whether homes in packs that are shunned will do.
+    /// Whether locations in suspect or damaged packs are accepted.
     pub takes_anything: bool,
-    /// The homes of each, in the order in which they were found.
+    /// Each chunk's locations, in the order found.
     pub found: Vec<Vec<(Home, Origin)>>,
 }
 
 impl<'a> Wanted<'a> {
-    /// Wants the homes of these chunks: all, or the first of each.
     pub fn new(ids: &'a [ChunkId], all: bool) -> Self {
         let mut open: Vec<usize> = (0..ids.len()).collect();
         open.sort_unstable_by_key(|number| ids[*number]);
@@ -40,12 +39,12 @@ impl<'a> Wanted<'a> {
         self.open.is_empty()
     }
 
-    /// Whether there is a chunk of which no home was found.
+    /// Whether some chunk has no location yet.
     pub fn misses(&self) -> bool {
         self.found.iter().any(Vec::is_empty)
     }
 
-    /// Goes on with what was not found, and takes anything.
+    /// Accepts suspect and damaged packs from now on.
     pub fn ask_again(&mut self) {
         self.takes_anything = true;
     }
@@ -55,7 +54,7 @@ impl<'a> Wanted<'a> {
         self.open.iter().map(|number| &self.ids[*number])
     }
 
-    /// The blocks of a segment in which wanted chunks may stand, and which these are.
+    /// Groups the wanted chunks by the blocks of the segment that may contain them.
     pub fn by_block(&mut self, named: &Named, segment: &IndexObject) -> BTreeMap<usize, Vec<usize>> {
         if !self.all {
             self.open.retain(|number| self.found[*number].is_empty());
@@ -70,7 +69,7 @@ impl<'a> Wanted<'a> {
         blocks
     }
 
-    /// Notes a home.
+    /// Records a location.
     pub fn found(&mut self, number: usize, home: Home, origin: Origin) {
         if self.all || self.found[number].is_empty() {
             self.found[number].push((home, origin));

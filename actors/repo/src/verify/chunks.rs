@@ -24,9 +24,9 @@ pub struct Wave {
     pub data: Vec<(ChunkRef, usize)>,
     /// Chunks of trees, which were read and opened already.
     pub trees: Vec<(ChunkId, usize)>,
-    /// Paths.
+    /// The paths that `data` and `trees` refer to by index.
     pub files: Vec<String>,
-    /// Plaintext of `data`.
+    /// The total plaintext length of `data`.
     pub len: usize,
 }
 
@@ -138,7 +138,7 @@ impl Verifier {
                 Err((error, cost)) if local(&error) => {
                     let key = context.keys.pack(pack.name);
                     if cost == Cost::Files {
-                        // From now on the index says where else its chunks are.
+                        // This makes the index return other copies of its chunks.
                         context.distrust.add(key);
                         self.damage(&Thing::Object(key), &error, Cost::Nothing, None);
                         self.unread.insert(pack.name, error);
@@ -146,7 +146,7 @@ impl Verifier {
                         elsewhere.extend(lost);
                         continue;
                     }
-                    // Its chunks may be whole all the same: that is to be seen.
+                    // Its chunks may still be intact, so read them.
                     self.odd.insert(pack.name);
                     for (_, chunk) in chunks {
                         self.damage(&Thing::Object(key), &error, cost, Some(&files[chunk.file]));
@@ -169,7 +169,7 @@ impl Verifier {
         }
     }
 
-    /// Fetches and opens the chunks that are in chosen packs, or in odd ones.
+    /// Fetches and decrypts the chunks in sampled packs and in packs with a damaged header or table.
     async fn read(&mut self, fresh: Vec<(ChunkRef, usize)>, files: &[String]) -> Result<(), RepoError> {
         if self.read_data == super::ReadData::Nothing && self.odd.is_empty() {
             return Ok(());

@@ -1,8 +1,7 @@
 //! A compact set of chunk ids.
 //!
-//! Invariant: an id is known by its first bytes. Ids are hashes, so two of a set of
-//! millions agree in those only if someone made them to; and who could, could as well
-//! have damaged a backup of their own.
+//! Invariant: ids are truncated to 16 bytes. They are hashes, so only a deliberate collision is possible, and its
+//! author could just as well damage their own backup directly.
 
 use std::collections::BTreeSet;
 

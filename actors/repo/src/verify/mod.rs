@@ -1,12 +1,9 @@
 //! The verify job, which checks that the storage has all the data of a snapshot.
 //!
-//! Every commit's signature and place in the chain, its manifest
-//! and whole tree are read from the store, past the cache; every chunk is
-//! resolved by the index and compared with its pack's own table of contents; and
-//! if asked for, all data is read and opened.
+//! It checks each commit's signature and predecessor, and reads its manifest and tree, bypassing the cache. Every chunk
+//! is looked up in the index and compared with its pack's table of contents. File data is decrypted on request.
 //!
-//! Invariant: damage is reported, never an error: an error means that the rest
-//! was not looked at.
+//! Invariant: damage goes into the report. An error means that the verification did not finish.
 
 mod chunks;
 mod ids;
@@ -62,17 +59,17 @@ use crate::{
 
 /// Chunks checked together.
 const WAVE_CHUNKS: usize = 4096;
-/// Damaged chunks of which it is remembered what is to blame: 4 MiB.
+/// The limit on damaged chunks whose cause is remembered: 4 MiB.
 const BAD_MAX: usize = 32 << 10;
 
-/// What to verify.
+/// The parameters of a verification.
 #[derive(Debug, Clone)]
 pub struct VerifyJob {
     /// The commit objects of the client's snapshots, oldest first.
     pub snapshots: Vec<ObjectName>,
     /// The segments in which their chunks are.
     pub segments: Segments,
-    /// How much data is read and opened too, beyond what says where it is.
+    /// The amount of file data to read and decrypt.
     pub read: ReadData,
     /// Memory for chunks on their way, in bytes; at least `limits::MEMORY_BYTES_MIN`.
     pub memory_bytes: usize,
@@ -93,8 +90,8 @@ impl Cache for Bypass {
     fn insert(&self, _: [u8; 32], _: Bytes) {}
 }
 
-/// Verifies. What is lost, or of which something is damaged, is in the context's distrust as soon
-/// as it is found: no later backup may rely on it.
+/// Verifies snapshots. Missing and damaged objects are added to the context's `DamagedObjects` as soon as they are
+/// found, so that no later backup reuses them.
 pub async fn verify(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Result<VerifyReport, RepoError> {
     let cancel = job.cancel.clone();
     tokio::select! {
@@ -106,7 +103,7 @@ pub async fn verify(context: Context, job: VerifyJob, progress: Arc<Progress>) -
 
 async fn run(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Result<VerifyReport, RepoError> {
     let found = context.distrust.clone();
-    // Everything is looked at, whatever was found before.
+    // Start with an empty set, so that objects found damaged earlier are checked too.
     let distrust = Arc::new(DamagedObjects::telling(found.clone()));
     let context = Context { cache: Arc::new(Bypass), distrust, ..context };
     let view = View::new(context.clone(), job.segments.clone());
@@ -118,7 +115,7 @@ async fn run(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Resul
         index: view.index,
         read_data: job.read,
         downloads: job.downloads.clamp(1, limits::TRANSFERS_MAX),
-        // Sealed and open, and as much again for what the largest chunks overshoot.
+        // Leave memory for ciphertext and plaintext, and for large chunks that overshoot the limit.
         wave_len: job.memory_bytes.max(limits::MEMORY_BYTES_MIN) / 6,
         progress,
         report: VerifyReport::default(),
@@ -136,7 +133,7 @@ async fn run(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Resul
         verifier.again(&job.snapshots).await?;
         verifier.report.reads(verifier.context.keys.pack(pack));
     }
-    // Those in doubt are known to be lost. If a file misses them, that stands in the report already.
+    // Skip suspect segments: their loss is known, and any affected file is already in the report.
     let damaged = verifier.index.damaged().await?.into_iter();
     for (name, error) in damaged.filter(|(name, _)| !job.segments.doubted.contains(name)) {
         let thing = Thing::Object(verifier.context.keys.segment(name));
@@ -165,10 +162,10 @@ struct Verifier {
     bad: BTreeMap<ChunkId, Thing>,
     /// Packs that could not be read at all, and why.
     unread: BTreeMap<ObjectName, RepoError>,
-    /// Packs whose ends are damaged.
+    /// Packs with a damaged header or table of contents.
     odd: BTreeSet<ObjectName>,
     tables: Tables,
-    /// Packs whose ends were read: 44 bytes for 16 MiB.
+    /// Packs whose header and table were read, at 44 bytes of memory per 16 MiB pack.
     met: BTreeSet<ObjectName>,
 }
 
@@ -311,8 +308,8 @@ impl Verifier {
     }
 }
 
-/// Whether an error is about the object that was read, not about the whole store. A
-/// version that is not known may as well be a damaged byte: it is named like one.
+/// Whether an error concerns one object and not the whole store. An unknown version counts as damage, since a corrupt
+/// byte looks the same.
 fn local(error: &RepoError) -> bool {
     matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid)
 }

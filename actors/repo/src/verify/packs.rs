@@ -33,7 +33,7 @@ impl Tables {
         self.kept.iter().find(|(name, _)| name == pack).map(|(_, rows)| rows.clone())
     }
 
-    /// Keeps a table, and lets the oldest go.
+    /// Caches a table, evicting the oldest if necessary.
     pub fn keep(&mut self, pack: ObjectName, rows: Arc<Vec<Row>>) {
         self.rows += rows.len();
         self.kept.push_back((pack, rows));
@@ -56,7 +56,7 @@ pub async fn read_table(context: &Context, pack: PackRow) -> Result<Vec<Row>, (R
     )
     .await
     .map_err(|error| match error.kind {
-        // Where only its ends cannot be read, its chunks can.
+        // If only the header or table is unreadable, the chunks may still be readable.
         Kind::Corrupt => (error, Cost::Nothing),
         _ => (error, Cost::Files),
     })?;

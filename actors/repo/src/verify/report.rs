@@ -6,18 +6,17 @@ use protocol::{limits, names::ObjectKey};
 
 use crate::{error::RepoError, keys::Keys};
 
-/// Damages in a report.
+/// The limit on damaged objects listed in a report.
 const DAMAGES_MAX: usize = 1000;
-/// Files named for one damage.
+/// The limit on files listed per damaged object.
 const FILES_MAX: usize = 10;
-/// Packs named as read.
+/// The limit on packs listed as read.
 const PACKS_NAMED_MAX: usize = 1000;
 
-/// What a damage costs.
+/// The impact of damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cost {
-    /// No file: what is damaged is there twice, or only says what must not be deleted, or
-    /// where something is that was found all the same.
+    /// No file is affected: there is another copy, or only metadata that a restore can do without is damaged.
     Nothing,
     /// The files that are named, and perhaps others, cannot be restored whole.
     Files,
@@ -30,18 +29,18 @@ pub enum Cost {
 pub struct Damage {
     /// The object, as it is named in the storage, or what could not be found.
     pub object: String,
-    /// What is wrong with it.
+    /// A description of the damage.
     pub reason: String,
-    /// What it costs.
+    /// Its impact.
     pub cost: Cost,
-    /// Which files need it: the first of them.
+    /// The first few affected files.
     pub files: Vec<String>,
 }
 
-/// What a verification found.
+/// The result of a verification.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VerifyReport {
-    /// Snapshots looked at.
+    /// Snapshots checked.
     pub snapshots: u64,
     /// Entries of all trees.
     pub entries: u64,
@@ -57,7 +56,7 @@ pub struct VerifyReport {
     pub packs_read_named: Vec<String>,
     /// Bytes of file data read and opened.
     pub bytes_read: u64,
-    /// How many objects are damaged or missing.
+    /// The number of damaged or missing objects.
     pub damages_count: u64,
     /// The first of them.
     pub damages: Vec<Damage>,
@@ -69,7 +68,7 @@ impl VerifyReport {
         self.damages_count == 0
     }
 
-    /// Adds what was found by other means.
+    /// Adds damage that was found outside this job.
     pub fn add(&mut self, damage: Damage) {
         self.damages_count += 1;
         self.damages.push(damage);
@@ -84,12 +83,11 @@ impl VerifyReport {
     }
 }
 
-/// What is damaged.
+/// A damaged item.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Thing {
-    /// An object.
     Object(ObjectKey),
-    /// Something that is not an object of its own.
+    /// A tree, chunk list or chunk.
     Other(String),
 }
 
@@ -102,18 +100,18 @@ impl Thing {
     }
 }
 
-/// Gathers damages: each thing once, with the files that need it.
+/// Collects each damaged item once, with the affected files.
 #[derive(Default)]
 pub(super) struct Damages {
     named: BTreeMap<Thing, Damage>,
-    /// Things beyond those that are named, by a hash: each is counted once.
+    /// Hashes of the items beyond `DAMAGES_MAX`, so that each is counted once.
     others: BTreeSet<u64>,
-    /// How many there are.
+    /// The number of damaged items.
     pub count: u64,
 }
 
 impl Damages {
-    /// Notes a damage. Returns whether it is the first of this thing.
+    /// Records damage. Returns whether the item is new.
     pub fn add(&mut self, thing: &Thing, error: &RepoError, cost: Cost, file: Option<&str>) -> bool {
         let known = self.named.contains_key(thing);
         let mut is_new = !known;
@@ -144,8 +142,7 @@ impl Damages {
     }
 }
 
-/// What a missing chunk is blamed on: the first index segment that cannot be read, or
-/// nothing but itself.
+/// The item to report for an unindexed chunk: the first unreadable segment, or else the chunk itself.
 pub(super) fn culprit(keys: &Keys, unreadable: &[(protocol::names::ObjectName, RepoError)], chunk: &str) -> Thing {
     match unreadable.first() {
         Some((segment, _)) => Thing::Object(keys.segment(*segment)),

@@ -5,20 +5,19 @@ use std::collections::BTreeMap;
 use env::Rng;
 use protocol::names::ObjectName;
 
-/// How much data is read.
+/// The amount of file data that a verification reads.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub enum ReadData {
-    /// None: only what says where it is.
+    /// Only metadata.
     #[default]
     Nothing,
-    /// That of some packs, by chance: this share of them, above 0 and below 1, and at
-    /// least one.
+    /// A random fraction of the packs, between 0 and 1 exclusive, and at least one pack.
     Sample(f64),
     /// All.
     All,
 }
 
-/// What becomes of a pack that is met.
+/// The sampling decision for a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Choice {
     /// It was decided earlier.
@@ -29,24 +28,23 @@ pub enum Choice {
     Passed,
 }
 
-/// Chooses packs as they are met: every n-th, from a random start, so that each has the
-/// same chance and the share is met to within one.
+/// Samples packs systematically: every n-th from a random start, so that each is equally likely and the fraction is
+/// exact to within one pack.
 pub struct Chooser {
     read: ReadData,
-    /// What is missing to the next choice, in packs.
+    /// Decreases by the fraction for each pack. A pack is chosen when this falls below zero.
     due: f64,
     chosen: BTreeMap<ObjectName, bool>,
-    /// The pack to be read if none is chosen: each pack met is as likely as any other.
+    /// A uniformly random pack, which is read if the sample ends up empty.
     spare: Option<ObjectName>,
 }
 
 impl Chooser {
-    /// Chooses by chance.
     pub fn new(read: ReadData, rng: &dyn Rng) -> Self {
         Self { read, due: unit(rng), chosen: BTreeMap::new(), spare: None }
     }
 
-    /// Meets a pack.
+    /// Decides whether to read a pack's data.
     pub fn choose(&mut self, pack: &ObjectName, rng: &dyn Rng) -> Choice {
         if self.chosen.contains_key(pack) {
             return Choice::Known;
@@ -73,8 +71,7 @@ impl Chooser {
         self.chosen.get(pack).copied().unwrap_or(false)
     }
 
-    /// If a sample was asked for and came out empty: chooses one pack that was met.
-    /// Everything has to be gone through once more.
+    /// Chooses one pack if the sample is empty. The caller must then walk the snapshots again.
     pub fn choose_spare(&mut self) -> Option<ObjectName> {
         let is_empty = matches!(self.read, ReadData::Sample(_)) && !self.chosen.values().any(|chosen| *chosen);
         let spare = self.spare.filter(|_| is_empty)?;
@@ -83,7 +80,7 @@ impl Chooser {
     }
 }
 
-/// A number from 0 to 1, without 1.
+/// A random number in `0.0..1.0`.
 fn unit(rng: &dyn Rng) -> f64 {
     let mut bytes = [0; 4];
     rng.fill(&mut bytes);
@@ -112,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_has_its_share_wherever_it_starts() {
+    fn sample_size_matches_the_fraction_for_any_seed() {
         for start in 0..50 {
             let rng = Counting(AtomicU64::new(start * 1000));
             let mut chooser = Chooser::new(ReadData::Sample(0.05), &rng);
@@ -123,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn of_few_packs_one_is_read_and_each_has_its_chance() {
+    fn tiny_sample_reads_one_random_pack() {
         let mut taken = [0; 3];
         for start in 0..600 {
             let rng = Counting(AtomicU64::new(start * 1000));
