@@ -1,7 +1,6 @@
 //! Three orchestrators and a storage, as processes of the release program on 127.0.0.1.
 //!
-//! Invariant: an orchestrator that is started again listens where it did before, as those
-//! who know it expect.
+//! Invariant: a restarted orchestrator keeps its address, so that the others can reach it.
 
 use std::{
     fs,
@@ -20,7 +19,7 @@ use crate::{
     node::{self, Node},
 };
 
-/// The fewest that survive the loss of one.
+/// The orchestrators' names. Three are the fewest that survive the loss of one.
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
 const ANY_PORT: &str = "127.0.0.1:0";
 const BUCKET: &str = "bench";
@@ -37,7 +36,7 @@ pub struct Nodes {
 
 struct Orchestrator {
     candidate: Candidate,
-    /// None while it is lost.
+    /// `None` while it is stopped.
     node: Option<Node>,
 }
 
@@ -61,7 +60,7 @@ impl Nodes {
         Ok(Self { program, work, orchestrators, endpoint, _storage: storage })
     }
 
-    /// How an operator names the orchestrators.
+    /// The orchestrators' names, addresses and adoption codes.
     pub fn candidates(&self) -> Vec<Candidate> {
         self.orchestrators.iter().map(|orchestrator| orchestrator.candidate.clone()).collect()
     }
@@ -102,7 +101,7 @@ impl Nodes {
         self.orchestrators.iter_mut().filter(|one| one.candidate.name == name).for_each(|one| one.node = None);
     }
 
-    /// Kills an orchestrator, and its disk is gone.
+    /// Kills an orchestrator and deletes its data directory.
     pub fn lose(&mut self, name: &str) -> Result<(), BenchError> {
         self.stop(name);
         let directory = self.directory(name);
@@ -119,12 +118,12 @@ impl Nodes {
     }
 }
 
-/// Where the built-in storage that works in `work` has an object of the repository.
+/// The file in which the built-in storage under `work` keeps an object.
 pub fn object(work: &Path, key: &ObjectKey) -> PathBuf {
     work.join(format!("objects/buckets/{BUCKET}/{PREFIX}/{key}="))
 }
 
-/// What the storage lets in.
+/// The storage's credential.
 pub fn credential() -> StorageCredential {
     StorageCredential::new("bench-access", "bench-secret-0123456789abcdef")
 }

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-/// What was attempted, to what, and what came of it.
+/// An error message for the user.
 #[derive(Debug)]
 pub struct BenchError(pub String);
 
 impl BenchError {
-    /// Of something that is done to a file.
+    /// The error of a failed file operation.
     pub fn about(what: &str, path: &Path, error: &dyn std::fmt::Display) -> Self {
         Self(format!("cannot {what} {}: {error}", path.display()))
     }

@@ -1,29 +1,15 @@
 //! Micro and whole-program benchmarks.
 //!
-//! `cargo bench -p benches` measures cutting, sealing and packing in bytes a
-//! second. `just compare` runs the whole program, and other backup programs, on the
-//! same files. `just load` enrolls a fleet of simulated clients at three orchestrators,
-//! keeps a part of it connected, and measures what that costs and how soon a change of
-//! policy reaches it. Its figures for time are those of orchestrators and clients
-//! together, which share the machine: look at what else runs there.
+//! `cargo bench -p benches` measures the throughput of chunking, encryption and packing. `just compare` runs Nuthatch
+//! and other backup programs on the same files.
 //!
-//! On two cores, little else running, at its full size: 100,000 clients enrolled at 590 a
-//! second, with 1.9 ms of the three orchestrators' processors for each, and 0.5 KiB of memory
-//! at each orchestrator; 10,000 of them live and configured 7.6 s after they all came, with
-//! 49 KiB for each at its orchestrator; a change of policy at 99 % of them after 1.5 s; and
-//! when idle, 16 % of one core for the three, of which 2 % are without any client. With 5,000
-//! enrolled and 500 live, a change is at 99 % after 76 ms.
+//! `just load` enrolls a simulated fleet at three orchestrators, keeps part of it connected, and measures resource
+//! usage and the latency of policy changes. Orchestrators and clients share the machine, so other load skews the times.
 //!
-//! `just ledger` writes the backup of a ledger with very many clients and snapshots, which
-//! never were, into the storage of a small cluster, loses that cluster's orchestrators, and
-//! has `nuthatch cluster rebuild` make others of it; then one is restarted, and one replaced.
-//! On two cores, 100,000 clients with 1,000,000 snapshots, none of whose commits were in the
-//! storage: 35 s for the rebuild, 32,000 pieces of the ledger a second, with 624 MiB in the
-//! command; then 913 MiB in each orchestrator, 200 MiB for a snapshot of the ledger on its
-//! disk, 213 MiB for a backup of it, written within 3 s; 1.0 s for `client list`; 3.4 s until
-//! one that was restarted is whole again, 5.0 s for an empty one; and when idle, 1.6 % of one
-//! core for the three. A tenth of that: 7 s, 160 MiB and 220 MiB; and with all its 200,000
-//! commits in the built-in storage, 13 s.
+//! `just ledger` rebuilds a cluster from a large synthetic ledger backup, then restarts one orchestrator and replaces
+//! another.
+//!
+//! The results are in `docs/performance.md`.
 
 #![allow(
     clippy::disallowed_methods,

@@ -24,7 +24,7 @@ use crate::error::BenchError;
 /// No client here reads index pages.
 const CACHE_BYTES: usize = 1 << 20;
 
-/// The machine, and what has to be closed at the end.
+/// The real environment, with seeded randomness.
 pub struct Machine {
     real: RealEnv,
     rng: Arc<Seeded>,
@@ -39,18 +39,17 @@ impl Machine {
         Ok(Self { real, rng: Arc::new(rng) })
     }
 
-    /// The operator's seams.
+    /// The operator's `Env`.
     pub fn env(&self) -> Env {
         Env { rng: self.rng.clone(), net: Arc::new(SmallSockets), ..self.real.env().clone() }
     }
 }
 
-/// Randomness from a seed and a name: BLAKE3, as long as is needed. Fit for keys that open
-/// nothing.
+/// Deterministic randomness from BLAKE3's extendable output. Only for keys that protect nothing.
 pub struct Seeded(Mutex<blake3::OutputReader>);
 
 impl Seeded {
-    /// The randomness of this name.
+    /// Creates an independent stream for each seed and name.
     pub fn new(seed: u64, name: &str) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("nuthatch 2026 load benchmark");
         hasher.update(&seed.to_le_bytes()).update(name.as_bytes());
@@ -64,8 +63,8 @@ impl Rng for Seeded {
     }
 }
 
-/// Sockets that take one datagram at a time. The product's take many at once, for which
-/// quinn holds three megabytes with each: right for one, and not for ten thousand.
+/// Sockets that receive one datagram at a time. The product's batching sockets take 3 MB of quinn's buffers each, which
+/// is too much for 10,000 clients.
 #[derive(Debug)]
 struct SmallSockets;
 

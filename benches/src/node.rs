@@ -11,10 +11,10 @@ use std::{
 
 use crate::error::BenchError;
 
-/// Lines that a node may say before the one that is waited for.
+/// The limit on output lines read while waiting for a node to start.
 const LINES_MAX: usize = 100;
 
-/// A node that runs; it ends with this value.
+/// A running node, which is killed when dropped.
 pub struct Node(Child);
 
 impl Drop for Node {
@@ -26,8 +26,8 @@ impl Drop for Node {
 }
 
 impl Node {
-    /// Starts a node of this name, with these roles in its configuration, and waits until
-    /// it has said a line that starts with each of `words`. Returns what follows them.
+    /// Starts a node with these roles, and waits until it has printed a line that starts with each of `words`. Returns
+    /// the rest of those lines.
     pub fn start<const N: usize>(
         program: &Path,
         work: &Path,
@@ -62,7 +62,7 @@ impl Node {
         Err(BenchError(format!("the node {name} ended at once: {}", said.trim())))
     }
 
-    /// Its process.
+    /// Its process id.
     pub fn id(&self) -> u32 {
         self.0.id()
     }

@@ -9,20 +9,20 @@ use crate::error::BenchError;
 /// Descriptors for everything that is not a client's socket.
 const DESCRIPTORS_BESIDE: u64 = 256;
 
-/// What processes use.
+/// The resource usage of one or more processes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Reading {
     /// Resident memory of all of them, in bytes.
     pub resident: u64,
-    /// The most that each of them had, summed, in bytes.
+    /// The sum of their peak resident memory, in bytes.
     pub peak: u64,
     /// Processor time of all of them since their start, in user and in kernel mode.
     pub cpu: Duration,
-    /// What they have had written to disks since their start, in bytes.
+    /// The bytes written to disk since their start.
     pub written: u64,
 }
 
-/// Looks at processes. All must run.
+/// Sums the usage of these processes. Fails if one has exited.
 pub fn read_all(processes: &[u32]) -> Result<Reading, BenchError> {
     let mut sum = Reading::default();
     for process in processes {
@@ -35,7 +35,7 @@ pub fn read_all(processes: &[u32]) -> Result<Reading, BenchError> {
     Ok(sum)
 }
 
-/// Looks at a process. None if it has ended.
+/// Reads a process's usage. `None` if it has exited.
 pub fn read(process: u32) -> Option<Reading> {
     let file = |name: &str| fs::read_to_string(format!("/proc/{process}/{name}")).ok();
     let (status, io) = (file("status")?, file("io")?);
@@ -53,7 +53,7 @@ pub fn read(process: u32) -> Option<Reading> {
     Some(Reading { resident: bytes("VmRSS:")?, peak: bytes("VmHWM:")?, cpu, written })
 }
 
-/// Makes room for so many sockets.
+/// Raises the file descriptor limit to allow this many sockets.
 pub fn raise_descriptors(sockets: u64) -> Result<(), BenchError> {
     let (needed, mut limit) = (sockets + DESCRIPTORS_BESIDE, getrlimit(Resource::Nofile));
     if limit.maximum.is_some_and(|maximum| maximum < needed) {
@@ -70,7 +70,7 @@ pub fn raise_descriptors(sockets: u64) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// How many cores share the work.
+/// The number of available cores.
 pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
@@ -80,10 +80,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_runs_is_read_and_one_that_does_not_is_told() {
+    fn reading_usage_fails_only_for_a_missing_process() {
         let own = read_all(&[std::process::id()]).unwrap();
         assert!(own.resident > 1 << 20 && own.peak >= own.resident, "{own:?}");
-        // The kernel gives out no such number.
+        // This is never a valid process id.
         let BenchError(text) = read_all(&[u32::MAX]).unwrap_err();
         assert!(text.contains("has ended"), "{text}");
     }

@@ -27,17 +27,17 @@ pub struct Setting {
     json: bool,
 }
 
-/// What was found.
+/// A benchmark's results.
 pub trait Report {
-    /// For people.
+    /// The results as text.
     fn text(&self) -> impl Display;
-    /// For programs: one object.
+    /// The results as one JSON object.
     fn json(&self) -> impl Display;
 }
 
 impl Setting {
-    /// Measures, and prints the report or why there is none. `measure` is given the program
-    /// and the directory for everything that works; it ends when this process is told to.
+    /// Runs `measure` with the program's path and a working directory, and prints its report or error. SIGINT and
+    /// SIGTERM cancel it.
     pub fn run<R: Report>(
         &self,
         name: &str,
@@ -61,7 +61,7 @@ impl Setting {
     ) -> Result<R, BenchError> {
         let nuthatch = self.nuthatch.clone().map_or_else(beside, Ok)?;
         let parent = self.work_dir.clone().unwrap_or_else(std::env::temp_dir);
-        // Made before, and so removed after, everything that works in it.
+        // Declared first, so that it is removed after everything that uses it.
         let mut work = std::fs::create_dir_all(&parent)
             .and_then(|()| tempfile::Builder::new().prefix(&format!("nuthatch-{name}-")).tempdir_in(&parent))
             .map_err(|error| BenchError::about("work in", &parent, &error))?;

@@ -29,7 +29,7 @@ impl Tool {
     /// All of them, this project's own first.
     pub const ALL: [Self; 5] = [Self::Nuthatch, Self::Restic, Self::Rustic, Self::Borg, Self::Vykar];
 
-    /// What it and its command are called.
+    /// The name of the tool and its command.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Nuthatch => "nuthatch",
@@ -50,7 +50,7 @@ impl Tool {
         matches!(self, Self::Nuthatch | Self::Restic)
     }
 
-    /// What it says of its version; none if it is not there.
+    /// Its version output, or `None` if it is not installed.
     pub fn version(self, nuthatch: &Path) -> Option<String> {
         let program = if self == Self::Nuthatch { nuthatch.as_os_str() } else { self.name().as_ref() };
         let flag = if self == Self::Restic { "version" } else { "--version" };
@@ -91,18 +91,18 @@ pub trait Contender {
     /// [prune](Tool::prunes) have them here.
     fn forget_and_prune(&self) -> Vec<Command>;
 
-    /// Where below `target` a restore puts `source`.
+    /// The path below `target` to which `source` is restored.
     fn restored(&self, source: &Path, target: &Path) -> PathBuf {
         target.join(source.strip_prefix("/").unwrap_or(source))
     }
 
-    /// The directory in which everything lies that it stores, unless that is somewhere else.
+    /// The directory of its local repository.
     fn stored(&self) -> PathBuf;
 
-    /// Where else.
+    /// The S3 location of its repository, if that is remote.
     fn remote(&self) -> Option<&Remote>;
 
-    /// How many bytes it has stored.
+    /// The size of its repository.
     fn stored_bytes(&self) -> Result<u64, BenchError> {
         let stored = self.stored();
         match self.remote() {
@@ -111,7 +111,7 @@ pub trait Contender {
         }
     }
 
-    /// The processes that run beside its commands.
+    /// The process ids of its servers.
     fn servers(&self) -> Vec<u32> {
         Vec::new()
     }

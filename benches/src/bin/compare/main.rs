@@ -41,9 +41,9 @@ use self::{
     round::{Round, Taken},
 };
 
-/// Seeds in one run: weeks of measuring.
+/// This many seeds would take weeks.
 const SEEDS_MAX: usize = 1000;
-/// A machine that is busier than this when a run starts has something else to do.
+/// The highest load average at which the machine counts as idle.
 const LOAD_IDLE: f64 = 0.5;
 
 /// Compare nuthatch with the backup programs that are installed.
@@ -131,7 +131,7 @@ fn seeds(text: &str) -> Result<Seeds, String> {
 
 fn scale(text: &str) -> Result<f64, String> {
     let scale: f64 = text.parse().map_err(|_| format!("{text:?} is not a number"))?;
-    // An image has whole mebibytes, and an edit changes some hundred files.
+    // The minimum leaves enough mebibytes for an image and enough files for the edit.
     if (0.005..=100.0).contains(&scale) { Ok(scale) } else { Err("a scale lies between 0.005 and 100".into()) }
 }
 
@@ -243,7 +243,7 @@ fn rounds<T>(
                 let first = turn % tools.len();
                 tools.rotate_left(first);
             }
-            // The directory has a name that nothing had before.
+            // The temporary directory's name serves as a unique prefix.
             let remote = remote.zip(work.path().file_name());
             let round = Round {
                 seed: *seed,
@@ -256,7 +256,7 @@ fn rounds<T>(
                 work: work.path(),
             };
             all.extend(run(&round)?);
-            // It goes at the end: see `round`.
+            // Delete it only after all rounds; see `round`.
             kept.push(work);
         }
     }

@@ -1,8 +1,7 @@
 //! Measures one process: elapsed time, CPU time and peak memory.
 //!
-//! Invariant: this program itself stays small. A process starts with the most
-//! memory that its parent ever had as its own (Linux counts it across `exec`), so
-//! a large parent would show in every figure.
+//! Invariant: this program uses little memory. Linux carries a parent's peak across `exec`, so a large parent would
+//! inflate every figure.
 
 use std::{
     fs::{self, File},
@@ -18,12 +17,12 @@ use benches::error::BenchError;
 /// Lines of a failed command's output that are shown.
 const LOG_LINES: usize = 5;
 
-/// What a process took.
+/// The resource usage of a finished process.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Usage {
-    /// From start to end.
+    /// Wall-clock time.
     pub seconds: f64,
-    /// Of all processors, in user and in kernel mode, with that of its children.
+    /// User and system time, including child processes.
     pub cpu_seconds: f64,
     /// The most resident memory of the largest process.
     pub peak_bytes: u64,
@@ -48,7 +47,7 @@ pub fn run(mut command: Command, log: &Path) -> Result<Usage, BenchError> {
     Ok(Usage { seconds, cpu_seconds, peak_bytes: ended.rusage.maxrss })
 }
 
-/// The same, until all that it wrote below `target` is on the disk. Not every program waits for that.
+/// Like `run`, plus the time to sync `target`, which not every program does itself.
 pub fn run_to_disk(command: Command, log: &Path, target: &Path) -> Result<Usage, BenchError> {
     let usage = run(command, log)?;
     let start = Instant::now();
@@ -62,16 +61,16 @@ fn shown(command: &Command) -> String {
     words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
-/// What processes that go on running have used so far.
+/// The resource usage of running processes so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
 pub struct Standing {
-    /// Of all of them, in user and in kernel mode.
+    /// Total user and system time.
     pub cpu_seconds: f64,
     /// The sum of the most resident memory that each had.
     pub peak_bytes: u64,
 }
 
-/// Looks at running processes. One that has gone counts for nothing.
+/// Sums the usage of running processes, ignoring those that have exited.
 pub fn standing(processes: &[u32]) -> Standing {
     let mut sum = Standing::default();
     for process in processes {
@@ -89,8 +88,7 @@ pub fn standing(processes: &[u32]) -> Standing {
     sum
 }
 
-/// Waits until files that were just changed count as settled, and nothing is left
-/// to be written: every phase of every contender starts from the same.
+/// Flushes pending writes and lets fresh timestamps age, so that all contenders start a phase in the same state.
 pub fn settle(after_change: bool) {
     rustix::fs::sync();
     if after_change {
@@ -98,7 +96,7 @@ pub fn settle(after_change: bool) {
     }
 }
 
-/// How busy the machine has been for the last minute.
+/// The one-minute load average.
 pub fn load() -> f64 {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split_whitespace().next().and_then(|first| first.parse().ok()).unwrap_or_default()
@@ -124,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_running_process_is_looked_at() {
+    fn usage_of_a_running_process_is_read() {
         let own = standing(&[std::process::id()]);
         assert!(own.peak_bytes > 1 << 20, "{own:?}");
         assert_eq!(standing(&[]), Standing::default());

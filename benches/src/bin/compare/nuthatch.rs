@@ -119,7 +119,7 @@ impl Nuthatch {
         self.work.join(name)
     }
 
-    /// Starts a node, and returns what follows each of `words` in what it says.
+    /// Starts a node, and returns the text after each of `words` in its output.
     fn node<const N: usize>(&mut self, name: &str, roles: &str, words: [&str; N]) -> Result<[String; N], BenchError> {
         let (node, said) = Node::start(&self.program, &self.work, name, roles, words)?;
         self.nodes.push(node);

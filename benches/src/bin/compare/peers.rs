@@ -18,7 +18,7 @@ use crate::{
 
 const PASSWORD: &str = "benchmark";
 
-/// How one peer is asked.
+/// The command lines and environment of one peer.
 pub struct Peer {
     program: &'static str,
     work: PathBuf,
@@ -31,7 +31,7 @@ struct Words {
     backup: fn(&Peer, &Path, &str) -> Vec<String>,
     restore: fn(&Peer, &Path, &str, &Path) -> Vec<String>,
     forget_and_prune: Option<String>,
-    /// Whether what is restored lies directly in the target.
+    /// Whether it restores directly into the target, without the source's path.
     direct: bool,
 }
 
@@ -159,7 +159,7 @@ impl Contender for Peer {
 
     fn restore(&self, source: &Path, label: &str, target: &Path) -> Command {
         let mut command = self.command(&(self.words.restore)(self, source, label, target));
-        // borg restores to where it is.
+        // borg restores into its working directory.
         command.current_dir(target);
         command
     }

@@ -43,13 +43,13 @@ pub struct RemoteArguments {
     pub delay_ms: u64,
 }
 
-/// A bucket, and who may write there.
+/// A bucket and its credential.
 #[derive(Debug, Clone)]
 pub struct Remote {
     pub endpoint: String,
     pub bucket: String,
     pub credential: StorageCredential,
-    /// Below which this round's repositories lie.
+    /// The prefix of this round's repositories.
     pub prefix: String,
     /// See [`Chain`].
     longest_chain: Arc<AtomicU64>,
@@ -77,7 +77,7 @@ impl RemoteArguments {
 }
 
 impl Remote {
-    /// A part of it.
+    /// The same bucket, with `name` appended to the prefix.
     pub fn below(&self, name: &str) -> Self {
         Self { prefix: format!("{}{name}/", self.prefix), ..self.clone() }
     }
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_passes_everything_on_and_takes_its_time() {
+    fn relay_forwards_all_bytes_with_delay() {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = server.local_addr().unwrap();
         thread::spawn(move || {

@@ -14,7 +14,7 @@ use crate::{
     round::{COPY, Phase, Taken},
 };
 
-/// What is compared. Less of it is better.
+/// A compared quantity. Lower is better.
 struct Measure {
     name: &'static str,
     unit: &'static str,
@@ -58,7 +58,7 @@ fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// All that was taken for one part.
+/// All measurements for one part of the corpus.
 struct Rounds<'a>(BTreeMap<(u64, &'a str, Phase), &'a Taken>);
 
 impl<'a> Rounds<'a> {
@@ -95,7 +95,7 @@ struct Row {
     best: Option<Best>,
 }
 
-/// How this project's program compares with the best peer of each round.
+/// Nuthatch's ratio to the best peer of each round.
 struct Best {
     /// The best in most rounds.
     peer: &'static str,
@@ -207,7 +207,7 @@ pub fn text(all: &[Taken], parts: &[String], tools: &[Tool]) -> String {
     text
 }
 
-/// What this project's other processes took, which share the machine with its commands.
+/// Describes the resource usage of Nuthatch's servers, which share the machine with its commands.
 fn servers(rounds: &Rounds<'_>) -> Option<String> {
     let own = |phase| {
         let taken = rounds.seeds().into_iter().filter_map(|seed| rounds.get(seed, Tool::Nuthatch.name(), phase));
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_missing_leaves_a_gap() {
+    fn missing_contender_is_shown_as_a_dash() {
         let all = [taken(1, "nuthatch", Phase::First, 1.0)];
         let shown = text(&all, &["tree".into()], &[Tool::Nuthatch, Tool::Restic]);
         assert!(shown.contains('-') && !shown.contains("of restic"), "{shown}");

@@ -1,12 +1,9 @@
-//! One round: one part of the corpus of one seed, every phase, every contender.
+//! One round: every phase and contender, on one part of the corpus of one seed.
 //!
-//! Invariant: within a phase all contenders do the same to the same files, one
-//! after the other, with nothing of an earlier one left to be written and the
-//! source in the page cache. Who comes first differs from round to round. Every
-//! restore is compared with its source, byte for byte. No file is deleted before
-//! the end of the run: ext4 passes over inodes that were freed in the last minutes,
-//! one by one, so that after a large deletion every new file costs whoever comes
-//! next ten times what it should.
+//! Invariant: within a phase the contenders run in turn on the same files, with no pending writes and the source in the
+//! page cache. Their order rotates between rounds. Every restore is compared with its source, byte for byte. No file is
+//! deleted until the run ends, because ext4 skips recently freed inodes one by one, which makes creating files ten
+//! times slower for some minutes.
 
 use std::{
     fs,
@@ -25,17 +22,17 @@ use crate::{
     tree,
 };
 
-/// What contenders are measured at, in order.
+/// The measured phases, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// Into an empty repository.
+    /// A backup into an empty repository.
     First,
-    /// The same again.
+    /// A backup of the same files.
     Unchanged,
-    /// After a day's work.
+    /// A backup after `corpus::edit`.
     Edited,
-    /// Everything, into an empty directory.
+    /// A full restore into an empty directory.
     Restore,
     /// The first backup of another client that has the same files. Only Nuthatch takes part.
     Second,
@@ -45,7 +42,6 @@ impl Phase {
     /// The phases in which every contender takes part, in order.
     pub const ALL: [Self; 4] = [Self::First, Self::Unchanged, Self::Edited, Self::Restore];
 
-    /// What it is called.
     pub const fn name(self) -> &'static str {
         match self {
             Self::First => "first",
@@ -57,40 +53,33 @@ impl Phase {
     }
 }
 
-/// What one contender took for one phase.
+/// The measurements of one contender in one phase.
 #[derive(Debug, Clone, Serialize)]
 pub struct Taken {
-    /// Of the corpus.
     pub seed: u64,
-    /// Which part of it.
     pub part: String,
-    /// Who: the name of a tool, or `cp -a`, which takes part in restores.
+    /// The name of a tool, or `cp -a`, the baseline for restores.
     pub who: &'static str,
-    /// At what.
     pub phase: Phase,
-    /// What its command took.
     pub usage: Usage,
-    /// What its other processes took meanwhile, and the most memory that they have had.
+    /// Its servers' CPU time during the phase, and their peak memory so far.
     pub servers: Standing,
     /// Bytes in its repository afterwards.
     pub stored_bytes: u64,
 }
 
-/// What a round is of.
+/// The parameters of a round.
 pub struct Round<'a> {
-    /// Of the corpus.
     pub seed: u64,
-    /// Of the corpus.
     pub scale: f64,
-    /// Which part of it.
     pub part: Part,
-    /// Who takes part, in order.
+    /// The contenders, in running order.
     pub tools: &'a [Tool],
     /// This project's program.
     pub nuthatch: &'a Path,
     /// The size of Nuthatch's cluster.
     pub orchestrators: usize,
-    /// Where all store, if not in `work`.
+    /// The S3 storage, if the repositories are not in `work`.
     pub remote: Option<Remote>,
     /// An empty directory.
     pub work: &'a Path,
@@ -99,12 +88,12 @@ pub struct Round<'a> {
 /// A contender, and the name of its tool.
 pub type Named = (&'static str, Box<dyn Contender>);
 
-/// The name by which copying takes part.
+/// The name of the copy baseline in the results.
 pub const COPY: &str = "cp -a";
 
 impl Round<'_> {
-    /// Makes the corpus, and measures every phase. `told` hears of each as it is
-    /// done. At the end all files are still there, empty.
+    /// Generates the corpus and measures every phase, passing each result to the callback. Truncates all files
+    /// afterwards.
     pub fn run(&self, told: &mut dyn FnMut(&Taken)) -> Result<Vec<Taken>, BenchError> {
         let source = self.work.join("source");
         let at_source = |error| BenchError::about("make the corpus", &source, &error);
@@ -170,8 +159,7 @@ impl Round<'_> {
         Ok(Some(Taken { seed: self.seed, part: self.part.to_string(), who, phase, usage, servers, stored_bytes }))
     }
 
-    /// Copies the source: what a restore is held against, since how fast files can
-    /// be made differs from machine to machine and from hour to hour.
+    /// Copies the source as a baseline for restores, since the speed of creating files varies by machine and over time.
     fn copy(&self, source: &Path) -> Result<Taken, BenchError> {
         let target = self.target("cp")?;
         let mut command = Command::new("cp");

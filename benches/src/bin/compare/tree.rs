@@ -33,7 +33,7 @@ pub fn bytes(root: &Path) -> io::Result<u64> {
     files(root)?.iter().map(|path| fs::symlink_metadata(root.join(path)).map(|found| found.len())).sum()
 }
 
-/// Reads every file, so that all who come after find them in the page cache.
+/// Reads every file into the page cache.
 pub fn warm(root: &Path) -> io::Result<()> {
     let mut buffer = vec![0; MIB];
     for path in files(root)? {
@@ -43,7 +43,7 @@ pub fn warm(root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives back the space of every file that may be written, and leaves the files.
+/// Truncates every writable file, which frees its space without deleting it.
 pub fn empty(root: &Path) -> io::Result<()> {
     for path in files(root)? {
         if let Ok(file) = File::options().write(true).open(root.join(path)) {
@@ -53,7 +53,7 @@ pub fn empty(root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// What is different in two trees of files, if anything: names, then contents.
+/// Describes the first difference between two trees, comparing names and then contents.
 pub fn difference(one: &Path, other: &Path) -> io::Result<Option<String>> {
     let (names, others) = (files(one)?, files(other)?);
     if names != others {

@@ -1,7 +1,6 @@
-//! The ledger's backups in the storage: reading the newest, and making a large one of it.
+//! Reads the newest ledger backup from the storage, and builds a large synthetic one from it.
 //!
-//! Invariant: what is made is sealed, signed, cut and named as an orchestrator would have
-//! done; only the clients and snapshots in it never were.
+//! Invariant: the result is encrypted, signed, split and named as an orchestrator would do it.
 
 use std::sync::Arc;
 
@@ -31,29 +30,26 @@ use protocol::{
     },
 };
 
-/// How many entries of the log after the last real one the made-up backup is: more than a
-/// small cluster decides meanwhile.
+/// Added to the synthetic backup's log index, so that it is newer than any real one.
 const ENTRIES_LATER: u64 = 1_000_000;
 /// A commit names one segment of the index, as that of a small change does.
 const SEGMENTS: usize = 1;
 const SNAPSHOT_BYTES: u64 = 10 << 20;
 
-/// What is in a storage of a cluster, for the holder of its root key.
+/// Access to a cluster's ledger backups with its root key.
 pub struct Backups {
     store: Arc<dyn ObjectStore>,
     root: Signer,
 }
 
-/// The head of a backup, and how much there is of it.
+/// The head and size of a backup.
 pub struct Found {
-    /// The head.
     pub head: Head,
     /// Bytes of all its volumes.
     pub bytes: u64,
 }
 
 impl Backups {
-    /// Of a storage.
     pub fn new(store: Arc<dyn ObjectStore>, root: Signer) -> Self {
         Self { store, root }
     }
@@ -93,8 +89,8 @@ impl Backups {
         Ok(kept)
     }
 
-    /// Writes a backup that is newer than `before`: the records and secrets of that, and a fleet. `stored` is
-    /// told of each of its commits.
+    /// Writes a newer backup with the records and secrets of `before` and a synthetic fleet. Calls `stored` for each
+    /// commit object.
     pub async fn inflate(
         &self,
         env: &Env,
@@ -134,7 +130,7 @@ impl Backups {
         self.put(HEADS, &head, sealed).await.map(drop)
     }
 
-    /// The ledger of a fleet, as one that began again with it.
+    /// Builds the fleet's ledger by importing it as a rebuild does.
     fn ledger(
         &self,
         rng: &dyn Rng,
@@ -184,15 +180,12 @@ fn trouble(path: &str, error: &dyn std::fmt::Display) -> BenchError {
     BenchError(format!("the ledger's backup, {path}: {error}"))
 }
 
-/// Clients and snapshots that never were.
+/// Synthetic clients and snapshots.
 pub struct Fleet {
-    /// How many clients.
     pub clients: u64,
-    /// How many snapshots all of them have.
+    /// The total for all clients.
     pub snapshots: u64,
-    /// Where these lie.
     pub repository: RepositoryId,
-    /// The domain that they joined.
     pub domain: DomainId,
 }
 
@@ -210,7 +203,7 @@ impl Fleet {
         Some(Self { clients, snapshots, repository: domain.repository, domain: domain.id })
     }
 
-    /// A client with all that is its own: the snapshots are shared out evenly.
+    /// The ledger items of one client, with an even share of the snapshots.
     fn client(&self, rng: &dyn Rng, number: u64) -> Vec<Item> {
         let tls = PublicKey(rng.array());
         let client = ClientId::of_key(&tls);
@@ -268,7 +261,7 @@ mod tests {
     use benches::machine::Seeded;
 
     #[test]
-    fn snapshots_are_shared_out_and_follow_each_other() {
+    fn synthetic_snapshots_add_up_and_form_chains() {
         let fleet = Fleet { clients: 7, snapshots: 24, repository: RepositoryId([1; 16]), domain: DomainId([2; 16]) };
         let rng = Seeded::new(1, "fleet");
         let mut all = 0;

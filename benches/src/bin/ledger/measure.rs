@@ -29,15 +29,15 @@ use crate::{
     report::{Report, Step},
 };
 
-/// Backups that a client may make in a row before orchestrators hold it up (`control::access::rate_limit`), and some less.
+/// Backups per client, a little below the burst limit in `control::access::rate_limit`.
 const BACKUPS_EACH: u64 = 70;
-/// Until memory that is not used any more was given back, and what follows a step is done.
+/// Time for background work to finish and unused memory to be released.
 const SETTLE: Duration = Duration::from_secs(15);
-/// Between two looks at whether something has come about.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(200);
-/// What a small cluster takes to be founded.
+/// The timeout of each step in the small cluster.
 const SMALL: Duration = Duration::from_secs(60);
-/// Backups that are made there.
+/// The number of backups made in the small cluster.
 const SMALL_BACKUPS: u64 = 50;
 /// The incarnation after the first loss.
 const REBUILT: u32 = 2;
@@ -50,7 +50,7 @@ struct Stage {
     timeout: Duration,
 }
 
-/// Everything, one step after the other.
+/// Runs all steps of the benchmark.
 pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<Report, BenchError> {
     eprintln!("founding a small cluster in {}", work.display());
     let machine = Machine::open(work, Seeded::new(1, "ledger")).await?;
@@ -73,7 +73,7 @@ pub async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Res
         stage.nodes.lose(name)?;
     }
     eprintln!("writing a backup of {} clients and {} snapshots", fleet.clients, fleet.snapshots);
-    // A commit that the backup has is only looked for in the listing: one without content will do.
+    // The rebuild only checks that known commits are listed, so empty files are enough.
     let mut listed = 0;
     let stored = |key: &ObjectKey| {
         listed += 1;
@@ -153,7 +153,7 @@ fn disk(nodes: &Nodes, name: &str) -> Result<DataDir, BenchError> {
     DataDir::open(&path).map_err(|error| BenchError::about("open", &path, &error))
 }
 
-/// The words that name the storage and its credential.
+/// The arguments that name the storage and its credential.
 fn place(nodes: &Nodes, work: &Path) -> Vec<String> {
     let storage = nodes.storage(RepositoryId([0; 16]));
     let mut place = words(&["--endpoint", &storage.endpoint, "--bucket", &storage.bucket]);
@@ -180,15 +180,15 @@ async fn found(nodes: &Nodes, operator: &Operator, work: &Path) -> Result<(), Be
     Ok(())
 }
 
-/// What backups have cost.
+/// The disk and log writes that a series of backups caused.
 struct Written {
     /// Bytes that each orchestrator has written.
     bytes: u64,
-    /// Entries of the log: theirs, and those of what else went on.
+    /// Log entries, including those of background work.
     entries: u64,
 }
 
-/// Has one more client back up something small again and again.
+/// Enrolls new clients and makes `count` small backups with them.
 async fn back_up(
     (nodes, operator): (&Nodes, &Operator),
     work: &Path,
@@ -211,22 +211,21 @@ async fn back_up(
         benches::node::write(&source, "file", &number.to_string())?;
         operator.run_client(machine, &create, timeout).await?;
     }
-    // The last are published and looked at.
+    // Wait for the last backups to be published and attested.
     tokio::time::sleep(SETTLE).await;
     let (ended, after) = (applied(operator, timeout).await?, read_all(&nodes.orchestrators())?);
     let bytes = after.written.saturating_sub(before.written) / NAMES.len() as u64;
     Ok(Written { bytes, entries: ended.saturating_sub(began) })
 }
 
-/// Up to which entry of the log the orchestrators are.
+/// The highest log index that an orchestrator has applied.
 async fn applied(operator: &Operator, timeout: Duration) -> Result<u64, BenchError> {
     let done = operator.run(&words(&["cluster", "status"]), timeout).await?;
     let nodes = done.said["orchestrators"].as_array().cloned().unwrap_or_default();
     Ok(nodes.iter().filter_map(|node| node["applied"].as_u64()).max().unwrap_or_default())
 }
 
-/// How many entries of the log one backup makes, where nothing else goes on: a ledger that has begun again looks at all
-/// its snapshots meanwhile.
+/// Measures the log entries per backup in a fresh cluster, because a rebuilt one is busy checking its snapshots.
 async fn entries_for_a_backup(nuthatch: &Path, work: &Path) -> Result<f64, BenchError> {
     fs::create_dir_all(work).map_err(|error| BenchError::about("make", work, &error))?;
     let (nodes, operator) = (Nodes::start(nuthatch, work)?, Operator::new(nuthatch, work)?);
@@ -236,7 +235,7 @@ async fn entries_for_a_backup(nuthatch: &Path, work: &Path) -> Result<f64, Bench
 }
 
 impl Stage {
-    /// Waits for a backup that has the domain, and draws a fleet of it.
+    /// Waits for a ledger backup that contains the domain, and defines a fleet in it.
     async fn small_backup(&self, cluster: &ClusterId, arguments: &Arguments) -> Result<(Head, Fleet), BenchError> {
         let began = Instant::now();
         while began.elapsed() < SMALL {
@@ -287,7 +286,7 @@ impl Stage {
         reading.map(|reading| reading.resident).ok_or_else(|| BenchError(format!("{name} has ended: see its log")))
     }
 
-    /// Asks for the status. How long it took, and who leads.
+    /// Times `cluster status`, and returns the leader's name.
     async fn status(&self) -> Result<(Step, String), BenchError> {
         let done = self.operator.run(&words(&["cluster", "status"]), self.timeout).await?;
         let nodes = done.said["orchestrators"].as_array().cloned().unwrap_or_default();
@@ -305,7 +304,7 @@ impl Stage {
         Ok(Step { took: done.took, peak: done.peak, bytes: done.said_bytes as u64 })
     }
 
-    /// Asks for the status until all orchestrators are at work and have the whole log.
+    /// Polls until all orchestrators are healthy and have caught up.
     async fn await_whole(&self) -> Result<(), BenchError> {
         let began = Instant::now();
         loop {
@@ -343,7 +342,7 @@ impl Stage {
         Ok(Step { took: began.elapsed(), peak: 0, bytes: self.resident(name)? })
     }
 
-    /// The bytes of a ledger's snapshot, and of the log, on an orchestrator's disk.
+    /// The sizes of an orchestrator's Raft snapshot and log files.
     fn files(&self, name: &str) -> Result<(u64, u64), BenchError> {
         let path = self.nodes.directory(name);
         let failed = |error| BenchError::about("look into", &path, &error);
@@ -361,7 +360,7 @@ impl Stage {
     }
 }
 
-/// Whether all orchestrators of a status vote, and have applied the same.
+/// Whether all orchestrators are voters with the same applied index.
 fn is_whole(status: &Value) -> bool {
     let nodes = status["orchestrators"].as_array().cloned().unwrap_or_default();
     let well = |node: &Value| node["voter"] == true && node["applied"] == nodes[0]["applied"];

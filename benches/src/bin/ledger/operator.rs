@@ -1,7 +1,6 @@
 //! Runs the operator's commands for the ledger benchmark.
 //!
-//! Invariant: however this program ends, none of the commands outlives it, and none is
-//! waited for without an end.
+//! Invariant: every command has a timeout, and none outlives this program.
 
 use std::{
     fs::{self, File},
@@ -15,31 +14,30 @@ use benches::{error::BenchError, process};
 use serde_json::Value;
 
 const PASSPHRASE: &str = "correct horse battery staple";
-/// Between two looks at a command.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(10);
-/// What a failed command said is shown up to here, in bytes.
+/// The limit on the error output that is shown, in bytes.
 const SAID_MAX: u64 = 2000;
 
-/// Who commands.
+/// Runs `nuthatch` commands.
 pub struct Operator {
     program: PathBuf,
     work: PathBuf,
     passphrase: PathBuf,
 }
 
-/// A command that went well.
+/// A finished command.
 pub struct Done {
-    /// What it said: one object.
+    /// The last JSON object that it printed.
     pub said: Value,
-    /// How many bytes that was.
+    /// The length of its output.
     pub said_bytes: usize,
-    /// How long it took.
     pub took: Duration,
-    /// Its most resident memory, in bytes, as far as was seen.
+    /// Its peak resident memory in bytes, as last sampled.
     pub peak: u64,
 }
 
-/// A command that runs; it ends with this value.
+/// Kills the command when dropped.
 struct Running(Child);
 
 impl Drop for Running {
@@ -51,28 +49,28 @@ impl Drop for Running {
 }
 
 impl Operator {
-    /// Somebody whose keys will be in `work`.
+    /// Creates an operator whose keys will be in `work`.
     pub fn new(program: &Path, work: &Path) -> Result<Self, BenchError> {
         let passphrase = benches::node::write(work, "passphrase", PASSPHRASE)?;
         Ok(Self { program: program.to_owned(), work: work.to_owned(), passphrase })
     }
 
-    /// The words that allow a command to use the root key.
+    /// The arguments that unlock the root key.
     pub fn root(&self) -> [String; 2] {
         ["--passphrase-file".into(), self.passphrase.display().to_string()]
     }
 
-    /// What the root key is sealed with.
+    /// The root key's passphrase.
     pub fn passphrase(&self) -> &str {
         PASSPHRASE
     }
 
-    /// Where the keys are.
+    /// The directory of the operator's keys.
     pub fn home(&self) -> PathBuf {
         self.work.join("home")
     }
 
-    /// Runs a command that has to go well in time.
+    /// Runs a command that must succeed within the timeout.
     pub async fn run(&self, words: &[String], timeout: Duration) -> Result<Done, BenchError> {
         let (done, went_well) = self.attempt(words, timeout).await?;
         if !went_well {
@@ -81,7 +79,7 @@ impl Operator {
         Ok(done)
     }
 
-    /// Runs a command of the client of this name, which has to go well in time.
+    /// Like `run`, as the client `name`.
     pub async fn run_client(&self, name: &str, words: &[String], timeout: Duration) -> Result<Done, BenchError> {
         let (done, went_well) = self.attempt_in(words, ("--data-dir", self.work.join(name)), timeout).await?;
         if !went_well {
@@ -90,7 +88,7 @@ impl Operator {
         Ok(done)
     }
 
-    /// Runs a command, and says whether it went well.
+    /// Runs a command, and also returns whether it succeeded.
     pub async fn attempt(&self, words: &[String], timeout: Duration) -> Result<(Done, bool), BenchError> {
         self.attempt_in(words, ("--home", self.home()), timeout).await
     }
@@ -133,7 +131,7 @@ impl Operator {
 
 fn beginning(path: &Path) -> String {
     let mut text = String::new();
-    // What cannot be read is not shown.
+    // Best effort: this only adds detail to an error.
     let _ = File::open(path).and_then(|file| file.take(SAID_MAX).read_to_string(&mut text));
     text.trim().to_owned()
 }

@@ -11,11 +11,10 @@ use serde_json::json;
 /// One step.
 #[derive(Debug, Clone, Copy)]
 pub struct Step {
-    /// How long it took.
     pub took: Duration,
-    /// The command's most resident memory, in bytes. 0 if it was no command.
+    /// The command's peak resident memory in bytes, or 0 for a step without a command.
     pub peak: u64,
-    /// What it wrote, or said, or has in memory after it, in bytes.
+    /// The size of the backup, the output or the resident memory, depending on the step.
     pub bytes: u64,
 }
 
@@ -34,7 +33,7 @@ pub struct Report {
     pub rebuild: Step,
     /// Resident memory of each orchestrator, some time after that.
     pub memory: [u64; 3],
-    /// The most that they had during it, together.
+    /// The sum of their peak memory during the rebuild.
     pub peak: u64,
     /// The ledger's snapshot, on an orchestrator's disk. 0 if there is none yet.
     pub image: u64,
@@ -46,20 +45,20 @@ pub struct Report {
     pub status: Step,
     /// `client list`.
     pub list: Step,
-    /// Until an orchestrator that was killed and started is whole again.
+    /// The time until a restarted orchestrator has caught up.
     pub restart: Step,
-    /// Until an empty one in the place of another is.
+    /// The time until an empty replacement has caught up.
     pub replace: Step,
-    /// Processor time of the three orchestrators while nobody asked anything, in seconds a second.
+    /// The CPU usage of the three idle orchestrators, in cores.
     pub idle: f64,
-    /// What each orchestrator writes to its disk for one entry of the log, its share of the ledger's snapshot included.
+    /// The bytes that each orchestrator writes per log entry, including amortized Raft snapshots.
     pub written: u64,
     /// Entries that one backup of one client makes.
     pub entries: f64,
 }
 
 impl Report {
-    /// What each orchestrator writes for one backup, in bytes.
+    /// The bytes that each orchestrator writes per backup.
     fn for_a_backup(&self) -> u64 {
         (self.written as f64 * self.entries) as u64
     }
@@ -100,7 +99,7 @@ impl setting::Report for Report {
             ("processor, idle, of the three", format!("{:.2} % of a core", 100.0 * self.idle)),
         ];
         rows.iter().fold(String::new(), |mut text, (name, value)| {
-            // A string takes everything.
+            // Writing to a string cannot fail.
             let _ = writeln!(text, "{name:<45}{value:>35}");
             text
         })

@@ -25,13 +25,12 @@ use protocol::{
 };
 
 const TOKEN_SECS: u64 = 86_400;
-/// How long a fleet that is starting may take to be connected.
+/// The time allowed for the whole fleet to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(180);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// A cluster that runs.
 pub struct Cluster {
-    /// The world of this program.
     pub env: Env,
     /// Lets the whole fleet join.
     pub token: Token,
@@ -70,7 +69,7 @@ impl Cluster {
         self.nodes.orchestrators()
     }
 
-    /// Clients with an open connection, by what the orchestrators say.
+    /// The number of connected clients that the orchestrators report.
     pub async fn connected(&self) -> Result<u64, BenchError> {
         let mut sum = 0;
         for (orchestrator, status) in self.operator.status().await? {
@@ -96,7 +95,7 @@ impl Cluster {
         }
     }
 
-    /// Changes the policy of all, as an operator does. Returns the version of the index.
+    /// Changes the cluster-wide policy. Returns the new version of the policy index.
     pub async fn change_policy(&self, number: u32) -> Result<Version, BenchError> {
         let mut layer = Layer::default();
         Change::apply_all(&[Change::parse(&format!("jitter={number}m")).map_err(BenchError)?], &mut layer, None, None);

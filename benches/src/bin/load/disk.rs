@@ -1,5 +1,4 @@
-//! A client's data directory, in memory: a hundred thousand real ones would measure the
-//! disk of this machine, on which no fleet keeps its clients.
+//! An in-memory data directory for clients. With 100,000 real ones, the benchmark would mostly measure the local disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,7 +37,7 @@ impl MemoryDisk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// When the client last wrote something.
+    /// The time of the client's last write.
     pub fn replaced(&self) -> Option<Instant> {
         self.content().replaced
     }

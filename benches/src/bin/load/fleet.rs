@@ -27,44 +27,41 @@ use crate::{
     report::Change,
 };
 
-/// How often a client would ask for news if nobody told it: longer than any run takes, so
-/// that what reaches it was told.
+/// Longer than any run, so that changes reach the clients only through `Watch`.
 const REFRESH: Duration = Duration::from_secs(3600);
-/// Between two looks at whether clients have something.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(20);
-/// How long a client may take to be connected and configured, or to hear of a change.
+/// The time allowed for a client to get its first configuration, or a change.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The fleet.
 pub struct Fleet {
     crew: Arc<Crew>,
-    /// The resident clients that run.
+    /// The running agents.
     systems: Vec<System>,
 }
 
-/// What it takes to be one of the fleet.
+/// The shared state from which each client's `Env` is built.
 struct Crew {
     env: Env,
     seed: u64,
-    /// The disks of those that are to be live.
+    /// The disks of the clients that will run agents.
     drives: Vec<Drive>,
 }
 
 impl Crew {
-    /// The disk of a client: that of one which is to be live is kept.
+    /// A client's disk. Only those of live clients outlast enrollment.
     fn drive(&self, number: u32) -> Drive {
         let kept = self.drives.get(number as usize).cloned();
         kept.unwrap_or_else(|| Drive(Arc::new(MemoryDisk::default())))
     }
 
-    /// The world of a client.
     fn env(&self, number: u32, drive: Drive) -> Env {
         let rng = Seeded::new(self.seed, &format!("client {number}"));
         Env { rng: Arc::new(rng), disk: Arc::new(drive), ..self.env.clone() }
     }
 }
 
-/// Who has joined so far.
+/// The progress of enrollment.
 struct Joining {
     began: Instant,
     timeout: Duration,
@@ -74,7 +71,7 @@ struct Joining {
 }
 
 impl Joining {
-    /// Enrolls one client after the other, while there are any and there is time.
+    /// Enrolls clients in turn until all are enrolled or the time is up.
     async fn work(&self, crew: &Crew, token: &Token) -> Result<(), BenchError> {
         while self.began.elapsed() < self.timeout {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
@@ -95,19 +92,19 @@ impl Joining {
 }
 
 impl Fleet {
-    /// A fleet of which nobody has joined, and so many are to be live.
+    /// Creates an unenrolled fleet in which `live` clients will run agents.
     pub fn new(env: &Env, seed: u64, live: u32) -> Self {
         let drives = (0..live).map(|_| Drive(Arc::new(MemoryDisk::default()))).collect();
         Self { crew: Arc::new(Crew { env: env.clone(), seed, drives }), systems: Vec::new() }
     }
 
-    /// How many are to be live.
+    /// The number of clients that run agents.
     pub fn live(&self) -> u32 {
         self.crew.drives.len() as u32
     }
 
-    /// Enrolls so many clients, `at_once` at a time, until time is up. Returns how many
-    /// did: those that are to be live first.
+    /// Enrolls up to `clients`, the live ones first, `at_once` at a time until the timeout. Returns the number
+    /// enrolled.
     pub async fn enroll(
         &self,
         token: &Token,
@@ -117,7 +114,7 @@ impl Fleet {
     ) -> Result<u32, BenchError> {
         let (began, next, done) = (Instant::now(), AtomicU32::new(0), AtomicU32::new(0));
         let joining = Arc::new(Joining { began, timeout, clients, next, done });
-        // The first failure ends them all: they end with this set.
+        // Returning on the first failure drops this set, which aborts the other workers.
         let mut workers = JoinSet::new();
         for _ in 0..at_once {
             let (joining, crew, token) = (joining.clone(), self.crew.clone(), token.clone());
@@ -147,7 +144,7 @@ impl Fleet {
         Ok(joining.done())
     }
 
-    /// Starts the resident client of those that are to be live, `at_once` at a time.
+    /// Starts the agents of the live clients, `at_once` at a time.
     pub async fn go_live(&mut self, at_once: u32) -> Result<(), BenchError> {
         let credit = Arc::new(Semaphore::new(at_once as usize));
         let mut starting = JoinSet::new();
@@ -169,7 +166,7 @@ impl Fleet {
                 )?;
                 let system = System::start(&env, vec![role]).await?;
                 let began = Instant::now();
-                // It keeps the versions of the records that it is given first.
+                // An agent saves its profile when it receives its first configuration.
                 while drive.0.replaced() == before {
                     if began.elapsed() > TIMEOUT {
                         return Err(BenchError(format!("live client {number} was not configured in {TIMEOUT:?}")));
@@ -190,8 +187,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Waits until all live clients work by this version of the policy index, which
-    /// was signed at `began` and taken by the orchestrators `decided` later.
+    /// Waits until all live clients have this version of the policy index, which was signed at `began` and accepted by
+    /// the orchestrators `decided` later.
     pub async fn await_policy(
         &self,
         version: Version,
@@ -200,7 +197,7 @@ impl Fleet {
     ) -> Result<Change, BenchError> {
         let (drives, mut done) = (&self.crew.drives, 0);
         let written = |drive: &Drive| drive.0.replaced().filter(|at| *at >= began);
-        // No profile is read until all have written one: the looks would take the cores from those who are measured.
+        // Read no profile until all are written, so that polling takes no CPU time from the clients.
         let mut took: Vec<Duration> = Vec::new();
         while took.len() < drives.len() {
             if began.elapsed() > TIMEOUT {

@@ -37,17 +37,16 @@ use self::{
     report::{Idle, Report},
 };
 
-/// The clients allocate as the program's do.
+/// The product uses this allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Live clients that one machine can simulate: each has a UDP port of its own, and the
 /// kernel gives out some 28,000.
 const LIVE_MAX: u32 = 25_000;
-/// Until memory that is not used any more was given back, and what follows a burst is done.
+/// Time for background work to finish and unused memory to be released.
 const SETTLE: Duration = Duration::from_secs(15);
-/// Between two changes of policy: after each, the clients come back to wait for the next
-/// over two seconds.
+/// The pause between policy changes. Clients take up to two seconds to resume watching.
 const BETWEEN_CHANGES: Duration = Duration::from_secs(4);
 /// Between two lines of progress.
 pub const PROGRESS: Duration = Duration::from_secs(5);
@@ -153,7 +152,7 @@ async fn measure(arguments: &Arguments, nuthatch: &Path, work: &Path) -> Result<
     })
 }
 
-/// What the orchestrators do while nobody asks anything.
+/// Measures the CPU time of the idle orchestrators.
 async fn idle(cluster: &Cluster, seconds: u32) -> Result<Idle, BenchError> {
     eprintln!("watching the idle orchestrators for {seconds} s");
     let (began, before) = (Instant::now(), read_all(&cluster.orchestrators())?);

@@ -8,7 +8,7 @@ use std::{
 use benches::setting;
 use serde_json::json;
 
-/// How long one change of policy took to reach the live clients, since it was signed.
+/// The propagation times of one policy change, measured from its signing.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Change {
     /// Until the orchestrators had it.
@@ -22,7 +22,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// From the times that it took to each client, at least one.
+    /// Computes the percentiles of the clients' times.
     pub fn of(decided: Duration, mut took: Vec<Duration>) -> Self {
         took.sort_unstable();
         let part = |percent: usize| {
@@ -33,12 +33,12 @@ impl Change {
     }
 }
 
-/// Processor time of the orchestrators while nobody asked anything.
+/// The CPU time of the idle orchestrators.
 #[derive(Debug, Clone, Copy)]
 pub struct Idle {
-    /// Of the three.
+    /// The total for all three.
     pub cpu: Duration,
-    /// In this time.
+    /// The length of the measurement.
     pub during: Duration,
 }
 
@@ -53,21 +53,20 @@ impl Idle {
 pub struct Report {
     /// Clients that were to be enrolled.
     pub asked: u32,
-    /// Clients that were, in time.
+    /// Clients enrolled before the timeout.
     pub enrolled: u32,
     /// Clients that were connected.
     pub live: u32,
     /// Clients that joined at the same time.
     pub joining: u32,
-    /// Which fleet.
     pub seed: u64,
     /// Cores that orchestrators and clients shared.
     pub cores: usize,
-    /// How long enrolling took.
+    /// The duration of enrollment.
     pub enrolling: Duration,
-    /// What the orchestrators computed meanwhile.
+    /// The orchestrators' CPU time during enrollment.
     pub enrolling_cpu: Duration,
-    /// How long it took until all live clients were connected and configured.
+    /// The time until all live clients were connected and configured.
     pub connecting: Duration,
     /// The median time of the fleet page of `nuthatch web`, with all clients enrolled.
     pub fleet_page: Duration,
@@ -89,12 +88,12 @@ impl Report {
         f64::from(self.enrolled) / self.enrolling.as_secs_f64()
     }
 
-    /// What one enrolled client takes at each orchestrator: all of them know it.
+    /// The memory per enrolled client, on every orchestrator.
     fn bytes_per_enrolled(&self) -> f64 {
         (self.memory[1] as f64 - self.memory[0] as f64) / ORCHESTRATORS / f64::from(self.enrolled)
     }
 
-    /// What one live client takes at the orchestrator to which it is connected.
+    /// The memory per live client, on the orchestrator that it is connected to.
     fn bytes_per_live(&self) -> f64 {
         (self.memory[2] as f64 - self.memory[1] as f64) / f64::from(self.live)
     }
@@ -138,7 +137,7 @@ impl setting::Report for Report {
             ("processor, idle, all live", format!("{:.2} % of a core", self.idle_live.percent())),
         ];
         rows.iter().fold(String::new(), |mut text, (name, value)| {
-            // A string takes everything.
+            // Writing to a string cannot fail.
             let _ = writeln!(text, "{name:<50}{value:>24}");
             text
         })
@@ -177,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_of_a_fleet_are_counted_upwards() {
+    fn percentiles_round_up() {
         let millis = |ms: u64| Duration::from_millis(ms);
         let took = (1..=200).rev().map(millis).collect();
         let change = Change::of(millis(0), took);

@@ -11,7 +11,7 @@ pub struct Draws {
 }
 
 impl Draws {
-    /// The draws of this seed for one purpose; purposes share none.
+    /// Creates an independent stream for each seed and purpose.
     pub fn new(seed: u64, purpose: &str) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("nuthatch 2026 benches corpus");
         hasher.update(&seed.to_le_bytes()).update(purpose.as_bytes());
@@ -30,7 +30,6 @@ impl Draws {
         bytes
     }
 
-    /// Any number.
     pub fn number(&mut self) -> u64 {
         if self.at == BUFFER_BYTES {
             self.stream.fill(&mut self.buffer);
@@ -42,7 +41,7 @@ impl Draws {
         u64::from_le_bytes(eight)
     }
 
-    /// A number below `bound`, which is not zero. The bias is far below what a corpus shows.
+    /// A number below `bound`, which must not be zero. The modulo bias is negligible.
     pub fn below(&mut self, bound: usize) -> usize {
         (self.number() % bound as u64) as usize
     }
@@ -52,7 +51,7 @@ impl Draws {
         least + self.below(most - least + 1)
     }
 
-    /// A number from 0 to 1, without 1.
+    /// A number in `0.0..1.0`.
     pub fn unit(&mut self) -> f64 {
         (self.number() >> 11) as f64 / (1u64 << 53) as f64
     }
@@ -64,12 +63,12 @@ impl Draws {
         (mean + deviation * radius * angle.cos()).exp()
     }
 
-    /// One of these, of which there is at least one.
+    /// A random element of a non-empty slice.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
         &from[self.below(from.len())]
     }
 
-    /// `count` different ones of these, or all if there are fewer, in any order.
+    /// Samples up to `count` elements without replacement.
     pub fn sample<T: Clone>(&mut self, from: &[T], count: usize) -> Vec<T> {
         let mut all = from.to_vec();
         let count = count.min(all.len());

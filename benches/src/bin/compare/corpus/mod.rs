@@ -98,7 +98,7 @@ fn text(draws: &mut Draws, words: &[Vec<u8>]) -> Vec<u8> {
     text
 }
 
-/// `len` bytes of a text from `start` on, around its end if need be.
+/// `len` bytes of a text from `start`, wrapping around at its end.
 fn cut(text: &[u8], start: usize, len: usize) -> Vec<u8> {
     let mut piece = Vec::with_capacity(len);
     let mut from = start;
@@ -136,7 +136,7 @@ fn make_tree(root: &Path, draws: &mut Draws, texts: &[Vec<u8>], files: usize) ->
     Ok(())
 }
 
-/// Writes the image a mebibyte at a time: what measures must itself stay small.
+/// Writes the image a mebibyte at a time, to keep this process small (see `measure`).
 fn make_image(path: &Path, draws: &mut Draws, texts: &[Vec<u8>], mebibytes: usize) -> io::Result<()> {
     let mut image = File::options().read(true).write(true).create_new(true).open(path)?;
     let mut runs: Vec<(u64, usize)> = Vec::new();
@@ -160,7 +160,7 @@ fn make_image(path: &Path, draws: &mut Draws, texts: &[Vec<u8>], mebibytes: usiz
                 image.write_all(&piece)?;
                 at += piece.len() as u64;
             }
-            // The end of an image that repeats shifted runs is no whole mebibyte.
+            // Shifted runs can leave less than a mebibyte at the end.
             let rest = len % MIB;
             image.write_all(&draws.noise(rest))?;
             at += rest as u64;
@@ -181,7 +181,7 @@ fn texts_of_a_mebibyte(draws: &mut Draws, texts: &[Vec<u8>]) -> Vec<u8> {
     piece
 }
 
-/// Appends `len` bytes of the image from `from` on to it.
+/// Appends a copy of the image's `len` bytes at offset `from`.
 fn repeat(image: &mut File, from: u64, len: usize) -> io::Result<u64> {
     let mut piece = vec![0; MIB];
     let mut done = 0;
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn one_seed_makes_one_corpus_and_one_edit() {
+    fn corpus_and_edit_are_determined_by_the_seed() {
         let work = tempfile::tempdir().unwrap();
         for (part, scale) in [(Part::Tree, 0.01), (Part::Big, 0.004)] {
             let made = ["a", "b", "c"].map(|name| {
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_is_what_it_is_said_to_be() {
+    fn tree_has_the_documented_size_distribution() {
         let work = tempfile::tempdir().unwrap();
         make(Part::Tree, &work.path().join("tree"), 1, 0.05).unwrap();
         let files = files(&work.path().join("tree"));

@@ -56,7 +56,6 @@ impl PackSource for Storage {
 
 /// A domain with one snapshot.
 pub struct Domain {
-    /// Its storage.
     pub storage: Storage,
     /// The listing of its packs, with their lengths.
     pub packs: Vec<(ObjectName, u64)>,
