@@ -1,7 +1,6 @@
 //! Fuzzes the application of log entries to a ledger. No proposal may stop a voter.
 //!
-//! What the input's commands carry is signed here, by the one key that is root,
-//! admin and token, so that it is looked into.
+//! The commands' payloads are re-signed with one key that acts as root, admin and token, to pass signature checks.
 #![no_main]
 
 use control::Ledger;

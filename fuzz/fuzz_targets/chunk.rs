@@ -22,13 +22,13 @@ fuzz_target!(|data: &[u8]| {
     let Some((claimed, payload)) = data.split_first_chunk() else { return };
     let len = u32::from(u16::from_le_bytes(*claimed));
     LazyLock::force(&KEYS);
-    // What comes out has the length that the reference says, at most.
+    // The output is never longer than the reference claims.
     bounded_by(2 * (limits::CHUNK_BYTES_MAX + data.len()), || {
         let mut opener = ChunkDecryptor::new().expect("there is memory for a context");
         let (id, key) = (chunk::id_of(payload), MessageKey([1; 32]));
         let wrong = ChunkRef { id, key, len, under: Under::Generation(0) };
         assert!(opener.open(&KEYS, payload, &wrong).is_err(), "no key opens what it did not seal");
-        // Whoever seals knows the key of what comes out, or a wrong one.
+        // Encrypt with the key that matches the plaintext, and with a wrong one.
         for key in [chunk_key(&generation()).of(payload.get(1..).unwrap_or_default()), key] {
             let mut sealed = [&[0; NONCE_LEN], payload].concat();
             let id = chunk::seal(generation().cipher, &key, &mut sealed, 0);

@@ -7,13 +7,13 @@ use fuzz::bounded_by;
 use libfuzzer_sys::fuzz_target;
 use protocol::limits;
 
-/// What a block may become: 64 KiB of operations of nine bytes, each of them 200 in memory.
+/// The memory that one block can expand to: 64 KiB of 9-byte operations, which take 200 bytes each.
 const BLOCK_MEMORY: usize = 3 << 20;
 
 fuzz_target!(|data: &[u8]| {
     bounded_by(limits::GOSSIP_BLOCKS_MAX * BLOCK_MEMORY + (4 << 20) + 64 * data.len(), || {
         let mut message = ChitchatMessage::BadCluster.serialize_to_vec();
-        // Behind the magic number and the version stands the kind.
+        // Keep the magic number and version, and let the input choose the message type.
         message.pop();
         message.extend_from_slice(data);
         let _ = (read_gossip(data), read_gossip(&message));

@@ -11,8 +11,7 @@ fuzz_target!(|data: &[u8]| {
     bounded(data, || {
         let home = Home::on(Arc::new(OneFile::new(data.to_vec())));
         let _ = (home.admin(), home.check_vacant(), home.domain("laptops"));
-        // What the key's file asks for is bounded by the program, but is more than a
-        // fuzzer has time and memory for.
+        // Skip key derivation: its cost parameters are bounded, but still too high for fuzzing.
         if !data.windows(10).any(|word| word == b"memory_kib") {
             let _ = home.open_root_key("passphrase");
         }

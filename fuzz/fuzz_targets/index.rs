@@ -5,7 +5,7 @@ use fuzz::{bounded, index_keys, signer};
 use libfuzzer_sys::fuzz_target;
 use protocol::{codec::{self, blob::Blob, extensions::Extensions}, crypto::{sign, siv}, format::{self, filter::Filter, index::{self, ChunkRow, IndexObject, PackRow, Row, Scope}, keys}, ids::{ChunkId, DomainId, RepositoryId}};
 
-/// Where the signature lies, and the sealed head.
+/// The offsets of the signature and the encrypted header.
 const SIGNATURE: usize = 16 + 4 + 4 + 32;
 const HEAD: usize = SIGNATURE + 64;
 const SCOPE: Scope = Scope { repository: RepositoryId([1; 16]), domain: DomainId([2; 16]), edition: 3 };
@@ -13,9 +13,9 @@ const SCOPE: Scope = Scope { repository: RepositoryId([1; 16]), domain: DomainId
 fuzz_target!(|data: &[u8]| {
     bounded(data, || {
         open(data);
-        // A head that says what the input says.
+        // Use the input as the header.
         open(&made(data, &[]));
-        // Blocks that say what the input says, of chunks and of packs.
+        // Use the input as blocks of chunk rows and pack rows.
         let (chunks, packs) = data.split_at(data.len() / 2 / ChunkRow::LEN * ChunkRow::LEN);
         let mut filter = Filter::with_capacity(1);
         chunks.first_chunk().into_iter().for_each(|id| filter.insert(&ChunkId(*id)));
@@ -28,7 +28,7 @@ fuzz_target!(|data: &[u8]| {
 /// First key, number of rows, length, tag.
 type Block = (Blob, u32, u32, [u8; 32]);
 
-/// A table of one block, as the head has it.
+/// Appends one encrypted block to `blocks`, and returns its table's entry for the header.
 fn table<R: Row>(number: u32, rows: &[u8], blocks: &mut Vec<u8>) -> (u32, Vec<Block>) {
     let place = [number.to_le_bytes(), [0; 4]].concat();
     let (mut sealed, key) = (rows.to_vec(), keys::index_object_key(index_keys().newest()));
@@ -38,10 +38,10 @@ fn table<R: Row>(number: u32, rows: &[u8], blocks: &mut Vec<u8>) -> (u32, Vec<Bl
     (R::KIND, vec![(first, (rows.len() / R::LEN) as u32, rows.len() as u32, tag)])
 }
 
-/// An object with this head and these sealed blocks, signed.
+/// Builds a signed object from this header and these encrypted blocks.
 fn made(head: &[u8], blocks: &[u8]) -> Vec<u8> {
     let head = siv::seal(&keys::index_object_key(index_keys().newest()), b"", head);
-    // The bytes before the head are those of any object.
+    // Copy the fixed prefix from an empty segment.
     let mut bytes = index::segment(SCOPE, &[], &[], &index_keys(), &signer())[..HEAD].to_vec();
     bytes[20..24].copy_from_slice(&(head.len() as u32).to_le_bytes());
     bytes.extend_from_slice(&head);

@@ -16,7 +16,7 @@ fuzz_target!(|data: &[u8]| {
         one_spelling::<ObjectKey>(text);
         one_spelling::<ObjectName>(text);
         one_spelling::<LeaseId>(text);
-        // People may write these in capitals.
+        // Ids may also be typed in upper case, so they need not round-trip.
         for text in [text, &text.to_ascii_lowercase()] {
             let _ = (text.parse::<ClientId>(), text.parse::<ClusterId>(), text.parse::<PublicKey>());
         }

@@ -28,7 +28,7 @@ fuzz_target!(|data: &[u8]| {
     });
 });
 
-/// A pack whose table says what `data` says. Its chunks have the length of the first row.
+/// Builds a pack with `data` as its table. Its chunk area has the length given in the first row.
 fn sealed_table(data: &[u8]) -> Vec<u8> {
     let first = data.get(36..38).map_or(0, |len| u16::from_le_bytes([len[0], len[1]]) % 64);
     let mut whole = PackWriter::new(0);
@@ -45,7 +45,7 @@ fn sealed_table(data: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A pack that opens says the same when it is written again.
+/// Checks that a decoded pack round-trips.
 fn come_back(bytes: &[u8], rows: &[Row]) {
     let mut writer = PackWriter::new(0);
     for row in rows {

@@ -15,7 +15,7 @@ fuzz_target!(|data: &[u8]| {
         let Some((len, rest)) = data.split_first_chunk() else { return };
         let Some(node) = node(rest) else { return };
         let reference = ChunkRef { id: ChunkId([0; 32]), key: MessageKey([0; 32]), len: 0, under: Under::Own(1) };
-        // Lists say how long they are: short ones are met sooner.
+        // A list must match its declared length, so also try small lengths, which the fuzzer hits sooner.
         for len in [u64::from_le_bytes(*len), u64::from(len[0]), 1, 2] {
             let list = PieceList { len, node: reference };
             let Ok(pieces) = content::decode(&node, &list) else { continue };

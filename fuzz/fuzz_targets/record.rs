@@ -22,7 +22,7 @@ fuzz_target!(|data: &[u8]| {
         message::<Release>(data);
         let _ = Release::open(data, &signer().public(), "1.2.0");
         let Some((mut head, body)) = message::<(RecordHead, Blob)>(data) else { return };
-        // As it came, it is for another cluster, and of another body; this one's are looked into.
+        // Fix the cluster id and body hash, so that decoding gets past those checks.
         (head.cluster, head.body) = (cluster, Hash::of(&body.0));
         let head = Signed::new(&signer(), sign::RECORD, codec::encode(&head));
         let Ok(record) = Record::open(SignedRecord { head, body }, &cluster) else { return };

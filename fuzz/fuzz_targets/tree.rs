@@ -8,7 +8,7 @@ use protocol::{codec::blob::Blob, format::{chunk::{ChunkRef, MessageKey, Under},
 fuzz_target!(|data: &[u8]| {
     bounded(data, || {
         let Some(node) = node(data) else { return };
-        // The first name stands behind the kind, and in a list behind the number of items.
+        // The first name follows the kind byte, and in a list also the item count.
         for start in [1, 2] {
             let first = node.body.get(start..).and_then(|bytes| postcard::take_from_bytes::<Blob>(bytes).ok());
             let Some((first, _)) = first else { continue };
@@ -34,7 +34,7 @@ fn check(entries: Vec<Entry>) {
         assert!(tree::check_name(&entry.name.0).is_ok(), "no entry names a place outside its directory");
     }
     let mut builder = NodeBuilder::default();
-    // Where a node ends is the writer's choice: several may come of one.
+    // The builder chooses its own boundaries, so it may split the node.
     let mut nodes: Vec<(Blob, Node)> = entries.iter().filter_map(|entry| builder.push(entry.clone())).collect();
     nodes.extend(builder.finish());
     let again = nodes.into_iter().flat_map(|(first, node)| match tree::decode(&node, &branch(first)) {

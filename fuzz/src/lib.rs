@@ -1,15 +1,12 @@
 //! Helpers shared by the fuzz targets. There is one target for each decoder of input from a network, a storage, a disk
 //! or a person.
 //!
-//! Each target asserts three things of whatever bytes it is given: nothing panics
-//! (overflows included); decoding takes no more memory than [`bounded`] allows; and
-//! what was decoded, encoded again, decodes to the same. A decoder behind
-//! encryption or a signature would refuse random bytes at the door, so its target
-//! also seals and signs what it is given, with the fixed keys below.
+//! Each target asserts that nothing panics or overflows, that memory stays within [`bounded`], and that decoded values
+//! round-trip. Random bytes would never pass decryption or a signature check, so targets also encrypt and sign their
+//! input with the fixed keys below.
 //!
-//! `./run 60` runs each target for 60 seconds on what is in `corpus/` and on the
-//! golden files. `corpus/` holds a few small inputs of each target to start from;
-//! after finding more, choose them anew: `./run --shrink`.
+//! `./run 60` runs each target for 60 seconds, starting from the golden files and the small seeds in `corpus/`. After
+//! finding new inputs, `./run --shrink` minimizes the corpus.
 
 #[cfg(feature = "program")]
 mod program;
@@ -35,36 +32,33 @@ pub use program::*;
 #[global_allocator]
 static MEMORY: Cap<System> = Cap::new(System, usize::MAX);
 
-/// What a decoder may take however short its input is: serde reserves up to 1 MiB
-/// for each list whose length it was told, and lists lie in lists.
+/// The base memory allowance. serde preallocates up to 1 MiB per list, and lists can be nested.
 const MEMORY_MIN: usize = 4 << 20;
-/// What it may take for each byte of input: the emptiest string in a list is one
-/// byte, and 24 in memory.
+/// The allowance per input byte. An empty string in a list takes one byte encoded, and 24 in memory.
 const MEMORY_PER_BYTE: usize = 64;
 
-/// The key of everything that is sealed under a key here.
+/// The fixed symmetric key.
 pub const KEY: [u8; 32] = [6; 32];
-/// The domain's index keys: that one alone.
+/// Index keys that consist of [`KEY`] alone.
 pub fn index_keys() -> IndexKeys {
     IndexKeys::new(KEY)
 }
 
-/// A node with this body, behind a byte that says how many nodes and chunks it needs.
+/// Builds a tree node. The first byte gives the numbers of referenced nodes and chunks, and the rest is the body.
 pub fn node(data: &[u8]) -> Option<Node> {
     let (counts, body) = data.split_first()?;
     let ids = |count: u8, kind: u8| (0..count).map(|number| ChunkId([kind + number; 32])).collect();
     Some(Node { needs: Needs { nodes: ids(counts >> 4, 0), chunks: ids(counts & 15, 100) }, body: body.to_vec() })
 }
 
-/// Runs a target with a bound on what it may allocate. Allocating more ends the
-/// process, and so is found.
+/// Runs a target with a memory limit. Exceeding it aborts the process, which the fuzzer reports.
 pub fn bounded(data: &[u8], target: impl FnOnce()) {
     bounded_by(MEMORY_MIN + MEMORY_PER_BYTE * data.len(), target);
 }
 
 /// Like [`bounded`], with another bound, in bytes.
 pub fn bounded_by(bytes: usize, target: impl FnOnce()) {
-    // Telling of a panic takes memory too.
+    // Lift the limit on a panic, because reporting it allocates.
     static FREED_BY_PANICS: Once = Once::new();
     FREED_BY_PANICS.call_once(|| {
         let tell = std::panic::take_hook();
@@ -73,13 +67,13 @@ pub fn bounded_by(bytes: usize, target: impl FnOnce()) {
             tell(panic);
         }));
     });
-    // Fails only if more is taken already, which it is not.
+    // This cannot fail: the limit is above the current usage.
     let _ = MEMORY.set_limit(MEMORY.allocated() + bytes);
     target();
     let _ = MEMORY.set_limit(usize::MAX);
 }
 
-/// Reads bytes as a message. What is read comes back when it is written and read again.
+/// Decodes a message, and checks that it round-trips.
 pub fn message<T: Serialize + DeserializeOwned>(data: &[u8]) -> Option<T> {
     let value: T = codec::decode("message", data).ok()?;
     let bytes = codec::encode(&value);
@@ -88,12 +82,12 @@ pub fn message<T: Serialize + DeserializeOwned>(data: &[u8]) -> Option<T> {
     Some(value)
 }
 
-/// Who signs here.
+/// The fixed signing key.
 pub fn signer() -> Signer {
     Signer::from_seed(&[4; 32])
 }
 
-/// A name.
+/// An object name derived from `number`.
 pub fn name(number: u8) -> ObjectName {
     ObjectName { lease: LeaseId { incarnation: 1, index: number.into() }, hash: Sha256([number; 32]) }
 }

@@ -15,7 +15,7 @@ use protocol::{
 
 use crate::{KEY, index_keys, signer};
 
-/// The domain of whatever needs one.
+/// The fixed test domain.
 pub fn domain() -> Domain {
     Domain {
         id: DomainId([2; 16]),
@@ -52,7 +52,7 @@ pub fn keys() -> repo::Keys {
 pub struct OneFile(pub Mutex<Vec<u8>>);
 
 impl OneFile {
-    /// With these bytes.
+    /// Creates the directory with these file contents.
     pub fn new(bytes: Vec<u8>) -> Self {
         Self(Mutex::new(bytes))
     }
