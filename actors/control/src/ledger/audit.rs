@@ -1,8 +1,7 @@
-//! The audit trail: who did what, and when.
+//! The audit trail of administrative acts.
 //!
-//! Invariant: an entry is never changed. Of very many, the oldest go. A record is entered
-//! only if the root or an admin in force signed it, and once, however often it is told. An order
-//! to restore is entered whoever was allowed to give it.
+//! Invariant: entries never change, and the oldest are dropped at the limit. A record is entered once, and only if the
+//! root or a current admin signed it. Restore orders are entered for every author who may give them.
 
 use std::collections::VecDeque;
 
@@ -16,8 +15,7 @@ use protocol::{
 
 use super::{Ledger, refused};
 
-/// Entries among which a record that is told again is recognised: it is told again within
-/// seconds.
+/// The number of entries that are searched for a duplicate. A repeated proposal arrives within seconds.
 const RECENT: usize = 1024;
 
 /// The newest entries, the oldest first.
@@ -27,7 +25,7 @@ pub(super) struct Audit {
 }
 
 impl Audit {
-    /// Takes entries of another ledger, in whatever order they come.
+    /// Adds entries from a serialized ledger, in any order.
     pub fn take(&mut self, entries: Vec<AuditEntry>) {
         self.entries.extend(entries);
         self.entries.make_contiguous().sort_unstable_by_key(|entry| entry.number);
@@ -66,7 +64,7 @@ impl Ledger {
         });
     }
 
-    /// Enters who votes, if that has changed. For whoever applies the log.
+    /// Records the set of voters if it has changed. Called by the code that applies the Raft log.
     pub fn note_voters(&mut self, voters: Vec<NodeId>) {
         let last = self.audit.entries.iter().rev().find_map(|entry| match &entry.act {
             Act::Voters(voters) => Some(voters),
@@ -77,14 +75,14 @@ impl Ledger {
         }
     }
 
-    /// The entries after one of this number, the oldest first, as far as they are kept.
+    /// The retained entries with a number above `after`, oldest first.
     pub fn audit(&self, after: u64) -> impl Iterator<Item = &AuditEntry> {
         self.audit.entries.iter().filter(move |entry| entry.number > after)
     }
 
     pub(super) fn enter(&mut self, act: Act) {
         let entries = &mut self.audit.entries;
-        // The last one always stays, so its number is how many there have been.
+        // The newest entry is never dropped, so numbering continues from it.
         let number = entries.back().map_or(0, |last| last.number) + 1;
         entries.push_back(AuditEntry { number, at: self.time.decided(), act });
         while entries.len() > limits::AUDIT_ENTRIES_MAX {

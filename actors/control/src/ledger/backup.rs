@@ -1,36 +1,35 @@
 //! The schedule, extent and retention of ledger backups.
 //!
-//! Invariant: a function of what has changed since the last backup, of its age and of its
-//! size: backups never take more than a small part of what the orchestrators can send. Those
-//! that are kept do not all rely on the same volumes.
+//! Invariant: the schedule depends only on the changes since the last backup, its age and its size, and keeps backups
+//! to a small share of the orchestrators' bandwidth. The retained backups do not all depend on the same volumes.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use protocol::{ids::Hash, names::ObjectName};
 
-/// What cannot be had from anywhere else is backed up after this time.
+/// The backup interval after changes that cannot be recovered from anywhere else.
 const SOON: Duration = Duration::from_secs(5);
-/// What can, from the commits in the storage, after this.
+/// The interval after changes that a rebuild can recover from the commits in the storage.
 const LATER: Duration = Duration::from_secs(15 * 60);
-/// After this, if somebody asks.
+/// Replaces `LATER` when somebody has asked for the backup status.
 const ASKED: Duration = Duration::from_secs(60);
-/// What backups may take on average, in bytes a second.
+/// The average bandwidth that backups may use.
 const BYTES_PER_SEC: u64 = 256 << 10;
-/// After this time everything is written anew, also if nothing has changed: people want to see that backups work.
+/// The interval between full backups. They run even without changes, to show that backups still work.
 const WHOLE_EACH: Duration = Duration::from_secs(24 * 3600);
-/// Volumes of changes that one relies upon.
+/// The limit on incremental volumes after a full backup.
 const CHANGES_MAX: usize = 256;
 
-/// What a ledger is, as far as a backup is concerned.
+/// A summary of the ledger that shows whether it has changed since a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fingerprint {
     /// The digest of the records.
     pub records: Hash,
-    /// How many clients there are.
+    /// The number of clients.
     pub clients: u64,
-    /// How often their keys have changed.
+    /// The value of `Ledger::key_changes`.
     pub key_changes: u64,
-    /// How many objects are in doubt.
+    /// The number of suspect objects.
     pub doubted: u64,
     /// The last entry that was applied.
     pub applied: u64,
@@ -39,28 +38,28 @@ pub struct Fingerprint {
 /// The last backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Last {
-    /// Of what.
+    /// The state that it saved.
     pub of: Fingerprint,
-    /// How long ago it was begun.
+    /// The time since it started.
     pub age: Duration,
-    /// For how many bytes the next one waits: 0 after a large whole, as `Series::ends` holds the next whole back.
+    /// The size that delays the next backup. It is 0 after a large full backup, since `Series::ends` spaces those out.
     pub bytes: u64,
 }
 
 impl Fingerprint {
-    /// What is known nowhere else.
+    /// The fields that track state which a rebuild cannot recover from commits.
     fn only_here(&self) -> (Hash, u64, u64, u64) {
         (self.records, self.clients, self.key_changes, self.doubted)
     }
 }
 
-/// Whether a storage whose last backup this is gets another if one is written anyway.
+/// Whether a storage's last backup lacks unrecoverable changes, so that it joins any backup written to others.
 pub fn is_behind(last: Option<&Last>, now: &Fingerprint) -> bool {
     last.is_none_or(|last| last.of.only_here() != now.only_here())
 }
 
-/// Whether it is time for another backup. Where somebody `asks` how they are, no change waits long: a storage that is
-/// full since the last one takes no client's backup, either.
+/// Whether another backup is due. A status request (`asks`) shortens the wait, so that a storage which has filled up,
+/// and therefore refuses clients' backups too, is noticed.
 pub fn is_due(last: Option<&Last>, now: &Fingerprint, asks: bool) -> bool {
     let Some(Last { of, age, bytes }) = last else { return true };
     let pause = SOON.max(time_for(*bytes));
@@ -71,27 +70,27 @@ pub fn is_due(last: Option<&Last>, now: &Fingerprint, asks: bool) -> bool {
     }
 }
 
-/// How long backups of so many bytes take, as much as they may.
+/// The time that `bytes` take at the allowed bandwidth.
 pub fn time_for(bytes: u64) -> Duration {
     Duration::from_secs(bytes / BYTES_PER_SEC)
 }
 
-/// What a storage has of a ledger whose backups name again what was written before.
+/// A full backup in one storage, and the incremental backups that build on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Series {
-    /// How long ago it began with everything.
+    /// The age of the full backup.
     pub age: Duration,
-    /// How many bytes that was.
+    /// The size of the full backup in bytes.
     pub whole: u64,
-    /// How many bytes of changes came after it.
+    /// The total size of the incremental volumes in bytes.
     pub changes: u64,
-    /// In how many volumes.
+    /// The number of incremental volumes.
     pub volumes: usize,
 }
 
 impl Series {
-    /// Whether the next backup writes everything anew: each day, and once the changes are as large as the whole or too
-    /// many, so that a rebuild does not read much more than it has to. What is `small` is always written as a whole.
+    /// Whether the next backup is a full one: daily, and once the increments are too many or as large as the full
+    /// backup, which bounds what a rebuild reads. A ledger of up to `small` bytes is always written in full.
     pub fn ends(&self, small: u64) -> bool {
         let Self { age, whole, changes, volumes } = *self;
         let is_long = changes >= whole || volumes >= CHANGES_MAX;
@@ -99,8 +98,8 @@ impl Series {
     }
 }
 
-/// Which of these backups are kept, given by their volumes, the oldest first: the `newest`, and of a quarter as many of
-/// the last wholes the newest one that relies on each.
+/// Selects the backups to keep: the last `newest`, and the latest backup of each of the last `newest / 4` series. Each
+/// backup is given as its list of volumes, oldest backup first.
 pub fn kept(backups: &[Vec<ObjectName>], newest: usize) -> Vec<bool> {
     let mut wholes = BTreeSet::new();
     let newest_first = backups.iter().rev().enumerate();
@@ -121,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chain_ends_before_it_is_long() {
+    fn series_ends_by_age_size_or_volume_count() {
         let chain = Series { age: Duration::from_secs(60), whole: 1000, changes: 0, volumes: 0 };
         assert!(!chain.ends(999) && chain.ends(1000));
         assert!(!Series { changes: 999, ..chain }.ends(0) && Series { changes: 1000, ..chain }.ends(0));
@@ -135,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn not_all_that_are_kept_rely_on_the_same_volumes() {
+    fn retained_backups_span_several_series() {
         let name = |number| ObjectName { lease: LeaseId { incarnation: 1, index: number }, hash: Sha256([0; 32]) };
         // Backups 0 to 9 begin with volume 0, 10 to 19 with volume 1, and so on.
         let backups: Vec<Vec<ObjectName>> =
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_nowhere_else_is_backed_up_soon() {
+    fn unrecoverable_changes_are_backed_up_soon() {
         assert!(is_due(None, &NOW, false));
         assert!(
             !is_due(last(NOW, 86_399, 0).as_ref(), &NOW, false) && is_due(last(NOW, 86_400, 0).as_ref(), &NOW, false)

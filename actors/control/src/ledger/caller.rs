@@ -1,7 +1,7 @@
 //! Commands proposed on a client's behalf, bound to the keys with which it requested them.
 //!
-//! Invariant: once a succession is decided, nothing is on the word of the keys before it, however far the orchestrator
-//! lags that took it.
+//! Invariant: once a key replacement is committed, requests made with the old keys are refused, even if a lagging
+//! orchestrator accepted them.
 
 use protocol::{
     codec::{self, blob::Blob},
@@ -12,11 +12,11 @@ use protocol::{
 
 use super::{Ledger, refused};
 
-/// The number of the authority with which a client joins.
+/// The number of the key certificate with which a client enrolls.
 const FIRST: u64 = 1;
 
 impl Ledger {
-    /// A command as it is proposed for the client that has this TLS key.
+    /// Binds a command to the key certificate of the client with this TLS key. First keys need no wrapper.
     pub fn under(&self, key: &PublicKey, command: Command) -> Result<Command, Failure> {
         let authority = self.client_by_key(key).ok_or_else(replaced)?.authority;
         Ok(match authority == FIRST || self.level() < cluster_version::FLEET {
@@ -25,7 +25,7 @@ impl Ledger {
         })
     }
 
-    /// What was asked under an authority, if that is the client's of now.
+    /// Decodes a wrapped command, and refuses it unless the key certificate is its client's current one.
     pub(super) fn unwrap(&self, authority: u64, command: &Blob) -> Result<Command, Failure> {
         let command: Command = codec::decode("command", &command.0).map_err(refused)?;
         self.check_level(&command)?;
@@ -37,7 +37,7 @@ impl Ledger {
         }
     }
 
-    /// Refuses what names no authority, if its client has had a second one.
+    /// Refuses an unwrapped command if its client's keys have been replaced.
     pub(super) fn check_first_keys(&self, command: &Command) -> Result<(), Failure> {
         match command.caller().and_then(|client| self.enrollment(&client)) {
             Some(enrollment) if enrollment.authority != FIRST && self.level() >= cluster_version::FLEET => {
@@ -48,7 +48,7 @@ impl Ledger {
     }
 }
 
-/// Whoever asks again meets an orchestrator that has caught up, and is told why not; or served, if the keys are the new ones.
+/// This failure is retryable: an orchestrator that has caught up serves new keys, and explains the refusal to old ones.
 fn replaced() -> Failure {
     Failure::retry("this client's keys changed while the request was in progress: try again")
 }

@@ -1,8 +1,8 @@
 //! Clone detection: tracks the machines that act as one client, as after a disk was copied.
 //!
-//! Invariant: a machine goes on from the mark that it showed last. One that comes with a mark
-//! that is not the last of any has a copy of an earlier state of a disk. If the machine that it
-//! was copied from is heard of again, there are two; if not, the copy has taken its place.
+//! Invariant: a machine always presents the random mark that it registered last. A mark that is no known machine's
+//! latest comes from an earlier copy of a disk. If the original reports again, the two are clones; otherwise the copy
+//! has replaced it.
 
 use protocol::{
     ids::MarkId,
@@ -12,11 +12,11 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The machines of one client, in the order in which they were last heard of.
+/// The machines of one client, least recently seen first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Machines {
     known: Vec<Known>,
-    /// When one was heard of after another one had been, the last time.
+    /// The last time that a known machine reported after a different one had, which proves that there are clones.
     shared: Option<UnixMillis>,
 }
 
@@ -25,7 +25,7 @@ struct Known {
     /// Its last marks, the newest at the end.
     marks: Vec<MarkId>,
     machine: Machine,
-    /// How often others were heard of since.
+    /// The number of reports from other machines since its last one.
     missed: u32,
 }
 
@@ -36,14 +36,14 @@ impl Known {
 }
 
 impl Machines {
-    /// A machine begins to work. Who else does.
+    /// Records a machine's presence, and returns its clones.
     pub fn appear(&mut self, presence: &Presence, now: UnixMillis) -> Clones {
         let Presence { last, next, host } = presence;
         if self.known.iter().any(|known| known.marks.contains(next)) {
             probe::sometimes("a machine says again that it is there");
             return self.company(next, now);
         }
-        // Of a copy that is gone nothing is left: a disk that is put back later is not one of several.
+        // Forget clones that have gone silent, so that a later disk rollback is not mistaken for a clone.
         self.shared = self.shared.filter(|_| self.are_shared(now));
         let place = self.known.iter().position(|known| last.is_some() && known.marks.last() == last.as_ref());
         let mut known = match place {
@@ -68,31 +68,31 @@ impl Machines {
         self.company(next, now)
     }
 
-    /// Who works beside the machine of this mark.
+    /// The clones of the machine with the mark `own`.
     fn company(&self, own: &MarkId, now: UnixMillis) -> Clones {
         let others = || self.known.iter().filter(|known| !known.marks.contains(own));
         if self.are_shared(now) {
             let others = others().filter(|other| other.is_at_work(now)).map(|other| other.machine.clone()).collect();
             return Clones { others, at_work: true };
         }
-        // Only once: it has taken their place, as far as anyone can tell.
+        // A new machine has probably replaced the previous one, so report that only on its first appearance.
         let is_new = self.known.last().is_some_and(|known| known.marks == [*own]);
         let last = others().next_back().filter(|_| is_new).map(|other| other.machine.clone());
         Clones { others: last.into_iter().collect(), at_work: false }
     }
 
-    /// Whether several of them are at work.
+    /// Whether several machines are active as clones.
     fn are_shared(&self, now: UnixMillis) -> bool {
         self.shared.is_some() && self.known.iter().filter(|known| known.is_at_work(now)).count() > 1
     }
 
-    /// Those that are at work, if they are several.
+    /// The active machines if there are clones, and otherwise none.
     pub fn several(&self, now: UnixMillis) -> impl Iterator<Item = &Machine> {
         let at_work = self.known.iter().filter(move |known| self.are_shared(now) && known.is_at_work(now));
         at_work.map(|known| &known.machine)
     }
 
-    /// The machine of this mark is none of them any more.
+    /// Forgets the machine with this mark.
     pub fn leave(&mut self, mark: &MarkId) {
         self.known.retain(|known| !known.marks.contains(mark));
         if self.known.len() < 2 {
@@ -100,17 +100,17 @@ impl Machines {
         }
     }
 
-    /// When any of them was last heard of.
+    /// The time of the last report from any machine.
     pub fn last(&self) -> Option<UnixMillis> {
         self.newest().map(|machine| machine.seen)
     }
 
-    /// The one that was.
+    /// The machine that reported last.
     pub fn newest(&self) -> Option<&Machine> {
         self.known.last().map(|known| &known.machine)
     }
 
-    /// Dates them again.
+    /// Applies a clock correction to all timestamps.
     pub fn correct(&mut self, correct: impl Fn(UnixMillis) -> UnixMillis) {
         self.shared = self.shared.map(&correct);
         for Known { machine, .. } in &mut self.known {

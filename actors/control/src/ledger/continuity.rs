@@ -1,10 +1,10 @@
 //! Continuity check: verifies that a ledger can be a successor of an earlier one.
 //!
-//! A voter that lags is handed an image in place of the entries that it has missed, and so checks none of them. A leader
-//! that was taken over could hide a client in that way, or the want of its backups.
+//! A lagging voter receives a Raft snapshot instead of the entries that it missed, so it validates none of them. A
+//! compromised leader could use that to hide a client, or the fact that its backups are late.
 //!
-//! Invariant: no sequence of entries makes a ledger contradict what it was. So a command that takes a snapshot or a client
-//! away has to leave in the ledger the signed word that allows it, and that has to be checked here.
+//! Invariant: no sequence of log entries produces a contradiction. A command that removes a snapshot or a client must
+//! therefore leave its signed authorization in the ledger, and this module must check it.
 
 use protocol::{
     format::kit::KeyCertificate,
@@ -15,9 +15,9 @@ use protocol::{
 use super::{Client, Ledger};
 
 impl Ledger {
-    /// What this has otherwise than any entries could have made of the `earlier` one, in words.
+    /// Describes the differences from `earlier` that no log entries could have caused.
     pub fn contradictions(&self, earlier: &Self) -> Vec<String> {
-        // An import may begin anew.
+        // A rebuild that is still importing may start over.
         if earlier.is_importing() || earlier.clients.is_empty() {
             return Vec::new();
         }
@@ -42,7 +42,7 @@ impl Client {
         let terms = |it: &Enrollment| {
             (it.client, it.name.clone(), it.token, it.domain, it.tags.clone(), it.former.map(|former| former.client))
         };
-        // Dates are set back if clocks were ahead, and never forward.
+        // Clock corrections only move timestamps back.
         if terms(now) != terms(then) || now.at > then.at {
             Some("has a different enrollment")
         } else if !self.has_snapshots_of(was) {
@@ -66,7 +66,7 @@ impl Client {
         was.chains.values().flat_map(|chain| chain.snapshots.values()).all(is_there)
     }
 
-    /// Boxes for escrow come and go.
+    /// Ignores the escrow boxes, which may be added and evicted.
     fn has_tenures_of(&self, was: &Self) -> bool {
         let keys = |it: &Tenure| (it.number, it.keys, it.kit);
         let ring = |it: &Tenure| it.ring.as_ref().map(|sealed| (sealed.authority.hash(), Hash::of(&sealed.ring.0)));
@@ -74,7 +74,7 @@ impl Client {
         was.tenures.iter().all(|then| self.tenures.iter().any(|now| is_same(now, then)))
     }
 
-    /// Whether each kit has signed the keys that came after its own, from those that it had.
+    /// Whether every key replacement since `was` is certified by the recovery kit that was current before it.
     fn has_keys_after(&self, was: &Self) -> bool {
         let Enrollment { client, authority: mut number, mut keys, mut kit, .. } = was.enrollment;
         let mut signed: Vec<PublicKey> = was.commit_keys().collect();

@@ -1,6 +1,6 @@
 //! The difference between a ledger and a lagging replica, found by comparing fingerprints of their parts.
 //!
-//! Invariant: whatever the one had, with the changes it has what the other has.
+//! Invariant: after applying the changes, the replica equals the sender, whatever it held before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Ledger, PartKey};
 
-/// What stands for a part: half of a hash of its key and its bytes.
+/// The fingerprint of a part: a 128-bit hash of its key and its bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PartHash([u8; 16]);
 
@@ -26,14 +26,14 @@ impl PartHash {
     }
 }
 
-/// Something that the one that lags behind has to change.
+/// One change that a lagging replica must apply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// It lacks this part.
+    /// Adds a part that the replica lacks.
     Part(PartKey, Blob),
-    /// It has one that is not there any more, or is another.
+    /// Removes a part that was deleted or has changed.
     Gone(PartHash),
-    /// That was all. The hash of the fingerprints that it has then, in the order of the parts.
+    /// Ends the stream, with a hash of all of the sender's fingerprints in key order.
     Whole(Hash),
 }
 
@@ -46,7 +46,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Takes the next one.
+    /// Adds a received change.
     pub fn take(&mut self, change: Change) {
         match change {
             Change::Part(key, Blob(part)) => _ = self.parts.insert(key, part),
@@ -55,19 +55,19 @@ impl Changes {
         }
     }
 
-    /// Whether all are here.
+    /// Whether the end of the stream has arrived.
     pub fn are_whole(&self) -> bool {
         self.whole.is_some()
     }
 }
 
 impl Ledger {
-    /// What stands for its parts.
+    /// The fingerprints of all parts.
     pub fn fingerprints(&self) -> impl Iterator<Item = PartHash> {
         self.parts().map(|(key, part)| PartHash::of(&key, &part))
     }
 
-    /// What one has to change that has these parts. None for each that need not.
+    /// The changes for a replica with the fingerprints `there`. Yields `None` for each part that it already has.
     pub fn changes_for(&self, mut there: BTreeSet<PartHash>) -> impl Iterator<Item = Option<Change>> {
         let (mut parts, mut hasher) = (self.parts(), Some(blake3::Hasher::new()));
         std::iter::from_fn(move || {
@@ -81,7 +81,7 @@ impl Ledger {
         })
     }
 
-    /// The ledger of who sent these changes, which an `empty` one becomes.
+    /// Builds the sender's ledger in `empty` from this one and the changes, and verifies the result.
     pub fn changed_by(&self, changes: Changes, mut empty: Self) -> Result<Self, DecodeError> {
         let Changes { parts, gone, whole } = changes;
         let mut all: BTreeMap<PartKey, Vec<u8>> =
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_lags_behind_gets_what_it_lacks() {
+    fn lagging_replica_catches_up_from_changed_parts() {
         let old = enrolled(40);
         let mut new = old.clone();
         let lease = grant(&mut new, 3, 1);

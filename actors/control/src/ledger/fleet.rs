@@ -1,7 +1,7 @@
-//! Fleet management state in the ledger: policy revisions, client reports, orders and alerts. Level 4.
+//! Fleet management state in the ledger: policy revisions, client reports, orders and alerts. Cluster version 4.
 //!
-//! Invariant: of two changes of the policies that begin with the same index, one is decided and the other hears of it.
-//! None of this is in the ledger's backup: the policies are records too, and the rest is told again or over.
+//! Invariant: of two policy changes based on the same index, one is committed and the other is refused as superseded.
+//! Ledger backups omit this state: policies are also records, and the rest is reported again or expires.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -19,51 +19,51 @@ use serde::{Deserialize, Serialize};
 
 use super::{Ledger, refused};
 
-/// How long an order that has expired is still shown.
+/// The time for which an expired order is still listed.
 const ORDER_SHOWN_SECS: u64 = 7 * 24 * 3600;
-/// Bytes of an order's record: each goes to many clients.
+/// The size limit of an order's record. It is small because an order goes to many clients.
 const ORDER_BYTES_MAX: usize = 1024;
 /// Bytes of the path in an order to restore, which goes to one client.
 pub const RESTORE_PATH_BYTES_MAX: usize = 1024;
 // The audit trail keeps such an order whole.
 const _: () = assert!(ORDER_BYTES_MAX + RESTORE_PATH_BYTES_MAX <= limits::AUDIT_RECORD_BYTES_MAX);
 
-/// What is about no client alone. Each is shared with a copy of the ledger until it changes.
+/// Cluster-wide fleet state. Values are shared copy-on-write between clones of the ledger.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Fleet {
-    /// By their entries.
+    /// Keyed by `Amendment::entry`.
     pub amendments: BTreeMap<u64, Arc<(Version, Amendment)>>,
     pub orders: BTreeMap<OrderId, Arc<KeptOrder>>,
-    /// By the keys of their conditions.
+    /// Keyed by `Condition::key`.
     pub alerts: BTreeMap<Hash, Arc<Alert>>,
 }
 
-/// An order that was decided.
+/// A committed order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptOrder {
-    /// When: it is for nobody who joins later.
+    /// The time of the commit. The order does not apply to clients that enroll later.
     pub at: UnixMillis,
-    /// What it says.
+    /// The decoded order.
     pub order: Order,
-    /// As it was signed.
+    /// The signed record.
     pub record: SignedRecord,
 }
 
-/// What a client has said last.
+/// A client's latest report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reported {
-    /// When, by decided time.
+    /// The cluster time at which it was recorded.
     pub at: UnixMillis,
-    /// Its newest complete snapshot when it first told of its last backup.
+    /// The client's newest complete snapshot when it first reported its last backup.
     pub newest: Option<SnapshotId>,
-    /// Since when its backups by policy have failed, by decided time.
+    /// The cluster time since which its policy backups have been failing.
     pub failing: Option<UnixMillis>,
-    /// What.
+    /// The report.
     pub report: ClientReport,
 }
 
 impl Ledger {
-    /// Puts a policy index in the place of the one that was decided last, if that is the one `after` which it comes.
+    /// Replaces the policy index, provided that `after` is the hash of the last committed one.
     pub(super) fn amend(&mut self, after: Option<Hash>, signed: &SignedRecord) -> Result<(), Failure> {
         let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
         if self.amendments(0).any(|known| known.index == *signed) {
@@ -92,12 +92,12 @@ impl Ledger {
         Ok(())
     }
 
-    /// The changes of the policies after one, the oldest first, as far as they are kept.
+    /// The retained policy changes with a number above `after`, oldest first.
     pub fn amendments(&self, after: u64) -> impl DoubleEndedIterator<Item = &Amendment> {
         self.fleet.amendments.range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, kept)| &kept.1)
     }
 
-    /// Keeps what a client says.
+    /// Stores a client's report, and tracks its failed backups.
     pub(super) fn tell(&mut self, client: &ClientId, report: &ClientReport) -> Result<(), Failure> {
         check_report(report)?;
         let (at, newest) = (self.decided(), self.snapshot_newest(client).map(|newest| newest.id));
@@ -118,12 +118,12 @@ impl Ledger {
         Ok(())
     }
 
-    /// What a client has said last.
+    /// A client's latest report.
     pub fn reported(&self, client: &ClientId) -> Option<&Reported> {
         self.clients.get(client)?.reported.as_ref()
     }
 
-    /// Keeps an order of an admin, or of a person whom an admin lets give it.
+    /// Stores an order signed by an admin, or by a person whose role allows it.
     pub(super) fn order(&mut self, signed: &SignedRecord, person: Option<&SignedRecord>) -> Result<(), Failure> {
         let open = |signed: &SignedRecord| Record::open(signed.clone(), &self.cluster).map_err(refused);
         let (record, person, now) = (open(signed)?, person.map(open).transpose()?, self.time.clock());
@@ -152,7 +152,7 @@ impl Ledger {
         let (is_admin, orders) = (self.is_admin(record.author()), &mut self.fleet.orders);
         let shown = if orders.len() < limits::ORDERS_MAX { ORDER_SHOWN_SECS } else { 0 };
         orders.retain(|_, kept| kept.order.expires.plus_secs(shown) > now);
-        // Who owns one machine must not take everybody's room, nor have the log decide in a loop.
+        // The owner of one machine must not be able to fill the order table or flood the log.
         let own = orders.values().filter(|kept| !is_admin && kept.record.head.author == *record.author()).count();
         let room = if is_admin { limits::ORDERS_MAX } else { limits::ORDERS_MAX / 2 };
         if orders.len() >= room || own >= limits::ORDERS_OF_ONE_MAX {
@@ -172,8 +172,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Whether an order of `len` bytes is well-formed. Programs below level 6 cannot read an order to restore, so until
-    /// then it is refused in the same way as they refuse it.
+    /// Whether an order of `len` bytes is well-formed. Programs below cluster version 6 cannot read a restore order, so
+    /// until then it is refused in the same way as they refuse it.
     fn is_valid_order(&self, order: &Order, len: usize) -> bool {
         if order.task != Task::Restore {
             return len <= ORDER_BYTES_MAX;
@@ -189,7 +189,7 @@ impl Ledger {
         self.fleet.orders.values().map(Arc::as_ref)
     }
 
-    /// Changes an alert, in the entry of the log at `index`. What is about one that is not there any more changes nothing.
+    /// Applies an alert change from the log entry at `index`. Updates to alerts that no longer exist are ignored.
     pub(super) fn alert(&mut self, index: u64, change: &AlertChange) {
         let (now, alerts) = (self.time.clock(), &mut self.fleet.alerts);
         match change {
@@ -229,14 +229,14 @@ impl Ledger {
         }
     }
 
-    /// The alerts with the keys of their conditions, of those that come after one.
+    /// The alerts in the order of their condition keys, starting after the key `after`.
     pub fn alerts(&self, after: Option<Hash>) -> impl Iterator<Item = (&Hash, &Alert)> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.fleet.alerts.range((start, Bound::Unbounded)).map(|(key, alert)| (key, alert.as_ref()))
     }
 }
 
-/// Refuses a report that takes too much room, or has something in it that would be harmful where it is shown.
+/// Refuses a report that is too large, or whose `agent` is unsafe to display.
 pub fn check_report(report: &ClientReport) -> Result<(), Failure> {
     let is_plain = report.agent.len() <= 64
         && report.agent.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/.+-".contains(&byte));

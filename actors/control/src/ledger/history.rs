@@ -1,4 +1,4 @@
-//! Daily history for the fleet overview: the days with good and failed backups, and the space used. Level 6.
+//! Daily history for the fleet overview: the days with good and failed backups, and the space used. Cluster version 6.
 //!
 //! Good days follow from the snapshots. Failed days and used space are kept here, and are in no backup of the ledger.
 //! Days are UTC days.

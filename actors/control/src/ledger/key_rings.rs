@@ -1,8 +1,8 @@
 //! A client's key history: the key rings that it deposits, and the machines that replace it.
 //!
-//! Invariant: only its recovery kit gives a client other keys, one authority after the other, and then those before
-//! them are good for nothing but to check what they signed. Whoever has a client's machine can add to what it has left
-//! here, and spoil none of it: the first ring of an authority stays, and so does the first box for an escrow key.
+//! Invariant: only a client's recovery kit can replace its keys, with consecutively numbered key certificates. Old keys
+//! then serve only to verify old signatures. A compromised machine can add to its deposits but not overwrite them: the
+//! first ring of each certificate is kept, and so is the first box for an escrow key.
 
 use std::sync::Arc;
 
@@ -20,10 +20,10 @@ use protocol::{
 
 use super::{Client, Ledger, refused};
 
-/// A box that has one key, also under the algorithms of later programs.
+/// The size limit of a box that wraps one key, with headroom for future algorithms.
 const BOX_BYTES_MAX: usize = 2048;
 
-/// Reads a succession, and the authority in it. Whether its author is the client's kit is not asked here.
+/// Decodes a succession and its key certificate. The caller must check that the client's kit signed it.
 fn read_succession(signed: &Signed) -> Result<(Succession, KeyCertificate), Failure> {
     const WHAT: &str = "succession";
     check_len(WHAT, signed)?;
@@ -45,12 +45,12 @@ fn check_len(what: &str, signed: &Signed) -> Result<(), Failure> {
 }
 
 impl Client {
-    /// That of now first.
+    /// All commit keys that the client has had, the current one first.
     pub(super) fn commit_keys(&self) -> impl Iterator<Item = PublicKey> {
         [self.enrollment.keys.commit].into_iter().chain(self.tenures.iter().map(|tenure| tenure.keys.commit))
     }
 
-    /// The keys of now, where they are kept beside earlier ones.
+    /// The history entry for the current keys, which is created if it is missing.
     fn tenure(&mut self) -> &mut Tenure {
         let Enrollment { authority: number, keys, kit, .. } = self.enrollment;
         if self.tenures.last().is_none_or(|last| last.number != number) {
@@ -62,7 +62,7 @@ impl Client {
 }
 
 impl Ledger {
-    /// Keeps a client's key ring, and who can open it.
+    /// Stores a client's key ring and custody state.
     pub(super) fn deposit(&mut self, signed: &Signed) -> Result<(), Failure> {
         let Some(Deposition { client, ring, custody, .. }) = self.news_in(signed)? else { return Ok(()) };
         let holder = self.holder(&client)?;
@@ -83,7 +83,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Reads a deposition. None if all that it says is known.
+    /// Decodes and validates a deposition. Returns `None` if it adds nothing to the ledger.
     pub fn news_in(&self, signed: &Signed) -> Result<Option<Deposition>, Failure> {
         const WHAT: &str = "deposition";
         check_len(WHAT, signed)?;
@@ -109,13 +109,13 @@ impl Ledger {
         Ok((!is_known).then_some(deposition))
     }
 
-    /// The client whose commit key of now has signed this.
+    /// The client's enrollment, provided that its current commit key is the author of `signed`.
     pub(super) fn signer(&self, client: &ClientId, signed: &Signed) -> Result<&Enrollment, Failure> {
         let enrollment = self.enrollment(client).filter(|enrollment| enrollment.keys.commit == signed.author);
         enrollment.ok_or_else(|| Failure::denied("the request is not signed with this client's current key"))
     }
 
-    /// Reads a succession, and refuses one that cannot be decided. Its client as that is now, too.
+    /// Validates a succession without applying it. Also returns its key certificate and the current enrollment.
     pub fn judge_succession(&self, signed: &Signed) -> Result<(Succession, KeyCertificate, &Enrollment), Failure> {
         let (succession, authority) = read_succession(signed)?;
         let enrollment = self.enrollment(&succession.client).filter(|_| succession.cluster == self.cluster);
@@ -163,14 +163,14 @@ impl Ledger {
         (holder.enrollment.keys, holder.enrollment.kit) = (keys, authority.kit);
         holder.enrollment.authority = authority.number;
         holder.tenure().ring = Some(ring);
-        // Until the new machine says how it is there.
+        // Assume no escrow until the new machine reports its own custody state.
         holder.custody =
             holder.custody.map(|known| Custody { kit_kept: known.kit_kept && !new_kit, escrow: None, ..known });
         holder.machines = Default::default();
         let closed: Vec<_> = holder.chains.values_mut().filter_map(|chain| chain.close()).collect();
         let enrollment = holder.enrollment.clone();
         closed.iter().for_each(|lease| _ = self.open.remove(lease));
-        // Whoever had the machine last may have shared with himself.
+        // A thief of the old machine may have created shares to keep access.
         self.end_shares(&client);
         self.later_keys.insert(keys.tls, client);
         self.key_changes += 1;
@@ -178,7 +178,7 @@ impl Ledger {
         Ok(enrollment)
     }
 
-    /// Takes a tenure of another ledger, after those before it.
+    /// Appends a tenure from a serialized ledger. Tenures must arrive oldest first.
     pub(super) fn put_tenure(&mut self, client: &ClientId, tenure: Tenure) -> Option<()> {
         let holder = self.clients.get_mut(client).map(Arc::make_mut)?;
         self.later_keys.extend((tenure.number > 1).then_some((tenure.keys.tls, *client)));
@@ -186,7 +186,7 @@ impl Ledger {
         Some(())
     }
 
-    /// Whether this key is somebody's, or was a client's.
+    /// Whether this key belongs to an admin, an orchestrator or a guest, or has ever belonged to a client.
     pub(super) fn is_taken(&self, key: &PublicKey) -> bool {
         self.has_role(key) || self.holder_of(key).is_some() || self.guests.contains_key(key)
     }
@@ -221,27 +221,27 @@ impl Ledger {
         })
     }
 
-    /// The keys that a client has had, the first ones first. None, until it has left a ring.
+    /// A client's key history, oldest first. It is empty until the client deposits a key ring.
     pub fn tenures(&self, client: &ClientId) -> &[Tenure] {
         self.clients.get(client).map_or(&[], |client| &client.tenures)
     }
 
-    /// The key ring of a client's keys of now.
+    /// The key ring for a client's current keys.
     pub fn ring(&self, client: &ClientId) -> Option<&WrappedRing> {
         self.tenures(client).last()?.ring.as_ref()
     }
 
-    /// Who, beside its machine, can open a client's backups, if it has said so.
+    /// The state of a client's recovery kit and escrow, if it has reported one.
     pub fn custody(&self, client: &ClientId) -> Option<Custody> {
         self.clients.get(client)?.custody
     }
 
-    /// What may have signed a client's commits and index segments.
+    /// The keys that may have signed a client's commits and index segments.
     pub fn commit_keys(&self, client: &ClientId) -> Vec<PublicKey> {
         self.clients.get(client).into_iter().flat_map(|client| client.commit_keys()).collect()
     }
 
-    /// Goes up whenever keys, custody or the marks of snapshots change, or data is deleted: only the ledger knows that.
+    /// Counts changes that only the ledger records: to keys, custody and snapshot marks, and deletions of data.
     pub fn key_changes(&self) -> u64 {
         self.key_changes
     }

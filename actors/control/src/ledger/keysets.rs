@@ -26,7 +26,7 @@ pub(super) struct Admitted {
 }
 
 impl Ledger {
-    /// Puts a keyset in force, unless a newer one is, and gives the number of the one in force.
+    /// Activates a keyset unless a newer one is active. Returns the number of the active keyset.
     pub(super) fn admit(&mut self, signed: &SignedRecord) -> Result<u64, Failure> {
         let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
         let Payload::Keyset(keyset) = record.payload() else {
@@ -38,7 +38,7 @@ impl Ledger {
             return Err(Failure::denied("this keyset is not signed by the cluster's root key: sign it with that key"));
         }
         if let Some(current) = &self.keyset {
-            // Whoever proposes an older one has not heard of this one yet, and can go on.
+            // An older keyset is not an error: its proposer has not received the current one yet.
             if number < current.number || *record.hash() == current.hash {
                 return Ok(current.number);
             }
@@ -75,7 +75,7 @@ impl Admitted {
     }
 }
 
-/// A roster must leave no doubt who a voter is.
+/// Checks the roster's size, and that its keys and voter ids are unique.
 fn check_roster(keyset: &Keyset) -> Result<(), Failure> {
     let roster = &keyset.orchestrators;
     if !(1..=limits::ROSTER_MAX).contains(&roster.len()) {

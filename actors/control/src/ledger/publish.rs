@@ -1,11 +1,9 @@
 //! Published index segments and suspect objects, which determine the data that a domain's members may reuse in one
 //! repository.
 //!
-//! Invariant: a published segment is named under a claim that was the current one
-//! when it was decided, and takes the place only of segments of its own scope that
-//! were in use until then: what a client could find before, it finds after. Nothing new
-//! relies on an object in doubt, and nobody forgets it either: what was in the storage may
-//! come back, and is in use again as soon as it is seen (I16).
+//! Invariant: a segment is published only under the current claim, and replaces only live segments of the same scope,
+//! so a client can still find every chunk that it could find before. New backups never reuse a suspect object, but the
+//! ledger remembers it and uses it again as soon as it reappears in the storage (I16).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,26 +19,24 @@ use serde::{Deserialize, Serialize};
 use super::{Ledger, LogPosition, pruning::Pruning, usage::Measured};
 use crate::damage::{SuspectEntry, SuspectSet};
 
-/// What the members of a domain may reuse in one repository.
+/// The data that the members of a domain may deduplicate against in one repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Reuse {
-    /// The epoch of doubt.
+    /// The suspect epoch, which increases whenever objects become suspect.
     pub(super) epoch: u64,
     pub(super) claim: Option<Claim>,
-    /// Own segments of committed snapshots that no published one replaces.
+    /// Segments that clients have committed and that no published segment covers yet.
     pub(super) own: BTreeSet<(ClientId, ObjectName)>,
-    /// Published segments. One in doubt stays, for those who read, until all that it may
-    /// know stands in others.
+    /// A suspect segment stays here for readers until other segments cover all that it may contain.
     pub(super) published: BTreeMap<ObjectName, Published>,
     pub(super) doubts: SuspectSet,
-    /// Leases of which an own segment was lost before it was published: what they
-    /// stored is to be indexed again, from the packs' tables of contents.
+    /// Leases that lost a segment before it was published. Their packs must be reindexed from the pack tables.
     pub(super) lost: BTreeSet<(ClientId, LeaseId)>,
     pub(super) pruning: Pruning,
     pub(super) measured: Measured,
 }
 
-/// Who publishes, and under which name.
+/// The orchestrator that publishes segments, and the id with which their names begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
     id: LeaseId,
@@ -50,11 +46,11 @@ pub(super) struct Claim {
 /// A published segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
-    /// Who may use it. None: every member of the domain.
+    /// The only client that may use it, or `None` for all members of the domain.
     pub scope: Option<ClientId>,
-    /// Segments of one publication: their ids do not overlap, but at the ends.
+    /// The publication that it belongs to. The chunk id ranges within one overlap only at their boundaries.
     pub run: LeaseId,
-    /// How many rows it has.
+    /// The number of rows.
     pub rows: u64,
     /// The first 32 bits, big-endian, of its first chunk id.
     pub first: u32,
@@ -83,37 +79,37 @@ impl Reuse {
         &self.lost
     }
 
-    /// What is missing or damaged.
+    /// The objects that are missing or damaged.
     pub fn doubted(&self) -> impl Iterator<Item = &Suspect> {
         self.doubts.all().map(|doubted| &doubted.doubt)
     }
 
-    /// The epoch of doubt.
+    /// The suspect epoch, which increases whenever objects become suspect.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Whether nothing may rely on an object.
+    /// Whether an object is suspect, so that backups must not reuse it.
     pub fn is_suspect(&self, key: &ObjectKey) -> bool {
         self.doubts.get(key).is_some()
     }
 
-    /// Whether nothing may rely on a segment.
+    /// Whether an index segment is suspect.
     pub fn is_segment_suspect(&self, name: &ObjectName) -> bool {
         self.doubts.has_segment(name)
     }
 
-    /// Whether an object is in doubt for what it is, and not as it was missing.
+    /// Whether an object is suspect because it is corrupt rather than missing.
     pub fn is_damaged(&self, key: &ObjectKey) -> bool {
         self.doubts.get(key).is_some_and(|doubted| !doubted.doubt.is_missing)
     }
 
-    /// Since which epoch an object is in doubt.
+    /// The epoch in which an object became suspect.
     pub fn suspects_since(&self, key: &ObjectKey) -> Option<u64> {
         self.doubts.get(key).map(|doubted| doubted.epoch)
     }
 
-    /// Own segments of a commit that was just decided.
+    /// Queues the segments of a new commit for publication.
     pub(super) fn wrote(&mut self, client: &ClientId, segments: &[ObjectName]) {
         self.own.extend(segments.iter().map(|segment| (*client, *segment)));
     }
@@ -124,7 +120,7 @@ impl Reuse {
         self.own.range((*client, least)..).take_while(move |(holder, _)| holder == client).map(|(_, name)| name)
     }
 
-    /// What a client may reuse now. Of very many own segments, the newest.
+    /// The data that a client may reuse now. Only its newest `VIEW_SEGMENTS_MAX` unpublished segments are listed.
     pub(super) fn view(&self, client: &ClientId, epoch: u64, index: u64, left: &[LeaseId]) -> View {
         let mut own: Vec<ObjectName> = self.own_of(client).copied().collect();
         own.drain(..own.len().saturating_sub(limits::VIEW_SEGMENTS_MAX));
@@ -136,7 +132,7 @@ impl Reuse {
             private: segment.scope.is_some(),
         });
         let uses = |name: &ObjectName| {
-            // A pruned domain withdraws a lost segment, and keeps the doubt about it.
+            // A pruned domain withdraws a lost segment, but keeps it suspect.
             let published = self.published.get(name);
             published.map_or(self.pruning.is_pruned(), |published| published.scope.is_none_or(|scope| scope == *client))
         };
@@ -144,7 +140,7 @@ impl Reuse {
         View { epoch, index, own, shared: shared.collect(), left: left.to_vec(), doubted, more: Default::default() }
     }
 
-    /// All of it, piece by piece.
+    /// Exports the state as items for a rebuild.
     pub(super) fn items(&self, repository: RepositoryId, domain: DomainId) -> impl Iterator<Item = Item> {
         let doubted = self.doubts.all().map(move |doubted| {
             let SuspectEntry { doubt, epoch, own } = *doubted;
@@ -169,7 +165,7 @@ impl Reuse {
         doubted.chain(own).chain(published).chain(lost).chain(pruned)
     }
 
-    /// Takes one of those pieces.
+    /// Imports an item that `items` exported.
     pub(super) fn put(&mut self, item: &Item) {
         match item {
             Item::Own { client, name, .. } => _ = self.own.insert((*client, *name)),
@@ -194,9 +190,9 @@ impl Reuse {
         }
     }
 
-    /// Lets go of published segments in doubt, once all that was stored is published again:
-    /// then they know nothing that stands in no other. Not while an own one is in doubt: its
-    /// packs may be missing for now, too. In a pruned domain `Reindexed` does this instead.
+    /// Drops suspect published segments once everything has been republished, which makes them redundant. It waits
+    /// while a client's own segment is suspect, because its packs may be temporarily missing too. In a pruned domain
+    /// `Reindexed` does this instead.
     fn forget_replaced(&mut self) {
         if !self.own.is_empty() || !self.lost.is_empty() || self.doubts.has_own() || self.pruning.is_pruned() {
             return;
@@ -226,15 +222,14 @@ impl Reuse {
         if let Some((_, lease)) = mends.iter().find(|lost| !ours(&lost.0) || !self.lost.contains(lost)) {
             return invalid(format!("no segment of lease {lease} is lost"));
         }
-        // What replaces others may always be published: it is how their number falls.
+        // Merges are exempt from the limit, because they are how the number of segments falls.
         if covers.is_empty() && self.usable_with(scope.as_ref(), segments.len()) > limits::SHARED_SEGMENTS_MAX {
             return invalid(format!("a client may use at most {} published segments", limits::SHARED_SEGMENTS_MAX));
         }
         Ok(())
     }
 
-    /// How many published segments the client who may use most could use, with so many more for
-    /// this scope; or somewhat more than that.
+    /// An upper bound on the published segments in the view of any client in `scope`, after `more` are added to it.
     fn usable_with(&self, scope: Option<&ClientId>, more: usize) -> usize {
         let all = self.published.len() + more;
         if all <= limits::SHARED_SEGMENTS_MAX {
@@ -254,18 +249,17 @@ impl Reuse {
 }
 
 impl Ledger {
-    /// What is shared, and what is lost, in a repository and domain.
+    /// The index and suspect state of a domain in a repository.
     pub fn reuse(&self, repository: &RepositoryId, domain: &DomainId) -> Option<&Reuse> {
         self.reuse.get(&(*repository, *domain))
     }
 
-    /// Where anything was ever written, and by members of which domain.
+    /// The state of every repository and domain that has been written to.
     pub fn reuses(&self) -> impl Iterator<Item = (&(RepositoryId, DomainId), &Reuse)> {
         self.reuse.iter()
     }
 
-    /// What a client could reuse in a repository if it were granted a lease now: what it
-    /// reads by.
+    /// The view that a lease granted now would give the client. Reads use it too.
     pub fn survey(&self, client: &ClientId, repository: &RepositoryId) -> Option<View> {
         let holder = self.clients.get(client)?;
         let index = self.applied.unwrap_or_default();
@@ -295,7 +289,7 @@ impl Ledger {
             probe::sometimes("segments are published under a claim that has ended");
             return Err(Failure::fenced(format!("claim {claim} has ended: another orchestrator publishes now")));
         }
-        // A publication that is proposed again was decided if its segments are there.
+        // If all its segments are present, this is a retry of a committed publication.
         let there = |segment: &NewSegment| reuse.published.get(&segment.name).is_some_and(|old| old.scope == *scope);
         if !segments.is_empty() && segments.iter().all(there) {
             return Ok(());
@@ -318,7 +312,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Puts objects in doubt. Returns the epoch in which all of them are.
+    /// Marks objects as suspect. Returns an epoch that covers all of them.
     pub(super) fn doubt(
         &mut self,
         repository: &RepositoryId,
@@ -326,7 +320,7 @@ impl Ledger {
         objects: &[Suspect],
     ) -> Result<u64, Failure> {
         let reuse = self.reuse.entry((*repository, *domain)).or_default();
-        // Clients are told names alone: what is a segment cannot be a pack as well.
+        // Views identify suspects by name alone, so ignore a pack that has the name of a published segment.
         let is_segment =
             |key: &ObjectKey| matches!(key.place, ObjectPrefix::Pack(_)) && reuse.published.contains_key(&key.name);
         let damaged = objects.iter().filter(|doubt| !doubt.is_missing);
@@ -340,10 +334,10 @@ impl Ledger {
         let is_fresh = |name: &ObjectName| fresh.contains_key(&ObjectPrefix::Index(*domain).object(*name));
         let lost: BTreeSet<(ClientId, ObjectName)> =
             reuse.own.iter().filter(|(_, name)| is_fresh(name)).copied().collect();
-        // A storage that lost everything has lost as many own segments and commits as there were
-        // backups: these take no room in others' views.
+        // Clients' own segments and commits do not count against the limit: they are in no other client's view, and an
+        // emptied storage loses some for every backup ever made.
         let shared = fresh.keys().filter(|key| matches!(key.place, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_)));
-        // After a rebuild, two clients that do not tell the truth may have named the same.
+        // After a rebuild, two dishonest clients may have claimed the same segment.
         let own = lost.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().len();
         if reuse.doubts.shared() + shared.count() - own > limits::SUSPECT_OBJECTS_MAX {
             return Err(Failure::invalid(format!(
@@ -372,13 +366,13 @@ impl Ledger {
         Ok(epoch)
     }
 
-    /// Takes objects into use again that are what they should be.
+    /// Returns suspect objects to use after they were found intact.
     pub(super) fn clear_suspect(&mut self, repository: &RepositoryId, domain: &DomainId, objects: &[ObjectKey]) {
         let Some(reuse) = self.reuse.get_mut(&(*repository, *domain)) else { return };
         for key in objects {
             let Some(doubted) = reuse.doubts.remove(key) else { continue };
             probe::sometimes("an object is in use again that was in doubt");
-            // What it knows may stand nowhere else.
+            // It may hold chunks or rows that the published index lacks.
             match (doubted.own, key.place) {
                 (Some(client), ObjectPrefix::Pack(_)) => _ = reuse.lost.insert((client, key.name.lease)),
                 // Its packs may have been deleted since, so those that are left are indexed instead.
@@ -399,10 +393,9 @@ impl Ledger {
         self.review(repository, domain);
     }
 
-    /// A published segment is in doubt, and which own segments it had replaced is not kept:
-    /// all of its scope wait to be published again, and what was made up for from packs is
-    /// made up for again. Rows that are published still are then there twice, until the next
-    /// merge. A pruned domain no longer has those segments, and is indexed from its packs instead.
+    /// Queues all client segments of a scope for publication again after a published segment became suspect, because
+    /// the ledger does not record which ones it covered. Lost ones are reindexed from their packs again. Rows may then
+    /// be duplicated until the next merge. A pruned domain no longer has those segments, and is indexed from its packs.
     fn uncover(&mut self, repository: &RepositoryId, domain: &DomainId, scope: &Option<ClientId>) {
         let reuse = self.reuse.get_mut(&(*repository, *domain));
         let Some(reuse) = reuse.filter(|reuse| !reuse.pruning.is_pruned()) else {
@@ -418,7 +411,7 @@ impl Ledger {
                 match reuse.doubts.segment_mut(&name) {
                     None => _ = reuse.own.insert((*id, name)),
                     Some(doubted) => {
-                        // If it comes back, it may be all that knows these packs.
+                        // If the segment reappears, it may be the only index of these packs.
                         doubted.own = Some(*id);
                         reuse.lost.extend(chain.sources(name.lease).map(|lease| (*id, lease)));
                     }

@@ -20,32 +20,32 @@ use serde::{Deserialize, Serialize};
 
 use super::{Client, Ledger, refused};
 
-/// What became of one token.
+/// The redemption state of one token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TokenUse {
     /// The newest terms that any redemption brought.
     terms: TermsRank,
-    /// How many clients have redeemed it: each of them names it.
+    /// The number of clients that have enrolled with it.
     pub redeemed: u32,
-    /// How many of them have opened the welcome.
+    /// The number of those that have acknowledged the welcome.
     pub welcomed: u32,
     pub refused: Option<Refusals>,
 }
 
-/// Redemptions of one spent token by surplus keys.
+/// Attempts to redeem a token that had no uses left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusals {
-    /// How many attempts were refused.
+    /// The number of refused attempts.
     pub count: u64,
-    /// When the last was, by decided time.
+    /// The cluster time of the last attempt.
     pub last_at: UnixMillis,
-    /// The TLS key of the last.
+    /// The TLS key of the last attempt.
     pub last_key: PublicKey,
-    /// What the last called itself.
+    /// The client name in the last attempt.
     pub last_name: String,
 }
 
-/// Which of two terms of one token wins: ordered as converging records are.
+/// The precedence among versions of a token's terms, which is the same as among records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct TermsRank {
     version: Version,
@@ -59,8 +59,7 @@ impl TermsRank {
     }
 }
 
-/// Reads a redemption: its form, that the token's own key signed it, and the
-/// new client's name. Whether the token is good for anything is not asked here.
+/// Decodes a redemption, and checks the token's signature and the client's name. It does not check the token's terms.
 pub fn read_redemption(signed: &Signed) -> Result<Redemption, Failure> {
     const WHAT: &str = "redemption";
     signed.verify(WHAT, sign::REDEMPTION).map_err(refused)?;
@@ -73,7 +72,7 @@ pub fn read_redemption(signed: &Signed) -> Result<Redemption, Failure> {
     Ok(redemption)
 }
 
-/// Refuses what is no name for a client.
+/// Refuses a client name that is empty, is too long or contains control characters.
 pub fn check_name(name: &str) -> Result<(), Failure> {
     if name.is_empty() || name.len() > limits::LABEL_BYTES_MAX {
         return Err(Failure::invalid(format!(
@@ -96,7 +95,7 @@ impl Ledger {
             return Err(Failure::denied("the enrollment request was signed for another cluster"));
         }
         let client = ClientId::of_key(&redemption.keys.tls);
-        // Before the terms: whoever redeemed may ask again after the token has ended.
+        // Check this before the terms, so that an enrolled client can retry after the token has expired.
         if let Some(enrollment) = self.enrollment(&client) {
             probe::sometimes("a token is redeemed again by the same keys");
             return same_answer(enrollment, &redemption.token, &redemption.keys);
@@ -142,7 +141,7 @@ impl Ledger {
         Ok(enrollment)
     }
 
-    /// The kit of a new client, which has said that the client's commit key speaks for it.
+    /// Checks a new client's first key certificate, and returns the public keys of its recovery kit.
     pub(super) fn read_authority(
         &self,
         signed: &Signed,
@@ -157,7 +156,7 @@ impl Ledger {
         }
     }
 
-    /// What a machine hears whose token has expired: with the times, since one of them may be wrong.
+    /// The error for an expired token. It states both times, since either may be wrong.
     fn expired(&self, name: &str, expires: UnixMillis) -> Failure {
         let is_clock_fault = expires > self.time.clock() && self.time.is_ahead();
         let (expires, decided) = (expires.utc(), self.decided().utc());
@@ -189,9 +188,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// The terms of a token, if an admin of the keyset in force says so and the
-    /// log has seen no newer ones. They are remembered even if the redemption is
-    /// refused later, so that an old copy cannot bring a longer life back.
+    /// Decodes a token's terms, which must be signed by a current admin and be the newest that the log has seen. Their
+    /// rank is stored even if the redemption then fails, so that replaying older terms cannot extend the token.
     fn read_terms(&mut self, signed: &SignedRecord, token: &TokenId) -> Result<TokenTerms, Failure> {
         let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
         let Payload::Token(terms) = record.payload() else {
@@ -218,7 +216,7 @@ impl Ledger {
             None => {
                 self.tokens.insert(*token, TokenUse { terms: rank, redeemed: 0, welcomed: 0, refused: None });
             }
-            // Terms of someone who is no admin any more hold nobody up.
+            // Newer terms take precedence only while their author is still an admin.
             Some(known)
                 if known.terms > rank && self.keyset.as_ref().is_some_and(|k| k.is_admin(&known.terms.author)) =>
             {
@@ -244,7 +242,7 @@ impl TokenUse {
     }
 }
 
-/// What a key that is enrolled hears when it redeems again.
+/// Answers a repeated redemption by a key that is already enrolled.
 fn same_answer(enrollment: &Enrollment, token: &TokenId, keys: &ClientKeys) -> Result<Enrollment, Failure> {
     let name = &enrollment.name;
     if enrollment.keys != *keys {

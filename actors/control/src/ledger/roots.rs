@@ -1,4 +1,4 @@
-//! The ledger's side of a mark: the snapshots whose data must stay, and the leases whose packs must.
+//! The input of a prune's mark phase: the snapshots and leases whose data must be kept.
 
 use std::collections::BTreeSet;
 

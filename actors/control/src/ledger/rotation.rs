@@ -1,7 +1,7 @@
 //! The secrets of each key generation of a domain.
 //!
-//! Invariant: of two admins who rotate at once, one hears of the other. So no number means two secrets, and whoever
-//! adds the next one knows all that anything may have been sealed under.
+//! Invariant: if two admins rotate concurrently, the loser receives the winner's secrets. A generation number therefore
+//! identifies one secret, and the admin who adds the next generation knows all earlier ones.
 
 use protocol::{
     failure::Failure,
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Ledger, refused};
 
-/// The newest generation of a domain that was decided.
+/// The newest committed generation of a domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Rotation {
     generation: u32,
@@ -27,10 +27,10 @@ impl Rotation {
 }
 
 impl Ledger {
-    /// Decides a domain's next generation, unless another has that number. The newest that is decided then.
+    /// Commits a domain's next generation unless its number is taken. Returns the newest committed secrets.
     pub(super) fn rotate(&mut self, signed: &SignedRecord) -> Result<SignedRecord, Failure> {
         let (domain, next) = self.read_rotation(signed)?;
-        // What the thief of an admin's key has taken stands in nobody's way once he is removed.
+        // Ignore a removed admin's rotation, so that a stolen key cannot block generation numbers.
         let last = self.rotations.get(&domain).filter(|last| self.is_admin(last.author()));
         if let Some(last) = last.filter(|last| last.generation >= next.generation) {
             return Ok(last.secrets.clone());

@@ -1,8 +1,7 @@
 //! Separation of cloned machines into distinct clients.
 //!
-//! Invariant: a machine that separates gains nothing: it has the rights of a member of its
-//! domain, which it had, and may read what was made as the old client until then, which it
-//! could. The old client stays, with all of its snapshots, to whoever else has its keys.
+//! Invariant: separation grants no new rights. The machine stays in its domain, and can read the snapshots that the old
+//! client made before the separation. The old client and all its snapshots remain with the other clones.
 
 use std::sync::Arc;
 
@@ -22,7 +21,7 @@ use protocol::{
 use super::{Client, Ledger, LogPosition, Published, redeem::check_name, refused};
 
 impl Ledger {
-    /// Notes that a machine works as a client. Who else does.
+    /// Records that a machine acts as this client, and returns its clones.
     pub(super) fn appear(&mut self, client: &ClientId, presence: &Presence) -> Result<Clones, Failure> {
         check_name(&presence.host)?;
         let now = self.decided();
@@ -30,7 +29,7 @@ impl Ledger {
         Ok(client.machines.appear(presence, now))
     }
 
-    /// The machines that work as a client, if they are several.
+    /// The machines that act as this client if it has clones, and otherwise none.
     pub fn machines(&self, client: &ClientId) -> Vec<Machine> {
         let now = self.decided();
         self.clients.get(client).into_iter().flat_map(|client| client.machines.several(now)).cloned().collect()
@@ -41,13 +40,13 @@ impl Ledger {
         self.clients.get(client)?.machines.newest()
     }
 
-    /// The clients that were copies of this one, or of its copies.
+    /// The clients that separated from this one, directly or indirectly.
     pub fn copies(&self, client: &ClientId) -> impl Iterator<Item = &Enrollment> {
         let was_it = |other: &&Enrollment| self.formers(&other.client).any(|former| former.client == *client);
         self.enrollments().filter(|other| other.former.is_some()).filter(was_it)
     }
 
-    /// The clients as which several machines work.
+    /// The clients that have active clones.
     pub fn shared_clients(&self) -> impl Iterator<Item = &ClientId> {
         let now = self.decided();
         self.clients.iter().filter(move |(_, client)| client.machines.several(now).next().is_some()).map(|(id, _)| id)
@@ -105,14 +104,14 @@ impl Ledger {
             former,
             ..old.enrollment.clone()
         };
-        // It has the domain's secrets.
+        // The machine already has the domain's secrets, so it counts as welcomed.
         self.clients.insert(id, Arc::new(Client::new(enrollment.clone(), true)));
         self.enter(Act::Separated { from, client: id, name: enrollment.name.clone() });
         Ok(enrollment)
     }
 
-    /// Answers a machine that did not hear that it is a client of its own. It may have gone on as the old one, and
-    /// may read what it made.
+    /// Answers a repeated separation whose first reply was lost. The machine may have continued as the old client, so
+    /// its read access is extended unless it has already begun a backup as the new one.
     fn separate_again(
         &mut self,
         place: LogPosition,
@@ -138,13 +137,13 @@ impl Ledger {
         Ok(enrollment)
     }
 
-    /// Whom all copies of a machine go back to.
+    /// The original client at the start of a chain of separations.
     pub fn eldest(&self, client: &ClientId) -> ClientId {
         self.formers(client).last().map_or(*client, |former| former.client)
     }
 
-    /// What a client may read: its own snapshots, and those of whom it was before, as far as they
-    /// were begun until then. The oldest first, forgotten ones included.
+    /// The snapshots that a client may read: its own, and those that its former identities began before the separation.
+    /// They are listed oldest first, including forgotten ones.
     pub fn readable_snapshots(&self, client: &ClientId) -> Vec<&SnapshotRecord> {
         let mut snapshots = self.history(client);
         for former in self.formers(client) {
@@ -155,8 +154,8 @@ impl Ledger {
         snapshots
     }
 
-    /// What a client reads by: what it could reuse now, and what among strangers was for the
-    /// client alone that it was before. Segments that an open prune batch has replaced are its last resort.
+    /// The view for reads. It adds the private segments of the client's former identities to the current view and, as a
+    /// last resort, the segments that an open prune batch has replaced.
     pub fn reading(&self, client: &ClientId, repository: &RepositoryId) -> Option<View> {
         let mut view = self.survey(client, repository)?;
         let formers: Vec<ClientId> = self.formers(client).map(|former| former.client).collect();
@@ -177,18 +176,18 @@ impl Ledger {
         Some(view)
     }
 
-    /// Whether an object of one client was there when another one separated from it.
+    /// Whether `client` separated from `whose` after the object's lease was granted.
     pub fn was_once(&self, client: &ClientId, whose: &ClientId, object: &ObjectName) -> bool {
         self.formers(client).any(|former| former.client == *whose && object.lease < former.until)
     }
 
-    /// Whom a machine was before, the last first, and until when it may read what that one made.
+    /// A client's former identities, latest first, each with the lease at which its read access ends.
     fn formers(&self, client: &ClientId) -> impl Iterator<Item = Former> {
         let former = |client: &ClientId| self.enrollment(client)?.former;
         let formers = std::iter::successors(former(client), move |last| {
             former(&last.client).map(|earlier| Former { until: earlier.until.min(last.until), ..earlier })
         });
-        // Each is older than the one before it, unless whoever sent this ledger made a circle of them.
+        // A forged ledger could contain a cycle.
         formers.take(limits::SEPARATED_MAX)
     }
 }

@@ -1,7 +1,6 @@
 //! Shares in the ledger: the guest keys that may read a client's shared data.
 //!
-//! Invariant: a client's offers are decided in the order in which it made them, so a share that it has ended stays
-//! ended.
+//! Invariant: a client's offers are committed in the order in which it made them, so an ended share stays ended.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,10 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Ledger, refused};
 
-/// What one client shares.
+/// The shares of one client.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Shares {
-    /// How many of its offers were decided.
+    /// The number of committed offers.
     offers: u64,
     by_guest: BTreeMap<PublicKey, Share>,
 }
@@ -82,7 +81,7 @@ impl Ledger {
         self.put_shares(client, Shares { offers, by_guest: BTreeMap::new() });
     }
 
-    /// From now on a client has these.
+    /// Replaces a client's shares, and updates the index of guests.
     pub(super) fn put_shares(&mut self, client: &ClientId, shares: Shares) -> Option<()> {
         let holder = self.clients.get_mut(client).map(Arc::make_mut)?;
         holder.shares.by_guest.keys().for_each(|guest| _ = self.guests.remove(guest));
@@ -91,13 +90,13 @@ impl Ledger {
         Some(())
     }
 
-    /// The share that this key reads, and whose it is. It may have expired.
+    /// The owner and the share for a guest key. The share may have expired.
     pub fn share(&self, guest: &PublicKey) -> Option<(ClientId, &Share)> {
         let owner = self.guests.get(guest)?;
         Some((*owner, self.clients.get(owner)?.shares.by_guest.get(guest)?))
     }
 
-    /// What a client shares.
+    /// The shares of a client.
     pub fn shares(&self, owner: &ClientId) -> wire::Shares {
         let Shares { offers, by_guest } =
             self.clients.get(owner).map(|holder| holder.shares.clone()).unwrap_or_default();

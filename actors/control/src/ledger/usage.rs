@@ -1,4 +1,4 @@
-//! Measured usage, and the estimate between two measurements that quotas go by. Level 5.
+//! Measured usage, and the estimate between two measurements that quotas use. Cluster version 5.
 
 use protocol::{
     failure::Failure,
@@ -12,7 +12,7 @@ use super::{Ledger, pruning::bounded, publish::Reuse};
 /// The usage of one domain in one repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Measured {
-    /// The bytes that commits have added since level 5, as their clients count them.
+    /// The bytes that commits have added since cluster version 5, as their clients count them.
     pub committed: u64,
     /// The last measurement.
     pub usage: Option<Usage>,

@@ -21,7 +21,7 @@ fn attest(ledger: &mut Ledger, through: u64, epoch: u64, lacking: &[SnapshotId],
     apply(ledger, 1, Command::RecordAttest { client: client(0), repository: repository(1), attest })
 }
 
-/// Commits the next snapshot; nothing of it waits to be published.
+/// Commits a snapshot that has no segments to publish.
 fn commit(ledger: &mut Ledger) -> SnapshotId {
     let lease = grant(ledger, 0, 1);
     let commit = CommitFacts { segments: Vec::new(), ..commit_of(&lease, true) };
@@ -41,7 +41,7 @@ fn ready() -> Ledger {
 }
 
 #[test]
-fn each_snapshot_is_looked_at_once_and_all_again_when_doubts_change() {
+fn snapshots_are_attested_once_and_again_when_suspects_change() {
     let mut ledger = ready();
     let first = commit(&mut ledger);
     assert!(due(&ledger).is_empty(), "nobody can see what it needs");
@@ -74,16 +74,16 @@ fn each_snapshot_is_looked_at_once_and_all_again_when_doubts_change() {
     apply(&mut ledger, 1, Command::ClearSuspect { repository: place.0, domain: place.1, objects }).unwrap();
     assert_eq!(due(&ledger), [first], "it may be whole since");
     attest(&mut ledger, 3, 1, &[], false).unwrap();
-    // What is lost now may have been needed.
+    // Any snapshot may need a newly lost pack, so all are due again.
     let doubt = Command::MarkSuspect { repository: place.0, domain: place.1, objects: vec![missing(lost)] };
     apply(&mut ledger, 1, doubt).unwrap();
     assert_eq!((due(&ledger), shown(&ledger)), (vec![first, second, third], Some(0)));
-    // What one client says of its own commits concerns nobody else.
+    // A suspect commit does not make snapshots due again.
     attest(&mut ledger, 3, 2, &[], false).unwrap();
     let own = Suspect { key: ObjectPrefix::Snapshot(client(0)).object(lost), is_missing: true };
     apply(&mut ledger, 1, Command::MarkSuspect { repository: place.0, domain: place.1, objects: vec![own] }).unwrap();
     assert!(due(&ledger).is_empty());
-    // Nobody is believed who has seen more than there is.
+    // A result that names an unknown snapshot, sequence number or epoch is refused.
     for (through, epoch, lacking) in [(3, 3, &[SnapshotId([0; 32])][..]), (4, 3, &[]), (3, 4, &[])] {
         assert_eq!(attest(&mut ledger, through, epoch, lacking, false).unwrap_err().code, Code::Invalid);
     }
@@ -110,7 +110,7 @@ fn snapshot_is_lacking_while_its_commit_is_lost() {
 }
 
 #[test]
-fn nothing_is_built_upon_what_was_never_stored() {
+fn snapshot_with_chunks_never_stored_is_not_a_parent() {
     let mut ledger = ready();
     keep(&mut ledger).unwrap();
     let (first, second) = (commit(&mut ledger), commit(&mut ledger));

@@ -34,7 +34,7 @@ fn acts_are_entered_once_with_who_and_when() {
 }
 
 #[test]
-fn what_nobody_may_sign_is_not_entered() {
+fn unauthorized_records_are_not_audited() {
     let mut ledger = admitted();
     for forged in [revocation(ORCHESTRATORS[0], 3), revocation(99, 3), revocation(ROOT, 3)] {
         assert_eq!(witness(&mut ledger, 1, &forged).unwrap_err().code, Code::Denied);
@@ -45,7 +45,7 @@ fn what_nobody_may_sign_is_not_entered() {
 }
 
 #[test]
-fn of_very_many_the_newest_are_kept() {
+fn audit_trail_keeps_the_newest_entries() {
     let mut ledger = admitted();
     for number in 0..limits::AUDIT_ENTRIES_MAX as u64 + 5 {
         ledger.note_voters(vec![NodeId([number as u8; 16])]);

@@ -30,7 +30,7 @@ pub fn all(last: u8) -> Vec<Signed> {
 }
 
 #[test]
-fn the_level_rises_when_all_of_the_roster_speak_the_next() {
+fn version_rises_when_all_orchestrators_support_it() {
     let mut ledger = admitted();
     assert_eq!(ledger.level(), 1);
     let refused = raise(&mut ledger, 2, all(2)[..2].to_vec()).unwrap_err();
@@ -38,7 +38,7 @@ fn the_level_rises_when_all_of_the_roster_speak_the_next() {
     let mut one_old = all(2);
     one_old[1] = statement(ORCHESTRATORS[1], 1);
     assert!(raise(&mut ledger, 2, one_old).unwrap_err().message.contains("orchestrator 21"));
-    // Nobody says it for another, and not to another cluster.
+    // A statement counts only if the orchestrator itself signed it, for this cluster.
     let mut of_admin = all(2);
     of_admin[0] = statement(ADMINS[0], 2);
     assert_eq!(code(raise(&mut ledger, 2, of_admin)), Code::Invalid);
@@ -65,7 +65,7 @@ fn the_level_rises_when_all_of_the_roster_speak_the_next() {
 }
 
 #[test]
-fn who_joins_the_roster_has_to_say_so_as_well() {
+fn raising_the_version_needs_statements_from_new_orchestrators() {
     let mut ledger = admitted();
     let four = [20, 21, 22, 23];
     admit(&mut ledger, &record(ROOT, 2, Payload::Keyset(keyset_of(&ADMINS, &four)))).unwrap();
@@ -77,7 +77,7 @@ fn who_joins_the_roster_has_to_say_so_as_well() {
 }
 
 #[test]
-fn what_a_level_brings_waits_for_it() {
+fn command_is_refused_below_its_cluster_version() {
     let mut ledger = admitted();
     let early = apply(&mut ledger, 60, note(1)).unwrap_err();
     assert!(early.message.contains("needs cluster version 2, but the cluster is at version 1"), "{early}");
@@ -88,15 +88,15 @@ fn what_a_level_brings_waits_for_it() {
     assert_eq!(ledger.backup().map(|backup| (backup.at.0, backup.applied)), Some((70, 2)));
     assert_eq!(ledger.changed(), raised, "a note is no reason for another backup");
     assert!(ledger.applied() > raised);
-    // Together with something else it is.
+    // An entry that also holds another command counts as a change.
     let index = ledger.applied().unwrap() + 1;
     ledger.apply(index, &entry(61, vec![note(3), Command::AdmitKeyset { keyset: keyset(2).signed().clone() }]));
     assert_eq!(ledger.changed(), Some(index));
 }
 
-/// A ledger of level 1 has no part that only programs of level 2 know.
+/// A ledger at cluster version 1 has no part that requires version 2.
 #[test]
-fn parts_are_those_of_the_level() {
+fn stored_parts_match_the_cluster_version() {
     let mut ledger = enrolled(2);
     assert!(!Stored::new(&ledger).parts().contains_key(&PartKey::Later));
     raise(&mut ledger, 2, all(2)).unwrap();

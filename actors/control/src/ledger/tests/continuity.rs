@@ -5,7 +5,7 @@ use super::{
     *,
 };
 
-/// One whose first client has a snapshot, and has left its key ring.
+/// A ledger whose first client has a snapshot and a deposited key ring.
 fn at_work() -> Ledger {
     let mut ledger = ledger();
     decide(&mut ledger, deposit(0, 1, None)).unwrap();
@@ -23,7 +23,7 @@ fn snapshots(ledger: &mut Ledger) -> &mut BTreeMap<u64, SnapshotRecord> {
 }
 
 #[test]
-fn whatever_would_hide_that_a_client_is_late_contradicts_what_was_decided() {
+fn forgeries_that_hide_a_late_client_are_contradictions() {
     type Forgery = fn(&mut Ledger);
     let forgeries: [(Forgery, &str); 15] = [
         (|it| _ = it.clients.remove(&client(0)), "the client \"client 0\" is missing"),
@@ -63,7 +63,7 @@ fn whatever_would_hide_that_a_client_is_late_contradicts_what_was_decided() {
 }
 
 #[test]
-fn an_image_cannot_have_a_snapshot_once_more_elsewhere_or_date_all_by_its_readings() {
+fn raft_snapshot_cannot_duplicate_or_redate_snapshots() {
     let mut forged = at_work();
     let copy = victim(&mut forged).chains[&repository(1)].clone();
     victim(&mut forged).chains.insert(repository(2), copy);
@@ -76,7 +76,7 @@ fn an_image_cannot_have_a_snapshot_once_more_elsewhere_or_date_all_by_its_readin
 }
 
 #[test]
-fn an_image_has_no_client_under_anothers_id() {
+fn raft_snapshot_with_mismatched_client_id_is_refused() {
     let mut forged = at_work();
     victim(&mut forged).enrollment.client = ClientId([u8::MAX; 16]);
     let mut read = empty();
@@ -84,7 +84,7 @@ fn an_image_has_no_client_under_anothers_id() {
 }
 
 #[test]
-fn nothing_but_a_signed_index_becomes_a_record_by_standing_in_the_ledger() {
+fn only_a_signed_policy_index_is_taken_from_the_ledger() {
     let mut records = crate::RecordSet::new(cluster(), key(ROOT));
     records.insert(keyset(1));
     let is_index = |record: &protocol::record::Record| matches!(record.payload(), Payload::Policies(_));

@@ -25,7 +25,7 @@ const JOINERS: u8 = 4;
 const USES: [u32; 2] = [1, 2];
 const EXPIRES: u64 = 60;
 
-/// What may happen. Numbers that refer to something earlier count modulo what there is.
+/// A generated event. References to earlier leases and commits are taken modulo their count.
 #[derive(Debug, Clone)]
 enum Event {
     Admit { version: u8, without_second_admin: bool },
@@ -45,7 +45,7 @@ enum Spoil {
     SegmentLease,
 }
 
-/// Any event; of eleven or so, `signed_weight` bring signatures.
+/// Generates events. Those with signatures have the weight `signed_weight`, against 10 for the rest.
 fn event(signed_weight: u32) -> BoxedStrategy<Event> {
     let spoil = prop_oneof![
         6 => Just(Spoil::Nothing),
@@ -54,7 +54,7 @@ fn event(signed_weight: u32) -> BoxedStrategy<Event> {
         1 => Just(Spoil::ObjectLease),
         1 => Just(Spoil::SegmentLease),
     ];
-    // Who acts under a lease: mostly its holder.
+    // The client that uses a lease, usually its holder (`None`).
     let actor = || prop_oneof![4 => Just(None), 1 => (0..CLIENTS).prop_map(Some)];
     // Mostly a recent lease.
     let lease = || prop_oneof![3 => 0..3usize, 1 => 0..100usize];
@@ -97,7 +97,7 @@ static POOL: LazyLock<Pool> = LazyLock::new(|| {
         let keyset = keyset_of(admins, &ORCHESTRATORS);
         record(ROOT, u64::from(version), Payload::Keyset(keyset)).signed().clone()
     };
-    // Terms: 0 and 1 by one admin, the newer already over sooner; 2 by the other; 3 by nobody.
+    // Terms 0 and 1 are by one admin, and 1 expires sooner. 2 is by the other admin, and 3 by a non-admin.
     let terms_of = |token: u8, which: u8| {
         let uses = USES[usize::from(token)];
         match which {
@@ -131,14 +131,14 @@ static POOL: LazyLock<Pool> = LazyLock::new(|| {
     }
 });
 
-/// What was asked and answered so far.
+/// The commands and outcomes so far.
 #[derive(Default)]
 struct History {
     enrollments: BTreeMap<ClientId, Enrollment>,
     leases: Vec<(ClientId, Lease)>,
     /// Leases that were seen to have ended.
     ended: BTreeSet<LeaseId>,
-    /// What was granted for which attempt.
+    /// The lease granted for each attempt.
     attempts: Vec<(ClientId, RepositoryId, AttemptId, LeaseId)>,
     commits: Vec<(ClientId, CommitFacts)>,
     snapshots: BTreeMap<ClientId, Vec<SnapshotRecord>>,
@@ -197,7 +197,7 @@ impl History {
         })
     }
 
-    /// Notes an answer, and checks what it must be given the answers before it.
+    /// Records an outcome, and checks it against the earlier ones.
     fn note(&mut self, command: &Command, outcome: &Outcome) {
         match (command, outcome) {
             (Command::RedeemToken { redemption, .. }, Ok(Applied::Redeemed(enrollment))) => {
@@ -227,7 +227,7 @@ impl History {
                 assert_eq!(lease.view.left, self.left_in(client, repository));
                 self.attempts.push((*client, *repository, *attempt, lease.id));
                 invariant_a_view_names_the_own_segments(&self.commits_in(client, repository), lease);
-                // It closes the one before.
+                // A new lease closes the previous one.
                 let closed: Vec<_> = self.leases_in(client, repository).map(|lease| lease.id).collect();
                 self.ended.extend(closed);
                 self.leases.push((*client, lease.clone()));
@@ -258,7 +258,7 @@ impl History {
         self.leases.iter().filter(of).map(|(_, lease)| lease)
     }
 
-    /// What was granted for an attempt that must be remembered.
+    /// The lease granted for an attempt, if the ledger must still remember it.
     fn granted_for(&self, client: &ClientId, repository: &RepositoryId, attempt: &AttemptId) -> Option<LeaseId> {
         let of = self.attempts.iter().rev().filter(|(by, place, ..)| by == client && place == repository);
         of.take(limits::ATTEMPTS_KEPT_MAX).find(|(_, _, known, _)| known == attempt).map(|(.., lease)| *lease)
@@ -369,7 +369,7 @@ fn invariant_a_view_names_the_own_segments(commits: &[&CommitFacts], lease: &Lea
     assert_eq!(lease.parent_complete.map(|parent| parent.object), complete.map(|commit| commit.object));
 }
 
-/// Two replicas live through the entries, one of which is read from its disk each time.
+/// Applies the entries to two replicas, one of which is reloaded from its stored parts each time.
 fn run(entries: Vec<(u64, Vec<Event>)>) {
     let mut ledger = POOL.start.clone();
     let mut stored = Stored::new(&ledger);
@@ -378,7 +378,7 @@ fn run(entries: Vec<(u64, Vec<Event>)>) {
     for (at, events) in entries {
         let commands: Vec<_> = events.iter().filter_map(|event| history.command(event)).collect();
         let entry = Entry { at: Some(protocol::time::UnixMillis(at)), commands };
-        // Indices may skip: membership changes take places in the log too.
+        // Indices may skip, because membership changes are log entries too.
         index += 1 + at % 3;
         let mut replica = stored.read();
         let outcomes = ledger.apply(index, &entry);

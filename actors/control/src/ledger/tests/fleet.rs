@@ -22,7 +22,7 @@ fn index(by: u8, number: u64) -> SignedRecord {
 }
 
 #[test]
-fn of_two_changes_of_the_same_policies_one_hears_of_the_other() {
+fn concurrent_policy_change_is_superseded() {
     let mut ledger = ledger();
     let mut amend = |after: Option<&SignedRecord>, index: &SignedRecord| {
         let outcome =
@@ -52,7 +52,7 @@ fn a_report_is_short_and_plain() {
 }
 
 #[test]
-fn who_owns_a_machine_gives_orders_to_that_alone_and_not_without_end() {
+fn owner_orders_are_limited_in_target_and_number() {
     let mut ledger = ledger();
     let owner = Person {
         key: key(80),
@@ -75,7 +75,7 @@ fn who_owns_a_machine_gives_orders_to_that_alone_and_not_without_end() {
     assert_eq!((0..199).filter(|id| order(80, ADMINS[0], *id, 0)).count(), limits::ORDERS_OF_ONE_MAX);
     assert_eq!([order(ADMINS[0], 80, 0, 1), order(ADMINS[0], 80, 200, 1)], [false, true]);
 
-    // Nor does she hide an admin's behind later ones of her own.
+    // An owner's later orders do not crowd out an admin's.
     assert!(order(ADMINS[0], 80, 201, 0));
     let enrollment = ledger.enrollment(&client(0)).unwrap();
     let member = crate::policy::Member { client: client(0), domain: enrollment.domain, tags: Vec::new() };

@@ -13,17 +13,17 @@ use protocol::{
 use super::*;
 use crate::{RecordSet, Standing, testing::raise};
 
-/// The kit of every client of the tests, and another.
+/// The kit that all test clients use, and a second one.
 pub(super) const KITS: [Kit; 2] = [Kit([5; 32]), Kit([6; 32])];
 
-/// Two clients, at the level at which keys change.
+/// Two clients, at a cluster version that supports key changes.
 pub(super) fn ledger() -> Ledger {
     let mut ledger = enrolled(2);
     raise(&mut ledger);
     ledger
 }
 
-/// Applies a command, and sees that a disk which is told what has changed has the same ledger.
+/// Applies a command, and checks that storing only the changed parts reproduces the ledger.
 pub(super) fn decide(ledger: &mut Ledger, command: Command) -> Outcome {
     let (before, mut stored) = (ledger.clone(), Stored::new(ledger));
     let outcome = apply(ledger, 1, command);
@@ -42,7 +42,7 @@ fn ring(authority: Signed, content: u8) -> WrappedRing {
     WrappedRing { authority, ring: Blob(vec![content]), escrow: Vec::new() }
 }
 
-/// Client 0 leaves a ring, signed with the commit key of machine `by`, with a box of this content for an escrow key.
+/// A deposit for client 0, signed with the commit key of machine `by`, optionally with an escrow box.
 pub(super) fn deposit(by: u8, content: u8, escrow: Option<u8>) -> Command {
     let escrow = escrow.map(|key| EscrowKey(EncryptionKey([key; 32])));
     let sealed =
@@ -53,7 +53,7 @@ pub(super) fn deposit(by: u8, content: u8, escrow: Option<u8>) -> Command {
     Command::DepositKeyRing { deposition: Signed::new(&signer(150 + by), sign::DEPOSITION, codec::encode(&deposition)) }
 }
 
-/// The first kit's word that client 0 has these keys after authority `last`, and that kit.
+/// A key replacement for client 0, signed by `by`, that follows certificate `last` and names `keys` and `kit`.
 pub(super) fn succeed(by: &Kit, last: u64, keys: ClientKeys, kit: &Kit) -> Command {
     let last = KeyCertificate { number: last, ..KeyCertificate::open(&authority(&crate::testing::keys(0))).unwrap() };
     let ring = ring(by.authorize_next(&last, keys.commit, kit), 9);
@@ -61,7 +61,7 @@ pub(super) fn succeed(by: &Kit, last: u64, keys: ClientKeys, kit: &Kit) -> Comma
     Command::ReplaceKeys { succession: by.sign(sign::SUCCESSION, &succession) }
 }
 
-/// The same for a new kit, to which the first has not handed over.
+/// A key replacement that names a new kit without the old kit's handover signature.
 fn unhanded() -> Command {
     let Command::ReplaceKeys { succession } = succeed(&KITS[1], 1, keys(7), &KITS[1]) else { unreachable!() };
     let succession: Succession = codec::decode("succession", &succession.body).unwrap();
@@ -80,7 +80,7 @@ fn keys_change_only_once_every_orchestrator_knows_how() {
 }
 
 #[test]
-fn who_gets_hold_of_a_machine_spoils_nothing_that_it_has_left() {
+fn stolen_machine_cannot_overwrite_its_deposits() {
     let mut ledger = ledger();
     assert_eq!(code(decide(&mut ledger, deposit(1, 1, None))), Code::Denied, "another member");
     decide(&mut ledger, deposit(0, 1, Some(1))).unwrap();
@@ -114,7 +114,7 @@ fn a_kit_gives_its_client_new_keys_and_ends_the_old_ones() {
         [Standing::Replaced, Standing::Client(client(0)), Standing::Unauthenticated]
     );
     assert!([0, 7].iter().all(|machine| ledger.commit_keys(&client(0)).contains(&keys(*machine).commit)));
-    // What the old machine had on its way.
+    // Requests that the old machine had in flight are refused.
     assert!(decide(&mut ledger, Command::Commit { client: client(0), commit: commit_of(&lease, true) }).is_err());
     assert_eq!(code(decide(&mut ledger, deposit(0, 2, None))), Code::Denied);
     assert_eq!(code(decide(&mut ledger, offer(0, 2, key(90), Some(9)))), Code::Denied);
@@ -122,7 +122,7 @@ fn a_kit_gives_its_client_new_keys_and_ends_the_old_ones() {
 }
 
 #[test]
-fn nothing_else_takes_a_clients_place() {
+fn invalid_key_replacements_are_refused() {
     let mut ledger = ledger();
     for (command, refused) in [
         (succeed(&KITS[1], 1, keys(7), &KITS[1]), Code::Denied),
@@ -143,7 +143,7 @@ fn nothing_else_takes_a_clients_place() {
 }
 
 #[test]
-fn a_kit_that_was_replaced_is_told_so_and_can_do_nothing() {
+fn replaced_kit_is_refused_with_an_explanation() {
     let mut ledger = ledger();
     decide(&mut ledger, deposit(0, 1, None)).unwrap();
     decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[1])).unwrap();
@@ -156,7 +156,7 @@ fn a_kit_that_was_replaced_is_told_so_and_can_do_nothing() {
 }
 
 #[test]
-fn keys_that_were_revoked_are_followed_by_others_and_a_client_is_not() {
+fn revoked_keys_can_be_replaced_but_a_revoked_client_cannot() {
     let mut ledger = ledger();
     let keys_only = [record(ADMINS[0], 1, Payload::ClientRevocation(Revocation::new(client(0), "stolen").through(1)))];
     decide(&mut ledger, offer(0, 1, key(90), Some(9))).unwrap();
@@ -193,7 +193,7 @@ fn shares_are_few_and_those_that_have_expired_make_room() {
 }
 
 #[test]
-fn no_generation_means_two_secrets_but_for_those_of_a_thief() {
+fn generation_number_is_unique_unless_its_admin_was_removed() {
     let mut ledger = ledger();
     let secrets = |by: u8, generation| {
         let sealed = EncryptedToMany { boxes: Vec::new(), ciphertext: Blob(vec![by]) };
@@ -213,7 +213,7 @@ fn no_generation_means_two_secrets_but_for_those_of_a_thief() {
 }
 
 #[test]
-fn a_root_key_that_was_followed_signs_nothing_more() {
+fn rotated_root_key_is_refused() {
     let (mut ledger, mut followed) = (ledger(), keyset_of(&ADMINS, &ORCHESTRATORS));
     followed.follow_root(cluster(), &signer(ROOT), key(2)).unwrap();
     let followed = record(2, 2, Payload::Keyset(followed));
@@ -228,7 +228,7 @@ fn a_root_key_that_was_followed_signs_nothing_more() {
 }
 
 #[test]
-fn no_revocation_is_taken_back_by_a_later_one_that_ends_less() {
+fn narrower_revocation_does_not_undo_a_broader_one() {
     let less = |by| record(by, 9, Payload::ClientRevocation(Revocation::new(client(0), "stolen").through(0)));
     for records in
         ADMINS.into_iter().flat_map(|by| [[revocation(ADMINS[0], 0), less(by)], [less(by), revocation(ADMINS[0], 0)]])
@@ -238,7 +238,7 @@ fn no_revocation_is_taken_back_by_a_later_one_that_ends_less() {
 }
 
 #[test]
-fn a_thief_leaves_room_for_the_keeper_key_of_the_next_machine() {
+fn stolen_machine_cannot_use_up_the_keeper_key_slots() {
     let mut ledger = ledger();
     let keep = |byte| Command::StoreKeeperKey { client: client(0), keeper: KeeperKey([byte; 32]) };
     assert_eq!((0..100).filter(|byte| apply(&mut ledger, 1, keep(*byte)).is_ok()).count(), 1);
@@ -250,7 +250,7 @@ fn a_thief_leaves_room_for_the_keeper_key_of_the_next_machine() {
 }
 
 #[test]
-fn keys_of_all_times_are_there_again_after_a_rebuild() {
+fn key_history_survives_a_rebuild() {
     let mut old = ledger();
     decide(&mut old, deposit(0, 1, Some(1))).unwrap();
     decide(&mut old, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
@@ -265,7 +265,7 @@ fn keys_of_all_times_are_there_again_after_a_rebuild() {
 }
 
 #[test]
-fn an_orchestrator_that_lags_gets_nothing_decided_for_keys_that_were_replaced() {
+fn lagging_orchestrator_cannot_commit_for_replaced_keys() {
     let mut ledger = ledger();
     decide(&mut ledger, deposit(0, 1, None)).unwrap();
     let keep = Command::StoreKeeperKey { client: client(0), keeper: KeeperKey([1; 32]) };

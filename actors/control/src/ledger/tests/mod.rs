@@ -65,7 +65,7 @@ fn only_the_root_signs_keysets() {
 }
 
 #[test]
-fn what_comes_back_damaged_is_not_taken_for_missing() {
+fn missing_object_that_returns_corrupt_counts_as_damaged() {
     let mut ledger = enrolled(1);
     let doubt = missing(object(grant(&mut ledger, 0, 1).id, 1));
     for is_missing in [true, false] {
@@ -77,7 +77,7 @@ fn what_comes_back_damaged_is_not_taken_for_missing() {
 }
 
 #[test]
-fn a_roster_is_bounded_and_leaves_no_doubt() {
+fn roster_is_bounded_and_has_no_duplicates() {
     let mut ledger = admitted();
     let crowd: Vec<u8> = (20..20 + limits::ROSTER_MAX as u8 + 1).collect();
     for roster in [&[][..], &[20, 20], &crowd] {
@@ -97,7 +97,7 @@ fn first_keys_win_and_the_same_keys_get_the_same_answer() {
     let surplus = apply(&mut ledger, 6, redeem(terms.clone(), redemption(1, keys(2), "thief"))).unwrap_err();
     assert_eq!(surplus.code, Code::Denied);
     assert!(surplus.message.contains("spent"), "{surplus}");
-    // Long after the token has ended, under another name, over another connection.
+    // The same keys retry long after the token has expired, under another name.
     let again = apply(&mut ledger, 1000, redeem(terms, redemption(1, keys(1), "renamed")));
     assert_eq!(again, Ok(first));
 
@@ -111,9 +111,9 @@ fn first_keys_win_and_the_same_keys_get_the_same_answer() {
     assert_eq!(ledger.client_by_key(&keys(2).tls), None);
 }
 
-/// Or whoever has a token could have a client's kit answer for keys that are not the client's.
+/// Otherwise a token holder could attach another client's recovery kit to its own keys.
 #[test]
-fn a_recovery_kit_answers_for_the_keys_that_come_with_it() {
+fn key_certificate_must_match_the_enrolling_keys() {
     let mut ledger = admitted();
     let terms = terms_record(ADMINS[0], 1, terms(1, 1, 100));
     let kit = Kit([5; 32]);
@@ -163,7 +163,7 @@ fn welcomes_are_counted_once_for_each_client_of_a_token() {
         assert_eq!(apply(&mut ledger, 1, acknowledge(1, 1)), Ok(Applied::Acknowledged));
         assert_eq!((ledger.welcomed(&token(1)), ledger.is_welcomed(&client(2))), (1, false));
     }
-    // Another token's clients, and nobody's, have no say in it.
+    // An acknowledgement for another token, or from an unknown client, is refused.
     assert_eq!(code(apply(&mut ledger, 1, acknowledge(2, 3))), Code::Denied);
     assert_eq!(code(apply(&mut ledger, 1, acknowledge(7, 1))), Code::Denied);
     assert_eq!(ledger.welcomed(&token(1)), 1);
@@ -172,7 +172,7 @@ fn welcomes_are_counted_once_for_each_client_of_a_token() {
 }
 
 #[test]
-fn an_expired_token_is_refused_by_decided_time() {
+fn token_expires_by_cluster_time() {
     let mut ledger = admitted();
     let terms = terms_record(ADMINS[0], 1, terms(1, 5, 100));
     assert!(apply(&mut ledger, 99, redeem(terms.clone(), redemption(1, keys(1), "in time"))).is_ok());
@@ -209,21 +209,21 @@ fn terms_count_only_from_an_admin_and_within_limits() {
     for (terms, expected) in cases {
         assert_eq!(code(apply(&mut ledger, 1, redeem(terms, redemption(1, keys(1), "x")))), expected);
     }
-    // An admin who was removed has no say any more.
+    // Terms signed by a removed admin are refused.
     let terms = terms_record(ADMINS[1], 1, terms(1, 1, 100));
     admit(&mut ledger, &record(ROOT, 2, Payload::Keyset(keyset_of(&ADMINS[..1], &ORCHESTRATORS)))).unwrap();
     assert_eq!(code(apply(&mut ledger, 1, redeem(terms, redemption(1, keys(1), "x")))), Code::Denied);
 }
 
 #[test]
-fn an_old_copy_of_the_terms_brings_nothing_back() {
+fn replayed_terms_do_not_extend_a_token() {
     let mut ledger = admitted();
     let generous = terms_record(ADMINS[0], 1, terms(1, 10, 1000));
     assert!(apply(&mut ledger, 1, redeem(generous.clone(), redemption(1, keys(2), "early"))).is_ok());
     let curt = terms_record(ADMINS[0], 2, terms(1, 10, 50));
     assert_eq!(code(apply(&mut ledger, 60, redeem(curt.clone(), redemption(1, keys(1), "x")))), Code::Denied);
     assert_eq!(code(apply(&mut ledger, 60, redeem(generous, redemption(1, keys(1), "x")))), Code::Retry);
-    // If the author of the newer terms goes, older ones of another admin count again.
+    // Once the author of the newer terms is removed, another admin's older terms are valid again.
     let other = terms_record(ADMINS[1], 1, terms(1, 10, 1000));
     admit(&mut ledger, &record(ROOT, 2, Payload::Keyset(keyset_of(&ADMINS[1..], &ORCHESTRATORS)))).unwrap();
     assert_eq!(code(apply(&mut ledger, 60, redeem(curt, redemption(1, keys(1), "x")))), Code::Denied);
@@ -262,7 +262,7 @@ fn a_name_is_bounded_and_printable() {
 }
 
 #[test]
-fn a_lease_is_a_right_with_an_end() {
+fn lease_has_a_bounded_lifetime() {
     let mut ledger = enrolled(1);
     let lease = grant(&mut ledger, 0, 1);
     assert_eq!(lease.expires.since(lease.granted), limits::LEASE_SECS_MAX * 1000);
@@ -343,7 +343,7 @@ fn a_commit_becomes_the_next_parent() {
 }
 
 #[test]
-fn a_commit_that_was_decided_is_answered_again() {
+fn repeated_commit_gets_the_same_answer() {
     let mut ledger = enrolled(1);
     let lease = grant(&mut ledger, 0, 1);
     let commit = commit_of(&lease, true);
@@ -392,7 +392,7 @@ fn a_commit_must_fit_its_lease() {
 }
 
 #[test]
-fn nobody_makes_snapshots_without_end() {
+fn snapshots_per_day_are_limited() {
     let mut ledger = enrolled(1);
     for _ in 0..limits::SNAPSHOTS_A_DAY_MAX {
         let lease = grant(&mut ledger, 0, 1);
@@ -466,7 +466,7 @@ fn an_attempt_at_a_lease_has_one_answer() {
     let close = Command::CloseLease { client: client(0), lease: lease.id };
     apply(&mut ledger, 1, close).unwrap();
     assert_eq!(code(apply(&mut ledger, 1, first.clone())), Code::Fenced, "it is over, and another may be asked for");
-    // A repetition that comes late fences nobody, for as long as it is remembered.
+    // A late retry does not close the current lease, as long as its attempt is remembered.
     for _ in 1..limits::ATTEMPTS_KEPT_MAX {
         let next = grant(&mut ledger, 0, 1);
         assert_eq!(code(apply(&mut ledger, 1, first.clone())), Code::Superseded);
@@ -488,7 +488,7 @@ fn a_lease_that_follows_another_is_refused_once_someone_came_between() {
     let command = follow(&ledger, &mine);
     let Ok(Applied::Granted(mine)) = apply(&mut ledger, 1, command) else { panic!("nobody came between") };
     let theirs = grant(&mut ledger, 0, 1);
-    // Whatever became of theirs since.
+    // It is refused whether the intervening lease is open or closed.
     for _ in 0..2 {
         let command = follow(&ledger, &mine);
         assert_eq!(code(apply(&mut ledger, 1, command)), Code::Superseded);
@@ -499,7 +499,7 @@ fn a_lease_that_follows_another_is_refused_once_someone_came_between() {
 }
 
 #[test]
-fn leases_that_left_something_are_named_until_a_commit() {
+fn view_lists_uncommitted_leases_until_the_next_commit() {
     let mut ledger = enrolled(1);
     let first = grant(&mut ledger, 0, 1);
     assert!(first.view.left.is_empty());
@@ -523,7 +523,7 @@ fn a_view_is_bounded_and_keeps_the_newest_segments() {
     let mut ledger = enrolled(1);
     grant(&mut ledger, 0, 1);
     let reuse = ledger.reuse.get_mut(&(repository(1), DOMAIN)).unwrap();
-    // At their longest, and more than a lease may name.
+    // Names with the longest encoding, and one more than a view may hold.
     let name = |index| {
         object(LeaseId { incarnation: u32::MAX, index: u64::MAX - limits::VIEW_SEGMENTS_MAX as u64 + index }, 1)
     };
@@ -559,8 +559,8 @@ fn an_entry_is_bounded_and_applied_once() {
     assert_eq!(ledger, before);
 }
 
-/// Disks hold these bytes, and orchestrators send them to each other. If this changes, that needs
-/// a new level of the log, and a way to read the old one.
+/// These bytes are stored on disk and sent between orchestrators. Changing them requires a new cluster version, and a
+/// reader for the old encoding.
 #[test]
 fn golden_ledger() {
     let mut ledger = enrolled(1);

@@ -17,14 +17,14 @@ use crate::{Ledger, access::tickets, ledger::clones::Machines, testing::*};
 
 const DAY: u64 = 86_400_000;
 
-/// What a machine has on its disk.
+/// The marks that a machine has on its disk.
 #[derive(Debug, Clone, Default)]
 struct Disk {
     last: Option<MarkId>,
     next: Option<MarkId>,
 }
 
-/// A number for each mark that is drawn.
+/// A counter that generates unique marks.
 #[derive(Debug, Default)]
 struct Marks(u8, u8);
 
@@ -56,7 +56,7 @@ impl Disk {
 }
 
 #[test]
-fn two_that_work_are_told_both_and_a_restored_one_once() {
+fn clones_are_both_warned_and_a_rolled_back_disk_once() {
     let (mut marks, mut machines, mut now) = (Marks::default(), Machines::default(), 0);
     let mut work = |disk: &mut Disk| {
         now += DAY;
@@ -71,32 +71,31 @@ fn two_that_work_are_told_both_and_a_restored_one_once() {
     assert_eq!(work(&mut copy), (0, false), "which is said once");
     assert_eq!(work(&mut original), (1, true), "it is not");
     assert_eq!([work(&mut copy), work(&mut copy), work(&mut original)], [(1, true); 3]);
-    // One that is silent for long is gone.
+    // A clone that stays silent is no longer reported.
     for _ in 1..limits::MACHINE_MISSED_MAX {
         assert_eq!(work(&mut original), (1, true));
     }
     assert_eq!(work(&mut original), (0, false));
-    // A disk that is put back afterwards is the only one, as it was before there were two.
+    // A later disk rollback is not mistaken for a clone.
     let mut earlier = original.clone();
     assert_eq!([work(&mut original), work(&mut earlier), work(&mut earlier)], [(0, false), (1, false), (0, false)]);
 }
 
-/// What happens to one machine that is never copied while it lives.
+/// An event on a machine that has no clones.
 #[derive(Debug, Clone)]
 enum Event {
     Work,
-    /// Its power goes: before anyone hears it, or before it hears the answer.
+    /// The power fails, before the request arrives or before the reply does.
     Crash {
         heard: bool,
     },
-    /// Its data directory is put back to what it was so many events ago.
+    /// The data directory is rolled back by this many events.
     PutBack(usize),
-    /// Something that it said among the last few things arrives once more.
+    /// A recent request is delivered again.
     Again(usize),
 }
 
 proptest! {
-    /// Nothing that happens to a machine that is alone makes two of it.
     #[test]
     fn one_machine_is_never_taken_for_two(events in prop::collection::vec(
         prop_oneof![
@@ -121,7 +120,7 @@ proptest! {
                     if heard { machines.appear(&presence, UnixMillis(now * DAY)) } else { Clones::default() }
                 }
                 Event::PutBack(ago) => {
-                    // What came after that is lost for good: who put that back as well would look like two.
+                    // Discard the later states: restoring one of them as well would look like a clone.
                     past.truncate(past.len().saturating_sub(ago).max(1));
                     disk = past[past.len() - 1].clone();
                     Clones::default()
@@ -177,7 +176,7 @@ fn code(outcome: Outcome) -> Code {
 }
 
 #[test]
-fn one_of_two_becomes_a_client_of_its_own_and_keeps_what_it_could_read() {
+fn separated_clone_keeps_read_access_to_earlier_snapshots() {
     let (mut ledger, mut marks) = (enrolled(2), Marks::default());
     let mut disks = [Disk::default(), Disk::default()];
     appear(&mut ledger, &mut disks[0], &mut marks, 0);
@@ -194,7 +193,7 @@ fn one_of_two_becomes_a_client_of_its_own_and_keeps_what_it_could_read() {
     assert!(matches!(enrollment.former, Some(Former { client: old, .. }) if old == client(0)));
     assert_eq!((enrollment.domain, enrollment.name.as_str()), (DOMAIN, "new 5"));
     assert!(ledger.is_welcomed(&client(5)) && ledger.client_by_key(&keys(5).tls).is_some());
-    // Its power went before it heard that, and it went on as it was.
+    // The machine crashed before it got the reply, and continued as the old client.
     let missed = snapshot(&mut ledger, 0);
     let again = apply(&mut ledger, 1, wish.clone()).unwrap();
     assert!(matches!(&again, Applied::Separated(again) if again.keys == enrollment.keys), "{again:?}");
@@ -216,15 +215,15 @@ fn one_of_two_becomes_a_client_of_its_own_and_keeps_what_it_could_read() {
 }
 
 #[test]
-fn who_may_not_separate_is_refused() {
+fn unauthorized_separation_is_refused() {
     let mut ledger = enrolled(3);
-    // Signed by another key than the new one; of another client; with keys that are taken.
+    // A request that is not signed by the new key, or that is for another client.
     let Command::SeparateClone { separation: signed, .. } = separation(0, 5, None) else { unreachable!() };
     let forged = Signed::new(&signer(7), sign::SEPARATION, signed.body.clone());
     for separation in [forged, signed] {
         assert_eq!(code(apply(&mut ledger, 1, Command::SeparateClone { client: client(1), separation })), Code::Denied);
     }
-    // Wanted by whoever has no keys of the old client: an orchestrator could make itself a member.
+    // A request without the old client's warrant, with which an orchestrator could make itself a member.
     let Command::SeparateClone { separation: signed, .. } = separation(0, 5, None) else { unreachable!() };
     let mut unwanted: Separation = codec::decode("separation", &signed.body).unwrap();
     unwanted.warrant = signer(151).sign(sign::WARRANT, &unwanted.keys.tls.0);
@@ -233,7 +232,7 @@ fn who_may_not_separate_is_refused() {
     assert_eq!(code(apply(&mut ledger, 1, unwanted)), Code::Denied);
     assert_eq!(code(apply(&mut ledger, 1, separation(0, 2, None))), Code::Denied);
     assert_eq!(code(apply(&mut ledger, 1, separation(9, 5, None))), Code::Denied);
-    // A thief does not become hundreds, by copies of copies neither.
+    // The limit also counts indirect separations, so a thief cannot create clients without bound.
     let last = 9 + limits::SEPARATED_MAX as u8;
     for new in 10..=last {
         apply(&mut ledger, 1, separation(if new % 2 == 0 { 0 } else { new - 1 }, new, None)).unwrap();

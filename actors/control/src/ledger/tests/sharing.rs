@@ -17,7 +17,7 @@ use crate::{Ledger, testing::*};
 
 const CLIENTS: u8 = 3;
 
-/// What may happen. Numbers count modulo what there is.
+/// A generated event. Indices are taken modulo the number of candidates.
 #[derive(Debug, Clone)]
 enum Event {
     Commit { client: u8 },
@@ -61,19 +61,19 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// Nothing is in doubt any more.
+/// Marks a check that runs after all suspects were cleared.
 struct AllIsBack;
 
-/// A model of what the ledger keeps, and of what it does not: what is in each segment.
+/// A model of the ledger's state, plus the contents of each segment, which the ledger does not know.
 #[derive(Default)]
 struct Model {
     salt: u8,
     claims: Vec<LeaseId>,
     /// All own segments that were ever committed.
     committed: BTreeSet<(ClientId, ObjectName)>,
-    /// Those in which a publisher found nothing true.
+    /// Segments in which the publisher found no valid rows.
     refuted: BTreeSet<(ClientId, ObjectName)>,
-    /// Which own segments' rows are in each segment that was ever published.
+    /// For each segment ever published, the client segments whose rows it holds.
     contents: BTreeMap<ObjectName, BTreeSet<(ClientId, ObjectName)>>,
     publications: Vec<Publication>,
     epoch: u64,
@@ -171,11 +171,11 @@ impl Model {
                     contents.extend(self.contents[name].clone());
                 }
                 let mended = |own: &&(ClientId, ObjectName)| publication.mends.contains(&(own.0, own.1.lease));
-                // What is made up for from no packs refutes nothing: they may come back.
+                // Reindexing a lease whose packs are missing refutes nothing, since they may reappear.
                 let refuted = contents.clone();
                 contents.extend(self.committed.iter().filter(mended));
                 match publication.segments.first() {
-                    // One of a run stands for all of it: what matters is that it can be found.
+                    // Attribute all rows to the run's first segment: only their reachability matters.
                     Some(first) => {
                         for segment in &publication.segments {
                             self.contents.entry(segment.name).or_default();
@@ -234,7 +234,7 @@ impl Model {
         }
     }
 
-    /// I16: whatever was doubted, once everything is in the storage again everything is found.
+    /// I16: once all suspect objects are back in the storage, everything can be found again.
     fn check_all_back(&self, ledger: &Ledger) {
         let Some(reuse) = ledger.reuse(&repository(1), &DOMAIN) else { return };
         let objects = reuse.doubted().map(|doubt| doubt.key).collect();
@@ -249,7 +249,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(256) })]
 
     #[test]
-    fn whatever_is_published_or_lost_nothing_else_is_forgotten(events in proptest::collection::vec(event(), 1..40)) {
+    fn committed_rows_always_stay_reachable(events in proptest::collection::vec(event(), 1..40)) {
         let mut ledger = enrolled_once();
         let mut model = Model::default();
         for event in events {
@@ -274,7 +274,7 @@ fn enrolled_once() -> Ledger {
 }
 
 #[test]
-fn a_snapshot_knows_what_was_doubted_before_it() {
+fn snapshot_records_the_suspect_epoch_of_its_lease() {
     let mut ledger = enrolled(1);
     let lost = |salt| object(LeaseId { incarnation: 1, index: 1 }, salt);
     let doubt = |ledger: &mut Ledger, salt| {
@@ -284,7 +284,7 @@ fn a_snapshot_knows_what_was_doubted_before_it() {
     assert_eq!(doubt(&mut ledger, 1), Ok(Applied::SuspectMarked(1)));
     let lease = grant(&mut ledger, 0, 1);
     assert_eq!((lease.view.epoch, lease.view.doubted.len()), (1, 1));
-    // It is in doubt while the lease is open: the lease's snapshot may need it.
+    // This object becomes suspect while the lease is open, so the lease's snapshot may need it.
     assert_eq!(doubt(&mut ledger, 2), Ok(Applied::SuspectMarked(2)));
     assert_eq!(doubt(&mut ledger, 2), Ok(Applied::SuspectMarked(2)), "doubted once");
     let commit = commit_of(&lease, true);
@@ -292,7 +292,7 @@ fn a_snapshot_knows_what_was_doubted_before_it() {
     let next = grant(&mut ledger, 0, 1);
     assert_eq!(next.parent.map(|parent| parent.epoch), Some(1));
     assert_eq!(next.view.doubted.iter().filter(|doubted| doubted.epoch > 1).count(), 1);
-    // It is there again, and then it is not: that is another loss.
+    // An object that reappears and is lost again starts a new epoch.
     let objects = [1, 2, 3].map(|salt| missing(lost(salt)).key).to_vec();
     let end = Command::ClearSuspect { repository: repository(1), domain: DOMAIN, objects };
     assert_eq!(apply(&mut ledger, 1, end), Ok(Applied::SuspectCleared));
@@ -300,9 +300,9 @@ fn a_snapshot_knows_what_was_doubted_before_it() {
     assert_eq!(doubt(&mut ledger, 1), Ok(Applied::SuspectMarked(3)));
 }
 
-/// A storage is yesterday's: a segment is gone, the one that it was published in, and the packs.
+/// The storage was rolled back: a client's segment, the published segment that covers it and the packs are gone.
 #[test]
-fn what_was_made_up_for_from_nothing_is_found_when_it_comes_back() {
+fn segment_reindexed_without_packs_is_used_when_it_returns() {
     let mut ledger = enrolled(2);
     let lease = grant(&mut ledger, 0, 1);
     let own = object(lease.id, 7);
@@ -328,9 +328,9 @@ fn what_was_made_up_for_from_nothing_is_found_when_it_comes_back() {
     assert!(view.shared.iter().any(|shared| shared.name == published.name), "the other member finds nothing of it");
 }
 
-/// A segment names packs of backups that were interrupted, too: nothing else knows them.
+/// A segment may be the only index of packs from interrupted backups.
 #[test]
-fn what_a_lost_segment_knew_of_earlier_leases_is_made_up_for() {
+fn lost_segment_reindexes_adopted_leases() {
     let mut ledger = enrolled(1);
     let [first, second, last] = [1, 2, 3].map(|_| grant(&mut ledger, 0, 1));
     assert_eq!(last.view.left, [first.id, second.id]);
@@ -344,7 +344,7 @@ fn what_a_lost_segment_knew_of_earlier_leases_is_made_up_for() {
 }
 
 #[test]
-fn what_is_in_doubt_stays_within_the_bound() {
+fn suspect_set_is_bounded() {
     let mut ledger = enrolled(1);
     let doubted = |index| missing(object(LeaseId { incarnation: 0, index }, 1));
     let mut objects: Vec<Suspect> = (0..limits::SUSPECT_OBJECTS_MAX as u64).map(doubted).collect();
@@ -358,9 +358,9 @@ fn what_is_in_doubt_stays_within_the_bound() {
     assert_eq!(doubt(&objects[..2]), Ok(Applied::SuspectMarked(1)), "what is known takes no more room");
 }
 
-/// A fleet's storage is empty: it had a segment and a commit of each backup that there ever was.
+/// A fleet's storage was emptied, which loses a segment and a commit for every backup ever made.
 #[test]
-fn what_one_client_relies_upon_takes_no_room_and_only_it_is_told() {
+fn private_suspects_are_exempt_from_the_limit_and_only_in_their_clients_view() {
     let mut ledger = enrolled(2);
     grant(&mut ledger, 0, 1);
     let names: Vec<ObjectName> =
@@ -370,7 +370,7 @@ fn what_one_client_relies_upon_takes_no_room_and_only_it_is_told() {
         apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects })
     };
     assert_eq!(doubt(names.iter().copied().map(missing_segment).collect()), Ok(Applied::SuspectMarked(1)));
-    // Nor does what it alone reads.
+    // Commits do not count against the limit either.
     let alone = |place: ObjectPrefix, hash| names.iter().map(move |name| place.object(object(name.lease, hash)));
     let keys = alone(ObjectPrefix::Snapshot(client(0)), 2).chain(alone(ObjectPrefix::Snapshot(client(0)), 3));
     assert_eq!(doubt(keys.map(|key| Suspect { key, is_missing: true }).collect()), Ok(Applied::SuspectMarked(2)));
@@ -378,14 +378,13 @@ fn what_one_client_relies_upon_takes_no_room_and_only_it_is_told() {
     let told = |number| ledger.survey(&client(number), &repository(1)).unwrap().doubted;
     assert_eq!(told(1).len(), 1);
     assert_eq!(told(0).len(), limits::SUSPECT_SEGMENTS_MAX + limits::SUSPECTS_PRIVATE_MAX + 1);
-    // Some are not told, so nobody can tell what is lost.
+    // Some suspects were evicted, so the view says that the extent of the loss is unknown.
     assert_eq!(told(0).iter().filter(|doubted| doubted.epoch == 2 && doubted.is_segment).count(), 1);
 }
 
-/// A client says of its own commit what it likes: that is no word about a pack or segment which has
-/// the same name.
+/// A client's report about its own commit must not affect a pack or segment of the same name.
 #[test]
-fn one_object_in_doubt_does_not_stand_for_another_of_its_name() {
+fn suspect_does_not_affect_other_objects_of_the_same_name() {
     let mut ledger = enrolled(2);
     let lease = grant(&mut ledger, 0, 1);
     let own = object(lease.id, 7);
@@ -405,7 +404,7 @@ fn one_object_in_doubt_does_not_stand_for_another_of_its_name() {
 }
 
 #[test]
-fn a_pack_that_could_not_be_read_when_its_lease_was_made_up_for_is_indexed_when_it_can() {
+fn pack_missed_by_reindexing_is_indexed_when_it_returns() {
     let mut ledger = enrolled(1);
     let lease = grant(&mut ledger, 0, 1);
     let segment = ObjectPrefix::Index(DOMAIN).object(object(lease.id, 7));

@@ -50,7 +50,7 @@ fn once_wrong() -> Ledger {
 }
 
 #[test]
-fn it_stands_still_while_the_clocks_disagree() {
+fn cluster_time_stops_while_clocks_disagree() {
     let mut ledger = admitted();
     join(&mut ledger, NOW, 1, NOW + HOUR).unwrap();
     let terms = terms_record(ADMINS[0], 1, terms(2, 1, NOW + HOUR));
@@ -69,7 +69,7 @@ fn a_clock_that_was_wrong_is_undone_by_the_root() {
     assert!(refused.message.contains("set-time") && refused.message.contains("2036"), "{refused}");
     assert_eq!(ledger.misdated(UnixMillis(now)), Some(TimeAhead { clients: 0, snapshots: 4, leases: 1 }));
 
-    // Nobody but the root, and only for the time that it is.
+    // Only the root can set the time, and only to the current time.
     let check = TimeCheck { cluster: cluster(), now: UnixMillis(now), more: Default::default() };
     let forged = Command::SetTime { check: check.sign(&signer(ADMINS[0])) };
     assert_eq!(apply(&mut ledger, now, forged).unwrap_err().code, Code::Denied);
@@ -78,7 +78,7 @@ fn a_clock_that_was_wrong_is_undone_by_the_root() {
 
     assert_eq!(set_time(&mut ledger, now, now + 1000), Ok(Applied::TimeSet(UnixMillis(now))));
     let dates: Vec<u64> = ledger.snapshots(&client(1)).iter().map(|snapshot| snapshot.at.0 - NOW).collect();
-    // What the wrong clock had dated is as late as it can have been: ten seconds too late.
+    // Timestamps from the wrong clock get their latest possible value, here up to ten seconds too late.
     let expected = [1000, 10_000, 20_000, 20_000 + HOUR, 20_000 + 2 * HOUR];
     assert_eq!(dates.len(), expected.len());
     for (date, expected) in dates.iter().zip(expected) {
@@ -107,7 +107,7 @@ fn leases_end_by_the_clocks_while_the_time_is_ahead() {
 }
 
 #[test]
-fn what_sets_it_right_survives_the_loss_of_the_ledger() {
+fn clock_corrections_survive_a_rebuild() {
     let mut old = once_wrong();
     let items: Vec<Item> = old.items().collect();
     let mut new = super::rebuild::again(&items);
@@ -120,14 +120,14 @@ fn what_sets_it_right_survives_the_loss_of_the_ledger() {
     assert_eq!(new.decided().0, now);
 }
 
-/// How long each pause between two entries is, in milliseconds.
+/// The pauses between log entries, in milliseconds.
 fn pauses() -> impl Strategy<Value = Vec<u64>> {
     prop::collection::vec(prop_oneof![4 => 0..60_000u64, 1 => 0..12 * HOUR], 1..40)
 }
 
 proptest! {
-    /// However long the clocks were wrong, and however long nobody noticed: everything gets the
-    /// date that it should have, but for the pause before they were right again.
+    /// Every timestamp is corrected, however long the clocks were wrong and however late it was noticed. The error is
+    /// bounded by the pause before the clocks were right again.
     #[test]
     fn every_date_is_set_right(
         before in pauses(), wrong in pauses(), after in pauses(), ahead in 36 * HOUR..2 * YEARS,
@@ -146,7 +146,7 @@ proptest! {
                 dated.push((now, time.decided()));
             }
         }
-        // A wrong clock that nobody was there to see right again is not known to be wrong.
+        // The fault is detectable only if an entry was logged after the clocks were corrected.
         prop_assume!(time.is_ahead());
         let mut last = UnixMillis::default();
         for (right, date) in dated {
@@ -157,9 +157,9 @@ proptest! {
         }
     }
 
-    /// Clocks that do anything at all: time does not fall, and nothing is dated later than now.
+    /// With arbitrary clocks, cluster time never decreases, and no timestamp lies in the future.
     #[test]
-    fn no_clock_turns_it_back(clocks in prop::collection::vec(prop::option::of(0..2 * YEARS), 1..100)) {
+    fn cluster_time_never_decreases(clocks in prop::collection::vec(prop::option::of(0..2 * YEARS), 1..100)) {
         let mut time = Time::default();
         let mut dates = Vec::new();
         for clock in clocks {
