@@ -7,15 +7,15 @@ use std::{fmt, str::FromStr};
 use data_encoding::HEXLOWER_PERMISSIVE;
 use serde::{Deserialize, Serialize};
 
-/// A text that should have been an identifier was not.
+/// The text is not a valid identifier.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a {kind}: expected {digits} hexadecimal digits")]
 pub struct ParseIdError {
-    /// What was expected, as a person would call it.
+    /// The name of the expected kind of identifier.
     pub kind: &'static str,
     /// The text that was given.
     pub text: String,
-    /// How many digits such an identifier has.
+    /// The expected number of digits.
     pub digits: usize,
 }
 
@@ -91,7 +91,7 @@ id!(
     TokenId, 32, "token id"
 );
 id!(
-    /// A chunk: BLAKE3 of its sealed bytes. Anyone can check it without a key.
+    /// A chunk: BLAKE3 of its encrypted bytes. Anyone can check it without a key.
     ChunkId, 32, "chunk id"
 );
 id!(
@@ -105,7 +105,7 @@ id!(
     LineageId, 16, "lineage id"
 );
 id!(
-    /// What a machine said last of itself, so that a copy of its disk shows. Random.
+    /// A random value that a machine renews each time it reports its presence, for clone detection.
     MarkId, 16, "mark id"
 );
 id!(
@@ -122,7 +122,7 @@ id!(
 );
 
 impl Sha256 {
-    /// That of these bytes. On machines without instructions for it `ring` takes half as long as others.
+    /// Hashes bytes with `ring`, which is twice as fast as other crates on processors without SHA instructions.
     pub fn of(bytes: &[u8]) -> Self {
         let mut hash = [0; Self::LEN];
         hash.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref());
@@ -135,14 +135,14 @@ id!(
 );
 
 impl Default for Hash {
-    /// Of nothing that there is.
+    /// All zeros, which is the hash of no known input.
     fn default() -> Self {
         Self([0; Self::LEN])
     }
 }
 
 impl Hash {
-    /// That of these bytes.
+    /// Hashes bytes.
     pub fn of(bytes: &[u8]) -> Self {
         Self(*blake3::hash(bytes).as_bytes())
     }
@@ -152,7 +152,7 @@ id!(
     PublicKey, 32, "public key"
 );
 id!(
-    /// An X25519 public key to which secrets are sealed.
+    /// An X25519 public key to which secrets are encrypted.
     EncryptionKey, 32, "public encryption key"
 );
 
@@ -163,7 +163,7 @@ impl ClusterId {
     }
 }
 
-/// The first half of the hash of a TLS key: how nodes and clients are called.
+/// The first half of the hash of a TLS key, which identifies a node or client.
 fn half_hash(key: &PublicKey) -> [u8; 16] {
     let mut half = [0; 16];
     half.copy_from_slice(&blake3::hash(&key.0).as_bytes()[..16]);
@@ -185,36 +185,35 @@ impl ClientId {
 }
 
 impl ChunkId {
-    /// Its first 32 bits, by which published segments are told apart.
+    /// The first 32 bits, which select the published segments that may list the chunk.
     pub fn leading(&self) -> u32 {
         let [a, b, c, d, ..] = self.0;
         u32::from_be_bytes([a, b, c, d])
     }
 }
 
-/// The right of one client to write for a while, decided by the log.
+/// Identifies a lease or a publisher's claim.
 ///
-/// Unique by construction: the incarnation of the ledger and the place in its
-/// log of the command that granted it. Written as 24 hexadecimal digits, big-endian.
+/// It is unique because it consists of the ledger's incarnation and the log position of the command that granted it. It
+/// is written as 24 hexadecimal digits, big-endian.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LeaseId {
-    /// Which life of the ledger: raised when a lost ledger is rebuilt.
+    /// The ledger's incarnation, which each rebuild raises.
     pub incarnation: u32,
-    /// Index of the log entry that granted the lease, times 65,536, plus the
-    /// command's place in that entry, from 0; and 32,768 more if it is a claim.
+    /// The index of the granting log entry times 65,536, plus the command's position in it, plus 32,768 for a claim.
     pub index: u64,
 }
 
 impl LeaseId {
-    /// What a claim has more.
+    /// The bit of `index` that marks a claim.
     pub const CLAIM: u64 = 1 << 15;
 
-    /// The claim of who publishes: no client can store anything under a name that begins so.
+    /// The id of a publisher's claim at this log position. Clients cannot store objects under such an id.
     pub const fn of_claim(self) -> Self {
         Self { index: self.index | Self::CLAIM, ..self }
     }
 
-    /// Whether it is one.
+    /// Whether this identifies a publisher's claim.
     pub const fn is_claim(&self) -> bool {
         self.index & Self::CLAIM != 0
     }

@@ -1,8 +1,7 @@
 //! The encoding of a recovery kit as fifteen words.
 //!
-//! They are words of BIP 39's English list, of which the first four letters tell each from all others, and
-//! stand for 20 bytes: the kit's seed, and the beginning of its client's id, by which a storage
-//! need not be searched for long. Five bits of a check come with them.
+//! The words come from BIP 39's English list, in which the first four letters are unique. They encode a 5-bit checksum
+//! and 20 bytes: the kit's seed, and a prefix of the client's id that shortens the search in a storage.
 
 use std::{fmt, str::FromStr};
 
@@ -11,36 +10,36 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 use crate::{format::kit::Kit, ids::ClientId};
 
-/// How many words a kit has.
+/// The number of words in a kit.
 pub const WORDS: usize = 15;
 
 const SEED_LEN: usize = 16;
 const BEGINNING_LEN: usize = 4;
 /// Fewer letters may be the beginning of several words.
 const LETTERS_MIN: usize = 4;
-/// Letters in which a word may differ from the one that is proposed for it.
+/// The largest edit distance at which a correction is suggested.
 const TYPOS_MAX: usize = 2;
 
-/// Why a text is not the words of a kit. Quotes none but one that is in no kit.
+/// An error from parsing a kit's words. It quotes only words that are not in the word list.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WordsError {
-    /// One is no such word.
+    /// A word is not in the list.
     #[error("word {place} of the recovery kit, {word:?}, is not in the word list{}", perhaps(*.like))]
     Unknown {
-        /// Which one, from 1.
+        /// Its position, from 1.
         place: usize,
         /// As it was typed.
         word: String,
-        /// What it may have been.
+        /// The closest word in the list.
         like: Option<&'static str>,
     },
-    /// Some are missing.
+    /// This many words are missing.
     #[error("a recovery kit has {WORDS} words, but {0} of them are missing")]
     Missing(usize),
     /// There are more than a kit has.
     #[error("too many words: a recovery kit has {WORDS}")]
     TooMany,
-    /// They do not belong together.
+    /// The checksum does not match.
     #[error("these words are not a valid recovery kit: a word is wrong, or two words are swapped")]
     Sum,
 }
@@ -49,7 +48,7 @@ fn perhaps(like: Option<&str>) -> String {
     like.map(|like| format!(": did you mean {like:?}?")).unwrap_or_default()
 }
 
-/// A client's kit, and which client's it is.
+/// A recovery kit's seed, and the prefix of its client's id.
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 pub struct KitWords {
     seed: [u8; SEED_LEN],
@@ -77,12 +76,12 @@ impl KitWords {
         Kit::new(self.seed)
     }
 
-    /// How the id of its client begins.
+    /// The prefix of the client's id, in hexadecimal.
     pub fn client(&self) -> String {
         data_encoding::HEXLOWER.encode(&self.client)
     }
 
-    /// The same, in bytes.
+    /// The prefix of the client's id.
     pub fn beginning(&self) -> [u8; BEGINNING_LEN] {
         self.client
     }
@@ -106,19 +105,19 @@ impl FromStr for KitWords {
     }
 }
 
-/// The words of a kit as a person gives them: in capitals or not, each by its first four letters, with whatever
-/// between them; in their order, or each behind its number.
+/// Collects a kit's words as a person types them. It accepts any case, any separators and four-letter abbreviations.
+/// Words come in order, or each after its number.
 #[derive(Debug, Clone, Default)]
 pub struct Typed([Option<&'static str>; WORDS]);
 
 impl Typed {
-    /// Takes some more words, or others in their place; all before the first that is none.
+    /// Adds or replaces words. On an error, the words before the invalid one are kept.
     pub fn take(&mut self, text: &str) -> Result<(), WordsError> {
         let mut next = self.next();
         for part in text.split(|letter: char| !letter.is_alphanumeric()) {
             let (number, word) =
                 part.split_at(part.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(part.len()));
-            // Others are the date, perhaps.
+            // Ignore other numbers, such as a year.
             if let Some(place) = number.parse().ok().filter(|place| (1..=WORDS).contains(place)) {
                 next = place;
             }
@@ -131,12 +130,12 @@ impl Typed {
         Ok(())
     }
 
-    /// Which word is missing, from 1; after the last, if none is.
+    /// The position of the first missing word, from 1, or `WORDS + 1` if none is missing.
     pub fn next(&self) -> usize {
         self.0.iter().position(Option::is_none).unwrap_or(WORDS) + 1
     }
 
-    /// What there is, in order.
+    /// The words entered so far, in order.
     pub fn words(&self) -> Vec<&'static str> {
         self.0.iter().flatten().copied().collect()
     }
@@ -158,7 +157,7 @@ impl Typed {
     }
 }
 
-/// The word of a kit that this is, or begins.
+/// The word in the list that `typed` equals or abbreviates.
 pub fn known(typed: &str) -> Option<&'static str> {
     let typed = Zeroizing::new(typed.to_lowercase());
     let mut begun = Language::English.words_by_prefix_iter(&typed);
@@ -195,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_down_once_is_read_for_ever() {
+    fn golden_kit_words() {
         let words = kit(*b"a seed of a kit!").words().join(" ");
         assert_eq!(
             words,
@@ -206,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_make_of_the_words_is_understood() {
+    fn abbreviated_numbered_and_punctuated_words_are_accepted() {
         let right = kit([7; 16]);
         let words = right.words();
         let short: String = words.iter().map(|word| format!("{:.4}\r\n", word.to_uppercase())).collect();
@@ -219,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_words_is_said_and_one_can_be_mended() {
+    fn wrong_words_are_reported_and_can_be_corrected() {
         let right = kit([7; 16]);
         let words = right.words();
         assert_eq!(typed(""), Err(WordsError::Missing(15)));
@@ -254,7 +253,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_is_too_much(text in ".{0,200}") {
+        fn arbitrary_text_never_panics(text in ".{0,200}") {
             let _ = typed(&text);
         }
     }

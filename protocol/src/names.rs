@@ -38,12 +38,12 @@ impl FromStr for ObjectName {
     }
 }
 
-/// Which part of a repository an object belongs to, before it has a name.
+/// The part of a repository that an object belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ObjectPrefix {
-    /// Sealed chunks of a domain.
+    /// A domain's packs.
     Pack(DomainId),
-    /// Where a domain's chunks are.
+    /// A domain's index segments.
     Index(DomainId),
     /// A client's commits.
     Snapshot(ClientId),
@@ -52,24 +52,24 @@ pub enum ObjectPrefix {
 /// The full address of one object within a repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ObjectKey {
-    /// Which part of the repository.
+    /// The part of the repository.
     pub place: ObjectPrefix,
-    /// Which object there.
+    /// The object's name within it.
     pub name: ObjectName,
 }
 
 /// The marker that makes a prefix a repository, relative to it.
 pub const MARKER: &str = "nuthatch";
 
-/// Whether every signer and server spells this path of an object the same way:
-/// segments of unreserved characters, none of them empty or made of dots that lead elsewhere.
+/// Whether a path needs no escaping or normalization, so that all signers and servers agree on it. It must have only
+/// unreserved characters, and no empty, `.` or `..` segments.
 pub fn is_path(path: &str) -> bool {
     path.split('/').all(|segment| !matches!(segment, "" | "." | ".."))
         && path.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._~/".contains(&b))
 }
 
 impl ObjectPrefix {
-    /// The object of this name at this place.
+    /// The key of the object with this name under this prefix.
     pub const fn object(self, name: ObjectName) -> ObjectKey {
         ObjectKey { place: self, name }
     }
@@ -99,7 +99,7 @@ impl FromStr for ObjectKey {
             ["client", client, "snapshot", name] => ObjectPrefix::Snapshot(client.parse()?).object(name.parse()?),
             _ => return Err(fail()),
         };
-        // One object, one spelling.
+        // Accept only the canonical spelling.
         if key.to_string() == text { Ok(key) } else { Err(fail()) }
     }
 }

@@ -1,7 +1,7 @@
 //! Releases: the programs of one version, signed by the release key.
 //!
-//! Invariant: whoever serves a release is believed nothing. It is bound to no cluster, so that one key can serve many:
-//! the root names that key, and an admin the version.
+//! Invariant: the download server is not trusted. A release is not bound to a cluster, so one key can serve many. The
+//! root chooses that key, and an admin chooses the version.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,14 +13,14 @@ use crate::{
 
 const WHAT: &str = "release";
 
-/// What the release key signs.
+/// The file list that the release key signs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
-    /// The version that its programs tell.
+    /// The version that its programs report.
     pub version: String,
-    /// What lies beside it.
+    /// The files, which are served from the same directory.
     pub files: Vec<ReleaseFile>,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
@@ -35,10 +35,10 @@ pub struct ReleaseFile {
     pub hash: Hash,
 }
 
-/// In which form a machine has its program.
+/// The form in which the program is installed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// One file.
+    /// A single executable.
     Program,
     /// A Debian package.
     Package,
@@ -53,7 +53,7 @@ impl Form {
         }
     }
 
-    /// Of which form a file of a version is, by its name.
+    /// The form of a release file, given its name and version.
     pub fn of(name: &str, version: &str) -> Option<Self> {
         let is_word = |word: &str| !word.is_empty() && word.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_');
         [Self::Program, Self::Package].into_iter().find(|form| {
@@ -76,7 +76,7 @@ impl Release {
         codec::encode(&Signed::new(key, sign::RELEASE, codec::encode(self)))
     }
 
-    /// Reads them, if this key has signed them for this version.
+    /// Decodes a release file, and checks that `key` signed it for `version`.
     pub fn open(bytes: &[u8], key: &PublicKey, version: &str) -> Result<Self, DecodeError> {
         let forged = |reason| Err(DecodeError::Forged { what: WHAT, reason });
         let signed: Signed = codec::decode(WHAT, bytes)?;
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_is_believed_of_its_key_for_its_version_and_with_every_bit_as_it_was() {
+    fn release_with_wrong_key_version_or_flipped_bit_is_refused() {
         let (key, other) = (Signer::from_seed(&[1; 32]), Signer::from_seed(&[2; 32]));
         let files = vec![ReleaseFile { name: Form::Program.name("1.2.0", "x86_64"), len: 1, hash: Hash::of(b"x") }];
         let release = Release { version: "1.2.0".into(), files, more: Extensions::default() };

@@ -1,9 +1,9 @@
 //! Shares: strings that grant read access to a part of a snapshot.
 //!
-//! A share's token has the form of one that joins. From its bits come the TLS key by which orchestrators know a
-//! *guest*, and the key of an *excerpt*: a snapshot that has nothing but the way to what is shared.
+//! A share's token has the same form as an enrollment token. Its secret yields the TLS key of a *guest*, and the key of
+//! an *excerpt*: a snapshot reduced to the shared path.
 //!
-//! Invariant: no secret of its owner or of the domain is in an excerpt. What its references do not lead to stays shut.
+//! Invariant: an excerpt contains no secret of its owner or the domain, so a guest can decrypt only what it refers to.
 
 use std::str::FromStr;
 
@@ -28,35 +28,35 @@ use crate::{
 pub const TEXT: Text = Text { what: "share", prefix: "nuthatch-share-" };
 const WHAT: &str = "share";
 
-/// The one string with which a guest reads.
+/// The token with which a guest reads a share.
 #[derive(Clone)]
 pub struct ShareToken(pub Token);
 
 /// A part of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Excerpt {
-    /// What is shared: an absolute path.
+    /// The absolute path that is shared.
     pub path: Blob,
-    /// Whether later snapshots of the same sources take its place.
+    /// Whether the share moves on to later snapshots of the same sources.
     pub follows: bool,
     /// The snapshot's commit object, which no guest gets.
     pub object: ObjectName,
-    /// What that says, without key ring and manifest, and with the nodes of this root.
+    /// The commit's body, without key ring and manifest, and with the root nodes of the excerpt.
     pub commit: CommitBody,
     /// A manifest whose root leads to the path, and nowhere else.
     pub manifest: Blob,
-    /// The sealed nodes on that way, which are in no pack.
+    /// The encrypted nodes from the root to the path, which are in no pack.
     pub nodes: Vec<Blob>,
-    /// Who has signed the owner's index segments.
+    /// The keys that may have signed the owner's index segments.
     pub commit_keys: Vec<PublicKey>,
-    /// How the chunks of each generation are sealed.
+    /// The cipher of each generation.
     pub ciphers: Vec<(u32, Cipher)>,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
 impl ShareToken {
-    /// The bits of a token. Its owner makes them again when it needs them, and keeps none.
+    /// Derives a token's secret, so that the owner need not store it.
     pub fn secret(own: &OwnSecret, salt: &[u8; 16]) -> [u8; 32] {
         *blake3::Hasher::new_derive_key("nuthatch v2 share").update(&own.secret).update(salt).finalize().as_bytes()
     }
@@ -71,12 +71,12 @@ impl ShareToken {
         Signer::from_seed(&self.tls_seed()).public()
     }
 
-    /// Seals an excerpt for whoever has this.
+    /// Encrypts an excerpt for the holder of this token.
     pub fn seal(&self, excerpt: &Excerpt) -> Blob {
         Blob(siv::seal(&self.key(), b"", &Zeroizing::new(codec::encode(excerpt))))
     }
 
-    /// Opens one.
+    /// Decrypts an excerpt.
     pub fn open(&self, sealed: &Blob) -> Result<Excerpt, DecodeError> {
         let excerpt: Excerpt = codec::decode(WHAT, &Zeroizing::new(siv::open(WHAT, &self.key(), b"", &sealed.0)?))?;
         excerpt.more.understood(WHAT, &[]).map(|()| excerpt)

@@ -1,11 +1,8 @@
 //! Tokens: strings with which a machine enrolls.
 //!
-//! A token carries 256 random bits, the cluster's root key and the addresses of
-//! orchestrators. From the bits come an Ed25519 key, whose public half an admin
-//! signs into the ledger, and a box key, under which the domain's secrets are
-//! sealed. Orchestrators never see the bits.
-//!
-//! As text: see `codec::text`.
+//! A token carries a 256-bit secret, the cluster's root key and the addresses of orchestrators. The secret yields an
+//! Ed25519 key, whose public half an admin signs, and, with the enrollment secret, the key that encrypts the domain's
+//! secrets. Orchestrators never see the token's secret. `codec::text` defines the text form.
 
 use std::str::FromStr;
 
@@ -25,20 +22,20 @@ use crate::{
     record::Version,
 };
 
-/// A token that joins, as text.
+/// The text form of an enrollment token.
 pub const TEXT: Text = Text { what: "token", prefix: "nuthatch-token-" };
 
-/// The one string with which a client joins. Wiped when it is dropped.
+/// An enrollment token. Its secret is wiped when it is dropped.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     pub(crate) secret: [u8; 32],
-    /// The cluster's first root key: what the client will believe.
+    /// The cluster's first root key, which is the client's trust anchor.
     pub root: PublicKey,
-    /// The number of the keyset when the token was made: no older one is believed.
+    /// The keyset number when the token was made. The client refuses older keysets.
     pub keyset_floor: u64,
-    /// Where orchestrators listen: `host:port`.
+    /// The `host:port` addresses of orchestrators.
     pub addresses: Vec<String>,
-    /// The root key when the token was made, if the first was followed by others: none before it is believed.
+    /// The root key when the token was made, if it had been rotated. The client refuses earlier root keys.
     #[serde(skip)]
     pub later_root: Option<PublicKey>,
 }
@@ -79,12 +76,12 @@ impl Token {
         TokenId(self.signer().public().0)
     }
 
-    /// Seals what its redeemers are to know of the domain that they join. Opening takes the token and `release`.
+    /// Encrypts the domain's secrets for new clients. Decryption needs the token and the enrollment secret `release`.
     pub fn encrypt_welcome(&self, release: &[u8; 32], domain: &DomainId, welcome: &Welcome) -> Vec<u8> {
         siv::seal(&self.welcome_key(release), &domain.0, &Zeroizing::new(codec::encode(welcome)))
     }
 
-    /// Opens a welcome.
+    /// Decrypts a welcome.
     pub fn open_welcome(&self, release: &[u8; 32], domain: &DomainId, welcome: &[u8]) -> Result<Welcome, DecodeError> {
         const WHAT: &str = "welcome";
         let opened = Zeroizing::new(siv::open(WHAT, &self.welcome_key(release), &domain.0, welcome)?);
@@ -103,7 +100,7 @@ impl Token {
         self.write(TEXT)
     }
 
-    /// As a word of this kind. Programs that know of no later root keys read version 1.
+    /// Encodes the token as text. It uses version 1, which older programs read, unless the root key was rotated.
     pub(crate) fn write(&self, kind: Text) -> String {
         match &self.later_root {
             None => kind.write(1, self),
@@ -129,23 +126,23 @@ impl FromStr for Token {
     }
 }
 
-/// What a redeemer learns beside the token itself: the domain's secrets.
+/// The domain's secrets, which a client receives when it enrolls.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
-    /// All so far, the newest last.
+    /// All generations, oldest first.
     pub generations: Vec<Generation>,
     /// The domain's index keys.
     pub index: IndexKeys,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
-/// What who made a token says of the policies of those who join with it: no orchestrator can say otherwise.
+/// Policy constraints from a token's creator. They are inside the welcome, so orchestrators cannot alter them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyTerms {
-    /// Their tags.
+    /// The tags of the token's clients.
     pub tags: Vec<String>,
-    /// The version of the policy index, if there is one: no older one is believed.
+    /// The version of the policy index, if there is one. The client refuses older versions.
     pub floor: Option<Version>,
 }
 
@@ -153,14 +150,14 @@ impl Welcome {
     /// The extension that has `PolicyTerms`.
     const POLICY: u32 = 2;
 
-    /// The same, as a token carries it that says this.
+    /// A copy that carries these policy terms.
     pub fn with_terms(&self, terms: &PolicyTerms) -> Self {
         let mut welcome = self.clone();
         welcome.more.set(Self::POLICY, terms);
         welcome
     }
 
-    /// Takes out what a token has said, if it has.
+    /// Removes and returns the policy terms, if there are any.
     pub fn take_terms(&mut self) -> Option<PolicyTerms> {
         let terms = self.more.read("welcome", Self::POLICY).ok().flatten();
         self.more.remove(Self::POLICY);
@@ -172,12 +169,12 @@ impl Welcome {
         self.generations.last().map_or(0, |newest| newest.number)
     }
 
-    /// Takes the generations that it lacks. What a number meant, it goes on to mean.
+    /// Adds the missing generations. An existing number keeps its secret.
     pub fn add_generations(&mut self, others: &[Generation]) {
         keys::add_missing(&mut self.generations, others, |generation| generation.number);
     }
 
-    /// Takes all that it lacks.
+    /// Adds the missing generations and index keys.
     pub fn add(&mut self, other: &Self) {
         self.add_generations(&other.generations);
         self.index.add(&other.index);

@@ -251,7 +251,7 @@ fn chunk_key(cipher: Cipher) -> ChunkKey {
     keys::chunk_key(&Generation { number: 0, cipher, secret: SECRET })
 }
 
-/// What FORMAT.md says of a chunk that is not compressed, done a second time.
+/// An independent implementation of an uncompressed chunk, from FORMAT.md.
 fn chunk_by_hand(plain: &[u8]) -> Vec<u8> {
     use chacha20poly1305::{AeadInOut as _, ChaCha20Poly1305, KeyInit as _};
     let chunk_key = blake3::derive_key("nuthatch v2 chunk key", &[&SECRET[..], &[1]].concat());
@@ -287,7 +287,7 @@ fn golden_chunk() {
     }
 }
 
-/// What FORMAT.md says of `siv`, done a second time.
+/// An independent implementation of `siv`, from FORMAT.md.
 fn siv_by_hand(key: &[u8; 32], associated: &[u8], plain: &[u8]) -> Vec<u8> {
     let mut keys = [0; 64];
     blake3::Hasher::new_derive_key("nuthatch v2 siv").update(key).finalize_xof().fill(&mut keys);
@@ -343,7 +343,7 @@ fn golden_pack() {
     assert_eq!(pack::open(&later, &stored), Err(DecodeError::MissingKey { what: "pack", number: 1 }));
 }
 
-/// What FORMAT.md says of a node that is not compressed, done a second time.
+/// An independent implementation of an uncompressed node, from FORMAT.md.
 fn sealed_by_hand(node: &Node) -> Vec<u8> {
     let [nodes, chunks] = [&node.needs.nodes, &node.needs.chunks];
     let counts = [nodes.len() as u32, chunks.len() as u32].map(u32::to_le_bytes);
@@ -370,7 +370,7 @@ fn golden_nodes() {
         let (needs, codec, body) = keys.open(&stored, &reference).unwrap();
         assert_eq!((codec, &Node { needs, body }), (PayloadCodec::Raw, node));
         assert_eq!(keys.check(node, &reference), Ok(()));
-        // Who has the keeper key alone sees what it needs, and has nothing to open the rest with.
+        // The keeper key alone decrypts the node's needs.
         assert_eq!(node::needs(keys.keeper(), &stored).as_ref(), Ok(&node.needs));
         node::needs(&KeeperKey(SECRET), &stored).unwrap_err();
     }
@@ -389,7 +389,7 @@ fn golden_nodes() {
     tree::decode(&all[2], &branch(b"a")).unwrap_err();
 }
 
-/// Whoever could do that would have a restore follow what no orchestrator sees.
+/// Otherwise a restore could follow references that orchestrators cannot see.
 #[test]
 fn a_node_refers_to_all_that_it_needs_and_to_nothing_else() {
     let pieces = [1, 2].map(|number| Piece::Chunk(reference(number)));
@@ -418,7 +418,7 @@ fn golden_manifest() {
 }
 
 #[test]
-fn pieces_that_do_not_add_up_cost_the_entry() {
+fn entry_with_inconsistent_pieces_is_refused() {
     let file = |len, content| [Entry::new(Blob(b"f".to_vec()), attributes(), What::File { len, content })];
     let bytes = |len| vec![Piece::Bytes(Blob(vec![7; len]))];
     assert!(read_entries(&node(&file(5, bytes(5))), b"f").is_ok());
@@ -436,7 +436,7 @@ fn golden_commit() {
     assert!(matches!(CommitObject::open(&stored, &[other]), Err(DecodeError::Forged { .. })));
 }
 
-/// A kit opens what its client has committed, and knows by itself whose commits count.
+/// The kit alone is enough to authenticate a commit and decrypt its key ring.
 #[test]
 fn a_kit_opens_the_key_ring_of_a_commit() {
     let (signer, client) = (Signer::from_seed(&[4; 32]), ClientId([3; 16]));
@@ -445,13 +445,13 @@ fn a_kit_opens_the_key_ring_of_a_commit() {
     assert!(authority.open_ring(&KIT.ring_key(&authority).unwrap(), &body.ring.0) == Ok(ring()));
     assert!(Kit([0; 32]).ring_key(&authority).is_none());
     CommitBody::with_authority(&stored, &ClientId([4; 16])).unwrap_err();
-    // Whoever may write to the storage has the client's authority, and no key that it names.
+    // An attacker with storage access can copy the key certificate, but lacks the commit key that it names.
     let stranger = Signer::from_seed(&[5; 32]);
     CommitBody::with_authority(&CommitObject::seal(&commit(), &stranger), &client).unwrap_err();
     let own = Kit([6; 32]).authorize(PublicKey([10; 32]), client, stranger.public());
     let forged = CommitObject::seal(&CommitBody { authority: own, ..commit() }, &stranger);
     assert!(KIT.ring_key(&CommitBody::with_authority(&forged, &client).unwrap().1).is_none());
-    // A ring is for one authority.
+    // A ring is bound to one key certificate.
     let later = KeyCertificate { number: 2, ..authority };
     assert!(later.open_ring(&KIT.first_ring_key(), &body.ring.0).is_err());
 }
@@ -467,9 +467,9 @@ fn a_new_kit_shows_that_the_one_before_has_handed_over() {
     assert!(!KeyCertificate::open(&new.authorize_next(&first, PublicKey([5; 32]), &new)).unwrap().follows(&KIT.keys()));
 }
 
-/// The machine whose place was taken has the key of its own rings, and of no later ones.
+/// A replaced machine cannot decrypt its successor's key rings.
 #[test]
-fn each_authority_has_its_own_ring_key() {
+fn each_key_certificate_has_its_own_ring_key() {
     let first = KeyCertificate::open(&commit().authority).unwrap();
     let signed = KIT.authorize_next(&first, PublicKey([5; 32]), &KIT);
     let second = KeyCertificate::open(&signed).unwrap();
@@ -555,7 +555,7 @@ fn golden_ledger_backup() {
     ledger::open_volume(&author.sealing(), &stored).unwrap_err();
 }
 
-/// What is said of each kind of object if it has this version.
+/// The decoding error for each kind of object with this format version.
 fn said_of_version(version: u8) -> [DecodeError; 4] {
     let signer = Signer::from_seed(&[4; 32]);
     let mut commit = CommitObject::seal(&commit(), &signer);
@@ -611,7 +611,7 @@ fn every_flipped_bit_is_noticed() {
         .for_each(|at| assert!(CommitObject::open(&flipped(&commit, at), &[signer.public()]).is_err(), "{at}"));
     (0..manifest.len())
         .for_each(|at| assert!(manifest::open(&SECRET, &LEASE, &flipped(&manifest, at)).is_err(), "{at}"));
-    // Whatever somebody says that its id is.
+    // Decryption fails even if the reference has the id of the altered bytes.
     (0..node.len()).for_each(|at| {
         let node = flipped(&node, at);
         let reference = ChunkRef { id: chunk::id_of(&node), ..reference };
@@ -634,7 +634,7 @@ fn bad_names_are_refused() {
 }
 
 #[test]
-fn an_entry_of_a_later_program_is_read_and_refused_for_what_must_be_understood_alone() {
+fn newer_entry_is_refused_only_for_critical_extensions() {
     let extended = |tag: u32| {
         let more = codec::decode("extensions", &codec::encode(&vec![(tag, Blob(vec![7]))])).unwrap();
         Entry { more, ..Entry::new(Blob(b"f".to_vec()), attributes(), What::Fifo) }
@@ -644,7 +644,7 @@ fn an_entry_of_a_later_program_is_read_and_refused_for_what_must_be_understood_a
         Entry { streams: vec![stream], ..extended(2) }
     };
     for (entry, tag) in [(extended(2), None), (extended(3), Some(3)), (forked(4), None), (forked(5), Some(5))] {
-        // Whoever lists names it, whatever it is.
+        // The entry always decodes, so that it can be listed.
         assert_eq!(read_entries(&node(std::slice::from_ref(&entry)), b"f").unwrap(), std::slice::from_ref(&entry));
         let refused = tag.map(|tag| DecodeError::UnknownExtension { what: "entry", tag });
         assert_eq!((entry.understood().err(), entry.is_known()), (refused, false));
@@ -693,7 +693,7 @@ fn an_edit_in_a_huge_directory_changes_few_nodes() {
 
 type Nodes = std::collections::BTreeMap<ChunkId, Node>;
 
-/// Seals by keeping.
+/// Builds a file's piece list, and collects its plaintext nodes in `nodes`.
 fn build(chunks: impl Iterator<Item = ChunkRef>, nodes: &mut Nodes) -> Content {
     let mut seal = |node: Node| {
         let reference = sealed(&node).1;
@@ -735,7 +735,7 @@ fn content_of_any_length_comes_back() {
 }
 
 #[test]
-fn the_filter_forgets_nothing_and_invents_little() {
+fn filter_has_no_false_negatives_and_few_false_positives() {
     let mut filter = Filter::with_capacity(10_000);
     (0..10_000).for_each(|number| filter.insert(&reference(number).id));
     assert!((0..10_000).all(|number| filter.may_contain(&reference(number).id)));
@@ -806,7 +806,7 @@ proptest! {
     }
 
     #[test]
-    fn chunks_open_to_what_was_sealed(plain in proptest::collection::vec(any::<u8>(), 0..2000), flip in any::<proptest::sample::Index>()) {
+    fn chunk_encryption_round_trips(plain in proptest::collection::vec(any::<u8>(), 0..2000), flip in any::<proptest::sample::Index>()) {
         for cipher in [Cipher::ChaCha20Poly1305, Cipher::Aes256Gcm] {
             let (mut sealed, mut buffer) = (b"before".to_vec(), Vec::new());
             chunk::begin(&mut sealed, PayloadCodec::Zstd, plain.len());

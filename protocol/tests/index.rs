@@ -96,7 +96,7 @@ fn every_row_is_found() {
 }
 
 #[test]
-fn a_chunk_with_more_homes_than_fit_in_a_block_has_all_of_them() {
+fn chunk_locations_may_span_blocks() {
     let homes = |id| (0..2000).map(move |pack| ChunkRow { id, pack, offset: 16, len: 9 });
     let mut ids = [id(1), id(2)];
     ids.sort_unstable();
@@ -111,7 +111,7 @@ fn a_chunk_with_more_homes_than_fit_in_a_block_has_all_of_them() {
 }
 
 #[test]
-fn what_has_one_place_is_named_once() {
+fn duplicate_rows_are_refused() {
     let pack = packs(1)[0];
     let twice = [pack, PackRow { len: pack.len + 1, ..pack }];
     let bytes = object(&[], &twice);
@@ -139,7 +139,7 @@ fn every_flipped_bit_is_noticed() {
 }
 
 #[test]
-fn a_block_in_anothers_place_is_noticed() {
+fn swapped_block_is_detected() {
     let bytes = object(&chunks(3000), &packs(1));
     let object = open(&bytes).unwrap();
     let first = part(&bytes, object.block_range::<ChunkRow>(0).unwrap());

@@ -1,7 +1,7 @@
 //! Extension fields, which let newer versions add data to a type that older versions know.
 //!
-//! Invariant: an extension with an odd tag must be understood, or the thing that has it is refused; one with
-//! an even tag may be skipped. None depends on where the thing stands, so it can be copied along.
+//! Invariant: a reader must refuse a value with an unknown odd (critical) tag, and may skip an unknown even tag. No
+//! extension depends on where its value is stored, so it can be copied with the value.
 
 use serde::{
     Deserialize, Deserializer, Serialize,
@@ -13,16 +13,16 @@ use super::{DecodeError, at_most, blob::Blob};
 const COUNT_MAX: usize = 64;
 const BYTES_MAX: usize = 64 << 10;
 
-/// One thing more.
+/// One extension field.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extension {
-    /// What it is: numbered apart for each structure.
+    /// The field's number. Each structure has its own numbering.
     pub tag: u32,
-    /// What it says.
+    /// The encoded value.
     pub body: Blob,
 }
 
-/// The last field of whatever may grow. Tags strictly ascend.
+/// The last field of every extensible structure. Tags strictly ascend.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Extensions(Vec<Extension>);
 
@@ -40,7 +40,7 @@ impl<'de> Deserialize<'de> for Extensions {
 }
 
 impl Extensions {
-    /// Refuses those that must be understood, and are not among the `known`.
+    /// Refuses critical extensions that are not among the `known`.
     pub fn understood(&self, what: &'static str, known: &[u32]) -> Result<(), DecodeError> {
         match self.0.iter().find(|extension| extension.tag % 2 == 1 && !known.contains(&extension.tag)) {
             None => Ok(()),
@@ -48,25 +48,25 @@ impl Extensions {
         }
     }
 
-    /// What one of them says.
+    /// The encoded value of an extension.
     pub fn get(&self, tag: u32) -> Option<&[u8]> {
         let at = self.0.binary_search_by_key(&tag, |extension| extension.tag).ok()?;
         self.0.get(at).map(|extension| &*extension.body.0)
     }
 
-    /// The value that one of them has, if it is there.
+    /// Decodes an extension, if it is present.
     pub fn read<T: DeserializeOwned>(&self, what: &'static str, tag: u32) -> Result<Option<T>, DecodeError> {
         self.get(tag).map(|body| super::decode(what, body)).transpose()
     }
 
-    /// Gives one of them a value.
+    /// Adds or replaces an extension.
     pub fn set<T: Serialize>(&mut self, tag: u32, value: &T) {
         self.remove(tag);
         let at = self.0.partition_point(|extension| extension.tag < tag);
         self.0.insert(at, Extension { tag, body: Blob(super::encode(value)) });
     }
 
-    /// Takes one of them away.
+    /// Removes an extension.
     pub fn remove(&mut self, tag: u32) {
         self.0.retain(|extension| extension.tag != tag);
     }
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn what_must_be_understood_is_refused_by_name() {
+    fn unknown_critical_extension_is_refused_with_its_tag() {
         let extensions = read(&[extension(2, 1), extension(3, 2), extension(4, 3)]).unwrap();
         assert_eq!((extensions.get(3), extensions.get(5)), (Some(&[7, 7][..]), None));
         assert_eq!(extensions.understood("a thing", &[3]), Ok(()));
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn they_come_in_order_and_are_not_too_many() {
+    fn extensions_must_be_sorted_and_bounded() {
         for list in [
             vec![extension(2, 1), extension(2, 1)],
             vec![extension(4, 1), extension(2, 1)],

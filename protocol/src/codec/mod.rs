@@ -14,29 +14,29 @@ use serde::{
     de::{DeserializeOwned, Error as _, SeqAccess, Visitor},
 };
 
-/// Why bytes could not be read.
+/// An error from decoding, decrypting or verifying bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The bytes are not of the expected shape.
     #[error("malformed {what}: {reason}")]
     Malformed {
-        /// What was being read.
+        /// The name of the value being read.
         what: &'static str,
-        /// What was wrong.
+        /// The defect.
         reason: String,
     },
     /// The value was read, but bytes are left over: a newer writer, or damage.
     #[error("malformed {what}: {extra} bytes after its end")]
     Trailing {
-        /// What was being read.
+        /// The name of the value being read.
         what: &'static str,
-        /// How many bytes are left.
+        /// The number of trailing bytes.
         extra: usize,
     },
     /// The bytes announce a version that this program does not know.
     #[error("{what} has version {found}, but this program reads only up to version {known}: upgrade nuthatch")]
     UnknownVersion {
-        /// What was being read.
+        /// The name of the value being read.
         what: &'static str,
         /// The version announced.
         found: u8,
@@ -49,29 +49,29 @@ pub enum DecodeError {
          `nuthatch import nuthatch-v1`"
     )]
     Draft {
-        /// What was being read.
+        /// The name of the value being read.
         what: &'static str,
     },
-    /// Something of it must be understood, and is not.
+    /// The value has a critical extension that this program does not know.
     #[error("{what} uses a feature that this version does not support (extension {tag}): upgrade nuthatch")]
     UnknownExtension {
-        /// What was being read.
+        /// The name of the value being read.
         what: &'static str,
-        /// Which extension.
+        /// The extension's tag.
         tag: u32,
     },
-    /// It is of a kind, or made by a means, that this program does not know.
+    /// The value uses a kind, codec or algorithm that this program does not know.
     #[error("{what} uses a method that this version does not support ({number}): upgrade nuthatch")]
     UnknownKind {
-        /// What was being read.
+        /// The name of the value being read.
         what: &'static str,
         /// The number of that kind.
         number: u32,
     },
-    /// It is sealed under a key that is not among those at hand.
+    /// The value is encrypted with a key that this machine does not have.
     #[error("{what} is encrypted with key {number} of its domain, which this machine does not have")]
     MissingKey {
-        /// What was being read.
+        /// The name of the value being read.
         what: &'static str,
         /// The key's number.
         number: u32,
@@ -79,15 +79,15 @@ pub enum DecodeError {
     /// A signature does not match, or the bytes are of another cluster or kind.
     #[error("{what} is not authentic: {reason}")]
     Forged {
-        /// What was being read.
+        /// The name of the value being read.
         what: &'static str,
-        /// What did not match.
+        /// The check that failed.
         reason: &'static str,
     },
 }
 
 impl DecodeError {
-    /// Whether the bytes may be sound, and it is this program that cannot read them, or not yet.
+    /// Whether the error is due to this program's version or keys, so that the bytes may be intact.
     pub fn is_ours(&self) -> bool {
         matches!(
             self,
@@ -102,7 +102,7 @@ impl DecodeError {
 
 /// Something that has a name for error messages.
 pub trait Named {
-    /// What a person calls it.
+    /// The name in error messages.
     const NAME: &'static str;
 }
 
@@ -130,15 +130,13 @@ pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T
     }
 }
 
-/// Reads the value with which these bytes begin, and gives what comes after it. None if it is not whole, or
-/// is no such value.
+/// Decodes a value from the start of `bytes`, and returns it with the rest. `None` if it is truncated or malformed.
 pub fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
     postcard::take_from_bytes(bytes).ok()
 }
 
-/// Reads a list of at most `MAX` items, for `#[serde(deserialize_with)]`: where the
-/// shortest item takes a hundred times more memory than bytes, the length of a
-/// frame bounds too little.
+/// Reads a list of at most `MAX` items, for `#[serde(deserialize_with)]`. The frame limit alone is too weak when an
+/// item takes a hundred times more memory than its shortest encoding.
 pub fn at_most<'de, const MAX: usize, T, D>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     T: Deserialize<'de>,

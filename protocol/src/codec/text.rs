@@ -9,19 +9,19 @@ use zeroize::Zeroizing;
 
 const SUM_LEN: usize = 4;
 
-/// One kind of such words.
+/// A kind of text-encoded value, such as a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Text {
-    /// What a person calls it.
+    /// The name in error messages.
     pub what: &'static str,
-    /// How it begins.
+    /// The prefix that identifies the kind.
     pub prefix: &'static str,
 }
 
-/// Why a text cannot be read. Never quotes it: it may be most of a secret.
+/// An error from decoding a text. It never quotes the text, which may be most of a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TextError {
-    /// It does not begin as such words do.
+    /// The prefix is wrong.
     #[error("this is not a valid {}: it must start with \"{}\"", .0.what, .0.prefix)]
     Other(Text),
     /// Mistyped or cut short.
@@ -33,7 +33,7 @@ pub enum TextError {
 }
 
 impl Text {
-    /// The word for a value.
+    /// Encodes a value as text.
     pub fn write<T: Serialize>(self, version: u8, value: &T) -> String {
         let mut bytes = Zeroizing::new([&[version], &Zeroizing::new(super::encode(value))[..], &[0; SUM_LEN]].concat());
         let end = bytes.len() - SUM_LEN;
@@ -52,7 +52,7 @@ impl Text {
         }
     }
 
-    /// The version that a word has, and the bytes of its value.
+    /// Checks the prefix and checksum, and returns the version and the encoded value.
     pub fn open(self, text: &str) -> Result<(u8, Zeroizing<Vec<u8>>), TextError> {
         let digits = text.trim().strip_prefix(self.prefix).ok_or(TextError::Other(self))?;
         let bytes = BASE32_NOPAD.decode(Zeroizing::new(digits.to_ascii_uppercase()).as_bytes());
@@ -66,12 +66,12 @@ impl Text {
         }
     }
 
-    /// The value of these bytes.
+    /// Decodes the bytes that `open` returned.
     pub fn decode<T: DeserializeOwned>(self, body: &[u8]) -> Result<T, TextError> {
         super::decode(self.what, body).map_err(|_| TextError::Garbled(self))
     }
 
-    /// The words of this kind in a text that has whatever else.
+    /// Finds the words with this prefix in arbitrary text.
     pub fn find(self, text: &str) -> impl Iterator<Item = &str> {
         text.split(|letter: char| !letter.is_alphanumeric() && letter != '-')
             .filter(move |word| word.starts_with(self.prefix))

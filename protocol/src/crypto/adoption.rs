@@ -1,7 +1,7 @@
 //! Adoption codes: a new node and its operator authenticate each other with a code that only the node's owner can read.
 //!
-//! Invariant: neither side says the code. Each proves it for one connection and one node, so that a proof is worth
-//! nothing anywhere else; and the operator signs nothing for a node that has not proved it.
+//! Invariant: the code is never sent. Each side's proof is bound to one connection and one node, so it cannot be
+//! replayed. The operator signs nothing until the node has proved that it knows the code.
 
 use std::{fmt, str::FromStr};
 
@@ -11,16 +11,16 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use crate::ids::{Hash, PublicKey};
 
-/// 80 random bits: nobody tries them all, even with a proof at hand.
+/// 80 random bits, which resist an offline search against a captured proof.
 const LEN: usize = 10;
 /// Characters between two dashes.
 const GROUP: usize = 4;
 
-/// What a node shows, and its operator types.
+/// The code that a node displays and its operator types.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub struct AdoptionCode([u8; LEN]);
 
-/// Who proves that it has the code.
+/// The party that proves knowledge of the code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     /// The node, before the operator signs anything.
@@ -61,7 +61,7 @@ impl fmt::Debug for AdoptionCode {
     }
 }
 
-/// A text that should have been an adoption code was none.
+/// The text is not a valid adoption code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected the code that the node prints at startup: 16 letters and digits, as in k7qm-2xpa-nd4e-w6zt")]
 pub struct NotACode;

@@ -1,6 +1,6 @@
 //! Ciphers for the contents of files.
 //!
-//! Invariant: whoever seals gives each payload a key and nonce that no other has.
+//! Invariant: callers never use the same key and nonce for two different payloads.
 
 use ring::aead::{AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use super::encryption::TAG_LEN;
 /// Length of a nonce.
 pub const NONCE_LEN: usize = 12;
 
-/// How contents are sealed.
+/// The AEAD that encrypts file contents.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Cipher {
     /// RFC 8439: fast everywhere.
@@ -21,7 +21,7 @@ pub enum Cipher {
 }
 
 impl Cipher {
-    /// Part of what keys are derived from, so that two ciphers never share one.
+    /// The cipher's number in key derivation, which ensures that two ciphers never share a key.
     pub const fn suite(self) -> u8 {
         match self {
             Self::ChaCha20Poly1305 => 1,
@@ -38,7 +38,7 @@ impl Cipher {
         LessSafeKey::new(key)
     }
 
-    /// Seals `payload` in place. The tag belongs behind it.
+    /// Encrypts `payload` in place, and returns the tag for the caller to append.
     pub fn seal(self, key: &[u8; 32], nonce: [u8; NONCE_LEN], payload: &mut [u8]) -> [u8; TAG_LEN] {
         let nonce = Nonce::assume_unique_for_key(nonce);
         let sealed = self.keyed(key).seal_in_place_separate_tag(nonce, Aad::empty(), payload);
@@ -49,7 +49,7 @@ impl Cipher {
         tag
     }
 
-    /// Opens a payload with its tag in place. None if it was damaged, or sealed otherwise.
+    /// Decrypts a payload and its trailing tag in place. Returns `None` if authentication fails.
     pub fn open<'a>(self, key: &[u8; 32], nonce: [u8; NONCE_LEN], sealed: &'a mut [u8]) -> Option<&'a mut [u8]> {
         self.keyed(key).open_in_place(Nonce::assume_unique_for_key(nonce), Aad::empty(), sealed).ok()
     }

@@ -1,11 +1,9 @@
 //! Encryption of secrets, to one holder's public key or with a shared symmetric key.
 //!
-//! To a public key: HPKE (RFC 9180) base mode, DHKEM(X25519, HKDF-SHA256),
-//! HKDF-SHA256, ChaCha20-Poly1305. Under a symmetric key: ChaCha20-Poly1305
-//! (RFC 8439).
+//! To a public key: HPKE (RFC 9180) base mode, DHKEM(X25519, HKDF-SHA256), HKDF-SHA256, ChaCha20-Poly1305. Under a
+//! symmetric key: ChaCha20-Poly1305 (RFC 8439).
 //!
-//! Invariant: a symmetric key seals under one nonce once. Callers derive a key
-//! for each object, or number the nonces.
+//! Invariant: a nonce is never reused with a symmetric key. Callers derive a key for each object, or number the nonces.
 
 use std::convert::Infallible;
 
@@ -23,18 +21,18 @@ use crate::{
     ids::EncryptionKey,
 };
 
-/// Length of the authentication tag that sealing adds.
+/// Length of the authentication tag.
 pub const TAG_LEN: usize = 16;
 
 /// The only algorithm, yet: X25519, HKDF-SHA256 and ChaCha20-Poly1305.
 const ALGORITHM: u32 = 1;
 
-/// Something sealed to the holder of one X25519 key.
+/// A message encrypted to one X25519 key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EncryptedBox {
-    /// How it is sealed: `ALGORITHM`, so far.
+    /// The algorithm's number. Only 1 is defined.
     pub algorithm: u32,
-    /// Who can open it.
+    /// The recipient's public key.
     pub to: EncryptionKey,
     /// HPKE's encapsulated key.
     pub encapsulated: Vec<u8>,
@@ -42,7 +40,7 @@ pub struct EncryptedBox {
     pub ciphertext: Vec<u8>,
 }
 
-/// Draws randomness for one sealing.
+/// Adapts the caller's source of randomness for `hpke`.
 struct Entropy<'a>(&'a mut dyn FnMut(&mut [u8]));
 
 impl rand_core::TryRng for Entropy<'_> {
@@ -65,8 +63,7 @@ impl rand_core::TryRng for Entropy<'_> {
 
 impl rand_core::TryCryptoRng for Entropy<'_> {}
 
-/// Seals `plaintext` to `to`. `info` says what it is; opening needs the same. The
-/// randomness comes from `fill`.
+/// Encrypts `plaintext` to `to`, with randomness from `fill`. Decryption needs the same context string `info`.
 pub fn seal_to(
     to: &EncryptionKey,
     info: &[u8],
@@ -87,19 +84,19 @@ pub fn seal_to(
     Ok(EncryptedBox { algorithm: ALGORITHM, to: *to, encapsulated: encapsulated.to_bytes().to_vec(), ciphertext })
 }
 
-/// Something sealed to the holders of several keys: once under a key of its own, and that to each of them.
+/// A message for several recipients, encrypted once with a random key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EncryptedToMany {
-    /// That key.
+    /// The random key, wrapped for each recipient.
     pub boxes: Vec<EncryptedBox>,
-    /// What it seals (`siv`).
+    /// The message, encrypted with `siv`.
     pub ciphertext: Blob,
 }
 
 impl EncryptedToMany {
     const WHAT: &str = "encrypted secret";
 
-    /// As [`seal_to`], to each of these.
+    /// Like [`seal_to`], for several recipients.
     pub fn seal(
         to: &[EncryptionKey],
         info: &[u8],
@@ -112,7 +109,7 @@ impl EncryptedToMany {
         Ok(Self { boxes, ciphertext: Blob(siv::seal(&key, info, plaintext)) })
     }
 
-    /// Opens it with one of the keys.
+    /// Decrypts the message with one recipient's key.
     pub fn open(&self, secret: &DecryptionKey, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecodeError> {
         let own = self.boxes.iter().find(|sealed| sealed.to == secret.public);
         let own = own.ok_or(DecodeError::Forged { what: Self::WHAT, reason: "it is encrypted to other keys" })?;
@@ -121,7 +118,7 @@ impl EncryptedToMany {
     }
 }
 
-/// The private half of a sealing key.
+/// The private half of an `EncryptionKey`.
 pub struct DecryptionKey {
     private: <X25519HkdfSha256 as hpke::Kem>::PrivateKey,
     public: EncryptionKey,
@@ -148,7 +145,7 @@ impl DecryptionKey {
         self.public
     }
 
-    /// Opens a box that was sealed to this key with the same `info`.
+    /// Decrypts a box that was encrypted to this key with the same `info`.
     pub fn open(&self, sealed: &EncryptedBox, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecodeError> {
         const WHAT: &str = "encrypted message";
         if sealed.algorithm != ALGORITHM {
@@ -170,14 +167,14 @@ impl DecryptionKey {
     }
 }
 
-/// A 96-bit nonce that is just a number: for keys that seal a numbered sequence.
+/// A 96-bit counter nonce, for keys that encrypt a numbered sequence.
 pub fn nonce(number: u64) -> [u8; 12] {
     let mut nonce = [0; 12];
     nonce[4..].copy_from_slice(&number.to_be_bytes());
     nonce
 }
 
-/// Seals `buffer` in place under a symmetric key and appends the tag.
+/// Encrypts `buffer` in place with a symmetric key, and appends the tag.
 pub fn seal_in_place(key: &[u8; 32], nonce: &[u8; 12], associated: &[u8], buffer: &mut Vec<u8>) {
     // Fails only for plaintexts of 256 GiB and more.
     ChaCha20Poly1305::new(key.into())
@@ -185,7 +182,7 @@ pub fn seal_in_place(key: &[u8; 32], nonce: &[u8; 12], associated: &[u8], buffer
         .unwrap_or_else(|_| unreachable!("no object comes near the 256 GiB that ChaCha20-Poly1305 can seal"));
 }
 
-/// Opens `buffer` in place: on success it holds the plaintext.
+/// Decrypts `buffer` in place.
 pub fn open_in_place(
     what: &'static str,
     key: &[u8; 32],

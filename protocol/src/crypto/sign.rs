@@ -1,7 +1,6 @@
-//! Ed25519 signatures over exact bytes, each kind in a context of its own.
+//! Ed25519 signatures over exact bytes, with domain separation.
 //!
-//! Invariant: what is signed is `len(context) ‖ context ‖ body`, so a signature
-//! made for one kind of thing is worth nothing for another.
+//! Invariant: the signed message is `len(context) ‖ context ‖ body`, so a signature is valid in only one context.
 
 use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -13,7 +12,7 @@ use crate::{
     ids::{EncryptionKey, Hash, PublicKey},
 };
 
-/// What a signature is for.
+/// The domain separation string for one kind of signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Context(pub &'static str);
 
@@ -23,38 +22,38 @@ pub const RECORD: Context = Context("nuthatch v2 record");
 pub const REDEMPTION: Context = Context("nuthatch v2 redemption");
 /// A commit object, by the client's commit key.
 pub const COMMIT: Context = Context("nuthatch v2 commit");
-/// Which commit key speaks for a client, by its recovery kit (`format::kit`).
+/// A client's key certificate, by its recovery kit (`format::kit`).
 pub const KEY_CERTIFICATE: Context = Context("nuthatch v2 authority");
 /// An index object, by its author.
 pub const INDEX: Context = Context("nuthatch v2 index object");
 
-/// The root's word that a lost ledger begins again (`replicated::ledger`).
+/// The authorization to rebuild a lost ledger, by the root (`replicated::ledger`).
 pub const CHARTER: Context = Context("nuthatch v2 charter");
 /// The ledger's own backup, by the orchestrator that wrote it.
 pub const LEDGER: Context = Context("nuthatch v2 ledger backup");
-/// An orchestrator's word for what its program speaks (`replicated::cluster_version`).
+/// The cluster versions that an orchestrator supports, by that orchestrator (`replicated::cluster_version`).
 pub const CLUSTER_VERSIONS: Context = Context("nuthatch v2 levels");
 
-/// The word of a machine that is to be a client of its own, by its new TLS key.
+/// A clone's request to become a separate client, by its new TLS key.
 pub const SEPARATION: Context = Context("nuthatch v2 separation");
-/// What it was before wants that: its old commit key signs the new TLS key.
+/// A separating clone's new TLS key, by its old commit key.
 pub const WARRANT: Context = Context("nuthatch v2 separation warrant");
-/// The root's word for what time it is (`replicated::ledger`).
+/// A statement of the current time, by the root (`replicated::ledger`).
 pub const TIME: Context = Context("nuthatch v2 time");
-/// A root key's word for the one that follows it (`record::NextRoot`).
+/// The next root key, by the previous one (`record::NextRoot`).
 pub const NEXT_ROOT: Context = Context("nuthatch v2 next root");
-/// The root's word for a domain's escrow key (`format::escrow`).
+/// A domain's escrow key, by the root (`format::escrow`).
 pub const ESCROW: Context = Context("nuthatch v2 escrow");
 
-/// That whoever asks has a client's recovery kit, by the kit.
+/// A proof of possession of a recovery kit, by the kit.
 pub const KIT_PROOF: Context = Context("nuthatch v2 kit proof");
-/// That other keys speak for a client from now on, by its recovery kit.
+/// The replacement of a client's keys, by its recovery kit.
 pub const SUCCESSION: Context = Context("nuthatch v2 succession");
-/// A recovery kit's word for the one that follows it (`format::kit`).
+/// The next recovery kit, by the previous one (`format::kit`).
 pub const NEXT_KIT: Context = Context("nuthatch v2 next kit");
-/// What a client leaves with the orchestrators, by its commit key.
+/// A key ring deposit, by the client's commit key.
 pub const DEPOSITION: Context = Context("nuthatch v2 deposition");
-/// What a client lets somebody read, by its commit key.
+/// A change to a share, by the client's commit key.
 pub const OFFER: Context = Context("nuthatch v2 offer");
 /// The programs of a version, by the release key.
 pub const RELEASE: Context = Context("nuthatch v2 release");
@@ -155,10 +154,10 @@ pub fn verify(
     key.verify_strict(&message(context, body), &signature).map_err(|_| forged("the signature does not match"))
 }
 
-/// Bytes, who signed them, and the signature.
+/// A signed message with its author.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signed {
-    /// Whose signature it is.
+    /// The signer's public key.
     pub author: PublicKey,
     /// The signed bytes, exactly as they were signed.
     pub body: Vec<u8>,
@@ -173,19 +172,19 @@ impl Signed {
         Self { author: signer.public(), body, signature }
     }
 
-    /// Checks the signature. Whether the author may say this is another question.
+    /// Checks the signature, but not whether the author is authorized.
     pub fn verify(&self, what: &'static str, context: Context) -> Result<(), DecodeError> {
         verify(what, context, &self.author, &self.body, &self.signature)
     }
 
-    /// The value that it has, if the signature matches.
+    /// Checks the signature and decodes the body.
     pub fn open<T: DeserializeOwned>(&self, what: &'static str, context: Context) -> Result<T, DecodeError> {
         self.verify(what, context)?;
         codec::decode(what, &self.body)
     }
 
-    /// BLAKE3 of author and body: what tells two records apart. The signature is
-    /// left out, since one author may sign one body in several ways.
+    /// BLAKE3 of author and body, which identifies the message. It omits the signature, since an author can produce
+    /// several valid signatures for one body.
     pub fn hash(&self) -> Hash {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.author.0).update(&self.body);

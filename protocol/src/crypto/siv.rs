@@ -1,9 +1,9 @@
 //! Deterministic encryption (SIV): equal plaintexts give equal ciphertexts, and nothing else is revealed.
 //!
-//! The construction is SIV (Rogaway and Shrimpton 2006), of BLAKE3 alone: a keyed hash of the plaintext
-//! is its tag, and the tag chooses the key stream.
+//! The construction is SIV (Rogaway and Shrimpton 2006) built from BLAKE3: a keyed hash of the plaintext is the tag,
+//! and the tag selects the key stream.
 //!
-//! Invariant: what opens gives again the tag that it had, so no bytes open under two keys.
+//! Invariant: decryption recomputes the tag, so no ciphertext is valid under two keys (key commitment).
 
 use crate::codec::DecodeError;
 
@@ -30,7 +30,7 @@ impl Keys {
         hasher.update(&(associated.len() as u64).to_le_bytes()).update(associated).update(plain).finalize()
     }
 
-    /// Seals what is open, and opens what is sealed.
+    /// XORs the key stream into `bytes`, which both encrypts and decrypts.
     fn apply(&self, tag: &[u8; TAG_LEN], bytes: &mut [u8]) {
         let mut stream = blake3::Hasher::new_keyed(&self.stream).update(tag).finalize_xof();
         let mut buffer = vec![0; bytes.len().min(STREAM_BYTES)];
@@ -41,7 +41,7 @@ impl Keys {
     }
 }
 
-/// Seals `bytes` in place. The tag has to be kept with them.
+/// Encrypts `bytes` in place, and returns the tag that must be stored with them.
 pub fn seal_in_place(key: &[u8; 32], associated: &[u8], bytes: &mut [u8]) -> [u8; TAG_LEN] {
     let keys = Keys::of(key);
     let tag = *keys.tag(associated, bytes).as_bytes();
@@ -49,7 +49,7 @@ pub fn seal_in_place(key: &[u8; 32], associated: &[u8], bytes: &mut [u8]) -> [u8
     tag
 }
 
-/// Opens `bytes` in place; if they are not what was sealed, nothing of them is left.
+/// Decrypts `bytes` in place. They are zeroed if authentication fails.
 pub fn open_in_place(
     what: &'static str,
     key: &[u8; 32],
@@ -67,7 +67,7 @@ pub fn open_in_place(
     Err(DecodeError::Forged { what, reason: "it is damaged, or was encrypted with another key" })
 }
 
-/// The tag, and behind it what was sealed.
+/// Encrypts `plain`, and returns `tag ‖ ciphertext`.
 pub fn seal(key: &[u8; 32], associated: &[u8], plain: &[u8]) -> Vec<u8> {
     let mut sealed = Vec::with_capacity(TAG_LEN + plain.len());
     sealed.extend_from_slice(&[0; TAG_LEN]);
@@ -77,7 +77,7 @@ pub fn seal(key: &[u8; 32], associated: &[u8], plain: &[u8]) -> Vec<u8> {
     sealed
 }
 
-/// The first bytes of what was sealed. They count only once all of it was opened.
+/// Decrypts the first `N` bytes without authenticating them. Trust them only after [`open`] has succeeded.
 pub fn peek<const N: usize>(key: &[u8; 32], sealed: &[u8]) -> Option<[u8; N]> {
     let (tag, sealed) = sealed.split_first_chunk()?;
     let mut start = *sealed.first_chunk()?;
@@ -85,7 +85,7 @@ pub fn peek<const N: usize>(key: &[u8; 32], sealed: &[u8]) -> Option<[u8; N]> {
     Some(start)
 }
 
-/// Opens what [`seal`] made.
+/// Decrypts the output of [`seal`].
 pub fn open(what: &'static str, key: &[u8; 32], associated: &[u8], sealed: &[u8]) -> Result<Vec<u8>, DecodeError> {
     let (tag, sealed) = sealed
         .split_first_chunk()

@@ -1,7 +1,7 @@
 //! Address objects, by which orchestrators find each other if all of them have moved. Each holds a header and a signed
 //! record (`record::NodeAddress`).
 //!
-//! Invariant: a storage can hide or repeat such a record. It cannot make one.
+//! Invariant: a storage can withhold or replay such a record, but cannot forge one.
 
 use crate::{
     codec::{self, DecodeError},
@@ -12,22 +12,22 @@ use crate::{
 };
 
 const MAGIC: Magic = Magic { bytes: b"nuthaddr", name: "address of an orchestrator" };
-/// The most that one takes, in bytes: two addresses, and a signature.
+/// The size limit in bytes, enough for two addresses and a signature.
 pub const LEN_MAX: usize = 4 << 10;
 
-/// Where those of an orchestrator lie, relative to the repository's prefix.
+/// The prefix of an orchestrator's address objects, relative to the repository's.
 pub fn place(node: &NodeId) -> String {
     format!("cluster/address/{node}")
 }
 
-/// The name of one, numbered by its version, so that the last of a listing is the newest.
+/// The name of an address object. It begins with the record's version, so the newest is listed last.
 pub fn name(version: Version, hash: Sha256) -> ObjectName {
-    // There are no more keysets than that.
+    // Keyset numbers never get this large in practice.
     let incarnation = u32::try_from(version.keyset).unwrap_or(u32::MAX);
     ObjectName { lease: LeaseId { incarnation, index: version.counter }, hash }
 }
 
-/// The bytes of one.
+/// Encodes an address object.
 pub fn encode(record: &SignedRecord) -> Vec<u8> {
     let mut bytes = format::begin(MAGIC, 0);
     bytes.extend_from_slice(&codec::encode(record));
@@ -35,7 +35,7 @@ pub fn encode(record: &SignedRecord) -> Vec<u8> {
     bytes
 }
 
-/// The record in one, not checked yet.
+/// Decodes an address object without verifying its record.
 pub fn decode(bytes: &[u8]) -> Result<SignedRecord, DecodeError> {
     codec::decode(MAGIC.name, format::body(MAGIC, bytes)?)
 }

@@ -1,12 +1,11 @@
-//! Chunks: message-locked encryption with a convergence secret (Bellare,
-//! Keelveedhi, Ristenpart 2013; Tahoe-LAFS).
+//! Chunks: message-locked encryption with a convergence secret (Bellare, Keelveedhi, Ristenpart 2013; Tahoe-LAFS).
 //!
-//! `key = keyed(chunk key, hash(plaintext))`, `payload = codec byte ‖ data`, and sealed are the nonce and
-//! what the cipher makes of the payload under keys that are derived from `key`. `id = hash(sealed)`.
+//! `key = keyed(chunk key, hash(plaintext))` and `payload = codec byte ‖ data`. A stored chunk is a nonce followed by
+//! the payload, encrypted under keys derived from `key`. Its id is the hash of those stored bytes.
 //!
-//! Invariant: a message key is a function of the plaintext, so whoever has a reference knows the chunk
-//! again, however it was compressed; and a nonce is one of the payload, so that none meets a second one.
-//! What was opened has to give the key that opened it (key commitment).
+//! Invariant: the message key depends on the plaintext and not on its compression, so a reference is enough to
+//! recognize a chunk. The nonce is derived from the payload, so two payloads never share one. A decrypted plaintext
+//! must yield the key that decrypted it (key commitment).
 
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop};
@@ -20,14 +19,14 @@ use crate::{
 
 pub use crate::crypto::aead::NONCE_LEN;
 
-/// What sealing adds to the plaintext of a chunk that is not compressed.
+/// The bytes that encryption adds to an uncompressed chunk.
 pub const OVERHEAD: usize = NONCE_LEN + 1 + TAG_LEN;
-/// No chunk or node is longer than this when it is sealed.
+/// The size limit of an encrypted chunk or node.
 pub const ENCRYPTED_MAX: usize = limits::CHUNK_BYTES_MAX + OVERHEAD;
 
 const WHAT: &str = "chunk";
 
-/// How a payload's data became its plaintext. The codec byte.
+/// The first byte of a payload, which says how its data is compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum PayloadCodec {
@@ -49,7 +48,7 @@ impl PayloadCodec {
     }
 }
 
-/// The key of one chunk. Whoever has it, and the sealed bytes, has the plaintext.
+/// The key that decrypts one chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MessageKey(pub [u8; 32]);
 
@@ -59,32 +58,32 @@ impl std::fmt::Debug for MessageKey {
     }
 }
 
-/// Which chunk key keyed a message key.
+/// Identifies the key from which a message key was derived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Under {
-    /// The client's own chunk key of this number; of a node, its tree key.
+    /// The client's own chunk key of this number or, for a node, its tree key.
     Own(u32),
     /// The domain's chunk key of this generation.
     Generation(u32),
 }
 
-/// How trees refer to a chunk: its id, never its pack.
+/// A reference from a tree to a chunk. It never names the pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ChunkRef {
-    /// Which chunk.
+    /// The chunk's id.
     pub id: ChunkId,
-    /// What opens it.
+    /// The key that decrypts it.
     pub key: MessageKey,
     /// Length of the plaintext in bytes.
     pub len: u32,
-    /// What keyed `key`.
+    /// The key from which `key` was derived.
     pub under: Under,
 }
 
-/// Keys the message keys of many chunks.
+/// The key from which the message keys of chunks are derived.
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 pub struct ChunkKey {
-    /// How they are sealed.
+    /// The cipher of those chunks.
     #[zeroize(skip)]
     pub cipher: Cipher,
     /// The key.
@@ -98,7 +97,7 @@ impl ChunkKey {
     }
 }
 
-/// What one chunk is sealed under.
+/// Derives a chunk's cipher key and nonce key.
 fn derived(key: &MessageKey) -> ([u8; 32], [u8; 32]) {
     let mut keys = [[0; 32]; 2];
     blake3::Hasher::new_derive_key("nuthatch v2 chunk").update(&key.0).finalize_xof().fill(keys.as_flattened_mut());
@@ -112,7 +111,7 @@ pub fn begin(buffer: &mut Vec<u8>, codec: PayloadCodec, data_len: usize) {
     buffer.push(codec as u8);
 }
 
-/// Seals the chunk that begins at `buffer[start..]` in place.
+/// Encrypts the chunk in `buffer[start..]` in place, and returns its id.
 pub fn seal(cipher: Cipher, key: &MessageKey, buffer: &mut Vec<u8>, start: usize) -> ChunkId {
     let (cipher_key, nonce_key) = derived(key);
     let (room, payload) = buffer[start..].split_at_mut(NONCE_LEN);
@@ -124,13 +123,13 @@ pub fn seal(cipher: Cipher, key: &MessageKey, buffer: &mut Vec<u8>, start: usize
     id_of(&buffer[start..])
 }
 
-/// The id of these sealed bytes.
+/// The id of an encrypted chunk.
 pub fn id_of(sealed: &[u8]) -> ChunkId {
     ChunkId(*blake3::hash(sealed).as_bytes())
 }
 
-/// Opens a chunk in `buffer`, which is used again, and returns its codec and its data. What comes of that
-/// counts only after [`check`].
+/// Decrypts a chunk into the reusable `buffer`, and returns its codec and data. The caller must pass the decompressed
+/// plaintext to [`check`].
 pub fn open<'a>(
     cipher: Cipher,
     sealed: &[u8],
@@ -150,7 +149,7 @@ pub fn open<'a>(
     Ok((codec, &payload[1..]))
 }
 
-/// Whether this is the plaintext of which a chunk's key was made.
+/// Checks that the plaintext yields the reference's message key.
 pub fn check(chunk_key: &ChunkKey, plain: &[u8], reference: &ChunkRef) -> Result<(), DecodeError> {
     match chunk_key.of(plain) == reference.key {
         true => Ok(()),

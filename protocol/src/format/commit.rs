@@ -1,11 +1,10 @@
 //! Commit objects: the signed objects in the storage that establish a snapshot.
 //!
-//! `header ‖ postcard(Signed)`; the signed body is `postcard(CommitBody)`. All but
-//! the manifest is readable to anyone, so that an orchestrator can check it
-//! without a key that opens anything.
+//! `header ‖ postcard(Signed)`; the signed body is `postcard(CommitBody)`. Only the manifest and the key ring are
+//! encrypted, so an orchestrator can check a commit without a decryption key.
 //!
-//! Invariant: the signature covers the manifest, the key ring, the ids of the root's nodes, the names (and so the hashes)
-//! of segments, and the id (the hash) of the commit before it.
+//! Invariant: the signature covers the manifest, the key ring, the ids of the root's nodes, the names (and so the
+//! hashes) of segments, and the id (the hash) of the previous commit.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,14 +20,14 @@ use crate::{
 
 const MAGIC: Magic = Magic { bytes: b"nuthcmmt", name: "commit" };
 
-/// What the log keeps of a commit.
+/// The fields of a commit that the ledger stores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitFacts {
     /// The lease under which everything was written.
     pub lease: LeaseId,
     /// The commit object. The snapshot's id is its hash.
     pub object: ObjectName,
-    /// Place in the client's chain of commits, from 1.
+    /// The position in the client's chain of commits, from 1.
     pub sequence: u64,
     /// The commit before it in the chain, of whatever lineage.
     pub previous: Option<SnapshotId>,
@@ -42,18 +41,18 @@ pub struct CommitFacts {
     pub bytes_stored: u64,
 }
 
-/// What a client signs when it commits.
+/// The signed contents of a commit object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitBody {
-    /// Where.
+    /// The repository.
     pub repository: RepositoryId,
-    /// Whose chunks it refers to.
+    /// The domain whose chunks it refers to.
     pub domain: DomainId,
-    /// Who.
+    /// The client.
     pub client: ClientId,
     /// The lease under which everything new was written.
     pub lease: LeaseId,
-    /// Place in the client's chain of commits, from 1.
+    /// The position in the client's chain of commits, from 1.
     pub sequence: u64,
     /// The commit before it in the chain.
     pub previous: Option<SnapshotId>,
@@ -61,26 +60,25 @@ pub struct CommitBody {
     pub lineage: LineageId,
     /// Whether it is a whole backup, or a part of one that goes on in the next lease.
     pub complete: bool,
-    /// When it was made, by the client's clock: if the log that decided it is lost, nobody else knows.
+    /// The time of the commit by the client's clock. It is the only source of that time if the ledger is lost.
     pub at: UnixMillis,
     /// The nodes of the root directory: all that the snapshot needs is found through them.
     pub nodes: Vec<ChunkId>,
-    /// Nodes that hold what a part of a backup has read of a file that is not in its tree yet: the next commit
-    /// needs it.
+    /// Nodes that keep the chunks of a partly read file alive for the next commit. The file is not in the tree yet.
     pub held: Vec<ChunkId>,
     /// Index segments written under the lease.
     pub segments: Vec<ObjectName>,
     /// Bytes of packs and segments written under the lease.
     pub bytes_stored: u64,
-    /// The `KeyCertificate` of whose commit key this is, signed by the client's kit.
+    /// The `KeyCertificate` of the commit key, signed by the client's recovery kit.
     pub authority: Signed,
-    /// The client's sealed key ring, for the kit.
+    /// The client's key ring, wrapped for the recovery kit.
     pub ring: Blob,
-    /// The number of the own secret under which the manifest is sealed.
+    /// The number of the `OwnSecret` that encrypts the manifest.
     pub own: u32,
-    /// The sealed manifest.
+    /// The encrypted manifest.
     pub manifest: Blob,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
@@ -89,7 +87,7 @@ pub struct CommitBody {
 pub struct CommitObject;
 
 impl CommitObject {
-    /// The bytes of a commit object.
+    /// Signs and encodes a commit object.
     pub fn seal(body: &CommitBody, signer: &Signer) -> Vec<u8> {
         let signed = Signed::new(signer, sign::COMMIT, codec::encode(body));
         let mut bytes = format::begin(MAGIC, 0);
@@ -98,7 +96,7 @@ impl CommitObject {
         bytes
     }
 
-    /// Checks form, and that one of these keys has signed it. Takes no key that opens anything.
+    /// Decodes a commit object, and checks that one of `commit_keys` signed it. Nothing is decrypted.
     pub fn open(bytes: &[u8], commit_keys: &[PublicKey]) -> Result<CommitBody, DecodeError> {
         let what = MAGIC.name;
         let signed: Signed = codec::decode(what, format::body(MAGIC, bytes)?)?;
@@ -138,8 +136,8 @@ impl CommitBody {
         self.imported().map_or(self.at, |original| original.min(self.at))
     }
 
-    /// Reads a commit of a client that its own authority answers for. Whether the kit which signed that is the
-    /// client's, who asks has to know.
+    /// Decodes a commit, and verifies it against its embedded key certificate. The caller must check that the
+    /// certificate's recovery kit is the client's.
     pub fn with_authority(bytes: &[u8], client: &ClientId) -> Result<(Self, KeyCertificate), DecodeError> {
         let what = MAGIC.name;
         let signed: Signed = codec::decode(what, format::body(MAGIC, bytes)?)?;
@@ -151,7 +149,7 @@ impl CommitBody {
         }
     }
 
-    /// What the log keeps of this commit, if its object has this name.
+    /// The fields that the ledger stores, for the commit object of this name.
     pub fn facts(&self, object: ObjectName) -> CommitFacts {
         CommitFacts {
             lease: self.lease,

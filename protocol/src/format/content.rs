@@ -1,7 +1,7 @@
 //! File contents: an ordered list of any number of pieces.
 //!
-//! Invariant: a piece says how many bytes of the file it is, and so does one that stands for a list of others;
-//! whoever wants a part of a file reads the nodes that lead there, and no others.
+//! Invariant: every piece, including a nested list, states its length in bytes. Reading a range of a file therefore
+//! needs only the nodes on the path to that range.
 
 use std::convert::Infallible;
 
@@ -17,33 +17,33 @@ use crate::{
     limits,
 };
 
-/// What a file has in it.
+/// The contents of a file.
 pub type Content<R = ChunkRef> = Vec<Piece<R>>;
 
 /// Some bytes of a file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Piece<R = ChunkRef> {
-    /// These, at most [`limits::INLINE_BYTES_MAX`].
+    /// Inline data of at most [`limits::INLINE_BYTES_MAX`] bytes.
     Bytes(Blob),
-    /// A hole: so many zeros, which take no room.
+    /// A hole of this many zeros, which are not stored.
     Hole(u64),
-    /// Those of a chunk.
+    /// The contents of a chunk.
     Chunk(R),
-    /// Those of a list of pieces.
+    /// A nested list of pieces.
     List(PieceList<R>),
 }
 
 /// Pieces in a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PieceList<R = ChunkRef> {
-    /// How many bytes they are.
+    /// Their total length in bytes.
     pub len: u64,
-    /// What has them.
+    /// The node that holds them.
     pub node: R,
 }
 
 impl<R> Piece<R> {
-    /// The same with another reference. `convert` is told whether it is to a node.
+    /// Converts the reference. The second argument of `convert` is true for a node.
     pub(super) fn map<S, E>(self, convert: &mut impl FnMut(R, bool) -> Result<S, E>) -> Result<Piece<S>, E> {
         Ok(match self {
             Self::Bytes(bytes) => Piece::Bytes(bytes),
@@ -55,7 +55,7 @@ impl<R> Piece<R> {
 }
 
 impl Piece {
-    /// How many bytes of the file it is.
+    /// The number of file bytes that it covers.
     pub fn len(&self) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes.0.len() as u64,
@@ -65,7 +65,7 @@ impl Piece {
         }
     }
 
-    /// Whether it is none. No writer makes such a piece.
+    /// Whether it covers no bytes, which is invalid.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -98,13 +98,13 @@ fn place(piece: Piece, places: &mut ChunkPositions) -> Piece<PositionedRef> {
     placed
 }
 
-/// How many bytes these are.
+/// The total length of the pieces in bytes.
 pub fn total(pieces: &[Piece]) -> u64 {
-    // What is forged may be longer than any file.
+    // Forged lengths could overflow.
     pieces.iter().fold(0, |sum, piece| sum.saturating_add(piece.len()))
 }
 
-/// Refuses pieces that no writer makes.
+/// Refuses empty pieces and oversized inline data.
 pub(super) fn check(pieces: &[Piece]) -> Result<(), DecodeError> {
     let is_long = |piece: &Piece| matches!(piece, Piece::Bytes(bytes) if bytes.0.len() > limits::INLINE_BYTES_MAX);
     match pieces.iter().any(|piece| piece.is_empty() || is_long(piece)) {

@@ -1,6 +1,6 @@
 //! Escrow: the key to a client's key rings, encrypted to a public key whose private half is offline.
 //!
-//! Invariant: nothing that signs is ever in it. Who has the escrow key reads a client's backups, and cannot act as it.
+//! Invariant: no signing key is escrowed. The escrow key can decrypt a client's backups, but cannot impersonate it.
 
 use std::{fmt, str::FromStr};
 
@@ -21,7 +21,7 @@ use crate::{
     ids::{ClusterId, DomainId, EncryptionKey, PublicKey},
 };
 
-/// The public half of an escrow key, as people hand it over.
+/// The text form of an `EscrowKey`.
 pub const KEY: Text = Text { what: "escrow key", prefix: "nuthatch-escrow-key-" };
 /// One `KeyPart`.
 pub const PART: Text = Text { what: "part of an escrow key", prefix: "nuthatch-escrow-part-" };
@@ -49,28 +49,28 @@ impl FromStr for EscrowKey {
     }
 }
 
-/// What one person keeps of the private half: a share of its seed (Shamir, 1979), byte by byte in GF(256).
+/// One person's share of the private key's seed (Shamir, 1979), split byte by byte in GF(256).
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub struct KeyPart {
-    /// Of which key.
+    /// The public key that it belongs to.
     #[zeroize(skip)]
     pub key: EscrowKey,
-    /// How many different ones it takes.
+    /// The number of distinct shares that recover the key.
     pub needed: u8,
-    /// Where the polynomials were evaluated, and the 32 values there.
+    /// The x coordinate, followed by the values of the 32 polynomials there.
     pub share: Vec<u8>,
 }
 
-/// The root's word that a domain's members are to seal to a key. No admin can say so: it opens backups.
+/// Names a domain's escrow key. It needs the root's signature, not an admin's, because that key decrypts backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Escrow {
-    /// In which cluster.
+    /// The cluster.
     pub cluster: ClusterId,
-    /// Whose members.
+    /// The domain.
     pub domain: DomainId,
-    /// To which key.
+    /// The escrow key.
     pub key: EscrowKey,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
@@ -93,17 +93,17 @@ impl Escrow {
     }
 }
 
-/// A key ring, and the key that escrow had of it.
+/// A key ring with its key, recovered from escrow.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenRing {
-    /// As it was left with the orchestrators.
+    /// The ring as it was deposited with the orchestrators.
     pub ring: WrappedRing,
-    /// Opens it, and those in commits of the same authority.
+    /// Decrypts this ring, and the rings in commits under the same key certificate.
     pub key: RingKey,
 }
 
 impl EscrowKey {
-    /// Seals the key of the rings of this authority.
+    /// Wraps the ring key of a key certificate for this escrow key.
     pub fn seal(
         &self,
         authority: &Signed,
@@ -115,7 +115,7 @@ impl EscrowKey {
 }
 
 impl OpenRing {
-    /// Opens a ring with the private half of an escrow key. None if nothing in it is sealed to that.
+    /// Recovers a ring's key with a private escrow key. Returns `None` if the ring has no box for that key.
     pub fn of(ring: WrappedRing, secret: &DecryptionKey) -> Option<Result<Self, DecodeError>> {
         let sealed = ring.escrow.iter().find(|sealed| sealed.to == secret.public())?;
         let key = secret.open(sealed, &info(&ring.authority)).and_then(|key| codec::decode::<RingKey>(WHAT, &key));

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{codec::blob::Blob, ids::ChunkId};
 
-/// With seven probes and ten bits for each id, 0.8% of foreign ids seem to be there.
+/// Seven probes and ten bits for each id give 0.8% false positives.
 const BITS_PER_ID: usize = 10;
 const PROBES: usize = 7;
 
-/// Says of an id that it is certainly not there, or perhaps is.
+/// A set of chunk ids with false positives but no false negatives.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter {
     bits: Blob,

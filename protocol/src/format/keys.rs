@@ -12,18 +12,18 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 use super::chunk::ChunkKey;
 use crate::{codec::DecodeError, crypto::aead::Cipher, format::Fields, ids::LineageId};
 
-/// What chunks that members of a domain share are sealed under, until the next one.
+/// One generation of the secret that encrypts a domain's shared chunks. A rotation adds the next.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
-    /// Which one.
+    /// The generation's number.
     pub number: u32,
-    /// How they are sealed.
+    /// The cipher of its chunks.
     pub cipher: Cipher,
     /// The convergence secret.
     pub secret: [u8; 32],
 }
 
-/// Shows which chunks a client's snapshots need, and nothing else of them.
+/// Decrypts the chunk ids that a client's snapshots refer to, and nothing else.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeeperKey(pub [u8; 32]);
 
@@ -33,17 +33,16 @@ impl fmt::Debug for KeeperKey {
     }
 }
 
-/// What a domain's index is sealed under, until the next one: its segments, and its packs' tables of
-/// contents. Orchestrators have it too.
+/// Encrypts a domain's index segments and pack tables until the next rotation. Orchestrators have it too.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub struct IndexKey {
-    /// Which one.
+    /// The key's number.
     pub number: u32,
     /// The key.
     pub secret: [u8; 32],
 }
 
-/// All so far: older ones still open what they sealed.
+/// All index keys of a domain. The older ones are kept for decryption.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub struct IndexKeys {
     newest: IndexKey,
@@ -51,23 +50,23 @@ pub struct IndexKeys {
 }
 
 impl IndexKeys {
-    /// The first.
+    /// A set that holds only key 1.
     pub fn new(secret: [u8; 32]) -> Self {
         Self { newest: IndexKey { number: 1, secret }, older: Vec::new() }
     }
 
-    /// These, in any order. None if there are none.
+    /// A set of keys, given in any order. Returns `None` if there are none.
     pub fn of(mut keys: Vec<IndexKey>) -> Option<Self> {
         keys.sort_unstable_by_key(|key| key.number);
         Some(Self { newest: keys.pop()?, older: keys })
     }
 
-    /// What new objects are sealed under.
+    /// The key that encrypts new objects.
     pub fn newest(&self) -> &IndexKey {
         &self.newest
     }
 
-    /// Takes the keys that it lacks. What a number meant, it goes on to mean.
+    /// Adds the missing keys. An existing number keeps its key.
     pub fn add(&mut self, others: &Self) {
         self.older.push(self.newest.clone());
         add_missing(&mut self.older, &others.iter().cloned().collect::<Vec<_>>(), |key| key.number);
@@ -76,7 +75,7 @@ impl IndexKeys {
         }
     }
 
-    /// The same keys, of which that of this generation seals what is new, or the last one before it.
+    /// Selects the key of `generation`, or else the last one before it, for encrypting new objects.
     pub fn sealing_for(mut self, generation: u32) -> Self {
         if self.newest.number > Self::number_of(generation)
             && let Some(named) = self.older.iter_mut().rfind(|key| key.number <= Self::number_of(generation))
@@ -108,16 +107,16 @@ impl std::fmt::Debug for IndexKeys {
     }
 }
 
-/// The last number that a generation may have under a keyset; under the next they begin above it. So none is given
-/// twice, whatever an admin has said who was removed, or a ledger has forgotten that was rebuilt.
+/// The highest generation number allowed under a keyset. The next keyset starts above it, so no number is reused, even
+/// if a removed admin issued it or a rebuilt ledger has forgotten it.
 pub fn last_generation(keyset: u64) -> u32 {
     u32::try_from(keyset.saturating_mul(crate::limits::GENERATIONS_MAX as u64)).unwrap_or(u32::MAX)
 }
 
-/// Adds those to a list whose numbers it lacks, and puts it in their order.
+/// Adds the items whose numbers are not in `list`, and sorts it by number.
 pub(crate) fn add_missing<T: Clone>(list: &mut Vec<T>, others: &[T], number: impl Fn(&T) -> u32) {
     list.extend_from_slice(others);
-    // Of equal ones the first stays in front.
+    // The sort is stable, so existing items win.
     list.sort_by_key(&number);
     list.dedup_by_key(|one| number(one));
 }
@@ -128,13 +127,13 @@ fn derive(context: &'static str, secret: &[u8; 32], more: &[u8]) -> [u8; 32] {
     *hasher.finalize().as_bytes()
 }
 
-/// Keys the message keys of a generation's chunks.
+/// The key from which the message keys of a generation's chunks are derived.
 pub fn chunk_key(generation: &Generation) -> ChunkKey {
     let Generation { cipher, secret, .. } = generation;
     ChunkKey { cipher: *cipher, secret: derive("nuthatch v2 chunk key", secret, &[cipher.suite()]) }
 }
 
-/// Keys the message keys of a client's own chunks: those of files that it does not share.
+/// The key from which the message keys of a client's unshared chunks are derived.
 pub fn own_chunk_key(client_secret: &[u8; 32]) -> ChunkKey {
     let cipher = Cipher::ChaCha20Poly1305;
     ChunkKey { cipher, secret: derive("nuthatch v2 own chunk key", client_secret, &[cipher.suite()]) }
@@ -150,7 +149,7 @@ pub fn gear_table(convergence: &[u8; 32]) -> [u64; 256] {
     std::array::from_fn(|_| fields.u64().unwrap_or_default())
 }
 
-/// Seals the manifests of a client's snapshots.
+/// The key that encrypts a client's manifests.
 pub fn manifest_key(client_secret: &[u8; 32]) -> [u8; 32] {
     derive("nuthatch v2 manifest key", client_secret, b"")
 }
@@ -170,27 +169,27 @@ pub fn lineage(client_secret: &[u8; 32], sources: &[&[u8]]) -> LineageId {
     LineageId(id)
 }
 
-/// Keys the keys of a client's tree nodes.
+/// The key from which the message keys of a client's tree nodes are derived.
 pub fn tree_key(client_secret: &[u8; 32]) -> [u8; 32] {
     derive("nuthatch v2 tree key", client_secret, b"")
 }
 
-/// Shows which chunks a client's tree nodes need.
+/// The key that decrypts the chunk ids listed in a client's tree nodes.
 pub fn keeper_key(client_secret: &[u8; 32]) -> [u8; 32] {
     derive("nuthatch v2 keeper key", client_secret, b"")
 }
 
-/// Seals the tables of contents of packs.
+/// The key that encrypts pack tables.
 pub fn pack_table_key(index: &IndexKey) -> [u8; 32] {
     derive("nuthatch v2 pack table", &index.secret, b"")
 }
 
-/// Seals head and blocks of index objects.
+/// The key that encrypts the head and blocks of index objects.
 pub fn index_object_key(index: &IndexKey) -> [u8; 32] {
     derive("nuthatch v2 index object", &index.secret, b"")
 }
 
-/// Seals and names what a client keeps in its local cache.
+/// The key that encrypts and names the entries of a client's local cache.
 pub fn cache_key(client_secret: &[u8; 32]) -> [u8; 32] {
     derive("nuthatch v2 cache key", client_secret, b"")
 }

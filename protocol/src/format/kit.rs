@@ -1,12 +1,12 @@
 //! A client's recovery kit: one secret that decrypts the key ring in each of the client's commits.
 //!
-//! From the kit's secret come a key that opens **key rings**: all keys that it takes to restore what the client
-//! made; one that signs **authorities**: which commit key speaks for the client; and one to which others seal what
-//! they have for the kit. To back up, the client needs only the first, and each authority has another: a machine
-//! whose place was taken opens nothing of its successor's.
+//! Three keys are derived from it. The ring key decrypts **key rings**, which hold all keys needed for a restore. The
+//! signing key signs **key certificates**, which name the client's commit key. The third decrypts messages to the kit.
+//! A machine needs only the ring key to back up. Each certificate has its own, so a replaced machine cannot decrypt its
+//! successor's rings.
 //!
-//! Invariant: who has the kit believes no key ring but one of a commit whose author the kit itself has named. So
-//! nobody who can write to the storage can have a client go on with keys that are not its own.
+//! Invariant: recovery trusts a key ring only from a commit whose author the kit has certified. An attacker with write
+//! access to the storage therefore cannot plant keys on a recovered client.
 
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
@@ -26,9 +26,9 @@ use crate::{
 
 const KEY_CERTIFICATE: &str = "client key certificate";
 const RING: &str = "key ring";
-/// The extension of an authority that has the commit keys of those before it. It must be understood.
+/// The critical certificate extension that lists the client's earlier commit keys.
 const EARLIER: u32 = 1;
-/// The extension of an authority that names a new kit: the signature of the one before.
+/// The certificate extension with the previous kit's signature for a new kit.
 const HANDED_OVER: u32 = 2;
 
 /// The secret of a recovery kit.
@@ -38,30 +38,30 @@ pub struct Kit(pub [u8; 32]);
 /// The public halves of a kit's keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KitKeys {
-    /// What others have for it later is sealed to this.
+    /// The key to which messages for the kit are encrypted.
     pub opening: EncryptionKey,
-    /// Signs authorities.
+    /// The key that verifies key certificates.
     pub signing: PublicKey,
 }
 
-/// Which commit key speaks for a client, as its kit has signed it.
+/// Binds a commit key to a client. It is signed by the client's recovery kit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyCertificate {
     /// The first root key of its cluster.
     pub root: PublicKey,
-    /// Which client.
+    /// The client.
     pub client: ClientId,
-    /// Counts up from 1: a higher one ends those before it.
+    /// The serial number, from 1. A certificate supersedes those with lower numbers.
     pub number: u64,
     /// The commit key.
     pub commit: PublicKey,
-    /// The kit that opens what is committed from now on.
+    /// The recovery kit for commits under this certificate.
     pub kit: KitKeys,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
-/// All that it takes to restore what a client made.
+/// All keys needed to restore a client's snapshots.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ring {
     /// The domain, as the client knows it.
@@ -72,29 +72,29 @@ pub struct Ring {
     pub index: IndexKeys,
     /// The client's own secrets.
     pub own: Vec<OwnSecret>,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
-/// What the key rings of one authority are sealed under. The client has it as well, which has all that is in them.
+/// Wraps the key rings of one key certificate. The client has it too, since it already knows their contents.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub struct RingKey(pub [u8; 32]);
 
-/// A key ring as it lies with others.
+/// An encrypted key ring, as it is stored outside the client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrappedRing {
-    /// The `KeyCertificate` under which it was sealed.
+    /// The `KeyCertificate` that it belongs to.
     pub authority: Signed,
-    /// The sealed `Ring`.
+    /// The encrypted `Ring`.
     pub ring: Blob,
-    /// Its key, for each escrow key that is to open it (`format::escrow`).
+    /// The ring key, wrapped for each escrow key (`format::escrow`).
     pub escrow: Vec<EncryptedBox>,
 }
 
 /// A secret of the client alone, from which the keys of its trees and manifests come.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub struct OwnSecret {
-    /// Which one, from 1: each succession brings a higher one.
+    /// The secret's number, from 1. Each key replacement adds a higher one.
     pub number: u32,
     /// The secret.
     pub secret: [u8; 32],
@@ -113,37 +113,36 @@ impl std::fmt::Debug for Ring {
 }
 
 impl Ring {
-    /// Takes what a later ring of the same client has beyond this one. Nothing is replaced: whoever had the machine
-    /// later may have put anything into that.
+    /// Adds the missing keys from a later ring of the same client. Existing keys are never replaced, because the later
+    /// ring may come from a compromised machine.
     pub fn add(&mut self, later: &Self) {
         self.add_welcome(&later.welcome());
         self.add_own(&later.own);
     }
 
-    /// The same of a domain's secrets.
+    /// Adds the missing secrets of the domain.
     pub fn add_welcome(&mut self, later: &Welcome) {
         keys::add_missing(&mut self.generations, &later.generations, |generation| generation.number);
         self.index.add(&later.index);
     }
 
-    /// The same of own secrets.
     fn add_own(&mut self, later: &[OwnSecret]) {
         keys::add_missing(&mut self.own, later, |own| own.number);
     }
 
-    /// What it has of its domain's secrets.
+    /// The domain's secrets in this ring.
     pub fn welcome(&self) -> Welcome {
         Welcome { generations: self.generations.clone(), index: self.index.clone(), more: Extensions::default() }
     }
 }
 
 impl WrappedRing {
-    /// Seals a ring under an authority, which was `signed` so.
+    /// Wraps a ring under a key certificate, which is given in both signed and decoded form.
     pub fn new(signed: Signed, authority: &KeyCertificate, key: &RingKey, ring: &Ring) -> Self {
         Self { authority: signed, ring: Blob(authority.wrap_ring(key, ring)), escrow: Vec::new() }
     }
 
-    /// Its authority, and what is in it.
+    /// Verifies the key certificate and decrypts the ring.
     pub fn open(&self, key: &RingKey) -> Result<(KeyCertificate, Ring), DecodeError> {
         let authority = KeyCertificate::open(&self.authority)?;
         let ring = authority.open_ring(key, &self.ring.0)?;
@@ -174,12 +173,12 @@ impl Kit {
         rest.iter().all(|byte| *byte == 0).then_some(*seed)
     }
 
-    /// What others may know of it.
+    /// The kit's public keys.
     pub fn keys(&self) -> KitKeys {
         KitKeys { opening: self.opener().public(), signing: self.signer().public() }
     }
 
-    /// Opens what is sealed to it.
+    /// The private key that decrypts messages to the kit.
     pub fn opener(&self) -> DecryptionKey {
         DecryptionKey::from_seed(&Zeroizing::new(blake3::derive_key("nuthatch v2 kit opening key", &self.0)))
     }
@@ -188,19 +187,20 @@ impl Kit {
         Signer::from_seed(&Zeroizing::new(blake3::derive_key("nuthatch v2 kit signing key", &self.0)))
     }
 
-    /// Signs something in its client's name.
+    /// Signs a value with the kit's signing key.
     pub fn sign<T: Serialize>(&self, context: Context, value: &T) -> Signed {
         Signed::new(&self.signer(), context, codec::encode(value))
     }
 
-    /// Says that a new client's commit key speaks for it.
+    /// Issues a new client's first key certificate.
     pub fn authorize(&self, root: PublicKey, client: ClientId, commit: PublicKey) -> Signed {
         let authority =
             KeyCertificate { root, client, number: 1, commit, kit: self.keys(), more: Extensions::default() };
         self.sign(sign::KEY_CERTIFICATE, &authority)
     }
 
-    /// Says that another commit key speaks for a client from now on, and which did before. The `next` kit may be this one.
+    /// Issues the certificate that follows `last`, listing the earlier commit keys. `next` may be this kit or a new
+    /// one.
     pub fn authorize_next(&self, last: &KeyCertificate, commit: PublicKey, next: &Self) -> Signed {
         let mut more = Extensions::default();
         more.set(EARLIER, &last.commit_keys());
@@ -213,12 +213,12 @@ impl Kit {
         next.sign(sign::KEY_CERTIFICATE, &authority)
     }
 
-    /// What the key rings of a new client are sealed under.
+    /// The ring key of a client's first key certificate.
     pub fn first_ring_key(&self) -> RingKey {
         RingKey(blake3::derive_key("nuthatch v2 key ring", &self.0))
     }
 
-    /// What the key rings of an authority are sealed under. None if this kit has not signed that.
+    /// The ring key of a key certificate, or `None` if the certificate names another kit.
     pub fn ring_key(&self, authority: &KeyCertificate) -> Option<RingKey> {
         let later = || {
             let mut hasher = blake3::Hasher::new_derive_key("nuthatch v2 later key ring");
@@ -230,7 +230,7 @@ impl Kit {
 }
 
 impl KeyCertificate {
-    /// Reads one that the kit has signed which it names itself. Whether that is the client's, who asks has to know.
+    /// Decodes a certificate and checks its self-signature. The caller must check that the kit is the client's.
     pub fn open(signed: &Signed) -> Result<Self, DecodeError> {
         let authority: Self = signed.open(KEY_CERTIFICATE, sign::KEY_CERTIFICATE)?;
         if authority.kit.signing != signed.author {
@@ -262,18 +262,18 @@ impl KeyCertificate {
         keys
     }
 
-    /// Seals a key ring for whoever has the kit.
+    /// Encrypts a key ring for the holder of the kit.
     pub fn wrap_ring(&self, key: &RingKey, ring: &Ring) -> Vec<u8> {
         siv::seal(&key.0, &self.place(), &Zeroizing::new(codec::encode(ring)))
     }
 
-    /// Opens one that was sealed under this authority.
+    /// Decrypts a key ring that was wrapped under this certificate.
     pub fn open_ring(&self, key: &RingKey, ring: &[u8]) -> Result<Ring, DecodeError> {
         let ring: Ring = codec::decode(RING, &Zeroizing::new(siv::open(RING, &key.0, &self.place(), ring)?))?;
         ring.more.understood(RING, &[]).map(|()| ring)
     }
 
-    /// A ring is for one authority.
+    /// The associated data that binds a ring to this certificate.
     fn place(&self) -> Vec<u8> {
         [&self.client.0[..], &self.number.to_le_bytes()].concat()
     }

@@ -1,12 +1,11 @@
 //! Ledger backups, from which a cluster is rebuilt when all orchestrators are lost.
 //!
-//! A *head* names *volumes*. What a later one says takes the place of what an earlier one said,
-//! so that a backup writes what has changed since the one before, and names its volumes again.
-//! `header ‖ postcard(Signed)`, the signed body is `postcard(Head)`; a volume is
-//! `header ‖ postcard(EncryptedBox)`, which holds `postcard(Vec<Kept>)`.
+//! A *head* lists *volumes*, and later volumes override earlier ones. An incremental backup writes only the changes,
+//! and lists the previous backup's volumes again. A head is `header ‖ postcard(Signed)` with the body `postcard(Head)`.
+//! A volume is `header ‖ postcard(EncryptedBox)`, which holds `postcard(Vec<Kept>)`.
 //!
-//! Invariant: an orchestrator that wrote a backup cannot read one, nor can a storage: only
-//! the root's private key opens it. What a head says is signed by its author's TLS key.
+//! Invariant: only the root's private key decrypts a backup; its author and the storage cannot. A head is signed by its
+//! author's TLS key.
 
 use std::collections::BTreeSet;
 
@@ -31,56 +30,56 @@ const VOLUME: Magic = Magic { bytes: b"nuthvolm", name: "volume of a ledger back
 /// HPKE's `info` for a volume.
 const INFO: &[u8] = b"nuthatch v2 ledger backup";
 
-/// Things in one volume: twice what one of the shortest parts has.
+/// The limit on items in a volume: twice as many as a volume of the smallest parts holds.
 const KEPT_MAX: usize = 512 << 10;
 
-/// Where heads lie, relative to the repository's prefix.
+/// The prefix of heads, relative to the repository's.
 pub const HEADS: &str = "cluster/ledger";
-/// Where volumes lie.
+/// The prefix of volumes.
 pub const VOLUMES: &str = "cluster/volume";
 
-/// What a backup is, and where the rest of it lies.
+/// The metadata and volume list of a ledger backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
-    /// Of which cluster.
+    /// The cluster.
     pub cluster: ClusterId,
-    /// Of which life of its ledger.
+    /// The ledger's incarnation, which each rebuild raises.
     pub incarnation: u32,
     /// The index of the last entry that was applied.
     pub applied: u64,
-    /// The level of the log: who does not speak it cannot read the ledger's parts.
+    /// The cluster version that a program must support to read the ledger's parts.
     pub level: u8,
-    /// The newest keyset: its author is one of the orchestrators that it names.
+    /// The newest keyset, which must list the head's author as an orchestrator.
     pub keyset: SignedRecord,
-    /// When it was written, by its author's clock.
+    /// The time of the backup, by its author's clock.
     pub at: UnixMillis,
-    /// How many clients are in it.
+    /// The number of clients.
     pub clients: u64,
-    /// How many snapshots.
+    /// The number of snapshots.
     pub snapshots: u64,
     /// The volumes, in order: at most `limits::LEDGER_VOLUMES_MAX`.
     pub volumes: Vec<ObjectName>,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
-/// One thing that is kept.
+/// One item in a volume.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kept {
     /// A converging record, as it was signed.
     Record(SignedRecord),
     /// A secret that the orchestrators share.
     Secret {
-        /// Which.
+        /// The secret's id.
         id: SecretId,
-        /// Salt and secret, as they are sealed.
+        /// The salt, followed by the secret.
         secret: Vec<u8>,
     },
-    /// A part of what the log has decided.
+    /// A part of the ledger.
     Part {
-        /// Which.
+        /// The part's encoded key.
         key: Blob,
-        /// Its bytes. None: there is no such part any more.
+        /// Its bytes, or `None` if it was deleted.
         part: Option<Blob>,
     },
 }
@@ -96,13 +95,13 @@ impl std::fmt::Debug for Kept {
     }
 }
 
-/// The name of an object of a backup: numbered by incarnation and applied index, so that the last of
-/// a listing are the newest. Several have the same number if nothing is decided any more.
+/// The name of a head or volume. It begins with the incarnation and applied index, so the newest are listed last.
+/// Backups share that prefix if nothing was committed between them.
 pub fn name(incarnation: u32, applied: u64, hash: Sha256) -> ObjectName {
     ObjectName { lease: LeaseId { incarnation, index: applied }, hash }
 }
 
-/// The key to which backups are sealed: the root's Ed25519 key as an X25519 key. Using one
+/// The key to which backups are encrypted: the root's Ed25519 key as an X25519 key. Using one
 /// key pair for both is sound (Thormarker, "On using the same key pair for Ed25519 and an
 /// X25519 based KEM", 2021).
 pub fn sealing_key(root: &PublicKey) -> Result<EncryptionKey, DecodeError> {
@@ -129,7 +128,7 @@ pub fn open_volume(root: &DecryptionKey, bytes: &[u8]) -> Result<Vec<Kept>, Deco
     Ok(kept)
 }
 
-/// What is in a volume.
+/// The plaintext of a volume.
 #[derive(Deserialize)]
 struct Volume {
     #[serde(deserialize_with = "codec::at_most::<KEPT_MAX, _, _>")]
@@ -137,7 +136,7 @@ struct Volume {
 }
 
 impl Head {
-    /// The bytes of a head.
+    /// Signs and encodes the head.
     pub fn seal(&self, author: &Signer) -> Vec<u8> {
         let mut bytes = format::begin(HEAD, 0);
         bytes.extend_from_slice(&codec::encode(&Signed::new(author, sign::LEDGER, codec::encode(self))));
@@ -145,7 +144,7 @@ impl Head {
         bytes
     }
 
-    /// Reads a head of a cluster, and who wrote it: an orchestrator of the keyset that it names.
+    /// Decodes and verifies a head. Also returns its author, which must be an orchestrator in the head's keyset.
     pub fn open(bytes: &[u8], cluster: &ClusterId) -> Result<(PublicKey, Self), DecodeError> {
         let what = HEAD.name;
         let signed: Signed = codec::decode(what, format::body(HEAD, bytes)?)?;
@@ -160,7 +159,7 @@ impl Head {
             return Err(DecodeError::Malformed { what, reason });
         }
         head.more.understood(what, &[])?;
-        // Nothing else of it is read if it was not written by who may.
+        // Check the author before any volume is read.
         let keyset = Record::open(head.keyset.clone(), cluster)?;
         let is_author = |node: &Orchestrator| node.key == signed.author;
         match keyset.payload() {

@@ -1,10 +1,9 @@
 //! Lists of any length: the pieces of a file, the nodes of a directory.
 //!
-//! A short list stands in an entry. A longer one is cut into nodes, and the entry has an item for each of
-//! these, and so on: whatever its length, a list costs an entry at most [`SHORT_MAX`] items.
+//! A short list is stored in its entry. A longer one is split into nodes, recursively, so that an entry never holds
+//! more than [`SHORT_MAX`] items.
 //!
-//! Invariant: lists are cut where they say so themselves (by the keys of what they refer to), so an edit
-//! changes the nodes around it and no others.
+//! Invariant: node boundaries are content-defined, by the keys in the references, so an edit changes only nearby nodes.
 
 use crate::{
     codec::DecodeError,
@@ -14,7 +13,7 @@ use crate::{
     },
 };
 
-/// Items that an entry has itself: about 4 KiB.
+/// The limit on items stored directly in an entry: about 4 KiB.
 pub const SHORT_MAX: usize = 64;
 /// A node is not cut before it has this many items.
 const NODE_MIN: usize = 256;
@@ -23,17 +22,17 @@ const NODE_MAX: usize = 4096;
 /// One item in 1024 ends a node.
 const NODE_MASK: u32 = 1023;
 
-/// What a list is of.
+/// An element of a list.
 pub trait Item: Clone {
-    /// Stands for these, which `node` has.
+    /// The parent item that refers to `node`, which holds `items`.
     fn above(items: &[Self], node: ChunkRef) -> Self;
-    /// What it refers to, and whether that is a node.
+    /// The item's reference, if any, and whether it points to a node.
     fn reference(&self) -> Option<(&ChunkRef, bool)>;
-    /// A node that has these.
+    /// Encodes items as a node.
     fn node(items: &[Self]) -> Node;
 }
 
-/// Gathers a list. Nodes are handed out to be sealed, and come back as items one level up.
+/// Builds a list. Each full node is passed to a callback for encryption, and becomes an item one level up.
 #[derive(Debug, Clone)]
 pub struct ListBuilder<T> {
     levels: Vec<Vec<T>>,
@@ -46,7 +45,7 @@ impl<T> Default for ListBuilder<T> {
 }
 
 impl<T: Item> ListBuilder<T> {
-    /// What was added and is in no node yet, and the nodes: each with whether it is one.
+    /// The references that are not in a finished node yet, each with whether it points to a node.
     pub fn waiting(&self) -> impl Iterator<Item = (&ChunkRef, bool)> {
         self.levels.iter().flatten().filter_map(Item::reference)
     }
@@ -70,7 +69,7 @@ impl<T: Item> ListBuilder<T> {
         Ok(())
     }
 
-    /// The whole list.
+    /// Flushes the remaining nodes, and returns the top-level items.
     pub fn finish<E>(mut self, seal: &mut dyn FnMut(Node) -> Result<ChunkRef, E>) -> Result<Vec<T>, E> {
         let mut level = 0;
         loop {
@@ -92,7 +91,7 @@ impl<T: Item> ListBuilder<T> {
 }
 
 fn ends_node<T: Item>(len: usize, last: &T) -> bool {
-    // What refers to nothing, as a hole, says nothing.
+    // An item without a reference, such as a hole, is never a content-defined boundary.
     let says_so = last.reference().is_some_and(|(reference, _)| {
         let [a, b, c, d, ..] = reference.key.0;
         u32::from_le_bytes([a, b, c, d]) & NODE_MASK == 0
@@ -100,7 +99,7 @@ fn ends_node<T: Item>(len: usize, last: &T) -> bool {
     len >= NODE_MAX || len >= NODE_MIN && says_so
 }
 
-/// Refuses what no writer puts into one node.
+/// Refuses a node that is empty or has too many items.
 pub(super) fn check_node<T>(items: &[T]) -> Result<(), DecodeError> {
     if items.is_empty() || items.len() > NODE_MAX {
         return Err(malformed(&format!("it has {} items", items.len())));
@@ -115,12 +114,12 @@ pub struct Cursor<T> {
 }
 
 impl<T> Cursor<T> {
-    /// At the first item.
+    /// A cursor at the first item.
     pub fn new(items: Vec<T>) -> Self {
         Self { stack: vec![items.into_iter()] }
     }
 
-    /// Goes in front of the next item into these, which the last one stood for.
+    /// Descends into the children of the item just returned, which are then yielded first.
     pub fn enter(&mut self, items: Vec<T>) {
         self.stack.push(items.into_iter());
     }

@@ -9,7 +9,7 @@ use crate::{
 };
 
 const MAGIC: Magic = Magic { bytes: b"nuthatch", name: "repository marker" };
-/// Drafts of version 2 had numbers; the format that stays has none.
+/// Pre-release drafts of format 2 had non-zero numbers here.
 const DRAFT: u32 = 0;
 
 #[derive(Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub fn encode(repository: &RepositoryId) -> Vec<u8> {
     bytes
 }
 
-/// Which repository this is the marker of.
+/// Decodes a marker, and returns its repository's id.
 pub fn decode(bytes: &[u8]) -> Result<RepositoryId, DecodeError> {
     let what = MAGIC.name;
     let Marker { repository, draft, more } = codec::decode(what, format::body(MAGIC, bytes)?)?;

@@ -30,12 +30,12 @@ pub const VERSION: u8 = 2;
 /// Length of the header of every object.
 pub const HEADER_LEN: usize = 16;
 
-/// What kind of object some bytes are.
+/// Identifies a kind of object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Magic {
     /// The first eight bytes.
     pub bytes: &'static [u8; 8],
-    /// What a person calls it.
+    /// The name in error messages.
     pub name: &'static str,
 }
 
@@ -70,7 +70,7 @@ pub fn check_header(magic: Magic, bytes: &[u8]) -> Result<usize, DecodeError> {
     }
 }
 
-/// Why another version than [`VERSION`] is not read.
+/// The error for a version other than [`VERSION`].
 fn other_version(what: &'static str, found: u8) -> DecodeError {
     match found {
         1 => DecodeError::Draft { what },

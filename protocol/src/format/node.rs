@@ -1,12 +1,11 @@
 //! Tree nodes: the chunks that describe a snapshot's contents. They hold directories, and the piece lists of large
 //! files.
 //!
-//! `siv(keeper key, listing key) ‖ siv(listing key, needs) ‖ siv(body key, codec ‖ body)`. The needs are the ids
-//! of all chunks that the body refers to, and the body names them by their places among these. Whoever has
-//! the client's keeper key sees which chunks a snapshot needs, and nothing else of it.
+//! `siv(keeper key, listing key) ‖ siv(listing key, needs) ‖ siv(body key, codec ‖ body)`. The needs list the ids of
+//! all referenced chunks, and the body refers to them by position. The client's keeper key decrypts only the needs.
 //!
-//! Invariant: nothing can be followed that keepers do not see. A chunk that is listed as one of a file
-//! is never read as a node, nor the other way round.
+//! Invariant: every reference that a restore can follow is visible with the keeper key. A chunk listed as file data is
+//! never read as a node, nor the other way round.
 
 use std::collections::BTreeMap;
 
@@ -25,12 +24,12 @@ use crate::{
 };
 
 pub(super) const WHAT: &str = "tree node";
-/// Length of the part that is the same for all of a node's readers.
+/// Length of the wrapped listing key with which a node begins.
 const START_LEN: usize = siv::TAG_LEN + 32;
-/// Nodes that a node may need, and chunks: no writer makes one of more.
+/// The limit on each of a node's two lists of needs. Writers never exceed it.
 const NEEDS_MAX: usize = 1 << 14;
 
-/// What is in a node.
+/// The kind of a node's body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -40,21 +39,21 @@ pub enum Kind {
     Branches = 1,
     /// Pieces of a file.
     Pieces = 2,
-    /// Nothing: what it needs is for the next commit.
+    /// An empty body. The node only keeps its needs alive for the next commit.
     Held = 3,
 }
 
-/// The chunks that a node refers to, each once, in the order in which it first does.
+/// The distinct chunks that a node refers to, in order of first reference.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Needs {
-    /// Those that are nodes themselves.
+    /// Child nodes.
     pub nodes: Vec<ChunkId>,
-    /// Those of files.
+    /// Chunks of file data.
     pub chunks: Vec<ChunkId>,
 }
 
 impl Needs {
-    /// All of these, each with whether it is a node.
+    /// Collects references, each given with whether it points to a node.
     pub fn of<'a>(references: impl Iterator<Item = (&'a ChunkRef, bool)>) -> Self {
         let mut places = ChunkPositions::default();
         references.for_each(|(reference, is_node)| _ = places.place(*reference, is_node));
@@ -72,7 +71,7 @@ impl Needs {
         bytes
     }
 
-    /// How many bytes all of them take, by the first eight.
+    /// Reads the first eight bytes, and returns the encoded length and the two counts.
     fn len(start: [u8; 8]) -> Result<(usize, [usize; 2]), DecodeError> {
         let mut fields = Fields::new(WHAT, &start);
         let counts = [fields.u32()? as usize, fields.u32()? as usize];
@@ -82,7 +81,7 @@ impl Needs {
         Ok((8 + ChunkId::LEN * (counts[0] + counts[1]), counts))
     }
 
-    /// Opens those at the start of `sealed`; returns also what is behind them.
+    /// Decrypts the needs at the start of `sealed`, and returns them with the remaining bytes.
     fn open<'a>(key: &[u8; 32], sealed: &'a [u8]) -> Result<(Self, &'a [u8]), DecodeError> {
         let short = || malformed("it is too short for the chunks that it lists");
         let (len, [nodes, chunks]) = Self::len(siv::peek(key, sealed).ok_or_else(short)?)?;
@@ -94,20 +93,20 @@ impl Needs {
     }
 }
 
-/// A reference as it stands in a node.
+/// A reference as it is encoded in a node, with a position instead of an id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PositionedRef {
-    /// The chunk's place among the node's needs: among the nodes, or among the chunks.
+    /// The index into `Needs::nodes` or `Needs::chunks`.
     pub place: u32,
-    /// What opens it.
+    /// The key that decrypts the chunk.
     pub key: MessageKey,
     /// Length of the plaintext in bytes.
     pub len: u32,
-    /// What keyed `key`.
+    /// The key from which `key` was derived.
     pub under: Under,
 }
 
-/// Gives chunks their places.
+/// Builds a node's needs, and assigns each chunk its position in them.
 #[derive(Debug, Clone, Default)]
 pub struct ChunkPositions {
     needs: Needs,
@@ -115,7 +114,7 @@ pub struct ChunkPositions {
 }
 
 impl ChunkPositions {
-    /// The reference as it stands in the node.
+    /// Adds the chunk to the needs if it is new, and returns its positional reference.
     pub fn place(&mut self, reference: ChunkRef, is_node: bool) -> PositionedRef {
         let ChunkRef { id, key, len, under } = reference;
         let list = if is_node { &mut self.needs.nodes } else { &mut self.needs.chunks };
@@ -126,30 +125,30 @@ impl ChunkPositions {
         PositionedRef { place, key, len, under }
     }
 
-    /// What was given places so far.
+    /// The needs collected so far.
     pub fn needs(&self) -> &Needs {
         &self.needs
     }
 
-    /// All that was given places.
+    /// Returns the collected needs.
     pub fn finish(self) -> Needs {
         self.needs
     }
 }
 
-/// Finds chunks by their places.
+/// Resolves the positional references of a node.
 pub struct Finder<'a> {
     needs: &'a Needs,
     met: [usize; 2],
 }
 
 impl<'a> Finder<'a> {
-    /// Among these.
+    /// A resolver over a node's needs.
     pub fn new(needs: &'a Needs) -> Self {
         Self { needs, met: [0; 2] }
     }
 
-    /// The reference that stands in the node like this.
+    /// Resolves a reference. Positions must first appear in ascending order, without gaps.
     pub fn find(&mut self, placed: PositionedRef, is_node: bool) -> Result<ChunkRef, DecodeError> {
         let PositionedRef { place, key, len, under } = placed;
         let place = place as usize;
@@ -175,17 +174,17 @@ impl<'a> Finder<'a> {
 pub struct Node {
     /// The chunks that it refers to.
     pub needs: Needs,
-    /// Its kind, and what that has.
+    /// The `Kind` byte, followed by the encoded contents.
     pub body: Vec<u8>,
 }
 
 impl Node {
-    /// Holds what a backup that goes on in the next commit has of a file so far.
+    /// A node that keeps the chunks of a partly read file alive until the next commit.
     pub fn held(needs: Needs) -> Self {
         Self { needs, body: vec![Kind::Held as u8] }
     }
 
-    /// Its kind, and what is behind that in its body.
+    /// Splits the body into its kind and contents.
     pub fn read(&self) -> Result<(Kind, &[u8]), DecodeError> {
         let kind = |first| {
             [Kind::Entries, Kind::Branches, Kind::Pieces, Kind::Held].into_iter().find(|kind| *kind as u8 == first)
@@ -196,7 +195,7 @@ impl Node {
     }
 }
 
-/// What a client seals its nodes under.
+/// The keys that encrypt a client's tree nodes.
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 pub struct NodeKeys {
     tree: [u8; 32],
@@ -205,24 +204,24 @@ pub struct NodeKeys {
 }
 
 impl NodeKeys {
-    /// Those of the client with this secret.
+    /// Derives the keys from a client's own secret.
     pub fn new(client_secret: &[u8; 32]) -> Self {
         Self { tree: keys::tree_key(client_secret), keeper: KeeperKey(keys::keeper_key(client_secret)) }
     }
 
-    /// What shows which chunks the client's snapshots need.
+    /// The key that decrypts only the needs of nodes.
     pub fn keeper(&self) -> &KeeperKey {
         &self.keeper
     }
 
-    /// The key of a node, which follows from all that is in it.
+    /// The message key of a node, derived from its needs and body.
     pub fn key(&self, node: &Node) -> MessageKey {
         let mut hasher = blake3::Hasher::new_keyed(&self.tree);
         hasher.update(blake3::hash(&node.needs.encode()).as_bytes()).update(blake3::hash(&node.body).as_bytes());
         MessageKey(*hasher.finalize().as_bytes())
     }
 
-    /// Seals a node of which this is the key, and whose body this codec makes of `data`.
+    /// Encrypts a node with its message key. `data` is the body, encoded with `codec`.
     pub fn seal(&self, key: &MessageKey, needs: &Needs, (codec, data): (PayloadCodec, &[u8])) -> Vec<u8> {
         let (listing_key, body_key) = derived(key);
         let mut payload = Vec::with_capacity(1 + data.len());
@@ -232,7 +231,7 @@ impl NodeKeys {
         [siv::seal(&self.keeper.0, b"", &listing_key), listing, siv::seal(&body_key, b"", &payload)].concat()
     }
 
-    /// Opens a node: what it needs, and codec and data of its body. They count only after [`NodeKeys::check`].
+    /// Decrypts a node into its needs, codec and encoded body. The caller must then call [`NodeKeys::check`].
     pub fn open(&self, sealed: &[u8], reference: &ChunkRef) -> Result<(Needs, PayloadCodec, Vec<u8>), DecodeError> {
         let opened = open(sealed, reference)?;
         match sealed.starts_with(&siv::seal(&self.keeper.0, b"", &derived(&reference.key).0)) {
@@ -241,7 +240,7 @@ impl NodeKeys {
         }
     }
 
-    /// Whether this is the node of which a key was made.
+    /// Checks that the node yields the reference's message key.
     pub fn check(&self, node: &Node, reference: &ChunkRef) -> Result<(), DecodeError> {
         match self.key(node) == reference.key {
             true => Ok(()),
@@ -250,7 +249,7 @@ impl NodeKeys {
     }
 }
 
-/// Opens a node by its reference alone, as somebody does who was given that and none of its client's keys.
+/// Decrypts a node with its reference alone, for a guest who has none of the client's keys.
 pub fn open(sealed: &[u8], reference: &ChunkRef) -> Result<(Needs, PayloadCodec, Vec<u8>), DecodeError> {
     if chunk::id_of(sealed) != reference.id {
         return Err(DecodeError::Forged { what: WHAT, reason: "its bytes do not match its id" });
@@ -263,8 +262,7 @@ pub fn open(sealed: &[u8], reference: &ChunkRef) -> Result<(Needs, PayloadCodec,
     Ok((needs, codec, payload))
 }
 
-/// Which chunks a node needs, for who has its client's keeper key. That these are the node's bytes, its id
-/// has to say.
+/// Decrypts a node's needs with the keeper key. The caller must check the bytes against the node's id.
 pub fn needs(keeper: &KeeperKey, sealed: &[u8]) -> Result<Needs, DecodeError> {
     let (start, rest) = sealed.split_at_checked(START_LEN).ok_or_else(|| malformed("it is too short"))?;
     let mut listing_key = [0; 32];
@@ -272,7 +270,7 @@ pub fn needs(keeper: &KeeperKey, sealed: &[u8]) -> Result<Needs, DecodeError> {
     Needs::open(&listing_key, rest).map(|(needs, _)| needs)
 }
 
-/// What needs and body of one node are sealed under.
+/// Derives a node's listing key and body key.
 fn derived(key: &MessageKey) -> ([u8; 32], [u8; 32]) {
     let mut keys = [[0; 32]; 2];
     blake3::Hasher::new_derive_key("nuthatch v2 node").update(&key.0).finalize_xof().fill(keys.as_flattened_mut());

@@ -1,7 +1,7 @@
 //! Packs: encrypted chunks back to back, followed by their encrypted table of contents.
 //!
-//! `header ‖ sealed chunks ‖ sealed table ‖ trailer`. The table has a row of chunk id and length for each
-//! chunk, in order, sealed under the domain's index key. Table and trailer are the pack's tail; an index
+//! `header ‖ encrypted chunks ‖ encrypted table ‖ trailer`. The table has a row of chunk id and length for each
+//! chunk, in order, encrypted under the domain's index key. Table and trailer are the pack's tail; an index
 //! knows its hash.
 //!
 //! Invariant: the chunks of a pack lie without gaps, so the table alone says
@@ -31,31 +31,31 @@ pub const TAIL_LEN_USUAL: u64 = 64 << 10;
 /// One chunk in a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Row {
-    /// Which chunk.
+    /// The chunk's id.
     pub id: ChunkId,
-    /// Where its sealed bytes start in the pack.
+    /// The offset of the encrypted chunk in the pack.
     pub offset: u32,
-    /// Length of its sealed bytes.
+    /// Length of its encrypted bytes.
     pub len: u32,
 }
 
-/// The last bytes of a pack: its sealed table of contents, and the trailer.
+/// The last bytes of a pack: its encrypted table of contents, and the trailer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Tail {
-    /// How many they are.
+    /// Their length.
     pub len: u32,
     /// Their hash.
     pub hash: Hash,
 }
 
 impl Tail {
-    /// These are the last bytes. No pack is longer than an object may be.
+    /// The length fits in a `u32`, because object sizes are bounded.
     fn of(bytes: &[u8]) -> Self {
         Self { len: bytes.len() as u32, hash: Hash(*blake3::hash(bytes).as_bytes()) }
     }
 }
 
-/// Gathers sealed chunks into a pack.
+/// Gathers encrypted chunks into a pack.
 #[derive(Debug)]
 pub struct PackWriter {
     bytes: Vec<u8>,
@@ -69,7 +69,7 @@ pub struct Pack {
     pub bytes: Vec<u8>,
     /// Its chunks, in order.
     pub rows: Vec<Row>,
-    /// Its last bytes.
+    /// The length and hash of its table and trailer.
     pub tail: Tail,
 }
 
@@ -79,7 +79,7 @@ impl PackWriter {
         Self { bytes: format::begin(MAGIC, capacity), rows: Vec::new() }
     }
 
-    /// Adds one sealed chunk.
+    /// Adds one encrypted chunk.
     pub fn push(&mut self, id: ChunkId, sealed: &[u8]) {
         // Packs stay below `OBJECT_BYTES_MAX`, so both fit.
         let (offset, len) = (self.bytes.len() as u32, sealed.len() as u32);
@@ -97,7 +97,7 @@ impl PackWriter {
         self.rows.is_empty()
     }
 
-    /// Appends the table, sealed under the domain's newest index key.
+    /// Appends the table, encrypted under the domain's newest index key.
     pub fn finish(mut self, index: &IndexKeys) -> Pack {
         let mut table = Vec::with_capacity(4 + self.rows.len() * ROW_LEN + 1);
         table.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());
@@ -131,17 +131,17 @@ pub fn check_head(bytes: &[u8], pack_len: u64) -> Result<(), DecodeError> {
     }
 }
 
-/// What the last bytes of a pack tell.
+/// The result of decoding the last bytes of a pack.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum End {
-    /// Its table of contents, and how much of them that takes.
+    /// The table of contents, with the length and hash of the tail.
     Table(Vec<Row>, Tail),
-    /// So many of them are needed to open it.
+    /// Too few bytes were given: the tail has this length.
     Longer(u32),
 }
 
 impl End {
-    /// The table, if all was there that it takes.
+    /// The table, or an error if too few bytes were given.
     pub fn table(self) -> Result<(Vec<Row>, Tail), DecodeError> {
         match self {
             Self::Table(rows, tail) => Ok((rows, tail)),
@@ -150,7 +150,7 @@ impl End {
     }
 }
 
-/// Opens a pack's table of contents by the last bytes of the pack, where no index says how many it takes.
+/// Decrypts a pack's table from its last bytes, when the length of the tail is not known from an index.
 pub fn open_end(index: &IndexKeys, end: &[u8], pack_len: u64) -> Result<End, DecodeError> {
     let what = MAGIC.name;
     let malformed = |reason: &str| DecodeError::Malformed { what, reason: reason.into() };
@@ -179,7 +179,7 @@ pub fn key_number(end: &[u8]) -> Option<u32> {
     Some(u32::from_le_bytes([a, b, c, d]))
 }
 
-/// Reads a table of contents of chunks that end there.
+/// Decodes a table, and checks that its chunks end at `chunks_end`.
 fn rows(table: &[u8], chunks_end: u64) -> Result<Vec<Row>, DecodeError> {
     const WHAT: &str = "pack's table of contents";
     let uneven = || DecodeError::Malformed { what: WHAT, reason: "its lengths do not add up".into() };
@@ -197,8 +197,8 @@ fn rows(table: &[u8], chunks_end: u64) -> Result<Vec<Row>, DecodeError> {
     if u64::from(offset) == chunks_end { Ok(rows) } else { Err(uneven()) }
 }
 
-/// Opens the table of contents of a pack of which an index says how it ends. A storage gives fewer bytes of a
-/// pack that is shorter than that.
+/// Decrypts a pack's table, and checks it against the `tail` from the index. This also detects a truncated pack, for
+/// which the storage returns fewer bytes.
 pub fn open_tail(index: &IndexKeys, bytes: &[u8], pack_len: u64, tail: &Tail) -> Result<Vec<Row>, DecodeError> {
     if Tail::of(bytes) != *tail {
         return Err(DecodeError::Forged { what: MAGIC.name, reason: "it does not end as the index says" });
@@ -209,7 +209,7 @@ pub fn open_tail(index: &IndexKeys, bytes: &[u8], pack_len: u64, tail: &Tail) ->
     }
 }
 
-/// Reads the table of a whole pack, for those who have it all at hand.
+/// Decrypts the table, given the bytes of the whole pack.
 pub fn open(index: &IndexKeys, bytes: &[u8]) -> Result<(Vec<Row>, Tail), DecodeError> {
     format::body(MAGIC, bytes)?;
     open_end(index, bytes, bytes.len() as u64)?.table()

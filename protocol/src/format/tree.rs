@@ -1,13 +1,11 @@
 //! Trees: directory entries and their metadata.
 //!
-//! A directory is a stream of entries sorted by name, cut into nodes at entries
-//! whose name says so, so that a huge directory never has to fit in memory and an
-//! edit changes one node. Whatever refers to a node says its first name, so that a name is
-//! found without reading what is before it.
+//! A directory is a stream of entries sorted by name, split into nodes at boundaries chosen by the hashes of names. A
+//! huge directory therefore need not fit in memory, and an edit changes one node. Each reference to a node carries the
+//! node's first name, so that a lookup can skip the nodes before it.
 //!
-//! Invariant: names in a node are single path components, strictly ascending;
-//! decoding refuses everything else, so that a damaged tree can never name a path
-//! outside the directory that it is restored to.
+//! Invariant: names in a node are single path components, strictly ascending. Decoding refuses everything else, so a
+//! damaged tree can never name a path outside the restore directory.
 
 use std::convert::Infallible;
 
@@ -29,8 +27,8 @@ use crate::{
 const NODE_BYTES_MIN: usize = 32 << 10;
 /// A node is cut when it has this many bytes.
 pub const NODE_BYTES_MAX: usize = 512 << 10;
-/// From then on a name ends it about once in so many bytes, however long entries are. Nodes of files with short
-/// contents are no larger than others.
+/// The average number of bytes from the minimum to a boundary. It is independent of entry size, so inline file contents
+/// do not make nodes larger.
 const NODE_BYTES_MORE: u64 = 96 << 10;
 
 /// The nodes that have a directory's entries.
@@ -41,7 +39,7 @@ pub type Directory<R = ChunkRef> = Vec<Branch<R>>;
 pub struct Branch<R = ChunkRef> {
     /// The first name in it.
     pub first: Blob,
-    /// Which.
+    /// The reference to the node.
     pub node: R,
 }
 
@@ -79,43 +77,43 @@ impl Item for Branch {
 pub struct Entry<R = ChunkRef> {
     /// The name: a single path component, any bytes but `/` and NUL.
     pub name: Blob,
-    /// What it is.
+    /// The file type and contents.
     pub what: What<R>,
-    /// What `lstat` said.
+    /// The metadata from `lstat`.
     pub attributes: Attributes,
     /// Whether the file was still changing when it was read, or had changed less
     /// than two seconds before: the next backup reads it again, whatever its attributes.
     pub unsettled: bool,
-    /// What `chattr` sets, as `FS_IOC_GETFLAGS` gives it.
+    /// The `chattr` flags, from `FS_IOC_GETFLAGS`.
     pub flags: u32,
     /// Extended attributes, POSIX ACLs and capabilities among them, by name; at most
     /// `limits::XATTRS_BYTES_MAX` bytes of them.
     pub xattrs: Vec<Xattr>,
-    /// What it has in it beside its content, on systems that know that.
+    /// Forks or alternate data streams, on systems that have them.
     pub streams: Vec<Stream<R>>,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
 /// Named content of a file beside its own: what macOS calls a fork, and Windows a stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stream<R = ChunkRef> {
-    /// What it is. Odd: who does not know it cannot restore the file as it was.
+    /// The kind of stream. An odd tag is critical: the file cannot be restored faithfully without it.
     pub tag: u32,
     /// Its name.
     pub name: Blob,
-    /// What it has in it.
+    /// Its contents.
     pub content: Content<R>,
 }
 
 impl Entry {
-    /// With no more than this to say.
+    /// An entry without flags, extended attributes, streams or extensions.
     pub fn new(name: Blob, attributes: Attributes, what: What) -> Self {
         let (unsettled, flags, xattrs, streams, more) = Default::default();
         Self { name, what, attributes, unsettled, flags, xattrs, streams, more }
     }
 
-    /// Refuses one of which this program cannot restore all that it has to.
+    /// Refuses an entry with a critical stream or extension that this program cannot restore.
     pub fn understood(&self) -> Result<(), DecodeError> {
         match self.streams.iter().find(|stream| stream.tag % 2 == 1) {
             Some(stream) => Err(DecodeError::UnknownExtension { what: "entry", tag: stream.tag }),
@@ -123,18 +121,18 @@ impl Entry {
         }
     }
 
-    /// Whether it says nothing that this program does not know.
+    /// Whether the entry has no unknown streams or extensions, critical or not.
     pub fn is_known(&self) -> bool {
         self.streams.is_empty() && self.more == Extensions::default()
     }
 
-    /// All content that it has, its streams' too.
+    /// The contents of the file and of its streams.
     pub fn contents(&self) -> impl Iterator<Item = &Content> {
         let own = if let What::File { content, .. } = &self.what { Some(content) } else { None };
         own.into_iter().chain(self.streams.iter().map(|stream| &stream.content))
     }
 
-    /// Refuses what no writer makes.
+    /// Validates the extended attributes, contents and branches.
     pub(super) fn check(&self) -> Result<(), DecodeError> {
         check_xattrs(&self.xattrs)?;
         self.contents().try_for_each(|content| match content.len() <= list::SHORT_MAX {
@@ -152,7 +150,7 @@ impl Entry {
 }
 
 impl<R> Entry<R> {
-    /// The same with other references. `convert` is told whether they are to nodes.
+    /// Converts all references. The second argument of `convert` is true for a node.
     pub(super) fn map<S, E>(self, convert: &mut impl FnMut(R, bool) -> Result<S, E>) -> Result<Entry<S>, E> {
         let Self { name, what, attributes, unsettled, flags, xattrs, streams, more } = self;
         let what = match what {
@@ -187,7 +185,7 @@ impl Default for Entry {
     }
 }
 
-/// Refuses branches that no writer makes.
+/// Refuses branches that are unsorted or too many.
 fn check_branches(branches: &[Branch], most: usize) -> Result<(), DecodeError> {
     match branches.len() <= most && branches.is_sorted_by(|a, b| a.first < b.first) {
         true => Ok(()),
@@ -216,7 +214,7 @@ impl Xattr {
     }
 }
 
-/// Refuses extended attributes that no writer makes.
+/// Refuses extended attributes that are unsorted, badly named or too large.
 fn check_xattrs(xattrs: &[Xattr]) -> Result<(), DecodeError> {
     let sorted = xattrs.is_sorted_by(|a, b| a.name < b.name);
     let named = xattrs.iter().all(|xattr| !xattr.name.0.is_empty() && !xattr.name.0.contains(&0));
@@ -239,26 +237,24 @@ pub struct Attributes {
     pub mtime: FileTime,
     /// Last change of content or attributes.
     pub ctime: FileTime,
-    /// When it was made, where the file system knows.
+    /// The creation time, if the file system records one.
     pub birth: Option<FileTime>,
-    /// Which file it is on its file system.
+    /// The inode number.
     pub inode: u64,
-    /// Which file system it is on: its place among the manifest's. The number that a system gives it may be
-    /// another one after every start.
+    /// The index of its file system in the manifest. Device numbers are not used, since a reboot can change them.
     pub volume: u32,
-    /// How many names it has. Files of more than one name with the same volume and
-    /// inode are hard links of each other.
+    /// The link count. Files with a count above 1 and the same volume and inode are hard links of each other.
     pub links: u64,
 }
 
-/// What an entry is.
+/// The file type of an entry, with the data specific to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum What<R = ChunkRef> {
     /// A regular file.
     File {
         /// Length in bytes.
         len: u64,
-        /// What it has in it.
+        /// Its contents.
         content: Content<R>,
     },
     /// A directory.
@@ -268,7 +264,7 @@ pub enum What<R = ChunkRef> {
     },
     /// A symbolic link.
     Symlink {
-        /// Where it points, as it stands.
+        /// The unresolved target.
         target: Blob,
     },
     /// A named pipe.
@@ -277,19 +273,19 @@ pub enum What<R = ChunkRef> {
     Socket,
     /// A character device.
     CharDevice {
-        /// Which.
+        /// The device number.
         rdev: u64,
     },
     /// A block device.
     BlockDevice {
-        /// Which.
+        /// The device number.
         rdev: u64,
     },
-    /// Something else: an extension with an odd tag says what.
+    /// Another type, described by a critical extension.
     Other,
 }
 
-/// Why a name cannot stand in a tree.
+/// Refuses a name that is too long or is not a single path component.
 pub fn check_name(name: &[u8]) -> Result<(), DecodeError> {
     let refuse = |reason: &str| Err(DecodeError::Malformed { what: WHAT, reason: reason.into() });
     match name {
@@ -325,7 +321,7 @@ impl NodeBuilder {
         if len >= NODE_BYTES_MAX || len >= NODE_BYTES_MIN && ends_here() { self.finish() } else { None }
     }
 
-    /// What the entries since the last whole node need.
+    /// The needs of the unfinished node.
     pub fn needs(&self) -> &Needs {
         self.places.needs()
     }
@@ -337,18 +333,18 @@ impl NodeBuilder {
     }
 }
 
-/// A number below 2³² that nobody chooses.
+/// A 32-bit hash of a name, for choosing node boundaries.
 fn draw(name: &[u8]) -> u64 {
     let [a, b, c, d, ..] = *blake3::hash(name).as_bytes();
     u32::from_le_bytes([a, b, c, d]).into()
 }
 
-/// What a node of a directory has.
+/// The contents of a directory node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Names {
     /// Entries.
     Entries(Vec<Entry>),
-    /// Nodes that have them.
+    /// References to child nodes.
     Branches(Vec<Branch>),
 }
 

@@ -11,6 +11,6 @@ pub struct ClientName {
     pub client: ClientId,
     /// Its new name.
     pub name: String,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }

@@ -17,7 +17,7 @@ pub struct Silence {
     pub until: UnixMillis,
     /// The reason, for people. It may be empty.
     pub reason: String,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
@@ -28,6 +28,6 @@ pub struct AcceptedImports {
     pub client: ClientId,
     /// The lease of the last import in the preview. Imports under later leases are not accepted.
     pub through: LeaseId,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }

@@ -9,32 +9,31 @@ use crate::{
     ids::{DomainId, Hash, PublicKey, RepositoryId},
 };
 
-/// Clients that agreed to share deduplication, and the choices that make their
-/// bytes agree.
+/// A group of clients that deduplicate against each other, and the parameters that make their chunks identical.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Domain {
     /// Its id.
     pub id: DomainId,
-    /// For people; unique among the living.
+    /// The display name, unique among domains that are not removed.
     pub name: String,
     /// The repository in which its clients store.
     pub repository: RepositoryId,
-    /// What its members may do to each other.
+    /// Whether members trust each other's uploads.
     pub trust: Trust,
-    /// How files are cut.
+    /// The chunking parameters.
     pub chunker: Chunker,
-    /// How chunks are compressed.
+    /// The compression of chunks.
     pub codec: Codec,
-    /// Which generation of the convergence secret new chunks use.
+    /// The generation of the convergence secret that new chunks use.
     pub generation: u32,
-    /// Which index keys orchestrators share: the `Committed::hash`.
+    /// The `Committed::hash` of the index keys that orchestrators share.
     pub index: Hash,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
 impl Domain {
-    /// The extension that has an `Escrow`, signed by the root. Who skips it seals to nobody.
+    /// The extension with an `Escrow`, signed by the root. A program that skips it escrows nothing.
     const ESCROW: u32 = 2;
     /// The empty extension of a domain that an admin has removed.
     const REMOVED: u32 = 4;
@@ -50,13 +49,13 @@ impl Domain {
         self
     }
 
-    /// The key to which its members are to seal what opens their backups, if this root key says so.
+    /// The domain's escrow key, if it has one that `root` signed.
     pub fn escrow(&self, root: &PublicKey) -> Option<EscrowKey> {
         let signed: Signed = self.more.read("escrow", Self::ESCROW).ok()??;
         Escrow::open(&signed, root, &self.id).ok()
     }
 
-    /// Has it say this of escrow, or nothing.
+    /// Sets or clears the signed `Escrow`.
     pub fn set_escrow(&mut self, escrow: Option<Signed>) {
         match escrow {
             Some(signed) => self.more.set(Self::ESCROW, &signed),
@@ -68,9 +67,9 @@ impl Domain {
 /// Whether the members of a domain trust each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Trust {
-    /// One company: what one member stored, the others reuse at once.
+    /// Members reuse each other's uploads at once, as within one company.
     Trusting,
-    /// Strangers: what one member stored is read and hashed before another reuses it.
+    /// An orchestrator reads and hashes a member's uploads before others reuse them.
     Untrusting,
 }
 
@@ -80,33 +79,32 @@ pub enum Trust {
 pub struct Chunker {
     /// No chunk but a file's last is smaller.
     pub min: u32,
-    /// What chunk sizes gather around.
+    /// The target chunk size.
     pub average: u32,
     /// No chunk is larger.
     pub max: u32,
 }
 
 impl Default for Chunker {
-    /// What new domains get. Cuts around 1 MiB: a 64-GiB machine has some 65,000 chunks, whose references fit
-    /// in a few megabytes, and an edit costs about a mebibyte. Small files are one chunk each.
+    /// Chunks of about 1 MiB: a 64-GiB machine has some 65,000, whose references fit in a few megabytes, and an edit
+    /// costs about a mebibyte. Small files are one chunk each.
     fn default() -> Self {
         Self { min: 256 << 10, average: 1 << 20, max: 4 << 20 }
     }
 }
 
-/// How chunks are compressed. Changing it costs what members share, and what a client has under other
-/// names; files that are only changed keep their chunks.
+/// The compression of chunks. Changing it loses deduplication against existing chunks of other members and of other
+/// paths; a file that is only modified keeps its chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Codec {
-    /// Not at all.
+    /// No compression.
     Raw,
     /// zstd at this level, where that makes the chunk smaller.
     Zstd(i32),
 }
 
 impl Default for Codec {
-    /// What new domains get. The fast end of zstd: on source text it saves nearly what level 3 does, at 1.6 times
-    /// the speed.
+    /// On source text, zstd level 1 saves nearly as much as level 3, at 1.6 times the speed.
     fn default() -> Self {
         Self::Zstd(1)
     }

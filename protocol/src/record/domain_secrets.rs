@@ -17,21 +17,21 @@ use crate::{
 
 const WHAT: &str = "secrets of a domain";
 
-/// All secrets of a domain, sealed to its cluster's admins and root: no operator's machine is the only one that has them.
+/// All secrets of a domain, encrypted to the admins and the root, so that no single machine holds the only copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdminSecrets {
-    /// Of which domain.
+    /// The domain.
     pub domain: DomainId,
     /// The newest generation in it.
     pub generation: u32,
     /// A `Welcome`.
     pub sealed: EncryptedToMany,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
 impl AdminSecrets {
-    /// Seals them to these keys.
+    /// Encrypts the secrets to the keys in `to`.
     pub fn seal(
         domain: DomainId,
         secrets: &Welcome,
@@ -43,7 +43,7 @@ impl AdminSecrets {
         Ok(Self { domain, generation: secrets.generation(), sealed, more: Extensions::default() })
     }
 
-    /// Opens them.
+    /// Decrypts the secrets.
     pub fn open(&self, key: &DecryptionKey) -> Result<Welcome, DecodeError> {
         let secrets: Welcome =
             codec::decode(WHAT, &self.sealed.open(key, &codec::encode(&Subject::AdminSecrets(self.domain)))?)?;
@@ -51,24 +51,24 @@ impl AdminSecrets {
     }
 }
 
-/// The generations of a domain, for one member and for its recovery kit.
+/// The generations of a domain, encrypted for one member and its recovery kit.
 ///
-/// Which keys these have, an admin hears from orchestrators. So it takes the domain's first secret, too, to open this:
-/// one that names keys of its own gains nothing.
+/// An admin learns the recipients' keys from orchestrators. Decryption therefore also needs the domain's first secret,
+/// so an orchestrator gains nothing by substituting its own keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberSecrets {
-    /// For whom.
+    /// The recipient.
     pub client: ClientId,
     /// The newest generation in it.
     pub generation: u32,
-    /// A sequence of `Generation`s, sealed once more under the first.
+    /// A sequence of `Generation`s, with an inner encryption under the first generation.
     pub sealed: EncryptedToMany,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
 impl MemberSecrets {
-    /// Seals the generations of a domain to a member's keys.
+    /// Encrypts the generations of a domain to a member's keys.
     pub fn seal(
         client: ClientId,
         secrets: &Welcome,
@@ -81,14 +81,14 @@ impl MemberSecrets {
         Ok(Self { client, generation: secrets.generation(), sealed, more: Extensions::default() })
     }
 
-    /// Opens them, for a member who has `known` these secrets so far.
+    /// Decrypts the generations. `known` must contain the domain's first generation.
     pub fn open(&self, key: &DecryptionKey, known: &Welcome) -> Result<Vec<Generation>, DecodeError> {
         let inner = self.sealed.open(key, &codec::encode(&Subject::MemberSecrets(self.client)))?;
         codec::decode(WHAT, &Zeroizing::new(siv::open(WHAT, &*members_key(known)?, &self.client.0, &inner)?))
     }
 }
 
-/// What all have who ever were members.
+/// A key derived from the first generation, which all past and present members have.
 fn members_key(secrets: &Welcome) -> Result<Zeroizing<[u8; 32]>, DecodeError> {
     let first = secrets.generations.first();
     let first = first.ok_or_else(|| DecodeError::Malformed { what: WHAT, reason: "there are none".into() })?;
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_generation_takes_a_members_key_and_what_only_members_know() {
+    fn member_secrets_need_the_members_key_and_the_first_generation() {
         let [member, kit, other] = [1, 2, 3].map(|seed| DecryptionKey::from_seed(&[seed; 32]));
         let (all, to) = (secrets(10, 3), [member.public(), kit.public()]);
         let sealed = MemberSecrets::seal(ClientId([4; 16]), &all, &to, &mut |bytes| bytes.fill(5)).unwrap();

@@ -8,67 +8,64 @@ use crate::{
     limits,
 };
 
-/// Who may do what: the one record that the root key signs. A higher number
-/// replaces a lower.
+/// The cluster's admins and orchestrators. It is the only record that the root signs; a higher number replaces a lower.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keyset {
     /// The name of the cluster, for people.
     pub name: String,
-    /// Who may sign records.
+    /// The admins, who may sign records.
     pub admins: Vec<Admin>,
-    /// The roster: who may be an orchestrator. The log decides who is a voter.
+    /// The roster of orchestrators. Raft membership determines which of them vote.
     pub orchestrators: Vec<Orchestrator>,
     /// Whether the ledger begins with this keyset, with all of its orchestrators as voters.
     pub founds: bool,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
 /// A person, or a program, that may sign records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admin {
-    /// For people.
+    /// The display name.
     pub name: String,
-    /// Signs records and proves itself in TLS; the two are told apart by what is signed.
+    /// The key for both records and TLS. The signed messages of the two cannot be confused.
     pub key: PublicKey,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
 /// A node that may be an orchestrator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Orchestrator {
-    /// For people.
+    /// The display name.
     pub name: String,
     /// Its TLS key.
     pub key: PublicKey,
-    /// The key to which shared secrets are sealed for it.
+    /// The key to which shared secrets are encrypted for it.
     pub sealing: EncryptionKey,
-    /// Its voter id: random, made with its empty disk.
+    /// Its Raft voter id, chosen at random when its data directory is initialized.
     pub voter: u64,
-    /// Where it is reached: `host:port`. One that moved says itself where it is since
-    /// (`NodeAddress`).
+    /// Its `host:port`. A node that moves announces its new address in a `NodeAddress`.
     pub address: String,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
-/// Where an orchestrator is reached by now, in its own words: beside the address that the
-/// keyset names.
+/// An orchestrator's self-signed current addresses, which supplement the one in the keyset.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeAddress {
-    /// Which orchestrator.
+    /// The orchestrator.
     pub node: NodeId,
     /// `host:port`, as its configuration names it.
     pub named: Option<String>,
     /// `host:port`, as the others reach it, or as it sees itself while it reaches nobody.
     pub seen: Option<String>,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
 impl Keyset {
-    /// The extension that has the release key. Who skips it installs nothing.
+    /// The extension with the release key. A program that skips it installs no releases.
     const RELEASE_KEY: u32 = 2;
 
     /// The key whose releases clients install, if there is one.
@@ -76,7 +73,7 @@ impl Keyset {
         self.more.read("keyset", Self::RELEASE_KEY).ok().flatten()
     }
 
-    /// Names another, or none.
+    /// Sets or clears the release key.
     pub fn set_release_key(&mut self, key: Option<PublicKey>) {
         match key {
             Some(key) => self.more.set(Self::RELEASE_KEY, &key),
@@ -92,7 +89,7 @@ impl Admin {
     }
 }
 
-/// Whether this is `host:port`, and nothing that does harm where it is shown.
+/// Whether the text has the form `host:port` and is safe to display.
 pub fn is_address(text: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-_[]:%".contains(c);
     let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());

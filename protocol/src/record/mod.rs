@@ -1,11 +1,10 @@
 //! Converging records: configuration that a person has signed, and that spreads by gossip.
 //!
-//! A record is an envelope: a signed head says what it is about and which version it has, and names the
-//! body by its hash. Who does not know what a record is about keeps it, passes it on, and works on.
+//! A record's signed head holds its subject, its version and the hash of its body. A node stores and forwards records
+//! with unknown subjects, and otherwise ignores them.
 //!
-//! Invariant: a record is kept and compared whole, as the bytes its author
-//! signed. The winner of a subject is computed among the authors whom the newest
-//! keyset admits: higher version, then author, then hash. No clock takes part.
+//! Invariant: a record is stored and compared as the exact bytes that its author signed. Among the authors that the
+//! newest keyset authorizes, a subject's winner is chosen by version, then author, then hash, never by a clock.
 
 pub mod reconcile;
 
@@ -54,14 +53,13 @@ pub use self::{
     token::TokenTerms,
 };
 
-/// What a record is called in errors.
 const WHAT: &str = "record";
 
-/// Which of two records about one thing is newer: that of the later keyset, and under one keyset the
-/// higher counter. So whatever a thief signs loses once a keyset shuts him out.
+/// Orders the records of one subject, by keyset and then by counter. Anything signed with a stolen key can therefore be
+/// superseded under the keyset that removes the key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Version {
-    /// The number of the keyset under which it was signed. A keyset's own number.
+    /// The number of the keyset under which it was signed or, for a keyset, its own number.
     pub keyset: u64,
     /// Counts the versions under that keyset. 0 in a keyset.
     pub counter: u64,
@@ -73,7 +71,7 @@ impl Version {
         Self { keyset, counter: 0 }
     }
 
-    /// The one that replaces `self` under a keyset. None if nothing does.
+    /// The next version under `keyset`. Returns `None` if that keyset is older or the counter overflows.
     pub fn next(self, keyset: u64) -> Option<Self> {
         match self.keyset.cmp(&keyset) {
             std::cmp::Ordering::Less => Some(Self::first(keyset)),
@@ -89,18 +87,18 @@ impl fmt::Display for Version {
     }
 }
 
-/// What the author of a record signs.
+/// The signed part of a record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordHead {
     /// The cluster for which it is meant.
     pub cluster: ClusterId,
-    /// What it is about.
+    /// The record's subject.
     pub subject: Subject,
     /// Higher replaces lower.
     pub version: Version,
     /// BLAKE3 of the body.
     pub body: Hash,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
@@ -109,22 +107,22 @@ pub struct RecordHead {
 pub struct SignedRecord {
     /// A `RecordHead`.
     pub head: Signed,
-    /// What it says: a `Payload`.
+    /// The encoded `Payload`.
     pub body: Blob,
 }
 
 impl SignedRecord {
-    /// What tells it from every other record.
+    /// The hash that identifies the record.
     pub fn hash(&self) -> Hash {
         self.head.hash()
     }
 
-    /// What it says that it is about. Nothing of it is checked.
+    /// The subject in the head, without any verification.
     pub fn claims(&self) -> Option<Subject> {
         codec::decode(WHAT, &self.head.body).ok().map(|head: RecordHead| head.subject)
     }
 
-    /// How many bytes it takes at most where it is stored or sent.
+    /// An upper bound on its encoded size.
     pub fn len_max(&self) -> usize {
         // Author, signature, and two lengths.
         const REST: usize = 32 + 64 + 2 * 5;
@@ -149,7 +147,7 @@ impl Record {
         Self::seal(signer, head, Blob(body), payload)
     }
 
-    /// Signs again what another author said: all of it, also what this program does not know.
+    /// Signs the same contents with another key and version, preserving fields that this program does not know.
     pub fn sign_again(&self, signer: &Signer, version: Version) -> Self {
         let head = RecordHead { version, ..self.head.clone() };
         Self::seal(signer, head, self.signed.body.clone(), self.payload.clone())
@@ -160,8 +158,7 @@ impl Record {
         Self { hash: signed.hash(), signed, head, payload }
     }
 
-    /// Checks form, size, signature and cluster. Whether its author may say this
-    /// depends on the newest keyset and is not asked here.
+    /// Checks form, size, signature and cluster. It does not check that the keyset authorizes the author.
     pub fn open(signed: SignedRecord, cluster: &ClusterId) -> Result<Self, DecodeError> {
         let (head, body) = (signed.head.body.len(), signed.body.0.len());
         if head > limits::RECORD_HEAD_BYTES_MAX || body > limits::RECORD_BYTES_MAX {
@@ -171,8 +168,8 @@ impl Record {
         Self::reopen(signed, cluster)
     }
 
-    /// Opens a record for which something else answers: it was opened before, and has since been where nobody else
-    /// writes, or another one names its hash. Its signature, which is what takes the time, is not checked.
+    /// Decodes a record without the costly signature check. Use it only for a record that was verified before and kept
+    /// in trusted storage, or whose hash a verified record names.
     pub fn reopen(signed: SignedRecord, cluster: &ClusterId) -> Result<Self, DecodeError> {
         let forged = |reason| DecodeError::Forged { what: WHAT, reason };
         let head: RecordHead = codec::decode(WHAT, &signed.head.body)?;
@@ -182,7 +179,7 @@ impl Record {
         if head.body != Hash::of(&signed.body.0) {
             return Err(forged("its body does not match the signed hash"));
         }
-        // Of a later program, which says that this one must not work without it.
+        // An unknown critical extension makes the payload opaque.
         let payload = match head.more.understood(WHAT, &[]) {
             Ok(()) => Payload::decode(head.subject, &signed.body.0)?,
             Err(_) => Payload::Unknown(head.subject, signed.body.clone()),
@@ -190,15 +187,15 @@ impl Record {
         Ok(Self { hash: signed.hash(), signed, head, payload })
     }
 
-    /// What it is about.
+    /// The record's subject.
     pub fn subject(&self) -> Subject {
         self.head.subject
     }
-    /// Where it stands: one record is kept there.
+    /// The subject and author. A record set keeps one record for each such pair.
     pub fn place(&self) -> (Subject, PublicKey) {
         (self.subject(), *self.author())
     }
-    /// Who signed it.
+    /// The key that signed it.
     pub fn author(&self) -> &PublicKey {
         &self.signed.head.author
     }
@@ -206,11 +203,11 @@ impl Record {
     pub fn version(&self) -> Version {
         self.head.version
     }
-    /// What tells it from every other record.
+    /// The hash that identifies the record.
     pub fn hash(&self) -> &Hash {
         &self.hash
     }
-    /// What it says.
+    /// The decoded body.
     pub fn payload(&self) -> &Payload {
         &self.payload
     }

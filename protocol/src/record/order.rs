@@ -9,20 +9,20 @@ use crate::{
     time::UnixMillis,
 };
 
-/// An order. The log keeps it, and no set of records: it is over within days.
+/// An order. It expires within days, so it is kept in the ledger and not in the record set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     /// Its id.
     pub id: OrderId,
-    /// Whom it is for.
+    /// The clients that it applies to.
     pub to: Selector,
-    /// What they are to do.
+    /// The task to run.
     pub task: Task,
-    /// When it was given, by its author's clock: of a pause and its end, the later counts.
+    /// The time of issue by its author's clock. Between a pause and a resume, the later one wins.
     pub given: UnixMillis,
-    /// When who has not begun does not any more.
+    /// The time after which clients no longer start it.
     pub expires: UnixMillis,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
@@ -51,22 +51,22 @@ pub struct RestoreSource {
     pub path: Blob,
 }
 
-/// What can be ordered.
+/// The task of an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Task {
-    /// Back up as the policy says, whatever it says of when.
+    /// Run the policy's backup now, regardless of its schedule.
     BackUp,
     /// Begin no scheduled run until then, and stop one that is under way.
     Pause(UnixMillis),
     /// End a pause.
     Resume,
-    /// Verify the newest snapshot, and read so many of a hundred packs.
+    /// Verify the newest snapshot, and read this percentage of its packs.
     Verify(u8),
-    /// Restore some files of the newest snapshot to a scratch place, and compare them.
+    /// Restore some files of the newest snapshot to a scratch directory, and compare them.
     TestRestore,
-    /// Tell the order's author, and nobody else, what went wrong lately.
+    /// Report recent errors, encrypted to the order's author.
     Diagnose,
     /// Restore the order's `RestoreSource` into a new subdirectory of the directory that the client's configuration
-    /// names. Level 6.
+    /// names. Cluster version 6.
     Restore,
 }

@@ -11,16 +11,16 @@ use crate::{
     ids::{ClientId, TokenId},
 };
 
-/// What a record says: the body, read as its subject has it.
+/// A record's body, decoded according to its subject.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Payload {
-    /// Who may do what, and who orchestrates.
+    /// The cluster's admins and orchestrators.
     Keyset(Keyset),
     /// A dedup domain.
     Domain(Domain),
-    /// Where a repository lies.
+    /// The location of a repository.
     Storage(Storage),
-    /// What a token is good for.
+    /// A token's terms.
     Token(TokenTerms),
     /// A domain's secrets, for one member.
     MemberSecrets(MemberSecrets),
@@ -32,64 +32,64 @@ pub enum Payload {
     Silence(Silence),
     /// The imported snapshots of a client to which retention applies.
     AcceptedImports(AcceptedImports),
-    /// The end of a client.
+    /// The revocation of a client.
     ClientRevocation(Revocation<ClientId>),
-    /// The end of a token.
+    /// The revocation of a token.
     TokenRevocation(Revocation<TokenId>),
     /// A secret that orchestrators share.
     Secret(SharedSecret),
-    /// Where an orchestrator is reached.
+    /// An orchestrator's current addresses.
     Address(NodeAddress),
-    /// Which policies there are.
+    /// The index of all policies.
     Policies(PolicyIndex),
-    /// One of them.
+    /// One policy.
     Policy(Policy),
-    /// Where alerts go.
+    /// An alert target.
     Target(Target),
-    /// What somebody may do who is no admin.
+    /// The role of a person who is not an admin.
     Person(Person),
-    /// What clients are to do once.
+    /// A one-time instruction to clients.
     Order(Order),
-    /// Something that only later programs understand.
+    /// A record that only newer programs understand.
     Unknown(Subject, Blob),
 }
 
-/// The end of something. Not undone by any later record.
+/// The revocation of a client or token. No later record undoes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation<Id> {
-    /// What ends.
+    /// The revoked client or token.
     pub id: Id,
-    /// Why, for people.
+    /// The reason, for display.
     pub reason: String,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
 impl<Id> Revocation<Id> {
-    /// The end of something, and why.
+    /// A revocation of `id`.
     pub fn new(id: Id, reason: impl Into<String>) -> Self {
         Self { id, reason: reason.into(), more: Extensions::default() }
     }
 }
 
 impl Revocation<ClientId> {
-    /// The extension that has the number of the last authority that is ended. Who skips it ends them all.
+    /// The extension with the number of the last revoked key certificate. A program that skips it revokes all.
     const THROUGH: u32 = 2;
 
-    /// Ends only the keys that the client has had up to this authority: its recovery kit can give it others.
+    /// Limits the revocation to key certificates up to this number, so that the recovery kit can issue new keys.
     pub fn through(mut self, authority: u64) -> Self {
         self.more.set(Self::THROUGH, &authority);
         self
     }
 
-    /// The last authority whose keys it ends.
+    /// The number of the last revoked key certificate, or `u64::MAX` for all.
     pub fn last_ended(&self) -> u64 {
         self.more.read(WHAT, Self::THROUGH).ok().flatten().unwrap_or(u64::MAX)
     }
 }
 
 impl Payload {
-    /// What it is about.
+    /// The subject of a record with this payload.
     pub fn subject(&self) -> Subject {
         match self {
             Self::Keyset(_) => Subject::Keyset,
@@ -142,7 +142,7 @@ impl Payload {
     /// Reads the body of a record about this subject.
     pub(super) fn decode(subject: Subject, body: &[u8]) -> Result<Self, DecodeError> {
         match Self::known(subject, body) {
-            // A later program may have said what this one has no word for, and others are to hear of it.
+            // A newer program may have used a variant that this one lacks. Keep the record so that it still spreads.
             Err(DecodeError::Malformed { .. } | DecodeError::Trailing { .. })
                 if matches!(subject.authors(), Authors::Root | Authors::Admins | Authors::Nobody) =>
             {
@@ -183,8 +183,8 @@ impl Payload {
         }
     }
 
-    /// Refuses what a later program says that this one must not work without. What the log reads may have such
-    /// extensions only from a level on (`replicated::cluster_version`), or replicas would differ.
+    /// Refuses unknown critical extensions. Records that the ledger reads may gain such extensions only with a new
+    /// cluster version (`replicated::cluster_version`), or replicas would diverge.
     fn understood(&self) -> Result<(), DecodeError> {
         match self {
             Self::Keyset(keyset) => {

@@ -9,34 +9,34 @@ use crate::{
     time::UnixMillis,
 };
 
-/// An admin's word for what somebody may do.
+/// A role that an admin has granted to a person.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Person {
-    /// Proves who it is on a connection, and signs its orders.
+    /// The key that authenticates the person's connections and signs their orders.
     pub key: PublicKey,
-    /// For people.
+    /// The display name.
     pub name: String,
-    /// What it may do. None: nothing any more.
+    /// The role, or `None` if it was withdrawn.
     pub role: Option<Role>,
-    /// Until when.
+    /// The time at which the role expires.
     pub expires: UnixMillis,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
-/// What somebody may do who changes nothing.
+/// The permissions of a person who cannot change the configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// Look at the cluster, its clients, policies and alerts.
+    /// May view the cluster, its clients, policies and alerts.
     Viewer,
-    /// That, and give orders.
+    /// May view the same, and give orders.
     Operator,
-    /// Look at one client, and give it orders.
+    /// May view one client, and give it orders.
     Owner(ClientId),
 }
 
 impl Person {
-    /// Whether it may give an order to these at this time.
+    /// Whether the person may give an order to the selected clients at `now`.
     pub fn may_order(&self, to: &Selector, now: UnixMillis) -> bool {
         let is_meant = match self.role {
             Some(Role::Operator) => true,

@@ -1,7 +1,7 @@
 //! Policies as they are signed: the settings of each layer, and the index that lists all layers.
 //!
-//! Invariant: values are text, and fields are known by name: who does not know one keeps it, and says so. What they
-//! mean is `control::policy`'s to say.
+//! Invariant: fields have names and text values, so a program can preserve and report those that it does not know.
+//! `control::policy` defines their meaning.
 
 use std::collections::BTreeMap;
 
@@ -12,53 +12,53 @@ use crate::{
     ids::{ClientId, DomainId, Hash},
 };
 
-/// Whom something is for. Of two that select a client, the later is the more specific.
+/// Selects the clients of a policy or order. Variants are ordered from least to most specific.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Selector {
     /// Every client.
     Cluster,
     /// The members of a domain.
     Domain(DomainId),
-    /// Those that have a tag.
+    /// The clients with a tag.
     Tag(String),
     /// One client.
     Client(ClientId),
 }
 
-/// All policies that there are: so none can be withheld.
+/// Lists all policies, so that a client notices if one is withheld.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyIndex {
     /// Counts the changes, for people.
     pub number: u64,
-    /// Why it was changed, for people.
+    /// The author's description of the change.
     pub message: String,
     /// The `Policy::hash` of each.
     pub policies: BTreeMap<Selector, Hash>,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
-/// What an index names.
+/// One policy, which the index refers to by hash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// Random: who sees its hash cannot test guesses.
+    /// A random salt, so that the hash cannot be used to confirm guesses of the contents.
     pub salt: [u8; 16],
-    /// What it says.
+    /// The settings.
     pub layer: Layer,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
-/// What one policy says.
+/// The settings of one policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layer {
-    /// Of the whole machine, by the names of the fields.
+    /// Settings for the whole machine, by field name.
     pub settings: BTreeMap<String, Setting>,
-    /// Of what is at and below these absolute paths.
+    /// Settings for absolute paths and everything below them.
     pub paths: BTreeMap<String, BTreeMap<String, Setting>>,
 }
 
-/// What a layer says of one field.
+/// A layer's setting for one field.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
     /// The value.
@@ -67,31 +67,31 @@ pub struct Setting {
     pub fixed: bool,
 }
 
-/// A value, as it is given.
+/// The unparsed value of a setting.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Value {
-    /// Takes the place of what less specific layers say.
+    /// Overrides the value from less specific layers.
     One(String),
-    /// Changes their list.
+    /// Edits the list inherited from less specific layers.
     List {
-        /// Whether nothing of it stays.
+        /// Whether the inherited list is cleared first.
         replace: bool,
-        /// What is taken out of it.
+        /// The items to remove.
         remove: Vec<String>,
-        /// What is put at its end.
+        /// The items to append.
         add: Vec<String>,
     },
 }
 
 impl Policy {
-    /// What names it.
+    /// The hash that identifies the policy.
     pub fn hash(&self) -> Hash {
         Hash::of(&codec::encode(self))
     }
 }
 
 impl Layer {
-    /// Whether it says nothing.
+    /// Whether it has no settings.
     pub fn is_empty(&self) -> bool {
         self.settings.is_empty() && self.paths.is_empty()
     }

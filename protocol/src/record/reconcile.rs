@@ -1,19 +1,17 @@
 //! Messages for range-based set reconciliation (A. Meyer, "Range-Based Set Reconciliation", SRDS 2023), by which two
 //! nodes find the difference of their sets. The ranges are the branches of a trie.
 //!
-//! The caller sends fingerprints of ranges; where the callee's are others, it answers
-//! with what lies below: the fingerprints of sixteen smaller ranges, or the hashes
-//! themselves once they are few. The callee remembers nothing between two calls.
+//! The caller sends fingerprints of ranges. For each that differs, the callee returns the fingerprints of its sixteen
+//! subranges, or the hashes themselves if they are few. The callee keeps no state between calls.
 //!
-//! Invariant: fingerprints are Merkle hashes, not sums. A sum of hashes could be
-//! computed for any range, but someone who may add to the set can make two sets of
-//! one sum (D. Wagner, "A Generalized Birthday Problem", CRYPTO 2002).
+//! Invariant: fingerprints are Merkle hashes, not sums. Sums would work for arbitrary ranges, but an attacker who can
+//! add to the set could make them collide (D. Wagner, "A Generalized Birthday Problem", CRYPTO 2002).
 
 use serde::{Deserialize, Serialize};
 
 use crate::{ids::Hash, limits};
 
-/// Into how many ranges a range is divided: by its next hexadecimal digit.
+/// The number of subranges of a range, one for each hexadecimal digit.
 pub const FANOUT: usize = 16;
 
 /// A range: all hashes that begin with the same hexadecimal digits.
@@ -24,28 +22,28 @@ pub struct Prefix {
 }
 
 impl Prefix {
-    /// More digits than this are not looked at: nobody finds many hashes that share them.
+    /// The longest prefix. It is infeasible to find many hashes that share this many digits.
     pub const DIGITS_MAX: u8 = 16;
     /// The range of all hashes.
     pub const ALL: Self = Self { digits: 0, value: 0 };
 
-    /// How many digits it has.
+    /// The number of digits.
     pub const fn digits(self) -> u8 {
         self.digits
     }
 
-    /// Its digit at a place, from 0.
+    /// The digit at a position, from 0.
     pub const fn digit(self, place: u8) -> usize {
         (self.value >> (4 * (self.digits - 1 - place)) & 0xf) as usize
     }
 
-    /// The range one digit longer. None for one that has as many as there may be.
+    /// The subrange with one more digit, or `None` at the maximum length.
     pub fn child(self, digit: usize) -> Option<Self> {
         let is_one = digit < FANOUT && self.digits < Self::DIGITS_MAX;
         is_one.then(|| Self { digits: self.digits + 1, value: self.value << 4 | digit as u64 })
     }
 
-    /// Its sixteen parts, in order. None of one that has as many digits as there may be.
+    /// The sixteen subranges in order, or none at the maximum length.
     pub fn children(self) -> impl DoubleEndedIterator<Item = Self> {
         (0..FANOUT).filter_map(move |digit| self.child(digit))
     }
@@ -55,7 +53,7 @@ impl Prefix {
         (0..self.digits).all(|place| self.digit(place) == digit_of(hash, place))
     }
 
-    /// Whether a peer could have meant it: there are not too many digits, and no others.
+    /// Whether a received prefix is well-formed: not too long, and without bits beyond its digits.
     pub fn is_valid(self) -> bool {
         self.digits <= Self::DIGITS_MAX && u128::from(self.value) >> (4 * self.digits) == 0
     }
@@ -67,7 +65,7 @@ pub const fn digit_of(hash: &Hash, place: u8) -> usize {
     (if place.is_multiple_of(2) { byte >> 4 } else { byte & 0xf }) as usize
 }
 
-/// What the caller has in a range.
+/// The caller's fingerprint of a range.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probe {
     /// The range.
@@ -76,21 +74,21 @@ pub struct Probe {
     pub fingerprint: Hash,
 }
 
-/// What the callee has in a range whose fingerprint it has otherwise.
+/// The callee's answer for a range whose fingerprint differs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     /// The range.
     pub range: Prefix,
-    /// What is there.
+    /// The callee's contents of the range.
     pub content: Content,
 }
 
-/// What there is in a range.
+/// The contents of a range, listed or summarized.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
     /// All its hashes, in order, at most `limits::RANGE_HASHES_MAX`.
     Hashes(Vec<Hash>),
-    /// There are more. The fingerprints of its sixteen parts, in order.
+    /// The fingerprints of its sixteen subranges in order, if it has too many hashes to list.
     Parts(Vec<Hash>),
 }
 
@@ -156,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_and_parts_have_other_fingerprints() {
+    fn leaf_and_branch_fingerprints_differ() {
         let hashes = [Hash([1; 32]), Hash([2; 32])];
         assert_ne!(fingerprint_of_hashes(&hashes), fingerprint_of_parts(&hashes));
         let by_hand = [&[0][..], &[1; 32], &[2; 32]].concat();

@@ -1,10 +1,10 @@
 //! The chain of root keys after rotations.
 //!
-//! A cluster is named by its first root key. A keyset that a later one signs has the line that leads to it: each key's
-//! word for the next.
+//! A cluster is identified by its first root key. A keyset signed by a later one carries the chain that leads to it, in
+//! which each key signs the next.
 //!
-//! Invariant: who knows a root key believes it, and those that follow it; never one before it. So a key that was
-//! followed is worth nothing wherever a keyset of its successor has been seen.
+//! Invariant: a node trusts the root key that it knows and that key's successors, never its predecessors. A rotated key
+//! is therefore useless against any node that has seen a keyset of its successor.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,23 +16,23 @@ use crate::{
     limits,
 };
 
-/// The extension of a keyset that has the line: a sequence of signed `NextRoot`s. It must be understood.
+/// The critical keyset extension that holds the chain, as a sequence of signed `NextRoot`s.
 pub(super) const LINE: u32 = 1;
 const WHAT: &str = "chain of root keys";
 
-/// A root key's word for the one that follows it.
+/// One link of the chain, signed by the outgoing root key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NextRoot {
-    /// Of which cluster.
+    /// The cluster.
     pub cluster: ClusterId,
-    /// The next one.
+    /// The new root key.
     pub key: PublicKey,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
 impl Keyset {
-    /// From this keyset on, `next` is the root key in the place of `root`.
+    /// Appends a link by which `next` replaces `root` as the root key.
     pub fn follow_root(&mut self, cluster: ClusterId, root: &Signer, next: PublicKey) -> Result<(), DecodeError> {
         let mut line = self.line()?;
         let word = NextRoot { cluster, key: next, more: Extensions::default() };
@@ -41,7 +41,7 @@ impl Keyset {
         self.line().map(drop)
     }
 
-    /// The root key that signs it, unless that is the first. For keysets that are believed already.
+    /// The current root key, if the first was rotated. Nothing is verified, so the keyset must already be trusted.
     pub fn later_root(&self) -> Option<PublicKey> {
         let last = self.line().ok()?.pop()?;
         codec::decode::<NextRoot>(WHAT, &last.body).ok().map(|next| next.key)
@@ -57,7 +57,7 @@ impl Keyset {
 }
 
 impl Record {
-    /// The keyset that this is, if the root key `known` has signed it, or one that follows that.
+    /// The record's keyset, if the root key `known` or one of its successors signed it.
     pub fn keyset_under(&self, known: &PublicKey) -> Option<&Keyset> {
         match self.payload() {
             Payload::Keyset(keyset) if self.roots()?.contains(known) => Some(keyset),
@@ -70,8 +70,8 @@ impl Record {
         self.roots()?.first().copied()
     }
 
-    /// The root keys of its cluster, from the first to the one that has signed this. None if this is no keyset, or
-    /// its author none of them.
+    /// The verified chain of root keys, from the first to this keyset's author. Returns `None` if the record is not a
+    /// keyset or the chain is invalid.
     pub fn roots(&self) -> Option<Vec<PublicKey>> {
         let Payload::Keyset(keyset) = self.payload() else { return None };
         let line = keyset.line().ok()?;
@@ -79,7 +79,7 @@ impl Record {
         for word in &line {
             let next: NextRoot = word.open(WHAT, sign::NEXT_ROOT).ok()?;
             next.more.understood(WHAT, &[]).ok()?;
-            // A key that came back would let two keysets follow each other in a circle.
+            // A repeated key would let two keysets supersede each other in a cycle.
             if roots.last() != Some(&word.author) || next.cluster != self.head.cluster || roots.contains(&next.key) {
                 return None;
             }
@@ -99,7 +99,7 @@ mod tests {
         Signer::from_seed(&[number; 32])
     }
 
-    /// A keyset of the cluster of root 1, with these words of one root for another.
+    /// A keyset for the cluster of root 1, with a chain of `(from, to)` links.
     fn signed(by: u8, line: &[(u8, u8)]) -> Record {
         let cluster = ClusterId::of_root(&root(1).public());
         let (admins, orchestrators, more) = Default::default();
@@ -113,15 +113,15 @@ mod tests {
     }
 
     #[test]
-    fn a_root_is_believed_by_who_knows_it_or_one_before_it() {
+    fn keyset_is_trusted_under_its_root_or_an_earlier_one() {
         assert_eq!(believed_by(&signed(1, &[])), [1]);
         assert_eq!(believed_by(&signed(3, &[(1, 2), (2, 3)])), [1, 2, 3]);
-        // The thief of the first names a successor of his own: nobody believes him who has seen the second.
+        // A thief of the first key forks the chain. Nodes that know the second key refuse the fork.
         assert_eq!(believed_by(&signed(9, &[(1, 9)])), [1, 9]);
     }
 
     #[test]
-    fn a_line_with_a_gap_leads_nowhere() {
+    fn broken_root_chain_is_refused() {
         for (by, line) in [
             (2, &[][..]),
             (1, &[(1, 2)]),

@@ -10,7 +10,7 @@ use crate::{
     ids::{DomainId, EncryptionKey, Hash, RepositoryId},
 };
 
-/// Which shared secret.
+/// Identifies a shared secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum SecretId {
     /// The credential of a storage that may put, get and list.
@@ -19,26 +19,26 @@ pub enum SecretId {
     DomainIndex(DomainId),
 }
 
-/// A secret that orchestrators share, sealed to each of them.
+/// A secret that orchestrators share, encrypted to each of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedSecret {
-    /// Which secret.
+    /// The secret's id.
     pub id: SecretId,
     /// One box for each orchestrator of the roster, with a `Committed`. HPKE's `info` is the encoded `Subject`.
     pub boxes: Vec<EncryptedBox>,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
-/// A shared secret as it is sealed. An admin's word about a storage or a domain names its hash: so whoever seals it
-/// again, no other can take its place.
+/// A shared secret with its salt. The admin-signed storage or domain record holds its hash, so an orchestrator that
+/// re-encrypts the secret cannot substitute another.
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 pub struct Committed {
     salt: [u8; SALT_BYTES],
     secret: Vec<u8>,
 }
 
-/// So many bytes of what is sealed are salt: whoever sees the hash must not be able to test guesses.
+/// The salt prevents the hash from being used to confirm guesses.
 const SALT_BYTES: usize = 32;
 
 impl Committed {
@@ -47,14 +47,14 @@ impl Committed {
         Self { salt, secret }
     }
 
-    /// Reads what was sealed.
+    /// Decodes `salt ‖ secret`.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
         let malformed = || DecodeError::Malformed { what: "shared secret", reason: "it is too short".into() };
         let (salt, secret) = bytes.split_first_chunk().ok_or_else(malformed)?;
         Ok(Self { salt: *salt, secret: secret.to_vec() })
     }
 
-    /// What is sealed.
+    /// Encodes `salt ‖ secret`, the plaintext of a box.
     pub fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
         Zeroizing::new([&self.salt[..], &self.secret].concat())
     }
@@ -64,7 +64,7 @@ impl Committed {
         &self.secret
     }
 
-    /// What an admin's word names: it fits this secret alone, and tells nothing of it.
+    /// The binding and hiding commitment that the admin-signed record holds.
     pub fn hash(&self, id: &SecretId) -> Hash {
         let mut hasher = blake3::Hasher::new_derive_key("nuthatch v2 commitment");
         hasher.update(&id.to_bytes()).update(&self.salt).update(&self.secret);
@@ -73,7 +73,7 @@ impl Committed {
 }
 
 impl SharedSecret {
-    /// Seals a secret to each of these keys. Whoever has the secret seals it to the same bytes.
+    /// Encrypts a secret to each key. It is deterministic, so any holder of the secret can check the result.
     pub fn seal(
         id: SecretId,
         secret: &Committed,
@@ -89,7 +89,7 @@ impl SharedSecret {
         Ok(Self { id, boxes: boxes.collect::<Result<_, _>>()?, more: Extensions::default() })
     }
 
-    /// Whether each box has this secret, and not only that of who looks.
+    /// Whether all boxes contain this secret, including those that the caller cannot decrypt.
     pub fn is_of(&self, secret: &Committed) -> bool {
         Self::seal(self.id, secret, self.boxes.iter().map(|sealed| sealed.to))
             .is_ok_and(|right| right.boxes == self.boxes)
@@ -102,7 +102,7 @@ impl SharedSecret {
 }
 
 impl SecretId {
-    /// What the secret belongs to: the record about that commits to it.
+    /// The subject of the record that holds the commitment to this secret.
     pub fn owner(&self) -> Subject {
         match self {
             Self::StorageMinting(repository) => Subject::Storage(*repository),
@@ -110,7 +110,7 @@ impl SecretId {
         }
     }
 
-    /// As it stands in a record's subject: what it is, and whose.
+    /// The encoding in a record's subject: a kind byte, followed by the owner's id.
     pub(super) fn to_bytes(self) -> [u8; 17] {
         let (what, id) = match self {
             Self::StorageMinting(id) => (1, id.0),

@@ -13,7 +13,7 @@ use crate::{
 pub struct Storage {
     /// The repository there.
     pub repository: RepositoryId,
-    /// For people; unique among the living.
+    /// The display name, unique among storages that are not removed.
     pub name: String,
     /// `https://host[:port]`; plain `http` only for loopback addresses, or with `StorageFlag::PlainHttp`.
     pub endpoint: String,
@@ -21,16 +21,16 @@ pub struct Storage {
     pub region: String,
     /// The bucket.
     pub bucket: String,
-    /// What every path starts with, without slashes at its ends. May be empty.
+    /// The prefix of all object paths, without leading or trailing slashes. It may be empty.
     pub prefix: String,
-    /// Whether the bucket stands in the host name instead of the path.
+    /// Whether the bucket is named in the host name instead of the path.
     pub virtual_host: bool,
-    /// The certificates, in DER, of the only authorities that may vouch for the
-    /// server; none: those that the machine knows. At most `STORAGE_CA_BYTES_MAX` in all.
+    /// The CA certificates to trust for the server, in DER and at most `STORAGE_CA_BYTES_MAX` in total. If there are
+    /// none, the machine's trust store is used.
     pub authorities: Vec<Vec<u8>>,
-    /// Which credential is the storage's: the `Committed::hash`.
+    /// The `Committed::hash` of the storage's credential.
     pub credential: Hash,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
@@ -85,7 +85,7 @@ impl Storage {
     }
 }
 
-/// A key for a storage. Never in a record but sealed.
+/// An S3 credential. Records contain it only in encrypted form.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub struct StorageCredential {
     /// S3's access key id.
@@ -97,7 +97,7 @@ pub struct StorageCredential {
 }
 
 impl StorageCredential {
-    /// Two keys that last.
+    /// A long-term credential, without a session token.
     pub fn new(access_key: impl Into<String>, secret_key: impl Into<String>) -> Self {
         Self { access_key: access_key.into(), secret_key: secret_key.into(), session_token: None }
     }

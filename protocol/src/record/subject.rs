@@ -14,11 +14,11 @@ use crate::{
     limits,
 };
 
-/// What a record is about. One subject has one winner.
+/// The thing that a record describes. Each subject has one winning record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "(u32, Blob)", try_from = "(u32, Blob)")]
 pub enum Subject {
-    /// Who may do what in this cluster.
+    /// The cluster's admins and orchestrators.
     Keyset,
     /// A dedup domain.
     Domain(DomainId),
@@ -30,13 +30,13 @@ pub enum Subject {
     MemberSecrets(ClientId),
     /// A domain's secrets, for admins.
     AdminSecrets(DomainId),
-    /// Which policies there are.
+    /// The index of all policies.
     Policies,
-    /// One of them.
+    /// One policy.
     Policy(Hash),
-    /// Where alerts go.
+    /// An alert target.
     Target(Hash),
-    /// What somebody may do who is no admin.
+    /// The role of a person who is not an admin.
     Person(PublicKey),
     /// The name that an admin has given to a client.
     ClientName(ClientId),
@@ -44,26 +44,26 @@ pub enum Subject {
     Silence(ClientId),
     /// The imported snapshots of a client to which retention applies.
     AcceptedImports(ClientId),
-    /// The end of a client. Terminal.
+    /// The permanent revocation of a client.
     ClientRevocation(ClientId),
-    /// The end of a token. Terminal.
+    /// The permanent revocation of a token.
     TokenRevocation(TokenId),
     /// A secret that orchestrators share.
     Secret(SecretId),
-    /// Where an orchestrator is reached.
+    /// An orchestrator's current addresses.
     Address(NodeId),
-    /// What clients are to do once.
+    /// A one-time instruction to clients.
     Order(OrderId),
-    /// Something that only later programs know.
+    /// A record that only newer programs understand.
     Unknown {
         /// Its kind's number: none of those above.
         kind: u32,
-        /// Which one of that kind.
+        /// The id within that kind.
         id: SubjectId,
     },
 }
 
-/// Who may sign records of a kind: its number tells, also of those that this program does not know.
+/// The keys that may sign a kind of record. They follow from the kind's number, even for unknown kinds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Authors {
     /// The root alone.
@@ -74,14 +74,14 @@ pub enum Authors {
     Orchestrators,
     /// The orchestrator whose id the subject is.
     Itself,
-    /// Nobody, for a set of records: it refuses them.
+    /// Nobody: record sets refuse this kind.
     Nobody,
 }
 
 /// The id in a subject: at most `limits::SUBJECT_BYTES_MAX` bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SubjectId {
-    /// Zeros behind the end. First, so that ids are ordered as their bytes are.
+    /// Padded with zeros. This field comes first, so that ids sort by their bytes.
     bytes: [u8; limits::SUBJECT_BYTES_MAX],
     len: u8,
 }
@@ -136,7 +136,7 @@ impl Subject {
         }
     }
 
-    /// Who may sign a record about it.
+    /// The keys that may sign records with this subject.
     pub fn authors(&self) -> Authors {
         match self.parts().0 {
             0..64 => Authors::Root,

@@ -4,25 +4,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::{codec::extensions::Extensions, ids::Hash, replicated::Severity};
 
-/// Somebody who is told of alerts. Admins and orchestrators see it, with its secrets, and nobody else.
+/// A recipient of alerts. It may contain secrets, so only admins and orchestrators can read it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
-    /// For people and policies.
+    /// The name that people and policies use.
     pub name: String,
-    /// How it is told. None: not any more.
+    /// The delivery channel, or `None` if the target was removed.
     pub channel: Option<Channel>,
-    /// Of what.
+    /// The filter for its alerts.
     pub matcher: Matcher,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }
 
-/// How alerts travel.
+/// The delivery method of a target.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Channel {
     /// By SMTP.
     Mail {
-        /// `smtps://host[:port]`; `smtp://` takes up TLS by STARTTLS, unless the host is this machine.
+        /// `smtps://host[:port]`, or `smtp://`, which uses STARTTLS unless the host is this machine.
         server: String,
         /// User and password.
         login: Option<(String, String)>,
@@ -33,34 +33,34 @@ pub enum Channel {
     },
     /// By HTTP.
     Webhook {
-        /// Where to. A `{id}` in it stands for the message's id, and makes it a PUT instead of a POST.
+        /// The URL. An `{id}` in it is replaced by the message's id, and makes the request a PUT instead of a POST.
         url: String,
         /// Names and values.
         headers: Vec<(String, String)>,
-        /// What makes the body, in Jinja.
+        /// The Jinja template of the body.
         template: String,
     },
-    /// To an action of the orchestrator's machine, by its name.
+    /// By running the hook of this name on the orchestrator's machine.
     Command(String),
-    /// No alerts: this address is fetched while a majority of the orchestrators works.
+    /// Sends no alerts, but fetches a URL regularly while the cluster has a quorum.
     Heartbeat {
-        /// Where to.
+        /// The URL.
         url: String,
-        /// How often.
+        /// The interval in seconds.
         every_secs: u32,
     },
 }
 
-/// Which alerts a target hears of: those that fit all of it.
+/// A filter for alerts. An alert must match all fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Matcher {
-    /// Of one of these kinds; of any, if there are none.
+    /// The accepted kinds. An empty list accepts all.
     pub kinds: Vec<String>,
-    /// At least so severe.
+    /// The minimum severity.
     pub severity: Severity,
-    /// About a client with one of these tags; about anything, if there are none.
+    /// The alert's client must have one of these tags. An empty list accepts all alerts.
     pub tags: Vec<String>,
-    /// Only about clients whose policy names it.
+    /// Whether to accept only alerts about clients whose policy names this target.
     pub only_named: bool,
 }
 
@@ -72,7 +72,7 @@ impl Target {
 }
 
 impl Channel {
-    /// What people call this kind.
+    /// The display name of this kind of channel.
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Mail { .. } => "mail",

@@ -8,23 +8,23 @@ use crate::{
     time::UnixMillis,
 };
 
-/// What a token is good for.
+/// The conditions under which a token enrolls clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenTerms {
-    /// The token's public key: who redeems it signs with the private one.
+    /// The token's public key, which verifies redemptions.
     pub token: TokenId,
-    /// For people.
+    /// The display name.
     pub name: String,
-    /// How many different clients may redeem it.
+    /// The number of clients that may redeem it.
     pub uses: u32,
-    /// When it ends, by the decided time of the log.
+    /// The cluster time at which it expires.
     pub expires: UnixMillis,
-    /// Which domain its clients join.
+    /// The domain that its clients join.
     pub domain: DomainId,
     /// Tags that its clients get, for policies.
     pub tags: Vec<String>,
-    /// The domain's secrets, sealed under the token's box key and the release value.
+    /// The domain's secrets, encrypted with a key derived from the token and its enrollment secret.
     pub welcome: Vec<u8>,
-    /// Room to grow.
+    /// Extension fields.
     pub more: Extensions,
 }

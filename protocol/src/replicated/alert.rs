@@ -8,7 +8,7 @@ use crate::{
     time::UnixMillis,
 };
 
-/// How bad something is.
+/// The severity of a health issue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Severity {
     /// Good to know.
@@ -25,63 +25,63 @@ pub enum Severity {
 pub struct HealthIssue {
     /// One word, for matchers.
     pub kind: String,
-    /// How bad it is.
+    /// The severity.
     pub severity: Severity,
-    /// What is wrong, for a person: the same for as long as that is.
+    /// A description that stays the same while the issue lasts.
     pub text: String,
-    /// What to do.
+    /// The suggested remedy.
     pub advice: String,
 }
 
-/// A concern, and whose it is.
+/// A health issue, with the client, orchestrator or cluster that has it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Condition {
     /// The client, if it is about one.
     pub client: Option<ClientId>,
-    /// The name of that, or of an orchestrator or the cluster.
+    /// The name of the client, orchestrator or cluster.
     pub about: String,
     /// The client's tags.
     pub tags: Vec<String>,
     /// The targets that its policy names.
     pub notify: Vec<String>,
-    /// What it is.
+    /// The health issue.
     pub concern: HealthIssue,
 }
 
-/// A condition from when it was noticed until all have heard that it is over.
+/// Tracks a condition from its detection until all targets were notified of its resolution.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
-    /// What it is.
+    /// The condition.
     pub condition: Condition,
     /// The entry of the log that opened it.
     pub entry: u64,
-    /// When, by decided time.
+    /// The cluster time at which it was opened.
     pub since: UnixMillis,
-    /// When it ended.
+    /// The time at which it was resolved.
     pub over: Option<UnixMillis>,
-    /// The targets that know how it is now.
+    /// The targets that were notified of its current state.
     pub told: Vec<String>,
 }
 
-/// What becomes of an alert, which is known by the `key` of its condition.
+/// A change to an alert, which is identified by `Condition::key`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AlertChange {
-    /// This holds: it is opened, or if it is open, says this from now on.
+    /// Opens an alert, or updates the condition of an open one.
     Holds(Condition),
-    /// It holds no more.
+    /// Resolves an alert.
     Over(Hash),
-    /// A target has heard of it.
+    /// Records that a target was notified.
     Notified {
-        /// Of which.
+        /// The alert's key.
         key: Hash,
         /// Its `entry`.
         entry: u64,
-        /// Whether that it is over.
+        /// Whether the notification was of the resolution.
         over: bool,
-        /// Who.
+        /// The target's name.
         target: String,
     },
-    /// Nobody has to hear any more that it is over.
+    /// Deletes a resolved alert.
     Forget(Hash),
 }
 
@@ -89,7 +89,7 @@ impl Severity {
     /// All, the least first.
     pub const ALL: [Self; 3] = [Self::Info, Self::Warning, Self::Critical];
 
-    /// What people call it.
+    /// The display name.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Info => "info",
@@ -100,14 +100,14 @@ impl Severity {
 }
 
 impl Condition {
-    /// What is the same for as long as it is the same thing that is wrong with the same one.
+    /// Identifies the condition by its kind and its client, or by `about` if it has no client.
     pub fn key(&self) -> Hash {
         Hash::of(&codec::encode(&(&self.concern.kind, self.client.ok_or(&self.about))))
     }
 }
 
 impl Alert {
-    /// What a receiver tells repetitions by, and finds the beginning of an end.
+    /// The id with which a receiver detects duplicates, and matches a resolution to its alert.
     pub fn id(&self) -> String {
         format!("{:.16}-{}", self.condition.key().to_string(), self.entry)
     }

@@ -1,7 +1,6 @@
 //! The audit trail: the log's record of administrative acts, with their authors and times.
 //!
-//! Invariant: an act by a person is there with what that person signed, or with its hash:
-//! the log dates it, and cannot invent it.
+//! Invariant: the entry for a signed record holds that record or its hash. The log dates it, but cannot forge it.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,9 +16,9 @@ use crate::{
 pub struct AuditEntry {
     /// Its number, from 1, without gaps.
     pub number: u64,
-    /// When, by decided time.
+    /// The cluster time of the act.
     pub at: UnixMillis,
-    /// What.
+    /// The act.
     pub act: Act,
 }
 
@@ -29,52 +28,52 @@ pub struct AuditEntry {
 pub enum Act {
     /// Somebody signed a record.
     Signed {
-        /// Whose key signed it.
+        /// The key that signed it.
         author: PublicKey,
-        /// What the keyset in force then called that key.
+        /// The author's name at that time.
         name: String,
-        /// What it is about.
+        /// The record's subject.
         subject: Subject,
         /// Its version.
         version: Version,
-        /// What tells it from every other record.
+        /// The record's hash.
         hash: Hash,
         /// The record itself, unless it is longer than `limits::AUDIT_RECORD_BYTES_MAX`.
         record: Option<SignedRecord>,
     },
     /// From now on these nodes vote in the log.
     Voters(Vec<NodeId>),
-    /// The ledger began again, in this incarnation.
+    /// The ledger was rebuilt, with this incarnation.
     Rebuilt(u32),
-    /// From now on the log speaks this level (`cluster_version`).
+    /// The cluster version was raised to this number.
     ClusterVersion(u8),
-    /// The decided time was set back to the clocks. Earlier entries keep the date that they
+    /// The cluster time was set back to the clocks. Earlier entries keep the date that they
     /// were given.
     TimeSet {
-        /// What it was.
+        /// The cluster time before.
         from: UnixMillis,
-        /// What it was then.
+        /// The cluster time afterwards.
         to: UnixMillis,
     },
-    /// One of the machines that worked as a client has become one of its own.
+    /// A clone became a separate client.
     Separated {
-        /// Which client it was.
+        /// The old client.
         from: ClientId,
-        /// Which it is.
+        /// The new client.
         client: ClientId,
         /// Its new name.
         name: String,
     },
     /// A recovery kit has given its client new keys.
     Succeeded {
-        /// Which client.
+        /// The client.
         client: ClientId,
         /// Its name.
         name: String,
         /// Whether it has a new kit, too.
         new_kit: bool,
     },
-    /// A person has changed the marks of snapshots. Level 5.
+    /// A person has changed the marks of snapshots. Cluster version 5.
     Marked {
         /// The person's name.
         by: String,
@@ -87,7 +86,7 @@ pub enum Act {
         /// The number of snapshots.
         snapshots: u64,
     },
-    /// An admin has started, scheduled or stopped pruning. Level 5.
+    /// An admin has started, scheduled or stopped pruning. Cluster version 5.
     Pruning {
         /// The admin's name.
         by: String,

@@ -10,35 +10,34 @@ use crate::{
     time::UnixMillis,
 };
 
-/// What redeeming a token says, signed by the token's key.
+/// An enrollment request, signed by the token's key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redemption {
     /// The cluster it is meant for.
     pub cluster: ClusterId,
-    /// Which token.
+    /// The token.
     pub token: TokenId,
     /// The new client's keys.
     pub keys: ClientKeys,
-    /// An `KeyCertificate` of number 1, signed by the new client's recovery kit.
+    /// The first `KeyCertificate`, signed by the new client's recovery kit.
     pub authority: Signed,
     /// The new client's name, for people.
     pub name: String,
-    /// Keying material of the TLS session over which it was sent: a copied
-    /// redemption is worth nothing on another connection.
+    /// Keying material exported from the TLS session, which prevents a replay on another connection.
     pub exporter: [u8; 32],
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
-/// What a machine says of itself when it begins to work as a client.
+/// A machine's announcement that it starts to act as a client.
 ///
-/// Each time it has a new mark. A copy of its disk has the mark of that moment, so from then on
-/// at most one of the two goes on from the last one that the log knows.
+/// Each announcement replaces the machine's mark. A copy of its disk starts with the same mark, and only one of the two
+/// can continue from it, which exposes the clone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Presence {
-    /// The mark that it had last. None if it never had one.
+    /// The previous mark, if there was one.
     pub last: Option<MarkId>,
-    /// The one that it has from now on: on its disk before it is shown to anyone.
+    /// The new mark. The machine writes it to disk before sending it.
     pub next: MarkId,
     /// Its name, for people.
     pub host: String,
@@ -49,51 +48,51 @@ pub struct Presence {
 pub struct Machine {
     /// Its name, for people.
     pub host: String,
-    /// Since when it is known, by decided time.
+    /// The cluster time of its first report.
     pub since: UnixMillis,
-    /// When it was last heard of.
+    /// The cluster time of its last report.
     pub seen: UnixMillis,
 }
 
-/// Who else works as the same client.
+/// The other machines that act as the same client.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Clones {
-    /// The other machines. None: the caller is alone, as it should be.
+    /// The other machines, normally none.
     pub others: Vec<Machine>,
-    /// Whether they were heard of after the caller had been. If not, the caller's disk may just
-    /// have been put back to an earlier state, and they are what it was before that.
+    /// Whether they are known to run alongside the caller. If not, the caller's disk may have been rolled back, and the
+    /// other machine may be the caller itself before the rollback.
     pub at_work: bool,
 }
 
-/// What a machine says that is to be a client of its own, signed by its new TLS key.
+/// A clone's request to become a separate client, signed by its new TLS key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Separation {
     /// The cluster for which it is meant.
     pub cluster: ClusterId,
-    /// Which client it is until then.
+    /// The client that it separates from.
     pub client: ClientId,
-    /// Its last mark as that one.
+    /// Its last mark as that client.
     pub mark: Option<MarkId>,
     /// Its new keys.
     pub keys: ClientKeys,
-    /// An `KeyCertificate` of number 1, signed by its new recovery kit.
+    /// The first `KeyCertificate`, signed by its new recovery kit.
     pub authority: Signed,
     /// Its new name, for people.
     pub name: String,
-    /// The old client's commit key signs the new TLS key: nobody else becomes what this client was.
+    /// The old commit key's signature over the new TLS key, which proves that the machine has the old client's keys.
     pub warrant: Signature,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
 /// The three public keys of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClientKeys {
-    /// Proves who it is on a connection.
+    /// Authenticates its connections.
     pub tls: PublicKey,
     /// Signs its commits and index segments.
     pub commit: PublicKey,
-    /// What others seal for it is sealed to this.
+    /// The key to which secrets for the client are encrypted.
     pub sealing: EncryptionKey,
 }
 
@@ -104,9 +103,9 @@ pub struct Enrollment {
     pub client: ClientId,
     /// Its keys.
     pub keys: ClientKeys,
-    /// Its recovery kit's.
+    /// The public keys of its recovery kit.
     pub kit: KitKeys,
-    /// The number of the newest authority that the kit has signed.
+    /// The number of its current key certificate.
     pub authority: u64,
     /// Its name, for people.
     pub name: String,
@@ -116,11 +115,11 @@ pub struct Enrollment {
     pub domain: DomainId,
     /// Its tags.
     pub tags: Vec<String>,
-    /// When, by decided time.
+    /// The cluster time of the enrollment.
     pub at: UnixMillis,
-    /// Which client the machine was before, if it has separated from another one.
+    /// The client that it separated from, if any.
     pub former: Option<Former>,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
@@ -129,11 +128,11 @@ impl Enrollment {
     pub const NAME_IN_USE: u32 = 2;
 }
 
-/// The client that a machine was, until it became one of its own.
+/// A client's identity before its separation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Former {
-    /// Which.
+    /// The old client.
     pub client: ClientId,
-    /// What was made as that one under a lease before this one may still be read.
+    /// The old client's objects under leases before this one remain readable.
     pub until: LeaseId,
 }

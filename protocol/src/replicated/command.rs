@@ -18,21 +18,20 @@ use crate::{
     time::UnixMillis,
 };
 
-/// One entry of the log: commands decided together, one fsync for all.
+/// One log entry: a batch of commands that are committed with one fsync.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The time on a majority of the orchestrators' clocks; none if they disagree. The log's
-    /// decided time follows it forward.
+    /// The majority time of the orchestrators' clocks, or `None` if they disagree. It advances the cluster time.
     pub at: Option<UnixMillis>,
     /// The commands, in the order in which they are applied.
     #[serde(deserialize_with = "codec::at_most::<{ limits::COMMANDS_PER_ENTRY_MAX }, _, _>")]
     pub commands: Vec<Command>,
 }
 
-/// A decision. Variants are only ever appended.
+/// A change to the ledger. Variants are only ever appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Admits a keyset: from now on it says whose records count in commands, or a newer one does.
+    /// Activates a keyset unless a newer one is active. The keyset determines whose signatures commands accept.
     AdmitKeyset {
         /// The keyset's record, signed by the root.
         keyset: SignedRecord,
@@ -54,7 +53,7 @@ pub enum Command {
         lineage: LineageId,
         /// The id of this attempt. A repeated attempt gets the same answer.
         attempt: AttemptId,
-        /// The lease after which it goes on. If another was granted since, this one is refused.
+        /// The lease that this one continues. If another was granted since, the request is refused.
         after: Option<LeaseId>,
     },
     /// Makes a commit object a snapshot and ends its lease.
@@ -78,7 +77,7 @@ pub enum Command {
         /// The token.
         token: TokenId,
     },
-    /// Takes up the publishing of index segments; whoever had taken it up before is fenced.
+    /// Makes an orchestrator the publisher of index segments, and fences the previous one.
     ClaimPublisher {
         /// The orchestrator that publishes from now on.
         node: NodeId,
@@ -87,13 +86,12 @@ pub enum Command {
         /// The domain.
         domain: DomainId,
     },
-    /// Puts published index segments in the place of others.
+    /// Publishes index segments that replace others.
     PublishSegments {
         /// The new segments, and those that they replace.
         publication: Publication,
     },
-    /// Puts missing or damaged objects in doubt: nothing relies on them from now on. The
-    /// proposer has looked.
+    /// Excludes objects from reuse. The proposer has confirmed that they are missing or damaged.
     MarkSuspect {
         /// The repository that holds the objects.
         repository: RepositoryId,
@@ -102,17 +100,16 @@ pub enum Command {
         /// Packs, index segments and commits.
         objects: Vec<Suspect>,
     },
-    /// Begins a lost ledger again, in a new incarnation. Until it has all that its charter
-    /// names, nothing else is decided.
+    /// Starts to rebuild a lost ledger in a new incarnation. Other commands are refused until the import is complete.
     BeginRebuild {
         /// A `ledger::Charter`, signed by the root.
         charter: Signed,
     },
-    /// The next pieces of a ledger that begins again.
+    /// Imports the next items of a rebuild.
     ImportItems {
-        /// How many there are before these.
+        /// The number of items before these.
         from: u64,
-        /// The pieces.
+        /// The items.
         #[serde(deserialize_with = "codec::at_most::<{ limits::IMPORT_ITEMS_MAX }, _, _>")]
         items: Vec<Item>,
     },
@@ -121,26 +118,25 @@ pub enum Command {
         /// The record, signed by the root or by an admin.
         record: SignedRecord,
     },
-    /// Raises the log to the next level: every orchestrator of the keyset in force speaks it.
+    /// Raises the cluster version by one. Every orchestrator in the current keyset must support it.
     RaiseVersion {
-        /// The next level.
+        /// The new cluster version.
         level: u8,
-        /// A `cluster_version::Statement` of each of them, signed by it.
+        /// A signed `cluster_version::Statement` from each orchestrator.
         #[serde(deserialize_with = "codec::at_most::<{ limits::ROSTER_MAX }, _, _>")]
         statements: Vec<Signed>,
     },
-    /// Notes that the ledger was backed up. Level 2.
+    /// Notes that the ledger was backed up. Cluster version 2.
     NoteBackup {
         /// The backup.
         backup: LedgerBackup,
     },
-    /// Sets the decided time back to the clocks, and dates again what was dated wrongly.
+    /// Sets the cluster time back to the clocks, and corrects the affected timestamps.
     SetTime {
         /// A `ledger::TimeCheck`, signed by the root.
         check: Signed,
     },
-    /// Ends the doubt of objects that are what they should be, after all. The proposer has
-    /// looked.
+    /// Returns suspect objects to use. The proposer has confirmed that they are intact.
     ClearSuspect {
         /// The repository that holds the objects.
         repository: RepositoryId,
@@ -149,28 +145,28 @@ pub enum Command {
         /// The objects that are intact.
         objects: Vec<ObjectKey>,
     },
-    /// Notes that a machine works as a client, and finds out whether others do as well.
+    /// Records that a machine acts as a client, and detects clones.
     RecordPresence {
         /// The client.
         client: ClientId,
         /// The machine.
         presence: Presence,
     },
-    /// Makes one of the machines that work as a client a client of its own.
+    /// Makes a clone a separate client.
     SeparateClone {
         /// The client.
         client: ClientId,
         /// A `Separation`, signed by the new TLS key.
         separation: Signed,
     },
-    /// Remembers what shows which chunks a client's snapshots need.
+    /// Stores the key with which orchestrators list the chunks of a client's snapshots.
     StoreKeeperKey {
         /// The client.
         client: ClientId,
         /// Its keeper key.
         keeper: KeeperKey,
     },
-    /// Notes what was found of a client's snapshots.
+    /// Records the result of attesting a client's snapshots.
     RecordAttest {
         /// The client.
         client: ClientId,
@@ -179,85 +175,85 @@ pub enum Command {
         /// The result of the check.
         attest: Attest,
     },
-    /// Keeps a client's key ring, and who can open it. Level 3.
+    /// Stores a client's key ring and custody state. Cluster version 3.
     DepositKeyRing {
         /// A `Deposition`, signed by the client's commit key.
         deposition: Signed,
     },
-    /// Gives a client new keys, and ends those that it had. Level 3.
+    /// Replaces a client's keys. Cluster version 3.
     ReplaceKeys {
         /// A `Succession`, signed by the client's recovery kit.
         succession: Signed,
     },
-    /// Decides which secrets are the next generation of a domain: no number ever means two. Level 3.
+    /// Commits the secrets of a domain's next generation, unless its number is taken. Cluster version 3.
     RotateSecrets {
         /// `AdminSecrets`, signed by an admin.
         secrets: SignedRecord,
     },
-    /// Begins, renews or ends a share. Level 3.
+    /// Begins, renews or ends a share. Cluster version 3.
     UpdateShare {
         /// An `Offer`, signed by the client's commit key.
         offer: Signed,
     },
-    /// Wraps the command of a client whose keys were replaced. It is refused unless these keys are current. Level 4.
+    /// Wraps a command from a client whose keys were replaced. Only its current keys are accepted. Cluster version 4.
     UseKeyCertificate {
-        /// The number of their authority.
+        /// The number of their key certificate.
         authority: u64,
         /// A command that has a `caller`, encoded.
         command: Blob,
     },
-    /// Puts a policy index in the place of another, unless a third has come between. Level 4.
+    /// Replaces the policy index, unless it was changed concurrently. Cluster version 4.
     AmendPolicies {
-        /// The hash of the record that was decided last, if there is one.
+        /// The hash of the last committed index record, if there is one.
         after: Option<Hash>,
         /// A `PolicyIndex`, signed by an admin.
         index: SignedRecord,
     },
-    /// Keeps what a client says of its runs. Level 4.
+    /// Stores a client's report of its runs. Cluster version 4.
     RecordRuns {
         /// The client.
         client: ClientId,
         /// Its report.
         report: Box<ClientReport>,
     },
-    /// Keeps an order until it has expired. Level 4.
+    /// Keeps an order until it has expired. Cluster version 4.
     AddOrder {
         /// The `Order`.
         order: SignedRecord,
         /// The `Person` that has signed it, unless an admin has.
         person: Option<SignedRecord>,
     },
-    /// Notes what is wrong, and who has heard of it. Level 4.
+    /// Opens and resolves alerts, and records their notifications. Cluster version 4.
     UpdateAlerts {
-        /// In this order.
+        /// The changes, which are applied in order.
         #[serde(deserialize_with = "codec::at_most::<{ limits::ALERT_CHANGES_MAX }, _, _>")]
         changes: Vec<AlertChange>,
     },
-    /// Forgets, undeletes, pins or unpins snapshots. Level 5.
+    /// Forgets, undeletes, pins or unpins snapshots. Cluster version 5.
     MarkSnapshots {
         /// A `MarkStatement`.
         statement: Signed,
         /// The `Person` that has signed it, unless an admin has.
         person: Option<SignedRecord>,
     },
-    /// Applies the retention policy. Level 5.
+    /// Applies the retention policy. Cluster version 5.
     ExpireSnapshots {
         /// The result of its evaluation.
         expiry: Expiry,
     },
-    /// Starts, schedules or stops pruning. Level 5.
+    /// Starts, schedules or stops pruning. Cluster version 5.
     OrderPrune {
         /// A `PruneStatement`, signed by an admin.
         statement: Signed,
     },
-    /// Begins a prune run or takes over its batch. The earlier run and the publisher's claim end. Level 5.
+    /// Begins a prune run or takes over its batch. The earlier run and the publisher's claim end. Cluster version 5.
     BeginPrune {
         /// The repository.
         repository: RepositoryId,
         /// The domain.
         domain: DomainId,
     },
-    /// Takes one step of a prune run. Level 5.
+    /// Takes one step of a prune run. Cluster version 5.
     Prune {
         /// The repository.
         repository: RepositoryId,
@@ -268,7 +264,7 @@ pub enum Command {
         /// The step.
         step: PruneStep,
     },
-    /// Records how much space is used. Level 5.
+    /// Records how much space is used. Cluster version 5.
     RecordUsage {
         /// The repository.
         repository: RepositoryId,
@@ -277,7 +273,7 @@ pub enum Command {
         /// The figures.
         measurement: Measurement,
     },
-    /// Records that all packs of a pruned domain were indexed again. Level 5.
+    /// Records that all packs of a pruned domain were indexed again. Cluster version 5.
     Reindexed {
         /// The repository.
         repository: RepositoryId,
@@ -291,7 +287,7 @@ pub enum Command {
         #[serde(deserialize_with = "codec::at_most::<{ limits::MARKS_AT_ONCE }, _, _>")]
         segments: Vec<ObjectName>,
     },
-    /// A `Commit` whose object is marked as an import. Level 6.
+    /// A `Commit` whose object is marked as an import. Cluster version 6.
     CommitImport {
         /// The client.
         client: ClientId,
@@ -303,8 +299,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// The client on whose word alone this is proposed. From level 4 on that is the word of its first keys, unless
-    /// `UseKeyCertificate` names others.
+    /// The client that requested the command, if only its connection authorizes the request. From cluster version 4 on,
+    /// the command counts as made with the client's first keys unless `UseKeyCertificate` wraps it.
     pub fn caller(&self) -> Option<ClientId> {
         match self {
             Self::GrantLease { client, .. }
@@ -318,7 +314,7 @@ impl Command {
         }
     }
 
-    /// The level that a program has to speak to take this.
+    /// The lowest cluster version that allows this command.
     pub fn level(&self) -> u8 {
         match self {
             Self::NoteBackup { .. } => cluster_version::BACKUPS_NOTED,
@@ -360,46 +356,46 @@ pub enum Applied {
     Redeemed(Enrollment),
     /// The lease.
     Granted(Lease),
-    /// The commit is a snapshot, now or since earlier.
+    /// The id of the snapshot. A retry gets the same result.
     Committed(SnapshotId),
     /// The lease has ended.
     Closed,
-    /// The client has what its token was for.
+    /// The ledger has recorded that the client decrypted its welcome.
     Acknowledged,
     /// The lease under which the publisher names segments.
     Claimed(LeaseId),
-    /// The segments are published, now or since earlier.
+    /// The segments are published, or already were.
     Published,
-    /// The epoch of doubt in which these objects, and all others before, are in doubt.
+    /// A suspect epoch that covers these objects and all earlier suspects.
     SuspectMarked(u64),
-    /// How many pieces of a ledger that begins again are there.
+    /// The number of items that the rebuild has imported so far.
     Imported(u64),
-    /// The record is in the audit trail, now or since earlier.
+    /// The record is in the audit trail, or already was.
     AuditAppended,
-    /// The log speaks this level, now or since earlier.
+    /// The current cluster version.
     VersionRaised(u8),
     /// The ledger knows of its backup.
     BackupNoted,
-    /// The decided time, which is that of the clocks, now or since earlier.
+    /// The cluster time, which now matches the clocks.
     TimeSet(UnixMillis),
-    /// The objects are not in doubt any more.
+    /// The objects are no longer suspect.
     SuspectCleared,
     /// The other machines that act as this client.
     PresenceRecorded(Clones),
-    /// The machine is this client, now or since earlier.
+    /// The enrollment of the new client.
     Separated(Enrollment),
     /// The ledger has the client's keeper key.
     KeeperKeyStored,
-    /// The ledger knows what was found of the client's snapshots.
+    /// The ledger has recorded the attestation.
     Attested,
     /// The ledger has the client's key ring.
     Deposited,
-    /// The client has these keys, now or since earlier.
+    /// The client's enrollment with its new keys.
     KeysReplaced(Enrollment),
     /// The newest generation of the domain is in this record: the one that was proposed, or another that came first.
     Rotated(SignedRecord),
-    /// The share is as its client says, now or since earlier.
+    /// The share is updated, or already was.
     ShareUpdated,
-    /// The ledger has applied a command of level 4 or 5 that has no other result.
+    /// The ledger has applied a command of cluster version 4 or 5 that has no other result.
     Noted,
 }

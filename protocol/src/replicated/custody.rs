@@ -13,74 +13,74 @@ use crate::{
     ids::{ClientId, ClusterId},
 };
 
-/// Whose a machine is: who decides that its keys go into escrow.
+/// The ownership of a machine, which determines who decides about escrow.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ownership {
-    /// Whoever works at it: nothing is switched on later without consent there.
+    /// The user owns it. Escrow needs consent on the machine.
     #[default]
     Personal,
-    /// The company's: it follows what the root key says for its domain.
+    /// The company owns it. It uses the escrow key that the root names for its domain.
     Company,
 }
 
-/// Who, beside the machine, can open a client's backups: as the client says.
+/// A client's report of how its backups can be decrypted without the machine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Custody {
     /// Whether its recovery kit was read back, and is not on its disk any more.
     pub kit_kept: bool,
-    /// To which key it seals what opens its key rings.
+    /// The escrow key for which it wraps its ring key.
     pub escrow: Option<EscrowKey>,
-    /// Whose the machine is.
+    /// The machine's ownership.
     pub ownership: Ownership,
     /// The newest generation of its domain that it has.
     pub generation: u32,
 }
 
-/// What a client leaves with the orchestrators, signed by its commit key.
+/// A key ring that a client deposits with the orchestrators, signed by its commit key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deposition {
-    /// Which client.
+    /// The client.
     pub client: ClientId,
     /// Its key ring.
     pub ring: WrappedRing,
-    /// Who can open that.
+    /// The state of its recovery kit and escrow.
     pub custody: Custody,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
-/// The keys that a client has had under one authority, and its key ring of then.
+/// A client's keys and key ring under one key certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tenure {
-    /// The number of the authority.
+    /// The number of the key certificate.
     pub number: u64,
     /// The machine's keys.
     pub keys: ClientKeys,
-    /// The kit's.
+    /// The recovery kit's public keys.
     pub kit: KitKeys,
-    /// The first ring that was left. None if the client never left one.
+    /// The first ring that the client deposited under this certificate, if any.
     pub ring: Option<WrappedRing>,
 }
 
-/// A recovery kit's word that other keys speak for its client from now on.
+/// A request to replace a client's keys, signed by its recovery kit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Succession {
     /// The cluster for which it is meant.
     pub cluster: ClusterId,
-    /// Which client.
+    /// The client.
     pub client: ClientId,
     /// The new keys.
     pub keys: ClientKeys,
-    /// Their authority, which has the next number and may name another kit, and their key ring.
+    /// The new key ring with the next key certificate, which may name another kit.
     pub ring: WrappedRing,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
-/// Shows that whoever asks for a client has its recovery kit, which signs this.
+/// A proof that the caller has a client's recovery kit, signed by that kit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KitProof {
-    /// How the client's id begins.
+    /// The prefix of the client's id.
     pub client: [u8; 4],
     /// Keying material of the TLS session over which it was sent.
     pub exporter: [u8; 32],

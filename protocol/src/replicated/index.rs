@@ -7,13 +7,12 @@ use crate::{
     names::{ObjectKey, ObjectName},
 };
 
-/// An object that nothing is to rely on.
+/// A missing or damaged object, which backups must not reuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspect {
-    /// Which.
+    /// The object's key.
     pub key: ObjectKey,
-    /// Whether it was not in the storage: then it is enough that it is there again. What is
-    /// damaged has to be read whole.
+    /// Whether it was missing. A missing object is cleared when it reappears, a damaged one only after a full read.
     pub is_missing: bool,
 }
 
@@ -22,19 +21,19 @@ pub struct Suspect {
 pub struct Publication {
     /// The claim under which the segments are named.
     pub claim: LeaseId,
-    /// Where they lie.
+    /// The repository.
     pub repository: RepositoryId,
-    /// Whose they are.
+    /// The domain.
     pub domain: DomainId,
-    /// Who may use them. None: every member of the domain.
+    /// The only client that may use them, or `None` for all members of the domain.
     pub scope: Option<ClientId>,
-    /// The segments: one sorted row of chunk ids, cut into objects.
+    /// The segments: one run sorted by chunk id, split into objects.
     pub segments: Vec<NewSegment>,
     /// Clients' own segments that they replace.
     pub covers_own: Vec<(ClientId, ObjectName)>,
     /// Published segments of the same scope that they replace.
     pub covers: Vec<ObjectName>,
-    /// Leases whose segments were lost, and are made up for by these.
+    /// Leases that lost their segments, and whose packs these segments index again.
     pub mends: Vec<(ClientId, LeaseId)>,
 }
 
@@ -43,7 +42,7 @@ pub struct Publication {
 pub struct NewSegment {
     /// Its name, under the claim.
     pub name: ObjectName,
-    /// How many rows it has.
+    /// The number of rows.
     pub rows: u64,
     /// The first 32 bits, big-endian, of its first chunk id.
     pub first: u32,

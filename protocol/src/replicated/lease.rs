@@ -14,17 +14,17 @@ use crate::{
 pub struct Lease {
     /// Its id.
     pub id: LeaseId,
-    /// Where.
+    /// The repository.
     pub repository: RepositoryId,
     /// The domain whose packs it may write.
     pub domain: DomainId,
-    /// When it was granted, by decided time.
+    /// The cluster time of the grant.
     pub granted: UnixMillis,
-    /// When others are prompted to close it.
+    /// The time after which orchestrators close it.
     pub expires: UnixMillis,
-    /// What may be reused.
+    /// The data that the backup may reuse.
     pub view: View,
-    /// The lineage it goes on with.
+    /// The lineage that it continues.
     pub lineage: LineageId,
     /// The snapshot it builds on, pinned while the lease is open: the newest of the
     /// lineage, or the newest of all if the lineage is new.
@@ -37,26 +37,24 @@ pub struct Lease {
     pub sequence: u64,
 }
 
-/// What a lease may reuse: fixed when it is granted.
+/// The data that a backup may reuse, fixed when its lease is granted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct View {
-    /// The epoch of doubt: nothing doubted up to here may be reused.
+    /// The suspect epoch. Objects that were suspect in it must not be reused.
     pub epoch: u64,
     /// The log index of the grant.
     pub index: u64,
     /// The client's own index segments that no published one replaces yet. Signed by
     /// its commit key.
     pub own: Vec<ObjectName>,
-    /// Published segments. Signed by any orchestrator: it is the log that says that
-    /// they count, by their name, which is the hash of their bytes.
+    /// Published segments. Any orchestrator may have signed them: the ledger authenticates them by the hash in the
+    /// name.
     pub shared: Vec<SharedSegment>,
-    /// The client's leases that ended without a commit since its last one: what it
-    /// stored under them is there to be used.
+    /// The client's leases that ended without a commit since its last one. Their packs may be reused.
     pub left: Vec<LeaseId>,
-    /// Objects that are missing or damaged: not to be reused, whatever names them. Who reads
-    /// tries them all the same.
+    /// Missing or damaged objects. Backups must not reuse them even if an index lists them, but reads still try them.
     pub doubted: Vec<SuspectObject>,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
@@ -67,22 +65,21 @@ pub struct SharedSegment {
     pub name: ObjectName,
     /// The first 32 bits, big-endian, of its first chunk id.
     pub first: u32,
-    /// The first 32 bits, big-endian, of its last chunk id: it is asked for no others.
+    /// The first 32 bits, big-endian, of its last chunk id. Lookups outside the range skip the segment.
     pub last: u32,
     /// Whether only this client may use it.
     pub private: bool,
 }
 
-/// An object that was doubted.
+/// A suspect object, as a view lists it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SuspectObject {
     /// Its name.
     pub name: ObjectName,
-    /// The epoch that began with it. A snapshot made under a lease of this epoch or a
-    /// later one does not need it.
+    /// The epoch in which it became suspect. Snapshots under leases of this or a later epoch do not need it.
     pub epoch: u64,
-    /// Whether it is an index segment of which not everything stands in others: as long as
-    /// that is so, nobody can say which chunks an earlier snapshot needs and has lost.
+    /// Whether it is an index segment that others do not fully cover, so that it is unknown which chunks of earlier
+    /// snapshots are lost. It is also set on the oldest entry of a full list of suspect commits.
     pub is_segment: bool,
 }
 
@@ -93,6 +90,6 @@ pub struct ParentSnapshot {
     pub id: SnapshotId,
     /// Its commit object.
     pub object: ObjectName,
-    /// The epoch of doubt of the lease it was made under.
+    /// The suspect epoch of its lease.
     pub epoch: u64,
 }

@@ -1,8 +1,7 @@
 //! The ledger's contents as a sequence of items, from which a lost ledger is rebuilt.
 //!
-//! Invariant: items are only ever appended to, like commands. Put into an empty ledger in
-//! the order in which they were written, they make one that knows the same clients and
-//! snapshots, in a later incarnation.
+//! Invariant: variants are only ever appended, as for commands. Importing the items in order into an empty ledger
+//! restores the same clients and snapshots, in a later incarnation.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -19,93 +18,93 @@ use crate::{
 /// One piece of a ledger.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Item {
-    /// A client. What else is about it comes later.
+    /// A client. It precedes all other items about that client.
     Client {
         /// Its enrollment.
         enrollment: Enrollment,
         /// Whether it has opened its token's welcome.
         welcomed: bool,
-        /// What shows which chunks its snapshots need.
+        /// Its keeper keys.
         keepers: Vec<KeeperKey>,
     },
-    /// A decided snapshot. Those of one client in one repository come in order.
+    /// A committed snapshot. Those of one client in one repository come in order.
     Snapshot(SnapshotRecord),
     /// A lease that was open, or ended without a commit since the last one.
     Left {
-        /// Whose.
+        /// The client.
         client: ClientId,
-        /// Where.
+        /// The repository.
         repository: RepositoryId,
-        /// Which.
+        /// The lease.
         lease: LeaseId,
     },
     /// A client's own index segment that no published one replaces.
     Own {
-        /// Where it lies.
+        /// The repository.
         repository: RepositoryId,
-        /// In whose domain.
+        /// The domain.
         domain: DomainId,
-        /// Whose.
+        /// The client.
         client: ClientId,
         /// Its name.
         name: ObjectName,
     },
     /// A published index segment.
     Published {
-        /// Where it lies.
+        /// The repository.
         repository: RepositoryId,
-        /// In whose domain.
+        /// The domain.
         domain: DomainId,
-        /// Who may use it. None: every member of the domain.
+        /// The only client that may use it, or `None` for all members of the domain.
         scope: Option<ClientId>,
-        /// Of which publication.
+        /// The publication that it belongs to.
         run: LeaseId,
         /// The segment.
         segment: NewSegment,
     },
-    /// Something that is in doubt.
+    /// A suspect object.
     Suspect {
-        /// Where it lies.
+        /// The repository.
         repository: RepositoryId,
-        /// In whose domain.
+        /// The domain.
         domain: DomainId,
-        /// What, and why.
+        /// The object, and whether it is missing or damaged.
         doubt: Suspect,
-        /// Since which epoch.
+        /// The epoch in which it became suspect.
         epoch: u64,
-        /// Whose own index segment it is, if it waited to be published.
+        /// The owner, if the published index may lack the object's contents.
         own: Option<ClientId>,
     },
     /// A lease of which an own segment was lost before it was published.
     Lost {
-        /// Where.
+        /// The repository.
         repository: RepositoryId,
-        /// In whose domain.
+        /// The domain.
         domain: DomainId,
-        /// Whose.
+        /// The client.
         client: ClientId,
-        /// Which.
+        /// The lease.
         lease: LeaseId,
     },
-    /// The decided time leapt forward: nothing was decided for long, or a clock was wrong.
+    /// The cluster time jumped forward, because the log was idle for long or a clock was wrong.
     Leap {
-        /// What it was.
+        /// The cluster time before.
         from: UnixMillis,
-        /// What it was then.
+        /// The cluster time afterwards.
         to: UnixMillis,
     },
-    /// The decided time was ahead of the clocks.
+    /// The cluster time was ahead of the clocks.
     Reading {
-        /// What it was.
+        /// The cluster time.
         decided: UnixMillis,
-        /// What they showed.
+        /// The time on the clocks.
         clock: UnixMillis,
     },
-    /// Keys that a client has had, the first ones first. Level 3.
+    /// An entry of a client's key history. They come oldest first. Cluster version 3.
     Tenure(ClientId, Tenure),
-    /// Who can open a client's backups. Level 3.
+    /// The state of a client's recovery kit and escrow. Cluster version 3.
     Custody(ClientId, Custody),
-    /// The mark of a snapshot that was named before. Level 5.
+    /// The mark of a snapshot that was named before. Cluster version 5.
     Mark {
         /// Its client.
         client: ClientId,
@@ -116,7 +115,7 @@ pub enum Item {
         /// The mark.
         mark: Mark,
     },
-    /// A domain from which data may have been deleted. Level 5.
+    /// A domain from which data may have been deleted. Cluster version 5.
     Pruned {
         /// The repository.
         repository: RepositoryId,
@@ -132,42 +131,42 @@ impl Item {
         matches!(self, Self::Tenure(..) | Self::Custody(..))
     }
 
-    /// Whether it needs level 5.
+    /// Whether it needs cluster version 5.
     pub fn is_about_retention(&self) -> bool {
         matches!(self, Self::Mark { .. } | Self::Pruned { .. })
     }
 
-    /// Whether it needs level 6.
+    /// Whether it needs cluster version 6.
     pub fn is_imported_snapshot(&self) -> bool {
         matches!(self, Self::Snapshot(snapshot) if snapshot.imported().is_some())
     }
 }
 
-/// A backup of the ledger that a storage took.
+/// A ledger backup that was written to a storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LedgerBackup {
-    /// When, by the clock of who wrote it.
+    /// The time of the backup, by its author's clock.
     pub at: UnixMillis,
-    /// Up to which entry of the log.
+    /// The index of the last log entry that it includes.
     pub applied: u64,
-    /// How many clients are in it.
+    /// The number of clients.
     pub clients: u64,
-    /// How many snapshots.
+    /// The number of snapshots.
     pub snapshots: u64,
 }
 
-/// The root's word that a lost ledger begins again, and with what.
+/// The root's authorization to rebuild a lost ledger from a specific sequence of items.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Charter {
-    /// Of which cluster.
+    /// The cluster.
     pub cluster: ClusterId,
     /// Its new incarnation: higher than any that there was.
     pub incarnation: u32,
-    /// How many items it begins with.
+    /// The number of items.
     pub items: u64,
-    /// What `digest` comes to after the last of them.
+    /// The value of `digest` after the last item.
     pub digest: Hash,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
@@ -187,16 +186,14 @@ impl Charter {
     }
 }
 
-/// The root's word for what time it is: with it, a decided time that is ahead of the clocks
-/// is set back to them.
+/// The root's statement of the current time. It authorizes setting back a cluster time that is ahead of the clocks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeCheck {
-    /// Of which cluster.
+    /// The cluster.
     pub cluster: ClusterId,
-    /// What the operator's own clock shows. It counts while the orchestrators' clocks show the
-    /// same, so it cannot be used again later.
+    /// The time on the operator's clock. It must match the orchestrators' clocks, which prevents a later replay.
     pub now: UnixMillis,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 

@@ -1,45 +1,45 @@
 //! Client reports about their runs.
 //!
-//! Invariant: codes and counts. Names of files stay on the client, or go sealed to who asks.
+//! Invariant: reports hold only codes and counts. File names stay on the client, or are encrypted to an order's author.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{codec::extensions::Extensions, crypto::encryption::EncryptedBox, ids::OrderId, time::UnixMillis};
 
-/// HPKE's `info` for what a client seals to the author of an order.
+/// HPKE's `info` for the details that a client encrypts to the author of an order.
 pub const DETAILS: &[u8] = b"nuthatch v2 details";
 
-/// How a client is, in its own words.
+/// The status that a client reports.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientReport {
     /// Its program and version.
     pub agent: String,
     /// The number of the policy index that it follows.
     pub policy: u64,
-    /// How many settings of its policies it does not understand.
+    /// The number of policy settings that it does not understand.
     pub not_understood: u32,
-    /// When its next backup is due, by its own clock.
+    /// The time of its next backup, by its own clock.
     pub next_run: Option<UnixMillis>,
-    /// Why one that is due does not begin.
+    /// The reason why a due backup has not started.
     pub waits: Option<Cause>,
-    /// Until when it is paused.
+    /// The end of its pause.
     pub paused: Option<UnixMillis>,
     /// Its last backup by policy.
     pub backup: Option<Run>,
     /// Its last verification or test restore.
     pub check: Option<Run>,
-    /// What came of its last orders.
+    /// The results of its recent orders.
     pub answers: Vec<OrderAnswer>,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
-/// An upgrade that a client has not made.
+/// An upgrade that failed on a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedUpgrade {
-    /// To which version.
+    /// The target version.
     pub version: String,
-    /// Why not.
+    /// The cause of the failure.
     pub cause: Cause,
 }
 
@@ -65,40 +65,40 @@ impl ClientReport {
         self.more.read("report", Self::UPGRADE).ok().flatten()
     }
 
-    /// The same report, which says that of it.
+    /// The same report, with a failed upgrade if one is given.
     pub fn with_failed_upgrade(mut self, failed: Option<FailedUpgrade>) -> Self {
         failed.iter().for_each(|failed| self.more.set(Self::UPGRADE, failed));
         self
     }
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
-    /// When it began, by the client's clock.
+    /// The start time, by the client's clock.
     pub at: UnixMillis,
-    /// Why it failed, if it did.
+    /// The cause of the failure, if it failed.
     pub failed: Option<Cause>,
-    /// Files that were done.
+    /// The number of files processed.
     pub files: u64,
-    /// Files that could not be.
+    /// The number of files that could not be processed.
     pub problems: u64,
-    /// Runs that were due before it, and that it has made up for.
+    /// The number of missed scheduled runs that this one replaces.
     pub missed: u32,
 }
 
-/// What came of an order.
+/// The result of an order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderAnswer {
-    /// Of which.
+    /// The order's id.
     pub order: OrderId,
-    /// What.
+    /// The result.
     pub run: Run,
-    /// Text for its author alone.
+    /// Text that is encrypted to the order's author.
     pub details: Option<EncryptedBox>,
 }
 
-/// Why a run failed, or does not begin. Who does not know a number keeps it.
+/// The reason why a run failed or has not started. Unknown numbers are preserved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cause(pub u32);
 
@@ -115,15 +115,15 @@ impl Cause {
     pub const SOURCE_MISSING: Self = Self(4);
     /// Files could not be read, and the policy calls that a failure.
     pub const FILE_ERRORS: Self = Self(5);
-    /// An action before it failed.
+    /// A hook before the backup failed.
     pub const BEFORE: Self = Self(6);
-    /// An action after it failed.
+    /// A hook after the backup failed.
     pub const AFTER: Self = Self(7);
     /// It was stopped, or the machine was.
     pub const INTERRUPTED: Self = Self(8);
     /// The program is older than the policy allows.
     pub const OUTDATED: Self = Self(9);
-    /// There is no snapshot to look at.
+    /// There is no snapshot to check.
     pub const NO_SNAPSHOT: Self = Self(10);
     /// Somebody has paused it.
     pub const PAUSED: Self = Self(11);
@@ -135,17 +135,17 @@ impl Cause {
     pub const METERED: Self = Self(14);
     /// Another backup of it is under way.
     pub const BUSY: Self = Self(15);
-    /// It did not get on, and was given up.
+    /// The run made no progress, and was aborted.
     pub const STALLED: Self = Self(16);
     /// The machine's owner does not let the policy install programs.
     pub const NOT_ALLOWED: Self = Self(17);
     /// A release could not be fetched, or has nothing for the machine.
     pub const NOT_FETCHED: Self = Self(18);
-    /// What was fetched is not what the release key has signed, or there is no such key.
+    /// The download is not signed by the release key, or the cluster has no such key.
     pub const NOT_SIGNED: Self = Self(19);
-    /// The new program did not report, or kept dying, and the one before goes on.
+    /// The new program did not report or kept crashing, and was rolled back.
     pub const TAKEN_BACK: Self = Self(20);
-    /// The new program could not be put in place.
+    /// The new program could not be installed.
     pub const NOT_INSTALLED: Self = Self(21);
     /// A verification or test restore is under way.
     pub const CHECKING: Self = Self(22);

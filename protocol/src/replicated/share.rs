@@ -8,18 +8,18 @@ use crate::{
     time::UnixMillis,
 };
 
-/// A client's word about one of its shares, signed by its commit key.
+/// A client's request to create, renew or end a share, signed by its commit key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
-    /// Which client.
+    /// The client.
     pub client: ClientId,
-    /// One more than were decided: one that comes late brings back nothing that was ended.
+    /// One more than the number of committed offers, so that a delayed offer cannot revive an ended share.
     pub number: u64,
-    /// Whose share it is about.
+    /// The guest key that identifies the share.
     pub guest: PublicKey,
-    /// What that is from now on. None: it ends.
+    /// The new state of the share, or `None` to end it.
     pub share: Option<Share>,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
@@ -31,10 +31,10 @@ impl Offer {
 /// A share, as the log knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
-    /// Random: its owner makes the share's token of it.
+    /// A random salt from which the owner derives the share's token.
     pub salt: [u8; 16],
-    /// When it ends.
+    /// The time at which it expires.
     pub expires: UnixMillis,
-    /// A sealed `share::Excerpt`.
+    /// An encrypted `share::Excerpt`.
     pub sealed: Blob,
 }

@@ -9,32 +9,32 @@ use crate::{
     time::UnixMillis,
 };
 
-/// A decided snapshot, as the log keeps it.
+/// The ledger's record of a committed snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotRecord {
     /// Its id.
     pub id: SnapshotId,
-    /// Whose.
+    /// The client.
     pub client: ClientId,
-    /// Where it lies.
+    /// The repository.
     pub repository: RepositoryId,
-    /// When it was decided.
+    /// The cluster time of the commit.
     pub at: UnixMillis,
-    /// The epoch of doubt of its lease: it needs nothing that was doubted up to here.
+    /// The suspect epoch of its lease. The snapshot needs no object that was suspect then.
     pub epoch: u64,
-    /// What was committed.
+    /// The commit.
     pub commit: CommitFacts,
     /// Leases of its client that had ended without a commit before it: its segments may name packs
     /// that were stored under them.
     pub adopted: Vec<LeaseId>,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
 impl SnapshotRecord {
     /// The extension, empty, that a pinned snapshot has in the answer to `ListSnapshots`.
     pub const PINNED: u32 = 2;
-    /// The extension that marks an imported snapshot and holds its original time. Level 6.
+    /// The extension that marks an imported snapshot and holds its original time. Cluster version 6.
     const IMPORTED: u32 = 4;
 
     /// The original time of the backup, if it was imported from elsewhere.

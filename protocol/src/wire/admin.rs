@@ -19,14 +19,14 @@ pub struct Submit {
     pub records: Vec<SignedRecord>,
 }
 
-/// Hands over a release value.
+/// Stores a token's enrollment secret on an orchestrator.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutEnrollmentSecret {
-    /// Of which token.
+    /// The token.
     pub token: TokenId,
     /// The value.
     pub value: [u8; 32],
-    /// When it is erased at the latest.
+    /// The time by which it is erased.
     pub expires: UnixMillis,
 }
 
@@ -40,10 +40,10 @@ impl std::fmt::Debug for PutEnrollmentSecret {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {}
 
-/// How one orchestrator sees the cluster.
+/// One orchestrator's view of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// Itself.
+    /// The orchestrator's id.
     pub node: NodeId,
     /// The keyset's number.
     pub keyset: u64,
@@ -53,13 +53,13 @@ pub struct NodeStatus {
     pub term: u64,
     /// Log index it has applied.
     pub applied: u64,
-    /// The decided time.
+    /// The cluster time.
     pub decided: UnixMillis,
     /// Its wall clock.
     pub clock: UnixMillis,
     /// Digest of its converging records.
     pub records: Hash,
-    /// How many converging records it holds.
+    /// The number of records that it holds.
     pub records_count: u64,
     /// The roster, as it sees it.
     pub peers: Vec<PeerStatus>,
@@ -67,21 +67,21 @@ pub struct NodeStatus {
     pub clients_connected: u64,
     /// Bytes it has received from clients since its start, on the wire.
     pub client_bytes_received: u64,
-    /// Everyone who votes in the log, whoever the roster names.
+    /// The current Raft voters, which may differ from the roster.
     pub voters: Vec<NodeId>,
     /// Open leases that have outlived their time, by its own clock.
     pub leases_overdue: u64,
-    /// Tokens, not revoked, that were shown by more keys than they have uses.
+    /// Unrevoked tokens that more keys have tried to redeem than they have uses.
     pub tokens_overused: u64,
     /// Clients' index segments that wait to be published.
     pub segments_waiting: u64,
     /// Objects that were found lost or damaged.
     pub objects_doubted: u64,
-    /// What is dated wrongly, if the decided time is ahead of its clock, and that of a majority.
+    /// The affected timestamps, if the cluster time is ahead of its own clock and of the majority's.
     pub time_ahead: Option<TimeAhead>,
-    /// Clients as which several machines work.
+    /// Clients that have active clones.
     pub clients_shared: u64,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
@@ -101,12 +101,12 @@ impl NodeStatus {
         self
     }
 
-    /// What is wrong, and only this orchestrator knows.
+    /// The health issues that only this orchestrator can observe.
     pub fn concerns(&self) -> Vec<HealthIssue> {
         self.more.read("status", Self::HEALTH_ISSUES).ok().flatten().unwrap_or_default()
     }
 
-    /// The same status, which says these.
+    /// The same status, with these health issues.
     pub fn with_health_issues(mut self, concerns: &[HealthIssue]) -> Self {
         if !concerns.is_empty() {
             self.more.set(Self::HEALTH_ISSUES, &concerns);
@@ -115,7 +115,7 @@ impl NodeStatus {
     }
 }
 
-/// What setting back the decided time would date again.
+/// The numbers of items whose timestamps change if the cluster time is set back.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeAhead {
     /// Clients.
@@ -126,17 +126,17 @@ pub struct TimeAhead {
     pub leases: u64,
 }
 
-/// Sets back a decided time that is ahead of the clocks.
+/// Sets back a cluster time that is ahead of the clocks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetTime {
     /// A `ledger::TimeCheck`, signed by the root.
     pub check: Signed,
 }
 
-/// How one orchestrator sees another.
+/// One orchestrator's view of a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerStatus {
-    /// Which.
+    /// The peer's id.
     pub node: NodeId,
     /// Its name.
     pub name: String,
@@ -164,15 +164,15 @@ pub struct ClientStatus {
     pub revoked: bool,
     /// Whether it is connected to the orchestrator that was asked.
     pub connected: bool,
-    /// How many snapshots it has.
+    /// The number of its snapshots.
     pub snapshots: u64,
-    /// When its newest complete snapshot was taken. An import counts with its original time.
+    /// The time of its newest complete snapshot. An import counts with its original time.
     pub newest: Option<UnixMillis>,
     /// Its open lease.
     pub lease: Option<LeaseId>,
-    /// The machines that work as this client, if they are several.
+    /// The machines that act as this client, if it has clones.
     pub machines: Vec<Machine>,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
@@ -191,17 +191,17 @@ impl ClientStatus {
         self.more.read("activity", Self::ACTIVITY).ok().flatten()
     }
 
-    /// Whether it is protected. None if it has ended, or the orchestrator is of an older program.
+    /// Its health. `None` if it is permanently revoked, or the orchestrator runs an older program.
     pub fn health(&self) -> Option<super::Health> {
         self.more.read("health", Self::HEALTH).ok().flatten()
     }
 
-    /// Who, beside its machine, can open its backups. None if it has never said so.
+    /// The state of its recovery kit and escrow, if it has reported one.
     pub fn custody(&self) -> Option<Custody> {
         self.more.read("custody", Self::CUSTODY).ok().flatten()
     }
 
-    /// Whether it was revoked, and nothing brings it back.
+    /// Whether it is permanently revoked.
     pub fn is_ended(&self) -> bool {
         self.revoked && self.more.get(Self::RECOVERABLE).is_none()
     }
@@ -223,26 +223,26 @@ pub struct TokenStatus {
     pub name: String,
     /// The domain that its clients join.
     pub domain: DomainId,
-    /// How many clients may redeem it.
+    /// The number of clients that may redeem it.
     pub uses: u32,
-    /// How many did.
+    /// The number of clients that have redeemed it.
     pub redeemed: u32,
-    /// When it ends.
+    /// The time at which it expires.
     pub expires: UnixMillis,
     /// Whether it was revoked.
     pub revoked: bool,
-    /// Redemptions by surplus keys, if there were any.
+    /// The attempts to redeem it after it was spent, if any.
     pub refused: Option<TokenRefusals>,
 }
 
-/// Redemptions of a spent token by surplus keys.
+/// Attempts to redeem a token that had no uses left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRefusals {
-    /// How many.
+    /// The number of attempts.
     pub count: u64,
-    /// When the last was, by decided time.
+    /// The cluster time of the last attempt.
     pub last_at: UnixMillis,
-    /// What the last called itself.
+    /// The client name in the last attempt.
     pub last_name: String,
 }
 
@@ -251,9 +251,9 @@ pub struct TokenRefusals {
 pub struct GetRecords {
     /// Only about these subjects; empty: all.
     pub subjects: Vec<Subject>,
-    /// Only those that come after this one's record about this subject.
+    /// The subject and author of the last record on the previous page.
     pub after: Option<(Subject, PublicKey)>,
-    /// All that are kept, and not only those that win.
+    /// Whether to list all stored records, not only the winning ones.
     pub all: bool,
 }
 
@@ -264,97 +264,97 @@ impl GetRecords {
     }
 }
 
-/// Begins a lost ledger again.
+/// Starts to rebuild a lost ledger.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeginRebuild {
     /// A `ledger::Charter`, signed by the root.
     pub charter: Signed,
 }
 
-/// The next pieces of a ledger that begins again.
+/// Imports the next items of a rebuild.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Import {
-    /// How many there are before these.
+    /// The number of items before these.
     pub from: u64,
-    /// The pieces: at most `limits::IMPORT_ITEMS_MAX`.
+    /// At most `limits::IMPORT_ITEMS_MAX` items.
     #[serde(deserialize_with = "codec::at_most::<{ limits::IMPORT_ITEMS_MAX }, _, _>")]
     pub items: Vec<Item>,
 }
 
-/// Asks how a node itself is.
+/// Asks for a node's own state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inspect {}
 
-/// How a node is.
+/// A node's own state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inspection {
     /// Its program and version, for people.
     pub agent: String,
     /// Its voter id.
     pub voter: u64,
-    /// Whether it takes part.
+    /// Whether it participates in the cluster.
     pub readiness: Readiness,
-    /// Why it does not, and what to do, for a person.
+    /// The reason why it does not participate, with advice.
     pub why: String,
-    /// Which life of the ledger it knows.
+    /// The incarnation of its ledger.
     pub incarnation: u32,
-    /// Whether that is being rebuilt from a backup.
+    /// Whether the ledger is being rebuilt from a backup.
     pub importing: bool,
-    /// How the ledger's backups are. Only the leader knows.
+    /// The state of ledger backups, which only the leader knows.
     pub backup: Option<BackupStatus>,
 }
 
 /// Whether a node takes part in a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Readiness {
-    /// It does.
+    /// It participates.
     Open,
     /// It waits to be adopted, or starts.
     Waiting,
     /// The newest keyset that it knows does not name it.
     Removed,
-    /// It cannot: its disk is not one to vote with, or fails.
+    /// Its disk is failing, or holds state with which it cannot vote safely.
     Unfit,
 }
 
-/// How the ledger's backups are.
+/// The state of ledger backups.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupStatus {
-    /// When the newest backup was written that every storage has, but for those in trouble.
+    /// The time of the newest backup that all storages have, apart from failing ones.
     pub at: Option<UnixMillis>,
-    /// Up to which entry of the log.
+    /// The index of the last log entry that it includes.
     pub applied: u64,
-    /// How many clients are in it.
+    /// The number of clients in it.
     pub clients: u64,
-    /// How many snapshots.
+    /// The number of snapshots in it.
     pub snapshots: u64,
-    /// What is wrong with a storage or a secret, for a person, once it has lasted for a while.
+    /// A description of a persistent problem with a storage or a secret.
     pub trouble: Option<String>,
-    /// The names of the storages among those that have no room.
+    /// The names of the failing storages that are full.
     pub full: Vec<String>,
 }
 
-/// Asks a node to look at what it works with.
+/// Asks a node to check its disk and its access to the storages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetDiagnostics {}
 
-/// What a node found.
+/// The results of a node's checks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDiagnostics {
-    /// Where its data lies; none if that cannot be told.
+    /// The space on its data disk, if that can be determined.
     pub disk: Option<DiskSpaceReport>,
     /// The storages that it could not read from just now.
     pub unreachable: Vec<Unreachable>,
 }
 
-/// Room on a disk.
+/// The space on a disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskSpaceReport {
     /// The node's data directory.
     pub place: String,
-    /// Bytes that the node may still take.
+    /// The bytes available to the node.
     pub free: u64,
-    /// Bytes that there are in all.
+    /// The capacity in bytes.
     pub total: u64,
 }
 
@@ -363,7 +363,7 @@ pub struct DiskSpaceReport {
 pub struct Unreachable {
     /// Its name.
     pub storage: String,
-    /// What happened, for a person.
+    /// The error message.
     pub why: String,
 }
 

@@ -12,15 +12,14 @@ use crate::{
     time::UnixMillis,
 };
 
-/// Asks for the records that a client works by: keyset, domain, storage.
+/// Asks for the records that configure a client: keyset, domain, storage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configure {}
 
-/// Waits for news: answered as soon as `Configure` would answer something else than what
-/// the caller has, or after a while.
+/// A long poll that returns when the caller's configuration changes, or after a timeout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch {
-    /// What the caller has: the edition of the last `Configured` or `Watched`.
+    /// The edition of the last `Configured` or `Watched` that the caller received.
     pub seen: Hash,
 }
 
@@ -38,26 +37,25 @@ impl Watch {
 /// Asks for a lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// Where the client wants to write.
+    /// The repository to write to.
     pub repository: RepositoryId,
-    /// Which of its backups it wants to go on with.
+    /// The lineage to continue.
     pub lineage: LineageId,
-    /// Random, and the same however often this call is repeated: a repetition has the
-    /// same answer, and one that arrives late fences nobody.
+    /// A random idempotency key. A retry gets the same answer, and a delayed one does not close a newer lease.
     pub attempt: AttemptId,
-    /// The lease of the same process that this one follows. If another was granted
-    /// since, this one is refused. None: whatever is open is closed.
+    /// The same process's previous lease. If another was granted since, the request is refused. With `None`, any open
+    /// lease is closed.
     pub after: Option<LeaseId>,
 }
 
-/// Asks for rights to upload.
+/// Asks for upload tickets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MintPuts {
     /// The lease under which the names were made.
     pub lease: LeaseId,
-    /// Where.
+    /// The repository.
     pub repository: RepositoryId,
-    /// What is to be written: at most `limits::TICKETS_PER_CALL_MAX`.
+    /// The objects to write: at most `limits::TICKETS_PER_CALL_MAX`.
     pub objects: Vec<PutRequest>,
 }
 
@@ -81,16 +79,16 @@ pub struct PutTicket {
     pub hash: Sha256,
     /// All headers to send, the signature among them, and no others.
     pub headers: Vec<(String, String)>,
-    /// When the storage stops accepting it, by the minter's clock.
+    /// The time at which it expires, by the issuer's clock.
     pub expires: UnixMillis,
 }
 
-/// Asks for rights to read.
+/// Asks for read tickets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MintGets {
-    /// Where.
+    /// The repository.
     pub repository: RepositoryId,
-    /// What is to be read: at most `limits::TICKETS_PER_CALL_MAX`.
+    /// The objects to read: at most `limits::TICKETS_PER_CALL_MAX`.
     pub objects: Vec<ObjectKey>,
 }
 
@@ -99,72 +97,72 @@ pub struct MintGets {
 pub struct ReadTicket {
     /// The pre-signed URL.
     pub url: String,
-    /// When the storage stops accepting it, by the minter's clock.
+    /// The time at which it expires, by the issuer's clock.
     pub expires: UnixMillis,
 }
 
 /// Makes a commit object a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Commit {
-    /// Where.
+    /// The repository.
     pub repository: RepositoryId,
-    /// What to decide; the callee reads the object and compares.
+    /// The commit. The callee reads the commit object and checks that it matches.
     pub commit: CommitFacts,
 }
 
 /// Gives a lease back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Close {
-    /// Which lease.
+    /// The lease.
     pub lease: LeaseId,
 }
 
-/// Asks for decided snapshots.
+/// Asks for committed snapshots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListSnapshots {
-    /// Whose. None: the caller's.
+    /// The client, or `None` for the caller.
     pub client: Option<ClientId>,
     /// Only those that come after this one.
     pub after: Option<SnapshotId>,
 }
 
-/// Asks whether the storage has what the next backup will rely on. What is found missing is in
-/// doubt when this is answered, and named by every lease that is granted afterwards.
+/// Asks for a check that the storage has the objects that the next backup will reuse. Missing ones become suspect
+/// before the reply, so every later lease lists them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckStorage {
-    /// Which.
+    /// The repository.
     pub repository: RepositoryId,
 }
 
-/// What is in doubt, as far as it takes to tell whether a view names all of it and no more.
+/// A summary of a client's suspect objects, enough to detect that a view is out of date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SuspectSummary {
-    /// Since which epoch of doubt the last of them is in it.
+    /// The epoch of the newest suspect.
     pub epoch: u64,
-    /// How many objects there are: fewer when one is in use again.
+    /// The number of suspects, which falls when one is cleared.
     pub objects: u64,
 }
 
 impl SuspectSummary {
-    /// What a view says.
+    /// Summarizes the suspects in a view.
     pub fn of(view: &View) -> Self {
-        // What others are told of has nobody else begin anew.
+        // `view.epoch` also rises for other clients' suspects, which must not restart this client's backup.
         let epoch = view.doubted.iter().map(|doubted| doubted.epoch).max().unwrap_or_default();
         Self { epoch, objects: view.doubted.len() as u64 }
     }
 }
 
-/// Asks what could be reused now.
+/// Asks for the caller's current view, without a lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetView {
-    /// Where.
+    /// The repository.
     pub repository: RepositoryId,
 }
 
-/// Tells of objects that seem lost or damaged.
+/// Reports objects that seem to be missing or damaged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Where.
+    /// The repository.
     pub repository: RepositoryId,
     /// Packs and index segments of the caller's domain, and its own commits: at most `limits::REPORT_OBJECTS_MAX`.
     pub objects: Vec<ObjectKey>,
@@ -173,29 +171,29 @@ pub struct Report {
 /// Says that a machine begins to work as the client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordPresence {
-    /// What it says of itself.
+    /// The machine's marks and host name.
     pub presence: Presence,
 }
 
-/// Asks to be a client of its own.
+/// Asks to make the calling clone a separate client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Separate {
     /// A `replicated::Separation`, signed by the new TLS key.
     pub separation: Signed,
 }
 
-/// Shows orchestrators which chunks the caller's snapshots need, and nothing else of them.
+/// Gives orchestrators the key that reveals only the chunk ids of the caller's snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreKeeperKey {
     /// The keeper key (FORMAT.md).
     pub keeper: KeeperKey,
 }
 
-/// Asks what was found of snapshots.
+/// Asks for attestation results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListAttests {
-    /// Only what comes after this one's, there.
+    /// The client and repository of the last result on the previous page.
     pub after: Option<(ClientId, RepositoryId)>,
-    /// Only where something is missing.
+    /// Whether to list only results with missing data.
     pub lacking: bool,
 }

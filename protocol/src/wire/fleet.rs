@@ -10,23 +10,23 @@ use crate::{
     time::UnixMillis,
 };
 
-/// Asks which policies there are, as a majority knows.
+/// Asks for the current policy index, as confirmed by a quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetPolicies {}
 
-/// What the next change of the policies begins with.
+/// The state on which the next policy change is based.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyBase {
-    /// The hash of the index that was decided last.
+    /// The hash of the last committed index.
     pub decided: Option<Hash>,
-    /// The one that counts: that, or what was signed again since.
+    /// The effective index: the committed one, or a copy that was signed again since.
     pub index: Option<SignedRecord>,
 }
 
 /// Changes the policies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AmendPolicies {
-    /// The `decided` of its base.
+    /// The hash from the `PolicyBase` that the change is based on.
     pub after: Option<Hash>,
     /// A `PolicyIndex`, signed by an admin, whose policies were submitted.
     pub index: SignedRecord,
@@ -42,18 +42,18 @@ pub struct ListAmendments {
 /// A change of the policies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amendment {
-    /// Counts them in this ledger, from 1.
+    /// Its number in this ledger, from 1.
     pub entry: u64,
-    /// When, by decided time.
+    /// The cluster time of the change.
     pub at: UnixMillis,
     /// The `PolicyIndex`.
     pub index: SignedRecord,
 }
 
-/// Says how the caller's runs went.
+/// Reports the results of the caller's runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordRuns {
-    /// What it says.
+    /// The report.
     pub report: Box<ClientReport>,
 }
 
@@ -73,18 +73,18 @@ pub struct ListOrders {
     pub after: Option<OrderId>,
 }
 
-/// An order, and what came of it.
+/// An order and its results.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderStatus {
     /// Its id.
     pub id: OrderId,
     /// The `Order`.
     pub order: SignedRecord,
-    /// How many of those for whom it is have done it.
+    /// The number of selected clients that have completed it.
     pub done: u64,
-    /// How many have failed.
+    /// The number that have failed.
     pub failed: u64,
-    /// How many have not answered.
+    /// The number that have not answered.
     pub waiting: u64,
     /// Some of them with their names: those first that have failed, and then those that have not answered.
     pub clients: Vec<(ClientId, String, Option<OrderAnswer>)>,
@@ -97,35 +97,35 @@ pub struct ListAlerts {
     pub after: Option<Hash>,
 }
 
-/// Has the callee tell a target of something that is no alert.
+/// Sends a test notification to a target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TestAlert {
-    /// Its name.
+    /// The target's name.
     pub target: String,
 }
 
-/// Asks where else the callee takes people's commands, if it does not here.
+/// Asks for the callee's address for administrative calls, if it does not accept them on this one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetReferral {}
 
 /// Whether a client is protected, as an orchestrator judges it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// Its tags, after what its own policy says of them.
+    /// Its tags, including changes by its own policy.
     pub tags: Vec<String>,
-    /// When its newest snapshot was decided that is complete and not known to lack anything.
+    /// The time of its newest complete snapshot that has no known missing chunks.
     pub newest: Option<UnixMillis>,
-    /// Whether orchestrators have found all that this needs.
+    /// Whether attestation has found all chunks of that snapshot.
     pub is_present: bool,
-    /// How many of its snapshots cannot be restored whole.
+    /// The number of its snapshots that cannot be fully restored.
     pub lacking: u64,
-    /// How old the newest may be, in seconds. None: any age.
+    /// The age in seconds at which the newest snapshot is overdue, if there is a limit.
     pub overdue_secs: Option<u64>,
-    /// What is wrong, the worst first.
+    /// Its health issues, most severe first.
     pub concerns: Vec<HealthIssue>,
-    /// What it has said last, but for its answers; and when, by decided time.
+    /// The cluster time and contents of its last report, without the order results.
     pub report: Option<(UnixMillis, ClientReport)>,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 

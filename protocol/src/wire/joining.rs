@@ -8,31 +8,30 @@ use crate::{
     record::{SignedRecord, TokenTerms},
 };
 
-/// First words.
+/// The first call on a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     /// The caller's program and version, for people.
     pub agent: String,
 }
 
-/// Who the callee is.
+/// The callee's identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
     /// The callee's program and version, for people.
     pub agent: String,
-    /// What it needs to be named in a keyset.
+    /// The details that a keyset needs to list it.
     pub card: NodeCard,
     /// The newest keyset it knows. None until it is adopted.
     pub keyset: Option<SignedRecord>,
-    /// That an orchestrator has the code that it shows to its owner (`crypto::adoption`).
+    /// The node's proof that it knows its adoption code (`crypto::adoption`).
     pub proof: Hash,
 }
 
-/// What a node tells of itself so that it can be named in a keyset. Its TLS key
-/// is that of the connection.
+/// The details that a keyset needs to list a node. Its TLS key comes from the connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeCard {
-    /// The key to which secrets are sealed for it.
+    /// The key to which secrets are encrypted for it.
     pub sealing: EncryptionKey,
     /// Its voter id.
     pub voter: u64,
@@ -45,7 +44,7 @@ pub struct Adopt {
     pub keyset: SignedRecord,
     /// The root's public key: from now on the node's cluster is the one of this key.
     pub root: PublicKey,
-    /// That the caller has the node's code. A node that belongs to this cluster does not ask for it.
+    /// The caller's proof that it knows the adoption code. A node that is already in this cluster ignores it.
     pub proof: Hash,
 }
 
@@ -56,19 +55,19 @@ pub struct Redeem {
     pub redemption: Signed,
 }
 
-/// Asks for a token's release value.
+/// Asks for a token's enrollment secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetEnrollmentSecret {
-    /// Which token.
+    /// The token.
     pub token: TokenId,
 }
 
-/// What opens a token's welcome, together with the token.
+/// The server-held secret that, together with the token, decrypts the token's welcome.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnrollmentSecret {
-    /// The release value: 32 random bytes.
+    /// The enrollment secret: 32 random bytes.
     pub value: [u8; 32],
-    /// The terms, in which the sealed welcome stands.
+    /// The token's terms, which contain the encrypted welcome.
     pub terms: TokenTerms,
 }
 
@@ -78,9 +77,9 @@ impl std::fmt::Debug for EnrollmentSecret {
     }
 }
 
-/// Says that a welcome was opened.
+/// Confirms that the caller has decrypted its welcome.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acknowledge {
-    /// Which token.
+    /// The token.
     pub token: TokenId,
 }

@@ -12,7 +12,7 @@ use crate::{
     replicated::{Machine, Share},
 };
 
-/// Leaves a key ring with the orchestrators.
+/// Deposits a key ring with the orchestrators.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DepositKeyRing {
     /// A `replicated::Deposition`, signed by the caller's commit key.
@@ -26,20 +26,20 @@ pub struct FindClient {
     pub proof: Signed,
 }
 
-/// A client whose place is to be taken.
+/// A client whose machine is about to be replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
-    /// How it is.
+    /// Its status.
     pub status: ClientStatus,
     /// Its key ring.
     pub ring: WrappedRing,
-    /// What a client of its domain works by, and the `MemberSecrets` of this one.
+    /// The configuration records for its domain, and its `MemberSecrets`.
     pub records: Vec<SignedRecord>,
     /// The machine that last worked as it.
     pub machine: Option<Machine>,
-    /// Copies of it that have become clients of their own and are not revoked, with their names: they go on.
+    /// The ids and names of unrevoked clients that separated from it. The replacement does not affect them.
     pub copies: Vec<(ClientId, String)>,
-    /// What later programs add.
+    /// Extension fields.
     pub more: Extensions,
 }
 
@@ -53,20 +53,20 @@ pub struct ReplaceKeys {
 /// Asks for the keys that a client has had.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListTenures {
-    /// Which client.
+    /// The client.
     pub client: ClientId,
-    /// Only those after the authority of this number.
+    /// Only tenures with a higher key certificate number.
     pub after: u64,
 }
 
-/// Asks for the secrets that the caller's domain has got since it joined.
+/// Asks for the secrets that rotations have added to the caller's domain since it enrolled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetSecrets {}
 
-/// What a domain has got since a member joined.
+/// The secrets that rotations have added to a domain.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaterSecrets {
-    /// The caller's `MemberSecrets`, if an admin has sealed any.
+    /// The caller's `MemberSecrets`, if an admin has issued any.
     pub generations: Option<SignedRecord>,
     /// Salt and index keys: the shared secret to which the domain's record commits.
     pub index: Vec<u8>,
@@ -78,7 +78,7 @@ impl std::fmt::Debug for LaterSecrets {
     }
 }
 
-/// Has the log decide the next generation of a domain.
+/// Commits the next generation of a domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotate {
     /// `AdminSecrets` with that generation, signed by an admin.
@@ -96,13 +96,13 @@ pub struct PutShare {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListShares {}
 
-/// What a client shares.
+/// The shares of a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shares {
-    /// Which client.
+    /// The client.
     pub owner: ClientId,
-    /// How many of its offers were decided.
+    /// The number of its committed offers.
     pub offers: u64,
-    /// All of them; for a guest, its own.
+    /// All its shares. A guest sees only its own.
     pub shares: Vec<Share>,
 }

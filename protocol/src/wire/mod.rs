@@ -46,14 +46,13 @@ pub const KIT_EXPORTER: &[u8] = b"EXPORTER-nuthatch-kit";
 /// One call.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Envelope {
-    /// How long the caller will wait, in milliseconds.
+    /// The caller's timeout in milliseconds.
     pub timeout_ms: u32,
-    /// What it asks.
+    /// The request.
     pub request: Request,
 }
 
-/// Reads one call. One that this program does not know has an error that says so: it came
-/// with a newer one.
+/// Decodes a call. An unknown request number gets an error that advises an upgrade.
 pub fn read_call(bytes: &[u8]) -> Result<Envelope, Failure> {
     codec::decode("request", bytes).map_err(|error| {
         let number = postcard::take_from_bytes::<u32>(bytes)
@@ -68,12 +67,12 @@ pub fn read_call(bytes: &[u8]) -> Result<Envelope, Failure> {
     })
 }
 
-/// What a callee answers.
+/// The response to a call.
 pub type Answer = Result<Reply, Failure>;
 
 /// A request with a reply of its own type.
 pub trait Call: Into<Request> + Clone + Send + 'static {
-    /// What comes back.
+    /// The type of the reply.
     type Reply: Send + 'static;
     /// Takes the reply out of the envelope; `None` if the peer answered something else.
     fn reply(reply: Reply) -> Option<Self::Reply>;
@@ -117,96 +116,91 @@ macro_rules! calls {
 }
 
 calls! {
-    /// First words on a connection, from anyone.
+    /// The first call on a connection. From anyone.
     Hello => Welcome(Welcome),
     /// Makes a node that has no cluster yet an orchestrator of one. From anyone who
     /// can show a keyset that names the node.
     Adopt => Adopted(()),
-    /// Redeems a token. From a stranger.
+    /// Redeems a token. From a peer that is not enrolled yet.
     Redeem => Redeemed(Enrollment),
-    /// The release value of a token. From a client that redeemed it.
+    /// The enrollment secret of a token. From a client that redeemed it.
     GetEnrollmentSecret => EnrollmentSecret(EnrollmentSecret),
-    /// The caller has opened its welcome: the use needs no release any more.
+    /// Confirms that the caller has decrypted its welcome, and no longer needs the enrollment secret.
     Acknowledge => Acknowledged(()),
-    /// The records that a client works by. From a client.
+    /// The records that configure the caller. From a client.
     Configure => Configured(Vec<SignedRecord>),
     /// A lease. From a client.
     Grant => Granted(Lease),
-    /// Rights to upload. From a client that holds the lease.
+    /// Upload tickets. From a client that holds the lease.
     MintPuts => MintedPuts(Vec<PutTicket>),
-    /// Rights to read. From a client.
+    /// Read tickets. From a client.
     MintGets => MintedGets(Vec<ReadTicket>),
     /// Makes a commit object a snapshot. From a client that holds the lease.
     Commit => Committed(SnapshotId),
     /// Gives a lease back. From a client.
     Close => Closed(()),
-    /// A client's decided snapshots, oldest first. From that client or an admin.
+    /// A client's committed snapshots, oldest first. From that client or an admin.
     ListSnapshots => Snapshots(Page<SnapshotRecord>),
     /// Adds records. From an admin.
     Submit => Submitted(()),
-    /// Hands over a token's release value. From an admin, or between orchestrators.
+    /// Hands over a token's enrollment secret. From an admin, or between orchestrators.
     PutEnrollmentSecret => EnrollmentSecretStored(()),
-    /// How the orchestrator sees the cluster. From an admin.
+    /// The callee's view of the cluster. From an admin.
     Status => StatusIs(NodeStatus),
     /// Everyone who is enrolled. From an admin.
     ListClients => Clients(Page<ClientStatus>),
     /// Winning records. From an admin or an orchestrator.
     GetRecords => Records(Page<SignedRecord>),
-    /// A message of the log's replication. Between orchestrators.
+    /// A Raft message. Between orchestrators.
     Raft => RaftResponse(Vec<u8>),
     /// Commands for the log's leader. Between orchestrators.
     Propose => Proposed(ProposalResult),
-    /// The index up to which the leader knows the log to be decided, now. Between orchestrators.
+    /// The leader's commit index, for a linearizable read. Between orchestrators.
     ReadIndex => ReadIndexIs(u64),
     /// Fresh records, pushed at once. Between orchestrators.
     Push => Pushed(()),
-    /// What the callee's records differ in from the caller's. Between orchestrators.
+    /// The ranges in which the callee's records differ from the caller's. Between orchestrators.
     Reconcile => Reconciled(Vec<Part>),
     /// Records by their hashes. Between orchestrators.
     Fetch => Fetched(Vec<SignedRecord>),
-    /// The tokens, and what became of them. From an admin.
+    /// The tokens and their use. From an admin.
     ListTokens => Tokens(Page<TokenStatus>),
-    /// What the client could reuse now: what it reads by. From a client.
+    /// The caller's current view, for reading. From a client.
     GetView => Surveyed(View),
-    /// Objects that seem lost or damaged: the callee looks itself, and what it confirms is
-    /// doubted. From a client.
+    /// Reports missing or damaged objects. The callee marks those that it confirms as suspect. From a client.
     Report => Reported(Vec<ObjectKey>),
-    /// What the callee remembers of a voter's promises to it. Between orchestrators.
+    /// The last Raft promise that the callee has received from a voter. Between orchestrators.
     GetPromise => Recalled(Option<Promise>),
-    /// Begins a lost ledger again. How many of its pieces are there. From an admin.
+    /// Starts to rebuild a lost ledger, and returns the number of items imported so far. From an admin.
     BeginRebuild => RebuildBegun(u64),
-    /// The next pieces of a ledger that begins again. How many are there then. From an admin.
+    /// Imports the next items of a rebuild, and returns the new total. From an admin.
     Import => Imported(u64),
-    /// How the callee itself is: what it finds wrong. From an admin; one that does not take
-    /// part in a cluster tells anyone that, and why.
+    /// The callee's own state. From an admin, or from anyone if the callee does not participate in a cluster.
     Inspect => Inspected(Inspection),
     /// The audit trail, oldest first. From an admin.
     ListAudit => Audit(Page<AuditEntry>),
-    /// What `Configure` answers, once that is news to the caller; none if there was no news
-    /// for a while. From a client.
+    /// A long poll for a change in the reply to `Configure`. It returns `None` on timeout. From a client.
     Watch => Watched(Option<Vec<SignedRecord>>),
-    /// Which levels the callee speaks. From anyone.
+    /// The cluster versions that the callee supports. From anyone.
     GetVersions => Versions(SupportedVersions),
-    /// What the callee works with: its disk, and the storages as it reaches them now. From an
-    /// admin.
+    /// Checks the callee's disk and its access to the storages. From an admin.
     GetDiagnostics => Diagnostics(NodeDiagnostics),
-    /// Sets back a decided time that is ahead of the clocks. The decided time then. From an
-    /// admin.
+    /// Sets back a cluster time that is ahead of the clocks, and returns the new time. From an admin.
     SetTime => TimeSet(UnixMillis),
-    /// The callee looks whether the storage has what the next backup will rely on, and puts
-    /// what is missing in doubt. From a client.
+    /// Checks that the objects which the next backup will reuse exist, and marks missing ones as suspect. From a
+    /// client.
     CheckStorage => CheckedStorage(SuspectSummary),
     /// The callee has moved, and this is where the caller reaches it. Between orchestrators.
     Moved => Noted(()),
-    /// The caller begins to work. Who else works as the same client. From a client.
+    /// Records the caller's presence, and returns its clones. From a client.
     RecordPresence => PresenceRecorded(Clones),
     /// Makes the caller a client of its own. From a client.
     Separate => Separated(Enrollment),
-    /// Shows which chunks the caller's snapshots need, and nothing else of them. From a client.
+    /// Stores the key that reveals only the chunk ids of the caller's snapshots. From a client.
     StoreKeeperKey => KeeperKeyStored(()),
-    /// What was found of clients' snapshots. From a client, of its own; from an admin, of all.
+    /// Attestation results. A client gets its own, and an admin gets all.
     ListAttests => Attests(Page<ClientAttest>),
-    /// Leaves the caller's key ring with the orchestrators. From a client.
+    /// Deposits the caller's key ring. From a client.
     DepositKeyRing => Deposited(()),
     /// The client of a recovery kit. From anyone who has that.
     FindClient => FoundClient(Box<Predecessor>),
@@ -214,50 +208,50 @@ calls! {
     ReplaceKeys => KeysReplaced(Enrollment),
     /// The keys that a client has had, and their key rings. From an admin.
     ListTenures => Tenures(Page<Tenure>),
-    /// The secrets that the caller's domain has got since it joined. From a client or a guest.
+    /// The secrets that rotations have added to the caller's domain. From a client or a guest.
     GetSecrets => Secrets(LaterSecrets),
-    /// Decides the next generation of a domain. The newest that is decided then. From an admin.
+    /// Commits the next generation of a domain, and returns the newest committed one. From an admin.
     Rotate => Rotated(SignedRecord),
     /// Begins, renews or ends a share. From a client.
     PutShare => ShareUpdated(()),
-    /// A client's shares, from it; or the one that a guest may read, and whose that is.
+    /// A client gets all its shares, and a guest gets its own share with the owner.
     ListShares => Shares(Shares),
-    /// What the next change of the policies begins with. From an admin.
+    /// The base for the next policy change. From an admin.
     GetPolicies => Policies(PolicyBase),
     /// Changes the policies, unless somebody else has since. From an admin.
     AmendPolicies => Amended(()),
-    /// How the policies were changed, oldest first. From who may look.
+    /// The policy changes, oldest first. From an admin, an operator or a viewer.
     ListAmendments => Amendments(Page<Amendment>),
-    /// Says how the caller's runs went. From a client.
+    /// Reports the results of the caller's runs. From a client.
     RecordRuns => RunsRecorded(()),
-    /// Gives an order. From who may.
+    /// Gives an order. From an admin, an operator or the machine's owner.
     PutOrder => OrderAdded(()),
-    /// The orders, and what came of them. From who may look.
+    /// The orders and their results. From an admin, an operator or a viewer.
     ListOrders => Orders(Page<OrderStatus>),
-    /// What is wrong, and who has been told. From who may look.
+    /// The alerts and their notifications. From an admin, an operator or a viewer.
     ListAlerts => Alerts(Page<Alert>),
-    /// Tells a target of something that is no alert. From an admin or an operator.
+    /// Sends a test notification to a target. From an admin or an operator.
     TestAlert => Tested(()),
-    /// Where else people's commands are taken. From anyone.
+    /// The callee's separate address for administrative calls, if it has one. From anyone.
     GetReferral => Referred(Option<String>),
-    /// A client's snapshots with their marks. From that client, its owner, or who may look.
+    /// A client's snapshots with their marks. From that client, its owner, an admin, an operator or a viewer.
     ReviewSnapshots => ReviewedSnapshots(SnapshotReview),
     /// Forgets, undeletes, pins or unpins snapshots. From an admin or the machine's owner.
     MarkSnapshots => MarkedSnapshots(()),
     /// Starts, schedules or stops pruning. From an admin.
     OrderPrune => OrderedPrune(()),
-    /// The state of pruning, and each domain's usage. From who may look.
+    /// The state of pruning, and each domain's usage. From an admin, an operator or a viewer.
     GetPruning => Pruning(PruningStatus),
-    /// Each client's usage. From who may look.
+    /// Each client's usage. From an admin, an operator or a viewer.
     ListUsage => Usages(Page<NamedUsage>),
-    /// A repository's used space on each day, oldest first. From who may look.
+    /// A repository's used space on each day, oldest first. From an admin, an operator or a viewer.
     GetUsageHistory => UsageHistory(Vec<UsageSample>),
 }
 
-/// One page of a list. The next page is asked for with what is last on this one.
+/// One page of a list. Its last item is the cursor for the next page.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page<T> {
-    /// What is listed, at most `limits::PAGE_BYTES_MAX` bytes of it.
+    /// The items: at most `limits::PAGE_BYTES_MAX` bytes, unless a single item is larger.
     pub items: Vec<T>,
     /// Whether there is more.
     pub more: bool,

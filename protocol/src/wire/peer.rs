@@ -11,10 +11,10 @@ use crate::{
     replicated::{Command, Outcome, cluster_version::ClusterVersions},
 };
 
-/// A message of the log's replication, encoded by it.
+/// An encoded Raft message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Raft {
-    /// For which voter it is meant: one that lost its disk is another.
+    /// The recipient's voter id. A node that has lost its disk has a new one.
     pub to: u64,
     /// The message.
     pub message: Vec<u8>,
@@ -28,17 +28,17 @@ pub struct Propose {
     pub commands: Vec<Command>,
 }
 
-/// What became of proposed commands.
+/// The results of proposed commands.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposalResult {
-    /// The log index at which they were decided: a replica that has applied it knows them.
+    /// The log index at which they were committed. A replica that has applied it reflects them.
     pub index: u64,
     /// One outcome for each command, in order.
     #[serde(deserialize_with = "codec::at_most::<{ limits::COMMANDS_PER_ENTRY_MAX }, _, _>")]
     pub outcomes: Vec<Outcome>,
 }
 
-/// Asks the leader for its decided index.
+/// Asks the leader for its commit index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadIndex {}
 
@@ -49,11 +49,10 @@ pub struct Push {
     pub records: Vec<SignedRecord>,
 }
 
-/// Asks where the callee's records are not the caller's (`record::reconcile`).
+/// Asks for the ranges in which the callee's records differ (`record::reconcile`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reconcile {
-    /// What the caller has, at most `limits::PROBES_MAX` ranges. Answered, in this
-    /// order, for those whose fingerprint is another at the callee.
+    /// At most `limits::PROBES_MAX` fingerprints. The callee answers those that differ, in the same order.
     pub probes: Vec<Probe>,
 }
 
@@ -65,16 +64,15 @@ pub struct Fetch {
     pub hashes: Vec<Hash>,
 }
 
-/// Asks what the callee remembers of the caller's promises.
+/// Asks for the last promise that the callee has received from the caller, to detect a rolled-back disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetPromise {
-    /// As which voter it made them.
+    /// The caller's voter id.
     pub voter: u64,
 }
 
-/// What a voter has promised: to vote for nobody below this candidate, and to keep the log
-/// up to an entry that it was sent by it. Of two, the later has the higher term, then the
-/// higher candidate, then the higher index.
+/// A voter's Raft promise: not to vote below this term and candidate, and to keep that leader's log up to `index`.
+/// Promises are ordered by term, then candidate, then index.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Promise {
     /// The term.
@@ -92,17 +90,17 @@ pub struct Moved {
     pub to: String,
 }
 
-/// Asks which levels of the log a node speaks.
+/// Asks which cluster versions a node supports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetVersions {}
 
-/// Which levels of the log a node speaks.
+/// The cluster versions that a node supports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SupportedVersions {
-    /// Its program's.
+    /// The range that its program supports.
     pub levels: ClusterVersions,
-    /// The level of the log, as far as it has applied it. None if it takes no part in one.
+    /// The cluster version of its ledger, or `None` if it is not in a cluster.
     pub active: Option<u8>,
-    /// Its word for that, a `cluster_version::Statement`, if it takes part in a cluster.
+    /// Its signed `cluster_version::Statement`, if it is in a cluster.
     pub statement: Option<Signed>,
 }

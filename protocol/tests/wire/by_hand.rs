@@ -38,7 +38,7 @@ fn signatures() {
 }
 
 #[test]
-fn a_signature_is_worth_nothing_elsewhere() {
+fn signature_is_invalid_in_another_context() {
     let head = samples::record().signed().head.clone();
     assert!(head.verify("record", sign::RECORD).is_ok());
     assert!(head.verify("record", sign::REDEMPTION).is_err());
@@ -98,7 +98,7 @@ fn the_keys_of_a_token() {
     assert_eq!(token.id().0, SigningKey::from_bytes(&seed).verifying_key().to_bytes());
     let key = blake3::derive_key("nuthatch v2 welcome key", &[[3; 32], samples::RELEASE].concat());
     let sealed = token.encrypt_welcome(&samples::RELEASE, &samples::DOMAIN, &samples::welcome());
-    // That `siv` is what FORMAT.md says, `tests/formats.rs` shows.
+    // `tests/formats.rs` checks `siv` against FORMAT.md.
     let opened = siv::open("welcome", &key, &samples::DOMAIN.0, &sealed).unwrap();
     // Two generations: number, cipher and secret of each.
     let mut expected = vec![2, 0, 0];

@@ -5,7 +5,7 @@ use protocol::{crypto::sign, limits, wire};
 
 const DOCUMENT: &str = include_str!("../../WIRE.md");
 
-/// The sources whose types travel.
+/// The source files that define wire types.
 const SOURCES: [(&str, &str); 49] = [
     ("wire/mod.rs", include_str!("../../src/wire/mod.rs")),
     ("wire/joining.rs", include_str!("../../src/wire/joining.rs")),
@@ -58,7 +58,7 @@ const SOURCES: [(&str, &str); 49] = [
     ("control/ledger/parts/mod.rs", include_str!("../../../actors/control/src/ledger/parts/mod.rs")),
 ];
 
-/// One space between words, so that only the words count.
+/// Normalizes white space.
 fn words(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -240,7 +240,7 @@ fn every_constant_stands_in_the_document() {
     }
 }
 
-/// A document that says nothing must not pass.
+/// Guards against a parser that finds nothing and so passes every document.
 #[test]
 fn a_changed_declaration_would_be_noticed() {
     let source = "/// Doc.\n#[derive(Debug, Serialize)]\npub struct A {\n    /// Doc.\n    pub b: u8, // why\n}\n\

@@ -24,11 +24,11 @@ use protocol::{
 
 use super::samples;
 
-/// Made once: signing and sealing are slow in tests, which are not optimized.
+/// Built once, because signing and encryption are slow in unoptimized tests.
 static ALL: LazyLock<Vec<(String, Vec<u8>)>> = LazyLock::new(samples::all);
 static CALLS: LazyLock<Vec<(Request, Reply)>> = LazyLock::new(samples::calls);
 
-/// Reads bytes as everything that can arrive.
+/// Decodes the bytes as every type that a peer can send.
 fn read_as_anything(bytes: &[u8]) {
     let _ = codec::decode::<Envelope>("envelope", bytes);
     let _ = codec::decode::<Answer>("answer", bytes);
@@ -168,7 +168,7 @@ proptest! {
     }
 
     #[test]
-    fn welcomes_open_under_their_release_value_only(
+    fn welcome_needs_its_enrollment_secret(
         secrets in proptest::collection::vec((any::<u32>(), any::<[u8; 32]>()), 0..4),
         index: [u8; 32], release: [u8; 32], other: [u8; 32], elsewhere: [u8; 16],
     ) {
@@ -236,7 +236,7 @@ proptest! {
     }
 }
 
-/// A newer caller hears that it is newer, and not that its bytes are damaged.
+/// An unknown call is reported as a version mismatch, not as corruption.
 #[test]
 fn a_call_that_is_not_known_yet_is_named() {
     let newest = samples::calls().len() as u8;
@@ -244,7 +244,7 @@ fn a_call_that_is_not_known_yet_is_named() {
     let newer = read(&[5, newest, 1, 2, 3]);
     assert_eq!(newer.code, protocol::failure::Code::Invalid);
     assert!(newer.message.contains(&format!("call {newest} is not known here")), "{newer}");
-    // One that is known, and cut short; and nothing at all.
+    // A truncated known call, and empty input.
     for garbage in [&[5, 2][..], &[]] {
         assert!(read(garbage).message.contains("malformed request"), "{}", read(garbage));
     }

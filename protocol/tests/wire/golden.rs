@@ -29,7 +29,7 @@ fn golden() -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
-fn what_is_written_is_golden() {
+fn encodings_match_golden_bytes() {
     let golden = golden();
     let mut differing = String::new();
     for (name, bytes) in samples::all() {
@@ -46,8 +46,7 @@ fn what_is_written_is_golden() {
     assert!(orphans.is_empty(), "nothing writes {orphans:?} any more");
 }
 
-/// Reads golden bytes and compares with what was written, as it prints: not all of
-/// these types can be compared.
+/// Decodes golden bytes and compares the `Debug` output, since not all types implement `PartialEq`.
 fn check<T: DeserializeOwned + Serialize + Debug>(name: &str, expected: &T) {
     let golden = golden();
     let bytes = golden.get(name).unwrap_or_else(|| panic!("no golden bytes of {name}"));

@@ -1,11 +1,11 @@
-//! Index objects: sorted tables, cut into blocks of which each can be read alone.
+//! Index objects: sorted tables, cut into blocks that can be read independently.
 //!
-//! `header ‖ index key number ‖ head length ‖ author ‖ signature ‖ sealed head ‖ sealed blocks`. The head says
-//! which tables there are, and where each of their blocks begins.
+//! `header ‖ index key number ‖ head length ‖ author ‖ signature ‖ encrypted head ‖ encrypted blocks`. The head lists
+//! the tables and their blocks.
 //!
-//! Invariant: the author signs everything before his key, and the hash of the sealed head; the head has the
-//! tag of every block. So one block read alone is as authentic as the whole. Equal contents are equal bytes,
-//! and so have one name: what must have another has another edition.
+//! Invariant: the signature covers the fields before `author` and the hash of the encrypted head, which holds every
+//! block's tag. A single block is therefore authenticated too. Encoding is deterministic, so equal contents get a
+//! different name only through a different edition.
 
 mod rows;
 
@@ -31,33 +31,32 @@ use crate::{
 };
 
 const MAGIC: Magic = Magic { bytes: b"nuthindx", name: "index object" };
-/// What the author signs, beside the hash of the head.
+/// Length of the leading fields that are signed together with the hash of the head.
 const SIGNED_LEN: usize = HEADER_LEN + 4 + 4;
-/// Length of everything before the sealed head.
+/// Length of everything before the encrypted head.
 const PREFIX_LEN: usize = SIGNED_LEN + 32 + 64;
-/// More kinds of tables than there will be.
+/// A decoding limit, well above the number of table kinds.
 const TABLES_MAX: usize = 16;
-/// No block is longer.
 const BLOCK_BYTES_MAX: usize = 64 << 10;
 /// Twice as many as fit into an object.
 const BLOCKS_MAX: usize = 2 * limits::OBJECT_BYTES_MAX / BLOCK_BYTES_MAX;
 
-/// For which index an object is meant.
+/// The index that an object belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
     /// The repository.
     pub repository: RepositoryId,
     /// The domain.
     pub domain: DomainId,
-    /// Tells it from others of the same contents.
+    /// Distinguishes objects that have the same contents.
     pub edition: u64,
 }
 
-/// What stands in the sealed head.
+/// The plaintext of the head.
 #[derive(Debug, Serialize, Deserialize)]
 struct Head {
     scope: Scope,
-    /// By their kinds, which ascend.
+    /// Sorted by kind.
     #[serde(deserialize_with = "codec::at_most::<TABLES_MAX, _, _>")]
     tables: Vec<Table>,
     /// The ids of the chunks in it.
@@ -73,7 +72,7 @@ struct Table {
 }
 
 impl Table {
-    /// Refuses what no writer makes: all blocks but the last are full, and their keys ascend.
+    /// Checks that the blocks have valid sizes, that all but the last are full, and that their keys ascend.
     fn check<R: Row>(&self) -> Result<(), DecodeError> {
         let Some((last, others)) = self.blocks.split_last() else { return Ok(()) };
         let is_sane = |block: &Block| {
@@ -81,7 +80,7 @@ impl Table {
             (1..=block_rows::<R>()).contains(&rows) && block.len as usize == rows * R::LEN
         };
         let are_full = others.iter().all(|block| block.rows as usize == block_rows::<R>());
-        // A block may begin with the key with which the one before ends: a chunk may have several homes.
+        // Adjacent blocks may share a key, because a chunk may be in several packs.
         let ascend = self.blocks.is_sorted_by(|a, b| a.first <= b.first);
         if is_sane(last) && others.iter().all(is_sane) && are_full && ascend {
             Ok(())
@@ -91,12 +90,12 @@ impl Table {
     }
 }
 
-/// How many rows a full block has.
+/// The number of rows in a full block.
 fn block_rows<R: Row>() -> usize {
     BLOCK_BYTES_MAX / R::LEN
 }
 
-/// A block, and how it is found.
+/// The head's entry for one block.
 #[derive(Debug, Serialize, Deserialize)]
 struct Block {
     /// The key of its first row.
@@ -106,8 +105,8 @@ struct Block {
     tag: [u8; siv::TAG_LEN],
 }
 
-/// Writes a segment: where chunks are. They ascend by id and pack, name packs by their places in `packs`,
-/// and are bounded by the caller, so that it stays below `limits::OBJECT_BYTES_MAX`.
+/// Encodes an index segment. `chunks` must be sorted by id and pack, and refer to `packs` by position. The caller keeps
+/// the result below `limits::OBJECT_BYTES_MAX`.
 pub fn segment(scope: Scope, chunks: &[ChunkRow], packs: &[PackRow], index: &IndexKeys, signer: &Signer) -> Vec<u8> {
     let mut filter = Filter::with_capacity(chunks.len());
     chunks.iter().for_each(|row| filter.insert(&row.id));
@@ -129,7 +128,7 @@ pub fn segment(scope: Scope, chunks: &[ChunkRow], packs: &[PackRow], index: &Ind
     bytes
 }
 
-/// Seals the blocks of a table, in its place, behind others.
+/// Encrypts the rows of the table at position `number`, and appends them to `blocks`.
 fn table<R: Row>(key: &[u8; 32], number: usize, rows: &[R], blocks: &mut Vec<u8>) -> Table {
     let seal = |(at, rows): (usize, &[R])| {
         let mut bytes = Vec::with_capacity(rows.len() * R::LEN);
@@ -142,7 +141,7 @@ fn table<R: Row>(key: &[u8; 32], number: usize, rows: &[R], blocks: &mut Vec<u8>
     Table { kind: R::KIND, blocks: rows.chunks(block_rows::<R>()).enumerate().map(seal).collect() }
 }
 
-/// What binds a block to its place.
+/// The associated data that binds a block to its position.
 fn place(table: usize, block: usize) -> [u8; 8] {
     let mut place = [0; 8];
     place[..4].copy_from_slice(&(table as u32).to_le_bytes());
@@ -150,7 +149,7 @@ fn place(table: usize, block: usize) -> [u8; 8] {
     place
 }
 
-/// What the author signs.
+/// The message that the author signs.
 fn signed(begin: &[u8], sealed_head: &[u8]) -> Vec<u8> {
     [begin, blake3::hash(sealed_head).as_bytes()].concat()
 }
@@ -161,7 +160,7 @@ struct Prefix {
     signed: [u8; SIGNED_LEN],
     /// The number of the index key.
     number: u32,
-    /// Where the sealed head ends.
+    /// The offset at which the encrypted head ends.
     head_end: u64,
     author: PublicKey,
     signature: Signature,
@@ -189,24 +188,23 @@ fn malformed(reason: &str) -> DecodeError {
     DecodeError::Malformed { what: MAGIC.name, reason: reason.into() }
 }
 
-/// How many of an object's first bytes it takes to open it; its first 120 say so.
+/// The number of leading bytes needed to open an object, read from its first 120 bytes.
 pub fn head_end(bytes: &[u8]) -> Result<u64, DecodeError> {
     Prefix::decode(bytes).map(|prefix| prefix.head_end)
 }
 
-/// An index object whose head was checked: finds blocks, and opens them.
+/// An index object with a verified head. It locates and decrypts blocks.
 #[derive(Debug)]
 pub struct IndexObject {
     key: [u8; 32],
     prefix: Prefix,
     head: Head,
-    /// For each table where in the object its blocks begin, and where the last one ends.
+    /// For each table, the offsets of its blocks, followed by the end of the last.
     starts: Vec<Vec<u64>>,
 }
 
 impl IndexObject {
-    /// Checks the author's signature over the sealed head, and opens it. These are the first bytes of the
-    /// object, or all.
+    /// Verifies the signature and decrypts the head. `bytes` must hold at least the first [`head_end`] bytes.
     pub fn open(bytes: &[u8], index: &IndexKeys) -> Result<Self, DecodeError> {
         let (what, prefix) = (MAGIC.name, Prefix::decode(bytes)?);
         let sealed_head = bytes.get(PREFIX_LEN..prefix.head_end as usize);
@@ -241,17 +239,17 @@ impl IndexObject {
         }
     }
 
-    /// What it is meant for.
+    /// The index that it belongs to.
     pub fn scope(&self) -> &Scope {
         &self.head.scope
     }
 
-    /// Who signed it.
+    /// The key that signed it.
     pub fn author(&self) -> &PublicKey {
         &self.prefix.author
     }
 
-    /// How many of its first bytes were needed to open it.
+    /// The number of leading bytes needed to open it.
     pub fn head_end(&self) -> u64 {
         self.prefix.head_end
     }
@@ -261,31 +259,31 @@ impl IndexObject {
         Some((at, self.head.tables.get(at)?))
     }
 
-    /// How many blocks a table has.
+    /// The number of blocks in a table.
     pub fn blocks<R: Row>(&self) -> usize {
         self.table(R::KIND).map_or(0, |(_, table)| table.blocks.len())
     }
 
-    /// The blocks in which rows with this key may stand: mostly one.
+    /// The blocks that may hold rows with this key, usually one.
     fn blocks_of<R: Row>(&self, key: &[u8]) -> Range<usize> {
         let Some((_, Table { blocks, .. })) = self.table(R::KIND) else { return 0..0 };
         let start = blocks.partition_point(|block| *block.first.0 < *key).saturating_sub(1);
         start..blocks.partition_point(|block| *block.first.0 <= *key)
     }
 
-    /// The blocks in which homes of this chunk stand, if it is in this index at all.
+    /// The blocks that may hold the locations of a chunk.
     pub fn blocks_of_chunk(&self, id: &ChunkId) -> Range<usize> {
         if self.head.filter.may_contain(id) { self.blocks_of::<ChunkRow>(&id.0) } else { 0..0 }
     }
 
-    /// The blocks in which a pack of this name stands, if it is in this index at all.
+    /// The blocks that may hold the row of a pack.
     pub fn blocks_of_pack(&self, name: &ObjectName) -> Range<usize> {
         let mut key = Vec::with_capacity(PackRow::KEY_LEN);
         rows::write_name(name, &mut key);
         self.blocks_of::<PackRow>(&key)
     }
 
-    /// The block in which the row of this number stands, and its place there.
+    /// The block that holds a row, and the row's position in it.
     pub fn block_at<R: Row>(&self, row: u32) -> Option<(usize, usize)> {
         let (block, at) = (row as usize / block_rows::<R>(), row as usize % block_rows::<R>());
         let rows = self.table(R::KIND)?.1.blocks.get(block)?.rows as usize;
@@ -297,13 +295,13 @@ impl IndexObject {
         (block * block_rows::<R>()) as u32
     }
 
-    /// Where in the object a block lies.
+    /// The byte range of a block in the object.
     pub fn block_range<R: Row>(&self, block: usize) -> Option<Range<u64>> {
         let starts = self.starts.get(self.table(R::KIND)?.0)?;
         Some(*starts.get(block)?..*starts.get(block + 1)?)
     }
 
-    /// Opens a sealed block: its rows ascend.
+    /// Decrypts a block, and checks that its rows are sorted.
     pub fn open_block<R: Row>(&self, block: usize, sealed: &[u8]) -> Result<Vec<R>, DecodeError> {
         let (bytes, rows_count) = self.unseal(R::KIND, block, sealed)?;
         let rows: Option<Vec<R>> = bytes.chunks(R::LEN).map(R::read).collect();
@@ -311,7 +309,7 @@ impl IndexObject {
         rows.ok_or_else(|| malformed_block("its rows do not add up"))
     }
 
-    /// Opens a block of an object that is at hand as a whole.
+    /// Decrypts a block, given the bytes of the whole object.
     pub fn block<R: Row>(&self, object: &[u8], block: usize) -> Result<Vec<R>, DecodeError> {
         let range = self.block_range::<R>(block).unwrap_or_default();
         self.open_block(block, object.get(range.start as usize..range.end as usize).unwrap_or_default())

@@ -1,6 +1,6 @@
 //! The rows of an index's tables.
 //!
-//! Invariant: rows sort as their bytes do, as far as they are looked for.
+//! Invariant: the encoded keys of rows sort in the same order as the rows.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,26 +17,26 @@ pub trait Row: Copy + Ord + Send + Sync + 'static {
     const KIND: u32;
     /// Length in bytes.
     const LEN: usize;
-    /// How many of its first bytes it is found by.
+    /// The length of the lookup key with which the row begins.
     const KEY_LEN: usize;
-    /// Whether it may stand before another.
+    /// Whether this row may precede `next` in a table.
     fn is_before(&self, next: &Self) -> bool;
     /// Appends its bytes.
     fn write(&self, bytes: &mut Vec<u8>);
-    /// Reads its bytes. None: they are not one.
+    /// Decodes a row. Returns `None` if the bytes are malformed.
     fn read(bytes: &[u8]) -> Option<Self>;
 }
 
-/// Where a chunk is.
+/// The location of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChunkRow {
-    /// Which chunk.
+    /// The chunk's id.
     pub id: ChunkId,
     /// The number of its pack.
     pub pack: u32,
-    /// Where its sealed bytes start in the pack.
+    /// The offset of the encrypted chunk in the pack.
     pub offset: u32,
-    /// Length of its sealed bytes.
+    /// Length of its encrypted bytes.
     pub len: u32,
 }
 
@@ -46,7 +46,7 @@ impl Row for ChunkRow {
     const KEY_LEN: usize = 32;
 
     fn is_before(&self, next: &Self) -> bool {
-        // A chunk may have several homes.
+        // A chunk may be in several packs.
         (self.id, self.pack) < (next.id, next.pack)
     }
 
@@ -70,7 +70,7 @@ pub struct PackRow {
     pub name: ObjectName,
     /// Its length in bytes.
     pub len: u32,
-    /// Its last bytes.
+    /// The length and hash of its table and trailer.
     pub tail: Tail,
 }
 
@@ -100,7 +100,7 @@ impl Row for PackRow {
 
 const NAME_LEN: usize = 4 + 8 + 32;
 
-/// A name in a row: its bytes sort as it does.
+/// Encodes a name big-endian, so that the bytes sort like the name.
 pub(super) fn write_name(name: &ObjectName, bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(&name.lease.incarnation.to_be_bytes());
     bytes.extend_from_slice(&name.lease.index.to_be_bytes());

@@ -155,7 +155,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
     ]
 }
 
-/// What stands inside of others.
+/// Types that travel inside others.
 pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     let health = wire::Health {
         tags: words(&["a"]),

@@ -1,4 +1,4 @@
-//! Samples of the messages for key changes, all of level 3.
+//! Samples of the messages for key changes, all of cluster version 3.
 
 use protocol::{
     codec::{self, blob::Blob},
@@ -130,7 +130,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
     ]
 }
 
-/// What stands inside of others, and what people hand over as text.
+/// Types that travel inside others, and text encodings.
 pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     let mut followed = keyset();
     followed.follow_root(cluster(), &root(), admin().public()).unwrap();

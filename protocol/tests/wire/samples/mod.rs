@@ -167,7 +167,7 @@ pub fn record_of(payload: Payload) -> Record {
 pub fn subjects() -> Vec<Subject> {
     let mut subjects: Vec<_> = payloads().iter().map(|(_, payload)| payload.subject()).collect();
     subjects.push(Subject::Secret(SecretId::DomainIndex(DOMAIN)));
-    // Of a later program.
+    // A subject from a newer program.
     subjects.extend(SubjectId::new(&[0x61, 0x62]).map(|id| Subject::Unknown { kind: 70, id }));
     subjects
 }
@@ -266,7 +266,7 @@ fn doubt() -> Suspect {
     Suspect { key: ObjectPrefix::Pack(DOMAIN).object(object()), is_missing: true }
 }
 
-/// An orchestrator's word for what it speaks.
+/// A signed statement of supported cluster versions.
 pub fn statement() -> Signed {
     Statement { cluster: cluster(), levels: ClusterVersions { first: 1, last: 2 }, more: Default::default() }
         .sign(&admin())
@@ -289,12 +289,11 @@ fn separation() -> Signed {
     Signed::new(&admin(), sign::SEPARATION, codec::encode(&separation))
 }
 
-/// The root's word for what time it is.
 pub fn time_check() -> Signed {
     TimeCheck { cluster: cluster(), now: UnixMillis(1_700_000_000_000), more: Default::default() }.sign(&root())
 }
 
-/// The root's word that the ledger begins again with all of these.
+/// The charter for a rebuild from `items`.
 pub fn charter() -> Signed {
     let items = items();
     let digest = items.iter().fold(ledger::EMPTY_DIGEST, |before, item| ledger::digest(&before, item));
@@ -681,7 +680,7 @@ pub fn envelope(request: Request) -> Envelope {
     Envelope { timeout_ms: 5000, request }
 }
 
-/// Everything that has bytes, each with a name.
+/// All encoded samples, by name.
 pub fn all() -> Vec<(String, Vec<u8>)> {
     let mut all = vec![
         ("token/text".into(), token().to_text().into_bytes()),
