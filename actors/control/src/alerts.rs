@@ -1,7 +1,7 @@
 //! Alert life cycle and routing: opens and resolves alerts, and selects the targets to notify.
 //!
-//! Invariant: a target has heard of something only once the log says so. So whoever leads next tells it again, rather
-//! than nobody; and an alert goes only when all have heard that it is over, or have not answered for a week.
+//! Invariant: a target counts as notified only once the log records it, so a new leader may repeat a notification but
+//! never skips one. A resolved alert is deleted when all targets were notified of that, or after a week.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,16 +15,16 @@ use protocol::{
 
 use crate::{Ledger, RecordSet};
 
-/// How long it is tried to tell that an alert is over.
+/// The time for which the notification of a resolved alert is retried.
 const OVER_SECS: u64 = 7 * 24 * 3600;
-/// Between two reminders: long enough for a node that was away to catch up, and a day at most.
+/// The bounds of the reminder interval. The minimum lets a node that was offline catch up.
 const WAIT_SECS: std::ops::RangeInclusive<u64> = 60..=24 * 3600;
-/// The kinds that mean, if they are critical, that nobody can tell who is late.
+/// The kinds of issue that, when critical, prevent the detection of late clients.
 const HIDING: [&str; 3] = ["unfounded", "orchestrator_down", "clocks"];
 /// The kinds that a silence does not hold back: they are about the stored snapshots, which a machine's absence does not
 /// explain, and waiting can make the loss permanent.
 pub const NEVER_SILENCED: [&str; 4] = ["damaged", "unfounded", "forgotten", "copied"];
-/// Targets that one alert names.
+/// The limit on the targets that one alert names.
 const NOTIFIED_MAX: usize = 16;
 
 impl RecordSet {
@@ -42,12 +42,12 @@ impl RecordSet {
             && !NEVER_SILENCED.contains(&condition.concern.kind.as_str())
     }
 
-    /// Whether a silence keeps targets from hearing of an alert. They still hear that one is over.
+    /// Whether a silence suppresses the notifications of an alert. Its resolution is always sent.
     pub fn holds_back(&self, alert: &Alert, now: UnixMillis) -> bool {
         alert.over.is_none() && self.is_silenced(&alert.condition, now)
     }
 
-    /// Where alerts and heartbeats go.
+    /// The active targets of alerts and heartbeats.
     pub fn targets(&self) -> impl Iterator<Item = (&Target, &Channel)> {
         let all = Subject::Target(Hash([0; 32]))..=Subject::Target(Hash([u8::MAX; 32]));
         self.winners_in(all).filter_map(|record| match record.payload() {
@@ -57,18 +57,18 @@ impl RecordSet {
     }
 }
 
-/// Whom alerts go to if a policy names these: anybody rather than nobody, if none of them is a target any more.
+/// The existing targets among those that a policy names. If none of them exists, alerts go to all targets (`*`).
 pub fn notified(records: &RecordSet, names: &[String]) -> Vec<String> {
     let is_there = |name: &&String| *name == "*" || records.targets().any(|(target, _)| target.name == **name);
     let there: Vec<String> = names.iter().filter(is_there).take(NOTIFIED_MAX).cloned().collect();
     if there.is_empty() && !names.is_empty() { vec!["*".into()] } else { there }
 }
 
-/// Whether a target is to hear of a condition.
+/// Whether a condition is routed to a target.
 pub fn hears(target: &Target, condition: &Condition) -> bool {
     let (matcher, concern) = (&target.matcher, &condition.concern);
     let is_anybodys = condition.client.is_none() || condition.notify.iter().any(|name| name == "*");
-    // These hide that machines are late: any of them, if they are about the cluster.
+    // These can conceal late clients, so they match `late`. Cluster-wide ones bypass the tag and name filters.
     let hides = concern.severity == Severity::Critical && HIDING.contains(&concern.kind.as_str());
     let is_of_kind = |kind: &String| *kind == concern.kind || kind == "late" && hides;
     let is_in_scope = (matcher.tags.is_empty() || matcher.tags.iter().any(|tag| condition.tags.contains(tag)))
@@ -79,13 +79,13 @@ pub fn hears(target: &Target, condition: &Condition) -> bool {
         && (is_in_scope || hides && condition.client.is_none())
 }
 
-/// Whether a target has yet to hear how an alert is now.
+/// Whether a target must still be notified of an alert's current state.
 pub fn is_owed(target: &Target, alert: &Alert) -> bool {
     hears(target, &alert.condition) && !alert.told.contains(&target.name)
 }
 
-/// What has to change for the ledger's alerts to be of these conditions, which are by their keys. Of the kinds that are
-/// `unknown` just now none is over. A silence opens no alert, and does not resolve one that is open.
+/// The changes that make the ledger's alerts match the conditions in `holding`. Alerts of the `unknown` kinds, which
+/// cannot be evaluated now, stay open. A silence opens no alert, and does not resolve one that is open.
 pub fn changes(
     ledger: &Ledger,
     records: &RecordSet,
@@ -98,7 +98,7 @@ pub fn changes(
         room = room.saturating_sub(1);
         let mut holds = holding.remove(key);
         if let Some(Condition { concern, .. }) = holds.as_mut().filter(|_| alert.over.is_none()) {
-            // Who has heard of it at its worst has to hear that it is over.
+            // Never lower the severity: targets that matched the higher one must also get the resolution.
             concern.severity = concern.severity.max(alert.condition.concern.severity);
         }
         changes.extend(match (holds, alert.over) {
@@ -120,14 +120,14 @@ pub fn changes(
     changes
 }
 
-/// That a target has heard of an alert as it was.
+/// The change that records that a target was notified of this state of an alert.
 pub fn told(alert: &Alert, target: &Target) -> AlertChange {
     let (key, over) = (alert.condition.key(), alert.over.is_some());
     AlertChange::Notified { key, entry: alert.entry, over, target: target.name.clone() }
 }
 
-/// What an orchestrator that does not lead has seen to be critical, and whom it has told. Each tells once, one after the
-/// other; times are its own, monotonic.
+/// The critical conditions that a follower has observed, and the targets that it has notified itself. Followers take
+/// turns, and each notifies once. Deadlines use the local monotonic clock.
 #[derive(Debug, Default)]
 pub struct Reminders(BTreeMap<Hash, Reminder>);
 
@@ -138,7 +138,7 @@ struct Reminder {
 }
 
 impl Reminder {
-    /// The end of what the log has never heard of, nobody else tells.
+    /// Resolves an alert that was sent but never entered the log, because no other node would.
     fn end(&mut self, time: UnixMillis) {
         let alert = &mut self.alert;
         if alert.over.is_none() && alert.entry == 0 && !alert.told.is_empty() {
@@ -148,14 +148,14 @@ impl Reminder {
 }
 
 impl Reminders {
-    /// Between two reminders of a client whose newest snapshot may be so old.
+    /// The reminder interval for a client that is overdue after `overdue_secs`.
     pub fn wait(overdue_secs: Option<u64>) -> Duration {
         Duration::from_secs(
             overdue_secs.map_or(*WAIT_SECS.end(), |secs| (secs / 2).clamp(*WAIT_SECS.start(), *WAIT_SECS.end())),
         )
     }
 
-    /// These hold now, each with its `wait`, and no others. So many orchestrators come before this one.
+    /// Replaces the current conditions, each with its interval. `rank` orchestrators take their turn before this one.
     pub fn note(&mut self, holding: Vec<(Condition, Duration)>, rank: usize, (now, time): (Duration, UnixMillis)) {
         let mut before = std::mem::take(&mut self.0);
         for (condition, wait) in holding {
@@ -177,13 +177,13 @@ impl Reminders {
         }
     }
 
-    /// For a node that leads now, and tells in the log's name: ends what it has told in its own. Waits go on, or whoever
-    /// can make it lead for a moment would begin them anew.
+    /// Resolves the alerts that this node sent on its own, once it is the leader and notifies from the log. Pending
+    /// timers keep running, or an attacker could reset them by making the node lead briefly.
     pub fn end_told(&mut self, time: UnixMillis) {
         self.0.values_mut().for_each(|reminder| reminder.end(time));
     }
 
-    /// Gives those that nobody has heard of yet the ids that they have in the log. What they say is not the log's.
+    /// Gives unsent reminders the ids of the matching alerts in the ledger. Their contents stay as observed locally.
     pub fn name_as(&mut self, ledger: &Ledger) {
         for (key, noted) in ledger.alerts(None).filter(|(_, noted)| noted.over.is_none()) {
             let alert = self.0.get_mut(key).map(|reminder| &mut reminder.alert);
@@ -193,12 +193,12 @@ impl Reminders {
         }
     }
 
-    /// What a target is to be reminded of.
+    /// The reminders that are due for a target.
     pub fn owed(&self, target: &Target, now: Duration) -> impl Iterator<Item = &Alert> {
         self.0.values().filter(move |it| it.due <= now && is_owed(target, &it.alert)).map(|reminder| &reminder.alert)
     }
 
-    /// It has been.
+    /// Records that a target was reminded of these alerts.
     pub fn told(&mut self, target: &Target, alerts: &[Alert]) {
         for alert in alerts {
             self.0.entry(alert.condition.key()).and_modify(|reminder| reminder.alert.told.push(target.name.clone()));
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn matchers_and_the_policy_say_who_hears() {
+    fn alerts_are_routed_by_matcher_and_policy() {
         let heard =
             |matcher: Matcher| ["*", "ops", "other"].map(|notify| hears(&target(matcher.clone()), &late(notify)));
         let (any, words) = (Matcher::default, |word: &str| vec!["x".to_owned(), word.to_owned()]);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn who_hears_that_some_are_late_hears_that_nobody_can_tell() {
+    fn late_matcher_receives_issues_that_conceal_lateness() {
         let scoped =
             Matcher { kinds: vec!["late".into()], tags: vec!["db".into()], only_named: true, ..Matcher::default() };
         let heard = [Severity::Warning, Severity::Critical].map(|severity| {
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn each_orchestrator_reminds_once_in_its_turn_of_what_it_has_seen_all_along() {
+    fn followers_remind_once_in_turn_of_lasting_conditions() {
         let (ops, hours) = (target(Matcher::default()), |hours: u64| Duration::from_secs(hours * 3600));
         let reminded = |rank, is_late: fn(u64) -> bool| {
             let mut reminders = Reminders::default();
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_to_lead_ends_what_it_has_told_in_its_own_name_and_no_wait() {
+    fn new_leader_resolves_its_reminders_and_keeps_timers() {
         let (ops, mut reminders, later) = (target(Matcher::default()), Reminders::default(), Duration::from_secs(9));
         let waiting = (Condition { client: Some(client(1)), ..late("*") }, later);
         reminders.note(vec![(late("*"), Duration::ZERO), waiting], 0, (Duration::ZERO, UnixMillis(1)));
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_gets_worse_is_told_again_and_stays_so_for_who_has_heard() {
+    fn escalation_notifies_again_and_severity_never_drops() {
         let (mut ledger, ops) = (testing::enrolled(1), target(Matcher::default()));
         testing::raise(&mut ledger);
         let records = RecordSet::new(testing::cluster(), testing::key(ROOT));
@@ -337,12 +337,12 @@ mod tests {
     }
 
     #[test]
-    fn a_target_hears_of_the_beginning_and_of_the_end_and_a_late_word_of_either_is_none_of_the_other() {
+    fn opening_and_resolution_are_acknowledged_separately() {
         let (mut ledger, ops) = (testing::enrolled(1), target(Matcher::default()));
         testing::raise(&mut ledger);
         let mut records = RecordSet::new(testing::cluster(), testing::key(ROOT));
         records.insert_all([testing::keyset(1), testing::record(ADMINS[0], 0, Payload::Target(ops.clone()))]);
-        // One round of the leader, who has told this. What is owed then.
+        // Runs one leader round that has delivered `heard`. Returns the alert and whether a notification is due.
         let mut round = |holds: bool, heard: Option<&Alert>| {
             let holding = holds.then(|| (late("*").key(), late("*"))).into_iter().collect();
             let mut changes = changes(&ledger, &records, holding, &[], UnixMillis(9));

@@ -1,34 +1,33 @@
 //! Estimates the time from several clocks, some of which may be wrong.
 //!
-//! Invariant: a clock that no majority of the orchestrators agrees with dates nothing and
-//! ends nothing. Others' clocks are known by their own word; between two of them the
-//! monotonic clock says how far they have gone.
+//! Invariant: timestamps and expiry use only a clock that a majority of the orchestrators agrees with. Peers report
+//! their own clocks, and the local monotonic clock extrapolates between reports.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use protocol::{ids::NodeId, limits, time::UnixMillis};
 
-/// How long another's word counts. Voters say it with each message of replication.
+/// The time for which a reading stays valid. Voters send one with every replication message.
 const FRESH: Duration = Duration::from_secs(60);
 
-/// What an orchestrator knows of the others' clocks.
+/// The latest readings of the other orchestrators' clocks.
 #[derive(Debug, Clone, Default)]
 pub struct Clocks {
     shown: BTreeMap<NodeId, Shown>,
-    /// What the leader said of them all.
+    /// The majority time that the leader reported.
     told: Option<Shown>,
 }
 
-/// What a clock showed.
+/// A reading of a remote clock.
 #[derive(Debug, Clone, Copy)]
 struct Shown {
     time: UnixMillis,
-    /// When, by this node's monotonic clock.
+    /// The local monotonic time at which it arrived.
     at: Duration,
 }
 
 impl Shown {
-    /// What it shows by now, unless that was too long ago.
+    /// Extrapolates the reading to `at`, unless it is stale.
     fn by(&self, at: Duration) -> Option<UnixMillis> {
         let since = at.checked_sub(self.at).filter(|since| *since <= FRESH)?;
         Some(UnixMillis(self.time.0.saturating_add(since.as_millis() as u64)))
@@ -36,18 +35,17 @@ impl Shown {
 }
 
 impl Clocks {
-    /// Another's clock shows this, says that one.
+    /// Records a reading that a peer reported of its own clock.
     pub fn note(&mut self, node: NodeId, time: UnixMillis, at: Duration) {
         self.shown.insert(node, Shown { time, at });
     }
 
-    /// A majority's clocks show this, says the leader, which hears of them all.
+    /// Records the majority time reported by the leader, which has readings of all clocks.
     pub fn tell(&mut self, time: UnixMillis, at: Duration) {
         self.told = Some(Shown { time, at });
     }
 
-    /// What a majority of the clocks shows: this node's, if it is one of them. `others` are the
-    /// other orchestrators, `own` what this one's shows.
+    /// A time on which a majority of this node and the `others` agrees. The local time `own` is preferred.
     pub fn majority(&self, others: &[NodeId], own: UnixMillis, at: Duration) -> Option<UnixMillis> {
         let theirs = others.iter().filter_map(|node| self.shown.get(node)?.by(at));
         let shown: Vec<UnixMillis> =
@@ -57,7 +55,7 @@ impl Clocks {
         shown.iter().copied().find(|time| agree(time) >= needed)
     }
 
-    /// What time it is, as far as this node can know.
+    /// The majority time from this node's readings, or else the one that the leader reported.
     pub fn time(&self, others: &[NodeId], own: UnixMillis, at: Duration) -> Option<UnixMillis> {
         self.majority(others, own, at).or_else(|| self.told?.by(at))
     }
@@ -80,7 +78,7 @@ mod tests {
         (0..count).map(|number| NodeId([number; 16])).collect()
     }
 
-    /// What the others' clocks showed at `AT`.
+    /// Readings of the other clocks, all taken at `AT`.
     fn clocks(times: &[u64]) -> Clocks {
         let mut clocks = Clocks::default();
         let shown = nodes(times.len() as u8).into_iter().zip(times);
@@ -89,20 +87,20 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_off_is_outvoted_and_goes_by_the_others() {
+    fn wrong_clock_is_outvoted() {
         let others = nodes(2);
         let right = clocks(&[NOW.0 + 1000, NOW.0 + YEARS]);
         assert_eq!(right.majority(&others, NOW, AT), Some(NOW));
         let ahead = UnixMillis(NOW.0 + YEARS);
         let wrong = clocks(&[NOW.0 + 1000, NOW.0]);
         assert_eq!(wrong.majority(&others, ahead, AT), Some(UnixMillis(NOW.0 + 1000)));
-        // As that one goes on, so does what is known of it.
+        // The reading advances with the monotonic clock.
         let later = AT + Duration::from_secs(30);
         assert_eq!(wrong.majority(&others, ahead, later), Some(UnixMillis(NOW.0 + 31_000)));
     }
 
     #[test]
-    fn without_a_majority_nobody_knows() {
+    fn time_is_unknown_without_a_majority() {
         let others = nodes(2);
         assert_eq!(clocks(&[]).majority(&others, NOW, AT), None);
         assert_eq!(clocks(&[NOW.0 + YEARS, NOW.0 - YEARS / 100]).majority(&others, NOW, AT), None);
@@ -123,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn who_hears_one_alone_goes_by_what_that_one_hears() {
+    fn follower_falls_back_on_the_leaders_majority_time() {
         let (others, ahead) = (nodes(4), UnixMillis(NOW.0 + YEARS));
         let mut clocks = Clocks::default();
         assert_eq!(clocks.time(&others, ahead, AT), None);

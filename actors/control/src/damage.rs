@@ -1,7 +1,7 @@
 //! Suspect objects: those reported missing or damaged, which new backups must not reuse.
 //!
-//! Invariant: an object is in doubt by its whole key. Clients name what they store, so one
-//! object never stands for another of the same name.
+//! Invariant: a suspect is identified by its prefix as well as its name. Clients choose object names, so a report about
+//! one object must not affect another of the same name.
 
 use std::collections::BTreeMap;
 
@@ -13,18 +13,18 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What is known of an object in doubt.
+/// The state of one suspect object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SuspectEntry {
     pub doubt: Suspect,
-    /// Since which epoch.
+    /// The epoch in which it became suspect.
     pub epoch: u64,
-    /// Whose it is, if what it knows may stand nowhere else: an own segment, or a pack without
-    /// which its lease was made up for.
+    /// The owner, if the published index may lack the object's contents. This applies to a client's unpublished
+    /// segment, and to a pack that was skipped when its lease was reindexed.
     pub own: Option<ClientId>,
 }
 
-/// What is in doubt in one repository and domain.
+/// The suspect objects of one domain in one repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SuspectSet {
     packs: BTreeMap<ObjectName, SuspectEntry>,
@@ -34,13 +34,11 @@ pub struct SuspectSet {
 }
 
 impl SuspectSet {
-    /// All of them.
     pub fn all(&self) -> impl Iterator<Item = &SuspectEntry> {
         let private = self.private.values().flat_map(BTreeMap::values);
         self.packs.values().chain(self.segments.values()).chain(private)
     }
 
-    /// What is known of this object.
     pub fn get(&self, key: &ObjectKey) -> Option<&SuspectEntry> {
         match key.place {
             ObjectPrefix::Pack(_) => self.packs.get(&key.name),
@@ -49,7 +47,7 @@ impl SuspectSet {
         }
     }
 
-    /// An object that was missing is there again, and damaged.
+    /// Records that a missing object has reappeared but is corrupt.
     pub fn came_back_damaged(&mut self, key: &ObjectKey) {
         let doubted = match key.place {
             ObjectPrefix::Pack(_) => self.packs.get_mut(&key.name),
@@ -64,7 +62,7 @@ impl SuspectSet {
         self.private.get(client).into_iter().flat_map(BTreeMap::keys).map(|key| key.name)
     }
 
-    /// The names of the segments among them.
+    /// The names of the suspect segments.
     pub fn segments(&self) -> impl Iterator<Item = ObjectName> {
         self.segments.keys().copied()
     }
@@ -77,12 +75,12 @@ impl SuspectSet {
         self.segments.get_mut(name)
     }
 
-    /// Whether an own segment is among them, or a pack that one may have known.
+    /// Whether any suspect pack or segment has contents that the published index may lack.
     pub fn has_own(&self) -> bool {
         self.packs.values().chain(self.segments.values()).any(|doubted| doubted.own.is_some())
     }
 
-    /// How many there are that others than their client may rely upon.
+    /// The number of suspects that several clients may depend on.
     pub fn shared(&self) -> usize {
         self.packs.len() + self.segments.values().filter(|segment| segment.own.is_none()).count()
     }
@@ -95,7 +93,7 @@ impl SuspectSet {
             ObjectPrefix::Snapshot(client) => {
                 let private = self.private.entry(client).or_default();
                 private.insert(key, doubted);
-                // `view` says that there was more.
+                // Evict the oldest. `view` flags a full list as possibly incomplete.
                 if private.len() > limits::SUSPECTS_PRIVATE_MAX
                     && let Some(first) = private.iter().min_by_key(|(_, doubted)| doubted.epoch).map(|(key, _)| *key)
                 {
@@ -124,19 +122,19 @@ impl SuspectSet {
         self.segments.remove(name).is_some()
     }
 
-    /// A lease is made up for without those of its packs that are in doubt.
+    /// Records that a lease was reindexed without its suspect packs, which must be indexed if they reappear.
     pub fn made_up_for(&mut self, client: ClientId, lease: LeaseId) {
         let packs = self.packs.iter_mut().filter(|(name, _)| name.lease == lease);
         packs.for_each(|(_, pack)| pack.own = Some(client));
     }
 
-    /// The last epoch that began with something that more than one client may rely upon.
+    /// The epoch of the newest suspect that several clients may depend on.
     pub fn newest_shared(&self) -> u64 {
         let segments = self.segments.values().filter(|segment| segment.own.is_none());
         self.packs.values().chain(segments).map(|doubted| doubted.epoch).max().unwrap_or(0)
     }
 
-    /// What a client is told, who may use the published segments that `uses` names.
+    /// The suspects to list in a client's view. `uses` says whether the client may use a published segment.
     pub fn view(&self, client: &ClientId, uses: impl Fn(&ObjectName) -> bool) -> Vec<SuspectObject> {
         let object = |doubted: &SuspectEntry, is_segment| SuspectObject {
             name: doubted.doubt.key.name,
@@ -146,15 +144,16 @@ impl SuspectSet {
         let mut told: Vec<SuspectObject> = self.packs.values().map(|pack| object(pack, false)).collect();
         let shared = self.segments.iter().filter(|(_, segment)| segment.own.is_none());
         told.extend(shared.map(|(name, segment)| object(segment, uses(name))));
-        // What somebody else's segment knew, this client could not have relied upon.
+        // A client cannot depend on another client's unpublished segments.
         let own = self.segments.values().filter(|segment| segment.own == Some(*client));
         let mut own: Vec<SuspectObject> = own.map(|segment| object(segment, true)).collect();
-        // Of very many, those that were lost last: each of them says as much.
+        // Keep only the newest: any one of them already tells the client that the index is incomplete.
         own.sort_by_key(|segment| segment.epoch);
         told.extend(own.split_off(own.len().saturating_sub(limits::SUSPECT_SEGMENTS_MAX)));
         let private = self.private.get(client).into_iter().flat_map(BTreeMap::values);
         let mut private: Vec<SuspectObject> = private.map(|doubted| object(doubted, false)).collect();
-        // Before the first of so many others may have been, of which nobody knows any more.
+        // Older entries may have been evicted from a full list. Flag the oldest like a lost segment, which tells the
+        // client that the extent of the loss is unknown.
         if private.len() >= limits::SUSPECTS_PRIVATE_MAX
             && let Some(first) = private.iter_mut().min_by_key(|object| object.epoch)
         {

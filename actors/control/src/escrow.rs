@@ -1,22 +1,22 @@
 //! A machine's consent to key escrow.
 //!
-//! Invariant: a person's own machine seals to no key but one that somebody there has agreed to, and no machine to one
-//! that its domain does not name.
+//! Invariant: a machine wraps its ring key only for the escrow key that its domain names, and a personal machine only
+//! if its user has agreed to that key.
 
 use protocol::{format::escrow::EscrowKey, replicated::Ownership};
 use serde::{Deserialize, Serialize};
 
-/// What was said at a machine: when it joined, or later.
+/// The choices made on a machine, at enrollment or later.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Consent {
-    /// Whose it is.
+    /// The machine's ownership.
     pub ownership: Ownership,
     /// The escrow key that was agreed to.
     pub escrow: Option<EscrowKey>,
 }
 
 impl Consent {
-    /// To which key the machine seals while its domain names this one.
+    /// The escrow key that the machine uses when its domain requests `asked`.
     pub fn seals_to(&self, asked: Option<EscrowKey>) -> Option<EscrowKey> {
         let follows = self.ownership == Ownership::Company;
         asked.filter(|_| follows || self.escrow == asked)
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_companys_machine_follows_and_a_persons_is_asked() {
+    fn only_personal_machines_need_consent_to_escrow() {
         let [first, second] = [1, 2].map(|byte| Some(EscrowKey(EncryptionKey([byte; 32]))));
         let seals =
             |ownership, escrow| [None, first, second].map(|asked| Consent { ownership, escrow }.seals_to(asked));

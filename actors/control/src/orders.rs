@@ -1,7 +1,7 @@
 //! Selects and verifies the orders that apply to a client.
 //!
-//! Invariant: a client does only what an admin has signed for it, or somebody whom an admin lets; an orchestrator can
-//! keep an order back, and neither make one up nor hand it to another.
+//! Invariant: a client runs only orders signed for it by an admin, or by a person whom an admin has authorized. An
+//! orchestrator can withhold an order, but cannot forge or redirect one.
 
 use std::path::{Component, Path};
 
@@ -20,13 +20,13 @@ use crate::{
 };
 
 impl KeptOrder {
-    /// Whether it is for a client.
+    /// Whether the order applies to a client.
     pub fn is_for(&self, enrollment: &Enrollment, member: &Member) -> bool {
         enrollment.at <= self.at && member.is_selected(&self.order.to)
     }
 }
 
-/// What a client has said of an order.
+/// A client's reported result of an order.
 pub fn answer<'a>(ledger: &'a Ledger, enrollment: &Enrollment, order: &OrderId) -> Option<&'a OrderAnswer> {
     ledger.reported(&enrollment.client)?.report.answers.iter().find(|answer| answer.order == *order)
 }
@@ -54,7 +54,8 @@ pub fn is_too_old_to_restore(ledger: &Ledger, client: &ClientId) -> bool {
     ledger.reported(client).is_some_and(|reported| !reported.report.understands_restore_orders())
 }
 
-/// The orders that a client is told of: of those that have not expired, first the unanswered, admins', and the newest.
+/// The unexpired orders to send to a client. At the limit, unanswered ones have priority, then admins', then newer
+/// ones.
 pub fn told<'a>(ledger: &'a Ledger, enrollment: &Enrollment, member: &Member, now: UnixMillis) -> Vec<&'a KeptOrder> {
     let mut told: Vec<_> =
         ledger.orders().filter(|kept| now < kept.order.expires && kept.is_for(enrollment, member)).collect();
@@ -68,7 +69,7 @@ pub fn told<'a>(ledger: &'a Ledger, enrollment: &Enrollment, member: &Member, no
     told
 }
 
-/// An order that a client may carry out at this time by its own clock, and who gave it.
+/// Verifies that the client may run an order at its local time `now`. Returns the order and its author.
 pub fn believed(record: &Record, records: &RecordSet, member: &Member, now: UnixMillis) -> Option<(Order, PublicKey)> {
     let (Payload::Order(order), author) = (record.payload(), record.author()) else { return None };
     let is_admin = records.keyset().is_some_and(|(_, keyset)| keyset.admins.iter().any(|admin| admin.key == *author));
@@ -90,7 +91,7 @@ mod tests {
     use crate::testing::{ADMINS, ORCHESTRATORS, ROOT, client, cluster, key, keyset, record};
 
     #[test]
-    fn a_client_believes_admins_and_whom_they_let_and_no_orchestrator() {
+    fn client_accepts_orders_only_from_admins_and_authorized_people() {
         let mut records = RecordSet::new(cluster(), key(ROOT));
         let person = |by, number, role, expires| {
             let (key, name) = (key(number), "somebody".into());

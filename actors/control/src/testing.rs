@@ -40,7 +40,7 @@ pub fn repository(number: u8) -> RepositoryId {
     RepositoryId([number; 16])
 }
 
-/// A record under the first keyset, of this counter. A keyset: of this number.
+/// A record with the counter `number` under the first keyset. For a keyset, `number` is its own number.
 pub fn record(author: u8, number: u64, payload: Payload) -> Record {
     let version = match payload {
         Payload::Keyset(_) => Version::first(number),
@@ -108,7 +108,7 @@ pub fn client(number: u8) -> ClientId {
     ClientId::of_key(&keys(number).tls)
 }
 
-/// What the recovery kit of a client with these keys says of it.
+/// The first key certificate of a client with these keys.
 pub fn authority(keys: &ClientKeys) -> Signed {
     Kit([5; 32]).authorize(key(ROOT), ClientId::of_key(&keys.tls), keys.commit)
 }
@@ -153,12 +153,11 @@ pub fn empty() -> Ledger {
     Ledger::new(cluster(), key(ROOT), INCARNATION)
 }
 
-/// What a disk has of a ledger, to which each time only that is written that has changed.
+/// A model of the ledger on disk, to which only changed parts are written.
 #[derive(Debug, Default)]
 pub struct Stored(BTreeMap<PartKey, Vec<u8>>);
 
 impl Stored {
-    /// All of a ledger.
     pub fn new(ledger: &Ledger) -> Self {
         let mut stored = Self::default();
         stored.follow(None, ledger);
@@ -204,7 +203,7 @@ pub fn enrolled(count: u8) -> Ledger {
     ledger
 }
 
-/// An attempt at a lease that is like no other of this ledger.
+/// A lease request with an attempt id that this ledger has not seen.
 pub fn fresh_grant(ledger: &Ledger, number: u8, repository_number: u8) -> Command {
     let mut attempt = [0; 16];
     attempt[..8].copy_from_slice(&ledger.applied().unwrap_or_default().to_le_bytes());
@@ -241,7 +240,6 @@ pub fn missing(name: ObjectName) -> Suspect {
     Suspect { key: ObjectPrefix::Pack(DOMAIN).object(name), is_missing: true }
 }
 
-/// A lineage of a client.
 pub fn lineage(number: u8) -> LineageId {
     LineageId([number; 16])
 }
@@ -273,12 +271,12 @@ pub fn policy_records(number: u64, policies: &crate::policy::Policies) -> Vec<Re
     records
 }
 
-/// Takes a ledger to the last level.
+/// Raises a ledger to the newest cluster version.
 pub fn raise(ledger: &mut Ledger) {
     raise_to(ledger, protocol::replicated::cluster_version::ClusterVersions::OWN.last);
 }
 
-/// Takes a ledger to a level.
+/// Raises a ledger to cluster version `last`.
 pub fn raise_to(ledger: &mut Ledger, last: u8) {
     use protocol::replicated::cluster_version::{ClusterVersions, Statement};
     let statement = Statement { cluster: cluster(), levels: ClusterVersions::OWN, more: Default::default() };

@@ -1,32 +1,30 @@
 //! Rate limits on the log entries that one client can cause.
 //!
-//! Each decision costs every orchestrator a write to its disk, so one client that asks in a loop would slow all
-//! others down.
+//! Each entry costs every orchestrator a disk write, so one client in a request loop would slow down all others.
 //!
-//! Invariant: who asks no more often than a client that backs up all the time is never refused, and what one
-//! client has used up is no other's.
+//! Invariant: a client that backs up continuously is never limited, and each client has its own budget.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use protocol::ids::ClientId;
 
-/// A client may save up so many decisions.
+/// The burst size, in commands.
 const SAVED_MAX: u32 = 300;
-/// It gets one more each time that so much has passed: three for each of `limits::SNAPSHOTS_A_DAY_MAX` snapshots
-/// a day, and as many again.
+/// The time to earn one command. It allows twice the three commands that each of `limits::SNAPSHOTS_A_DAY_MAX` daily
+/// snapshots needs.
 const EACH: Duration = Duration::from_secs(10);
 
-/// What clients have used up. Who is not in it has saved up all that it may.
+/// A token bucket for each client. A client without an entry has its full budget.
 #[derive(Debug, Default)]
 pub struct Budgets {
-    /// When each has saved up all again.
+    /// The time at which each client's budget is full again.
     whole_at: BTreeMap<ClientId, Duration>,
-    /// How many there may be before it is looked who has.
+    /// The size of the map at which full budgets are next removed from it.
     crowd: usize,
 }
 
 impl Budgets {
-    /// Takes one decision from a client's. How long it has to wait, if there is none.
+    /// Spends one command from a client's budget, or returns the time to wait.
     pub fn take(&mut self, client: &ClientId, now: Duration) -> Result<(), Duration> {
         let whole_at = self.whole_at.get(client).map_or(now, |at| now.max(*at)) + EACH;
         if let Some(wait) = whole_at.checked_sub(now + EACH * SAVED_MAX).filter(|wait| !wait.is_zero()) {
@@ -50,7 +48,7 @@ mod tests {
     const ONE: ClientId = ClientId([1; 16]);
 
     #[test]
-    fn a_loop_is_held_up_and_nobody_else() {
+    fn request_loop_limits_only_its_own_client() {
         let (mut budgets, now) = (Budgets::default(), Duration::from_secs(5));
         let taken = (0..1000).take_while(|_| budgets.take(&ONE, now).is_ok()).count();
         assert_eq!(taken, SAVED_MAX as usize);
@@ -60,9 +58,9 @@ mod tests {
         assert_eq!(budgets.take(&ONE, now + EACH), Err(EACH));
     }
 
-    /// A lease, a commit, and once more each for an answer that was lost.
+    /// Each backup takes a lease and a commit, and retries both once.
     #[test]
-    fn who_backs_up_all_day_is_not_held_up() {
+    fn continuous_backups_are_not_limited() {
         let mut budgets = Budgets::default();
         let between = Duration::from_secs(86_400) / limits::SNAPSHOTS_A_DAY_MAX as u32;
         for snapshot in 0..3 * limits::SNAPSHOTS_A_DAY_MAX as u32 {
@@ -71,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_saved_up_again_is_forgotten() {
+    fn full_budgets_are_evicted() {
         let mut budgets = Budgets::default();
         for number in 0..100_000_u32 {
             let client = ClientId([number.to_le_bytes(); 4].concat().try_into().expect("16 bytes"));

@@ -4,7 +4,7 @@ use protocol::{ids::TokenId, record::TokenTerms};
 
 use crate::{Ledger, RecordSet};
 
-/// Whether nobody needs a token's release value any more.
+/// Whether a token's enrollment secret can be erased: the token is revoked, or all its uses were acknowledged.
 pub fn is_over(records: &RecordSet, ledger: &Ledger, token: &TokenId) -> bool {
     let all_welcomed = |terms: &TokenTerms| ledger.welcomed(token) >= terms.uses;
     records.token_revoked(token) || records.token(token).is_some_and(all_welcomed)

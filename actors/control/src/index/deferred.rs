@@ -1,6 +1,6 @@
 //! Backoff for work that failed and is retried later.
 //!
-//! Invariant: what fails for ever holds up nothing else, and what can be done again is done in the end.
+//! Invariant: work that always fails blocks nothing else, and work that can succeed is eventually retried.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,40 +9,40 @@ use protocol::{
     names::ObjectName,
 };
 
-/// Work that failed waits for so many times as long as it took.
+/// The backoff, as a multiple of the failed attempt's duration.
 const PAUSE_SHARE: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(1800);
-/// For how long others go before it after that.
+/// The time after the backoff for which the work keeps a low priority.
 const REMEMBERED: Duration = Duration::from_secs(24 * 3600);
 
 /// A piece of work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Piece {
-    /// What a client stored under a lease whose segment was lost is to be indexed again.
+    /// Reindexing the packs of a lease whose segment was lost.
     Lost(ClientId, LeaseId),
-    /// A client's own segment is to be published.
+    /// Publishing a client's segment.
     Own(ClientId, ObjectName),
-    /// Runs are to be merged, of which the first begins with this segment.
+    /// Merging runs, identified by the first segment of the first run.
     Runs(ObjectName),
 }
 
-/// When a piece has its turn.
+/// The scheduling state of a piece of work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Turn {
-    /// Now.
+    /// It can run now.
     Now,
-    /// When nothing else waits, since then: it failed before.
+    /// Its backoff ended at this time. It runs when no other work is waiting.
     Last(Duration),
-    /// Not yet, or never with this publisher.
+    /// It is in backoff, or this publisher cannot do it.
     Later,
 }
 
-/// What one publisher left aside, and until when.
+/// The work that one publisher has deferred, with the end of each backoff.
 #[derive(Debug, Clone, Default)]
 pub struct Deferred(BTreeMap<Piece, Duration>);
 
 impl Deferred {
-    /// When a piece has its turn.
+    /// The scheduling state of a piece at `now`.
     pub fn turn(&self, piece: Piece, now: Duration) -> Turn {
         match self.0.get(&piece) {
             None => Turn::Now,
@@ -51,22 +51,22 @@ impl Deferred {
         }
     }
 
-    /// A piece failed, and that took so long.
+    /// Defers a piece whose attempt failed after `took`.
     pub fn failed(&mut self, piece: Piece, took: Duration, now: Duration) {
         self.0.insert(piece, now + took.saturating_mul(PAUSE_SHARE).min(PAUSE_MAX));
     }
 
-    /// This publisher never can do it.
+    /// Defers a piece for the lifetime of this publisher.
     pub fn never(&mut self, piece: Piece) {
         self.0.insert(piece, Duration::MAX);
     }
 
-    /// Forgets what has long had its turn.
+    /// Drops the entries whose backoff ended long ago.
     pub fn forget(&mut self, now: Duration) {
         self.0.retain(|_, until| until.saturating_add(REMEMBERED) > now);
     }
 
-    /// Takes over what another left aside.
+    /// Adds the entries of `other`.
     pub fn extend(&mut self, other: Self) {
         self.0.extend(other.0);
     }
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_failed_is_tried_again_behind_the_others() {
+    fn failed_work_is_retried_with_low_priority() {
         let lost = |number| Piece::Lost(ClientId([number; 16]), LeaseId { incarnation: 1, index: 1 });
         let (at, mut aside) = (Duration::from_secs, Deferred::default());
         aside.failed(lost(1), at(3), at(70));

@@ -1,7 +1,7 @@
 //! Digests that orchestrators compare to detect differing records, and the records that they then send.
 //!
-//! Invariant: two sets have equal digests exactly if they hold the same records
-//! (as far as BLAKE3 goes). Only what has changed since is computed anew.
+//! Invariant: two sets have equal digests exactly if they hold the same records, barring BLAKE3 collisions. Only the
+//! changed ranges are hashed again.
 
 use protocol::{
     ids::Hash,
@@ -14,7 +14,7 @@ use protocol::{
 
 use super::RecordSet;
 
-/// How many shards the set is divided into for gossip: by the first digit of the hash.
+/// The number of shards for gossip. The first digit of a record's hash selects its shard.
 pub const SHARDS: usize = FANOUT;
 
 impl RecordSet {
@@ -28,9 +28,8 @@ impl RecordSet {
         Prefix::ALL.children().map(|shard| self.by_hash.fingerprint(shard))
     }
 
-    /// The records with these hashes, in this order, as far as they are here: at most
-    /// `limits::RECORDS_PER_FRAME_MAX` and `limits::RECORDS_BYTES_MAX` bytes, but at
-    /// least one. `served` tells what is to be asked for again.
+    /// The stored records with these hashes, in order. The result is cut at `limits::RECORDS_PER_FRAME_MAX` records or
+    /// `limits::RECORDS_BYTES_MAX` bytes, but never before the first. `served` shows where to continue.
     pub fn fetch<'a>(&'a self, hashes: &'a [Hash]) -> impl Iterator<Item = &'a Record> {
         let mut bytes_left = limits::RECORDS_BYTES_MAX;
         let found = hashes.iter().filter_map(|hash| self.get(hash)).take(limits::RECORDS_PER_FRAME_MAX);
@@ -42,9 +41,8 @@ impl RecordSet {
     }
 }
 
-/// How many of the hashes that were asked for are done with, by the last record that
-/// was given: what stands before it and was not given is not there any more, and what
-/// stands behind it had no room. If none was given, none of them is there.
+/// The number of requested hashes that a reply ending with `last` has settled. Earlier hashes that it omits no longer
+/// exist, and later ones did not fit. An empty reply means that none exists.
 pub fn served(asked: &[Hash], last: Option<Hash>) -> usize {
     asked.iter().position(|hash| Some(*hash) == last).map_or(asked.len(), |place| place + 1)
 }

@@ -1,13 +1,11 @@
 //! The set of converging records, merged without a clock.
 //!
-//! Invariant: under one keyset the set depends only on which records were inserted, not on
-//! their order (I2): per (subject, author) it keeps the highest version, ties by
-//! hash. Only what the newest keyset admits is kept: its authors, and no word for a later
-//! keyset. Whoever has a record that was refused here for lack of a keyset, a storage or a domain
-//! gives it again. A revocation can only be replaced by another revocation.
+//! Invariant: under one keyset, the set does not depend on the order of insertion (I2). For each subject and author it
+//! keeps the highest version, with ties broken by hash. It refuses authors whom the newest keyset does not authorize,
+//! and versions under a later keyset. Peers resend records that were refused because their keyset, storage or domain
+//! had not arrived. A revocation can only be replaced by another revocation.
 //!
-//! A record is held once and found in two ways: by what it is about, and by its hash,
-//! as reconciliation wants it.
+//! Records are indexed by subject, and by hash for reconciliation.
 
 mod digest;
 mod names;
@@ -37,12 +35,12 @@ use crate::{
     records::reconcile::{Hashed, Trie},
 };
 
-/// What became of a record that was inserted.
+/// The result of inserting a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Inserted {
     /// It is kept. An older one of the same subject and author is gone.
     New,
-    /// It was there.
+    /// It was already in the set.
     Known,
     /// A newer one of the same subject and author is there.
     Superseded,
@@ -58,17 +56,17 @@ pub struct RecordSet {
     root: PublicKey,
     kept: BTreeMap<(Subject, PublicKey), Arc<Record>>,
     by_hash: Trie<Arc<Record>>,
-    /// Shared secrets that the newest keyset does not admit any more: their boxes may be the only ones that
-    /// somebody can open. They count for nothing else, and are told to nobody.
+    /// Shared secrets that the newest keyset no longer admits. They are kept because their boxes may be the only ones
+    /// that a node can decrypt, but never win and are not sent to peers.
     boxes: BTreeMap<(Subject, PublicKey), Arc<Record>>,
 }
 
-/// Records as they are to be written before they are inserted.
+/// The disk changes to make before a batch of records is inserted.
 #[derive(Debug, Default)]
 pub struct Sifted {
-    /// Those that will be kept, one of each subject and author.
+    /// The records to write, at most one for each subject and author.
     pub fresh: Vec<Record>,
-    /// Hashes of those that are kept no longer.
+    /// The hashes of the records to delete.
     pub replaced: Vec<Hash>,
 }
 
@@ -85,12 +83,12 @@ impl PartialEq for RecordSet {
 }
 
 impl RecordSet {
-    /// No records. `root` is believed, and the keys that follow it.
+    /// An empty set that trusts `root` and its successors.
     pub fn new(cluster: ClusterId, root: PublicKey) -> Self {
         Self { cluster, root, kept: BTreeMap::new(), by_hash: Trie::default(), boxes: BTreeMap::new() }
     }
 
-    /// What was on disk.
+    /// Rebuilds a set from the records on disk.
     pub fn restore(cluster: ClusterId, root: PublicKey, records: impl IntoIterator<Item = Record>) -> Self {
         let mut set = Self::new(cluster, root);
         set.boxes = records.into_iter().map(|record| (record.place(), Arc::new(record))).collect();
@@ -103,7 +101,7 @@ impl RecordSet {
         Record::open(signed, &self.cluster)
     }
 
-    /// What `insert` would do.
+    /// The result that `insert` would return.
     pub fn judge(&self, record: &Record) -> Inserted {
         if !self.admits(record) {
             return Inserted::Refused;
@@ -116,10 +114,9 @@ impl RecordSet {
         }
     }
 
-    /// What inserting all of these would change, for those who write to disk first: a
-    /// disk that takes the fresh ones and drops the replaced ones holds what the set holds.
+    /// Computes the effect of inserting a batch, so that the caller can persist it first.
     pub fn sift(&self, mut records: Vec<Record>) -> Sifted {
-        // A secret may come with the storage or domain that it belongs to.
+        // Keep refused records for now: a secret's storage or domain may be in the same batch.
         records.retain(|record| !matches!(self.judge(record), Inserted::Known | Inserted::Superseded));
         let any = |is: fn(&Subject) -> bool| records.iter().any(|record| is(&record.subject()));
         let has_secrets = any(|subject| matches!(subject, Subject::Secret(_)));
@@ -157,17 +154,17 @@ impl RecordSet {
         inserted
     }
 
-    /// Adds records of this cluster, those first on which it depends whether others are kept.
+    /// Inserts records in dependency order.
     pub fn insert_all(&mut self, records: impl IntoIterator<Item = Record>) {
         let mut records: Vec<Record> = records.into_iter().collect();
-        // Of several keysets the newest: what an earlier one does not admit would be gone.
+        // Insert the newest keyset first, since an older one could evict records that the newest admits.
         records.sort_by(|a, b| a.subject().cmp(&b.subject()).then_with(|| rank(b).cmp(&rank(a))));
         records.into_iter().for_each(|record| _ = self.insert(record));
     }
 
     fn keep(&mut self, record: Arc<Record>) {
         if record.subject() == Subject::Keyset && *record.author() != self.root {
-            // The keyset of the root before it goes, whatever its number is.
+            // Drop the previous root's keyset, whatever its number.
             let before = self.kept.remove(&(Subject::Keyset, std::mem::replace(&mut self.root, *record.author())));
             before.iter().for_each(|before| _ = self.by_hash.remove(before.hash()));
         }
@@ -178,11 +175,11 @@ impl RecordSet {
         self.by_hash.insert(record);
     }
 
-    /// Keeps what the newest keyset admits.
+    /// Checks all records against the newest keyset, and drops those that it does not admit.
     fn review(&mut self) {
         let (kept, boxes) = (std::mem::take(&mut self.kept), std::mem::take(&mut self.boxes));
         self.by_hash = Trie::default();
-        // In the order of the subjects: the keyset is the first.
+        // Subjects sort so that the keyset comes first.
         for (place, record) in kept.into_iter().chain(boxes) {
             match self.judge(&record) {
                 Inserted::New => self.keep(record),
@@ -192,7 +189,7 @@ impl RecordSet {
         }
     }
 
-    /// The first of these records that would be refused if all of them came.
+    /// The first record that would be refused if the whole batch were inserted.
     pub fn refused<'a>(&self, records: &'a [Record]) -> Option<&'a Record> {
         let is_plain = |record: &Record| record.subject() != Subject::Keyset && self.admits(record);
         if records.iter().all(is_plain) {
@@ -207,17 +204,17 @@ impl RecordSet {
     fn admits(&self, record: &Record) -> bool {
         let (subject, author, version) = (record.subject(), record.author(), record.version());
         if subject == Subject::Keyset {
-            // One that this program does not understand would leave it without any.
+            // Refuse a keyset that this program cannot decode, which would leave it without a usable one.
             return version.counter == 0 && record.keyset_under(&self.root).is_some();
         }
         let Some((number, keyset)) = self.keyset() else { return false };
         version.keyset <= number
             && may_author(keyset, &self.root, &subject, author)
-            // Secrets of nothing would be room for whatever an orchestrator likes.
+            // Without an owner, an orchestrator could store any number of secrets.
             && secret_id(&subject).is_none_or(|id| self.winner(&id.owner()).is_some())
     }
 
-    /// All that is to be on disk.
+    /// All records that must be on disk.
     fn held(&self) -> impl Iterator<Item = &Record> {
         self.kept.values().chain(self.boxes.values()).map(Arc::as_ref)
     }
@@ -237,12 +234,12 @@ impl RecordSet {
         &self.by_hash
     }
 
-    /// How many records there are.
+    /// The number of records.
     pub fn count(&self) -> usize {
         self.kept.len()
     }
 
-    /// All records, those that win nothing included.
+    /// All records, including those that do not win their subject.
     pub fn iter(&self) -> impl Iterator<Item = &Record> {
         self.kept.values().map(Arc::as_ref)
     }
@@ -266,15 +263,14 @@ impl RecordSet {
         self.kept.get(&(Subject::Keyset, self.root)).map(Arc::as_ref)
     }
 
-    /// The orchestrators of the newest keyset, each with the addresses at which it is reached
-    /// by its own word as well.
+    /// The orchestrators of the newest keyset, with their announced addresses added.
     pub fn roster(&self) -> Vec<Orchestrator> {
         let roster = self.keyset().map(|(_, keyset)| keyset.orchestrators.as_slice()).unwrap_or_default();
         let reached = |node: &Orchestrator| addresses::of(node, self.address(&node.id()));
         roster.iter().map(|node| Orchestrator { address: reached(node), ..node.clone() }).collect()
     }
 
-    /// What an orchestrator says of where it is.
+    /// The addresses that an orchestrator has announced.
     pub fn address(&self, node: &NodeId) -> Option<&NodeAddress> {
         match self.winner(&Subject::Address(*node))?.payload() {
             Payload::Address(address) => Some(address),
@@ -309,7 +305,7 @@ impl RecordSet {
         std::iter::from_fn(move || {
             let ((subject, _), mut winner) = heads.next()?;
             while let Some((_, other)) = heads.next_if(|((next, _), _)| next == subject) {
-                // The authors come in order: of equal versions the later one's counts.
+                // Authors are in ascending order, so the higher one wins a tie.
                 if (reach(other), other.version()) >= (reach(winner), winner.version()) {
                     winner = other;
                 }
@@ -369,7 +365,8 @@ impl RecordSet {
         })
     }
 
-    /// To which secret an admin's word about its storage or domain commits. No version counts: whoever sealed it.
+    /// The hash of a secret, from its storage or domain record. It identifies the valid secret, regardless of the
+    /// version and author of the record that carries the boxes.
     pub fn commitment(&self, id: &SecretId) -> Option<&Hash> {
         match id {
             SecretId::StorageMinting(repository) => self.storage(repository).map(|storage| &storage.credential),
@@ -377,7 +374,7 @@ impl RecordSet {
         }
     }
 
-    /// The shared secrets that any record is about.
+    /// The ids of the shared secrets that have both a record and a commitment.
     pub fn secrets(&self) -> impl Iterator<Item = SecretId> {
         let first = Subject::Secret(SecretId::StorageMinting(RepositoryId([0; 16])));
         let last = Subject::Secret(SecretId::DomainIndex(DomainId([u8::MAX; 16])));
@@ -386,12 +383,12 @@ impl RecordSet {
         ids.into_iter().filter(|id| self.commitment(id).is_some())
     }
 
-    /// All records about a subject, those that win nothing included.
+    /// All records about a subject, including those that do not win.
     pub fn about(&self, subject: Subject) -> impl Iterator<Item = &Record> {
         self.kept.range((subject, LOWEST)..=(subject, HIGHEST)).map(|(_, record)| record.as_ref())
     }
 
-    /// All that has boxes of a shared secret, also by who has left: the newest first.
+    /// All records that carry a shared secret, including those of removed authors, newest first.
     pub fn sealed(&self, id: SecretId) -> Vec<&Record> {
         let subject = Subject::Secret(id);
         let left = self.boxes.range((subject, LOWEST)..=(subject, HIGHEST)).map(|(_, record)| record.as_ref());
@@ -400,7 +397,7 @@ impl RecordSet {
         sealed
     }
 
-    /// What somebody may do who is no admin. It may have expired.
+    /// The role record of a person who is not an admin. It may have expired.
     pub fn person(&self, key: &PublicKey) -> Option<&Person> {
         match self.winner(&Subject::Person(*key))?.payload() {
             Payload::Person(person) => Some(person),
@@ -413,7 +410,7 @@ impl RecordSet {
         self.keys_revoked(id, u64::MAX)
     }
 
-    /// Whether the keys were revoked that a client has under this authority.
+    /// Whether a client's key certificate of this number is revoked.
     pub fn keys_revoked(&self, id: &ClientId, authority: u64) -> bool {
         self.winner(&Subject::ClientRevocation(*id)).is_some_and(|revocation| authority <= reach(revocation))
     }
@@ -424,8 +421,8 @@ impl RecordSet {
     }
 }
 
-/// The last authority whose keys a client's revocation ends. That counts before its version, so that none is ever
-/// taken back.
+/// The last key certificate that a client revocation covers. It outranks the version, so that a later record cannot
+/// narrow a revocation.
 fn reach(record: &Record) -> u64 {
     match record.payload() {
         Payload::ClientRevocation(revocation) => revocation.last_ended(),
@@ -436,12 +433,12 @@ fn reach(record: &Record) -> u64 {
 const LOWEST: PublicKey = PublicKey([0; 32]);
 const HIGHEST: PublicKey = PublicKey([u8::MAX; 32]);
 
-/// Of two records in one place, the higher is kept.
+/// Of two records with the same subject and author, the one with the higher rank is kept.
 fn rank(record: &Record) -> (u64, Version, &Hash) {
     (reach(record), record.version(), record.hash())
 }
 
-/// Whether a keyset lets this author decide on this subject.
+/// Whether a keyset authorizes this author for this subject.
 pub fn may_author(keyset: &Keyset, root: &PublicKey, subject: &Subject, author: &PublicKey) -> bool {
     let is_admin = || keyset.admins.iter().any(|admin| admin.key == *author);
     let is_orchestrator = || keyset.orchestrators.iter().any(|orchestrator| orchestrator.key == *author);
@@ -449,10 +446,10 @@ pub fn may_author(keyset: &Keyset, root: &PublicKey, subject: &Subject, author: 
     match subject.authors() {
         Authors::Root => author == root,
         Authors::Admins => is_admin(),
-        // Sealed again for a newcomer by any orchestrator that has it. What nobody knows would have no bounds:
-        // orchestrators sign new kinds once all of them know these.
+        // Any orchestrator may re-encrypt a secret for a new one. Unknown kinds could not be bounded, so orchestrators
+        // sign a new kind only once all of them know it.
         Authors::Orchestrators => is_admin() || is_known && is_orchestrator(),
-        // Nobody says where another one is.
+        // An orchestrator may announce only its own address.
         Authors::Itself => is_known && is_orchestrator() && subject.parts().1.as_slice() == NodeId::of_key(author).0,
         Authors::Nobody => false,
     }

@@ -1,7 +1,7 @@
 //! Recurring dates and times, parsed from systemd calendar events and cron expressions.
 //!
-//! Invariant: this knows the calendar and no time zone. Both notations become the same sets, so summer time means the same
-//! for both.
+//! Invariant: this module uses civil time without a time zone. Both notations parse into the same sets, so daylight
+//! saving time affects them alike.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ const SHORTHANDS: [(&str, &str); 9] = [
 
 type Set = BTreeSet<i16>;
 
-/// What a place in an expression is about, and what it may have.
+/// A field of an expression: its name, minimum and maximum.
 #[derive(Clone, Copy)]
 struct Unit(&'static str, i16, i16);
 
@@ -35,14 +35,14 @@ const DAY: Unit = Unit("day", 1, 31);
 const HOUR: Unit = Unit("hour", 0, 23);
 const MINUTE: Unit = Unit("minute", 0, 59);
 const SECOND: Unit = Unit("second", 0, 59);
-/// Of cron: 0 and 7 are Sunday.
+/// In cron, both 0 and 7 are Sunday.
 const WEEKDAY: Unit = Unit("weekday", 0, 7);
 
-/// Moments of the calendar.
+/// A set of recurring civil dates and times.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Calendar {
     weekdays: Weekdays,
-    /// None: all.
+    /// `None` matches every year.
     years: Option<Set>,
     months: Set,
     days: Set,
@@ -107,7 +107,7 @@ impl Calendar {
         };
         let from_end = date.contains('~');
         let days = match day.split_once('/').filter(|(first, _)| from_end && !first.contains(['.', ',', '*'])) {
-            // It goes on towards the end of the month.
+            // With `~`, the repetition runs towards the end of the month.
             Some((first, step)) => {
                 let (first, step) = (DAY.number(first)?, DAY.step(step)?);
                 (1..=first).rev().step_by(step).collect()
@@ -152,7 +152,7 @@ impl Calendar {
         })
     }
 
-    /// Its first moment after this one. None if there is none.
+    /// The first match after `moment`, if there is one.
     pub fn after(&self, moment: DateTime) -> Option<DateTime> {
         let dates = std::iter::successors(Some(moment.date()), |date| date.tomorrow().ok()).take(DAYS_MAX);
         dates.filter(|date| self.has(*date)).find_map(|date| {
@@ -169,7 +169,7 @@ impl Calendar {
             && if self.either { is_day || is_weekday } else { is_day && is_weekday }
     }
 
-    /// The first time of a day, or the first after one.
+    /// The first matching time of day, after `time` if that is given.
     fn time_after(&self, time: Option<Time>) -> Option<Time> {
         let after = time.map_or((0, 0, -1), |time| (time.hour().into(), time.minute().into(), time.second().into()));
         let minutes = self.hours.range(after.0..).flat_map(|hour| self.minutes.iter().map(|minute| (*hour, *minute)));
@@ -182,7 +182,7 @@ impl Calendar {
 }
 
 impl Unit {
-    /// `*`, `5`, `1,15`, `8..17`, `0/15`, `*/2`; `through` is what stands between the ends of a range.
+    /// Parses `*`, `5`, `1,15`, `8..17`, `0/15` or `*/2`. `through` is the range separator.
     fn set(self, text: &str, through: &str) -> Result<Set, String> {
         let Self(name, least, most) = self;
         let mut set = Set::new();

@@ -1,9 +1,9 @@
 //! Backup schedules, and the computation of a machine's next run.
 //!
-//! A schedule has *slots*: the moments at which a run is due. A run covers all slots before its beginning.
+//! A schedule has *slots*: the moments at which a run is due. A run covers all slots before its start.
 //!
-//! Invariant: no slot is run twice, and none within the windows passes untold: of several that have passed, one run makes up for all, and
-//! says how many they were. Where the clock leaves a doubt, there is a run too many rather than one too few.
+//! Invariant: no slot runs twice, and no slot within the windows is skipped silently: one run catches up on all missed
+//! slots and reports their number. An unreliable clock causes an extra run rather than a missed one.
 
 mod calendar;
 pub(crate) mod spelling;
@@ -25,38 +25,39 @@ use self::calendar::Calendar;
 pub use self::window::Window;
 use crate::units::stored;
 
-/// A clock that steps back by no more than this is waited for: it was a little ahead, or knows nothing of summer time.
+/// A clock that steps back by at most this much causes no extra run. It allows for drift and daylight saving errors.
 const STEP_BACK_MS: u64 = 2 * 3600 * 1000;
-/// Between two attempts at a run that fails, at most.
+/// The limit on the retry backoff of a failing run.
 const RETRY_MAX: Duration = Duration::from_secs(6 * 3600);
-/// Slots that are counted, or looked at for their gaps.
+/// The limit on the slots that are counted as missed, or sampled for gaps.
 const SLOTS_MAX: usize = 2000;
-/// From when on the gaps of a schedule are looked at: 2027-01-01, a Friday.
+/// The start of the period that is sampled for gaps: 2027-01-01, a Friday.
 const SAMPLE: UnixMillis = UnixMillis(1_798_761_600_000);
-/// And for how long: a year with all its months.
+/// The length of that period, which covers every month of a year.
 const SAMPLE_SECS: u64 = 400 * 86_400;
 
-/// When runs are due, as a policy says it.
+/// A parsed schedule from a policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Schedule {
     text: String,
-    /// None, if runs are made by hand only.
+    /// Empty for a manual schedule.
     rules: Vec<Rule>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Rule {
-    /// So many milliseconds apart, whatever the calendar says.
+    /// A fixed interval in milliseconds.
     Every(u64),
     At(Calendar),
 }
 
 impl Schedule {
-    /// `manual`; or `every 4h`, `02:00`, `08:00, 20:00`, `cron 0 2 * * *`, `mon..fri 8..17:0/15`, `daily`; several with `;`.
+    /// Parses `manual`, or rules separated by `;` such as `every 4h`, `02:00`, `08:00, 20:00`, `cron 0 2 * * *`,
+    /// `mon..fri 8..17:0/15` and `daily`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut rules = Vec::new();
         for part in text.split(';').map(str::trim).filter(|_| text != "manual") {
-            // Not `*:0,15:00`, which is one of a calendar.
+            // Distinguishes a list of times from a calendar event with a comma, such as `*:0,15:00`.
             let is_time = |time: &str| {
                 let is_digits = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit());
                 let is_minute = |minute: &str| minute.len() == 2 && is_digits(minute);
@@ -94,7 +95,7 @@ impl Schedule {
         self.rules.is_empty()
     }
 
-    /// As it was written.
+    /// The text that it was parsed from.
     pub fn text(&self) -> &str {
         &self.text
     }
@@ -109,13 +110,13 @@ pub fn time_zone(name: &str) -> Result<Option<TimeZone>, String> {
     zone.map_err(|_| format!("{name:?} is not a time zone: write local, UTC, or a name like Europe/Berlin"))
 }
 
-/// What a clock on the wall shows.
+/// The local date and time of an instant.
 pub fn civil(zone: &TimeZone, at: UnixMillis) -> DateTime {
     let at = i64::try_from(at.0).ok().and_then(|millis| Timestamp::from_millisecond(millis).ok());
     zone.to_datetime(at.unwrap_or(Timestamp::MAX))
 }
 
-/// When a clock on the wall first shows this, or something later: an hour that summer time leaves out is over at once.
+/// The first instant with this local time. A time that daylight saving skips maps to the end of the gap.
 fn instant(zone: &TimeZone, shown: DateTime) -> Option<UnixMillis> {
     let ambiguous = zone.to_ambiguous_timestamp(shown);
     let is_left_out = matches!(ambiguous.offset(), AmbiguousOffset::Gap { .. });
@@ -124,21 +125,21 @@ fn instant(zone: &TimeZone, shown: DateTime) -> Option<UnixMillis> {
     Some(UnixMillis(at.as_millisecond().try_into().unwrap_or(0)))
 }
 
-/// What a machine remembers of the runs of one schedule.
+/// A machine's persistent state for one schedule.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Runs {
-    /// When the last one began.
+    /// The start of the last run.
     covered: Option<UnixMillis>,
-    /// Under which schedule: slots of another one were not missed.
+    /// The schedule at that time. After a change, past slots do not count as missed.
     schedule: String,
-    /// How many have failed since the last that did not.
+    /// The number of consecutive failures.
     failures: u32,
-    /// When the last one is tried again.
+    /// The time of the next retry.
     retry: Option<UnixMillis>,
 }
 
 impl Runs {
-    /// Whether nothing was noted yet.
+    /// Whether no run has been recorded yet.
     pub fn is_new(&self) -> bool {
         self.covered.is_none()
     }
@@ -149,22 +150,22 @@ impl Runs {
 pub struct Timetable {
     schedule: Schedule,
     zone: TimeZone,
-    /// When runs may be under way: always, if there are none.
+    /// The windows in which runs are allowed. An empty list allows them at any time.
     windows: Vec<Window>,
-    /// What is this machine's own, and the same at all times: a fleet does not begin as one.
+    /// A stable number from the client's id, which staggers the runs of a fleet.
     lot: u64,
-    /// How long after a time of the calendar its slot is, in milliseconds.
+    /// The delay of this client's slots after the calendar's times, in milliseconds.
     offset: u64,
 }
 
 impl Timetable {
-    /// That of a client, whose slots lie up to `jitter` after the times of the calendar.
+    /// The timetable of a client, whose slots are up to `jitter` after the calendar's times.
     pub fn new(schedule: Schedule, zone: TimeZone, windows: Vec<Window>, jitter: Duration, client: &ClientId) -> Self {
         let lot = client.0.iter().take(8).fold(0, |lot, byte| lot << 8 | u64::from(*byte));
         Self { schedule, zone, windows, lot, offset: lot % jitter.as_secs().saturating_add(1) * 1000 }
     }
 
-    /// How long this client waits with what all are to do at the same time.
+    /// This client's delay for work that the whole fleet would otherwise start at once.
     pub fn delay(&self) -> Duration {
         Duration::from_millis(self.offset)
     }
@@ -179,7 +180,7 @@ impl Timetable {
             Rule::At(calendar) => {
                 let at = UnixMillis(at.0.saturating_sub(self.offset));
                 let shown = std::iter::successors(calendar.after(civil(&self.zone, at)), |last| calendar.after(*last));
-                // In an hour that comes twice, what is shown later may have been before.
+                // In the repeated hour of a daylight saving change, a later local time can be an earlier instant.
                 shown.map_while(|shown| instant(&self.zone, shown)).find(|slot| *slot > at)?.0.checked_add(self.offset)
             }
         };
@@ -191,13 +192,13 @@ impl Timetable {
         self.windows.is_empty() || self.windows.iter().any(|window| window.has(civil(&self.zone, at)))
     }
 
-    /// The first moment from this one on at which that is so.
+    /// The first moment at or after `at` at which a run is allowed.
     pub fn open_from(&self, at: UnixMillis) -> UnixMillis {
         let opens = |window: &Window| instant(&self.zone, window.opens_after(civil(&self.zone, at))?);
         self.windows.iter().filter(|_| !self.is_open(at)).filter_map(opens).min().map_or(at, |opens| opens.max(at))
     }
 
-    /// Since or from when the next run is due, if one ever is. The very first is at once.
+    /// The due time of the next run, if any, which may be in the past. The first run is due immediately.
     pub fn due(&self, runs: &Runs, now: UnixMillis) -> Option<UnixMillis> {
         let slot = match runs.covered.filter(|covered| covered.since(now) <= STEP_BACK_MS) {
             _ if self.schedule.is_manual() => return None,
@@ -207,8 +208,8 @@ impl Timetable {
         slot.into_iter().chain(runs.retry).min()
     }
 
-    /// Notes a run. How many it has made up for, beside the one that it is. One that failed is tried again after `retry`, and
-    /// then after twice as long.
+    /// Records a run, and returns the number of missed slots that it catches up on. A failed run passes `retry`, the
+    /// initial backoff, which doubles with each failure.
     pub fn note(&self, runs: &mut Runs, (began, ended): (UnixMillis, UnixMillis), retry: Option<Duration>) -> u32 {
         let first = runs.covered.filter(|_| runs.schedule == self.schedule.text).and_then(|at| self.slot_after(at));
         let slots = std::iter::successors(first, |last| self.slot_after(*last)).take(SLOTS_MAX);
@@ -220,13 +221,13 @@ impl Timetable {
             ),
             schedule: self.schedule.text.clone(),
             failures: retry.map_or(0, |_| runs.failures.saturating_add(1)),
-            // The clock may have been anywhere when it ended.
+            // Bound the end time, in case the clock jumped during the run.
             retry: pause.map(|pause| ended.min(began.plus_secs(7 * 86_400)).plus_secs(pause.as_secs())),
         };
         u32::try_from(passed.saturating_sub(1)).unwrap_or(u32::MAX)
     }
 
-    /// The longest time from one run to the next, on a machine that is always there. None if they do not come again.
+    /// The longest gap between runs on a machine that is always on, or `None` if runs do not recur.
     pub fn gap_max(&self) -> Option<Duration> {
         let next = |last: &UnixMillis| Some(self.open_from(self.slot_after(*last)?));
         let runs = std::iter::successors(next(&SAMPLE), next).take(SLOTS_MAX);
@@ -235,7 +236,7 @@ impl Timetable {
             (*beyond <= 2).then_some(run)
         });
         let runs: Vec<UnixMillis> = runs.collect();
-        // Those of a schedule with very many do not reach the days that it leaves out.
+        // A frequent schedule reaches `SLOTS_MAX` before the days that it skips, so sample each day too.
         let days =
             (0..SAMPLE_SECS).step_by(86_400).map(|secs| SAMPLE.plus_secs(secs)).filter(|_| runs.len() == SLOTS_MAX);
         let waits = days.filter_map(|day| Some(next(&day)?.since(day)));

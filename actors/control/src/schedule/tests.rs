@@ -25,7 +25,7 @@ fn slots(timetable: &Timetable, after: UnixMillis) -> impl Iterator<Item = UnixM
     std::iter::successors(timetable.slot_after(after), |last| timetable.slot_after(*last))
 }
 
-/// The next ones, as the clock on the wall shows them.
+/// The next `count` slots in local time.
 fn shown(schedule: &str, after: &str, count: usize) -> String {
     let timetable = timetable(schedule, &[], 0, 0);
     let shown =
@@ -34,7 +34,7 @@ fn shown(schedule: &str, after: &str, count: usize) -> String {
 }
 
 #[test]
-fn schedules_mean_what_they_mean_elsewhere() {
+fn schedules_match_systemd_and_cron() {
     // A Friday.
     for (schedule, expected) in [
         ("daily", "01-02 00:00, 01-03 00:00, 01-04 00:00"),
@@ -56,7 +56,7 @@ fn schedules_mean_what_they_mean_elsewhere() {
 }
 
 #[test]
-fn what_is_no_schedule_is_refused() {
+fn invalid_schedules_are_refused() {
     for text in [
         "",
         "daily;",
@@ -88,7 +88,7 @@ fn summer_time_neither_drops_a_run_nor_doubles_one() {
 }
 
 #[test]
-fn a_fleet_does_not_begin_as_one() {
+fn fleet_start_times_are_staggered() {
     let midnight = at("2027-01-01");
     for (schedule, spread) in [("daily", HOUR), ("every 4h", 4 * HOUR)] {
         let mut quarters = [0; 4];
@@ -124,7 +124,7 @@ fn gaps_know_of_weekends_and_windows() {
 }
 
 #[test]
-fn a_run_that_fails_is_tried_again_ever_more_seldom() {
+fn failed_run_is_retried_with_backoff() {
     let (weekly, mut runs, mut now) = (timetable("weekly", &[], 0, 0), Runs::default(), at("2027-01-04 01:00"));
     let pauses = [(); 7].map(|()| {
         weekly.note(&mut runs, (now, now), Some(Duration::from_secs(900)));
@@ -136,11 +136,11 @@ fn a_run_that_fails_is_tried_again_ever_more_seldom() {
     assert_eq!(weekly.due(&runs, now), Some(at("2027-01-11")));
 }
 
-/// A machine that looks at its clock now and then, and runs what is due.
+/// A machine that checks its clock occasionally, and starts any due run.
 struct Laptop {
     timetable: Timetable,
     runs: Runs,
-    /// When each run really was, and how many it said were missed.
+    /// The true time of each run, and the number of missed slots that it reported.
     made: Vec<(UnixMillis, u32)>,
 }
 
@@ -153,7 +153,7 @@ impl Laptop {
 }
 
 #[test]
-fn a_year_of_a_laptop_has_each_due_run_once_and_each_missed_one_told() {
+fn laptop_runs_each_due_slot_once_and_reports_missed_ones() {
     let (first, last) = (at("2027-01-01 08:00"), at("2027-12-31 20:00"));
     let away = at("2027-07-01")..at("2027-08-01");
     for schedule in ["02:30", "12:30", "every 4h", "mon..fri 9..17:00", "cron 0 */6 * * *"] {
@@ -164,7 +164,7 @@ fn a_year_of_a_laptop_has_each_due_run_once_and_each_missed_one_told() {
             (first.0..=last.0).step_by(5 * MINUTE as usize).map(UnixMillis).filter(is_awake).collect();
         looks.iter().for_each(|real| laptop.look(*real, *real));
 
-        // Each slot belongs to the first look that is not before it.
+        // Each slot is covered by the first check at or after it.
         let mut expected = std::collections::BTreeMap::<UnixMillis, u32>::new();
         for slot in slots(&laptop.timetable, first).take_while(|slot| *slot <= last) {
             *expected.entry(looks[looks.partition_point(|look| *look < slot)]).or_default() += 1;
@@ -200,7 +200,7 @@ fn slots_of_another_schedule_were_not_missed() {
 
 proptest! {
     #[test]
-    fn whatever_is_written_and_whatever_the_clock_shows_slots_lie_ahead(
+    fn next_slot_is_always_in_the_future(
         text in "(cron |every |mon,sat )?[0-9*]{1,2}([-:,/~ ]|\\.\\.)[0-9*]{1,2}([-:,/~ d][0-9*]{0,2}){0,4}",
         now in prop_oneof![0..4_000_000_000_000_u64, any::<u64>()],
     ) {

@@ -6,14 +6,14 @@ use super::calendar::Weekdays;
 
 const DAY_MINUTES: u16 = 24 * 60;
 
-/// From a time of day until another, which may be of the next day.
+/// A range between two times of day, which may cross midnight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Window {
-    /// On which it opens.
+    /// The days on which it opens.
     days: Weekdays,
     /// Minutes after midnight.
     opens: u16,
-    /// The same.
+    /// Minutes after midnight.
     closes: u16,
 }
 
@@ -48,7 +48,7 @@ impl Window {
         since_today || since_yesterday && moment.date().yesterday().is_ok_and(|date| self.days.has(date))
     }
 
-    /// When it opens next after this moment.
+    /// The next opening after `moment`.
     pub fn opens_after(&self, moment: DateTime) -> Option<DateTime> {
         let time = Time::new((self.opens / 60).try_into().ok()?, (self.opens % 60).try_into().ok()?, 0, 0).ok()?;
         let dates = std::iter::successors(Some(moment.date()), |date| date.tomorrow().ok());

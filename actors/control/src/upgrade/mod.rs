@@ -1,8 +1,7 @@
 //! Upgrades by policy: the target version of each machine, and the timing of its attempts.
 //!
-//! Invariant: a machine goes to a lower version only soon after an upgrade, and not below what it had before that. The
-//! pause after an attempt is noted before it begins, and a start before it is made: nothing that ends the process is
-//! done in a loop.
+//! Invariant: a machine downgrades only soon after an upgrade, and not below the version that it had before. Attempts
+//! and starts are recorded in advance, so that a crash during one cannot cause a loop.
 
 #[cfg(test)]
 mod tests;
@@ -23,15 +22,15 @@ use crate::policy::{Values, percent};
 /// The longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// How long an upgrade can be undone. Later that is rather the wish of somebody who knows a hole in the old program.
+/// The time in which an upgrade can be undone. A later downgrade is more likely an attack on a flaw in the old version.
 const UNDO_SECS: u64 = 30 * 24 * 3600;
-/// Starts in a row that a new program may have without an orderly end, before it is taken back.
+/// The number of consecutive starts without a clean shutdown after which a new program is rolled back.
 pub const STARTS_MAX: u8 = 3;
 
-/// Which version a share of the machines is to have.
+/// A target version for a percentage of the machines.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rollout {
-    /// That version.
+    /// The target version.
     pub version: Version,
     percent: u8,
 }
@@ -47,7 +46,7 @@ impl Rollout {
         }
     }
 
-    /// Whether a machine is in the share. It is in every larger one too, and the same ones are first for each version.
+    /// Whether the rollout selects a machine. Machines are selected in the same order for every version and percentage.
     pub fn includes(&self, client: &ClientId) -> bool {
         let [low, high, ..] = Hash::of(&client.0).0;
         u16::from_le_bytes([low, high]) % 100 < u16::from(self.percent)
@@ -61,7 +60,7 @@ impl Values {
     }
 }
 
-/// What a machine remembers of its upgrades. Programs of other versions read it.
+/// A machine's persistent upgrade state. Other versions of the program read it too.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upgrades {
     last: Option<Step>,
@@ -70,7 +69,7 @@ pub struct Upgrades {
     more: Extensions,
 }
 
-/// From one version to another.
+/// A change from one version to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Step {
     from: String,
@@ -78,23 +77,23 @@ struct Step {
     at: UnixMillis,
 }
 
-/// From when a program is installed until it has made a backup, or cannot be undone any more.
+/// The trial period of a new program. It ends with its first backup, or after `UNDO_SECS`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Probation {
     step: Step,
     terms: Hash,
-    /// Since its last orderly end.
+    /// Starts since the last clean shutdown.
     starts: u8,
 }
 
-/// What a program is to do that starts.
+/// The upgrade state of a program at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
-    /// Nothing.
+    /// It is not on probation.
     Proven,
-    /// To know that it is new.
+    /// It is newly installed, and has not made a backup yet.
     OnProbation,
-    /// To put the one before back in its place.
+    /// It has crashed too often, and must restore the previous program.
     TakeBack,
 }
 
@@ -102,11 +101,11 @@ pub enum Start {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Pending {
     version: String,
-    /// Stands for all that may make an attempt fail, as far as the machine is told.
+    /// The `Wish::terms` of the attempts so far. A change resets the backoff.
     terms: Hash,
     due: UnixMillis,
     attempts: u32,
-    /// Why the last one has failed, and the same for a person.
+    /// The cause and description of the last failure.
     failed: Option<(Cause, String)>,
 }
 
@@ -117,30 +116,30 @@ impl Pending {
     }
 }
 
-/// What a machine is asked to do.
+/// The inputs of upgrade planning.
 #[derive(Debug, Clone, Copy)]
 pub struct Wish<'a> {
-    /// The version that it has.
+    /// The running version.
     pub own: &'a Version,
-    /// The one that it is to have.
+    /// The target version.
     pub wanted: Option<&'a Version>,
-    /// Changes when somebody may have mended what was wrong: the address, the release key, the owner's consent.
+    /// A hash of the settings whose change may fix a failure: the download address, release key and owner's consent.
     pub terms: Hash,
-    /// How long it waits before its first attempt, so that a fleet does not fetch as one.
+    /// The delay before the first attempt, which staggers a fleet's downloads.
     pub delay: Duration,
-    /// When its last backup began, if that went well.
+    /// The start of the last backup, if it succeeded.
     pub backed_up: Option<UnixMillis>,
 }
 
 impl Step {
-    /// The lower version, and the higher, if it has led up.
+    /// The range `from..to`, if the step was an upgrade.
     fn range(&self) -> Option<Range<Version>> {
         Some(self.from.parse().ok()?..self.to.parse().ok()?).filter(|range| !range.is_empty())
     }
 }
 
 impl Upgrades {
-    /// Takes note of what is wanted. Whether an attempt is due.
+    /// Updates the pending upgrade, and returns whether an attempt is due.
     pub fn plan(&mut self, wish: Wish<'_>, now: UnixMillis) -> bool {
         self.probation.take_if(|probation| wish.backed_up > Some(probation.step.at));
         let undoable = self.last.as_ref().filter(|last| now < last.at.plus_secs(UNDO_SECS)).and_then(Step::range);
@@ -154,11 +153,11 @@ impl Upgrades {
         let known = self.pending.take().filter(|known| (&known.version, known.terms) == (&version, terms));
         let due = now.plus_secs(delay.as_secs());
         let pending = self.pending.insert(known.unwrap_or(Pending { version, terms, due, attempts: 0, failed: None }));
-        // Or the clock was ahead when that was noted.
+        // A due time far in the future was recorded while the clock was ahead.
         pending.due <= now || pending.due > now.plus_secs(2 * PAUSE_MAX.as_secs())
     }
 
-    /// An attempt begins. The next is made after `retry`, and each later one after twice as long.
+    /// Records the start of an attempt. The backoff begins at `retry`, and doubles with each attempt.
     pub fn note_begun(&mut self, retry: Duration, now: UnixMillis) {
         if let Some(pending) = &mut self.pending {
             pending.attempts = pending.attempts.saturating_add(1);
@@ -166,7 +165,7 @@ impl Upgrades {
         }
     }
 
-    /// It has failed. However long that took, backups have their turn before the next.
+    /// Records a failure and restarts the backoff, so that backups can run between slow attempts.
     pub fn note_failed(&mut self, failed: (Cause, String), retry: Duration, now: UnixMillis) {
         if let Some(pending) = &mut self.pending {
             pending.failed = Some(failed);
@@ -182,7 +181,7 @@ impl Upgrades {
         });
     }
 
-    /// The program of a version starts.
+    /// Records a start of version `own`, and decides whether to roll it back.
     pub fn start(&mut self, own: &Version, now: UnixMillis) -> Start {
         self.probation.take_if(|it| it.step.to != own.to_string() || it.step.at.plus_secs(UNDO_SECS) < now);
         let Some(probation) = &mut self.probation else {
@@ -195,7 +194,7 @@ impl Upgrades {
             probation.starts += 1;
             return Start::OnProbation;
         }
-        // It stays on probation: putting the other one back may fail.
+        // It stays on probation, because the rollback may fail.
         let failed = Some((Cause::TAKEN_BACK, format!("it was installed, but crashed {STARTS_MAX} times in a row")));
         let (version, terms, due) = (probation.step.to.clone(), probation.terms, now.plus_secs(PAUSE_MAX.as_secs()));
         self.pending = Some(Pending { version, terms, due, attempts: u32::MAX, failed });
@@ -207,19 +206,19 @@ impl Upgrades {
         self.probation.is_some()
     }
 
-    /// It was told to stop, and has.
+    /// Records a clean shutdown.
     pub fn note_stopped(&mut self) {
         self.probation.iter_mut().for_each(|probation| probation.starts = 0);
     }
 
-    /// What has gone wrong with the upgrade that is yet to be made: for orchestrators, and for a person.
+    /// The last failure of the pending upgrade, as a report for orchestrators and as a description.
     pub fn failure(&self) -> Option<(FailedUpgrade, &str)> {
         let pending = self.pending.as_ref()?;
         let (cause, details) = pending.failed.as_ref()?;
         Some((FailedUpgrade { version: pending.version.clone(), cause: *cause }, details))
     }
 
-    /// To which version the next attempt leads, and when it is due.
+    /// The target version and due time of the next attempt.
     pub fn next(&self) -> Option<(&str, UnixMillis)> {
         self.pending.as_ref().map(|pending| (&*pending.version, pending.due))
     }

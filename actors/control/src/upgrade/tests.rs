@@ -16,7 +16,7 @@ fn plan(upgrades: &mut Upgrades, (own, wanted): (&str, &str), terms: u8, hours: 
 }
 
 #[test]
-fn a_share_is_about_as_large_as_it_says_and_part_of_every_larger_one() {
+fn rollout_selects_its_percentage_and_grows_monotonically() {
     let clients: Vec<ClientId> = (0..10_000_u128).map(|number| ClientId(number.to_le_bytes())).collect();
     let share = |text| {
         let rollout = Rollout::parse(text).unwrap().unwrap();
@@ -30,7 +30,7 @@ fn a_share_is_about_as_large_as_it_says_and_part_of_every_larger_one() {
 }
 
 #[test]
-fn attempts_become_rare_until_somebody_mends_something() {
+fn attempts_back_off_until_the_terms_change() {
     let (mut upgrades, mut attempts) = (Upgrades::default(), Vec::new());
     for hours in 0..90 {
         if plan(&mut upgrades, ("1.0.0", "1.1.0"), 0, hours) {
@@ -51,7 +51,7 @@ fn start(upgrades: &mut Upgrades, own: &str) -> Start {
     upgrades.start(&own.parse().unwrap(), at(2))
 }
 
-/// Comes as far as to install.
+/// Advances an upgrade up to its installation.
 fn install(upgrades: &mut Upgrades, step: (&str, &str)) {
     plan(upgrades, step, 0, 0);
     assert!(plan(upgrades, step, 0, 1));
@@ -81,7 +81,7 @@ fn only_the_last_upgrade_is_undone_and_that_at_once() {
 }
 
 #[test]
-fn a_program_that_keeps_dying_before_its_first_backup_is_taken_back_and_left_alone_for_a_day() {
+fn crashing_upgrade_is_rolled_back_and_not_retried_for_a_day() {
     let mut upgrades = Upgrades::default();
     install(&mut upgrades, ("1.0.0", "1.1.0"));
     for _ in 0..10 {

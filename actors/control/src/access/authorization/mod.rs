@@ -1,8 +1,7 @@
 //! Caller identity and authorization: maps a TLS key to its current role, and checks requests against that role.
 //!
-//! Invariant: a certificate proves possession of a key, never who it is. Who it
-//! is stands in signed records and in the log, and is looked up for every
-//! message, so that a revocation counts at once.
+//! Invariant: a certificate proves only possession of a key. Its role comes from signed records and the ledger, and is
+//! looked up for every message, so that a revocation takes effect at once.
 
 #[cfg(test)]
 mod tests;
@@ -16,7 +15,7 @@ use protocol::{
 
 use crate::{Ledger, RecordSet};
 
-/// Who a TLS key is.
+/// The role of a TLS key in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
     /// An orchestrator of the newest roster.
@@ -27,19 +26,18 @@ pub enum Standing {
     Admin(PublicKey),
     /// Somebody to whom an admin has given a role. It may have expired.
     Person(Role),
-    /// A client that was revoked. It hears why, and nothing else.
+    /// A revoked client. Every request is refused with an explanation.
     Revoked,
-    /// Keys that a client had until its recovery kit gave it others. Likewise.
+    /// A client's former key, which its recovery kit has replaced. Every request is refused with an explanation.
     Replaced,
-    /// Somebody with whom this client shares.
+    /// The holder of one of this client's shares.
     Guest(ClientId),
-    /// Nobody that is known here.
+    /// An unknown key.
     Unauthenticated,
 }
 
 impl Standing {
-    /// Who a key is. The newest keyset counts, whichever way it came: by gossip or
-    /// through the log.
+    /// Looks up a key's role. It uses the newest keyset, whether that arrived by gossip or through the log.
     pub fn of(records: &RecordSet, ledger: &Ledger, key: &PublicKey) -> Self {
         if let Some(keyset) = newest_keyset(records, ledger) {
             if let Some(orchestrator) = keyset.orchestrators.iter().find(|orchestrator| orchestrator.key == *key) {
@@ -56,7 +54,7 @@ impl Standing {
             let owner = ledger.share(key).and_then(|(owner, _)| ledger.enrollment(&owner));
             return match owner.filter(|owner| !records.keys_revoked(&owner.client, owner.authority)) {
                 Some(owner) => Self::Guest(owner.client),
-                // A revocation counts even where the log has not told of the client yet.
+                // A revocation applies even if this replica has not seen the enrollment yet.
                 None if records.keys_revoked(&ClientId::of_key(key), 1) => Self::Revoked,
                 None => Self::Unauthenticated,
             };
@@ -86,7 +84,7 @@ impl Standing {
         }
     }
 
-    /// What it hears whatever it asks, if that is all.
+    /// The message with which all its requests are refused, if it is locked out.
     pub const fn refusal(&self) -> Option<&'static str> {
         match self {
             Self::Revoked => Some(
@@ -103,7 +101,7 @@ impl Standing {
         }
     }
 
-    /// How a person would say it.
+    /// Completes "your key is ..." in an error message.
     const fn said(&self) -> &'static str {
         match self {
             Self::Orchestrator(_) => "an orchestrator's",
@@ -131,8 +129,7 @@ fn newest_keyset<'a>(records: &'a RecordSet, ledger: &'a Ledger) -> Option<&'a K
         .map(|(_, keyset)| keyset)
 }
 
-/// Whether someone of this standing may ask for this. What it may be given is
-/// looked at where the request is carried out.
+/// Checks that a role may make this request. The request's handler checks access to individual objects.
 pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
     use Standing::{Admin, Client, Guest, Orchestrator, Person, Unauthenticated};
     if let Some(why) = standing.refusal() {
@@ -142,7 +139,7 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
     let may_run = matches!(standing, Admin(_) | Person(Role::Operator));
     let is_owner = matches!(standing, Person(Role::Owner(_)));
     let (allowed, whom) = match request {
-        // `Adopt` is proved by what is in it, not by who calls.
+        // `Adopt` carries its own proof of authorization.
         Request::Hello(_) | Request::Adopt(_) | Request::GetVersions(_) | Request::GetReferral(_) => (true, "anyone"),
         // A client that lost the answer asks again.
         Request::Redeem(_) => (matches!(standing, Unauthenticated | Client(_)), "enrolling clients"),
@@ -174,12 +171,12 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         }
         Request::ListSnapshots(list) => (may_list(standing, list), "that client and admins"),
         Request::ReviewSnapshots(review) => {
-            // The policy's reasons take reads in the storage, so a machine cannot ask for them.
+            // Evaluating retention reads from the storage, so a client may not request it.
             let is_own = *standing == Client(review.client) && review.retention.is_none();
             let owns = *standing == Person(Role::Owner(review.client));
             (may_look || is_own || owns, "that client, its owner and admins")
         }
-        // Malware holds a machine's own key, so that key never forgets anything.
+        // Malware can obtain a machine's key, so that key may never forget snapshots.
         Request::MarkSnapshots(_) => (matches!(standing, Admin(_)) || is_owner, "admins and the machine's owner"),
         Request::ListClients(_) | Request::ListOrders(_) => (may_look || is_owner, "admins and people with a role"),
         Request::GetRecords(_) => {
@@ -231,7 +228,7 @@ fn may_list(standing: &Standing, list: &ListSnapshots) -> bool {
     }
 }
 
-/// Whether someone of this standing who asks for records is shown those about a subject: people see no secret, sealed or not.
+/// Whether a role may list the records of a subject. Only admins and orchestrators see secrets, even encrypted ones.
 pub fn may_see(standing: &Standing, subject: &Subject) -> bool {
     match (standing, subject) {
         (Standing::Admin(_) | Standing::Orchestrator(_), _) | (_, Subject::Keyset | Subject::Address(_)) => true,

@@ -26,7 +26,7 @@ fn records() -> RecordSet {
 }
 
 #[test]
-fn records_and_log_say_who_a_key_is() {
+fn standing_comes_from_records_and_ledger() {
     let (records, ledger) = (records(), enrolled(1));
     let of = |key: &PublicKey| standing(&records, &ledger, key);
     assert_eq!(of(&key(ORCHESTRATORS[1])), Standing::Orchestrator(NodeId::of_key(&key(ORCHESTRATORS[1]))));
@@ -63,8 +63,8 @@ fn the_newest_keyset_counts_whichever_way_it_came() {
     }
 }
 
-/// Whom the table lets through: O orchestrators, C clients, G guests, A admins, S strangers; and of people with a role
-/// V viewers, U operators, W the owner of client 0.
+/// The allowed callers of each request: O orchestrators, C clients, G guests, A admins, S unauthenticated peers, V
+/// viewers, U operators, W the owner of client 0.
 fn table() -> Vec<(Request, &'static str)> {
     let token = TokenId([1; 32]);
     let lease = LeaseId { incarnation: 0, index: 1 };
@@ -156,7 +156,7 @@ fn table() -> Vec<(Request, &'static str)> {
 }
 
 #[test]
-fn everyone_may_what_the_table_says_and_nothing_else() {
+fn permissions_match_the_table() {
     let standings = [
         ('O', Standing::Orchestrator(NodeId::of_key(&key(ORCHESTRATORS[0])))),
         ('C', Standing::Client(client(0))),
@@ -181,8 +181,7 @@ fn everyone_may_what_the_table_says_and_nothing_else() {
     }
 }
 
-/// The table above has every request that the wire knows: their names are read
-/// from the place that declares them.
+/// The names of the requests are read from the source of the `calls!` declaration.
 #[test]
 fn the_table_has_every_request() {
     let wire = include_str!("../../../../../protocol/src/wire/mod.rs");
@@ -195,7 +194,7 @@ fn the_table_has_every_request() {
     assert_eq!(declared, covered);
 }
 
-/// WIRE.md says who may make a call in its column "by", and says what holds here.
+/// The "by" column of WIRE.md must match the table above.
 #[test]
 fn the_document_has_the_same_table() {
     let document = include_str!("../../../../../protocol/WIRE.md");

@@ -1,9 +1,8 @@
 //! Authorization of tickets: the objects that a client may read or write.
 //!
-//! Invariant: a ticket to write is only for a name under the caller's own open
-//! lease, at a place of its own (I10). A ticket to read is only for its own
-//! domain's packs and index and its own snapshots, with those that were its own
-//! before it separated from another client.
+//! Invariant: an upload ticket is only for a name under the caller's open lease, below its own or its domain's prefix
+//! (I10). A read ticket is only for its domain's packs and index and for its own snapshots, including those from before
+//! it separated from another client.
 
 #[cfg(test)]
 mod tests;
@@ -19,7 +18,7 @@ use protocol::{
 
 use crate::{Ledger, OpenLease};
 
-/// Whether this client may be given all these rights to upload.
+/// Checks that a client may have all these upload tickets.
 pub fn may_put(ledger: &Ledger, client: &ClientId, request: &MintPuts) -> Result<(), Failure> {
     check_count(request.objects.len())?;
     let enrollment = enrollment(ledger, client)?;
@@ -33,7 +32,7 @@ pub fn may_put(ledger: &Ledger, client: &ClientId, request: &MintPuts) -> Result
     request.objects.iter().try_for_each(|object| check_put(enrollment, lease, object))
 }
 
-/// Whether this client may be given all these rights to read.
+/// Checks that a client may have all these read tickets.
 pub fn may_get(ledger: &Ledger, client: &ClientId, request: &MintGets) -> Result<(), Failure> {
     check_count(request.objects.len())?;
     let enrollment = enrollment(ledger, client)?;
@@ -47,8 +46,7 @@ pub fn may_get(ledger: &Ledger, client: &ClientId, request: &MintGets) -> Result
     }
 }
 
-/// Whether somebody with whom this client shares may be given all these rights to read: none is for a commit, which
-/// has the client's key ring.
+/// Checks that a guest of `owner` may have these read tickets. Commits are refused, since they contain the key ring.
 pub fn guest_may_get(ledger: &Ledger, owner: &ClientId, request: &MintGets) -> Result<(), Failure> {
     match request.objects.iter().find(|key| matches!(key.place, ObjectPrefix::Snapshot(_))) {
         None => may_get(ledger, owner, request),
@@ -56,7 +54,7 @@ pub fn guest_may_get(ledger: &Ledger, owner: &ClientId, request: &MintGets) -> R
     }
 }
 
-/// Whether this client may say that these objects are damaged.
+/// Checks that a client may report these objects as damaged.
 pub fn may_report(ledger: &Ledger, client: &ClientId, request: &Report) -> Result<(), Failure> {
     let enrollment = enrollment(ledger, client)?;
     if request.objects.len() > limits::REPORT_OBJECTS_MAX {
@@ -92,7 +90,7 @@ fn check_put(enrollment: &Enrollment, lease: &OpenLease, object: &PutRequest) ->
     Ok(())
 }
 
-/// Whether a place is the client's own, or its domain's.
+/// Whether a prefix belongs to the client or its domain.
 fn is_own(enrollment: &Enrollment, place: ObjectPrefix) -> bool {
     match place {
         ObjectPrefix::Pack(domain) | ObjectPrefix::Index(domain) => domain == enrollment.domain,

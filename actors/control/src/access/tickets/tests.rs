@@ -30,7 +30,7 @@ fn code(outcome: Result<(), Failure>) -> Result<(), Code> {
 }
 
 #[test]
-fn a_client_writes_its_own_places_under_its_own_lease() {
+fn client_writes_only_its_own_prefixes_under_its_own_lease() {
     let mut ledger = enrolled(2);
     let lease = grant(&mut ledger, 0, 1).id;
     let put = |request: &MintPuts| code(may_put(&ledger, &client(0), request));

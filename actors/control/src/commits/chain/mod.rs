@@ -14,23 +14,23 @@ use std::{
 
 use protocol::{format::commit::CommitFacts, ids::SnapshotId, replicated::SnapshotRecord};
 
-/// A client's commits, as they follow each other.
+/// A client's commits, ordered and classified.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Chain {
     /// Its snapshots, oldest first.
     pub snapshots: Vec<SnapshotRecord>,
-    /// Commits whose lease had ended before they could be decided, oldest first. What they
-    /// hold was all stored, and may be there still.
+    /// Commits whose lease ended before the cluster accepted them, oldest first. Their data was fully uploaded, and may
+    /// still be in the storage.
     pub undecided: Vec<SnapshotRecord>,
-    /// Numbers of snapshots that there were, and that are not among these, ascending.
+    /// The sequence numbers of snapshots whose commits were not found, ascending.
     pub missing: Vec<RangeInclusive<u64>>,
 }
 
 impl Chain {
-    /// Puts commits in order, however they come.
+    /// Classifies commits, given in any order.
     pub fn of(mut commits: Vec<SnapshotRecord>) -> Self {
-        // A lease is granted when those before it have ended, whatever their commits are numbered: after a loss of
-        // the orchestrators a client may number again from an earlier snapshot.
+        // Leases are in true order. Sequence numbers may not be: after a rebuild, a client may continue from an earlier
+        // snapshot.
         commits.sort_by_key(|commit| commit.commit.lease);
         let numbers: Numbers = commits.iter().map(|commit| (commit.id, commit.commit.sequence)).collect();
         let followed: BTreeSet<SnapshotId> = commits.iter().filter_map(|commit| commit.commit.previous).collect();

@@ -33,7 +33,7 @@ fn commit(lease: u64, after: Option<&SnapshotRecord>) -> SnapshotRecord {
     }
 }
 
-/// What a client stored, lease after lease, and which of it was decided.
+/// One commit for each lease, with whether the cluster accepted it.
 fn stored(decided: &[bool]) -> Vec<(SnapshotRecord, bool)> {
     let mut stored: Vec<(SnapshotRecord, bool)> = Vec::new();
     for (lease, decided) in decided.iter().enumerate() {
@@ -49,12 +49,12 @@ fn ids(commits: &[SnapshotRecord]) -> Vec<SnapshotId> {
 
 proptest! {
     #[test]
-    fn what_was_decided_is_told_from_what_was_not(leases in prop::collection::vec(any::<bool>(), 0..40), seed: u64) {
+    fn abandoned_commits_are_not_snapshots(leases in prop::collection::vec(any::<bool>(), 0..40), seed: u64) {
         let stored = stored(&leases);
         let mut shuffled: Vec<SnapshotRecord> = stored.iter().map(|(commit, _)| commit.clone()).collect();
         shuffled.sort_by_key(|commit| commit.id.0[0] ^ seed as u8);
         let chain = Chain::of(shuffled);
-        // The newest counts, whether it was decided or not.
+        // The newest commit counts as a snapshot, whether or not it was accepted.
         let counts = |number: usize| stored[number].1 || number + 1 == stored.len();
         let of = |wanted: bool| -> Vec<SnapshotId> {
             (0..stored.len()).filter(|number| counts(*number) == wanted).map(|number| stored[number].0.id).collect()
@@ -81,7 +81,7 @@ proptest! {
 }
 
 #[test]
-fn a_snapshot_that_is_gone_is_not_replaced_by_what_stood_beside_it() {
+fn missing_snapshot_is_not_replaced_by_an_abandoned_commit() {
     let stored = stored(&[true, false, true, true]);
     let without_the_second = [0, 1, 3].map(|number| stored[number].0.clone());
     let chain = Chain::of(without_the_second.to_vec());
@@ -90,9 +90,9 @@ fn a_snapshot_that_is_gone_is_not_replaced_by_what_stood_beside_it() {
     assert_eq!(chain.missing, [2..=2]);
 }
 
-/// The commits after the second were not read when the orchestrators' ledger began again, and are there by now.
+/// A rebuild missed the commits after the second, and they have since reappeared.
 #[test]
-fn numbers_that_began_again_count_by_their_leases() {
+fn restarted_sequence_numbers_are_ordered_by_lease() {
     let first = commit(1, None);
     let second = commit(2, Some(&first));
     let third = commit(3, Some(&second));

@@ -1,7 +1,7 @@
 //! Checks a commit object against its client's claims about it.
 //!
-//! Invariant: what the log decides about a commit is what its signed object
-//! says, so that a restore without orchestrators comes to the same chain.
+//! Invariant: the ledger's record of a commit matches the signed object, so that a restore without orchestrators
+//! arrives at the same chain.
 
 #[cfg(test)]
 mod tests;
@@ -14,22 +14,22 @@ use protocol::{
     time::UnixMillis,
 };
 
-/// What was read from a commit object, its form and signature already checked.
+/// The fields of a commit object whose form and signature were verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadCommit {
     /// SHA-256 of the bytes that were read.
     pub hash: Sha256,
-    /// Where it says it lies.
+    /// The repository that it names.
     pub repository: RepositoryId,
-    /// Whose it says it is.
+    /// The client that it names.
     pub client: ClientId,
-    /// Under which lease it says it was made.
+    /// The lease that it names.
     pub lease: LeaseId,
-    /// Its place in the chain.
+    /// Its position in the chain.
     pub sequence: u64,
     /// The commit before it.
     pub previous: Option<SnapshotId>,
-    /// The lineage it says it belongs to.
+    /// The lineage that it names.
     pub lineage: LineageId,
     /// Whether it is a whole backup.
     pub complete: bool,
@@ -40,7 +40,7 @@ pub struct ReadCommit {
 }
 
 impl ReadCommit {
-    /// What a commit object says, if one of these keys has signed it.
+    /// Decodes a commit object, and checks that one of `commit_keys` signed it.
     pub fn of(bytes: &[u8], commit_keys: &[PublicKey]) -> Result<Self, Failure> {
         let body = CommitObject::open(bytes, commit_keys)?;
         Ok(Self {
@@ -58,14 +58,14 @@ impl ReadCommit {
     }
 }
 
-/// What the commit has to be, from the caller's enrollment and its request.
+/// The expected contents of a commit, from the caller's enrollment and request.
 #[derive(Debug, Clone, Copy)]
 pub struct Expected<'a> {
     /// The caller.
     pub client: &'a ClientId,
-    /// Where it wants to commit.
+    /// The repository in the request.
     pub repository: &'a RepositoryId,
-    /// What it claims.
+    /// The commit as the request describes it.
     pub claimed: &'a CommitFacts,
 }
 

@@ -26,7 +26,7 @@ fn check(claimed: &CommitFacts, read: &ReadCommit) -> Result<(), Failure> {
 }
 
 #[test]
-fn what_agrees_is_taken() {
+fn matching_commit_is_accepted() {
     let (claimed, mut read) = case();
     assert_eq!(check(&claimed, &read), Ok(()));
     read.segments = None;

@@ -1,13 +1,11 @@
 //! Plans the publisher's next step: the index segments to publish, merge or replace.
 //!
-//! Segments of one publication are a *run*: one sorted row of chunk ids. Runs of
-//! about one size are merged into one when there are too many of them, as in a
-//! log-structured merge tree (O'Neil, Cheng, Gawlick, O'Neil, 1996): each row is
-//! rewritten once for each size class, and what a lookup must ask grows with the
-//! logarithm of what is stored.
+//! The segments of one publication form a *run*, sorted by chunk id. Runs of similar size are merged when there are too
+//! many, as in a log-structured merge tree (O'Neil, Cheng, Gawlick, O'Neil, 1996). Each row is rewritten once for each
+//! size class, and the number of runs that a lookup reads is logarithmic in the size of the index.
 //!
-//! Invariant: a function of the ledger, and of what this publisher left aside, so that whoever leads
-//! next goes on where this one stopped.
+//! Invariant: the plan depends only on the ledger and the deferred work, so a new leader continues where the last one
+//! stopped.
 
 #[cfg(test)]
 mod tests;
@@ -24,42 +22,40 @@ use protocol::{
 use super::deferred::{Deferred, Piece, Turn};
 use crate::ledger::{Published, Reuse};
 
-/// Runs below this many rows are one class: they are small whatever they are.
+/// Runs with fewer rows all belong to the smallest size class.
 const SMALL_ROWS: u64 = 8 << 10;
-/// Runs of one class that are merged before anything else is done: however much waits, what a
-/// lookup must ask stays bounded.
+/// Above this many runs in one class, merging takes priority, so that lookups stay bounded under any backlog.
 const RUNS_PRESSING: usize = 8 * limits::RUNS_PER_CLASS_MAX;
-/// Segments that one merge replaces: their names fit in a command.
+/// The limit on the segments in one merge, so that their names fit in a command.
 const MERGED_MAX: usize = 2048;
 
 /// The next piece of work.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Chore {
-    /// Clients' own segments are to be checked and published.
+    /// Check and publish clients' segments.
     Publish {
-        /// For whom.
+        /// The only client that may use the result, or `None` for all members.
         scope: Option<ClientId>,
-        /// Whose, and which: at most `limits::PUBLISH_OWN_MAX`, oldest first for each client.
+        /// At most `limits::PUBLISH_OWN_MAX` segments with their owners, oldest first for each client.
         own: Vec<(ClientId, ObjectName)>,
     },
-    /// Runs are to be made one.
+    /// Merge runs into one.
     Merge {
-        /// For whom.
+        /// The only client that may use the result, or `None` for all members.
         scope: Option<ClientId>,
-        /// The segments of each, in order of their ids.
+        /// The segments of each run, in chunk id order.
         runs: Vec<Vec<ObjectName>>,
     },
-    /// What was stored under leases is to be indexed again.
+    /// Reindex the packs of leases whose segments were lost.
     Mend {
-        /// For whom.
+        /// The only client that may use the result, or `None` for all members.
         scope: Option<ClientId>,
-        /// Whose leases, and which: at most `limits::PUBLISH_OWN_MAX`.
+        /// At most `limits::PUBLISH_OWN_MAX` leases with their owners.
         lost: Vec<(ClientId, LeaseId)>,
     },
 }
 
-/// The next piece of work in one repository and domain; none if all is done. What is left aside has its
-/// turn when nothing else is to be done, the longest first.
+/// The next piece of work in one repository and domain, if any. Deferred work comes last, longest waiting first.
 pub fn next(reuse: &Reuse, trust: Trust, aside: &Deferred, now: Duration) -> Option<Chore> {
     let may_merge = |runs: &[Vec<ObjectName>]| {
         let first = runs.iter().flatten().next();
@@ -108,19 +104,19 @@ fn together(pieces: Vec<Piece>, trust: Trust) -> Option<Chore> {
     first.map(|scope| if lost.is_empty() { Chore::Publish { scope, own } } else { Chore::Mend { scope, lost } })
 }
 
-/// Who may use a segment. None: every member of the domain.
+/// The only client that may use a segment, or `None` for all members of the domain.
 type Scope = Option<ClientId>;
 
-/// Runs of one size class, if there are more than `most`.
+/// Plans a merge for a size class that has more than `most` runs.
 fn merge(reuse: &Reuse, most: usize, may: impl Fn(&[Vec<ObjectName>]) -> bool) -> Option<Chore> {
     let mut runs: BTreeMap<(Scope, LeaseId), Vec<(ObjectName, Published)>> = BTreeMap::new();
-    // What is in doubt stays as it is: who reads may find in it what was merged nowhere.
+    // Leave suspect segments published: readers may still find rows in them that exist nowhere else.
     for (name, segment) in reuse.published().iter().filter(|(name, _)| !reuse.is_segment_suspect(name)) {
         runs.entry((segment.scope, segment.run)).or_default().push((*name, *segment));
     }
     let mut classes: BTreeMap<(Scope, u32), Vec<Vec<ObjectName>>> = BTreeMap::new();
     for ((scope, _), mut segments) in runs {
-        // Where two begin alike, the one that ends sooner comes first.
+        // Segments can start with the same id prefix, so break ties by their ends.
         segments.sort_by_key(|(name, segment)| (segment.first, segment.last, *name));
         let rows = segments.iter().map(|(_, segment)| segment.rows).sum();
         let names = segments.into_iter().map(|(name, _)| name).collect();
@@ -130,7 +126,7 @@ fn merge(reuse: &Reuse, most: usize, may: impl Fn(&[Vec<ObjectName>]) -> bool) -
     Some(Chore::Merge { scope, runs: fitting(runs) })
 }
 
-/// The oldest of these runs, as far as the names of one command go; two at least.
+/// The oldest runs whose segment names fit in one command, but at least two.
 fn fitting(mut runs: Vec<Vec<ObjectName>>) -> Vec<Vec<ObjectName>> {
     runs.truncate(2 * limits::RUNS_PER_CLASS_MAX);
     while runs.len() > 2 && runs.iter().map(Vec::len).sum::<usize>() > MERGED_MAX {
@@ -139,7 +135,7 @@ fn fitting(mut runs: Vec<Vec<ObjectName>>) -> Vec<Vec<ObjectName>> {
     runs
 }
 
-/// Eight times the rows, one class more.
+/// The size class of a run. Each class holds eight times the rows of the one before.
 fn class(rows: u64) -> u32 {
     (rows / SMALL_ROWS).checked_ilog2().map_or(0, |log| log / 3 + 1)
 }

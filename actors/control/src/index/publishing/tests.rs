@@ -22,8 +22,7 @@ fn claim(ledger: &mut Ledger) -> LeaseId {
     }
 }
 
-/// Carries out a piece of work: the rows of what is replaced are `rows_of_own` for each
-/// own segment, in one segment.
+/// Performs a chore by publishing one segment, counting `rows_of_own` rows for each client segment.
 fn carry_out(ledger: &mut Ledger, claim: LeaseId, salt: &mut u8, rows_of_own: u64, chore: Chore) {
     *salt += 1;
     let mut publication = Publication {
@@ -65,7 +64,7 @@ fn commit(ledger: &mut Ledger, number: u8) -> Vec<ObjectName> {
 }
 
 #[test]
-fn what_trusting_members_wrote_becomes_one_run_and_what_strangers_wrote_does_not() {
+fn only_trusting_members_are_published_in_one_run() {
     let mut ledger = enrolled(2);
     let written = [commit(&mut ledger, 0), commit(&mut ledger, 1)].concat();
     let Some(Chore::Publish { scope: None, own }) =
@@ -114,7 +113,7 @@ fn too_many_runs_are_merged_though_something_waits() {
 }
 
 #[test]
-fn what_was_lost_before_it_was_published_is_made_up_for_first() {
+fn lost_segments_are_reindexed_first() {
     let mut ledger = enrolled(1);
     let segments = commit(&mut ledger, 0);
     let doubt = Command::MarkSuspect {
@@ -131,7 +130,7 @@ fn what_was_lost_before_it_was_published_is_made_up_for_first() {
 }
 
 #[test]
-fn what_could_not_be_read_holds_up_nothing_else() {
+fn unreadable_segment_does_not_block_other_work() {
     let mut ledger = enrolled(2);
     let own = [0, 1].map(|number| (client(number), commit(&mut ledger, number)[0]));
     let doubt = missing_segment(own[0].1);
@@ -153,7 +152,7 @@ fn what_could_not_be_read_holds_up_nothing_else() {
 }
 
 #[test]
-fn what_is_merged_at_once_fits_a_command() {
+fn merge_fits_in_one_command() {
     let name = object(LeaseId { incarnation: 0, index: 1 }, 1);
     let merged = |lens: &[usize]| fitting(lens.iter().map(|len| vec![name; *len]).collect()).len();
     let (half, most) = (MERGED_MAX / 2, 2 * limits::RUNS_PER_CLASS_MAX);
@@ -170,8 +169,7 @@ fn classes_grow_by_eight() {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(24) })]
 
-    /// However many snapshots there were, and however large, a client starts with few
-    /// segments, and the work comes to an end.
+    /// For any number and size of snapshots, a view has few segments and the publisher's work terminates.
     #[test]
     fn the_number_of_segments_grows_with_the_logarithm(
         commits in 1..150_usize,

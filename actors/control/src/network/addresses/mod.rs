@@ -1,12 +1,10 @@
 //! The addresses of orchestrators.
 //!
-//! The keyset names an address for each. One that has moved since says itself where it is
-//! (`NodeAddress`). An *address* here is `host:port`, or several of them with commas between:
-//! they are tried at the same time.
+//! The keyset lists an address for each, and one that moves announces its new address (`NodeAddress`). An *address*
+//! here is `host:port`, or a comma-separated list of them that are tried concurrently.
 //!
-//! Invariant: nobody says where another one is; and whatever one says of itself, what the
-//! keyset says is tried as well. Keys are checked wherever somebody answers, so a wrong
-//! address costs a packet.
+//! Invariant: a node can announce only its own address, and the keyset's address is always tried too. Every connection
+//! verifies the peer's key, so a wrong address costs only a packet.
 
 #[cfg(test)]
 mod tests;
@@ -20,12 +18,12 @@ use protocol::{
     record::{NodeAddress, Orchestrator, is_address},
 };
 
-/// The single addresses in one.
+/// Splits an address list.
 pub fn each(address: &str) -> impl Iterator<Item = &str> {
     address.split(',')
 }
 
-/// One address of several, each once.
+/// Joins addresses into a bounded list without duplicates.
 pub fn join<'a>(addresses: impl IntoIterator<Item = &'a str>) -> String {
     let mut joined: Vec<&str> = Vec::new();
     for address in addresses.into_iter().flat_map(each) {
@@ -36,27 +34,26 @@ pub fn join<'a>(addresses: impl IntoIterator<Item = &'a str>) -> String {
     joined.join(",")
 }
 
-/// Where an orchestrator is reached, by the keyset and its own word.
+/// An orchestrator's address list: those that it announced, followed by the keyset's.
 pub fn of(orchestrator: &Orchestrator, said: Option<&NodeAddress>) -> String {
     let said = said.into_iter().flat_map(|said| said.named.iter().chain(&said.seen));
     let said = said.map(String::as_str).filter(|address| is_address(address));
     join(said.chain([orchestrator.address.as_str()]))
 }
 
-/// What a node knows of a roster, once it has spoken with one of it: that one answered at
-/// `at`, whatever is said of it.
+/// The address lists of a roster, including the address at which one member was just `reached`.
 pub fn of_roster(roster: &[Orchestrator], reached: Option<(&PublicKey, &str)>) -> Vec<String> {
     let with = |node: &Orchestrator| {
         let at = reached.filter(|(key, _)| **key == node.key).map(|(_, at)| at);
-        // In its place, if it is there: the list changes only if something is new.
+        // Do not move a known address to the front, so that the list changes only when there is a new one.
         let at = at.filter(|at| !each(&node.address).any(|known| known == *at));
         join(at.into_iter().chain([node.address.as_str()]))
     };
     roster.iter().map(with).collect()
 }
 
-/// A roster of which only the keyset was told: what else is known of its members stays. The
-/// keyset's own address is the last of each (`of`).
+/// Adds the `known` address lists to a roster that came from a keyset alone. A list is matched by its last entry, which
+/// is the keyset's address (see `of`).
 pub fn keep_known(roster: &[Orchestrator], known: &[String]) -> Vec<Orchestrator> {
     let keep = |node: &Orchestrator| {
         let more = known.iter().find(|known| each(known).last() == each(&node.address).last());
@@ -65,8 +62,8 @@ pub fn keep_known(roster: &[Orchestrator], known: &[String]) -> Vec<Orchestrator
     roster.iter().map(keep).collect()
 }
 
-/// Where one may be that is reached nowhere, and calls from here: a router may have given
-/// its calls a port of their own.
+/// Candidate addresses for an unreachable node that has connected from `from`. Its known ports are tried on that host
+/// as well, because NAT may have changed the source port.
 pub fn around(from: SocketAddr, known: &str) -> String {
     let host = match from {
         SocketAddr::V4(from) => from.ip().to_string(),
@@ -77,14 +74,13 @@ pub fn around(from: SocketAddr, known: &str) -> String {
     join(around.iter().map(String::as_str))
 }
 
-/// Whether a node is where this one said it is, with what others have said: most of them have
-/// to agree. `others` counts all but the node itself.
+/// Whether a majority of a node's `others` peers report that they reach it at `at`.
 pub fn is_agreed(sightings: &BTreeMap<NodeId, String>, at: &str, others: usize) -> bool {
     sightings.values().filter(|seen| *seen == at).count() > others / 2
 }
 
-/// What an orchestrator has to say of itself now, if that is anything new: `named` by its
-/// configuration, and `seen` there, if somebody has seen it anew.
+/// The address record that an orchestrator should announce, if it differs from its last one (`said`). `named` comes
+/// from its configuration, and `seen` is a newly observed address.
 pub fn news(
     own: &Orchestrator,
     said: Option<&NodeAddress>,

@@ -32,7 +32,7 @@ fn nobody_redirects_another() {
 }
 
 #[test]
-fn what_the_keyset_names_is_always_tried_and_nonsense_never() {
+fn keyset_address_is_always_tried_and_invalid_ones_never() {
     let own = &roster()[0];
     let of = |named, seen| super::of(own, Some(&said(own, named, seen)));
     assert_eq!(super::of(own, None), own.address);
@@ -44,14 +44,14 @@ fn what_the_keyset_names_is_always_tried_and_nonsense_never() {
 }
 
 #[test]
-fn what_worked_stays_until_more_is_known() {
+fn working_address_survives_a_roster_update() {
     let roster = roster();
     let plain: Vec<String> = roster.iter().map(|node| node.address.clone()).collect();
     assert_eq!(of_roster(&roster, None), plain);
     assert_eq!(of_roster(&roster, Some((&roster[1].key, &plain[1]))), plain, "nothing is new");
     let found = of_roster(&roster, Some((&roster[1].key, NEW)));
     assert_eq!(found, [plain[0].clone(), format!("{NEW},{}", plain[1]), plain[2].clone()]);
-    // Another orchestrator answers, and tells of the keyset alone.
+    // Another orchestrator answers with only the keyset.
     let kept = keep_known(&roster, &found);
     assert_eq!(of_roster(&kept, Some((&roster[0].key, &plain[0]))), found);
 }
@@ -64,7 +64,7 @@ fn one_that_moved_is_looked_for_where_it_calls_from() {
 }
 
 #[test]
-fn one_liar_convinces_nobody() {
+fn new_address_needs_a_majority_of_sightings() {
     let ids: Vec<NodeId> = roster().iter().map(Orchestrator::id).collect();
     let mut sightings = BTreeMap::from([(ids[1], NEW.to_owned())]);
     assert!(!is_agreed(&sightings, NEW, 2));
@@ -76,7 +76,7 @@ fn one_liar_convinces_nobody() {
 }
 
 #[test]
-fn something_is_said_only_if_it_is_new() {
+fn address_is_announced_only_when_it_changes() {
     let own = &roster()[0];
     let at_home = own.address.as_str();
     assert_eq!(news(own, None, None, None), None);

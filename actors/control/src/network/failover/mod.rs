@@ -1,9 +1,7 @@
 //! Failover: chooses the next orchestrator to try.
 //!
-//! Invariant: nobody waits while an orchestrator is untried. When the one that
-//! worked fails, every other may be tried at once, whatever was held against it:
-//! with one alive, a client finds it after at most one attempt at each. All
-//! waits are bounded.
+//! Invariant: a client never waits while an orchestrator is untried. When the working one fails, the backoff of all
+//! others is reset, so a live one is found after at most one attempt at each. All waits are bounded.
 
 #[cfg(test)]
 mod tests;
@@ -12,8 +10,7 @@ use std::time::Duration;
 
 use protocol::limits;
 
-/// The orchestrators a client knows, and how they did lately. Times are of a
-/// clock that never goes back.
+/// The orchestrators that a client knows, with their recent failures. Times are monotonic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidates {
     /// In the order in which they are tried.
@@ -25,15 +22,15 @@ pub struct Candidates {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Candidate {
     address: String,
-    /// Failures in a row that are held against it.
+    /// Consecutive failures, which determine the backoff.
     failures: u32,
     /// None if it never failed.
     last_failure: Option<Duration>,
-    /// Not to be tried before.
+    /// The end of its backoff.
     ready: Duration,
 }
 
-/// What to do next.
+/// The next step of a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next<'a> {
     /// Try this address now.
@@ -45,8 +42,7 @@ pub enum Next<'a> {
 }
 
 impl Candidates {
-    /// Untried candidates. `spread`, a random number of the client's, decides with
-    /// whom it starts, so that a fleet does not start with the same one.
+    /// Untried candidates. The random `spread` selects the first, which spreads a fleet over the orchestrators.
     pub fn new(addresses: &[String], spread: u64) -> Self {
         let mut candidates = Self { candidates: Vec::new(), working: None };
         candidates.replace(addresses);
@@ -56,8 +52,8 @@ impl Candidates {
         candidates
     }
 
-    /// Takes a new roster: what is known of those who stay is kept. Addresses past
-    /// `limits::ROSTER_MAX` and those that stand twice are left out.
+    /// Replaces the roster, keeping the state of remaining addresses. It ignores duplicates, and addresses beyond
+    /// `limits::ROSTER_MAX`.
     pub fn replace(&mut self, addresses: &[String]) {
         let mut kept: Vec<Candidate> = Vec::new();
         kept.extend(self.candidates.drain(..).filter(|candidate| addresses.contains(&candidate.address)));
@@ -80,9 +76,8 @@ impl Candidates {
         self.candidates.iter().map(|candidate| candidate.address.as_str())
     }
 
-    /// Whom to try: the one that works; else, of those that are ready, first one
-    /// that was never tried, then one whose failures are forgiven, then the one that
-    /// failed longest ago.
+    /// Chooses the working orchestrator, if there is one. Among those not in backoff it otherwise prefers untried ones,
+    /// then those whose failures were reset, then the one that failed longest ago.
     pub fn next(&self, now: Duration) -> Next<'_> {
         if let Some(working) = &self.working {
             return Next::Try(working);
@@ -97,7 +92,7 @@ impl Candidates {
         }
     }
 
-    /// An address answered.
+    /// Records that an address answered.
     pub fn worked(&mut self, address: &str) {
         if let Some(candidate) = self.candidates.iter_mut().find(|candidate| candidate.address == address) {
             candidate.failures = 0;
@@ -106,10 +101,8 @@ impl Candidates {
         }
     }
 
-    /// An address failed: it could not be reached, or its connection broke. It is
-    /// left alone for a while that doubles from `limits::FAILOVER_BACKOFF_MIN_MS`
-    /// to `limits::FAILOVER_BACKOFF_MAX_MS`; `jitter`, a random number, shortens
-    /// that by up to half.
+    /// Records a failed or broken connection. The backoff doubles from `limits::FAILOVER_BACKOFF_MIN_MS` to
+    /// `limits::FAILOVER_BACKOFF_MAX_MS`, and the random `jitter` shortens it by up to half.
     pub fn failed(&mut self, address: &str, now: Duration, jitter: u64) {
         let worked = self.working.as_deref() == Some(address);
         if worked {
@@ -121,7 +114,7 @@ impl Candidates {
                 candidate.last_failure = Some(now);
                 candidate.ready = now + backoff(candidate.failures, jitter);
             } else if worked {
-                // What was held against the others while one worked may be long over.
+                // The others may have recovered long ago, so reset their backoff.
                 candidate.failures = 0;
                 candidate.ready = Duration::ZERO;
             }

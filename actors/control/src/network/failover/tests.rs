@@ -21,7 +21,7 @@ fn the_one_that_works_is_kept() {
 }
 
 #[test]
-fn when_it_fails_the_others_are_tried_at_once_whatever_they_did() {
+fn failure_of_the_working_one_resets_other_backoffs() {
     let mut candidates = Candidates::new(&addresses(3), 0);
     for second in 0..20 {
         candidates.failed("127.0.0.1:0", secs(second), 0);
@@ -105,7 +105,7 @@ fn invariant_nobody_waits_for_the_untried(candidates: &Candidates, tried: &[bool
     }
 }
 
-/// From the death of the one that worked, with one other alive.
+/// Checks failover after the working orchestrator dies and only one other is alive.
 fn invariant_the_living_one_is_found_in_one_round(mut candidates: Candidates, addresses: &[String], now: Duration) {
     let Some(working) = candidates.working.clone() else { return };
     candidates.failed(&working, now, 0);

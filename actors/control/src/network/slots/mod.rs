@@ -1,9 +1,8 @@
 //! Allocation of the few connection slots for unauthenticated peers.
 //!
-//! Invariant: no more are taken than there are. Who comes from a network that holds fewer
-//! than another, or within it from an address that does, gets one at once, from those who
-//! hold most. Among equals nobody loses a place that it has had for less than `TERM`: so
-//! whoever gets in has time, and one address cannot make us begin anew without end.
+//! Invariant: the limit is never exceeded. A newcomer evicts a peer at once if that peer's network, or its address
+//! within the same network, holds more slots. Among equals a slot is safe for `TERM`, so an admitted peer has time to
+//! finish, and one address cannot force endless handshakes.
 
 #[cfg(test)]
 mod tests;
@@ -15,11 +14,10 @@ use std::{
     time::Duration,
 };
 
-/// How long a place is safe from equals: some round trips to the other side of the world,
-/// one of them lost.
+/// The time for which equals cannot evict a peer: a few intercontinental round trips with one retransmission.
 pub const TERM: Duration = Duration::from_secs(1);
 
-/// A number of places, and who has them. Times are of a clock that never goes back.
+/// A fixed number of connection slots, and their holders. Times are monotonic.
 #[derive(Debug)]
 pub struct Slots<T> {
     max: usize,
@@ -34,17 +32,16 @@ struct Taken<T> {
     since: Duration,
 }
 
-/// A place that was given.
+/// A granted slot.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Slot<T> {
     /// Its number, never given again.
     pub number: u64,
-    /// Whose place it was until now, if there was no other.
+    /// The holder that was evicted, if no slot was free.
     pub instead_of: Option<T>,
 }
 
-/// Where somebody comes from: as much as one who has a single line gets, and as much as one
-/// organisation may have.
+/// A peer's source, at the granularity of an organization (`network`) and of one subscriber (`address`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Origin {
     network: IpAddr,
@@ -52,8 +49,7 @@ struct Origin {
 }
 
 impl Origin {
-    /// IPv4: an address, and its /24. IPv6: the /64 that a line has at least, and the /48
-    /// that it has at most.
+    /// Uses the /24 and the address for IPv4. For IPv6 it uses the /48 and /64, the most and least a subscriber gets.
     fn of(address: IpAddr) -> Self {
         let of_six = |address: Ipv6Addr, bits: u32| (address.to_bits() & (u128::MAX << (128 - bits))).into();
         match address.to_canonical() {
@@ -68,12 +64,12 @@ impl Origin {
 }
 
 impl<T> Slots<T> {
-    /// So many places, all free.
+    /// Creates `max` free slots.
     pub fn new(max: usize) -> Self {
         Self { max, taken: BTreeMap::new(), next: 0 }
     }
 
-    /// How many are taken.
+    /// The number of occupied slots.
     pub fn taken(&self) -> usize {
         self.taken.len()
     }
@@ -83,7 +79,7 @@ impl<T> Slots<T> {
         self.taken() >= self.max
     }
 
-    /// Gives a place to somebody from this address. None if nobody has to make room.
+    /// Grants a slot to a peer. Returns `None` if all are occupied and no holder can be evicted.
     pub fn take(&mut self, by: T, address: IpAddr, now: Duration) -> Option<Slot<T>> {
         let from = Origin::of(address);
         let instead_of = if self.is_full() { self.give_back(self.greediest(from, now)?) } else { None };
@@ -93,17 +89,17 @@ impl<T> Slots<T> {
         Some(Slot { number, instead_of })
     }
 
-    /// A place is free again. Whose it was, if it was taken.
+    /// Frees a slot, and returns its holder if it had one.
     pub fn give_back(&mut self, number: u64) -> Option<T> {
         self.taken.remove(&number).map(|taken| taken.by)
     }
 
-    /// Frees the places of those who need none any more.
+    /// Frees the slots of the holders for which `needs` is false.
     pub fn retain(&mut self, needs: impl Fn(&T) -> bool) {
         self.taken.retain(|_, taken| needs(&taken.by));
     }
 
-    /// Who has to make room for one more from there: of those who hold most, the oldest.
+    /// The slot to evict for a newcomer: the oldest eligible one from the origin that holds the most.
     fn greediest(&self, newcomer: Origin, now: Duration) -> Option<u64> {
         let (mut networks, mut addresses) = (BTreeMap::new(), BTreeMap::new());
         for from in self.taken.values().map(|taken| taken.from).chain([newcomer]) {

@@ -10,7 +10,7 @@ fn v4(network: u8, host: u8) -> IpAddr {
     Ipv4Addr::new(192, 0, network, host).into()
 }
 
-/// All places, taken by these addresses in turn, just now.
+/// A full set of slots, taken at `NOW` by these addresses in turn.
 fn full(max: usize, addresses: &[IpAddr]) -> Slots<usize> {
     let mut places = Slots::new(max);
     for (number, address) in addresses.iter().cycle().take(max).enumerate() {
@@ -20,36 +20,36 @@ fn full(max: usize, addresses: &[IpAddr]) -> Slots<usize> {
 }
 
 #[test]
-fn another_network_gets_a_place_at_once_and_the_oldest_of_the_greediest_loses_one() {
+fn new_network_evicts_the_oldest_slot_of_the_largest_holder() {
     let mut places = full(8, &[v4(1, 1), v4(1, 2), v4(2, 1), v4(1, 1)]);
     assert_eq!(places.take(99, v4(3, 1), NOW).unwrap().instead_of, Some(0));
     assert_eq!(places.taken(), 8);
 }
 
 #[test]
-fn a_neighbour_of_the_greediest_gets_a_place_at_once() {
+fn new_address_in_the_same_network_gets_a_slot_at_once() {
     let mut places = full(8, &[v4(1, 1)]);
     assert_eq!(places.take(99, v4(1, 2), NOW).unwrap().instead_of, Some(0));
 }
 
 #[test]
-fn who_holds_most_gets_no_more_until_the_oldest_has_had_its_time() {
+fn largest_holder_waits_for_its_oldest_slot_to_expire() {
     let mut places = full(8, &[v4(1, 1)]);
     places.give_back(3);
     assert_eq!(places.take(99, v4(2, 1), NOW).unwrap().instead_of, None);
     assert_eq!(places.take(99, v4(1, 1), NOW + TERM / 2), None);
-    // Its own, though another's is as old.
+    // It evicts its own connection, although another network's is equally old.
     assert_eq!(places.take(99, v4(1, 1), NOW + TERM).unwrap().instead_of, Some(0));
 }
 
 #[test]
-fn addresses_of_one_line_are_one() {
+fn addresses_of_one_subscriber_count_as_one() {
     let six = |text: &str| text.parse::<IpAddr>().unwrap();
     let mut places = full(8, &[six("2001:db8:1:1::1"), six("2001:db8:1:1:ffff::2")]);
     assert_eq!(places.take(99, six("2001:db8:1:1::3"), NOW), None);
     assert!(places.take(99, six("2001:db8:1:2::1"), NOW).is_some());
     assert!(places.take(99, six("2001:db8:2::1"), NOW).is_some());
-    // A socket for both kinds shows IPv4 so.
+    // A dual-stack socket reports IPv4-mapped addresses.
     let mut places = full(8, &[six("::ffff:192.0.1.1")]);
     assert_eq!(places.take(99, v4(1, 1), NOW), None);
     assert!(places.take(99, six("::ffff:192.0.2.1"), NOW).is_some());
@@ -57,7 +57,7 @@ fn addresses_of_one_line_are_one() {
 
 proptest! {
     #[test]
-    fn nobody_from_elsewhere_is_kept_out(
+    fn new_network_always_gets_a_slot(
         crowd in prop::collection::vec((0..5_u8, 0..4_u8, 0..300_u64), 0..200),
         max in 8..20_usize,
     ) {
@@ -71,9 +71,9 @@ proptest! {
             prop_assert_eq!(places.taken(), there.len());
             prop_assert!(there.len() <= max);
         }
-        // Of five networks, one holds two places by now.
+        // If all slots are taken, one of the five networks holds at least two.
         prop_assert!(places.take(99, v4(9, 1), now).is_some());
-        // Nor does one that comes back at once keep out the next, from yet another network.
+        // A peer that reconnects at once does not keep out one from yet another network.
         places.take(99, v4(9, 1), now);
         prop_assert!(places.take(99, v4(10, 1), now).is_some());
     }

@@ -1,12 +1,10 @@
 //! Set reconciliation: finds the difference of two sets of hashes, at a cost that depends on the difference and not on
 //! the size of the sets.
 //!
-//! One side, the caller, holds a `Session`: it asks, reads the answers, and learns
-//! what it lacks and what the peer lacks. The other answers from its `Trie` and keeps
-//! nothing. Both may change meanwhile: that costs savings, never correctness.
+//! The caller drives a `Session`, and learns which hashes each side lacks. The callee answers statelessly from its
+//! `Trie`. Concurrent changes to either set can cost extra work, but not correctness.
 //!
-//! Invariant: whatever a peer sends, the work that one message makes is bounded by
-//! that message, and a session ends.
+//! Invariant: whatever a peer sends, the work for a message is bounded by its size, and every session terminates.
 
 mod session;
 #[cfg(test)]
@@ -23,8 +21,7 @@ pub use session::{Direction, Found, Session};
 pub use trie::{Hashed, Trie};
 
 impl<T: Hashed> Trie<T> {
-    /// Answers a peer's probes: what there is in those ranges whose fingerprint is
-    /// another here, in the order in which they were asked for.
+    /// Returns the contents of the probed ranges whose fingerprints differ, in the order of the probes.
     pub fn answer(&self, probes: &[Probe]) -> Result<Vec<Part>, Failure> {
         if probes.len() > limits::PROBES_MAX {
             return Err(Failure::invalid(format!("{} ranges are too many for one request", probes.len())));

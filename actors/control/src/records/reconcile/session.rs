@@ -1,8 +1,7 @@
 //! The caller's side of a reconciliation.
 //!
-//! Invariant: each answer only leads to ranges with more digits than those asked for,
-//! and to no more of them than sixteen for each. So what a session still has to ask
-//! stays small, and what a peer makes up it makes up to no end but the session's.
+//! Invariant: an answered range leads to at most sixteen ranges, each with a longer prefix. The work list therefore
+//! stays small, and a lying peer can waste only this one session.
 
 use std::mem;
 
@@ -15,9 +14,8 @@ use protocol::{
 
 use super::trie::{Hashed, Trie};
 
-/// From where to where a session walks. Two nodes that reconcile with each other at
-/// the same time should walk towards each other: what the one has settled, the other
-/// then finds settled.
+/// The order in which a session visits ranges. Two nodes that reconcile with each other concurrently should use
+/// opposite directions, so that they do not duplicate work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
     /// From the lowest hash.
@@ -26,12 +24,12 @@ pub enum Direction {
     Down,
 }
 
-/// What one answer has shown.
+/// The differences found in one answer.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// What the peer has and we have not.
+    /// Hashes that only the peer has.
     pub lacking: Vec<Hash>,
-    /// What we have and the peer has not.
+    /// Hashes that only this node has.
     pub surplus: Vec<Hash>,
 }
 
@@ -39,7 +37,7 @@ pub struct Found {
 #[derive(Debug)]
 pub struct Session {
     direction: Direction,
-    /// Ranges that differ. The last is looked at next.
+    /// A stack of the ranges that differ.
     differing: Vec<Prefix>,
     /// Ranges of the call under way, in order.
     asked: Vec<Prefix>,
@@ -55,7 +53,7 @@ impl Session {
         session
     }
 
-    /// What to ask the peer next; None when nothing is left to ask, or too much was asked.
+    /// The next probes, or `None` if the session is complete or has reached its call limit.
     pub fn ask<T: Hashed>(&mut self, own: &Trie<T>) -> Option<Vec<Probe>> {
         self.calls_left = self.calls_left.checked_sub(1)?;
         let mut probes = Vec::new();
@@ -63,7 +61,7 @@ impl Session {
             && let Some(range) = self.differing.pop()
         {
             match own.content(range) {
-                // What there is is told in parts at once: that saves every second call.
+                // Probe the subranges directly, which halves the number of calls.
                 Content::Parts(parts) => {
                     let parts = range.children().zip(parts);
                     probes.extend(parts.map(|(range, fingerprint)| Probe { range, fingerprint }));
@@ -75,7 +73,7 @@ impl Session {
         (!probes.is_empty()).then_some(probes)
     }
 
-    /// Reads the answer. An answer to something else ends the session.
+    /// Processes an answer. One that does not match the probes ends the session.
     pub fn take<T: Hashed>(&mut self, own: &Trie<T>, answer: Vec<Part>) -> Result<Found, Failure> {
         let mut asked = mem::take(&mut self.asked).into_iter();
         let mut found = Found::default();
@@ -105,7 +103,7 @@ impl Session {
         Ok(found)
     }
 
-    /// Looks at these ranges before all others.
+    /// Queues these ranges to be visited next.
     fn look_at(&mut self, mut ranges: Vec<Prefix>) {
         if self.direction == Direction::Up {
             ranges.reverse();
@@ -114,7 +112,7 @@ impl Session {
     }
 }
 
-/// Whether there can be this in a range.
+/// Whether the content is well-formed for its range.
 fn is_possible(range: Prefix, content: &Content) -> bool {
     match content {
         Content::Hashes(hashes) => {

@@ -28,7 +28,7 @@ fn numbered(numbers: std::ops::Range<u32>) -> Set {
     numbers.map(|number| Hash(*blake3::hash(&number.to_le_bytes()).as_bytes())).collect()
 }
 
-/// The fingerprint of a range as WIRE.md says it.
+/// An independent implementation of range fingerprints, from WIRE.md.
 fn by_rule(set: &Set, range: Prefix) -> Hash {
     let held: Set = set.iter().copied().filter(|hash| range.holds(hash)).collect();
     if held.len() <= limits::RANGE_HASHES_MAX || range.digits() == Prefix::DIGITS_MAX {
@@ -38,7 +38,7 @@ fn by_rule(set: &Set, range: Prefix) -> Hash {
     fingerprint_of_parts(&parts)
 }
 
-/// What a reconciliation took.
+/// The cost and result of a reconciliation.
 #[derive(Debug, Default)]
 struct Cost {
     calls: usize,
@@ -47,7 +47,7 @@ struct Cost {
     surplus: Set,
 }
 
-/// Lets one reconcile with the other until the session ends, whatever that takes.
+/// Runs a session to its end.
 fn reconcile(own: &Trie<Hash>, peer: &Trie<Hash>, direction: Direction) -> Cost {
     let mut session = Session::new([Prefix::ALL], direction);
     let mut cost = Cost::default();
@@ -63,7 +63,7 @@ fn reconcile(own: &Trie<Hash>, peer: &Trie<Hash>, direction: Direction) -> Cost 
     cost
 }
 
-/// The cost follows the difference and not the sets.
+/// The cost depends on the difference, not on the size of the sets.
 #[test]
 fn ten_records_of_a_hundred_thousand_are_found_cheaply() {
     let own = trie(&numbered(0..99_995));
@@ -79,7 +79,7 @@ fn ten_records_of_a_hundred_thousand_are_found_cheaply() {
 }
 
 #[test]
-fn equal_sets_are_told_apart_from_none_in_one_call() {
+fn equal_sets_reconcile_in_one_call() {
     let set = trie(&numbered(0..10_000));
     let cost = reconcile(&set, &set.clone(), Direction::Up);
     assert_eq!(cost.calls, 1);
@@ -87,9 +87,9 @@ fn equal_sets_are_told_apart_from_none_in_one_call() {
     assert!(cost.lacking.is_empty() && cost.surplus.is_empty());
 }
 
-/// A new orchestrator, from either side: a few bytes for each hash beside the hash.
+/// With one empty set, on either side, the overhead is a few bytes for each hash.
 #[test]
-fn everything_is_found_from_nothing() {
+fn empty_set_reconciles_with_little_overhead() {
     let (all, none) = (numbered(0..20_000), Trie::default());
     let fetched = reconcile(&none, &trie(&all), Direction::Up);
     assert_eq!((&fetched.lacking, fetched.surplus.len()), (&all, 0));
@@ -100,7 +100,6 @@ fn everything_is_found_from_nothing() {
     assert!(pushed.bytes < 4 << 10, "{} bytes", pushed.bytes);
 }
 
-/// What goes over the wire fits its frames, however the sets differ.
 #[test]
 fn a_full_call_fits_a_frame() {
     let ranges = || Prefix::ALL.children().flat_map(Prefix::children).flat_map(Prefix::children);
@@ -119,7 +118,7 @@ fn a_full_call_fits_a_frame() {
     assert!(trie(&Set::new()).answer(&one_more).is_err());
 }
 
-/// Two that find each other wanting at the same time walk towards each other.
+/// Two nodes that reconcile concurrently start from opposite ends.
 #[test]
 fn the_direction_says_what_is_found_first() {
     let (own, peer) = (Trie::<Hash>::default(), trie(&numbered(0..50_000)));
@@ -194,7 +193,7 @@ fn answers_to_something_else_are_refused() {
     }
 }
 
-/// Nobody finds such hashes; a trie holds them all the same.
+/// Such hashes are infeasible to find, but the trie must still hold them.
 #[test]
 fn hashes_that_share_all_digits_are_one_list() {
     let hashes: Set = (0..80).map(|number| Hash([&[3; 31][..], &[number]].concat().try_into().unwrap())).collect();
@@ -207,7 +206,7 @@ fn hashes_that_share_all_digits_are_one_list() {
     assert!(hashes.iter().all(|hash| all.get(hash).is_some() && all.remove(hash).is_some()) && all.is_empty());
 }
 
-/// Hashes that lie close together, so that small sets have tries as deep as they get.
+/// Hashes with long common prefixes, so that small sets make deep tries.
 fn some_hashes() -> impl Strategy<Value = Set> {
     let hash = (0u8..3, any::<bool>(), 0u8..80).prop_map(|(first, deep, last)| {
         let mut hash = [first.wrapping_mul(0x55); 32];
@@ -243,7 +242,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_trie_is_what_is_in_it(a in some_hashes(), b in some_hashes(), range in some_range()) {
+    fn trie_depends_only_on_its_contents(a in some_hashes(), b in some_hashes(), range in some_range()) {
         let mut set = trie(&a);
         for hash in &b {
             prop_assert_eq!(set.insert(*hash), !a.contains(hash));
@@ -293,7 +292,7 @@ proptest! {
         }
     }
 
-    /// Whatever a peer sends: no panic, no more than was asked for.
+    /// Arbitrary messages cause no panic, and no answer beyond the probes.
     #[test]
     fn hostile_messages_are_harmless(
         set in some_hashes(),
@@ -311,7 +310,7 @@ proptest! {
         let mut session = Session::new(Prefix::ALL.children(), Direction::Down);
         for answer in answers {
             let Some(asked) = session.ask(&set) else { break };
-            // Half of what it says is about something that was asked for.
+            // About half of the parts answer a range that was probed.
             let mut ranges = asked.iter().map(|probe| probe.range);
             let answer = answer.into_iter().map(|(range, content, fits)| {
                 Part { range: if fits { ranges.next().unwrap_or(range) } else { range }, content }

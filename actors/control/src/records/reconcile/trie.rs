@@ -1,8 +1,7 @@
 //! A set of hashed items, stored as a trie with Merkle fingerprints.
 //!
-//! Invariant: its shape is a function of what is in it. A node has sixteen parts if
-//! it holds more than `RANGE_HASHES_MAX` things, and is a sorted list otherwise, so
-//! that equal sets have equal fingerprints whatever their history.
+//! Invariant: the shape depends only on the contents. A node has sixteen children if it holds more than
+//! `RANGE_HASHES_MAX` items, and is a sorted list otherwise, so equal sets have equal fingerprints.
 
 use std::{array, sync::OnceLock};
 
@@ -14,18 +13,18 @@ use protocol::{
 
 /// Something that has a hash.
 pub trait Hashed {
-    /// Its hash, always the same.
+    /// The item's hash, which must never change.
     fn hash(&self) -> &Hash;
 }
 
-/// A set of things that have hashes, one of each hash.
+/// A set of items, keyed by hash.
 #[derive(Debug, Clone)]
 pub struct Trie<T>(Node<T>);
 
 #[derive(Debug, Clone)]
 struct Node<T> {
     count: usize,
-    /// Kept until something below changes.
+    /// Cached until the subtree changes.
     fingerprint: OnceLock<Hash>,
     below: Below<T>,
 }
@@ -51,7 +50,7 @@ impl<T> Default for Node<T> {
 }
 
 impl<T: Hashed> Trie<T> {
-    /// How many there are.
+    /// The number of items.
     pub fn len(&self) -> usize {
         self.0.count
     }
@@ -61,7 +60,7 @@ impl<T: Hashed> Trie<T> {
         self.len() == 0
     }
 
-    /// The one with this hash.
+    /// The item with this hash.
     pub fn get(&self, hash: &Hash) -> Option<&T> {
         let mut node = &self.0;
         let mut digits = 0;
@@ -74,19 +73,19 @@ impl<T: Hashed> Trie<T> {
         }
     }
 
-    /// Adds one. False if one with its hash is there, which then stays.
+    /// Adds an item. If its hash is already present, keeps the existing item and returns false.
     pub fn insert(&mut self, item: T) -> bool {
         self.0.insert(item, 0)
     }
 
-    /// Takes out the one with this hash.
+    /// Removes the item with this hash.
     pub fn remove(&mut self, hash: &Hash) -> Option<T> {
         self.0.remove(hash, 0)
     }
 
-    /// All in a range, by hash.
+    /// The items in a range, sorted by hash.
     pub fn range(&self, range: Prefix) -> impl Iterator<Item = &T> {
-        // A list may reach beyond the range.
+        // A leaf may cover more than the range.
         self.node(range).0.iter().filter(move |item| range.holds(item.hash()))
     }
 
@@ -98,8 +97,7 @@ impl<T: Hashed> Trie<T> {
         }
     }
 
-    /// What there is in a range: its hashes if they are few, and otherwise the
-    /// fingerprints of its parts.
+    /// The hashes in a range if they are few, and otherwise the fingerprints of its subranges.
     pub fn content(&self, range: Prefix) -> Content {
         match self.node(range) {
             (Node { below: Below::Parts(parts), .. }, true) => {
@@ -127,7 +125,7 @@ fn place<T: Hashed>(few: &[T], hash: &Hash) -> Result<usize, usize> {
 }
 
 impl<T: Hashed> Node<T> {
-    /// `digits`: how many of a hash lead to this node.
+    /// `digits` is the depth of this node.
     fn insert(&mut self, item: T, digits: u8) -> bool {
         let inserted = match &mut self.below {
             Below::Few(few) => match place(few, item.hash()) {
@@ -158,7 +156,7 @@ impl<T: Hashed> Node<T> {
         Some(removed)
     }
 
-    /// A list that has become too long becomes sixteen.
+    /// Splits a leaf that has grown too long into sixteen children.
     fn divide(&mut self, digits: u8) {
         if let Below::Few(few) = &mut self.below
             && few.len() > RANGE_HASHES_MAX
@@ -172,14 +170,14 @@ impl<T: Hashed> Node<T> {
         }
     }
 
-    /// Sixteen lists that have become short become one.
+    /// Merges the children into one leaf once they hold few enough items.
     fn gather(&mut self) {
         if let Below::Parts(parts) = &mut self.below
             && self.count <= RANGE_HASHES_MAX
         {
             let mut all = Vec::with_capacity(self.count);
             for part in parts.iter_mut() {
-                // A part of so few is a list itself.
+                // With so few items, every child is a leaf.
                 if let Below::Few(few) = &mut part.below {
                     all.append(few);
                 }

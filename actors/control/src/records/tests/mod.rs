@@ -65,7 +65,7 @@ fn secret(author: u8, counter: u64) -> Record {
     record(author, counter, Payload::Secret(SharedSecret { id, boxes: vec![], more }))
 }
 
-/// Of a kind that only later programs know.
+/// A record of a kind that only newer programs know.
 fn unknown(author: u8, kind: u32, id: u16) -> Record {
     let id = SubjectId::new(&id.to_be_bytes()).unwrap();
     record(author, 1, Payload::Unknown(Subject::Unknown { kind, id }, Blob(vec![1, 2, 3])))
@@ -102,7 +102,7 @@ fn only_what_the_keyset_admits_is_kept() {
     assert_eq!(set.insert(domain(99, 9, 1, "by stranger")), Inserted::Refused);
     assert_eq!(set.insert(domain(ORCHESTRATORS[0], 9, 1, "by orchestrator")), Inserted::Refused);
     assert_eq!(set.domain(&DomainId([1; 16])).unwrap().name, "by admin");
-    // A new keyset admits someone else: what the other signed goes, and may come again.
+    // A new keyset replaces the admin: the old admin's record is dropped, and the new one's is accepted.
     set.insert(keyset_with(2, &[99], &ORCHESTRATORS));
     assert_eq!((set.domain(&DomainId([1; 16])), set.count()), (None, 1));
     assert_eq!(set.insert(domain(99, 9, 1, "by stranger")), Inserted::New);
@@ -110,11 +110,11 @@ fn only_what_the_keyset_admits_is_kept() {
 }
 
 #[test]
-fn what_a_thief_has_signed_loses_against_the_next_keyset() {
+fn stolen_keys_record_is_superseded_under_the_next_keyset() {
     let mut set = set_of(&[keyset(1), domain(10, u64::MAX, 1, "the thief's")]);
     let next = Record::sign(&signer(11), cluster(), Version::first(2), domain_named(1, "the owner's"));
     assert_eq!(set.insert(next.clone()), Inserted::Refused, "there is no such keyset yet");
-    // Though he is still an admin.
+    // This holds even while the stolen key is still an admin's.
     set.insert(keyset(2));
     assert_eq!(set.insert(next), Inserted::New);
     assert_eq!(set.domain(&DomainId([1; 16])).unwrap().name, "the owner's");
@@ -125,7 +125,7 @@ fn the_root_alone_makes_keysets() {
     let mut set = set();
     set.insert(keyset_with(1, &[10], &ORCHESTRATORS));
     assert_eq!(set.insert(record(10, 9, Payload::Keyset(keyset_of(&[10, 66], &[66])))), Inserted::Refused);
-    // One number is one keyset.
+    // A keyset with a non-zero counter is refused, so a number cannot be reused.
     let again = Version { keyset: 1, counter: 1 };
     let again = Record::sign(&signer(ROOT), cluster(), again, Payload::Keyset(keyset_of(&[66], &[66])));
     assert_eq!(set.insert(again), Inserted::Refused);
@@ -135,7 +135,7 @@ fn the_root_alone_makes_keysets() {
 }
 
 #[test]
-fn orchestrators_seal_secrets_again_and_nothing_else() {
+fn orchestrators_may_only_reencrypt_secrets() {
     let mut set = set_of(&[keyset_with(1, &[10], &ORCHESTRATORS)]);
     assert_eq!(set.insert(secret(ORCHESTRATORS[0], 1)), Inserted::Refused, "nobody knows such a storage");
     set.insert_all([secret(10, 1), storage(10, 1, "a")]);
@@ -150,9 +150,9 @@ fn orchestrators_seal_secrets_again_and_nothing_else() {
     assert!(!set.client_revoked(&client(1)));
 }
 
-/// Its boxes may be the only ones that somebody can open.
+/// Its boxes may be the only ones that a node can decrypt.
 #[test]
-fn what_somebody_sealed_who_left_is_still_at_hand() {
+fn secret_from_a_removed_orchestrator_stays_available() {
     let records = [keyset_with(1, &[10], &ORCHESTRATORS), storage(10, 1, "a"), secret(ORCHESTRATORS[2], 2)];
     let mut set = set_of(&records);
     let id = SecretId::StorageMinting(RepositoryId([1; 16]));
@@ -165,7 +165,7 @@ fn what_somebody_sealed_who_left_is_still_at_hand() {
 }
 
 #[test]
-fn what_later_programs_say_is_kept() {
+fn records_of_unknown_kinds_are_kept() {
     let mut set = set_of(&[keyset(1)]);
     let orchestrator = ORCHESTRATORS[0];
     for (author, kind, expected) in [
@@ -183,7 +183,7 @@ fn what_later_programs_say_is_kept() {
 }
 
 #[test]
-fn what_comes_together_is_judged_together() {
+fn batch_may_contain_its_own_dependencies() {
     let set = set_of(&[keyset_with(1, &[10], &ORCHESTRATORS)]);
     let both = [secret(10, 1), storage(10, 1, "a")];
     assert_eq!((set.refused(&both), set.refused(&both[..1])), (None, Some(&both[0])));
@@ -197,11 +197,11 @@ fn a_revocation_stays() {
     let mut set = set_of(&[keyset(1), revocation(ADMINS[0], 1)]);
     assert!(set.client_revoked(&client(1)));
     assert!(!set.client_revoked(&client(2)));
-    // A later word of the same admin is a revocation too: there is no other kind.
+    // A later record for this subject can only be another revocation.
     let payload = Payload::ClientRevocation(Revocation::new(client(1), "by mistake"));
     assert_eq!(set.insert(record(ADMINS[0], 2, payload)), Inserted::New);
     assert!(set.client_revoked(&client(1)));
-    // Its author goes; signed again by another admin, it stays.
+    // It survives its author's removal if another admin has signed it too.
     set.insert(revocation(ADMINS[1], 1));
     set.insert(keyset_with(2, &ADMINS[1..], &ORCHESTRATORS));
     assert!(set.client_revoked(&client(1)));
@@ -255,7 +255,7 @@ fn records_are_fetched_by_hash() {
     assert_eq!(set.fetch(&[&[none; 600], &all[..1]].concat()).count(), 1, "what is not there takes no room");
 }
 
-/// Records that are as large as records may be come in frames, and all of them come.
+/// Records of the maximum size are split over several frames, and none is lost.
 #[test]
 fn large_records_are_fetched_in_parts() {
     let large = |author: u8| {
@@ -266,7 +266,7 @@ fn large_records_are_fetched_in_parts() {
     let authors: Vec<u8> = (100..180).collect();
     let all: Vec<Record> = authors.iter().map(|author| large(*author)).collect();
     let set = set_of([keyset_with(1, &authors, &[])].iter().chain(&all));
-    // Some that are not there, one of them the last.
+    // Include unknown hashes, one of them at the end.
     let mut asked: Vec<Hash> = set.by_hash().range(Prefix::ALL).map(|record| *record.hash()).collect();
     asked.insert(40, Hash([7; 32]));
     asked.push(Hash([8; 32]));
@@ -282,7 +282,6 @@ fn large_records_are_fetched_in_parts() {
     assert_eq!((fetched.len(), frames), (81, 4), "three frames full, and one for what is not there");
 }
 
-/// What is written to disk by what `sift` says is what the set holds.
 #[test]
 fn sifting_tells_what_to_write_and_what_to_drop() {
     let token = |author, counter, id, uses| record(author, counter, Payload::Token(terms(id, uses, 1)));
@@ -329,7 +328,7 @@ fn digests_are_the_fingerprints_of_ranges() {
     assert_eq!(shards.len(), SHARDS);
 }
 
-/// Keysets that admit others and others.
+/// Keysets with different sets of authors.
 static KEYSETS: LazyLock<Vec<Record>> = LazyLock::new(|| {
     vec![
         keyset_with(1, &[10], &ORCHESTRATORS),
@@ -340,8 +339,7 @@ static KEYSETS: LazyLock<Vec<Record>> = LazyLock::new(|| {
     ]
 });
 
-/// Records that meet in every way: several subjects, authors, versions, and two
-/// that differ in nothing but what they say.
+/// Records with every kind of conflict: in subject, author and version, and in the body alone.
 static POOL: LazyLock<Vec<Record>> = LazyLock::new(|| {
     let mut pool = vec![];
     for author in [10, 11, 99] {
@@ -373,7 +371,7 @@ fn some_keyset() -> impl Strategy<Value = Record> {
     (0..KEYSETS.len() - 1).prop_map(|pick| KEYSETS[pick].clone())
 }
 
-/// A set under a keyset, given these records one by one. What it refused is given again, as others do.
+/// Inserts the records under a keyset twice, since peers resend refused records.
 fn merged<'a>(keyset: &Record, records: impl IntoIterator<Item = &'a Record> + Clone) -> RecordSet {
     let mut set = set_of([keyset]);
     for _ in 0..2 {
@@ -395,7 +393,7 @@ fn bytes(set: &RecordSet) -> Vec<u8> {
     set.by_hash().range(Prefix::ALL).flat_map(|record| protocol::codec::encode(record.signed())).collect()
 }
 
-/// The winner as the rule says it, from all records that were ever given under this keyset.
+/// A reference implementation that picks the winner from all records given under this keyset.
 fn winner_by_rule<'a>(root: &'a Record, all: &'a [Record], subject: &Subject) -> Option<&'a Record> {
     let Payload::Keyset(keyset) = root.payload() else { return None };
     let is_admin = |author: &PublicKey| keyset.admins.iter().any(|admin| admin.key == *author);
@@ -423,7 +421,7 @@ proptest! {
     ) {
         let merge = |parts: &[&Vec<Record>]| merged(&keyset, &parts.iter().copied().flatten().cloned().collect::<Vec<_>>());
         same(&merge(&[&a, &b]), &merge(&[&b, &a]));
-        // What a set kept stands for all that it was given, but for secrets of what it does not know.
+        // A set's contents can stand in for its inputs, except for secrets whose owner it did not know.
         let is_secret = |record: &Record| matches!(record.subject(), Subject::Secret(_));
         let kept = |records: &Vec<Record>| {
             let secrets = records.iter().filter(|record| is_secret(record)).cloned();
@@ -448,7 +446,7 @@ proptest! {
         prop_assert_eq!(set.count(), set.iter().count());
     }
 
-    /// Nothing but a keyset that voids its author ends a revocation.
+    /// Only a keyset that removes its author ends a revocation.
     #[test]
     fn revocations_are_terminal(keyset in some_keyset(), before in some_of(&POOL), after in some_of(&POOL)) {
         let all: Vec<Record> = before.iter().chain(&after).cloned().collect();
@@ -458,7 +456,7 @@ proptest! {
     }
 
     #[test]
-    fn judging_tells_what_inserting_does(keysets in some_of(&KEYSETS), records in some_of(&POOL)) {
+    fn judge_predicts_insert(keysets in some_of(&KEYSETS), records in some_of(&POOL)) {
         let mut set = set();
         let mixed = records.chunks(4).zip(keysets.iter().cycle());
         let mixed = mixed.flat_map(|(records, keyset)| [keyset].into_iter().chain(records));
@@ -470,7 +468,7 @@ proptest! {
         }
     }
 
-    /// Whatever is sifted, and written in whatever parts, a disk holds what the set holds.
+    /// The disk matches the set, however the records are batched.
     #[test]
     fn a_disk_that_follows_sifting_holds_the_set(
         batches in proptest::collection::vec((proptest::collection::vec(0..KEYSETS.len(), 0..3), some_of(&POOL)), 0..6),

@@ -1,7 +1,6 @@
-//! Replicas that reconcile over a network that loses, repeats and reorders.
+//! Replicas that reconcile over a network that loses, repeats and reorders packets.
 //!
-//! What must hold (I2): once they have exchanged everything, their bytes are the same,
-//! and the same as if one of them had been given all that any of them took.
+//! I2: after a full exchange they hold identical bytes, the same as one set that was given all accepted records.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +11,7 @@ use crate::records::reconcile::{Direction, Session};
 
 const REPLICAS: usize = 3;
 
-/// What is on its way between two replicas.
+/// A message in flight between two replicas.
 #[derive(Clone)]
 enum Packet {
     Ask { from: usize, to: usize, probes: Vec<Probe> },
@@ -21,24 +20,23 @@ enum Packet {
     Records { to: usize, records: Vec<Record> },
 }
 
-/// What happens next.
 #[derive(Debug, Clone)]
 enum Event {
     /// Someone submits a record of the pool to a replica.
     Submit(usize, usize),
-    /// A replica begins to reconcile with another, whatever it was doing with it.
+    /// A replica starts a session with another, replacing any running one.
     Begin(usize, usize),
-    /// One of the packets under way arrives,
+    /// A packet arrives.
     Arrive(usize),
-    /// or arrives and is still under way,
+    /// A packet arrives, and a duplicate stays in flight.
     Repeat(usize),
-    /// or is lost.
+    /// A packet is lost.
     Lose(usize),
 }
 
 struct Network {
     replicas: Vec<RecordSet>,
-    /// By who asks, and whom.
+    /// Keyed by caller and callee.
     sessions: BTreeMap<(usize, usize), Session>,
     packets: Vec<Packet>,
     submitted: Vec<Record>,
@@ -114,7 +112,7 @@ impl Network {
         }
     }
 
-    /// One session of one with another, in which nothing goes wrong.
+    /// Runs one session without network faults.
     fn reconcile(&mut self, from: usize, to: usize) {
         self.packets.clear();
         self.begin(from, to);
@@ -136,7 +134,7 @@ fn some_events() -> impl Strategy<Value = Vec<Event>> {
     proptest::collection::vec(event, 0..200)
 }
 
-/// Has all exchange everything: along the chain and back, and again as long as a keyset arrives after what it admits.
+/// Reconciles neighbours in both directions. It takes several rounds, since a keyset may arrive after its records.
 fn settle(network: &mut Network) {
     for _ in 0..3 {
         for to in (1..REPLICAS).chain((1..REPLICAS).rev()) {
@@ -163,7 +161,7 @@ proptest! {
         }
     }
 
-    /// What a replica has dropped under one keyset, the next may admit: if nobody has it any more, it is gone for all.
+    /// A later keyset may admit a record that an earlier one evicted. If no replica still has it, all lose it.
     #[test]
     fn replicas_converge_while_keysets_change(
         events in some_events(), keysets in proptest::collection::vec((0..REPLICAS, 0..KEYSETS.len()), 1..6),

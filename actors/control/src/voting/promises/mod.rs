@@ -1,13 +1,11 @@
 //! Voters' promises, as recorded by the peers that received them.
 //!
-//! A voter that grants a vote promises to grant no other in that term; one that
-//! acknowledges entries promises to keep them. Whoever was put back to an earlier disk has
-//! forgotten some of this, and those it promised to can tell.
+//! By granting a vote, a voter promises not to vote lower; by acknowledging entries, it promises to keep them. A voter
+//! whose disk was rolled back has forgotten some promises, which its peers can detect.
 //!
-//! Invariant: what is remembered of a voter only grows. A promise later than what a voter's
-//! disk holds is one that this disk has forgotten: a voter's vote only rises, and while it
-//! stays the same, its log only grows. (Of two candidates of one term, a vote for the one
-//! with the higher id is the higher: openraft allows both to be elected in turn.)
+//! Invariant: the recorded promise of a voter only increases. So does its own state: its vote only rises, and its log
+//! only grows under one vote. A promise later than the disk's state therefore proves a rollback. Within a term, votes
+//! are ordered by candidate id, because openraft allows several candidates to be elected in turn.
 
 #[cfg(test)]
 mod tests;
@@ -22,8 +20,8 @@ use serde::{Deserialize, Serialize};
 pub struct Promises(BTreeMap<u64, Promise>);
 
 impl Promises {
-    /// Remembers a promise. Whether it is later than what was remembered. Of too many
-    /// voters, those whose last promise is oldest are forgotten: they left long ago.
+    /// Records a promise, and returns whether it is later than the known one. At the limit, the voters with the oldest
+    /// promises are dropped, since they left long ago.
     pub fn note(&mut self, voter: u64, promise: Promise) -> bool {
         if self.0.get(&voter).is_some_and(|known| *known >= promise) {
             return false;

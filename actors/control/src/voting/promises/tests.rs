@@ -7,7 +7,7 @@ fn promise(term: u64, index: u64) -> Promise {
 }
 
 #[test]
-fn what_is_remembered_only_grows() {
+fn recorded_promise_only_increases() {
     let mut promises = Promises::default();
     assert!(promises.note(7, promise(2, 10)));
     assert!(!promises.note(7, promise(2, 10)));
@@ -39,14 +39,14 @@ fn those_who_left_long_ago_are_forgotten_first() {
     assert_eq!(promises.0.len(), limits::PROMISES_KEPT_MAX);
 }
 
-/// What happens to a voter.
+/// An event in the life of a voter.
 #[derive(Debug, Clone)]
 enum Event {
     /// It grants a vote in a later term.
     Vote(u64),
     /// The leader of its term sends entries.
     Append(u64),
-    /// A later leader, whose log is shorter, cuts off what nobody else has.
+    /// A later leader with a shorter log truncates uncommitted entries.
     Truncate(u64, u64),
     /// A copy of its disk is made.
     Copy,
@@ -62,8 +62,7 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
-    /// The disk itself never looks old, and a copy does as soon as anything was promised
-    /// that it does not hold.
+    /// The live disk never appears rolled back, and a copy does as soon as it lacks a promise.
     #[test]
     fn only_copies_are_found_old(events in prop::collection::vec(event(), 1..60)) {
         let mut disk = promise(0, 0);

@@ -1,8 +1,7 @@
 //! Plans the membership changes from the current voters to those in the admitted keyset.
 //!
-//! Invariant: a newcomer votes only after it has caught up, and no step is taken to
-//! voters of whom a majority is not alive: a change of the roster that comes at a bad
-//! time waits, and nothing that was decided before it is lost (I3).
+//! Invariant: a new node votes only after it has caught up, and a majority of the new voters must be alive. A badly
+//! timed roster change therefore waits, and loses no committed entry (I3).
 
 #[cfg(test)]
 mod tests;
@@ -11,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::ids::NodeId;
 
-/// How the log looks to its leader.
+/// The Raft membership, as the leader sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Voters {
-    /// The sets of voters in force: two while one is being replaced by the other.
+    /// The current sets of voters: two during joint consensus.
     pub configs: Vec<BTreeSet<u64>>,
     /// Everyone that the log is replicated to, learners included.
     pub members: BTreeMap<u64, NodeId>,
@@ -22,14 +21,14 @@ pub struct Voters {
     pub caught_up: BTreeSet<u64>,
 }
 
-/// What the leader does next.
+/// The leader's next membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Replicate the log to a newcomer that does not vote yet.
     Learn(u64, NodeId),
     /// Let these vote, and no others.
     Vote(BTreeSet<u64>),
-    /// Replicate the log to these no more: they do not vote and are not in the roster.
+    /// Remove these learners, which are not in the roster.
     Forget(BTreeSet<u64>),
 }
 
@@ -44,8 +43,7 @@ pub fn next_step(now: &Voters, roster: &BTreeMap<u64, NodeId>, alive: &BTreeSet<
     let ready = |voter: &u64| voting.contains(voter) || (answers(voter) && now.caught_up.contains(voter));
     let target: BTreeSet<u64> = roster.keys().copied().filter(ready).collect();
     if now.configs.len() > 1 || target != *voting {
-        // Who leaves is replaced in one step by who is about to be ready: with fewer
-        // voters in between, less could be lost.
+        // If a replacement is catching up, wait and swap in one step: fewer voters would tolerate fewer failures.
         let leaves = voting.iter().any(|voter| !target.contains(voter));
         let soon = roster.keys().any(|voter| answers(voter) && !target.contains(voter));
         let answering = target.iter().filter(|voter| answers(voter)).count();
@@ -56,9 +54,8 @@ pub fn next_step(now: &Voters, roster: &BTreeMap<u64, NodeId>, alive: &BTreeSet<
     (!over.is_empty()).then_some(Step::Forget(over))
 }
 
-/// Whether a roster can do without one of its orchestrators: those that stay and
-/// answer must be a majority of all that vote now, since they decide the change, and
-/// of those that stay. `voters` and `staying` name nodes.
+/// Whether the `leaving` nodes can be removed. The reachable nodes that remain must be a majority both of the current
+/// `voters`, who commit the change, and of the `staying` ones.
 pub fn may_leave(
     leaving: &BTreeSet<NodeId>,
     voters: &BTreeSet<NodeId>,

@@ -22,7 +22,7 @@ fn voters(voting: &[u64]) -> Voters {
     Voters { configs: vec![set(voting)], members: roster(voting), caught_up: set(voting) }
 }
 
-/// What openraft makes of a step: a change of voters goes through both sets.
+/// Applies a step as openraft does, through joint consensus.
 fn take(now: &mut Voters, step: Step) {
     match step {
         Step::Learn(voter, node) => _ = now.members.insert(voter, node),
@@ -50,7 +50,7 @@ fn a_newcomer_learns_first_and_votes_when_it_has_caught_up() {
     now.caught_up.insert(4);
     assert_eq!(next_step(&now, &four, &nodes(&[1, 2, 3])), None, "it is gone again");
     assert_eq!(next_step(&now, &four, &all), Some(Step::Vote(set(&[1, 2, 3, 4]))));
-    // Interrupted between the two sets: the change is brought to its end.
+    // A change that was interrupted in joint consensus is completed.
     now.configs.push(set(&[1, 2, 3, 4]));
     assert_eq!(next_step(&now, &four, &all), Some(Step::Vote(set(&[1, 2, 3, 4]))));
 }
@@ -63,14 +63,14 @@ fn a_newcomer_that_is_ready_does_not_wait_for_one_that_is_not() {
 }
 
 #[test]
-fn who_is_lost_is_replaced_in_one_step() {
+fn lost_voter_is_replaced_in_one_step() {
     let wanted = roster(&[1, 2, 4]);
     let mut now = voters(&[1, 2, 3]);
     now.members.insert(4, node(4));
     assert_eq!(next_step(&now, &wanted, &nodes(&[1, 2, 4])), None, "4 has not caught up");
     now.caught_up.insert(4);
     assert_eq!(next_step(&now, &wanted, &nodes(&[1, 2, 4])), Some(Step::Vote(set(&[1, 2, 4]))));
-    // Nobody waits for a newcomer that does not come.
+    // The change does not wait for a new node that is offline.
     now.caught_up.remove(&4);
     assert_eq!(next_step(&now, &wanted, &nodes(&[1, 2])), Some(Step::Vote(set(&[1, 2]))));
 }
@@ -85,7 +85,7 @@ fn learners_that_the_roster_does_not_name_are_forgotten() {
 }
 
 #[test]
-fn nobody_leaves_if_the_rest_could_not_decide_it() {
+fn removal_needs_a_quorum_of_the_remaining_nodes() {
     let three = nodes(&[1, 2, 3]);
     let leave = |who: u64, voters: &BTreeSet<NodeId>, answering: &[u64]| {
         let staying = voters.iter().copied().filter(|one| *one != node(who)).collect();
@@ -101,8 +101,8 @@ fn nobody_leaves_if_the_rest_could_not_decide_it() {
 }
 
 proptest! {
-    /// Whoever is alive, every step keeps a majority of what it goes to alive, and once
-    /// all of the roster answer and have caught up, it is reached within a few steps.
+    /// Every step leads to voters with a live majority. Once the whole roster is alive and has caught up, it is reached
+    /// within a few steps.
     #[test]
     fn every_step_is_safe_and_the_roster_is_reached(
         before in prop::collection::btree_set(0_u64..8, 1..6),
