@@ -1,7 +1,4 @@
 //! Tests of file fidelity: holes, extended attributes, hard links, and files that change while they are read.
-#![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
-
-mod support;
 
 use std::{os::unix::ffi::OsStrExt as _, path::Path};
 
@@ -17,7 +14,8 @@ use protocol::{
     record::Chunker,
 };
 use repo::Overwrite;
-use support::{World, files::Happening, noise};
+
+use crate::support::{self, World, files::Happening, noise};
 
 const SOURCE: &[&str] = &["/src"];
 

@@ -1,13 +1,11 @@
 //! Tests of snapshot comparison and its cost.
-#![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
-
-mod support;
 
 use std::sync::atomic::Ordering;
 
 use env::files::Kind;
 use repo::{DiffJob, DiffSummary, Difference, RepoError};
-use support::{World, noise};
+
+use crate::support::{World, noise};
 
 async fn diff(world: &World, path: &str) -> Result<(Vec<(Difference, String)>, DiffSummary), RepoError> {
     let [.., before, after] = &world.history[..] else { unreachable!("two backups were made") };

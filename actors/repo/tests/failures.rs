@@ -1,7 +1,5 @@
 //! Tests that every failure ends in a clear error or a per-file problem, and never in a hang.
 
-mod support;
-
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
@@ -15,7 +13,8 @@ use protocol::{
     record::Chunker,
 };
 use repo::{Kind, Objects, Progress, RepoError};
-use support::{Exchanged, World, noise};
+
+use crate::support::{self, Exchanged, World, noise};
 
 fn sample(world: &World) {
     for number in 0..60 {

@@ -1,7 +1,5 @@
 //! Tests of restores to a disk that is too small.
 
-mod support;
-
 use std::path::Path;
 
 use env::files::BEGUN;

@@ -1,8 +1,5 @@
 //! A backup keeps exactly the paths that `git check-ignore` does not report, given the same ignore files.
-#![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
 #![allow(clippy::disallowed_methods, reason = "git needs real files")]
-
-mod support;
 
 use std::{
     collections::BTreeSet,
@@ -12,7 +9,8 @@ use std::{
 };
 
 use proptest::{prelude::*, sample::select, test_runner::TestRunner};
-use support::World;
+
+use crate::support::World;
 
 const DIRECTORIES: [&str; 5] = ["a", "a/a", "a/a/b", "a/B", "b"];
 const FILES: [&str; 22] = [

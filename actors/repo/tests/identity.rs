@@ -1,7 +1,4 @@
 //! Round-trip tests: a restore reproduces what was backed up.
-#![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
-
-mod support;
 
 use std::{ffi::OsString, os::unix::ffi::OsStringExt as _, path::PathBuf};
 
@@ -12,7 +9,8 @@ use protocol::format::{
     keys,
 };
 use repo::ChunkDecryptor;
-use support::{World, files::odd_path, noise};
+
+use crate::support::{self, World, files::odd_path, noise};
 
 fn sample(world: &World) {
     let files = &world.files;

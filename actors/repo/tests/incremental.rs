@@ -1,7 +1,5 @@
 //! Tests that an incremental backup reads, encrypts and stores only the changes.
 
-mod support;
-
 use std::sync::{Arc, atomic::Ordering};
 
 use protocol::{
@@ -9,7 +7,8 @@ use protocol::{
     names::{ObjectKey, ObjectPrefix},
     record::{Chunker, Codec, Domain},
 };
-use support::{START_MS, World, files::Happening, noise};
+
+use crate::support::{self, START_MS, World, files::Happening, noise};
 
 const SOURCE: &[&str] = &["/src"];
 

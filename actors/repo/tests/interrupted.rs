@@ -1,15 +1,12 @@
 //! Tests that a backup resumes after an interruption or the end of a lease, stores nothing twice, and restores
 //! completely.
 
-#![allow(clippy::unwrap_used, reason = "a test says by a panic that it failed")]
-
-mod support;
-
 use std::sync::{Arc, Mutex};
 
 use protocol::{ids::LeaseId, limits, names::ObjectPrefix, record::Chunker};
 use repo::{BackupJob, Journal, Kind, Outcome, RepoError, StoredPack};
-use support::{Exchanged, World, noise};
+
+use crate::support::{Exchanged, World, noise};
 
 const SOURCE: &[&str] = &["/src"];
 const FILES: u64 = 20;

@@ -1,12 +1,10 @@
 //! Backups of a machine in use: files that grow, and mounts that hang.
-#![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
-
-mod support;
 
 use std::sync::{Arc, Mutex};
 
 use repo::{BackupJob, Progress, Rules};
-use support::{World, files::Happening, noise};
+
+use crate::support::{World, files::Happening, noise};
 
 /// Writes a short file, and a sparse one that is too long for ordinary retries.
 fn write_logs(world: &World) {

@@ -1,10 +1,6 @@
 //! Tests of backups that outlast a lease: the walk continues under the next one, even within a file or stream, and
 //! nothing is read twice.
 
-#![allow(clippy::unwrap_used, reason = "a test says by a panic that it failed")]
-
-mod support;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Cursor, Read as _},
@@ -23,7 +19,8 @@ use repo::{
     BackupJob, Checkpoint, EntrySource, ImportEntry, ImportKind, ImportMetadata, ImportOrigin, Kind, Outcome,
     RepoError, Stream,
 };
-use support::{World, noise};
+
+use crate::support::{World, noise};
 
 const SOURCE: &[&str] = &["/src"];
 const MIB: usize = 1 << 20;

@@ -1,7 +1,4 @@
 //! Tests of restores over existing files, of partial restores, and of special files.
-#![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
-
-mod support;
 
 use std::{
     collections::BTreeSet,
@@ -25,7 +22,8 @@ use repo::{
     Context, Keys, Listing, Objects, Overwrite, Progress, RepoError, RestoreAction, RestoreJob, RestoreOutcome,
     Selection,
 };
-use support::{MemoryObjects, World, files::MemoryFiles, noise};
+
+use crate::support::{self, MemoryObjects, World, files::MemoryFiles, noise};
 
 fn inode(world: &World, path: &str) -> u64 {
     world.files.metadata(path.as_ref()).unwrap().inode

@@ -1,9 +1,5 @@
 //! Tests of deduplication through published index segments, including data that other clients lost or forged.
 
-#![allow(clippy::unwrap_used, reason = "a test says by a panic that it failed")]
-
-mod support;
-
 use std::{
     collections::BTreeMap,
     sync::{
@@ -27,7 +23,8 @@ use protocol::{
     replicated::{SharedSegment, SuspectObject},
 };
 use repo::{BackupJob, Context, Keys, Kind, Outcome, Progress, RepoError, RestoreJob, Segments};
-use support::{World, domain, noise};
+
+use crate::support::{self, World, domain, noise};
 
 const CHUNKER: Chunker = Chunker { min: 64 << 10, average: 256 << 10, max: 512 << 10 };
 const SOURCE: &[&str] = &["/src"];

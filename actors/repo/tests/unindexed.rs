@@ -1,9 +1,5 @@
 //! Tests of reading without index segments, from the packs' tables of contents.
 
-#![allow(clippy::unwrap_used, reason = "a test says by a panic that it failed")]
-
-mod support;
-
 use std::sync::{
     Arc, Mutex,
     atomic::{AtomicUsize, Ordering},
@@ -15,7 +11,8 @@ use protocol::{
     replicated::SharedSegment,
 };
 use repo::{Cost, FallbackIndex, ListedPack, Progress, ReadData, RepoError, Segments, VerifyJob};
-use support::{World, noise};
+
+use crate::support::{World, noise};
 
 /// What a storage lists.
 #[derive(Debug, Default)]

@@ -1,13 +1,11 @@
 //! Tests that verify finds each kind of damage, and names the object and the affected files.
-#![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
-
-mod support;
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use protocol::{format::HEADER_LEN, limits, names::ObjectName, record::Chunker};
 use repo::{Cost, Progress, ReadData, RepoError, VerifyJob, VerifyReport};
-use support::{World, noise};
+
+use crate::support::{World, noise};
 
 async fn sample() -> World {
     let mut world = World::new();

@@ -7,6 +7,7 @@
 
 mod cluster;
 mod machine;
+mod overwrite;
 mod prune;
 #[path = "../support/small.rs"]
 mod small;

@@ -13,7 +13,8 @@ use repo::{
     Selection,
 };
 
-use super::{backup, patterns, set, stored, support::World};
+use super::{backup, patterns, set, stored};
+use crate::support::World;
 
 const CACHE_TAG: &str = "Signature: 8a477f597d28d172789f06886806bc55";
 

@@ -1,16 +1,13 @@
 //! Tests of exclusion rules, and of backups of streams.
-#![allow(clippy::unwrap_used, reason = "a test says by panicking what went wrong")]
 
-#[path = "rules/delete.rs"]
 mod delete;
-mod support;
-#[path = "rules/wildcards.rs"]
 mod wildcards;
 
 use std::collections::BTreeSet;
 
 use repo::{Kind, Outcome, Rules, Stream};
-use support::{
+
+use crate::support::{
     World,
     files::{MemoryFiles, PROC},
     noise,

@@ -1,17 +1,15 @@
 //! Restores generated files over generated variants of them, in every overwrite mode, and compares the bytes.
 
-#![allow(clippy::unwrap_used, reason = "a test says by a panic that it failed")]
-
-#[path = "support/small.rs"]
-mod small;
-mod support;
-
 use std::{path::PathBuf, sync::Arc};
 
 use env::files::FileTime;
 use proptest::{collection::vec, prelude::*, sample::Index};
 use repo::{Overwrite, Progress};
-use support::{World, noise};
+
+use crate::{
+    small,
+    support::{World, noise},
+};
 
 const MODES: [Overwrite; 5] =
     [Overwrite::Refuse, Overwrite::Never, Overwrite::IfNewer, Overwrite::IfChanged, Overwrite::Always];

@@ -1,0 +1,21 @@
+//! Tests of backup, restore and verification on an in-memory machine.
+//!
+//! `combined` is a program of its own, because it shrinks limits for its whole process.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod as_they_are;
+mod diff;
+mod failures;
+mod full_disk;
+mod gitignore;
+mod identity;
+mod incremental;
+mod interrupted;
+mod live_files;
+mod long;
+mod restore;
+mod rules;
+mod sharing;
+mod support;
+mod unindexed;
+mod verify;
