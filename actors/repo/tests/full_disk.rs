@@ -5,7 +5,7 @@ use std::path::Path;
 use env::files::BEGUN;
 use repo::Overwrite;
 
-use self::support::{World, noise};
+use crate::support::{World, noise};
 
 const MIB: usize = 1 << 20;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use protocol::{ids::RepositoryId, record::Storage};
 use repo::{ProtectedDirs, Rules, Wildcard};
 
-use super::support::files::{MemoryFiles, PROC};
+use crate::support::files::{MemoryFiles, PROC};
 
 #[test]
 fn wildcard_matches_leave_out_virtual_file_systems_and_the_data_directory() {
