@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fuzz::{OneFile, bounded};
 use libfuzzer_sys::fuzz_target;
-use node::home::Home;
+use node::{home::Home, passphrase::Passphrase};
 
 fuzz_target!(|data: &[u8]| {
     bounded(data, || {
@@ -13,7 +13,7 @@ fuzz_target!(|data: &[u8]| {
         let _ = (home.admin(), home.check_vacant(), home.domain("laptops"));
         // Skip key derivation: its cost parameters are bounded, but still too high for fuzzing.
         if !data.windows(10).any(|word| word == b"memory_kib") {
-            let _ = home.open_root_key("passphrase");
+            let _ = home.open_root_key(&Passphrase::new("passphrase"));
         }
     });
 });

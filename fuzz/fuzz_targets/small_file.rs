@@ -8,8 +8,7 @@ use libfuzzer_sys::fuzz_target;
 fuzz_target!(|data: &[u8]| {
     bounded(data, || {
         let _ = Profile::enrolled(&OneFile::new(data.to_vec()));
-        let mut bytes = vec![0];
-        bytes.extend_from_slice(data);
+        let mut bytes = data.to_vec();
         let sum = blake3::hash(&bytes);
         bytes.extend_from_slice(sum.as_bytes());
         let _ = Profile::enrolled(&OneFile::new(bytes));
