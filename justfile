@@ -1,4 +1,4 @@
-# `just check` is what CI runs; see .ci/run for a machine without `just`.
+# `just check` is the part of .ci/run that needs no root and no storage server.
 
 default: check
 

@@ -98,6 +98,9 @@ enum Command {
         /// Only lists them.
         #[arg(long)]
         list: bool,
+        /// Only checks that the copy compiles.
+        #[arg(long, conflicts_with = "list")]
+        check: bool,
         /// Looks for this one only.
         #[arg(long, value_name = "NAME", value_parser = parse_plant)]
         fault: Option<&'static Fault>,
@@ -134,7 +137,7 @@ impl Command {
     /// Whether the command needs the build with planted faults. A child process never builds it, and fails instead.
     fn needs_faults(&self) -> bool {
         match self {
-            Self::Planted { list, .. } => !list,
+            Self::Planted { list, check, .. } => !list && !check,
             Self::Replay { variant, .. } | Self::Explain { variant, .. } => variant.plant.is_some(),
             _ => false,
         }
@@ -273,6 +276,7 @@ fn run(command: Command) -> anyhow::Result<bool> {
             planted::print_list();
             Ok(true)
         }
+        Command::Planted { check: true, .. } => planted::copy::check().map(|()| true),
         Command::Planted { fault, seeds_max, from, jobs, .. } => {
             planted::Search { fault, seeds_max, from, jobs: jobs.count() }.run()
         }

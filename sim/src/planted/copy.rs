@@ -38,13 +38,19 @@ pub fn workspace() -> PathBuf {
 /// Builds the copy, and replaces this process with its simulator, which gets the same arguments.
 pub fn run_instead() -> anyhow::Result<Infallible> {
     ensure!(probe::LIVE, "planted faults need a build with debug assertions: use `--profile sim`");
-    let program = build()?;
+    let program = compile(&["build", "--package", "sim"])?;
     let error = Command::new(&program).args(env::args_os().skip(1)).exec();
     Err(error).with_context(|| format!("starting {}", program.display()))
 }
 
-/// Updates the copy, and builds it in the profile of this program. Returns the path of its simulator.
-fn build() -> anyhow::Result<PathBuf> {
+/// Type-checks the copy. Selecting the workspace and a test gives the dependencies the features that they have for
+/// clippy, so that they are not checked again.
+pub fn check() -> anyhow::Result<()> {
+    compile(&["check", "--workspace", "--test", "planted"]).map(drop)
+}
+
+/// Updates the copy, and runs a Cargo command on it in the profile of this program. Returns the path of its simulator.
+fn compile(command: &[&str]) -> anyhow::Result<PathBuf> {
     let this = env::current_exe().context("finding the path of this program")?;
     let (output, target, profile) = locate(&this).with_context(|| {
         format!("{} is not in a target directory of Cargo: run it with `cargo run -p sim`", this.display())
@@ -57,7 +63,7 @@ fn build() -> anyhow::Result<PathBuf> {
     write(&copy, &files).with_context(|| format!("writing {}", copy.display()))?;
 
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.args(["build", "--package", "sim", "--bin", PROGRAM, "--profile", profile, "--target-dir"]).arg(target);
+    cargo.args(command).args(["--bin", PROGRAM, "--profile", profile, "--target-dir"]).arg(target);
     // `cargo run` sets these. The build script of `ring` watches them, so it and its dependents would be rebuilt.
     for (name, _) in env::vars_os() {
         if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
