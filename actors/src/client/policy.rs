@@ -151,6 +151,7 @@ impl Sources {
     /// A wildcard without a match is left out of the lineage, as a missing path is. Otherwise the snapshots of a
     /// machine whose disk is not mounted would make those with its data expire.
     fn expand(&mut self, files: &dyn Files, text: &str, wildcard: &Wildcard, protected: &ProtectedDirs) {
+        let missing_before = self.missing.len();
         let (mut expansion, before) = (wildcard.expand(files), self.found.len());
         if expansion.paths.is_empty() && expansion.errors.is_empty() {
             self.missing.push(format!("{text} matches nothing"));
@@ -172,6 +173,8 @@ impl Sources {
         if self.found.len() > before {
             // The prefix keeps it apart from the lineage of the literal path.
             self.lineage.push(format!("wildcard:{text}").into());
+            // A match that fails, such as a link to a disk that is gone, changes the lineage as a missing path does.
+            self.lineage.extend(self.missing[missing_before..].iter().map(|why| format!("missing:{why}").into()));
         }
     }
 }

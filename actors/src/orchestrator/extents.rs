@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use control::retention::is_judged;
 use probe::Limit;
 use protocol::{
-    failure::Failure,
+    failure::{Code, Failure},
     ids::{ChunkId, ClientId},
     replicated::{Command, Extent, SnapshotRecord, TreeSize},
 };
@@ -34,7 +34,7 @@ pub async fn measure_new(context: &Context, client: &ClientId) -> Result<(), Fai
         for (snapshot, known) in chain {
             let (mut size, base) = (*known, bases.get(&snapshot.commit.lineage).copied());
             if size.is_none()
-                && let Some(extent) = measure(context, &finder, snapshot, base).await?
+                && let Some(extent) = measure(context, &finder, snapshot, base).await.or_else(skip_if_permanent)?
             {
                 size = Some(extent.size);
                 let (client, sequence) = (*client, snapshot.commit.sequence);
@@ -44,6 +44,15 @@ pub async fn measure_new(context: &Context, client: &ClientId) -> Result<(), Fai
         }
     }
     Ok(())
+}
+
+/// A snapshot that can never be measured must not keep the client's others from expiring.
+fn skip_if_permanent(failure: Failure) -> Result<Option<Extent>, Failure> {
+    if failure.code != Code::Invalid {
+        return Err(failure);
+    }
+    tracing::warn!(%failure, "a snapshot cannot be measured, so it does not expire");
+    Ok(None)
 }
 
 /// None if the snapshot has lost data. If only its base has, the whole tree is read.

@@ -43,7 +43,8 @@ pub async fn measured_history(
     if !known.needs_measuring() {
         return Ok(known);
     }
-    if let Ok(Err(failure)) = tokio::time::timeout(timeout, Box::pin(extents::measure_new(context, client))).await {
+    let measured = tokio::time::timeout(timeout, Box::pin(extents::measure_new(context, client))).await;
+    if let Err(failure) = measured.unwrap_or_else(|_| Err(Failure::retry("it takes too long"))) {
         tracing::warn!(client = client.short(), %failure, "cannot measure snapshots, so they do not expire yet");
     }
     context.log.sync().await?;

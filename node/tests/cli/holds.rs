@@ -88,3 +88,14 @@ fn a_preset_adds_to_the_lists_of_a_policy() {
     let policy = admin(&fleet, "policy get tag:t").well().to_string();
     assert!(["/private", "mine", "/data", "dump-databases", "/home"].iter().all(|it| policy.contains(it)), "{policy}");
 }
+
+#[test]
+fn a_broken_link_among_the_matches_of_a_wildcard_displaces_nothing() {
+    let fleet = fleet(&["source/*"]);
+    ["source/large", "disk"].iter().zip([3, 1]).for_each(|(name, size)| plant(&fleet.path(name), size, size));
+    std::os::unix::fs::symlink("../disk", fleet.path("source/link")).unwrap();
+    fleet.client("a", &["backup"]).well();
+    fs::remove_dir_all(fleet.path("disk")).unwrap();
+    (0..2).for_each(|_| assert!(fleet.client("a", &["backup"]).json()["snapshot"].is_string()));
+    assert_eq!(kept(&fleet, ""), [true, false, true]);
+}

@@ -12,7 +12,7 @@ use protocol::{
     ids::{ClientId, LeaseId, SnapshotId},
     limits,
     record::{Payload, Subject},
-    replicated::{Coverage, Extent, SnapshotRecord, TreeSize, cluster_version},
+    replicated::{Coverage, Extent, ForgottenBy, Mark, SnapshotRecord, TreeSize, cluster_version},
 };
 
 use super::{Reason, is_judged};
@@ -40,7 +40,8 @@ struct Measured<'a> {
     extent: &'a Extent,
     /// False if a person has forgotten it, or it was purged.
     is_judged: bool,
-    is_lacking: bool,
+    /// False if a person has forgotten it, or it is damaged. Its size then does not show that lost data is back.
+    is_good: bool,
 }
 
 /// A part of the sources that a snapshot either has or lacks, by the digest of its path.
@@ -78,8 +79,10 @@ impl Holds {
         for (record, mark, extent) in ledger.extents(client) {
             let series = all.entry((record.repository, record.commit.lineage)).or_default();
             let (is_judged, is_lacking) = (is_judged(mark), lacking.contains(&record.id));
+            let by = mark.as_ref().and_then(Mark::forgotten).map(|forgotten| forgotten.by);
+            let is_good = !is_lacking && matches!(by, None | Some(ForgottenBy::Policy(_)));
             match extent {
-                Some(extent) => series.push(Measured { record, extent, is_judged, is_lacking }),
+                Some(extent) => series.push(Measured { record, extent, is_judged, is_good }),
                 None if is_judged && !is_lacking => {
                     holds.pending.extend(series.last().map(|before| before.record.id).into_iter().chain([record.id]));
                 }
@@ -104,7 +107,7 @@ impl Holds {
             };
             // A snapshot before the loss takes over the hold, and one after it shows that the data is back.
             let mut others = later[..cause].iter().filter(|it| it.is_judged).chain(&later[cause..]);
-            !others.any(|it| !it.is_lacking && is_about_as_large(size, it.extent.size))
+            !others.any(|it| it.is_good && is_about_as_large(size, it.extent.size))
         };
         let held = series.iter().enumerate().filter(|(_, it)| it.is_judged).filter(is_held);
         self.held.extend(held.take(limits::HOLDS_MAX).map(|(_, it)| (it.record.id, Reason::BeforeShrinking)));

@@ -7,14 +7,14 @@ use protocol::{
     ids::{LeaseId, MarkId},
     limits,
     record::{Payload, ReleasedHolds},
-    replicated::{Applied, Command, Coverage, Extent, Presence, SnapshotRecord, TreeSize},
+    replicated::{Applied, Command, Coverage, Extent, MarkAction, Presence, SnapshotRecord, TreeSize},
     time::UnixMillis,
 };
 
 use super::{
     imports::{accept, ledger, records},
     keys::{KITS, deposit, succeed},
-    retention::run_until,
+    retention::{mark, run_until},
 };
 use crate::{Ledger, RecordSet, health::Judge, retention::History, testing::*};
 
@@ -117,6 +117,15 @@ fn the_last_snapshot_before_a_sudden_loss_is_held_until_the_data_is_back() {
         assert_eq!(machine.back_up(sizes.iter().copied().map(megabytes)), kept, "{sizes:?}");
         assert_eq!(machine.is_reported(), kept.len() > 1, "{sizes:?}");
     }
+}
+
+#[test]
+fn a_forgotten_snapshot_does_not_show_that_the_data_is_back() {
+    let mut machine = Machine::new();
+    assert_eq!(machine.back_up([100, 1, 100, 1].map(megabytes)), [3, 4]);
+    let accident = machine.retain()[0].id;
+    mark(&mut machine.ledger, ADMINS[0], MarkAction::Forget, &[accident]).unwrap();
+    assert_eq!(machine.back_up([]), [1, 4]);
 }
 
 #[test]

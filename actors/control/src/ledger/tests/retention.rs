@@ -58,7 +58,7 @@ fn person(role: Role) -> Option<SignedRecord> {
     Some(record(ADMIN, 1, Payload::Person(person)).signed().clone())
 }
 
-fn mark(ledger: &mut Ledger, author: u8, action: MarkAction, snapshots: &[SnapshotId]) -> Outcome {
+pub(super) fn mark(ledger: &mut Ledger, author: u8, action: MarkAction, snapshots: &[SnapshotId]) -> Outcome {
     let (statement, person) = (statement(ledger, author, action, snapshots), person(Role::Owner(client(0))));
     decide(ledger, 1, Command::MarkSnapshots { statement, person })
 }

@@ -13,6 +13,8 @@ use crate::{backup::rules::Rules, keys::Keys, paths, view::snapshot::Snapshot};
 
 /// Containers and services mount and unmount file systems below these directories all the time.
 const TRANSIENT: [&str; 4] = ["/run/user", "/snap", "/var/lib", "/var/snap"];
+/// Directories with these names hold file system snapshots, which a wildcard may match while they are rotated.
+const SNAPSHOTS: [&str; 3] = [".snapshots", ".zfs", "snapshots"];
 
 /// The disks of one backup.
 #[derive(Default)]
@@ -78,6 +80,7 @@ impl Scanner {
         let mut below_source = path.iter().skip(depth).peekable();
         below_source.peek().is_some() && TRANSIENT.iter().any(|directory| path.starts_with(directory))
             || below_source.any(|name| name.as_encoded_bytes().starts_with(b"."))
+            || path.parent().is_some_and(|above| above.iter().any(|name| SNAPSHOTS.iter().any(|it| name == *it)))
             || self.disks.linked.iter().any(|target| target.starts_with(path))
     }
 }
