@@ -21,6 +21,9 @@ const NAME_FIELD_BYTES: usize = 100;
 /// The largest values of the octal fields of 8 and 12 bytes.
 const SHORT_FIELD_MAX: u64 = 0o7777777;
 const LONG_FIELD_MAX: u64 = 0o77777777777;
+/// The extended attributes in which Linux keeps POSIX ACLs.
+const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
+const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 
 pub(super) struct TarEncoder {
     output: Vec<u8>,
@@ -67,6 +70,16 @@ impl Records {
         }
     }
 
+    fn xattrs(&mut self, xattrs: &[Xattr], mode: u32) {
+        let has = |name: &[u8]| xattrs.iter().any(|xattr| xattr.name.0 == name);
+        // libarchive 3.8 ignores the header's mode if an entry has any ACL, so a default ACL alone would give mode 0.
+        if has(DEFAULT_ACL) && !has(ACCESS_ACL) {
+            let [user, group, other] = [6, 3, 0].map(|shift| permissions_text(mode >> shift));
+            self.add("SCHILY.acl.access", format!("user::{user}\ngroup::{group}\nother::{other}\n"));
+        }
+        xattrs.iter().for_each(|xattr| self.xattr(xattr));
+    }
+
     fn xattr(&mut self, xattr: &Xattr) {
         let mut key = b"SCHILY.xattr.".to_vec();
         for byte in &xattr.name.0 {
@@ -78,8 +91,8 @@ impl Records {
         }
         self.add(key, &xattr.value.0);
         let acl_key = match &*xattr.name.0 {
-            b"system.posix_acl_access" => "SCHILY.acl.access",
-            b"system.posix_acl_default" => "SCHILY.acl.default",
+            ACCESS_ACL => "SCHILY.acl.access",
+            DEFAULT_ACL => "SCHILY.acl.default",
             _ => return,
         };
         if let Some(text) = acl_text(&xattr.value.0) {
@@ -161,7 +174,7 @@ impl Encoder for TarEncoder {
         header.set_device_major(rustix::fs::major(device))?;
         header.set_device_minor(rustix::fs::minor(device))?;
         header.set_cksum();
-        entry.xattrs.iter().for_each(|xattr| records.xattr(xattr));
+        records.xattrs(&entry.xattrs, attributes.mode);
 
         if !records.0.is_empty() {
             self.extended_header(records.0.len());
@@ -230,8 +243,12 @@ pub(super) fn acl_text(binary: &[u8]) -> Option<String> {
             0x20 => "other:".to_owned(),
             _ => return None,
         };
-        let flag = |bit: u8, letter: char| if permissions & bit == 0 { '-' } else { letter };
-        Some(format!("{subject}:{}{}{}\n", flag(4, 'r'), flag(2, 'w'), flag(1, 'x')))
+        Some(format!("{subject}:{}\n", permissions_text(permissions.into())))
     });
     lines.collect()
+}
+
+/// Formats the lowest three bits as `rwx`.
+fn permissions_text(bits: u32) -> String {
+    [(4, 'r'), (2, 'w'), (1, 'x')].into_iter().map(|(bit, letter)| if bits & bit == 0 { '-' } else { letter }).collect()
 }

@@ -9,7 +9,7 @@ use std::{
 
 use protocol::{
     codec::blob::Blob,
-    format::tree::{Attributes, Entry, What},
+    format::tree::{Attributes, Entry, What, Xattr},
     time::FileTime,
 };
 use repo::Problems;
@@ -93,6 +93,16 @@ fn acls_become_text() {
     let binary = [2, 0, 0, 0, 1, 0, 6, 0, 255, 255, 255, 255, 2, 0, 5, 0, 232, 3, 0, 0];
     assert_eq!(acl_text(&binary).as_deref(), Some("user::rw-\nuser:1000:r-x\n"));
     assert_eq!(acl_text(&binary[..10]), None);
+}
+
+#[test]
+fn a_default_acl_comes_with_an_access_acl_that_repeats_the_mode() {
+    let (mut encoder, mut directory) = (TarEncoder::new(&[], &[]), Entry::default());
+    let value = Blob(vec![2, 0, 0, 0, 1, 0, 6, 0, 255, 255, 255, 255]);
+    directory.xattrs.push(Xattr { name: Blob(b"system.posix_acl_default".to_vec()), value });
+    directory.attributes.mode = 0o751;
+    encoder.add(Path::new("shared"), &directory).unwrap();
+    assert!(String::from_utf8_lossy(&encoder.take()).contains("SCHILY.acl.access=user::rwx\ngroup::r-x\nother::--x\n"));
 }
 
 #[test]
