@@ -44,6 +44,11 @@ pub trait EntrySource: Send {
     /// holes. The importer reads all of these bytes, and never asks for more.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize>;
 
+    /// Whether the import fails if the entries do not fit its sources. Otherwise they keep their own paths.
+    fn must_fit_sources(&self) -> bool {
+        false
+    }
+
     /// The name that the original machine gave to a user id, if it is known.
     fn user_name(&self, _uid: u32) -> Option<Blob> {
         None

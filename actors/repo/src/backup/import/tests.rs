@@ -104,8 +104,21 @@ fn relative_sources_move_to_their_absolute_paths() {
     }
     let same_name_inside = import(&["docs/f", "other"], &["/docs"]).unwrap();
     assert_eq!(same_name_inside.lines, ["/docs 700", "/docs/docs 755", "/docs/docs/f #0 x1", "/docs/other #1 x1"]);
-    let mixed = import(&["etc/", "docs/"], &["/etc", "/home/ann/docs"]).unwrap();
-    assert_eq!(mixed.sources, ["/docs", "/etc"].map(PathBuf::from));
+}
+
+#[test]
+fn names_move_to_sources_with_different_parents() {
+    let mixed = import(&["srv/a", "www/b", "mail=www/b"], &["/srv/a", "/srv/www", "/var/mail"]).unwrap();
+    let files: Vec<_> = mixed.lines.iter().filter(|line| line.contains('#')).collect();
+    assert_eq!(files, ["/srv/a #0 x1", "/srv/www/b #1 x2", "/var/mail #1 x2"]);
+    for (entries, sources) in [
+        (&["www/"][..], ["/srv/www", "/var/www"]),
+        (&["other/", "www/"], ["/srv/www", "/var/mail"]),
+        (&["srv/www/", "www/"], ["/srv/www", "/var/mail"]),
+    ] {
+        let unmoved: Vec<_> = entries.iter().map(|entry| Path::new("/").join(entry)).collect();
+        assert_eq!(import(entries, &sources).unwrap().sources, unmoved);
+    }
 }
 
 #[test]

@@ -24,6 +24,8 @@ const ENTRIES_MAX: usize = 100_000_000;
 const LINK_CHAIN_MAX: usize = 40;
 /// If the sources are derived from the entries and there are more than this, their common parent is the source.
 const DERIVED_SOURCES_MAX: usize = 64;
+/// Names are matched one by one with at most this many sources, because the time for that is quadratic.
+const PLACED_SOURCES_MAX: usize = 1000;
 /// The file error for a name that is both a parent of other entries and something other than a directory.
 const IS_PARENT: &str = "other entries are below it, so it was imported as a directory";
 
@@ -155,13 +157,22 @@ impl Tree {
     ///
     /// Other programs store a relative source under its relative name: `/home/ann/docs` may appear as `docs`, or its
     /// content directly in the root. The tree moves below the shortest prefix that puts every entry in a source or on
-    /// the way to one. If there is no such prefix, or no source, the tree stays and the sources are derived from it.
+    /// the way to one. If there is no such prefix, each name in the root moves by itself. If that fails too, or there is
+    /// no source, the tree stays and the sources are derived from it.
     pub(super) fn align(&mut self, sources: &[PathBuf]) -> Result<Vec<PathBuf>, RepoError> {
         let split: Vec<Vec<Blob>> = sources.iter().map(|source| components(source)).collect::<Result<_, _>>()?;
         let Some(first) = split.first() else { return Ok(self.derive_sources()) };
         let mut shared = (0..=first.len()).take_while(|&len| split.iter().all(|it| it.starts_with(&first[..len])));
-        let Some(len) = shared.find(|&len| self.is_within(split.iter().map(|it| &it[len..]).collect())) else {
-            return Ok(self.derive_sources());
+        let Some(len) = shared.find(|&len| self.is_within(self.root, split.iter().map(|it| &it[len..]).collect()))
+        else {
+            let Some(places) = self.places(&split) else { return Ok(self.derive_sources()) };
+            self.root = self.implied_directory();
+            for (path, inode) in places {
+                let Some((name, parents)) = path.split_last() else { continue };
+                let parent = self.make_directories(parents, &mut Vec::new());
+                self.insert(parent, name.clone(), inode);
+            }
+            return Ok(sources.to_vec());
         };
         for name in first[..len].iter().rev() {
             let parent = self.implied_directory();
@@ -169,6 +180,24 @@ impl Tree {
             self.root = parent;
         }
         Ok(sources.to_vec())
+    }
+
+    /// Finds the full path of each name in the root, as after `tar -C /srv www -C /var mail`. Returns `None` if a name
+    /// fits no source or several, or would replace another entry.
+    fn places<'a>(&self, sources: &'a [Vec<Blob>]) -> Option<BTreeMap<&'a [Blob], usize>> {
+        let mut places = BTreeMap::new();
+        for (name, &inode) in self.children(self.root).filter(|_| sources.len() <= PLACED_SOURCES_MAX)? {
+            let paths = sources.iter().flat_map(|source| (1..=source.len()).map(move |len| &source[..len]));
+            let mut paths: BTreeSet<&[Blob]> = paths.filter(|path| path.last() == Some(name)).collect();
+            paths
+                .retain(|path| self.is_within(inode, sources.iter().filter_map(|it| it.strip_prefix(*path)).collect()));
+            places.insert(*paths.first().filter(|_| paths.len() == 1)?, inode);
+        }
+        let is_taken = |outer: usize, name: &Blob| self.children(outer).is_none_or(|names| names.contains_key(name));
+        let collides = |path: &&[Blob]| {
+            (1..path.len()).any(|len| places.get(&path[..len]).is_some_and(|&outer| is_taken(outer, &path[len])))
+        };
+        (!places.keys().any(collides)).then_some(places)
     }
 
     /// Gives each implied directory the attributes that `local` finds at its path, except for the time.
@@ -203,10 +232,10 @@ impl Tree {
         ImportMetadata { mode: 0o700, uid, gid, ..ImportMetadata::default() }
     }
 
-    /// Whether every entry is in one of these sources, or is a directory on the way to one.
-    fn is_within(&self, sources: BTreeSet<&[Blob]>) -> bool {
+    /// Whether every entry from `top` down is in one of these relative sources, or is a directory on the way to one.
+    fn is_within(&self, top: usize, sources: BTreeSet<&[Blob]>) -> bool {
         let parents: BTreeSet<&[Blob]> = sources.iter().flat_map(|&it| (0..it.len()).map(move |n| &it[..n])).collect();
-        let mut waiting: Vec<(Vec<Blob>, usize)> = vec![(Vec::new(), self.root)];
+        let mut waiting: Vec<(Vec<Blob>, usize)> = vec![(Vec::new(), top)];
         while let Some((path, inode)) = waiting.pop() {
             if sources.contains(path.as_slice()) {
                 continue;

@@ -69,9 +69,15 @@ impl Scanner {
     ) -> Result<Importing, RepoError> {
         let next = import.entries().next_entry().map_err(|error| broken_stream(&error))?;
         let Some(entry) = next else {
-            let (walk, root, sources) =
+            let (walk, root, found) =
                 Walk::start(tree, &sources, |path| ImportMetadata::of_directory(&*self.files, path))?;
-            import.sources.get_or_init(|| sources);
+            if !sources.is_empty() && found != sources && import.entries().must_fit_sources() {
+                return Err(RepoError::invalid(format!(
+                    "its entries {found:?} do not each belong to exactly one of the sources, so no snapshot was \
+                     created. Give one --source for each, or only the directory that contains them all"
+                )));
+            }
+            import.sources.get_or_init(|| found);
             self.item(Item::Root(root), 0);
             return Ok(Importing::Walking(walk));
         };

@@ -16,6 +16,7 @@ use serde::Deserialize;
 
 use super::{
     archive::{Archive, problem},
+    dates::without_dates,
     history::{self, History, HistoryArgs, OldSnapshot, Report},
     program::{self, ProgramArgs},
 };
@@ -103,16 +104,17 @@ impl History for Args {
     async fn list(&self, env: &Env) -> Result<Vec<OldSnapshot>, CliError> {
         let list: List = program::list(env, self.borg(&["list", "--json", "--format", "{hostname}{comment}"])).await?;
         let convert = |it: Listed| -> Result<OldSnapshot, CliError> {
+            let taken_at = program::time(&it.start).or_else(|_| program::time(&format!("{}Z", it.start)))?;
             Ok(OldSnapshot {
                 id: it.id,
-                taken_at: program::time(&it.start).or_else(|_| program::time(&format!("{}Z", it.start)))?,
+                taken_at,
                 host: it.hostname,
                 description: if it.comment.is_empty() {
                     it.name.clone()
                 } else {
                     format!("{}: {}", it.name, it.comment)
                 },
-                series: without_dates(&it.name),
+                series: without_dates(&it.name, it.start.parse().unwrap_or_default()),
                 name: it.name,
                 ..OldSnapshot::default()
             })
@@ -128,28 +130,8 @@ impl History for Args {
         snapshot.sources = survey.sources.into_iter().collect();
         let export = program::export(env, self.borg(&["export-tar", &archive, "-"])).await?;
         let broken = survey.broken.into_iter().map(|path| problem(path, BROKEN.into()));
-        Ok(Box::new(Archive::export(export).starting_with(broken.collect())))
+        Ok(Box::new(Archive::export(export, survey.items).starting_with(broken.collect())))
     }
-}
-
-/// Replaces each date and time in the name of an archive with `*`.
-///
-/// Borg's users tell their series apart by name. The paths cannot: all archives of `.` or of standard input have the
-/// same.
-fn without_dates(name: &str) -> String {
-    let (mut kept, mut rest) = (String::new(), name);
-    while let Some(first) = rest.chars().next() {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        if digits >= 4 && rest.starts_with("20") {
-            kept.push('*');
-            rest = rest.trim_start_matches(|it: char| it.is_ascii_digit() || "-_:.T ".contains(it));
-        } else {
-            let (part, after) = rest.split_at(digits.max(first.len_utf8()));
-            kept.push_str(part);
-            rest = after;
-        }
-    }
-    kept
 }
 
 /// The facts about an archive that its export does not have, or has too late.
@@ -159,6 +141,8 @@ struct Survey {
     sources: BTreeSet<PathBuf>,
     /// Files with lost data.
     broken: Vec<PathBuf>,
+    /// The number of items, each of which is an entry of the export.
+    items: u64,
 }
 
 /// Reads items of the form `HEALTH/PATH`. A directory precedes its content, so a source is an item outside all others.
@@ -166,6 +150,7 @@ fn survey(items: impl BufRead) -> io::Result<Survey> {
     let mut survey = Survey::default();
     for item in items.split(0) {
         let item = item?;
+        survey.items += 1;
         let slash = item.iter().position(|byte| *byte == b'/');
         let (health, path) = item.split_at(slash.ok_or_else(|| io::Error::other("cannot understand Borg's list"))?);
         let path: PathBuf = Path::new(OsStr::from_bytes(path)).components().collect();
@@ -188,19 +173,6 @@ fn survey(items: impl BufRead) -> io::Result<Survey> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_series_is_the_name_without_its_date() {
-        for (name, series) in [
-            ("db1-2024-03-01T12:00:00.123456", "db1-*"),
-            ("db2-2024-03-01_12:00", "db2-*"),
-            ("20240301-bücher", "*bücher"),
-            ("pg5432-2024-03-01 12:00", "pg5432-*"),
-            ("monday20", "monday20"),
-        ] {
-            assert_eq!(without_dates(name), series);
-        }
-    }
 
     #[test]
     fn sources_are_the_outermost_items() {

@@ -6,7 +6,7 @@
 
 use std::{
     cell::RefCell,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     path::PathBuf,
     process::{Command, Stdio},
@@ -20,13 +20,13 @@ use repo::{EntrySource, ImportEntry, ImportKind, ImportMetadata};
 use serde::Deserialize;
 
 use super::{
-    archive::Archive,
+    archive::{Archive, problem},
     history::{self, History, HistoryArgs, OldSnapshot, Report},
     program::{self, ProgramArgs},
 };
 use crate::{
     error::{CliError, Exit},
-    terminal::{json_help, output::Output},
+    terminal::{json_help, output::Output, text::safe},
 };
 
 /// Import the snapshots of a Kopia repository.
@@ -38,6 +38,9 @@ use crate::{
 /// Kopia uses the password that it saved when it connected, or KOPIA_PASSWORD.
 ///
 /// Kopia's export rounds times to seconds. Pins become tags, and do not keep a snapshot from expiring.
+///
+/// Files that Kopia could not back up become file errors. They, or a snapshot that Kopia cannot read, make the exit
+/// code 3.
 ///
 /// This command was written from Kopia's source code and has not been tested with a real Kopia. Compare a restore with
 /// Kopia's own before you delete the old repository.
@@ -56,7 +59,15 @@ pub struct Args {
 
 /// Runs `import kopia`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    history::run(&Kopia { program: &args.program, roots: RefCell::default() }, &args.history, output).await
+    let kopia = Kopia { program: &args.program, roots: RefCell::default(), lost: RefCell::default() };
+    let exit = history::run(&kopia, &args.history, output).await;
+    history::warn_of_lost(exit, &kopia.lost.take(), output)
+}
+
+/// An element of `kopia manifest list --json`.
+#[derive(Deserialize)]
+struct Manifest {
+    id: String,
 }
 
 /// An element of `kopia snapshot list --json`.
@@ -101,6 +112,37 @@ struct Root {
     mtime: String,
     uid: u32,
     gid: u32,
+    summ: Summary,
+}
+
+/// The totals of a snapshot's tree.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Summary {
+    files: u64,
+    symlinks: u64,
+    /// The source counts too.
+    dirs: u64,
+    num_failed: u64,
+    num_ignored_errors: u64,
+    /// The first ten of the entries that could not be backed up.
+    errors: Vec<Failed>,
+}
+
+#[derive(Deserialize)]
+struct Failed {
+    path: PathBuf,
+    error: String,
+}
+
+impl Summary {
+    /// A file error for each entry that Kopia names as missing, and one for all others.
+    fn problems(&self) -> impl Iterator<Item = ImportEntry> {
+        let named = |it: &Failed| problem(it.path.clone(), format!("Kopia could not back it up: {}", it.error));
+        let others = (self.num_failed + self.num_ignored_errors).saturating_sub(self.errors.len() as u64);
+        let reason = format!("Kopia could not back up {others} of the entries below it, which it does not name");
+        self.errors.iter().map(named).chain((others > 0).then(|| problem(PathBuf::new(), reason)))
+    }
 }
 
 impl Root {
@@ -117,8 +159,10 @@ impl Root {
 
 struct Kopia<'a> {
     program: &'a ProgramArgs,
-    /// The root directories from the list, by snapshot id.
-    roots: RefCell<BTreeMap<String, ImportEntry>>,
+    /// The roots from the list, by snapshot id.
+    roots: RefCell<BTreeMap<String, Root>>,
+    /// One message for each snapshot that the list has left out.
+    lost: RefCell<Vec<String>>,
 }
 
 impl Kopia<'_> {
@@ -145,13 +189,18 @@ impl History for Kopia<'_> {
     }
 
     async fn list(&self, env: &Env) -> Result<Vec<OldSnapshot>, CliError> {
+        // `snapshot list` skips a snapshot that it cannot load, and still exits with 0.
+        let manifests = self.kopia(&["manifest", "list", "--filter=type:snapshot", "--json"]);
+        let manifests: Vec<Manifest> = program::list(env, manifests).await?;
         let listed: Vec<Listed> = program::list(env, self.kopia(&["snapshot", "list", "--all", "--json"])).await?;
+        let ids: BTreeSet<&String> = listed.iter().map(|it| &it.id).collect();
+        let lost = manifests.iter().filter(|it| !ids.contains(&it.id));
+        *self.lost.borrow_mut() = lost.map(|it| format!("Kopia cannot read {}", safe(&it.id))).collect();
         let mut snapshots = Vec::new();
         for it in listed.into_iter().filter(|it| it.incomplete.as_deref().is_none_or(str::is_empty)) {
             let tag = |(key, value): (String, String)| format!("{}:{value}", key.strip_prefix("tag:").unwrap_or(&key));
             let pins = it.pins.into_iter().flatten().map(|pin| format!("pin:{pin}"));
-            let root = it.root_entry.and_then(|root| root.entry());
-            self.roots.borrow_mut().extend(root.map(|root| (it.id.clone(), root)));
+            self.roots.borrow_mut().extend(it.root_entry.map(|root| (it.id.clone(), root)));
             snapshots.push(OldSnapshot {
                 name: it.id.chars().take(8).collect(),
                 id: it.id,
@@ -169,10 +218,12 @@ impl History for Kopia<'_> {
 
     async fn open(&self, env: &Env, snapshot: &mut OldSnapshot) -> Result<Box<dyn EntrySource>, CliError> {
         let restore = self.kopia(&["restore", "--mode=tar", &snapshot.id, "/dev/stdout"]);
-        let archive = Archive::export(program::export(env, restore).await?);
-        let root = self.roots.borrow().get(&snapshot.id).cloned();
+        let root = self.roots.borrow_mut().remove(&snapshot.id).unwrap_or_default();
+        let listed = root.summ.files + root.summ.symlinks + root.summ.dirs.saturating_sub(1);
+        let archive = Archive::export(program::export(env, restore).await?, listed);
+        let archive = archive.starting_with(root.entry().into_iter().chain(root.summ.problems()).collect());
         let source = snapshot.sources.first().cloned().unwrap_or_default();
-        Ok(Box::new(Export { archive: archive.starting_with(root.into_iter().collect()), source }))
+        Ok(Box::new(Export { archive, source, stub: None }))
     }
 }
 
@@ -180,13 +231,20 @@ impl History for Kopia<'_> {
 struct Export {
     archive: Archive,
     source: PathBuf,
+    /// The last entry, if `kopia snapshot fix` has put it in the place of a damaged one.
+    stub: Option<PathBuf>,
 }
 
 impl EntrySource for Export {
     fn next_entry(&mut self) -> io::Result<Option<ImportEntry>> {
+        if let Some(stub) = self.stub.take() {
+            return Ok(Some(problem(stub, "Kopia has lost the original, and exports this note in its place".into())));
+        }
         Ok(self.archive.next_entry()?.map(|mut entry| {
             entry.path = self.source.join(&entry.path);
             entry.metadata.mode = unix_mode(entry.metadata.mode);
+            let is_stub = entry.path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".INVALID."));
+            self.stub = is_stub.then(|| entry.path.clone());
             entry
         }))
     }

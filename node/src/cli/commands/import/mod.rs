@@ -2,6 +2,7 @@
 
 mod archive;
 mod borg;
+mod dates;
 mod history;
 mod kopia;
 mod nuthatch_v1;

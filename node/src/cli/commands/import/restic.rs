@@ -1,6 +1,12 @@
-//! `nuthatch import restic`, which reads a repository through `restic snapshots` and `restic dump`.
+//! `nuthatch import restic`, which reads a repository through `restic snapshots`, `restic ls` and `restic dump`.
 
-use std::{cell::RefCell, collections::BTreeSet, ffi::OsString, process::Command};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsString,
+    io::{self, BufRead},
+    process::Command,
+};
 
 use async_trait::async_trait;
 use env::Env;
@@ -9,7 +15,7 @@ use serde::Deserialize;
 
 use super::{
     archive::Archive,
-    history::{self, History, HistoryArgs, OldSnapshot, Report},
+    history::{self, EarlierImport, History, HistoryArgs, OldSnapshot, Report},
     program::{self, ProgramArgs},
 };
 use crate::{
@@ -23,10 +29,13 @@ use crate::{
 /// first. The repository is only read. Run the command again to continue an interrupted import or to add new snapshots.
 ///
 /// restic finds its repository and password as usual. Set RESTIC_PASSWORD_FILE or RESTIC_PASSWORD_COMMAND, or it asks
-/// for the password once for each snapshot.
+/// for the password twice for each snapshot.
 ///
 /// restic's export leaves out devices and named pipes, stores hard links as separate files and holes as zeros, and
 /// rounds times to seconds.
+///
+/// Each export is compared with `restic ls`. A snapshot with an unreadable directory fails, and an earlier import that
+/// lacks files is repeated.
 ///
 /// If a snapshot is so damaged that restic cannot list it, the others are imported and the exit code is 3.
 #[derive(Debug, clap::Args)]
@@ -47,7 +56,7 @@ pub struct Args {
 
 /// Runs `import restic`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let restic = Restic { args: &args, lost: RefCell::default() };
+    let restic = Restic { args: &args, lost: RefCell::default(), files: RefCell::default() };
     let exit = history::run(&restic, &args.history, output).await;
     history::warn_of_lost(exit, &restic.lost.take(), output)
 }
@@ -67,12 +76,43 @@ struct Listed {
 #[derive(Deserialize)]
 struct Summary {
     total_bytes_processed: Option<u64>,
+    total_files_processed: Option<u64>,
+}
+
+/// A line of `restic ls --json`. The first describes the snapshot, and has no type.
+#[derive(Deserialize)]
+struct Node {
+    #[serde(default, rename = "type")]
+    kind: String,
+}
+
+/// The numbers of a snapshot's entries, for the types that restic exports.
+#[derive(Default)]
+struct Counts {
+    files: u64,
+    directories: u64,
+    symlinks: u64,
+}
+
+fn count(listing: impl BufRead) -> io::Result<Counts> {
+    let mut counts = Counts::default();
+    for line in listing.split(b'\n') {
+        match serde_json::from_slice::<Node>(&line?)?.kind.as_str() {
+            "file" => counts.files += 1,
+            "dir" => counts.directories += 1,
+            "symlink" => counts.symlinks += 1,
+            _ => {}
+        }
+    }
+    Ok(counts)
 }
 
 struct Restic<'a> {
     args: &'a Args,
     /// One message for each snapshot that the list has left out.
     lost: RefCell<Vec<String>>,
+    /// The number of files by snapshot id, which restic records since 0.17.
+    files: RefCell<BTreeMap<String, u64>>,
 }
 
 /// Describes the snapshots that have a file in the repository and are not in the list. `restic snapshots` skips those
@@ -92,6 +132,14 @@ impl Restic<'_> {
         // This variable would silently hide the snapshots of other hosts from `--host` and `--all-hosts`.
         command.env_remove("RESTIC_HOST").arg("--no-lock").args(words);
         command
+    }
+
+    async fn count(&self, env: &Env, snapshot: &OldSnapshot) -> Result<Counts, CliError> {
+        program::read(env, self.restic(&["ls", "--json", "--", &snapshot.id]), count).await.map_err(|error| {
+            CliError::invalid(format!(
+                "cannot list the snapshot's files: {error}. Run `restic check`, and import again"
+            ))
+        })
     }
 }
 
@@ -114,6 +162,8 @@ impl History for Restic<'_> {
         let listed: Option<Vec<Listed>> = program::list(env, self.restic(&["snapshots", "--json"])).await?;
         let listed = listed.unwrap_or_default();
         *self.lost.borrow_mut() = unlisted(&files, &listed);
+        let file_count = |it: &Listed| Some((it.id.clone(), it.summary.as_ref()?.total_files_processed?));
+        *self.files.borrow_mut() = listed.iter().filter_map(file_count).collect();
         let convert = |it: Listed| -> Result<OldSnapshot, CliError> {
             Ok(OldSnapshot {
                 name: it.id.chars().take(8).collect(),
@@ -130,8 +180,19 @@ impl History for Restic<'_> {
         listed.into_iter().map(convert).collect()
     }
 
+    async fn is_whole(&self, env: &Env, snapshot: &OldSnapshot, earlier: &EarlierImport) -> Result<bool, CliError> {
+        let (stats, recorded) = (earlier.stats, self.files.borrow().get(&snapshot.id).copied());
+        // A listing takes seconds, so it is made only in doubt. The recorded number can be too high after a rewrite.
+        if recorded.map_or(earlier.was_compared, |files| stats.files == files) {
+            return Ok(true);
+        }
+        let Counts { files, directories, symlinks } = self.count(env, snapshot).await?;
+        Ok(stats.files >= files && stats.directories >= directories && stats.others >= symlinks)
+    }
+
     async fn open(&self, env: &Env, snapshot: &mut OldSnapshot) -> Result<Box<dyn EntrySource>, CliError> {
+        let Counts { files, directories, symlinks } = self.count(env, snapshot).await?;
         let dump = self.restic(&["dump", "--archive", "tar", "--", &snapshot.id, "/"]);
-        Ok(Box::new(Archive::export(program::export(env, dump).await?)))
+        Ok(Box::new(Archive::export(program::export(env, dump).await?, files + directories + symlinks)))
     }
 }

@@ -34,20 +34,23 @@ pub struct Archive {
     owners: Owners,
     /// Entries that are decoded and not yet returned, the next one last.
     queued: Vec<ImportEntry>,
-    /// Whether the archive may end now. It has to have an entry first, unless it is an export.
-    may_end: bool,
+    /// The number of entries that were read.
+    count: u64,
+    /// For an export, the number of entries that its program has listed.
+    listed: Option<u64>,
 }
 
 impl Archive {
     /// An archive that a user gave. One without entries is an error, because its creation has probably failed.
     pub fn new(input: impl Read + Send + 'static) -> Self {
         let (global, owners, queued) = Default::default();
-        Self { blocks: Blocks::new(Box::new(input)), global, owners, queued, may_end: false }
+        Self { blocks: Blocks::new(Box::new(input)), global, owners, queued, count: 0, listed: None }
     }
 
-    /// The export of a snapshot, which may be empty.
-    pub fn export(input: impl Read + Send + 'static) -> Self {
-        Self { may_end: true, ..Self::new(input) }
+    /// The export of a snapshot, which must have at least `listed` entries. A program may end its export properly and
+    /// exit with 0 although it has stopped early, as restic up to 0.18 does at a directory that it cannot load.
+    pub fn export(input: impl Read + Send + 'static, listed: u64) -> Self {
+        Self { listed: Some(listed), ..Self::new(input) }
     }
 
     /// Returns these entries, which have no content, before those of the archive.
@@ -61,17 +64,23 @@ impl Archive {
         let (mut records, mut is_extended) = (self.global.clone(), false);
         loop {
             let Some(header) = self.blocks.header()? else {
-                return match (is_extended, self.may_end) {
+                return match (is_extended, self.listed) {
                     (true, _) => Err(damaged("it ends with an extended header that has no entry")),
-                    (false, false) => Err(io::Error::other("the archive has no entries")),
-                    (false, true) => Ok(None),
+                    (false, None) if self.count == 0 => Err(io::Error::other("the archive has no entries")),
+                    (false, Some(listed)) if self.count < listed => Err(io::Error::other(format!(
+                        "the export ends after {} of {listed} entries (check the old repository)",
+                        self.count
+                    ))),
+                    (false, _) => Ok(None),
                 };
             };
             let flag = header.as_old().linkflag[0];
             if !matches!(flag, b'x' | b'X' | b'g' | b'L' | b'K' | b'V') {
                 return Ok(Some((header, records)));
             }
-            let data = self.blocks.extension(header.entry_size()?)?;
+            // GNU tar leaves the size of a volume label blank.
+            let is_blank = flag == b'V' && header.as_old().size == [0; 12];
+            let data = self.blocks.extension(if is_blank { 0 } else { header.entry_size()? })?;
             let name = data.split(|byte| *byte == 0).next().unwrap_or_default();
             is_extended |= !matches!(flag, b'g' | b'V');
             match flag {
@@ -130,7 +139,7 @@ impl EntrySource for Archive {
         let kind = self.kind(&header, &records, &name).map_err(in_entry)?;
         let mut problems = Vec::new();
         let metadata = attributes::metadata(&header, &records, &mut self.owners, &mut problems).map_err(in_entry)?;
-        self.may_end = true;
+        self.count += 1;
         self.queued.push(ImportEntry { path: path.clone(), kind, metadata });
         self.queued.extend(problems.into_iter().map(|reason| problem(path.clone(), reason)));
         Ok(self.queued.pop())
@@ -138,6 +147,10 @@ impl EntrySource for Archive {
 
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.blocks.content(buffer)
+    }
+
+    fn must_fit_sources(&self) -> bool {
+        self.listed.is_none()
     }
 
     fn user_name(&self, uid: u32) -> Option<Blob> {

@@ -16,7 +16,7 @@ use protocol::{limits, replicated::cluster_version, time::UnixMillis};
 use repo::{CancellationToken, EntrySource, ImportOrigin, Outcome};
 
 use self::plan::{Item, State};
-pub use self::report::Report;
+pub use self::{plan::EarlierImport, report::Report};
 use super::store::{Import, store, until_stopped};
 use crate::{
     cli::{args::DataArgs, job_result::finish},
@@ -48,6 +48,11 @@ pub trait History {
 
     /// Lists the complete snapshots, in any order.
     async fn list(&self, env: &Env) -> Result<Vec<OldSnapshot>, CliError>;
+
+    /// Whether an earlier import of a snapshot has all of its entries.
+    async fn is_whole(&self, _: &Env, _: &OldSnapshot, _: &EarlierImport) -> Result<bool, CliError> {
+        Ok(true)
+    }
 
     /// Starts to read a snapshot. It may fill in the sources if the list did not have them.
     async fn open(&self, env: &Env, snapshot: &mut OldSnapshot) -> Result<Box<dyn EntrySource>, CliError>;
@@ -193,7 +198,32 @@ impl Driver<'_> {
         let listed = self.history.list(&self.env).await?;
         let selected = plan::select(listed, self.args)?;
         let earlier = plan::earlier_imports(self.client).await?;
-        Ok(plan::compare(self.history.program(), selected, earlier, !self.args.snapshots.is_empty()))
+        let mut items = plan::compare(self.history.program(), selected, earlier, !self.args.snapshots.is_empty());
+        for item in &mut items {
+            self.recheck(item).await;
+        }
+        Ok(items)
+    }
+
+    /// Plans to import a snapshot again if its earlier import is incomplete.
+    async fn recheck(&self, item: &mut Item) {
+        let State::Present(earlier) = &item.state else { return };
+        let import = format!("the import {} of {}", earlier.id.short(), safe(&item.snapshot.name));
+        match self.history.is_whole(&self.env, &item.snapshot, earlier).await {
+            Ok(true) => {}
+            Ok(false) => {
+                self.output.note(&format!(
+                    "Warning: {import} lacks files. Once the snapshot has been imported again, remove the old import \
+                     with `nuthatch snapshot forget`."
+                ));
+                item.state = State::Pending;
+            }
+            Err(error) => {
+                let error = CliError::invalid(format!("{import} may lack files: {error}"));
+                self.output.note(&format!("Warning: {error}."));
+                item.state = State::Failed(error);
+            }
+        }
     }
 
     async fn import(&mut self, snapshot: &mut OldSnapshot) -> Result<Outcome, CliError> {

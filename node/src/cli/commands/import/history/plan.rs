@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use actors::client::{Client, Reader as _};
-use protocol::{ids::SnapshotId, limits, replicated::SnapshotRecord, time::UnixMillis};
+use protocol::{format::manifest::Stats, ids::SnapshotId, limits, replicated::SnapshotRecord, time::UnixMillis};
 use repo::{ImportOrigin, Kind, Outcome};
 
 use super::{HistoryArgs, OldSnapshot};
@@ -27,17 +27,26 @@ pub enum State {
     /// This run imported it.
     Imported(Box<Outcome>),
     /// An earlier run imported it as this snapshot.
-    Present(SnapshotId),
+    Present(EarlierImport),
     /// An earlier run imported it as this snapshot, which was forgotten since.
     Forgotten(SnapshotId),
     /// This run could not import it.
     Failed(CliError),
 }
 
+/// A snapshot that an earlier run has imported.
+#[derive(Clone, Copy)]
+pub struct EarlierImport {
+    pub id: SnapshotId,
+    pub stats: Stats,
+    /// Whether its export was compared with a listing, which releases before 0.3.0 did not do.
+    pub was_compared: bool,
+}
+
 /// The client's complete imports.
 #[derive(Default)]
 pub struct EarlierImports {
-    by_origin: BTreeMap<String, SnapshotId>,
+    by_origin: BTreeMap<String, EarlierImport>,
     /// Forgotten imports by their original time, which the ledger keeps after their manifests are gone.
     forgotten: BTreeMap<UnixMillis, Vec<SnapshotId>>,
 }
@@ -51,8 +60,11 @@ pub async fn earlier_imports(client: &mut Client) -> Result<EarlierImports, CliE
     for (record, shown) in records.iter().zip(client.show_all(&records).await?) {
         match shown {
             Ok(snapshot) => {
-                let origin = ImportOrigin::name_in(&snapshot.manifest.program);
-                earlier.by_origin.extend(origin.map(|origin| (origin.to_owned(), record.id)));
+                let (program, stats) = (&snapshot.manifest.program, snapshot.manifest.stats);
+                let Some(origin) = ImportOrigin::name_in(program) else { continue };
+                let was_compared = !["nuthatch/0.1.", "nuthatch/0.2."].iter().any(|old| program.starts_with(old));
+                // The records are oldest first, so a repeated import replaces the one that it has mended.
+                earlier.by_origin.insert(origin.to_owned(), EarlierImport { id: record.id, stats, was_compared });
             }
             // It cannot be restored either, so its original is imported again.
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {}
@@ -108,7 +120,7 @@ fn find(listed: &[OldSnapshot], name: &str) -> Result<String, CliError> {
 pub fn compare(program: &str, selected: Vec<OldSnapshot>, mut earlier: EarlierImports, are_named: bool) -> Vec<Item> {
     let item = |snapshot: OldSnapshot| {
         let state = match earlier.by_origin.get(&snapshot.origin(program)) {
-            Some(id) => State::Present(*id),
+            Some(import) => State::Present(*import),
             None if are_named => State::Pending,
             None => earlier
                 .forgotten
@@ -166,7 +178,8 @@ mod tests {
     fn snapshots_of_the_same_time_are_told_apart() {
         let states = |are_named| {
             let mut earlier = EarlierImports::default();
-            earlier.by_origin.insert("restic snapshot b".into(), SnapshotId([1; 32]));
+            let import = EarlierImport { id: SnapshotId([1; 32]), stats: Stats::default(), was_compared: true };
+            earlier.by_origin.insert("restic snapshot b".into(), import);
             earlier.forgotten.insert(UnixMillis(5), vec![SnapshotId([2; 32])]);
             compare("restic", ["a", "b", "c"].map(|id| snapshot(id, "web", 5)).to_vec(), earlier, are_named)
                 .into_iter()

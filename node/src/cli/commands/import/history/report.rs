@@ -51,7 +51,7 @@ impl Row {
         let (name, snapshot) = match state {
             State::Pending => ("pending", None),
             State::Imported(outcome) => ("imported", Some(outcome.snapshot)),
-            State::Present(id) => ("present", Some(*id)),
+            State::Present(import) => ("present", Some(import.id)),
             State::Forgotten(id) => ("forgotten", Some(*id)),
             State::Failed(_) => ("failed", None),
         };
@@ -140,7 +140,7 @@ fn table(items: &[Item], dry_run: bool) -> String {
             State::Pending if dry_run => "would be imported".into(),
             State::Pending => "not imported yet".into(),
             State::Imported(outcome) => format!("imported as {}", outcome.snapshot.short()),
-            State::Present(id) => format!("already imported as {}", id.short()),
+            State::Present(import) => format!("already imported as {}", import.id.short()),
             State::Forgotten(id) => format!("forgotten as {}", id.short()),
             State::Failed(_) => "failed".into(),
         };

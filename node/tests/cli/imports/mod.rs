@@ -2,6 +2,8 @@
 //!
 //! A history has three snapshots, or as many as `NUTHATCH_TEST_IMPORT_SNAPSHOTS` says.
 
+mod incomplete;
+
 use std::{
     collections::BTreeMap,
     ffi::OsStr,
@@ -337,10 +339,18 @@ fn a_history_of_borg_restores_as_borg_restores_it() {
     assert_eq!(listed[0]["description"], "day0: note");
 }
 
-/// Answers the two commands of an import as Kopia's source code does. A file `ID.fails` makes a restore fail at its end.
+/// Installs a script and returns its path.
+fn install(fleet: &Fleet, name: &str, script: &str) -> String {
+    // `sh` writes the script, because a descriptor that this process had open for writing could keep it from running.
+    succeed(Command::new("sh").args(["-c", r#"printf %s "$1" > "$0" && chmod +x "$0""#, &fleet.file(name), script]));
+    fleet.file(name)
+}
+
+/// Answers the commands of an import as Kopia's source code does. A file `ID.fails` makes a restore fail at its end.
 const KOPIA: &str = r#"#!/bin/sh
 cd "$(dirname "$0")" && test "$KOPIA_DISABLE_REPOSITORY_LOG" = true || exit 9
 case "$*" in
+"--no-auto-maintenance --no-progress manifest list --filter=type:snapshot --json") cat all.json 2>&- || cat list.json ;;
 "--no-auto-maintenance --no-progress snapshot list --all --json") cat list.json ;;
 "--no-auto-maintenance --no-progress restore --mode=tar "*) cat "$5.tar" > "$6" && test ! -e "$5.fails" ;;
 *) exit 9 ;;
@@ -372,9 +382,7 @@ fn a_history_of_kopia_resumes_after_a_failure_and_respects_forget() {
     fs::write(fleet.path("kopia/aaaa.tar"), directory).unwrap();
     fs::write(fleet.path("kopia/bbbb.tar"), archive(&[("", b'0', 0o644, b"motd")])).unwrap();
     put(&fleet.path("kopia/aaaa.fails"), "");
-    // `sh` writes the script, because a descriptor that this process had open for writing could keep it from running.
-    let script = fleet.file("kopia/kopia");
-    succeed(Command::new("sh").args(["-c", r#"printf %s "$1" > "$0" && chmod +x "$0""#, &script, KOPIA]));
+    let script = install(&fleet, "kopia/kopia", KOPIA);
     let import = |more: &[&str]| fleet.client("c", &[&["import", "kopia", "--program", &script][..], more].concat());
     let states = |done: &Done| json!([0, 1].map(|row| done.json()["snapshots"][row]["state"].clone()));
 

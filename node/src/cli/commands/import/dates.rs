@@ -1,0 +1,152 @@
+//! Finds the date in the name of an archive.
+//!
+//! Borg's users tell their series apart by name. The paths cannot: all archives of `.` or of standard input have the
+//! same. Only the least ambiguous format in a name counts, so that `vm2001` and `web-01` before a date stay as they are.
+
+use std::ops::RangeInclusive;
+
+use jiff::civil::Date;
+
+/// The formats in which a date can begin, least ambiguous first. [`field`] defines the letters.
+const CLEAR_FORMATS: &str = "Y-n-n$ n-n-Y$ n.n.Y$ Y.n.n$ Y_n_n$ n_n_Y$ n?b?Y$ b?n?Y$ Y?b?n$ s$ Ymd$ ddY$ Ymd";
+const VAGUE_FORMATS: &str = "n?b?y$ y?b?n$ b?n$ n?b$ b?Y$ y/n/n$ n/n/y$ ymd ddy$ m/Y$ Y A$";
+const SEPARATORS: [char; 7] = ['-', '_', '.', ':', ' ', ',', '+'];
+const MONTHS: &str = "january february march april may june july august september october november december";
+const WEEKDAYS: &str = "monday tuesday wednesday thursday friday saturday sunday";
+/// The words that can be part of a time, with the common time zones.
+const TIME_WORDS: &str = "T Z at am pm AM PM UTC GMT BST WET WEST CET CEST EET EEST MSK IST JST AEST AEDT NZST NZDT \
+                          EST EDT CST CDT MST MDT PST PDT";
+
+/// Replaces each date, with its weekday, time and time zone, by `*`. `made` is the day on which the archive was made.
+pub fn without_dates(name: &str, made: Date) -> String {
+    // In `01-03-2024-12-30`, only the archive's own date shows which of the numbers are the date.
+    let near = [Ok(made), made.yesterday(), made.tomorrow()].into_iter().flatten();
+    let exact = near.flat_map(|day| {
+        let (year, month, day) = (day.year(), day.month(), day.day());
+        [year, year % 100].into_iter().flat_map(move |year| {
+            [
+                format!("{year:02}/{month:02}/{day:02}$"),
+                format!("{day:02}/{month:02}/{year:02}$"),
+                format!("{month:02}/{day:02}/{year:02}$"),
+            ]
+        })
+    });
+    // Formats with a full year come first.
+    let (long, short): (Vec<_>, Vec<_>) = exact.partition(|format| format.len() > "yy/mm/dd$".len());
+    let formats = long.iter().map(String::as_str).chain(CLEAR_FORMATS.split(' '));
+    let formats = formats.chain(short.iter().map(String::as_str)).chain(VAGUE_FORMATS.split(' '));
+    let year = made.year().unsigned_abs().into();
+    formats.map(|format| replace(name, format, year)).find(|it| it != name).unwrap_or_else(|| name.into())
+}
+
+fn replace(name: &str, format: &str, year: u64) -> String {
+    let (mut kept, mut rest) = (String::new(), name);
+    while let Some(first) = rest.chars().next() {
+        let after_date = ["", "a?", "t?"].iter().find_map(|before| {
+            before.chars().chain(format.chars()).try_fold(rest, |text, letter| field(text, letter, year))
+        });
+        if let Some(after) = after_date {
+            kept.push('*');
+            rest = skip_time(after);
+        } else {
+            // A date does not begin in the middle of a word or a number.
+            let (token, after) = rest.split_at(digits(rest).max(word(rest).len()).max(first.len_utf8()));
+            kept.push_str(token);
+            rest = after;
+        }
+    }
+    kept
+}
+
+/// Returns the text after one field of a format, if it starts with that field.
+fn field(text: &str, letter: char, year: u64) -> Option<&str> {
+    let number = |len: usize, range: RangeInclusive<u64>| {
+        (len <= digits(text) && text[..len].parse::<u64>().is_ok_and(|value| range.contains(&value)))
+            .then(|| &text[len..])
+    };
+    match letter {
+        'Y' => number(4, 1970..=2099),
+        // Two digits could be anything, so they count only if they are about the archive's year.
+        'y' => number(2, (year % 100).saturating_sub(1)..=year % 100 + 1),
+        'm' => number(2, 1..=12),
+        'd' => number(2, 1..=31),
+        // A day or a month, with or without a leading zero.
+        'n' => number(digits(text), 1..=31),
+        // Seconds or milliseconds since 1970.
+        's' => number(13, 1_000_000_000_000..=1_999_999_999_999).or_else(|| number(10, 1_000_000_000..=1_999_999_999)),
+        't' => {
+            Some(number(2, 0..=23)?.strip_prefix(':')?.trim_start_matches(|it: char| it.is_ascii_digit() || it == ':'))
+        }
+        'b' => after_name(text, MONTHS),
+        'a' => after_name(text, WEEKDAYS),
+        'A' => after_name(text, WEEKDAYS).filter(|_| word(text).len() > 3),
+        '/' => text.strip_prefix(SEPARATORS),
+        '?' => Some(text.trim_start_matches(SEPARATORS)),
+        // The end of a number.
+        '$' => (digits(text) == 0).then_some(text),
+        literal => text.strip_prefix(literal),
+    }
+}
+
+/// Skips the numbers and words after the start of a date that belong to it.
+fn skip_time(mut text: &str) -> &str {
+    loop {
+        let rest = text.trim_start_matches(|it: char| it.is_ascii_digit() || SEPARATORS.contains(&it));
+        let (word, after) = rest.split_at(word(rest).len());
+        let follows_number = text[..text.len() - rest.len()].ends_with(|it: char| it.is_ascii_digit());
+        let is_unit =
+            follows_number && matches!(word, "h" | "m" | "s") || matches!(word, "W" | "Q") && digits(after) > 0;
+        let is_name = after_name(rest, WEEKDAYS).or_else(|| after_name(rest, MONTHS)).is_some();
+        if !is_unit && !is_name && !TIME_WORDS.split(' ').any(|known| known == word) {
+            return rest;
+        }
+        text = after;
+    }
+}
+
+/// Returns the text after one of these names or its first three letters.
+fn after_name<'a>(text: &'a str, names: &str) -> Option<&'a str> {
+    let word = word(text);
+    let is_meant = |name: &str| word.eq_ignore_ascii_case(name) || word.eq_ignore_ascii_case(&name[..3]);
+    names.split(' ').any(is_meant).then(|| &text[word.len()..])
+}
+
+fn word(text: &str) -> &str {
+    text.split(|it: char| !it.is_alphabetic()).next().unwrap_or_default()
+}
+
+fn digits(text: &str) -> usize {
+    text.bytes().take_while(u8::is_ascii_digit).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MADE: Date = jiff::civil::date(2024, 6, 15);
+
+    #[test]
+    fn a_date_is_found_however_it_is_written() {
+        let dates = "2024-03-01T12:00:00.123456|2024-03-01T12:00:00+01:00|20240301T120000Z|20240301120000|1999-12-31|\
+                     01.03.2024|3-1-2024 1:05 PM|01032024|20032024|24-03-01|31.03.24|240301|310324|1709294400|01Mar2024|\
+                     March 1, 2024|Fri Mar  1 12:00:00 CET 2024|2024-Mar-01|2024-03-01_12h30|2024-03-01-Friday|\
+                     12:30_01.03.2024|2024-W09|2024-03|03-2024|2024-March|friday|01-03-2024_12-30|01.03.2024-09.15.00|\
+                     15-06-2024-12-30|15-06-24-12-30";
+        for date in dates.split('|') {
+            assert_eq!(without_dates(&format!("db-{date}"), MADE), "db-*", "{date}");
+            assert_eq!(without_dates(&format!("{date}-bücher"), MADE), "*bücher", "{date}");
+        }
+    }
+
+    #[test]
+    fn other_numbers_and_words_keep_series_apart() {
+        for name in ["db1", "web-01", "rack-01-02", "pg5432", "vm2001", "vm-100101", "10.11.12.13", "marketing"] {
+            for date in ["2024-03-01", "2024-03-01_12:30", "01.03.2024", "20240301"] {
+                assert_eq!(without_dates(&format!("{name}-{date}"), MADE), format!("{name}-*"), "{date}");
+            }
+        }
+        for name in ["monday20", "vm-100101", "10.11.12.13", "sun", "may"] {
+            assert_eq!(without_dates(name, MADE), name);
+        }
+    }
+}
