@@ -39,7 +39,7 @@ pub enum StoreError {
         /// What the storage said, and what to do about it.
         answer: String,
     },
-    /// The storage is full or a quota is reached (507, QuotaExceeded).
+    /// An upload was refused because the storage is full or at its quota. No other request fails in this way.
     #[error("the storage has no space for {what}: {answer}")]
     Full {
         /// The object concerned.
@@ -83,11 +83,13 @@ pub enum StoreError {
     },
 }
 
-/// The advice in every message that reports a full storage. It has no final full stop.
-pub const HOW_TO_FREE_SPACE: &str = "To free space, run `nuthatch snapshot forget --all-clients --expired --now --yes`, \
-    then `nuthatch storage prune --now`, and then `nuthatch node empty-trash --config FILE --yes` on the built-in storage, \
-    or remove old versions on a versioned bucket. You can also raise the quota or enlarge the disk. Do not delete objects \
-    by hand, because snapshots share them";
+/// The advice for a storage that refuses uploads for lack of space, and for nothing else. The steps that give up the
+/// least come first. It has no final full stop.
+pub const HOW_TO_FREE_SPACE: &str = "Enlarge the disk or raise the quota if you can. Otherwise take these steps, which \
+    cannot be undone, only until there is enough space. First run `nuthatch node empty-trash --config FILE` on the \
+    built-in storage, or remove old versions on a versioned bucket. Next run `nuthatch storage prune --now` and repeat \
+    the first step. As a last resort, `nuthatch snapshot forget --client NAME --expired --now` lets the prune delete \
+    snapshots that could still be undeleted. Do not delete objects by hand, because snapshots share them";
 
 /// The effect of a delete request that is made with a store's credential.
 ///
@@ -173,6 +175,10 @@ pub trait ObjectStore: Send + Sync {
     /// orchestrators' writes. Only the built-in storage says so.
     async fn is_full(&self) -> Result<bool, StoreError> {
         Ok(false)
+    }
+    /// Describes, in one sentence, a lifecycle rule that deletes live objects of the repository, if there is one.
+    async fn expiry(&self) -> Result<Option<String>, StoreError> {
+        Ok(None)
     }
 }
 

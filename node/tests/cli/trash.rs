@@ -239,7 +239,7 @@ async fn full_storage_refuses_backups_but_accepts_the_writes_of_pruning() {
     store.put_new("filler", vec![1; 39 * MIB].into()).await.unwrap();
 
     let ways_out = [
-        "nuthatch snapshot forget --all-clients --expired --now --yes",
+        "nuthatch snapshot forget --client NAME --expired --now",
         "nuthatch storage prune --now",
         "nuthatch node empty-trash",
     ];

@@ -14,9 +14,8 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
         ),
         Cause::REFUSED => (
             "a request was refused",
-            "The storage may be full, or its credential may have expired: run `nuthatch storage check`. To free space, \
-             run `nuthatch snapshot forget --all-clients --expired --now --yes`, then `nuthatch storage prune --now`, \
-             and on the built-in storage `nuthatch node empty-trash --config FILE --yes`.",
+            "`nuthatch order diagnose CLIENT` shows the reason. The client may have reached its quota, or the storage \
+             may refuse uploads, which `nuthatch cluster status` and `nuthatch storage check` test.",
         ),
         Cause::DAMAGED => (
             "stored data is damaged or missing",
@@ -81,5 +80,16 @@ pub fn words(cause: Cause) -> (&'static str, &'static str) {
              The agent's log has the details.",
         ),
         _ => ("an error occurred on the machine", DIAGNOSE),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_of_one_client_does_not_advise_deleting() {
+        let (_, advice) = words(Cause::REFUSED);
+        assert!(advice.contains("quota") && !advice.contains("--now") && !advice.contains("empty-trash"), "{advice}");
     }
 }

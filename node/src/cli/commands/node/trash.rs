@@ -27,7 +27,8 @@ use crate::{
 /// Permanently remove the objects in the built-in storage's trash.
 ///
 /// The built-in storage keeps deleted objects for 14 days of running time. This command
-/// frees their space at once. Run it on the storage's machine, as root or as the storage's
+/// frees their space at once, after which earlier prunes can no longer be undone.
+/// Run it on the storage's machine, as root or as the storage's
 /// user. The storage can keep running.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<choose::Preview<EmptyReport>>("\
@@ -88,7 +89,12 @@ pub fn empty(args: &EmptyArgs, output: Output) -> Result<(), CliError> {
     let amount = amount(objects, bytes);
     if objects == 0 {
         output.result(report, || "The trash is empty.".into());
-    } else if choose::decided(output, args.yes, &[format!("permanently remove {amount} from the trash")], &report) {
+    } else if choose::decided(
+        output,
+        args.yes,
+        &[format!("permanently remove {amount} from the trash, so that no earlier prune can be undone")],
+        &report,
+    ) {
         output.result(report, || format!("Removed {amount} from the trash."));
     }
     Ok(())

@@ -37,8 +37,8 @@ const NOTHING_EXPIRED: &str = "\nTo free space, use --forgotten instead of --exp
 Examples:
   nuthatch snapshot forget --client laptop 3fa9 77c0 --yes
   nuthatch snapshot forget --client old-laptop --all --yes
-To free space today:
-  nuthatch snapshot forget --all-clients --expired --now --yes
+To free space today, at the cost of the seven days to undelete:
+  nuthatch snapshot forget --client laptop --expired --now --yes
   nuthatch storage prune --now"))]
 pub struct Args {
     /// The snapshots, each by an id prefix. The partial snapshots of the same backup are forgotten with each.
@@ -200,7 +200,7 @@ fn show(args: &Args, choices: &[Choice], output: Output) {
                 "Forgot {counted}. `nuthatch snapshot undelete` works for seven days; after that, `nuthatch storage \
                  prune` frees the space."
             ),
-            (true, true) => format!("Forgot {counted}. `nuthatch storage prune --now` frees the space."),
+            (true, true) => format!("Forgot {counted}. The next `nuthatch storage prune` frees the space."),
         };
         let secret = match args.snapshots.is_empty() {
             true => "",
