@@ -92,11 +92,12 @@ fn split_bucket(path: &str) -> (String, String) {
 impl Bucket {
     /// Adds the options `--bucket` and `--prefix`, which must not contradict the address.
     pub fn with_options(mut self, name: Option<&str>, prefix: &str) -> Result<Self, String> {
-        // The providers' consoles show `https://BUCKET.s3.REGION.DOMAIN`.
-        let in_host = self.endpoint.strip_prefix("https://").and_then(|host| host.split_once(".s3."));
-        let in_host = in_host.map(|(bucket, rest)| (bucket.to_owned(), format!("https://s3.{rest}")));
+        // The providers' consoles show the bucket in front of the endpoint's host name.
+        let host = self.endpoint.strip_prefix("https://").unwrap_or_default().to_owned();
+        let mut in_host =
+            host.match_indices('.').map(|(at, _)| (host[..at].to_owned(), format!("https://{}", &host[at + 1..])));
         let is_known = |endpoint: &str| endpoint == AWS || region::of_endpoint(endpoint).is_some();
-        if let Some((bucket, endpoint)) = in_host.filter(|(_, endpoint)| is_known(endpoint)) {
+        if let Some((bucket, endpoint)) = in_host.find(|(_, endpoint)| is_known(endpoint)) {
             let prefix = format!("{}/{}", self.name, self.prefix).trim_matches('/').into();
             self = Self { endpoint, virtual_host: !bucket.contains('.'), name: bucket, prefix };
         }
@@ -155,6 +156,7 @@ mod tests {
             ("s3://backups/home", "https://s3.amazonaws.com backups home false"),
             ("https://mine.s3.eu-west-1.amazonaws.com/a/b", "https://s3.eu-west-1.amazonaws.com mine a/b true"),
             ("https://eu.s3.example.org/backups", "https://eu.s3.example.org backups  false"),
+            ("https://mine.hel1.your-objectstorage.com/a", "https://hel1.your-objectstorage.com mine a true"),
             ("/mnt/backup", "a directory"),
             ("file:///mnt/backup", "a directory"),
         ] {

@@ -23,6 +23,7 @@ use reqx::{
 
 use super::{
     certificate_errors,
+    lifecycle::EXPIRATION_HEADER,
     location::{BucketLocation, invalid},
     response::unclear,
 };
@@ -54,6 +55,7 @@ pub struct StorageConnection {
     clock: Arc<dyn Clock>,
     /// The time before which the storage wants no request, by the monotonic clock.
     not_before: Mutex<Duration>,
+    expiring: Mutex<Option<String>>,
 }
 
 impl StorageConnection {
@@ -69,7 +71,7 @@ impl StorageConnection {
             false => client(&place, TlsRootStore::WebPki),
         };
         match http {
-            Ok(http) => Ok(Self { place, http, clock, not_before: Mutex::default() }),
+            Ok(http) => Ok(Self { place, http, clock, not_before: Mutex::default(), expiring: Mutex::default() }),
             Err(error) => invalid(format!("cannot create an HTTP client for {}: {error}", place.endpoint)),
         }
     }
@@ -114,6 +116,18 @@ impl StorageConnection {
             let mut not_before = self.not_before.lock().unwrap_or_else(PoisonError::into_inner);
             *not_before = (self.clock.monotonic() + pause.min(RETRY_AFTER_MAX)).max(*not_before);
         }
+    }
+
+    /// Remembers an object if the answer says that a lifecycle rule will delete it.
+    pub fn note_expiration(&self, path: &str, headers: &HeaderMap) {
+        if headers.contains_key(EXPIRATION_HEADER) {
+            *self.expiring.lock().unwrap_or_else(PoisonError::into_inner) = Some(path.into());
+        }
+    }
+
+    /// The path of the last such object. A rule may match packs and not the marker.
+    pub fn expiring(&self) -> Option<String> {
+        self.expiring.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// What comes of waiting for a byte, unless that takes too long.

@@ -2,6 +2,7 @@
 //!
 //! The verdict comes from the answers to the deletes, because the credential may not be allowed to read the
 //! bucket's settings. Only a success or a denial of permission counts as evidence; any other answer is an error.
+//! Settings that can be read never improve the verdict, but a lifecycle rule can make the delay too short.
 
 use ::env::{
     ObjectStore as _, Rng,
@@ -14,8 +15,10 @@ use hyper::{HeaderMap, Method};
 use super::{
     body::error_of,
     built_in::TRASH_HEADER,
+    lifecycle::Rules,
     object_store::S3ObjectStore,
-    response::{element, failure_in},
+    probe::bucket::setting,
+    response::{element, failure_in, is_transient},
 };
 use crate::env::OsRandom;
 
@@ -28,6 +31,12 @@ const MAY_NOT_DELETE: &str = "The storage's credential may not delete objects. \
     Turn on bucket versioning and allow it s3:DeleteObject, but not s3:DeleteObjectVersion.";
 const NOT_VERSIONED: &str = "The storage does not keep deleted objects. Turn on bucket versioning, with a lifecycle \
     rule that expires old versions after at least 14 days, or upgrade the built-in storage if you use that.";
+const NO_MARKERS: &str = "The bucket is versioned, but makes no delete markers, as at Google Cloud Storage. Nothing shows \
+    that old versions are out of the credential's reach, and only the provider's tools can restore them. Protect them \
+    for at least 14 days, for example with the provider's soft delete.";
+const VERSIONING_UNKNOWN: &str = "A delete leaves no delete marker, and the credential may not read the versioning \
+    setting. If versioning is off, turn it on. If the provider keeps versions without markers, protect them for at \
+    least 14 days, for example with its soft delete.";
 const MAY_DELETE_VERSIONS: &str = "The bucket is versioned, but the storage's credential may delete old versions. \
     Use a credential that has s3:DeleteObject, but not s3:DeleteObjectVersion.";
 
@@ -54,7 +63,10 @@ pub async fn probe(store: &S3ObjectStore, path: &str) -> Result<Deletion, StoreE
     let is_marker = headers.get("x-amz-delete-marker").is_some_and(|value| value == "true");
     let Some(marker) = version_id(&headers).filter(|_| is_marker) else {
         // Some servers make no marker for a name that does not exist, even in a versioned bucket.
-        return full.map_or_else(|| Ok(Deletion::Immediate(NOT_VERSIONED.into())), Err);
+        return match full {
+            Some(full) => Err(full),
+            None => Ok(Deletion::Immediate(why_no_marker(store).await?.into())),
+        };
     };
     // An object lock may protect the young probe object but no old pack. It never protects a marker.
     if delete(store, path, Some(&marker)).await?.is_some() {
@@ -67,7 +79,19 @@ pub async fn probe(store: &S3ObjectStore, path: &str) -> Result<Deletion, StoreE
     if version.is_some() && delete(store, path, version.as_deref()).await?.is_some() {
         return Ok(Deletion::Immediate(MAY_DELETE_VERSIONS.into()));
     }
-    Ok(Deletion::Delayed)
+    Ok(match Rules::read(store).await?.and_then(|rules| rules.short_undo_period()) {
+        Some(rule) => Deletion::Immediate(format!("{rule} Keep them for at least 14 days.")),
+        None => Deletion::Delayed,
+    })
+}
+
+/// Explains a delete that left no marker.
+async fn why_no_marker(store: &S3ObjectStore) -> Result<&'static str, StoreError> {
+    Ok(match setting(store, "versioning").await? {
+        (200, _, document) if element(&document, "Status").as_deref() == Some("Enabled") => NO_MARKERS,
+        (status, ..) if status == 403 || is_transient(status) => VERSIONING_UNKNOWN,
+        _ => NOT_VERSIONED,
+    })
 }
 
 /// Deletes an object or one of its versions. Returns the answer's headers, or None if permission was denied.
@@ -80,10 +104,12 @@ async fn delete(store: &S3ObjectStore, path: &str, version: Option<&str>) -> Res
         return Ok(Some(response.headers().clone()));
     }
     let body = error_of(&store.line, path, response).await;
-    // An expired token or a wrong clock is answered with 403 too, and says nothing about permissions.
-    match (status.as_u16(), element(&String::from_utf8_lossy(&body), "Code").as_deref()) {
-        (403, Some("AccessDenied")) => Ok(None),
-        (status, _) => Err(failure_in(path, status, &body)),
+    // An expired token, a wrong clock or a cap is answered with 403 too, and says nothing about permissions.
+    let is_denied =
+        status == 403 && element(&String::from_utf8_lossy(&body), "Code").as_deref() == Some("AccessDenied");
+    match failure_in(path, status.as_u16(), &body) {
+        StoreError::Refused { .. } if is_denied => Ok(None),
+        error => Err(error),
     }
 }
 

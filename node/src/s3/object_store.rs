@@ -35,7 +35,7 @@ use super::{
     body::{body_of, error_of},
     built_in,
     connection::{ORCHESTRATOR_POOL_MAX, StorageConnection},
-    deletion,
+    deletion, lifecycle,
     listing::{Page, is_archive_class, page},
     location::{BucketLocation, invalid},
     response::{failure_in, failure_of, is_transient},
@@ -257,6 +257,7 @@ impl ObjectStore for S3ObjectStore {
     async fn head(&self, path: &str) -> Result<u64, StoreError> {
         let response = self.ask(path, Method::HEAD, &self.line.place.key(path)?, &[], 0).await?;
         let response = self.well(path, response).await?;
+        self.line.note_expiration(path, response.headers());
         let class = response.headers().get("x-amz-storage-class").and_then(|class| class.to_str().ok());
         let may_be_archived =
             class.is_some_and(is_archive_class) || response.headers().contains_key("x-amz-archive-status");
@@ -335,6 +336,10 @@ impl ObjectStore for S3ObjectStore {
 
     async fn deletion(&self) -> Result<Deletion, StoreError> {
         deletion::probe(self, &deletion::fresh_path()).await
+    }
+
+    async fn expiry(&self) -> Result<Option<String>, StoreError> {
+        lifecycle::expiry(self).await
     }
 
     async fn is_full(&self) -> Result<bool, StoreError> {

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 /// The policy to attach to a user or an access key.
-pub fn user_policy(bucket: &str, prefix: &str) -> Value {
-    let objects = objects(bucket, prefix);
+pub fn user_policy(partition: &str, bucket: &str, prefix: &str) -> Value {
+    let objects = objects(partition, bucket, prefix);
     json!({
         "Version": "2012-10-17",
         "Statement": [
@@ -12,8 +12,13 @@ pub fn user_policy(bucket: &str, prefix: &str) -> Value {
                 // With a condition on the prefix, AWS would answer 403 instead of 404 for a missing object.
                 "Sid": "ListAndReadSettings",
                 "Effect": "Allow",
-                "Action": ["s3:ListBucket", "s3:GetBucketVersioning", "s3:GetBucketObjectLockConfiguration"],
-                "Resource": [format!("arn:aws:s3:::{bucket}")],
+                "Action": [
+                    "s3:ListBucket",
+                    "s3:GetBucketVersioning",
+                    "s3:GetBucketObjectLockConfiguration",
+                    "s3:GetLifecycleConfiguration",
+                ],
+                "Resource": [format!("arn:{partition}:s3:::{bucket}")],
             },
             {
                 "Sid": "BackUpRestoreAndPrune",
@@ -40,17 +45,17 @@ pub fn user_policy(bucket: &str, prefix: &str) -> Value {
 }
 
 /// The same as a policy of the bucket, for the user with this ARN.
-pub fn bucket_policy(bucket: &str, prefix: &str, principal: &str) -> Value {
-    let mut policy = user_policy(bucket, prefix);
+pub fn bucket_policy(partition: &str, bucket: &str, prefix: &str, principal: &str) -> Value {
+    let mut policy = user_policy(partition, bucket, prefix);
     for statement in policy["Statement"].as_array_mut().into_iter().flatten() {
         statement["Principal"] = json!({ "AWS": [principal] });
     }
     policy
 }
 
-fn objects(bucket: &str, prefix: &str) -> String {
+fn objects(partition: &str, bucket: &str, prefix: &str) -> String {
     match prefix {
-        "" => format!("arn:aws:s3:::{bucket}/*"),
-        prefix => format!("arn:aws:s3:::{bucket}/{prefix}/*"),
+        "" => format!("arn:{partition}:s3:::{bucket}/*"),
+        prefix => format!("arn:{partition}:s3:::{bucket}/{prefix}/*"),
     }
 }

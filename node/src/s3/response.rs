@@ -9,6 +9,8 @@ const PROBE_AGAIN: &str = "If the bucket's settings have changed, run `nuthatch 
     finds out which upload headers work";
 pub const BODY_LIMIT: &str = "The server, or a reverse proxy before it, limits the size of uploads. Allow 64 MiB; in \
     nginx, set `client_max_body_size 0`";
+const USAGE_LIMIT: &str = "The provider limits downloads or requests. Raise that limit, or wait until it is reset. \
+    Deleting backups does not help";
 
 /// What one answer means that is not a success. `code` and `message` are those of
 /// S3's error document, as far as there is one.
@@ -16,7 +18,8 @@ pub fn failure(what: &str, status: u16, code: Option<&str>, message: Option<&str
     let what = what.to_string();
     let answer = text(status, code, message);
     match (status, code.unwrap_or_default()) {
-        _ if is_full(status, code, message) => StoreError::Full { what, answer },
+        // The limit ends by itself, and the answer says nothing about the object or the credential.
+        _ if names_limit(code, message) => StoreError::Unclear { what, reason: answer },
         (_, "InvalidObjectState") => StoreError::Archived { what, is_intended: false },
         // Nothing the caller asks for is in a bucket that is not there.
         (_, "NoSuchBucket") => StoreError::Refused { what, answer },
@@ -33,12 +36,35 @@ pub fn failure(what: &str, status: u16, code: Option<&str>, message: Option<&str
     }
 }
 
-/// Whether an answer says that the disk is full or a quota is reached. Servers agree on no code for that.
+/// Classifies the answer to an upload, which is the only request that can show a storage to be full.
+pub fn upload_failure(what: &str, status: u16, body: &[u8]) -> StoreError {
+    let body = String::from_utf8_lossy(body);
+    let (code, message) = (element(&body, "Code"), element(&body, "Message"));
+    let (code, message) = (code.as_deref(), message.as_deref());
+    if !is_full(status, code, message) {
+        return failure(what, status, code, message);
+    }
+    StoreError::Full { what: what.into(), answer: format!("{}. {HOW_TO_FREE_SPACE}", quote(status, code, message)) }
+}
+
+/// Whether the answer to an upload says that there is no space. Servers agree on no code for that.
 fn is_full(status: u16, code: Option<&str>, message: Option<&str>) -> bool {
-    let words = format!("{} {}", code.unwrap_or_default(), message.unwrap_or_default()).to_lowercase();
-    // With 429 and 503, a quota is a limit on the rate of requests.
-    let says_so = || ["quota", "insufficientstorage", "cap exceeded"].iter().any(|word| words.contains(word));
-    status == 507 || !matches!(status, 429 | 503) && says_so()
+    let traffic = ["bandwidth", "transaction", "traffic", "requests", "request quota", "ratequota", "rate limit"];
+    let is_about_traffic = matches!(status, 429 | 503) || mentions(code, message, &traffic);
+    status == 507
+        || !is_about_traffic && (names_limit(code, message) || mentions(code, message, &["insufficientstorage"]))
+}
+
+fn names_limit(code: Option<&str>, message: Option<&str>) -> bool {
+    mentions(code, message, &["quota", "cap exceeded"])
+}
+
+/// Paths and ARNs in the message are skipped, because a bucket can have any name.
+fn mentions(code: Option<&str>, message: Option<&str>, phrases: &[&str]) -> bool {
+    let words = code.into_iter().chain(message.unwrap_or_default().split(' '));
+    let words: Vec<&str> = words.filter(|word| !word.contains('/') && !word.contains("arn:")).collect();
+    let text = words.join(" ").to_lowercase();
+    phrases.iter().any(|phrase| text.contains(phrase))
 }
 
 /// Whether a request that got this status may succeed if it is repeated.
@@ -94,16 +120,21 @@ fn without_paths(text: &str) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// What the storage said, and what to do about it.
-fn text(status: u16, code: Option<&str>, message: Option<&str>) -> String {
+/// The storage's own words, with the status.
+fn quote(status: u16, code: Option<&str>, message: Option<&str>) -> String {
     let said: Vec<&str> = [code, message].into_iter().flatten().filter(|part| !part.trim().is_empty()).collect();
-    let said = match said.is_empty() {
+    match said.is_empty() {
         true => format!("HTTP status {status}"),
         false => clean(&format!("{} (HTTP status {status})", said.join(": "))),
-    };
+    }
+}
+
+/// The storage's words, followed by advice.
+fn text(status: u16, code: Option<&str>, message: Option<&str>) -> String {
+    let said = quote(status, code, message);
     let wants_checksum = status == 400 && message.is_some_and(|message| message.contains("Content-MD5"));
     let advice = match advice(status, code.unwrap_or_default()) {
-        _ if is_full(status, code, message) => Some(HOW_TO_FREE_SPACE),
+        _ if status != 507 && names_limit(code, message) => Some(USAGE_LIMIT),
         _ if wants_checksum => Some(PROBE_AGAIN),
         advice => advice,
     };
@@ -145,6 +176,7 @@ fn advice(status: u16, code: &str) -> Option<&'static str> {
         }
         (_, "AccessControlListNotSupported") => PROBE_AGAIN,
         (413, _) | (_, "EntityTooLarge") => BODY_LIMIT,
+        (507, _) => "The server needs a little free space on its disk even for this request",
         (407, _) => "The HTTP proxy requires a login: set HTTPS_PROXY to http://USER:PASSWORD@HOST:PORT",
         (405 | 501, _) => "The server does not support this request. Check that the address is an S3 endpoint",
         (400, "") => "Check that the address is an S3 endpoint, and whether it uses https",
@@ -153,7 +185,7 @@ fn advice(status: u16, code: &str) -> Option<&'static str> {
 }
 
 /// A server's words, fit for a terminal and a log.
-fn clean(words: &str) -> String {
+pub fn clean(words: &str) -> String {
     words.chars().map(|c| if c.is_control() { ' ' } else { c }).take(TEXT_CHARS_MAX).collect()
 }
 
@@ -177,9 +209,27 @@ mod tests {
         format!("<?xml version=\"1.0\"?><Error><Code>{code}</Code><Message>it&apos;s so\u{1b}[31m</Message></Error>")
     }
 
+    fn denial(message: &str) -> String {
+        format!("<Error><Code>AccessDenied</Code><Message>{message}</Message></Error>")
+    }
+
+    #[test]
+    fn only_an_upload_that_lacks_space_means_full() {
+        let cap = denial("Cannot download file, download bandwidth or transaction (Class B) cap exceeded.");
+        for (error, advice) in [
+            (failure_in("a", 403, cap.as_bytes()), USAGE_LIMIT),
+            (failure_in("a", 403, body("QuotaExceeded").as_bytes()), USAGE_LIMIT),
+            (failure_in("a", 507, b""), "a little free space"),
+            (upload_failure("a", 403, denial("Transaction cap exceeded").as_bytes()), USAGE_LIMIT),
+            (upload_failure("a", 403, denial("no access to arn:aws:s3:::quotas").as_bytes()), "The key may not"),
+        ] {
+            assert!(!matches!(error, StoreError::Full { .. }) && error.to_string().contains(advice), "{error}");
+        }
+    }
+
     #[test]
     fn each_status_says_what_to_do() {
-        let of = |status, code: &str| failure_in("a", status, body(code).as_bytes());
+        let of = |status, code: &str| upload_failure("a", status, body(code).as_bytes());
         assert!(matches!(of(404, "NoSuchKey"), StoreError::NotFound { .. }));
         assert!(matches!(of(404, "NoSuchBucket"), StoreError::Refused { .. }));
         assert!(matches!(of(412, "PreconditionFailed"), StoreError::Exists { .. }));
@@ -192,7 +242,7 @@ mod tests {
         assert!(matches!(of(429, "RateQuotaExceeded"), StoreError::Unclear { .. }));
         assert!(matches!(of(403, "InvalidObjectState"), StoreError::Archived { .. }));
         for message in ["Forbidden: Bucket size quota is reached", "Cannot upload files, storage cap exceeded"] {
-            let error = failure("a", 403, Some("AccessDenied"), Some(message));
+            let error = upload_failure("a", 403, denial(message).as_bytes());
             assert!(matches!(error, StoreError::Full { .. }) && !error.to_string().contains("clocks"), "{error}");
         }
         for (status, code) in
@@ -230,7 +280,7 @@ mod tests {
             (507, "", "nuthatch storage prune --now"),
         ] {
             let error =
-                failure_in("a", status, if code.is_empty() { Vec::new() } else { body(code).into() }.as_slice());
+                upload_failure("a", status, if code.is_empty() { Vec::new() } else { body(code).into() }.as_slice());
             assert!(error.to_string().contains(words), "{status} {code}: {error}");
         }
         // Nothing is advised where only waiting helps.

@@ -25,7 +25,7 @@ use super::{
     body::{body_of, cut, error_of, part_of, slices},
     connection::{StorageConnection, silent, time_for},
     location::invalid,
-    response::{failure_in, unclear},
+    response::{failure_in, unclear, upload_failure},
 };
 
 /// The client's half of one storage.
@@ -51,6 +51,7 @@ impl S3TicketedStore {
             request.try_header("range", &value).map_err(|error| unclear(what, &error))
         };
         let response = self.0.send(what, request, wanted).await?;
+        self.0.note_expiration(what, response.headers());
         match (response.status().as_u16(), range) {
             (200, None) => body_of(&self.0, what, response, len_max).await,
             // `rclone serve s3` sends a part with the status 200.
@@ -112,7 +113,7 @@ impl S3TicketedStore {
         self.0.note_retry_after(response.status(), response.headers());
         match response.status() {
             status if status.is_success() => Ok(()),
-            status => Err(failure_in(what, status.as_u16(), response.body())),
+            status => Err(upload_failure(what, status.as_u16(), response.body())),
         }
     }
 

@@ -44,6 +44,8 @@ pub enum UndeleteError {
     BuiltIn,
     /// The bucket never had versioning.
     NotVersioned,
+    /// The bucket keeps deleted objects as old versions, but without delete markers.
+    NoMarkers,
     /// A request failed.
     Store(StoreError),
 }
@@ -69,6 +71,9 @@ pub async fn undelete(store: &S3ObjectStore, since: UnixMillis, dry_run: bool) -
     let mut plan = Plan { since, ..Plan::default() };
     for directory in DIRECTORIES {
         list(store, &format!("{}/", store.line.place.key(directory)?), &mut plan).await?;
+    }
+    if plan.has_unmarked && plan.markers.is_empty() {
+        return Err(UndeleteError::NoMarkers);
     }
     if !dry_run {
         let removals = stream::iter(plan.markers).map(|marker| remove(store, marker));
@@ -124,6 +129,8 @@ struct Plan {
     since: UnixMillis,
     markers: Vec<Version>,
     stats: UndeleteStats,
+    /// Whether some object has only old versions, and no marker.
+    has_unmarked: bool,
     /// The objects whose versions may continue on the next page.
     open: BTreeMap<String, History>,
 }
@@ -133,6 +140,8 @@ struct Plan {
 struct History {
     /// Whether the current version is a marker that is removed.
     is_deleted: bool,
+    /// Whether any version or marker is the current one.
+    has_current: bool,
     /// The time and size of the newest version with data.
     data: Option<(UnixMillis, u64)>,
     /// The time of the newest marker that stays.
@@ -143,10 +152,12 @@ impl Plan {
     fn add(&mut self, page: VersionPage, is_last: bool) {
         for version in page.versions {
             let history = self.open.entry(version.key).or_default();
+            history.has_current |= version.is_latest;
             history.data = history.data.max(Some((version.last_modified, version.size)));
         }
         for marker in page.markers {
             let history = self.open.entry(marker.key.clone()).or_default();
+            history.has_current |= marker.is_latest;
             if marker.last_modified < self.since {
                 history.older_marker = history.older_marker.max(Some(marker.last_modified));
             } else {
@@ -159,6 +170,7 @@ impl Plan {
             && let Some((_, history)) = self.open.pop_first()
         {
             match history {
+                History { has_current: false, .. } => self.has_unmarked = true,
                 History { is_deleted: false, .. } => {}
                 History { data: None, older_marker: None, .. } => self.stats.expired += 1,
                 History { data: Some((written, size)), older_marker, .. } if older_marker < Some(written) => {
@@ -212,6 +224,17 @@ mod tests {
             plan.add(VersionPage::default(), true);
             assert_eq!(plan.stats, UndeleteStats { markers: 6, objects: 2, bytes: 120, expired: 1 }, "{page_size}");
             assert!(plan.markers.iter().all(|marker| marker.size == 0 && marker.last_modified.0 >= 10));
+        }
+    }
+
+    #[test]
+    fn an_object_that_was_deleted_without_a_marker_is_noticed() {
+        for is_latest in [true, false] {
+            let only =
+                Version { key: "a".into(), version_id: "1".into(), is_latest, last_modified: UnixMillis(1), size: 1 };
+            let mut plan = Plan::default();
+            plan.add(VersionPage { versions: vec![only], ..VersionPage::default() }, true);
+            assert_eq!(plan.has_unmarked, !is_latest);
         }
     }
 }

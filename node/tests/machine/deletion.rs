@@ -60,12 +60,14 @@ async fn probe_scripted(answers: &[String]) -> Result<Deletion, StoreError> {
     }
 }
 
-/// The answers of a bucket that delays deletion: to PUT, HEAD, DELETE, and the deletes of the marker and the version.
-fn delaying_bucket() -> [String; 5] {
+/// The answers of a bucket that delays deletion: to PUT, HEAD, DELETE, the deletes of the marker and the version,
+/// and the request for its lifecycle rules.
+fn delaying_bucket() -> [String; 6] {
     [
         answer(200, "", ""),
         answer(200, "x-amz-version-id: data\r\n", ""),
         answer(204, "x-amz-version-id: marker\r\nx-amz-delete-marker: true\r\n", ""),
+        answer(403, "", "AccessDenied"),
         answer(403, "", "AccessDenied"),
         answer(403, "", "AccessDenied"),
     ]
@@ -93,18 +95,45 @@ async fn failed_request_is_never_a_verdict() {
 
 #[tokio::test]
 async fn bucket_at_its_quota_is_judged_by_its_delete_marker() {
-    let [_, _, marker, denied, _] = delaying_bucket();
+    let [_, _, marker, denied, _, rules] = delaying_bucket();
     let full = answer(403, "", "QuotaExceeded");
-    assert_eq!(probe_scripted(&[full.clone(), marker, denied]).await, Ok(Deletion::Delayed));
+    assert_eq!(probe_scripted(&[full.clone(), marker, denied, rules]).await, Ok(Deletion::Delayed));
     let verdict = probe_scripted(&[full, answer(204, "", "")]).await;
     assert!(matches!(verdict, Err(StoreError::Full { .. })), "{verdict:?}");
 }
 
 #[tokio::test]
 async fn object_lock_does_not_hide_the_right_to_delete_versions() {
-    let [put, head, marker, denied, _] = delaying_bucket();
+    let [put, head, marker, denied, ..] = delaying_bucket();
     let verdict = probe_scripted(&[put, head, marker.clone(), answer(204, "", ""), denied, marker]).await;
     assert!(matches!(verdict, Ok(Deletion::Immediate(_))), "{verdict:?}");
+}
+
+fn document(body: &str) -> String {
+    format!("HTTP/1.1 200 X\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+}
+
+#[tokio::test]
+async fn one_day_of_old_versions_is_not_delayed_deletion() {
+    let mut answers = delaying_bucket();
+    answers[5] = document(
+        "<LifecycleConfiguration><Rule><Status>Enabled</Status><NoncurrentVersionExpiration>\
+         <NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration></Rule></LifecycleConfiguration>",
+    );
+    let verdict = probe_scripted(&answers).await;
+    assert!(matches!(&verdict, Ok(Deletion::Immediate(why)) if why.contains("after 1 day")), "{verdict:?}");
+    answers[5] = answer(503, "", "SlowDown");
+    probe_scripted(&answers).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn versioning_without_delete_markers_is_recognised() {
+    for (status, words) in [("Enabled", "is versioned"), ("Suspended", "Turn on bucket versioning")] {
+        let setting =
+            document(&format!("<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>"));
+        let verdict = probe_scripted(&[answer(200, "", ""), answer(200, "", ""), answer(204, "", ""), setting]).await;
+        assert!(matches!(&verdict, Ok(Deletion::Immediate(why)) if why.contains(words)), "{verdict:?}");
+    }
 }
 
 async fn set_versioning(other: &Other, status: &str) {
@@ -133,7 +162,7 @@ async fn verdict_follows_versioning_and_permissions() {
     let is_immediate = |verdict, words: &str| matches!(verdict, Ok(Deletion::Immediate(why)) if why.contains(words));
 
     other.set("policy", documented_policy(&other)).await;
-    assert!(is_immediate(limited.deletion().await, "Turn on bucket versioning"));
+    assert!(is_immediate(limited.deletion().await, "If versioning is off"));
 
     set_versioning(&other, "Enabled").await;
     assert_eq!(limited.deletion().await, Ok(Deletion::Delayed));
@@ -142,7 +171,7 @@ async fn verdict_follows_versioning_and_permissions() {
     assert!(findings.iter().all(|finding| finding.verdict < Verdict::Warning), "{findings:?}");
 
     set_versioning(&other, "Suspended").await;
-    assert!(is_immediate(limited.deletion().await, "Turn on bucket versioning"));
+    assert!(is_immediate(limited.deletion().await, "If versioning is off"));
     assert_eq!(owner.list("").await.unwrap(), []);
 
     other.set("policy", documented_policy(&other).replace(", \"s3:DeleteObject\"", "")).await;

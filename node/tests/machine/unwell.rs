@@ -159,14 +159,13 @@ async fn each_answer_means_the_same_to_everyone() {
     type Expected = fn(&StoreError) -> bool;
     let refused: Expected = |error| matches!(error, StoreError::Refused { .. });
     let unclear: Expected = |error| matches!(error, StoreError::Unclear { .. });
-    let cases: [(&str, Expected); 17] = [
+    let cases: [(&str, Expected); 16] = [
         (error(403, "AccessDenied"), refused),
         (error(403, "SignatureDoesNotMatch"), refused),
         (error(403, "RequestTimeTooSkewed"), refused),
         (error(400, "ExpiredToken"), refused),
         (error(404, "NoSuchKey"), |error| matches!(error, StoreError::NotFound { .. })),
         (error(412, "PreconditionFailed"), |error| matches!(error, StoreError::Exists { .. })),
-        (error(507, "InsufficientStorage"), |error| matches!(error, StoreError::Full { .. })),
         (error(500, "InternalError"), unclear),
         (error(503, "SlowDown"), unclear),
         (error(429, "SlowDown"), unclear),
@@ -192,6 +191,9 @@ async fn each_answer_means_the_same_to_everyone() {
             Ok(()) => assert!(answer.contains("404"), "{answer:?}"),
             Err(error) => assert!(expected(&error), "{answer:?}: {error:?}"),
         }
+    }
+    for (what, error) in saying(error(507, "InsufficientStorage")).await.all().await {
+        assert_eq!(matches!(error, StoreError::Full { .. }), what.contains("put"), "{what}: {error:?}");
     }
     // A bucket that is not there is no answer about an object.
     for (what, error) in saying(error(404, "NoSuchBucket")).await.all().await {

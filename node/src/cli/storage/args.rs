@@ -37,7 +37,8 @@ pub struct BucketArgs {
     /// The prefix of all object names, if the address does not include it.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub prefix: String,
-    /// The region that requests are signed for. Default: the region that the server reports, or us-east-1.
+    /// The region that requests are signed for. Default: the region that the server reports or has in its name, or else
+    /// AWS_REGION, AWS_DEFAULT_REGION or us-east-1.
     #[arg(long)]
     pub region: Option<String>,
     /// Allow plain HTTP to another machine.

@@ -57,7 +57,7 @@ pub fn read_storage(address: &str, options: &BucketArgs, name: &str) -> Result<S
     };
     let mut storage = bucket.storage(name);
     storage.virtual_host |= options.virtual_host;
-    storage.region = options.region.clone().unwrap_or(storage.region);
+    s3::region::choose(&mut storage, options.region.clone(), s3::region::of_environment());
     storage.authorities = options.ca_file.as_deref().map(read_authorities).transpose()?.unwrap_or_default();
     storage.set(StorageFlag::PlainHttp, options.allow_http && s3::is_remote_http(&storage.endpoint));
     Ok(storage)

@@ -50,13 +50,13 @@ pub struct FindingJson {
     check: &'static str,
     verdict: String,
     found: String,
-    follows: &'static str,
+    follows: String,
 }
 
 impl FindingJson {
     /// Converts a finding.
     pub fn new(finding: &Finding) -> Self {
         let Finding { check, verdict, found, follows } = finding;
-        Self { check, verdict: verdict.to_string(), found: found.clone(), follows }
+        Self { check, verdict: verdict.to_string(), found: found.clone(), follows: follows.clone() }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ::env::store::StoreError;
 use hyper::{HeaderMap, Method};
-use protocol::limits::{PUT_TICKET_SECS, STORE_ERROR_BYTES_MAX};
+use protocol::limits::{PUT_TICKET_SECS, STORE_ERROR_BYTES_MAX, STORE_LIST_BYTES_MAX};
 
 use super::{Finding, Probe};
 use crate::s3::{
@@ -29,6 +29,8 @@ pub struct Settings {
     pub keeps_versions: bool,
     /// Whether it is the built-in storage, without a reverse proxy before it.
     pub is_built_in: bool,
+    /// Whether it is the built-in storage, with or without a reverse proxy.
+    pub has_trash: bool,
 }
 
 /// Asks for them.
@@ -81,8 +83,9 @@ pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
         (403, _) => unknown("object_lock", "The credential may not read the Object Lock setting."),
         _ => Finding::note("object_lock", "Objects are not locked.", "Only the credentials' permissions protect them."),
     };
-    let is_built_in = headers.contains_key(built_in::TRASH_HEADER) && !headers.contains_key("server");
-    Ok(Settings { clock, versioning, lock, keeps_versions: enabled, is_built_in })
+    let has_trash = headers.contains_key(built_in::TRASH_HEADER);
+    let is_built_in = has_trash && !headers.contains_key("server");
+    Ok(Settings { clock, versioning, lock, keeps_versions: enabled, is_built_in, has_trash })
 }
 
 fn unknown(check: &'static str, found: &str) -> Finding {
@@ -96,7 +99,8 @@ pub async fn setting(store: &S3ObjectStore, name: &str) -> Result<(u16, HeaderMa
     let status = response.status().as_u16();
     let headers = response.headers().clone();
     let document = match status {
-        200 => body_of(&store.line, &what, response, STORE_ERROR_BYTES_MAX).await?,
+        // A bucket can have a thousand lifecycle rules.
+        200 => body_of(&store.line, &what, response, STORE_LIST_BYTES_MAX).await?,
         _ => error_of(&store.line, &what, response).await,
     };
     Ok((status, headers, String::from_utf8_lossy(&document).into_owned()))

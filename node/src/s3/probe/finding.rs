@@ -36,27 +36,27 @@ pub struct Finding {
     /// What happened.
     pub found: String,
     /// What follows from it and what to do, in a sentence or two; empty if all is as it should be.
-    pub follows: &'static str,
+    pub follows: String,
 }
 
 impl Finding {
     /// As it should be.
     pub fn good(check: &'static str, found: impl Into<String>) -> Self {
-        Self { check, verdict: Verdict::Good, found: found.into(), follows: "" }
+        Self { check, verdict: Verdict::Good, found: found.into(), follows: String::new() }
     }
 
     /// Something to know.
-    pub fn note(check: &'static str, found: impl Into<String>, follows: &'static str) -> Self {
-        Self { check, verdict: Verdict::Note, found: found.into(), follows }
+    pub fn note(check: &'static str, found: impl Into<String>, follows: &str) -> Self {
+        Self { check, verdict: Verdict::Note, found: found.into(), follows: follows.into() }
     }
 
     /// A danger.
-    pub fn warning(check: &'static str, found: impl Into<String>, follows: &'static str) -> Self {
-        Self { check, verdict: Verdict::Warning, found: found.into(), follows }
+    pub fn warning(check: &'static str, found: impl Into<String>, follows: &str) -> Self {
+        Self { check, verdict: Verdict::Warning, found: found.into(), follows: follows.into() }
     }
 
     /// Not to be used like this.
-    pub fn bad(check: &'static str, found: impl Into<String>, follows: &'static str) -> Self {
-        Self { check, verdict: Verdict::Bad, found: found.into(), follows }
+    pub fn bad(check: &'static str, found: impl Into<String>, follows: &str) -> Self {
+        Self { check, verdict: Verdict::Bad, found: found.into(), follows: follows.into() }
     }
 }

@@ -22,7 +22,7 @@ use data_encoding::HEXLOWER;
 use protocol::{ids::Sha256, wire::PutTicket};
 
 pub use self::finding::{Finding, Verdict};
-use super::{deletion, object_store::S3ObjectStore};
+use super::{deletion, lifecycle, object_store::S3ObjectStore};
 
 /// The check of whether the server obeys headers that were not signed.
 pub const UNSIGNED_HEADERS: &str = "unsigned_headers";
@@ -82,6 +82,10 @@ impl<'a> Probe<'a> {
             or_untested("expired_tickets", writes::expired(self).await)?,
             or_untested("private", bucket::private(self).await)?,
             settings.versioning,
+            or_untested(
+                "lifecycle",
+                lifecycle::finding(self.store, settings.keeps_versions, settings.has_trash).await,
+            )?,
             settings.lock,
             or_untested("overwrite", writes::overwriting(self, settings.keeps_versions).await)?,
         ]);
@@ -148,11 +152,10 @@ impl<'a> Probe<'a> {
                 CHECK,
                 "Deletion is delayed: the credential may delete, but cannot remove the copy that the storage keeps.",
             ),
-            (Deletion::Immediate(_), 0) => Finding::warning(
+            (Deletion::Immediate(why), 0) => Finding::warning(
                 CHECK,
                 "The credential may delete objects permanently.",
-                "One compromised orchestrator could destroy this repository. Turn on bucket versioning, and use a \
-                 credential that has s3:DeleteObject, which pruning needs, but not s3:DeleteObjectVersion.",
+                &format!("One compromised orchestrator could destroy this repository. {why}"),
             ),
             _ => Finding::note(
                 CHECK,

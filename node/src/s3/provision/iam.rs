@@ -8,7 +8,12 @@ use serde_json::Value;
 use super::Admin;
 use crate::{
     env::OsRandom,
-    s3::{S3Storages, location::invalid, region, response::element},
+    s3::{
+        S3Storages,
+        location::invalid,
+        region::{Partition, is_aws},
+        response::element,
+    },
 };
 
 /// The part of the bucket's name that fits into a user name of 64 characters.
@@ -17,7 +22,7 @@ const BUCKET_CHARS_MAX: usize = 44;
 /// The IAM endpoint that belongs to a storage, if it has one.
 pub fn endpoint_for(storage: &Storage) -> Option<String> {
     let named = std::env::var("AWS_ENDPOINT_URL_IAM").ok().filter(|url| !url.is_empty());
-    named.or_else(|| storage.endpoint.ends_with(".amazonaws.com").then(|| "https://iam.amazonaws.com".into()))
+    named.or_else(|| is_aws(storage).then(|| format!("https://{}", Partition::of(&storage.region).iam_host)))
 }
 
 /// Creates a user and its key. Returns the key, and the user in words.
@@ -27,7 +32,8 @@ pub async fn create_key(
     credential: &StorageCredential,
     policy: &Value,
 ) -> Result<(StorageCredential, String), StoreError> {
-    let mut service = Storage { endpoint: endpoint.into(), region: region::DEFAULT.into(), ..storage.clone() };
+    let region = Partition::of(&storage.region).iam_region.into();
+    let mut service = Storage { endpoint: endpoint.into(), region, ..storage.clone() };
     (service.virtual_host, service.authorities) = (false, Vec::new());
     // These calls are not idempotent, so they are not repeated.
     let admin = Admin { store: storages.s3_store(&service, credential)?, storages };

@@ -19,6 +19,7 @@ use protocol::{
 use super::{
     S3Storages,
     body::error_of,
+    lifecycle::Rules,
     location::invalid,
     object_store::S3ObjectStore,
     policy::user_policy,
@@ -68,7 +69,16 @@ pub async fn run(
         true => vec![format!("The bucket {} exists already, so its settings were left as they are.", storage.bucket)],
         false => admin.create_bucket(storage).await?,
     };
-    let policy = user_policy(&storage.bucket, &storage.prefix);
+    // A key that was made elsewhere may not be allowed to read the rules.
+    if exists
+        && !with_key
+        && let Ok(Some(rules)) = Rules::read(&admin.store).await
+    {
+        notes.extend(rules.short_undo_period().map(|rule| format!("{rule} Keep them for at least 14 days.")));
+    }
+    // MinIO knows only the standard partition, whatever its region is called.
+    let partition = region::Partition::of(if is_minio { region::DEFAULT } else { &storage.region });
+    let policy = user_policy(partition.name, &storage.bucket, &storage.prefix);
     let (key, owner) = match api.filter(|_| with_key) {
         None => return Ok(Provisioned { credential: None, notes }),
         Some(KeyApi::Minio) => (minio::create_key(&admin, credential, &policy).await?, "the administrator".into()),

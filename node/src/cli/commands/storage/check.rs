@@ -28,8 +28,8 @@ const WIDTH: usize = 76;
 ///
 /// Some S3 servers accept options that they do not enforce, so each guarantee is tested with real requests: whether
 /// written objects can be read back, whether tickets are enforced, whether the credential can delete or overwrite
-/// objects, versioning, object locks and the server's clock. The test objects are written under cluster/probe, and are
-/// deleted afterwards if the credential allows it.
+/// objects, versioning, lifecycle rules, object locks and the server's clock. The test objects are written under
+/// cluster/probe, and are deleted afterwards if the credential allows it.
 ///
 /// You must supply the credential, because the orchestrators keep theirs encrypted. You can also test a new credential
 /// before you give it to them.
@@ -84,7 +84,7 @@ fn table(findings: &[Finding]) -> String {
     for finding in findings {
         let check = finding.check.replace('_', " ");
         rows.push(vec![finding.verdict.to_string(), check, finding.found.clone()]);
-        rows.extend(wrapped(finding.follows).into_iter().map(|line| vec![String::new(), String::new(), line]));
+        rows.extend(wrapped(&finding.follows).into_iter().map(|line| vec![String::new(), String::new(), line]));
     }
     human::columns(&rows, &[])
 }

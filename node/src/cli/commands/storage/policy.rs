@@ -11,7 +11,7 @@ use crate::{
         storage::{chosen, storages},
     },
     error::CliError,
-    s3,
+    s3::{self, region},
     terminal::{json_help, output::Output},
 };
 
@@ -35,6 +35,9 @@ pub struct Args {
     /// The prefix of all object names in that bucket.
     #[arg(long, default_value = "", hide_default_value = true, requires = "bucket")]
     prefix: String,
+    /// The AWS region of that bucket, which selects the partition in the ARNs. Default: AWS_REGION.
+    #[arg(long, requires = "bucket")]
+    region: Option<String>,
     /// Print a bucket policy for the user with this ARN, instead of a policy to attach to the user.
     #[arg(long, value_name = "ARN")]
     principal: Option<String>,
@@ -48,12 +51,12 @@ struct Report {
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let (bucket, prefix) = match args.bucket {
-        Some(bucket) => (bucket, args.prefix.trim_matches('/').to_owned()),
+    let (region, bucket, prefix) = match args.bucket {
+        Some(bucket) => (args.region.or_else(region::of_environment), bucket, args.prefix.trim_matches('/').to_owned()),
         None => {
             let known = OperatorSession::with(&args.home, async |session| storages(session).await).await;
             let storage = chosen(&known?, args.name.as_deref())?;
-            (storage.bucket, storage.prefix)
+            (region::is_aws(&storage).then_some(storage.region), storage.bucket, storage.prefix)
         }
     };
     // A wildcard in either would widen the policy.
@@ -61,9 +64,12 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         return Err(CliError::usage(format!("{bucket:?} with the prefix {prefix:?} is not a storage's location"))
             .hint("Give the bucket's name alone to --bucket, and a path such as home/laptops to --prefix."));
     }
+    // A user and a bucket are always in the same partition.
+    let of_principal = args.principal.as_deref().and_then(|arn| arn.strip_prefix("arn:")?.split(':').next());
+    let partition = of_principal.unwrap_or(region::Partition::of(&region.unwrap_or_default()).name);
     let policy = match &args.principal {
-        Some(principal) => s3::bucket_policy(&bucket, &prefix, principal),
-        None => s3::user_policy(&bucket, &prefix),
+        Some(principal) => s3::bucket_policy(partition, &bucket, &prefix, principal),
+        None => s3::user_policy(partition, &bucket, &prefix),
     };
     let report = Report { policy };
     output.result(&report, || format!("{:#}", report.policy));

@@ -118,6 +118,10 @@ fn explain(error: UndeleteError, name: &str) -> CliError {
             CliError::invalid(format!("the bucket of {name:?} is not versioned, so deleted objects cannot be restored"))
                 .hint("Turn on bucket versioning to be able to undo future deletes.")
         }
+        UndeleteError::NoMarkers => {
+            CliError::invalid(format!("the bucket of {name:?} keeps deleted objects without delete markers"))
+                .hint(format!("Restore their old versions with the provider's tools. {}", reindex_advice(&word(name))))
+        }
         UndeleteError::Store(error @ StoreError::Refused { .. }) => CliError::from(error).hint(
             "Give the credential of the bucket's owner. It needs s3:ListBucketVersions and s3:DeleteObjectVersion.",
         ),
