@@ -53,7 +53,13 @@ impl Secrets {
         Ok(self.marked(repository)?)
     }
 
-    /// The same store, for callers that ask about its marker.
+    /// The stores of all storages whose credential this orchestrator has.
+    pub fn stores(&self) -> Vec<Arc<VerifiedStore>> {
+        let repositories: Vec<_> = self.0.records.read().storages().map(|storage| storage.repository).collect();
+        repositories.iter().filter_map(|repository| self.marked(repository).ok()).collect()
+    }
+
+    /// The store of a repository, for callers that ask about its marker.
     pub fn marked(&self, repository: &RepositoryId) -> Result<Arc<VerifiedStore>, Failure> {
         let inner = &*self.0;
         let records = inner.records.read();

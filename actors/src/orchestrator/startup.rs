@@ -156,6 +156,7 @@ impl State {
         background::start("retention", &supervisor, Box::pin(jobs::retention::run(context.clone()))).await?;
         background::start("pruning", &supervisor, Box::pin(jobs::prune::run(context.clone()))).await?;
         background::start("the audit of pruning", &supervisor, Box::pin(jobs::audit::run(context.clone()))).await?;
+        background::start("the lifecycle check", &supervisor, Box::pin(jobs::lifecycle::run(context.clone()))).await?;
         if let Some(keyset) = founding {
             let members: BTreeMap<u64, NodeId> =
                 keyset.orchestrators.iter().map(|member| (member.voter, member.id())).collect();

@@ -84,6 +84,14 @@ pub fn audit_failed(finding: &str) -> HealthIssue {
     concern("audit", Severity::Critical, format!("An orchestrator's audit has found that {finding}."), advice.into())
 }
 
+/// A lifecycle rule deletes live objects in this storage. `rule` is a sentence that describes it.
+pub fn expiring(storage: &str, rule: &str) -> HealthIssue {
+    let text = format!("The storage {storage:?} is set to destroy backups. {rule}");
+    let advice = "Remove that expiration from the bucket: even the newest snapshots reuse old objects. On a versioned \
+                  bucket, `nuthatch storage undelete` brings back the objects that have expired.";
+    concern("lifecycle", Severity::Critical, text, advice.into())
+}
+
 /// A storage refuses to read this object, because it is in an archive class.
 pub fn archived(example: &str) -> HealthIssue {
     let text =

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The kinds of concerns about clients, and then those about the cluster.
-pub const KINDS: [&str; 25] = [
+pub const KINDS: [&str; 26] = [
     "late",
     "damaged",
     "unfounded",
@@ -55,6 +55,7 @@ pub const KINDS: [&str; 25] = [
     "prune",
     "audit",
     "archived",
+    "lifecycle",
 ];
 /// How long a client may be without a recovery kit before somebody should look.
 const KIT_SECS: u64 = 24 * 3600;

@@ -7,6 +7,7 @@ pub mod audit;
 pub mod background;
 pub mod enrollment_secrets;
 pub mod ledger_backup;
+pub mod lifecycle;
 pub mod prune;
 pub mod retention;
 pub mod roster;

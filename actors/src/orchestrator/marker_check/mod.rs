@@ -8,6 +8,7 @@
 //! this repository. Nothing counts as written if the marker is gone afterwards, if the object has another
 //! length, or if the storage says that the object exists already and does not show it.
 
+mod expiry;
 #[cfg(test)]
 mod tests;
 
@@ -80,6 +81,7 @@ pub struct VerifiedStore {
     read_at: Mutex<Option<Duration>>,
     /// The time of the last check for upload tickets. It is locked during the check, so callers share it.
     ticket_check: tokio::sync::Mutex<Option<Duration>>,
+    expiry: Mutex<expiry::Expiry>,
 }
 
 impl VerifiedStore {
@@ -87,7 +89,16 @@ impl VerifiedStore {
     pub fn new(store: Arc<dyn ObjectStore>, storage: &Storage, clock: Arc<dyn Clock>) -> Self {
         let (repository, name) = (storage.repository, storage.name.clone());
         let (last, read_at) = (Mutex::new(Marker::Ours), Mutex::default());
-        Self { store, clock, repository, name, last, read_at, ticket_check: Default::default() }
+        Self {
+            store,
+            clock,
+            repository,
+            name,
+            last,
+            read_at,
+            ticket_check: Default::default(),
+            expiry: Mutex::default(),
+        }
     }
 
     /// Reads the marker.
@@ -262,6 +273,10 @@ impl ObjectStore for VerifiedStore {
         // The probe writes an object.
         self.marked().await?;
         self.store.deletion().await
+    }
+
+    async fn expiry(&self) -> Result<Option<String>, StoreError> {
+        self.store.expiry().await
     }
 
     async fn is_full(&self) -> Result<bool, StoreError> {

@@ -229,6 +229,7 @@ pub async fn examine(context: &Context) -> wire::NodeDiagnostics {
 /// Asks a storage for its marker. What went wrong, for a person.
 async fn reach(context: &Context, repository: &RepositoryId) -> Result<(), String> {
     let store = context.secrets.marked(repository).map_err(|failure| failure.message)?;
+    store.request_expiry_check();
     match tokio::time::timeout(STORAGE_TIMEOUT, store.marker()).await {
         Ok(Ok(Marker::Missing)) => {
             Err("its marker is missing: check that its disk is mounted and that the bucket is right. If its data is \
@@ -279,6 +280,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
     own.extend(context.peers.copies().iter().map(|(node, at)| issues::copied_orchestrator(&node.name, at)));
     own.extend(context.audit_finding.read().clone());
     own.extend(context.scrubber.archived(context.env.clock.monotonic()).map(|key| issues::archived(&key.to_string())));
+    own.extend(context.secrets.stores().iter().filter_map(|store| store.expiry_issue()).map(|(_, issue)| issue));
     own.extend(context.unreached.read().iter().take(UNREACHED_MAX).map(|target| issues::unreached(target)));
     let (records, ledger) = (context.records.set().read(), context.log.ledger().read());
     let (number, roster) = (records.keyset().map_or(0, |(number, _)| number), records.roster());

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use self::proxy::{Proxy, Quirk};
 use super::{
+    agent::eventually,
     fleet::{Done, Fleet, nuthatch, put, run},
     kits::keep,
     shared::{number, plant, published},
@@ -120,6 +121,32 @@ fn a_body_limit_and_a_quota_are_named() {
     join(&fleet);
     let refused = fleet.client("a", &["snapshot", "create", &fleet.file("source"), "--retry-for", "1s"]);
     refused.fails(1, "denied", &["no space", "raise the quota"]);
+}
+
+#[test]
+fn an_announced_expiry_is_critical_until_the_rule_is_removed() {
+    let (fleet, proxy) = start(&[Quirk::Expiration]);
+    assert_eq!(verdict(&add(&fleet, &proxy, &[]).well(), "lifecycle"), "bad");
+    join(&fleet);
+    fleet.back_up("a").well();
+    let is_critical = || fleet.operator(&["cluster", "status"]).json()["problems"].to_string().contains("old-backups");
+    eventually(is_critical, |is| *is);
+    proxy.set(&[]);
+    eventually(is_critical, |is| !is);
+}
+
+#[test]
+fn arns_follow_the_partition_of_the_region() {
+    for (more, partition) in [
+        (&[][..], "aws-cn"),
+        (&["--region=us-gov-east-1"], "aws-us-gov"),
+        (&["--region=eu-west-1"], "aws"),
+        (&["--principal=arn:aws-us-gov:iam::1:user/a"], "aws-us-gov"),
+    ] {
+        let done =
+            run(nuthatch().args(["storage", "policy", "--bucket=backups"]).args(more).env("AWS_REGION", "cn-north-1"));
+        assert_eq!(done.stdout.matches(&format!("arn:{partition}:s3:::backups")).count(), 4, "{done:?}");
+    }
 }
 
 #[tokio::test]

@@ -30,6 +30,8 @@ pub enum Quirk {
     Region,
     /// MinIO and SeaweedFS obey an unsigned `x-amz-copy-source`.
     CopySource,
+    /// A lifecycle rule that the credential cannot read expires packs and test objects, but not the marker.
+    Expiration,
 }
 
 #[derive(Default)]
@@ -201,6 +203,9 @@ fn forward(state: &Mutex<State>, behind: &str, mut request: Request) -> Option<V
         );
     }
     let mut more = if archived.contains(&path) { "x-amz-storage-class: GLACIER\r\n" } else { "" }.to_owned();
+    if has(Quirk::Expiration) && (path.contains("/pack/") || path.contains("/probe/")) {
+        more += "x-amz-expiration: expiry-date=\"Fri, 01 Jan 2100 00:00:00 GMT\", rule-id=\"old-backups\"\r\n";
+    }
     more += if has(Quirk::BodyLimit) { "server: nginx\r\n" } else { "" };
     Some([&answer[..end], more.as_bytes(), &answer[end..]].concat())
 }

@@ -250,6 +250,10 @@ impl Watch {
                 }
             }
         }
+        for store in context.secrets.stores() {
+            holding.extend(store.expiry_issue().map(|(storage, issue)| unowned(storage, issue)));
+            unknown.extend((!store.is_expiry_known()).then_some("lifecycle"));
+        }
         if context.log.time().is_none() {
             let text = "The orchestrators' clocks disagree, so late backups cannot be detected.";
             holding.push(condition("clocks", Severity::Critical, &cluster, text));

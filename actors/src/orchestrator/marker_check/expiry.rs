@@ -1,0 +1,60 @@
+//! The last known answer to whether a storage deletes live objects by a lifecycle rule.
+
+use std::{
+    sync::{MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use control::health::issues;
+use protocol::replicated::HealthIssue;
+
+use super::VerifiedStore;
+
+/// The time between two checks. Rules count in days, and providers charge for requests.
+const INTERVAL: Duration = Duration::from_secs(3600);
+/// The same after a check that failed or found a rule.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
+/// The longest time for which one storage delays the checks of the others.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub(super) struct Expiry {
+    /// The time of the next check, by the monotonic clock.
+    due: Duration,
+    is_known: bool,
+    rule: Option<String>,
+}
+
+impl VerifiedStore {
+    /// Asks the storage, if that is due. Without an answer, the last one stands.
+    pub async fn check_expiry(&self) {
+        let now = self.clock.monotonic();
+        if now < self.expiry_state().due {
+            return;
+        }
+        self.expiry_state().due = now + RECHECK_INTERVAL;
+        if let Ok(Ok(rule)) = tokio::time::timeout(TIMEOUT, self.store.expiry()).await {
+            let due = now + if rule.is_some() { RECHECK_INTERVAL } else { INTERVAL };
+            *self.expiry_state() = Expiry { due, is_known: true, rule };
+        }
+    }
+
+    /// Makes the next check due now, because an admin is looking at the cluster.
+    pub fn request_expiry_check(&self) {
+        self.expiry_state().due = Duration::ZERO;
+    }
+
+    /// Whether any check has had an answer.
+    pub fn is_expiry_known(&self) -> bool {
+        self.expiry_state().is_known
+    }
+
+    /// The storage's name and the health issue, if the last check found a rule.
+    pub fn expiry_issue(&self) -> Option<(String, HealthIssue)> {
+        self.expiry_state().rule.as_ref().map(|rule| (self.name.clone(), issues::expiring(&self.name, rule)))
+    }
+
+    fn expiry_state(&self) -> MutexGuard<'_, Expiry> {
+        self.expiry.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
