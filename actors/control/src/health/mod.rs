@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// The kinds of concerns about clients, and then those about the cluster.
-pub const KINDS: [&str; 26] = [
+pub const KINDS: [&str; 27] = [
     "late",
     "damaged",
     "unfounded",
@@ -58,6 +58,7 @@ pub const KINDS: [&str; 26] = [
     "prune",
     "audit",
     "archived",
+    "lifecycle",
 ];
 /// How long a client may be without a recovery kit before somebody should look.
 const KIT_SECS: u64 = 24 * 3600;
