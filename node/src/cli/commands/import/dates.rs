@@ -47,7 +47,7 @@ fn replace(name: &str, format: &str, year: u64) -> String {
         });
         if let Some(after) = after_date {
             kept.push('*');
-            rest = skip_time(after);
+            rest = skip_time(after, format == "Y");
         } else {
             // A date does not begin in the middle of a word or a number.
             let (token, after) = rest.split_at(digits(rest).max(word(rest).len()).max(first.len_utf8()));
@@ -89,14 +89,15 @@ fn field(text: &str, letter: char, year: u64) -> Option<&str> {
 }
 
 /// Skips the numbers and words after the start of a date that belong to it.
-fn skip_time(mut text: &str) -> &str {
+fn skip_time(mut text: &str, lacks_month: bool) -> &str {
     loop {
         let rest = text.trim_start_matches(|it: char| it.is_ascii_digit() || SEPARATORS.contains(&it));
         let (word, after) = rest.split_at(word(rest).len());
         let follows_number = text[..text.len() - rest.len()].ends_with(|it: char| it.is_ascii_digit());
         let is_unit =
             follows_number && matches!(word, "h" | "m" | "s") || matches!(word, "W" | "Q") && digits(after) > 0;
-        let is_name = after_name(rest, WEEKDAYS).or_else(|| after_name(rest, MONTHS)).is_some();
+        let is_name = after_name(rest, WEEKDAYS).is_some() && digits(after) == 0
+            || lacks_month && after_name(rest, MONTHS).is_some();
         if !is_unit && !is_name && !TIME_WORDS.split(' ').any(|known| known == word) {
             return rest;
         }
@@ -144,6 +145,9 @@ mod tests {
             for date in ["2024-03-01", "2024-03-01_12:30", "01.03.2024", "20240301"] {
                 assert_eq!(without_dates(&format!("{name}-{date}"), MADE), format!("{name}-*"), "{date}");
             }
+        }
+        for name in ["jan", "mon1"] {
+            assert_eq!(without_dates(&format!("2024-03-01-{name}"), MADE), format!("*{name}"));
         }
         for name in ["monday20", "vm-100101", "10.11.12.13", "sun", "may"] {
             assert_eq!(without_dates(name, MADE), name);
