@@ -130,7 +130,7 @@ pub async fn check_deletion(
         Deletion::Delayed => Ok(()),
         Deletion::Immediate(_) if options.irreversible => Ok(()),
         Deletion::Immediate(why) => Err(Failure::invalid(format!(
-            "this storage deletes at once, so a mistake or a compromised orchestrator could not be undone. {why} To prune \
+            "this storage is not known to keep deleted objects safe for 14 days, so a mistake could be final. {why} To prune \
              it as it is, add --irreversible"
         ))),
         Deletion::Refused(why) => {
