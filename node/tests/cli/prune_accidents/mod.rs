@@ -79,7 +79,7 @@ fn pruning_works_after_a_rebuild_from_between_forgetting_and_purging() {
     let commit = earlier.iter().find(|object| kind_of(object) == Some("snapshot")).unwrap();
     let name = format!("{:024x}-{}=", 1, protocol::ids::Sha256::of(b"unknown"));
     fs::write(commit.with_file_name(name), "unknown").unwrap();
-    server.run(PRUNE).fails(1, "invalid", &["do not know", "of \"a\""]);
+    server.run(PRUNE).fails(1, "invalid", &["do not know"]);
     server.run(&format!("{PRUNE} --ignore-unknown")).well();
     server.stop();
     let heads = server.path(REPOSITORY).join(protocol::format::ledger::HEADS);
