@@ -1,7 +1,7 @@
 //! A client's configuration: the signed records that it fetches from an orchestrator and verifies.
 //!
-//! Invariant: nothing is in it that the newest root key that was seen, or an admin of its keyset, has not signed, itself or by
-//! its hash; and no secret that one of them has not sealed, or committed to (I1).
+//! Invariant: every record is signed, directly or by hash, by the newest known root key or an admin of its keyset.
+//! Every secret was encrypted or committed to by one of them (I1).
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,27 +28,25 @@ use protocol::{
 use super::policy::Followed;
 use crate::net::{Peer, Trust};
 
-/// How long an orchestrator may take to show its records: it looks them up in memory.
+/// The timeout for fetching records, which orchestrators serve from memory.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a client works by.
+/// A client's verified configuration.
 pub struct Configuration {
     /// Its domain.
     pub domain: Domain,
-    /// Where it backs up to.
+    /// The storage for new backups.
     pub storage: Storage,
     /// Its policy and orders.
     pub followed: Arc<Followed>,
-    /// Why its policy is not known, if it is not: then it can only read.
+    /// The reason why the policy is unavailable. If set, the client can only read.
     pub lacks: Option<Failure>,
-    /// All that it was told. Of the policies in it, only those count that the index names: no other is checked.
+    /// All received records. Only the policies that the index names are verified.
     pub records: RecordSet,
-    /// What of that need not be checked again.
     pub verified: Verified,
 }
 
-/// Records that were opened, by their hashes. A configuration is mostly what the one before was, and
-/// signatures are what takes the time.
+/// Hashes of verified records. Most records do not change between fetches, and signature checks are slow.
 #[derive(Debug, Clone, Default)]
 pub struct Verified(Vec<Hash>);
 
@@ -66,7 +64,7 @@ impl Verified {
 }
 
 impl Configuration {
-    /// Reads that of a domain's members, without any policy.
+    /// Reads a domain's configuration, without policies.
     pub fn read(signed: Vec<SignedRecord>, trust: &Trust, domain: &DomainId) -> Result<Self, Failure> {
         Self::of(Verified::default().open(signed, trust)?, trust, domain)
     }
@@ -92,7 +90,7 @@ impl Configuration {
         Ok(Self { domain, storage, followed, lacks: None, records, verified })
     }
 
-    /// The same for a client, with all of its policies, and the orders that it believes at this time.
+    /// Reads a client's configuration, with its policies and currently valid orders.
     pub fn of_client(
         signed: Vec<SignedRecord>,
         verified: &Verified,
@@ -128,12 +126,12 @@ impl Configuration {
         ))
     }
 
-    /// Where a repository lies in which the client has stored, or is to.
+    /// The storage of a repository that the client uses or has used.
     pub fn storage_of(&self, repository: &RepositoryId) -> Result<&Storage, Failure> {
         self.records.storage(repository).ok_or_else(|| forged("the storage that holds this snapshot"))
     }
 
-    /// The versions of domain, storages, and the policy index if it goes by that: the least there is, of an index that is not there.
+    /// The versions of the domain, the storages and, if followed, the policy index. An absent index has the lowest one.
     pub fn versions(&self) -> Vec<(Subject, Version)> {
         let storages = self.records.storages().map(|storage| Subject::Storage(storage.repository));
         let index = self.lacks.is_none().then_some(Subject::Policies);
@@ -143,12 +141,12 @@ impl Configuration {
             .collect()
     }
 
-    /// The key to which the root wants members to seal what opens their backups.
+    /// The domain's escrow key, as signed by the root key.
     pub fn escrow(&self) -> Option<EscrowKey> {
         self.domain.escrow(self.records.root())
     }
 
-    /// The newest generation that is believed.
+    /// The domain's newest generation, capped at the last that the keyset allows.
     fn generation(&self) -> u32 {
         self.domain.generation.min(keys::last_generation(self.records.keyset().map_or(0, |(number, _)| number)))
     }
@@ -158,8 +156,7 @@ impl Configuration {
         known.generation() < self.generation() || known.index.newest().number < IndexKeys::number_of(self.generation())
     }
 
-    /// Asks the orchestrator that has told this for the domain's index keys. What is sealed for the caller is among the
-    /// records then.
+    /// Fetches the domain's index keys, and adds the caller's encrypted member secrets to the records.
     pub async fn ask_secrets(&mut self, peer: &Peer) -> Result<IndexKeys, Failure> {
         let wire::LaterSecrets { generations, index } = peer.call(wire::GetSecrets {}, TIMEOUT).await?;
         let is_sealed = |record: &Record| matches!(record.subject(), Subject::MemberSecrets(_));

@@ -1,7 +1,7 @@
 //! The client role: enrollment, backup, restore and verification.
 //!
-//! Invariant: what a client works by - domain, storage - comes from records that
-//! an admin of the newest keyset signed, no older than any it has seen (I1).
+//! Invariant: a client's domain and storage come from records that an admin of the newest keyset has signed, and that
+//! are no older than any it has seen (I1).
 
 pub mod agent;
 mod backup;
@@ -57,14 +57,13 @@ use crate::{
     shared::Shared,
 };
 
-/// How long an orchestrator may take to have a redemption decided.
+/// The timeout for redeeming a token.
 pub(crate) const REDEEM_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long an orchestrator may keep a client waiting for news: less than it works on any
-/// request, and each time costs both of them a little.
+/// The long-poll timeout: below the orchestrators' request limit, but long because each poll has a cost.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(50);
 
-/// What a person can do at a client when all orchestrators have moved.
+/// The advice shown when all orchestrators have moved.
 const REMEDY: Remedy = Remedy {
     text: "run `nuthatch reconnect HOST:PORT` with the new address of any one. If they are lost, use --from-storage \
            to read backups without them",
@@ -86,13 +85,13 @@ pub struct Client {
     verified: Verified,
     /// The policy in that.
     followed: Option<Arc<Followed>>,
-    /// Who can open its backups, as orchestrators have last confirmed.
+    /// The key ring custody that orchestrators last confirmed.
     deposited: Shared<Option<Custody>>,
     /// The storage that was used last, so that the next job finds its connections open.
     last_store: Shared<Option<OpenStore>>,
 }
 
-/// How much a job may use.
+/// A job's resource limits.
 #[derive(Debug, Clone, Copy)]
 pub struct JobLimits {
     /// Memory for file contents on their way, in bytes.
@@ -107,10 +106,10 @@ impl Default for JobLimits {
     }
 }
 
-/// What a configuration has to have.
+/// The parts of a configuration that an operation requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// Enough to read: no policy that is lost, or of a later program, is in the way of a restore.
+    /// Enough to read, so that a lost or too new policy cannot block a restore.
     Storage,
     Policy,
 }
@@ -137,19 +136,19 @@ impl Client {
         })
     }
 
-    /// Looks for the orchestrators at a new address, and keeps where it finds them. Who is there.
+    /// Finds an orchestrator at a new address, saves the address and returns the orchestrator.
     pub async fn reconnect(env: &Env, address: &str) -> Result<Orchestrator, Failure> {
         let mut client = Self::open(env, Pace::Busy)?;
         let found = client.link.find(address).await;
         if found.is_ok() {
-            // It knows where the others are, or will: then the next command learns it.
+            // Try to learn the other addresses. Otherwise the next command does.
             let _ = tokio::time::timeout(configuration::TIMEOUT, client.refresh()).await;
         }
         client.close().await?;
         found
     }
 
-    /// How the log knows this machine.
+    /// This machine's enrollment in the ledger.
     pub fn enrollment(&self) -> &Enrollment {
         &self.enrollment
     }
@@ -159,12 +158,12 @@ impl Client {
         self.profile.is_replaced(&*self.env.disk)
     }
 
-    /// The version of each record that it works by.
+    /// The version of each record in use.
     pub fn works_by(&self) -> &BTreeMap<Subject, Version> {
         self.profile.works_by()
     }
 
-    /// Its policy, as an orchestrator has told it last.
+    /// The most recently fetched policy.
     pub fn followed(&self) -> Option<Arc<Followed>> {
         self.followed.clone()
     }
@@ -174,15 +173,14 @@ impl Client {
         &self.link
     }
 
-    /// Says goodbye, and keeps what was learnt about the orchestrators.
+    /// Closes the connection, and saves the orchestrators' addresses and keys.
     pub async fn close(mut self) -> Result<(), Failure> {
         self.link.close().await;
         self.keep_trust();
         Ok(())
     }
 
-    /// Keeps what was learnt for the next time. A full disk is no reason not to restore to another,
-    /// and a backup that was made was made.
+    /// Saves the profile. Errors are only logged: a full disk must not fail a restore or a committed backup.
     fn keep_profile(&mut self) {
         if let Err(error) = self.profile.keep(&*self.env.disk) {
             tracing::warn!(%error, "cannot save the orchestrators' addresses and keys; check whether the disk is full");
@@ -190,7 +188,7 @@ impl Client {
         self.link.note_told(&self.profile.trust().addresses);
     }
 
-    /// What jobs are given that read what a client made, or write as this one.
+    /// Builds the context for jobs that read a client's snapshots or write this client's.
     fn context(
         &self,
         configuration: &Configuration,
@@ -219,7 +217,7 @@ impl Client {
         self.keys_with(configuration, (whose, &configuration.storage.repository), &self.welcome.index)
     }
 
-    /// The same for any repository that its policy has named, and with these index keys, too.
+    /// Builds the keys for a client and repository, with additional index keys.
     fn keys_with(
         &self,
         configuration: &Configuration,
@@ -234,17 +232,15 @@ impl Client {
         Keys::new(domain, author, &self.welcome.generations, index)
     }
 
-    /// Fetches and checks the records that the client works by, and keeps what was
-    /// learnt about the orchestrators.
+    /// Fetches and verifies the configuration, and saves the orchestrators' addresses and keys.
     pub async fn refresh(&mut self) -> Result<(), Failure> {
         self.configure().await?;
         self.keep_trust();
         Ok(())
     }
 
-    /// Waits until the orchestrator in use has other records for this client than it has
-    /// seen, and takes them over as `refresh` does; or until there was no news for a
-    /// while. Whether there was. One attempt: `Retry` says that it can be made elsewhere.
+    /// Long-polls for a changed configuration, and applies it as `refresh` does. Returns whether there was one. Makes
+    /// one attempt; on `Retry` another orchestrator can be tried.
     pub async fn watch(&mut self) -> Result<bool, Failure> {
         let (link, this) = (&self.link, &*self);
         let watched = link.once(|peer| async move {
@@ -263,8 +259,7 @@ impl Client {
         }
     }
 
-    /// Fetches the records that the client works by, and checks them; and the secrets that its domain has got since.
-    /// An orchestrator that lags or lies is left for another.
+    /// Fetches and verifies the configuration and new domain secrets. Fails over if the answer is stale or forged.
     async fn configure(&mut self) -> Result<Configuration, Failure> {
         self.configure_for(Need::Policy).await
     }
@@ -283,7 +278,7 @@ impl Client {
         Ok(configuration)
     }
 
-    /// The same with its edition, and the index keys if there are new ones. Nothing of it is kept.
+    /// Fetches the configuration, its edition and any new index keys, without applying them.
     async fn fetch_configuration(&self, need: Need) -> Result<(Configuration, Hash, Option<IndexKeys>), Failure> {
         let fetched = self.link.exchange(|peer| async move {
             let signed = peer.call(wire::Configure {}, configuration::TIMEOUT).await?;
@@ -295,7 +290,7 @@ impl Client {
         fetched.await
     }
 
-    /// A configuration as it came, if it is good, and its edition.
+    /// Verifies a received configuration, and returns it with its edition.
     fn read_answer(&self, signed: Vec<SignedRecord>, need: Need) -> Result<(Configuration, Hash), Failure> {
         let edition = wire::Watch::edition(&signed);
         let read = || {
@@ -315,7 +310,7 @@ impl Client {
         read().map_err(|failure: Failure| Failure::retry(failure.message))
     }
 
-    /// From now on the client works by this, and by nothing older.
+    /// Applies a configuration. Older versions are rejected from now on.
     fn take_over(&mut self, configuration: &Configuration, edition: Hash) -> Result<(), Failure> {
         let is_new = self.profile.raise_floors(&configuration.versions())?;
         let has_more = self.profile.welcome.replace(self.welcome.clone()).is_none_or(|before| before != self.welcome);

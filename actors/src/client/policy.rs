@@ -21,7 +21,7 @@ use super::BackupRequest;
 /// Links that are followed from a source.
 const LINKS_MAX: usize = 8;
 
-/// What admins have signed for one client.
+/// The signed policies and orders of one client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Followed {
     /// The number of the policy index; 0 if there is none.
@@ -30,16 +30,16 @@ pub struct Followed {
     pub member: Member,
     /// Its policies.
     pub layers: Layers,
-    /// The orders that it believes, each with its author, the oldest first.
+    /// Its verified orders with their authors, oldest first.
     pub orders: Vec<(Order, PublicKey)>,
-    /// The number of the keyset by which all this was believed.
+    /// The number of the keyset against which these were verified.
     pub keyset: u64,
     /// The key whose releases the root lets it install.
     pub release_key: Option<PublicKey>,
 }
 
 impl Followed {
-    /// Its policies, and last what a person says for one run.
+    /// Its policies, with one run's overrides as the last layer.
     pub fn with(&self, overrides: &Layer) -> Layers {
         let mut layers = self.layers.clone();
         layers.layers.push((Selector::Client(self.member.client), overrides.clone()));
@@ -47,7 +47,7 @@ impl Followed {
     }
 }
 
-/// What policies leave out, from the root down. `adjust` has the last word on what they come to at each place.
+/// The exclusion rules for each policy path, from the root down. `adjust` can change each resolved policy.
 pub fn places(layers: &Layers, adjust: impl Fn(Resolved) -> Resolved) -> Vec<(PathBuf, Rules)> {
     let mut paths = layers.paths();
     paths.insert("/".into());
@@ -77,14 +77,14 @@ pub(super) fn override_patterns(overrides: &Layer) -> Vec<String> {
     layers.resolve().without_default_exclusions().values().exclude
 }
 
-/// What a policy names on a machine.
+/// A policy's sources, resolved on this machine.
 #[derive(Debug, Default)]
 pub(super) struct Sources {
-    /// What is there. Of a link, what it leads to: whoever names `/home` means the homes.
+    /// The existing sources. Symbolic links are resolved, because a source such as `/home` means its content.
     found: Vec<PathBuf>,
     /// The sources that are symbolic links: the target of each, and the link.
     aliases: Vec<(PathBuf, PathBuf)>,
-    /// Of each that cannot be backed up, why not.
+    /// A reason for each source that cannot be backed up.
     pub missing: Vec<String>,
     /// The names that identify the lineage: each literal path that was found, and each wildcard that has matched.
     lineage: Vec<PathBuf>,
@@ -93,7 +93,7 @@ pub(super) struct Sources {
 }
 
 impl Sources {
-    /// Looks for them. Blocks.
+    /// Resolves the sources. Blocks.
     pub fn find(files: &dyn Files, layers: &Layers, protected: &ProtectedDirs, progress: &Progress) -> Self {
         let mut sources = Self { places: places(layers, |resolved| resolved), ..Self::default() };
         for item in layers.resolve().items("sources") {
@@ -184,10 +184,10 @@ pub(super) fn link_name(link: &Path) -> PathBuf {
     name.into()
 }
 
-/// Where a path leads. None if it is not there; what else is wrong with it, the backup says.
+/// Resolves symbolic links. Returns None for a missing path, and leaves other I/O errors to the backup.
 fn follow(files: &dyn Files, path: &Path) -> Result<Option<PathBuf>, &'static str> {
     const NOWHERE: &str = "is a broken symbolic link";
-    // Or any user could have root back up, in the place of his files, what he may not read.
+    // Otherwise a user could plant a link that makes root back up files that the user cannot read.
     let is_foreign = |found: &Metadata| found.kind == Kind::Symlink && found.uid != 0 && files.may_set_owner();
     let mut path = path.to_owned();
     for links in 0..LINKS_MAX {

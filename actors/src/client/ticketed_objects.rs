@@ -1,8 +1,7 @@
 //! Reads and writes the data plane's objects with tickets.
 //!
-//! Invariant: an object is reported as stored only after the storage said so for
-//! exactly these bytes, or said that the name exists, and showed an object that ends like them.
-//! No orchestrator's word counts for where an object goes.
+//! Invariant: an object counts as stored only if the storage acknowledged exactly these bytes, or already has an object
+//! of that name with the same tail. The destination of every ticket is verified.
 
 use std::{
     collections::BTreeMap,
@@ -36,8 +35,7 @@ use crate::net::link::Link;
 pub(super) const ATTEMPTS_MAX: u32 = 10;
 /// No further attempt is made after this long: attempts that stall are slow to fail.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(180);
-/// A refusal may be an expired ticket, so it is asked again with a fresh one; more
-/// than that is not expiry, and only a backup that may wait goes on.
+/// Retries with a fresh ticket, in case the last had expired. Beyond these, only a backup that may wait continues.
 const REFUSALS_MAX: u32 = 2;
 /// Bytes at the end of an object by which it is recognised.
 const TAIL_LEN: usize = 64;
@@ -48,15 +46,13 @@ const EXPIRY_MARGIN_MS: u64 = 60_000;
 /// Read tickets kept; beyond that all are forgotten and minted anew.
 const READ_TICKETS_MAX: usize = 4096;
 
-/// How a backup writes.
+/// A backup's upload settings.
 pub struct Writing {
-    /// Under which lease.
     pub lease: LeaseId,
-    /// How long it waits for a storage, or orchestrators, that do not answer.
+    /// The time to wait for an unreachable storage or cluster.
     pub timeout: Duration,
-    /// Where it says that it waits.
+    /// Receives the reason for a wait.
     pub progress: Arc<Progress>,
-    /// What holds it back.
     pub throttle: Option<Arc<dyn Throttle>>,
 }
 
@@ -67,11 +63,11 @@ pub struct TicketedObjects {
     ticketed: Arc<dyn TicketedStore>,
     repository: RepositoryId,
     writing: Option<Writing>,
-    /// Whether who only reads was told what it waits for.
+    /// Whether a read-only job has logged its wait.
     is_told: AtomicBool,
     read_tickets: Mutex<BTreeMap<ObjectKey, ReadTicket>>,
     readable: ReadFailures,
-    /// Held while an orchestrator looks at an object: it looks at one at a time for each client.
+    /// Serializes damage reports, because an orchestrator scrubs one at a time for each client.
     reporting: tokio::sync::Mutex<()>,
 }
 
@@ -106,8 +102,8 @@ impl TicketedObjects {
         }
     }
 
-    /// Whether the ticket is the one that was asked for. One that leads elsewhere has the storage
-    /// take what nobody will ever find: another orchestrator is asked.
+    /// Verifies that the ticket matches the request, since an upload to another path would be lost. A mismatch causes
+    /// failover.
     fn check(&self, key: &ObjectKey, len: usize, tickets: &[PutTicket]) -> Result<(), Failure> {
         let fits = |ticket: &PutTicket| is_for(ticket, self.ticketed.object_at(&ticket.path).as_deref(), key, len);
         match tickets {
@@ -116,8 +112,7 @@ impl TicketedObjects {
         }
     }
 
-    /// Looks at an object that is said to exist: an answer that was lost is the usual reason, but
-    /// a storage that took half of the bytes, or none, says the same.
+    /// Verifies an object that already exists. The usual cause is a lost response, but it may be a truncated upload.
     async fn look(&self, key: &ObjectKey, body: &Bytes) -> Result<(), Attempt> {
         probe::sometimes("an object exists already when it is stored");
         let (range, expected) = tail(body);
@@ -156,7 +151,7 @@ impl TicketedObjects {
         }
     }
 
-    /// What the storage says of an object; none if nobody gives a ticket for it.
+    /// Reads once. Returns None if no ticket is available.
     async fn read_now(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Option<Result<Bytes, StoreError>> {
         let ticket = self.read_ticket(key).await.ok()?;
         Some(self.ticketed.get(&ticket, range).await)
@@ -211,8 +206,7 @@ impl TicketedObjects {
         Ok(ticket)
     }
 
-    /// Tries until it works, until it is clear that it will not, or until there is no
-    /// more patience: a backup has what its person allows it.
+    /// Retries until success, a permanent error or the timeout.
     async fn persist<T, A>(&self, attempt: impl Fn() -> A) -> Result<T, RepoError>
     where
         A: Future<Output = Result<T, Attempt>>,
@@ -225,7 +219,7 @@ impl TicketedObjects {
         self.persist_for(tries, attempt).await.map_err(Attempt::error)
     }
 
-    /// How long a backup waits for what it has to read or write. Who only reads does not.
+    /// The backup's outage timeout, or zero for a read-only job.
     fn timeout(&self) -> Duration {
         self.writing.as_ref().map_or(Duration::ZERO, |writing| writing.timeout)
     }
@@ -253,7 +247,7 @@ impl TicketedObjects {
                     if refusals == REFUSALS_MAX {
                         self.link.look_elsewhere(&link).await;
                     }
-                    // Whoever exchanges the storage's key finds the backup waiting.
+                    // Keep waiting until the deadline, because an admin may be replacing the credential.
                     if refusals > REFUSALS_MAX && self.env.clock.monotonic() >= give_up_refused {
                         return Err(Attempt::Refused(error));
                     }
@@ -274,8 +268,7 @@ impl TicketedObjects {
         }
     }
 
-    /// How a call to an orchestrator failed. The link has tried for long itself: only who
-    /// has more patience tries again.
+    /// Classifies a failed orchestrator call. The link has already retried, so only a backup retries further.
     fn failed(&self, failure: Failure) -> Attempt {
         match self.writing {
             Some(_) if matches!(failure.code, Code::Retry | Code::Unavailable) => Attempt::Again(failure.into()),
@@ -292,24 +285,24 @@ impl TicketedObjects {
     }
 }
 
-/// Waits longer each time, by a random share, so that clients do not come back together.
+/// Sleeps with exponential backoff and jitter, so that clients do not retry together.
 pub(super) async fn pause(env: &Env, attempt: u32) {
     let longest = PAUSE_FIRST.saturating_mul(1 << attempt.min(10)).min(PAUSE_MAX);
     let share = f64::from(u32::from_le_bytes(env.rng.array())) / f64::from(u32::MAX);
     env.clock.sleep(longest.mul_f64(0.5 + share / 2.0)).await;
 }
 
-/// When trying is given up.
+/// Retry limits.
 struct Tries {
-    /// After how many without a clear answer.
+    /// The maximum number of attempts with transient errors.
     max: u32,
-    /// After how long without one.
+    /// The time limit for transient errors.
     unclear_for: Duration,
-    /// After how long of refusals.
+    /// The time limit for refusals.
     refused_for: Duration,
 }
 
-/// How an attempt failed.
+/// The error of one attempt.
 enum Attempt {
     /// It may work the next time.
     Again(RepoError),
@@ -325,8 +318,7 @@ impl Attempt {
         error
     }
 
-    /// Nothing has to be there for an object to be stored. A storage that misses something has its disk
-    /// exchanged, or not mounted.
+    /// Classifies a PUT error. `NotFound` is retried: the storage's disk is unmounted or being replaced.
     fn of_put(error: StoreError) -> Self {
         match error {
             StoreError::NotFound { what } => Self::Again(RepoError::new(
@@ -339,7 +331,7 @@ impl Attempt {
 
     fn of(error: StoreError) -> Self {
         match error {
-            // Who sees to it that there is room again finds the backup waiting.
+            // A full storage is retried, so that the backup resumes once space is freed.
             StoreError::Unclear { .. } | StoreError::Full { .. } => Self::Again(error.into()),
             StoreError::Refused { .. } => Self::Refused(error.into()),
             _ => Self::Final(error.into()),
@@ -347,8 +339,7 @@ impl Attempt {
     }
 }
 
-/// By what an object is known again: where in it to look, and what has to be there. That is one
-/// byte more than there should be, as a longer object would show.
+/// The range and bytes that identify an object. The range extends one byte past the end to detect a longer object.
 fn tail(body: &[u8]) -> (Range<u64>, &[u8]) {
     let start = body.len().saturating_sub(TAIL_LEN);
     (start as u64..body.len() as u64 + 1, body.get(start..).unwrap_or_default())
@@ -388,7 +379,7 @@ impl Objects for TicketedObjects {
                     error
                 }
             };
-            // What ended may have been the network's trouble, or the storage's, and be over.
+            // The cause may have been a network or storage outage that is now over.
             if self.readable.is_alone(key, |known| self.reads(known), self.is_bad(key)).await
                 && let Some(last) = self.read_now(key, range.clone()).await
             {
@@ -409,14 +400,14 @@ impl Objects for TicketedObjects {
         if missing.is_empty() {
             return Ok(missing);
         }
-        // Its disk may be away for a moment: orchestrators answer when it is in order.
+        // The disk may be briefly offline. The check succeeds once it is back.
         let check = || self.link.call_to_scrub(CheckStorage { repository: self.repository });
         self.persist(|| async { check().await.map_err(|failure| self.failed(failure)) }).await?;
         not_found(self, &missing).await
     }
 }
 
-/// Whether a ticket, which leads `to` there, is for an object of this length.
+/// Whether a ticket, whose destination is `to`, matches this object and length.
 fn is_for(ticket: &PutTicket, to: Option<&str>, key: &ObjectKey, len: usize) -> bool {
     to == Some(&*key.to_string()) && ticket.hash == key.name.hash && ticket.len == len as u64
 }
@@ -432,7 +423,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_is_known_again_only_as_it_is() {
+    fn tail_matches_only_the_exact_object() {
         for len in [0, 10, TAIL_LEN, 10 * TAIL_LEN] {
             let body: Vec<u8> = (0..len).map(|place| place as u8).collect();
             let (range, expected) = tail(&body);

@@ -1,7 +1,7 @@
 //! Runs a backup by policy: runs its hooks, resolves its sources and records the result.
 //!
-//! Invariant: once an action before it has begun, those after it run: when it has ended in whatever way, or if this
-//! process has, by the resident client or before anything else of the next run.
+//! Invariant: once a `before` hook has started, the `after` hooks run however the backup ends. If this process dies,
+//! the agent runs them, or the next backup does so first.
 
 use std::sync::Arc;
 
@@ -19,39 +19,38 @@ use crate::client::{
 
 const FILE_ERRORS: &str = "some files could not be read, and the policy treats that as a failure";
 
-/// A backup by policy that was begun.
+/// The result of a backup by policy.
 #[derive(Debug)]
 pub struct PolicyRun {
-    /// How it went. It may have failed and made a snapshot all the same.
+    /// The run's status. A failed run may still have made a snapshot.
     pub finished: Finished,
     /// Its snapshot, or why there is none.
     pub made: Result<Outcome, RepoError>,
-    /// Whether the machine will remember it.
+    /// Whether the run was saved in the run log.
     pub is_noted: bool,
 }
 
-/// Why a run has made no snapshot.
 type Failed = (Cause, RepoError);
 
 fn failed(error: RepoError) -> Failed {
     (cause(&error), error)
 }
 
-/// What an error is to orchestrators.
+/// Maps an error to the cause that is reported to orchestrators.
 pub(in crate::client) fn cause(error: &RepoError) -> Cause {
     match error.kind {
         Kind::Retry | Kind::Fenced => Cause::UNREACHABLE,
         Kind::Denied => Cause::REFUSED,
         Kind::Corrupt | Kind::Poisoned | Kind::NotFound => Cause::DAMAGED,
         Kind::Cancelled => Cause::INTERRUPTED,
-        // A copy of this machine has begun. If it were tried again at once, the two would stop each other for ever.
+        // A clone has started a backup. With immediate retries, the two would supersede each other forever.
         Kind::Busy | Kind::Superseded => Cause::BUSY,
         Kind::Invalid | Kind::Internal => Cause::OTHER,
     }
 }
 
 impl Client {
-    /// Backs up what the policy names, in the place of the request's sources. Fails if nothing was begun.
+    /// Backs up the policy's sources instead of the request's. Returns an error only if the run did not start.
     ///
     /// It counts as the run that is due, unless it was stopped, or a person has overridden anything.
     pub async fn run(
@@ -156,12 +155,12 @@ impl Client {
         if RunLog::change(&self.env, record).await? { Ok(()) } else { self.tell_runs().await }
     }
 
-    /// Tells the orchestrators how the runs went.
+    /// Reports the run log to the orchestrators.
     pub async fn tell_runs(&self) -> Result<(), Failure> {
         self.link.call(wire::RecordRuns { report: Box::new(RunLog::report(&self.env, self.followed.as_deref())) }).await
     }
 
-    /// What is known to fail is not begun: an action may stop a database for as long as the backup takes.
+    /// Rejects a backup that is bound to fail before any hook runs, because a hook may stop a database.
     async fn may_begin(
         &self,
         configuration: &Configuration,
@@ -239,7 +238,8 @@ async fn find_sources(
     }
 }
 
-/// Runs the actions that a process owes which has died, unless a backup is under way. False if that cannot be remembered.
+/// Runs the `after` hooks that a dead process left pending, unless a backup is running. Returns false if the run log
+/// cannot be updated.
 pub(in crate::client) async fn settle(env: &Env) -> bool {
     if RunLog::load(env).owed.actions.is_empty() {
         return true;
@@ -253,7 +253,7 @@ fn owed(values: &Values) -> Owed {
     Owed { actions: values.after.clone(), timeout: values.action_timeout }
 }
 
-/// Runs all of these, whatever comes of each.
+/// Runs every `after` hook, even if some fail.
 async fn act_after(env: &Env, owed: &Owed, made: Option<&Outcome>, finished: &mut Finished) {
     let mut variables = vec![("NUTHATCH_RESULT", if made.is_some() { "stored" } else { "failed" }.to_owned())];
     variables.extend(made.map(|made| ("NUTHATCH_SNAPSHOT", made.snapshot.to_string())));

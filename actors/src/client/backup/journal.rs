@@ -1,7 +1,7 @@
 //! The on-disk journal of packs that this client has uploaded and no commit names yet.
 //!
-//! Invariant: whatever happens to it, no backup fails by it. A row that is lost costs
-//! an upload; rows of leases that the log does not name as left are forgotten.
+//! Invariant: a journal failure never fails a backup; a lost row only costs an upload. Rows are dropped unless the
+//! ledger lists their lease as uncommitted.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -49,8 +49,7 @@ struct Inner {
 }
 
 impl Journal {
-    /// Opens the journal. A damaged one is begun anew; one that cannot be used at all is
-    /// done without.
+    /// Opens the journal, and resets it if it is corrupt. If it is unusable, the backup runs without it.
     pub async fn open(env: &Env, repository: RepositoryId) -> Self {
         let db = match Db::open(env, DATABASE).await {
             Err(failure) if failure.code == Code::Corrupt => {
@@ -84,8 +83,7 @@ impl Journal {
         journal
     }
 
-    /// The packs that were stored under the leases that this one may go on from. All
-    /// other rows of this repository are forgotten.
+    /// Returns the packs of the uncommitted leases that `lease` may adopt, and deletes the repository's other rows.
     pub async fn left(&self, lease: &Lease) -> Vec<StoredPack> {
         self.0.write_down().await;
         let (left, repository) = (lease.view.left.clone(), self.0.repository);
@@ -93,7 +91,7 @@ impl Journal {
             let mut table = transaction.open_table(PACKS)?;
             let (mut packs, mut stale) = (Vec::new(), Vec::new());
             let (from, to) = (key(&repository, &FIRST), key(&repository, &LAST));
-            // The newest first: of too many, they are worth most.
+            // Newest first, so that those are kept if there are too many.
             for row in table.range::<&[u8; KEY_LEN]>(&from..=&to)?.rev() {
                 let (key, value) = row?;
                 let pack = pack(key.value(), value.value());
@@ -115,7 +113,7 @@ impl Journal {
         self.0.write_down().await;
     }
 
-    /// Forgets what a commit under this lease has made its own.
+    /// Deletes the rows of the packs that this lease's commit covers.
     pub async fn settled(&self, lease: &Lease) {
         self.0.write_down().await;
         let mut leases = lease.view.left.clone();
@@ -146,7 +144,7 @@ impl Inner {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes down what is waiting; when this returns, it is durable.
+    /// Writes the pending rows durably.
     async fn write_down(&self) {
         let _turn = self.writing.lock().await;
         let packs = std::mem::take(&mut *self.waiting());
@@ -164,7 +162,7 @@ impl Inner {
         self.change(write).await;
     }
 
-    /// Changes the database. None if that did not work, which is told and no more.
+    /// Runs a write transaction. On failure, logs the error and returns None.
     async fn change<T, F>(&self, work: F) -> Option<T>
     where
         T: Send + 'static,
@@ -241,7 +239,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_an_interrupted_backup_stored_is_known_whatever_happened_before() {
+    async fn journal_recovers_packs_of_interrupted_backup() {
         let disk = Arc::new(MemoryDisk::default());
         let env = testing::env(disk.clone());
         let name = ObjectName { lease: LEFT, hash: Sha256([3; 32]) };

@@ -1,8 +1,7 @@
 //! The backup lock, which lets one backup run at a time for each data directory.
 //!
-//! Invariant: a crash gives it back, so whoever waits for it waits
-//! for a process that is alive. What decides which of two backups may write is not this
-//! lock but the log: see `Grant`.
+//! Invariant: a crash releases the lock, so its holder is always alive. The right to write comes from the ledger, not
+//! from this lock: see `Grant`.
 
 use std::time::Duration;
 
@@ -13,20 +12,20 @@ use repo::{CancellationToken, Kind, Progress, RepoError};
 use crate::small_file;
 
 const LOCK: &str = "backup";
-/// Who has the lock, for people.
+/// The file that names the lock's holder, for messages.
 const HOLDER: &str = "backup-holder";
-/// Between two looks at the lock.
+/// The polling interval for the lock.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// What to do if another backup of this data directory is under way.
+/// The action to take if another backup is running in this data directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Contention {
-    /// Say so, and end.
+    /// Fail with an error.
     #[default]
     Refuse,
     /// Wait until it has ended.
     Wait,
-    /// Have it end, and go on with what it has stored.
+    /// Stop the other backup, and reuse its uploads.
     TakeOver,
 }
 
@@ -37,7 +36,7 @@ pub fn try_take(env: &Env, me: &str) -> Result<Option<Box<dyn Guard>>, Failure> 
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return Ok(None),
         Err(error) => return Err(small_file::failure("lock", &*env.disk, &error)),
     };
-    // For people only: a disk without room for it is no reason not to back up.
+    // The file is only informational, so a full disk must not fail the backup.
     let _ = small_file::write(&*env.disk, HOLDER, &me.to_owned());
     Ok(Some(guard))
 }
@@ -62,7 +61,7 @@ pub async fn take(
     }
 }
 
-/// The refusal of who does not wait.
+/// The error for a lock that is already held.
 pub fn taken(env: &Env) -> RepoError {
     RepoError::new(Kind::Busy, format!("another backup of this machine is running ({})", holder(env)))
 }

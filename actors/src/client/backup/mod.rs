@@ -1,11 +1,9 @@
 //! Runs a backup as a chain of parts, each under its own lease. The walk continues from one part to the next, even
 //! within a file or stream.
 //!
-//! Invariant: what was read is not read again while this process lives, unless what it relied
-//! upon was lost, and what was stored is never stored again. A part that ends in time is
-//! committed; what one that does not has stored stands in the journal, and the next one adopts
-//! it. Only this process gets itself a further lease, and only while no other backup of this
-//! client has begun.
+//! Invariant: a process rereads source data only if chunks that it relied on were lost, and never repeats an upload. A
+//! part that finishes in time is committed; otherwise the next part adopts its packs from the journal. Only this
+//! process can get a follow-up lease, and only while no other backup of this client has started.
 
 pub(super) mod by_policy;
 mod dry_run;
@@ -37,23 +35,21 @@ use self::{
 use super::{BackupRequest, Client, Configuration, Need, RetryPolicy, damage, ticketed_objects::Writing};
 use crate::AGENT;
 
-/// How often a backup looks whether its lease is still its own: that soon it makes way
-/// for one that took its place, even if it has nothing to store.
+/// The interval between lease checks, by which a superseded backup stops even if it has nothing to upload.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// How often it begins anew because chunks of others turned out to be false.
+/// The maximum number of restarts because reused chunks were lost or forged.
 const POISONED_MAX: u32 = 8;
 /// The number of times that a backup starts again because a prune has fenced it.
 const PRUNED_MAX: u32 = 8;
-/// How often it is asked whether the storage has a commit object that it took.
+/// The maximum number of checks that the storage has an uploaded commit object.
 const COMMIT_CHECKS: u32 = 5;
-/// An answer that took no longer than this tells how things are now.
+/// A reply that takes longer than this may be stale.
 const PROMPT: Duration = Duration::from_secs(1);
-/// Between two calls of which the first came to nothing.
+/// The delay before a failed call is retried.
 pub const PERSIST_PAUSE: Duration = Duration::from_secs(1);
-/// How long it tries to give a lease back.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A shorter backup is over before anybody wonders how long it takes.
+/// The delay before the total size is estimated. Shorter backups need no estimate.
 const COUNT_AFTER: Duration = Duration::from_secs(5);
 
 /// One backup under way.
@@ -65,7 +61,7 @@ pub struct Run<'a> {
     pub journal: Journal,
     pub progress: Arc<Progress>,
     pub started: UnixMillis,
-    /// They, and what this backup found lost, damaged or false in all its parts.
+    /// Objects known to be bad, including those that any part of this backup has found.
     pub distrust: Arc<DamagedObjects>,
     pub cancel: CancellationToken,
 }
@@ -120,16 +116,16 @@ impl Run<'_> {
                         return Ok(parts.whole(part));
                     }
                 }
-                // Its time was over, or it was closed: what it stored is there for the next.
+                // The lease has expired or was closed. The next one adopts its uploads.
                 Err(error) if error.kind == Kind::Fenced && (checkpoint.is_some() || can_begin_anew) => {
                     tracing::warn!(%error, "continuing under a new lease");
                     parts.lost(self.progress.bytes_moved.get() > moved);
                 }
-                // What it relied upon is not there: what it stored itself is, for the next.
+                // Reused data is missing. The next lease still adopts this one's uploads.
                 Err(error) if error.kind == Kind::Poisoned && can_begin_anew => {
                     tracing::warn!(%error, "continuing under a new lease, without the lost data");
                     self.give_back(&lease).await;
-                    // What the orchestrators find as well, the next lease names to everybody.
+                    // Damage that the orchestrators confirm is listed as suspect in all later leases.
                     self.report(damage::REPORT_TIMEOUT).await;
                     parts.lost(true);
                     poisoned += 1;
@@ -154,18 +150,18 @@ impl Run<'_> {
         }
     }
 
-    /// Whether it waits for something, and has patience left after all leases that this took.
+    /// Returns whether the backup is waiting. Fails once the wait, across leases, exceeds the timeout.
     fn bears(&self, standstill: &mut Standstill) -> Result<bool, RepoError> {
         let (now, moved) = (self.client.env.clock.monotonic(), self.progress.bytes_moved.get());
         standstill.check(self.progress.waiting(), now, moved, self.request.stamina.timeout)
     }
 
-    /// Tells of what it found lost, damaged or false, and nobody before it.
+    /// Reports the newly found missing, damaged or forged objects.
     pub async fn report(&self, timeout: Duration) {
         self.client.report(self.configuration.storage.repository, &self.distrust.found(), timeout).await;
     }
 
-    /// Gets the lease after `last`, one that names all that the storage lacks now.
+    /// Gets the lease after `last`, with an up-to-date list of suspect objects.
     async fn next_lease(&self, mut last: Option<LeaseId>, standstill: &mut Standstill) -> Result<Lease, RepoError> {
         loop {
             let lease = self.grant(last).await?;
@@ -192,8 +188,8 @@ impl Run<'_> {
         }
     }
 
-    /// Asks for a lease. The very first is waited for only by who waits for all else: there a person
-    /// rather hears at once that nobody answers.
+    /// Requests a lease. The first request is retried only if the backup would also wait for the lock, so that an
+    /// interactive user learns of an outage at once.
     async fn grant(&self, last: Option<LeaseId>) -> Result<Lease, RepoError> {
         let wish = self.client.wish(&self.configuration, &self.request, last)?;
         let lease = async {
@@ -215,7 +211,7 @@ impl Run<'_> {
         }
     }
 
-    /// Finds out how much there is to do, if this takes a while, no snapshot before tells, and somebody looks on.
+    /// Estimates the total size of a long backup whose progress is displayed, unless an earlier snapshot gives it.
     pub async fn count(&self) -> Infallible {
         let Self { client: Client { env, .. }, request, progress, .. } = self;
         if progress.is_watched && request.stream.is_none() {
@@ -227,7 +223,7 @@ impl Run<'_> {
         std::future::pending().await
     }
 
-    /// Returns when nothing gets on, as the storage is somewhere else now.
+    /// Returns once the backup is stalled and the storage has moved.
     pub async fn until_moved(&self) {
         loop {
             self.client.env.clock.sleep(LEASE_CHECK_INTERVAL).await;
@@ -239,7 +235,7 @@ impl Run<'_> {
         }
     }
 
-    /// Whether the storage is somewhere else than when this began, or its index under another key. Not, if nobody says so.
+    /// Whether the storage record or the index key has changed since the start. False if no orchestrator answers.
     pub async fn has_moved(&self) -> bool {
         let before = &self.configuration;
         self.news().await.is_some_and(|now| now.storage != before.storage || now.domain.index != before.domain.index)
@@ -305,8 +301,8 @@ impl Run<'_> {
         let doubts = self.check_storage(lease.repository).await?;
         if doubts.epoch > lease.view.epoch {
             tracing::warn!("the storage has lost data since this backup started");
-            // The next lease names what that is, and whether this relies upon it is looked at then.
-            // Under this one nothing is decided any more, unless it has been.
+            // The next lease lists the suspect objects, and the backup is checked against them then. Closing this lease
+            // prevents a late commit under it.
             self.persist(wire::Close { lease: lease.id }).await?;
         }
         if let Err(failure) = client.deposit_under(&self.configuration).await {
@@ -317,10 +313,10 @@ impl Run<'_> {
             let asked = client.env.clock.monotonic();
             match self.persist(commit.clone()).await {
                 Ok(decided) if decided != outcome.snapshot => break,
-                // Much may have become of the storage until this was heard: whoever is asked again looks.
+                // The reply may be stale. Repeating the call makes the orchestrator check the storage again.
                 Ok(_) if client.env.clock.monotonic().saturating_sub(asked) > PROMPT && tried < COMMIT_CHECKS => {}
                 Ok(_) => return Ok(outcome),
-                // Some storages take a moment to show what they took.
+                // On some storages a new object takes a moment to become visible.
                 Err(gone) if gone.kind == Kind::NotFound && tried < COMMIT_CHECKS => {
                     client.env.clock.sleep(PERSIST_PAUSE).await;
                 }
@@ -361,26 +357,25 @@ impl Run<'_> {
         }
     }
 
-    /// Looks now and then whether the lease is still open, and returns why it is not.
+    /// Polls the lease until it has ended, and returns the reason.
     async fn until_ended(&self, lease: &Lease) -> Failure {
         loop {
             self.client.env.clock.sleep(LEASE_CHECK_INTERVAL).await;
             let look = wire::MintPuts { lease: lease.id, repository: lease.repository, objects: Vec::new() };
             match self.client.link.call(look).await {
                 Err(ended) if matches!(ended.code, Code::Fenced | Code::Superseded) => return ended,
-                // Whoever does not answer is the uploads' trouble.
+                // The uploads handle unreachable orchestrators.
                 _ => {}
             }
         }
     }
 
-    /// Makes a call, again and again while orchestrators do not answer, for as long as
-    /// there is patience.
+    /// Retries a call until an orchestrator answers or the timeout expires.
     async fn persist<C: Call + Sync>(&self, call: C) -> Result<C::Reply, RepoError> {
         self.persist_with(|| self.client.link.call(call.clone())).await
     }
 
-    /// Has the orchestrators look whether the storage has what it should have.
+    /// Asks the orchestrators to check the storage for missing objects.
     async fn check_storage(&self, repository: RepositoryId) -> Result<wire::SuspectSummary, RepoError> {
         self.persist_with(|| self.client.link.call_to_scrub(wire::CheckStorage { repository })).await
     }
@@ -407,7 +402,7 @@ impl Run<'_> {
         }
     }
 
-    /// Ends a lease for nothing. One that nobody ends does so by itself.
+    /// Closes a lease without a commit. If this fails, the lease expires.
     async fn give_back(&self, lease: &Lease) {
         let close = self.client.link.call(wire::Close { lease: lease.id });
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, close).await;

@@ -1,7 +1,6 @@
 //! Sums up the parts of one backup, and detects a backup whose leases store nothing new.
 //!
-//! Invariant: a person's one backup is told as one, however many commits it took; and
-//! it goes on only while it gets on.
+//! Invariant: a backup is reported as one however many commits it took, and continues only while it makes progress.
 
 use std::time::Duration;
 
@@ -10,17 +9,17 @@ use repo::{Kind, Outcome, RepoError};
 
 /// Longest time until a part is committed: what is left of the lease is for its uploads.
 const PART_AFTER_MAX: Duration = Duration::from_secs(limits::LEASE_SECS_MAX / 8 * 7);
-/// Leases in a row that may bring nothing.
+/// The limit on consecutive leases without progress.
 const IDLE_MAX: u32 = 8;
 
 /// The parts of a backup so far.
 pub struct Parts {
-    /// What each commit counts for itself alone.
+    /// The sum of the per-commit counters.
     sum: Stats,
-    /// What the walk came to in its last commit.
+    /// The walk's cumulative counters at its last commit.
     walked: Stats,
-    /// Files that walks read and committed before they had to begin anew. The next finds them
-    /// unchanged, and yet this backup has read them.
+    /// Files read and committed before the walk restarted. The next walk counts them as unchanged, although this backup
+    /// has read them.
     read_before: u64,
     idle: u32,
     part_after: Duration,
@@ -28,23 +27,22 @@ pub struct Parts {
 }
 
 impl Parts {
-    /// Nothing yet. The parts are to be of this size.
     pub fn new(part_after: Duration, part_bytes: u64) -> Self {
         let (sum, walked) = (Stats::default(), Stats::default());
         Self { sum, walked, read_before: 0, idle: 0, part_after: part_after.min(PART_AFTER_MAX), part_bytes }
     }
 
-    /// After what time the next part winds up.
+    /// The time limit of the next part.
     pub fn part_after(&self) -> Duration {
         self.part_after
     }
 
-    /// After how many bytes read the next part winds up.
+    /// The limit on bytes read for the next part.
     pub fn part_bytes(&self) -> u64 {
         self.part_bytes
     }
 
-    /// Takes in a part that was committed.
+    /// Records a committed part.
     pub fn add(&mut self, part: &Outcome) {
         let stats = &part.stats;
         let sum = &mut self.sum;
@@ -71,7 +69,7 @@ impl Parts {
         self.read_before += walked.files.saturating_sub(walked.files_unchanged);
     }
 
-    /// Takes in a lease that ended by itself; `moved` is whether anything was stored.
+    /// Records a lease that ended without a commit. `moved` is whether anything was stored.
     pub fn lost(&mut self, moved: bool) {
         self.note(moved);
     }
@@ -80,7 +78,7 @@ impl Parts {
         self.idle = if got_on { 0 } else { self.idle + 1 };
     }
 
-    /// Whether it makes sense to go on.
+    /// Fails after too many leases without progress.
     pub fn check(&self) -> Result<(), RepoError> {
         if self.idle < IDLE_MAX {
             return Ok(());
@@ -106,17 +104,15 @@ impl Parts {
     }
 }
 
-/// For how long a backup has waited for the same thing. Each wait has its own end, but a lease ends
-/// too, and the next one begins all waits anew.
+/// Times a stall across leases, because each new lease resets the timeouts of individual requests.
 #[derive(Default)]
 pub struct Standstill {
-    /// When that was first seen at the end of a lease, and what had been moved by then.
+    /// The time of the first lease end during the stall, and the bytes transferred by then.
     since: Option<(Duration, u64)>,
 }
 
 impl Standstill {
-    /// Looks at what is waited for when a lease has ended. False: for nothing. Fails with what it is when
-    /// there is no more patience.
+    /// Returns whether the backup is waiting at the end of a lease. After the timeout, fails with the wait's reason.
     pub fn check(
         &mut self,
         waiting: Option<String>,
@@ -167,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_told_as_one() {
+    fn parts_are_reported_as_one_backup() {
         let mut parts = Parts::new(MINUTE, u64::MAX);
         // 100 files, of which the person's last backup had 60.
         parts.add(&part(false, stats(50, 30, 500, 250)));
@@ -179,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_the_walk_comes_to_is_a_step() {
+    fn any_advance_of_the_walk_counts_as_progress() {
         let kinds: [fn(&mut Stats) -> &mut u64; 6] = [
             |stats| &mut stats.files,
             |stats| &mut stats.directories,
@@ -201,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_that_began_anew_is_told_as_one_too() {
+    fn restarted_walk_is_reported_as_one_backup() {
         let mut parts = Parts::new(MINUTE, u64::MAX);
         parts.add(&part(false, stats(30, 20, 300, 100)));
         parts.add(&part(false, stats(50, 30, 500, 100)));
@@ -215,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn no_number_of_leases_makes_it_wait_longer_than_it_may() {
+    fn stall_timeout_spans_leases() {
         let (mut standstill, timeout) = (Standstill::default(), 12 * 60 * MINUTE);
         let mut ends = |hours: u32, moved| {
             let done = standstill.check(Some("the storage is full".into()), hours * 60 * MINUTE, moved, timeout);
@@ -233,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_on_while_it_gets_on() {
+    fn backup_continues_only_while_it_makes_progress() {
         let mut parts = Parts::new(Duration::MAX, 1000);
         assert_eq!((parts.part_after(), parts.part_bytes()), (PART_AFTER_MAX, 1000));
         for files in 1..100 {

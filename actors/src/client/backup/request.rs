@@ -26,34 +26,34 @@ use crate::{
     client::{Client, Configuration, JobLimits, damage, policy},
 };
 
-/// How often a backup begins anew since its storage has moved.
+/// The maximum number of restarts because the storage has moved.
 const MOVES_MAX: u32 = 4;
 
-/// What a person asks to be backed up.
+/// The parameters of a backup.
 #[derive(Debug, Clone)]
 pub struct BackupRequest {
     /// Absolute paths.
     pub sources: Vec<PathBuf>,
-    /// What is left out of them.
+    /// The exclusion rules.
     pub rules: Rules,
     /// A stream or an import that is stored in their place. The sources then only name its content.
     pub stream: Option<Stream>,
     /// The machine's name.
     pub host: String,
-    /// For people.
+    /// The snapshot's description.
     pub description: String,
-    /// For people and policies.
+    /// The snapshot's tags.
     pub tags: Vec<String>,
-    /// How much it may use.
+    /// Resource limits.
     pub means: JobLimits,
-    /// How it bears what comes in its way.
+    /// Timeouts and part sizes.
     pub stamina: RetryPolicy,
-    /// What a person says for this run in the place of the policy.
+    /// Policy overrides for this run.
     pub overrides: Layer,
 }
 
 impl BackupRequest {
-    /// One that says nothing but the machine's name, for `Client::run`.
+    /// A request with only the host name set, for `Client::run`.
     pub fn by_policy(host: String) -> Self {
         let (sources, rules, stream, description, tags, means, stamina, overrides) = Default::default();
         Self { sources, rules, stream, host, description, tags, means, stamina, overrides }
@@ -76,16 +76,16 @@ impl BackupRequest {
     }
 }
 
-/// How a backup bears what comes in its way.
+/// A backup's handling of lock contention, outages and long runs.
 #[derive(Debug, Clone)]
 pub struct RetryPolicy {
-    /// Who backs up, for someone else who wants to: `process 4711`.
+    /// The lock holder's name, as shown to competing backups: `process 4711`.
     pub me: String,
-    /// What to do if someone else does.
+    /// The action to take if another backup is running.
     pub contention: Contention,
-    /// How long it waits for a storage, or orchestrators, that do not answer.
+    /// The time to wait for an unreachable storage or cluster.
     pub timeout: Duration,
-    /// After what time it commits what it has, as a part, and goes on with the next.
+    /// The time after which a part is committed and the next one starts.
     pub part_after: Duration,
     /// The same, by bytes read.
     pub part_bytes: u64,
@@ -97,7 +97,7 @@ impl Default for RetryPolicy {
             me: "a process".into(),
             contention: Contention::Refuse,
             timeout: Duration::from_secs(3600),
-            // A lease is open for two hours; half of one more is for what is on its way.
+            // A lease lasts two hours, which leaves time for uploads in flight.
             part_after: Duration::from_secs(45 * 60),
             part_bytes: u64::MAX,
         }
@@ -130,8 +130,8 @@ impl Client {
             Contention::Refuse => return Err(lock::taken(&self.env)),
             Contention::Wait => {}
             Contention::TakeOver => {
-                // This lease ends the other's, and the other ends itself once it notices. It is for nothing else: the
-                // other's wish for one may be under way, and end this one.
+                // This lease only supersedes the other backup, which stops when it notices. It is not used for writing,
+                // because a pending request of the other backup may supersede it in turn.
                 let configuration = self.configure().await?;
                 self.link.call(self.wish(&configuration, request, None)?).await?;
             }
@@ -170,7 +170,7 @@ impl Client {
             let run =
                 Run { client: self, configuration, request, throttle, journal, progress, started, distrust, cancel };
             let done = tokio::select! {
-                // It holds a whole checkpoint.
+                // Boxed because the future holds a whole checkpoint.
                 done = Box::pin(run.whole()) => done,
                 never = Box::pin(run.count()) => match never {},
                 never = stall::warn(&*env.clock, &run.progress) => match never {},
@@ -203,7 +203,7 @@ impl Client {
         }
     }
 
-    /// A request with what the policy adds to it. Of paths that a person names, nothing is left out by default.
+    /// Applies the policy to a request. Default exclusions do not apply to explicitly named paths.
     pub(super) async fn under_policy(
         &self,
         configuration: &Configuration,
@@ -213,7 +213,7 @@ impl Client {
         let resolved = layers.resolve();
         let values = resolved.values();
         if values.least_version.is_some() {
-            // Orchestrators give a lease to who has told its version.
+            // Orchestrators need this program's version before they grant a lease.
             self.tell_runs().await?;
             values.check_version(Some(AGENT))?;
         }
@@ -229,7 +229,7 @@ impl Client {
         Ok((request, throttle::of(&self.env, &values)))
     }
 
-    /// What this works by. Who waits for other backups waits for orchestrators as well: a machine
+    /// Fetches the configuration. A backup that would wait for the lock also waits for orchestrators, because a machine
     /// may wake up before its network.
     pub(in crate::client) async fn configure_with_retries(
         &mut self,
@@ -257,7 +257,7 @@ impl Client {
         }
     }
 
-    /// The call for a lease, and its attempt: the same for all its repetitions.
+    /// Builds a lease request. Its attempt id stays the same across retries.
     pub(in crate::client) fn wish(
         &self,
         configuration: &Configuration,

@@ -11,14 +11,14 @@ use env::{Clock, Env, store::Throttle};
 use jiff::tz::TimeZone;
 use tokio::sync::Mutex;
 
-/// What is saved up while nothing is sent: timers are not exact.
+/// The most credit that accrues while idle, to make up for imprecise timers.
 const SAVED_MAX: Duration = Duration::from_millis(50);
 
 struct ByTheHour {
     clock: Arc<dyn Clock>,
     zone: TimeZone,
     bandwidth: Vec<Bandwidth>,
-    /// When all that was admitted has had its time. Whoever waits holds it, so all have their turn.
+    /// The time at which more bytes may be sent. A waiter holds the mutex, so uploads take turns.
     free_at: Mutex<Duration>,
 }
 

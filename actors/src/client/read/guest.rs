@@ -1,6 +1,6 @@
 //! Reads a shared snapshot using only the share's token.
 //!
-//! Invariant: a guest is no client: it has no keys on any disk, and nothing is decided for it.
+//! Invariant: a guest is not a client. It stores no keys and causes no ledger writes.
 
 use std::sync::Arc;
 
@@ -25,19 +25,19 @@ use crate::{
     net::{Endpoint, Link, Pace, Trust, link::Remedy},
 };
 
-/// What a guest can do when all orchestrators have moved.
+/// The advice shown when all orchestrators have moved.
 const REMEDY: Remedy = Remedy { text: "ask for a new share, which contains their current addresses", told: |_| None };
 
-/// Somebody with whom a client shares.
+/// The reader of a share.
 pub struct Guest {
     link: Link,
     context: Context,
-    /// What is shared, as if that were all of it.
+    /// The shared path, presented as a whole snapshot.
     snapshot: SnapshotRecord,
 }
 
 impl Guest {
-    /// Fetches what a token is for now.
+    /// Fetches the current state of the token's share.
     pub async fn open(env: &Env, token: &ShareToken) -> Result<Self, RepoError> {
         let (trust, identity) = (Trust::of(&token.0), Identity::of_client(*token.tls_seed(), env.rng.array()));
         let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?;

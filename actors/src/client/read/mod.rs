@@ -1,7 +1,6 @@
 //! Read operations on a client's snapshots, such as restore, `ls`, diff and verify.
 //!
-//! Invariant: whoever gives a reader its objects, the same jobs read them: what restores
-//! with orchestrators restores without.
+//! Invariant: all readers run the same jobs, so a snapshot that restores with orchestrators also restores without.
 
 pub(crate) mod forgotten;
 pub(super) mod from_storage;
@@ -36,24 +35,24 @@ use crate::net::Link;
 /// The number of times that a verification starts again because a prune has overtaken it.
 const VERIFY_REPEATS_MAX: u32 = 2;
 
-/// What a person asks to be restored.
+/// The parameters of a restore.
 #[derive(Debug, Clone)]
 pub struct RestoreRequest {
-    /// Which snapshot.
+    /// The snapshot to restore.
     pub snapshot: SnapshotRecord,
-    /// What of it: everything if none.
+    /// The path to restore, or None for everything.
     pub path: Option<PathBuf>,
-    /// Where to: an absolute path.
+    /// The absolute destination path.
     pub target: PathBuf,
-    /// How.
+    /// The restore options.
     pub options: RestoreOptions,
-    /// How much it may use.
+    /// Resource limits.
     pub means: JobLimits,
 }
 
-/// Is shown each path with its entry, until it returns false.
+/// A callback for each path and its entry. It returns false to stop.
 pub type EntryVisitor<'a> = dyn FnMut(&Path, &Entry) -> bool + Send + 'a;
-/// Is shown each change, until it returns false.
+/// A callback for each change. It returns false to stop.
 pub type ChangeVisitor<'a> = dyn FnMut(&Change<'_>) -> bool + Send + 'a;
 
 /// Reads a client's snapshots.
@@ -61,25 +60,23 @@ pub type ChangeVisitor<'a> = dyn FnMut(&Change<'_>) -> bool + Send + 'a;
 pub trait Reader: Send + Sync {
     /// The client's snapshots, oldest first.
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure>;
-    /// What jobs are given that read a snapshot, and those of its client before it: of this one, or of one that this
-    /// machine was before it became a client of its own.
+    /// The job context for a snapshot and its client's earlier ones. That client may be this machine's former identity.
     async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError>;
-    /// Whether that is the same for both.
+    /// Whether both snapshots can be read with one context.
     fn reads_alike(&self, one: &SnapshotRecord, other: &SnapshotRecord) -> bool {
         (one.client, one.repository) == (other.client, other.repository)
     }
-    /// Where a snapshot's chunks are looked for.
+    /// The index segments that locate a snapshot's chunks.
     async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError>;
-    /// What earlier jobs found damaged: it is tried last.
+    /// Objects that earlier jobs found damaged. They are tried last.
     fn damaged(&self, _: RepositoryId) -> Vec<ObjectKey> {
         Vec::new()
     }
-    /// Takes notice of objects that seem lost or damaged, if there is anybody to tell.
+    /// Reports objects that seem lost or damaged, if this reader uses orchestrators.
     async fn report(&self, _: RepositoryId, _: &[ObjectKey], _: &CancellationToken) {}
-    /// Lets go of whom it reads from.
+    /// Closes the reader's connections.
     async fn close(self: Box<Self>) -> Result<(), Failure>;
-    /// Finds out whether other machines work as the same client, if anybody can tell. `host` is
-    /// what this one is called.
+    /// Detects clones of this client, if the reader can. `host` is this machine's name.
     async fn company(&self, _host: &str) -> Clones {
         Clones::default()
     }
@@ -87,11 +84,11 @@ pub trait Reader: Send + Sync {
     fn made(&self, _: &SnapshotRecord) -> bool {
         true
     }
-    /// Whether another machine was ever seen at work as the same client: what this one did not make is that one's.
+    /// Whether a clone was ever detected. Snapshots that this machine did not make are then the clone's.
     fn is_shared(&self) -> bool {
         false
     }
-    /// What orchestrators found of the snapshots, if there are any that can tell.
+    /// The attestation results. Empty without orchestrators.
     async fn attests(&self) -> Vec<ClientAttest> {
         Vec::new()
     }
@@ -102,13 +99,13 @@ pub trait Reader: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Reads what a snapshot says of itself.
+    /// Reads a snapshot's metadata.
     async fn show(&mut self, snapshot: &SnapshotRecord) -> Result<Snapshot, RepoError> {
         let context = self.reading(snapshot).await?;
         repo::show(&context, snapshot.commit.object).await
     }
 
-    /// Reads what several snapshots say of themselves.
+    /// Reads the metadata of several snapshots.
     async fn show_all(&mut self, snapshots: &[SnapshotRecord]) -> Result<Vec<Result<Snapshot, RepoError>>, RepoError> {
         let mut shown = Vec::new();
         let alike: Vec<_> = snapshots.chunk_by(|one, next| self.reads_alike(one, next)).collect();
@@ -222,7 +219,7 @@ pub trait Reader: Send + Sync {
     }
 }
 
-/// By tickets from orchestrators, who decided the snapshots and know what is published.
+/// Reads through orchestrators, which list snapshots and segments and issue tickets.
 #[async_trait]
 impl Reader for Client {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
@@ -230,7 +227,7 @@ impl Reader for Client {
             |last: Option<&SnapshotRecord>| wire::ListSnapshots { client: None, after: last.map(|last| last.id) };
         let mut snapshots: Vec<SnapshotRecord> = self.link.list(page).await?;
         if self.enrollment.former.is_some() {
-            // Of the client that it was, what it made itself; the rest is another machine's.
+            // Of a former identity's snapshots, keep only those that this machine made.
             let memory = Memory::load(&self.env);
             snapshots.retain(|snapshot| snapshot.client == self.enrollment.client || memory.made(snapshot));
         }
@@ -242,7 +239,7 @@ impl Reader for Client {
         self.context(&configuration, (&snapshot.client, &snapshot.repository), None)
     }
 
-    /// What the client could reuse now.
+    /// The segments in the client's current view.
     async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
         segments(&self.link, &self.env.clock, snapshot).await
     }
@@ -277,12 +274,12 @@ impl Reader for Client {
     }
 
     async fn attests(&self) -> Vec<ClientAttest> {
-        // Who is not up to date does not know, and a list is one without it.
+        // An outdated orchestrator cannot answer, and the listing is useful without attestations.
         attests(&self.link, false).await.unwrap_or_default()
     }
 }
 
-/// Where orchestrators say that a snapshot's chunks are.
+/// Asks the orchestrators for a snapshot's index segments.
 pub(super) async fn segments(
     link: &Link,
     clock: &Arc<dyn Clock>,
@@ -293,8 +290,7 @@ pub(super) async fn segments(
     Ok(Segments::of_view(&view).reading(Arc::new(fallback_index)))
 }
 
-/// A snapshot as the log would keep it. When it was decided nobody can say; when it was made,
-/// the client has.
+/// Builds a snapshot's ledger record. The client's timestamp replaces the unknown commit time.
 pub(super) fn record(snapshot: Snapshot) -> SnapshotRecord {
     SnapshotRecord {
         id: snapshot.id,
@@ -309,7 +305,7 @@ pub(super) fn record(snapshot: Snapshot) -> SnapshotRecord {
     .with_imported(snapshot.commit.imported())
 }
 
-/// What orchestrators found of the snapshots of whoever asks, or of everybody's if that is an admin.
+/// Lists the caller's attestation results, or all clients' for an admin.
 pub(crate) async fn attests(link: &Link, lacking: bool) -> Result<Vec<ClientAttest>, Failure> {
     let page = |last: Option<&ClientAttest>| {
         let after = last.map(|last| (last.client, last.repository));

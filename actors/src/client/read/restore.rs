@@ -51,8 +51,7 @@ impl PreparedRestore {
     }
 }
 
-/// How long a restore waits for what does not answer, as backups do: it may take days, and nobody sits there to
-/// begin it again.
+/// The time to wait out an outage. Like a backup, a restore may run unattended for days.
 const TIMEOUT: Duration = Duration::from_secs(3600);
 const PAUSE: Duration = Duration::from_secs(10);
 

@@ -1,8 +1,7 @@
 //! Creates and updates shares. A share lets others read a snapshot or one path in it, either fixed or following the
 //! newest backup.
 //!
-//! Invariant: nothing about a share is on this machine but that there is one. Its token comes of the client's own
-//! secret, and of a salt that the log has.
+//! Invariant: a share's token is not stored. It is derived from the client's secret and a salt in the ledger.
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, path::PathBuf};
 
@@ -27,7 +26,7 @@ use crate::{
 /// The file with the shares that follow later backups.
 const FOLLOWING: &str = "shares";
 
-/// What such a share is to have. Of what orchestrators show of it nothing is believed: its guest can seal an excerpt, too.
+/// The local record of a following share. The ledger's copy is untrusted, since a guest can encrypt an excerpt too.
 #[derive(Serialize, Deserialize)]
 struct Following {
     guest: PublicKey,
@@ -37,39 +36,39 @@ struct Following {
     expires: UnixMillis,
 }
 
-/// What a person wants to share.
+/// The parameters of a new share.
 #[derive(Debug, Clone)]
 pub struct NewShare {
-    /// Of which snapshot.
+    /// The snapshot to share.
     pub snapshot: SnapshotRecord,
     /// An absolute path in it.
     pub path: PathBuf,
     /// Whether later snapshots of the same sources take its place.
     pub follows: bool,
-    /// When it ends.
+    /// The expiry time.
     pub expires: UnixMillis,
 }
 
 /// A share, as its owner sees it.
 #[derive(Clone)]
 pub struct OwnShare {
-    /// What reads it.
+    /// The token that grants access.
     pub token: ShareToken,
-    /// What it has now.
+    /// The currently shared content.
     pub excerpt: Excerpt,
-    /// As the log has it.
+    /// The ledger's record.
     pub share: Share,
 }
 
 impl OwnShare {
-    /// What is shared.
+    /// The shared path.
     pub fn path(&self) -> PathBuf {
         OsStr::from_bytes(&self.excerpt.path.0).into()
     }
 }
 
 impl Client {
-    /// Shares something. Whoever has the token reads it, and needs nothing else.
+    /// Creates a share. The token alone is enough to read it.
     pub async fn share(&mut self, new: NewShare) -> Result<ShareToken, RepoError> {
         let ((offers, _), salt) = (self.shares_now().await?, self.env.rng.array());
         if new.follows {
@@ -80,19 +79,19 @@ impl Client {
         self.put_share(offers, salt, new).await
     }
 
-    /// All that has not expired.
+    /// Lists the unexpired shares.
     pub async fn shares(&self) -> Result<Vec<OwnShare>, Failure> {
         Ok(self.shares_now().await?.1)
     }
 
-    /// From now on orchestrators give its guests nothing.
+    /// Revokes a share.
     pub async fn end_share(&self, token: &ShareToken) -> Result<(), Failure> {
         self.change_following(|all| all.retain(|following| following.guest != token.guest())).await?;
         let (offers, _) = self.shares_now().await?;
         self.offer(offers, token, None).await
     }
 
-    /// Has the shares that follow later backups show this one. It is a backup, whatever comes of that.
+    /// Moves the following shares to this snapshot. An error does not fail the backup.
     pub(in crate::client) async fn renew_shares(&mut self, made: &SnapshotId) {
         if let Err(error) = self.renew_all(made).await {
             tracing::warn!(error = error.told(), "cannot update the shares; they stay unchanged until the next backup");
@@ -144,7 +143,7 @@ impl Client {
         small_file::write(&*self.env.disk, FOLLOWING, &all)
     }
 
-    /// How many offers were decided, and the shares that there are by them.
+    /// Returns the number of committed offers, and the unexpired shares.
     async fn shares_now(&self) -> Result<(u64, Vec<OwnShare>), Failure> {
         let (wire::Shares { offers, shares, .. }, now) =
             (self.link.call(wire::ListShares {}).await?, self.env.clock.now());

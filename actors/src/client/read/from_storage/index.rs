@@ -1,7 +1,7 @@
 //! Finds a domain's index segments and packs by listing the storage.
 //!
-//! Which segments count only the log knows. To read, that does not matter: a row that leads
-//! astray costs a request, as every chunk is checked against its id.
+//! Only the ledger knows which segments are valid. Reading does not depend on that: every chunk is verified against its
+//! id, so a wrong row only costs a request.
 
 use std::{
     collections::BTreeSet,
@@ -32,7 +32,7 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// Of this domain. What a snapshot's own segments have is likely to be wanted.
+    /// `first` names the snapshot's own segments, which most likely have its chunks.
     pub fn new(objects: Arc<StoredObjects>, domain: DomainId, first: Vec<ObjectName>) -> Self {
         Self { objects, domain, first: first.into_iter().collect(), is_told: AtomicBool::new(false) }
     }
@@ -50,7 +50,7 @@ impl fmt::Debug for Listing {
     }
 }
 
-/// The higher, the earlier it is asked.
+/// A segment's search priority, highest first.
 fn rank(first: &BTreeSet<ObjectName>, name: &ObjectName, len: u64) -> (bool, bool, Option<u32>, ObjectName) {
     (first.contains(name), name.lease.is_claim(), len.checked_ilog2(), *name)
 }
@@ -61,9 +61,8 @@ impl FallbackIndex for Listing {
         Ok(Vec::new())
     }
 
-    /// All segments, once. Published ones come first: what clients say that they have stored, nobody may have
-    /// looked at. Of these the large ones, since they are what others were merged into; of about the same size,
-    /// the newest.
+    /// Returns all segments, once. Published ones precede clients' own, which may be unvalidated. Larger ones come
+    /// first because they result from merges; among similar sizes, the newest.
     async fn published(&self, _: bool) -> Result<Vec<SharedSegment>, RepoError> {
         if self.is_told.load(Relaxed) {
             return Ok(Vec::new());
@@ -91,7 +90,7 @@ mod tests {
 
     /// A member can store any number of large segments that lead everybody astray.
     #[test]
-    fn what_clients_say_comes_last() {
+    fn client_segments_rank_below_published_ones() {
         let name = |index| ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256([1; 32]) };
         let (own, published) = (name(1 << 16), ObjectName { lease: name(2 << 16).lease.of_claim(), ..name(0) });
         let rank = |name, len| rank(&BTreeSet::from([own]), &name, len);

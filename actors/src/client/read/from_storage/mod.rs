@@ -1,8 +1,7 @@
 //! Reads a client's snapshots directly from the storage, without orchestrators.
 //!
-//! What it takes is a credential that may get and list, and the client's keys, or its recovery kit. Snapshots are
-//! found by listing the client's commits, chunks by the domain's index segments, and where
-//! there is none, by what packs say of themselves.
+//! This needs a credential that can get and list, and the client's keys or recovery kit. Snapshots are found by listing
+//! commits, and chunks through index segments or, failing that, the packs' tables of contents.
 //!
 //! Invariant: nothing is written, neither to the storage nor beside the keys (I8).
 
@@ -36,10 +35,9 @@ use crate::client::{Profile, Reader, identity::clone_detection::Memory};
 
 /// A client's snapshots, as a storage shows them.
 pub struct StorageReader {
-    /// What it takes to read each commit.
+    /// The job context for each commit.
     contexts: BTreeMap<ObjectName, Context>,
     objects: Arc<StoredObjects>,
-    /// How the commits follow each other.
     chain: Chain,
     /// Commits that cannot be read, and why.
     damaged: Vec<(ObjectKey, RepoError)>,
@@ -111,8 +109,7 @@ impl StorageReader {
         })
     }
 
-    /// Finds the snapshots of the client whose keys are in this environment. The storage's
-    /// repository is what it says itself.
+    /// Finds the snapshots of the client whose keys are in `env`. The repository id is read from the storage.
     pub async fn open(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<Self, RepoError> {
         if Profile::load(&*env.disk)?.is_none() {
             return Err(RepoError::invalid(format!(
@@ -127,7 +124,7 @@ impl StorageReader {
         for (client, author) in profile.all().map(|keys| (keys.client(), keys.author())) {
             let commits = match commits(&this.objects, storage, client).await {
                 Ok(commits) => commits,
-                // One of those that it has been may have none.
+                // One of this machine's client ids may have no commits.
                 Err(error) if error.kind == Kind::NotFound => {
                     failed = Some(error);
                     continue;
@@ -145,7 +142,7 @@ impl StorageReader {
             let keys = Keys::new(domain, author, &secrets.generations, secrets.index.clone())?;
             let mut chain = Chain::of(this.read(env, keys, &commits).await?);
             if client != profile.client() {
-                // Another machine has gone on as that one.
+                // Another machine has kept this former client id.
                 let until = enrollment.former.filter(|former| former.client == client).map(|former| former.until);
                 let is_own = |snapshot: &SnapshotRecord| {
                     until.is_none_or(|until| snapshot.commit.lease < until) && memory.made(snapshot)
@@ -204,7 +201,7 @@ impl StorageReader {
         self.contexts.get(&snapshot.commit.object).ok_or_else(unknown)
     }
 
-    /// Which snapshots there are, which are missing, and what was stored like them.
+    /// The chain of snapshots, with its gaps and the commits outside it.
     pub fn chain(&self) -> &Chain {
         &self.chain
     }
@@ -259,7 +256,7 @@ async fn commits(objects: &StoredObjects, storage: &Storage, client: ClientId) -
     Err(nothing(objects, storage, &client).await)
 }
 
-/// Why a storage shows no commits where they should be.
+/// Builds an error that explains why no commits were found.
 async fn nothing(objects: &StoredObjects, storage: &Storage, lacks: &str) -> RepoError {
     let place = format!("{}/{}", storage.bucket, storage.prefix);
     let place = place.trim_end_matches('/');
@@ -276,10 +273,10 @@ async fn nothing(objects: &StoredObjects, storage: &Storage, lacks: &str) -> Rep
     }
 }
 
-/// Commits that a storage may refuse until it counts as one that refuses all.
+/// The number of denied commits after which the storage is assumed to deny all.
 const REFUSED_MAX: usize = 64;
 
-/// What the newest commit of a client gives that can be read.
+/// Extracts a value from the client's newest readable commit.
 async fn from_newest<T, E: std::error::Error + Send + Sync + 'static>(
     objects: &StoredObjects,
     client: ClientId,
@@ -295,7 +292,7 @@ async fn from_newest<T, E: std::error::Error + Send + Sync + 'static>(
                 Ok(found) => return Ok(found),
                 Err(error) => failed = RepoError::corrupt(format!("{key} cannot be read")).because(error),
             },
-            // One alone may be refused: it lies in an archive.
+            // A single object may be denied because it is archived.
             Err(error) if error.kind == Kind::Denied && refused < REFUSED_MAX => {
                 (failed, refused) = (error, refused + 1)
             }
@@ -309,8 +306,7 @@ async fn from_newest<T, E: std::error::Error + Send + Sync + 'static>(
     Err(RepoError::corrupt("none of the client's snapshots can be read").because(failed))
 }
 
-/// As much of the client's domain as reading takes. How its members cut and compress is in a
-/// record that only orchestrators have.
+/// A domain record sufficient for reading. Only orchestrators have the real chunking and compression settings.
 fn domain(enrollment: &Enrollment, repository: RepositoryId, generation: u32) -> Domain {
     Domain {
         id: enrollment.domain,

@@ -27,7 +27,7 @@ pub struct StoredObjects {
     env: Env,
     store: Arc<dyn ObjectStore>,
     readable: ReadFailures,
-    /// Whether it was said that the storage does not answer, and it has not since.
+    /// Whether the current outage has been logged.
     is_told: AtomicBool,
 }
 
@@ -126,13 +126,13 @@ impl Objects for StoredObjects {
             }
             Err(error) => error,
         };
-        // Who may read the marker may still be refused all else.
+        // Access to the marker does not imply access to other objects.
         let is_refused = error.kind == Kind::Denied;
         let reads_marker = async { !is_refused && self.store.get(MARKER, limits::MARKER_BYTES_MAX).await.is_ok() };
         if !(is_refused || error.kind == Kind::Retry) || !self.readable.is_alone(key, reads, reads_marker).await {
             return Err(error);
         }
-        // What answers now may not have done so a moment ago.
+        // The storage may have just recovered, so read once more.
         let read = self.read_now(&path, range).await;
         self.readable.judged(key, read, self.env.clock.monotonic())
     }
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
     use crate::testing;
 
-    /// Is asked, and never answers.
+    /// A store that counts requests and fails them all.
     #[derive(Default)]
     struct Silent(AtomicU32);
 

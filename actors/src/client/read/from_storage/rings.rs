@@ -1,7 +1,7 @@
 //! Recovers a client's keys from the key rings in its commits, after its machine is lost.
 //!
-//! Invariant: a snapshot is read with the ring in its own commit; other rings only add what that lacks. Whoever has had
-//! the machine, a thief or malware, could seal any ring that he liked, and spoils by it nothing but his own.
+//! Invariant: a snapshot is read with the ring in its own commit; other rings only add missing keys. An attacker who
+//! controlled the machine can forge rings, but these affect only the attacker's own snapshots.
 
 use std::collections::BTreeSet;
 
@@ -23,15 +23,15 @@ use super::objects::StoredObjects;
 /// Commits that are read at the same time: they are small, and a client has thousands.
 const IN_FLIGHT: usize = 16;
 
-/// What opens a client's key rings.
+/// A secret that decrypts a client's key rings.
 pub enum RingOpener {
     /// Its recovery kit.
     Kit(KitWords),
-    /// What escrow had of it, the earliest first.
+    /// Its rings from escrow, oldest first.
     Escrow(Vec<OpenRing>),
 }
 
-/// What the rings so far have.
+/// The key rings collected so far.
 #[derive(Default)]
 struct Gathered {
     /// Each that differs from the one before it, with its commits.
@@ -65,7 +65,7 @@ impl Gathered {
 }
 
 impl RingOpener {
-    /// How the id of its client begins.
+    /// A prefix of the client's id.
     pub fn client(&self) -> String {
         match self {
             Self::Kit(words) => words.client(),
@@ -81,7 +81,7 @@ impl RingOpener {
         rings.iter().filter_map(|open| open.ring.open(&open.key).ok())
     }
 
-    /// What opens the ring of a commit, if this answers for its author.
+    /// The key of a commit's ring, if this opener covers the commit's author.
     fn key(&self, commit: &CommitBody, authority: &KeyCertificate) -> Option<RingKey> {
         match self {
             Self::Kit(words) => words.kit().ring_key(authority),
@@ -109,7 +109,7 @@ impl RingOpener {
         while let Some((name, commit)) = commits.next().await {
             match commit {
                 Ok(bytes) => gathered.add(Some(name), self.open(&bytes, &client)),
-                // One alone may be refused: it lies in an archive.
+                // A single object may be denied because it is archived.
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Denied) => {
                     gathered.add(Some(name), None);
                     failed = Some(error);
