@@ -88,7 +88,7 @@ async fn short_files_need_no_chunks() {
 
 /// Linux numbers many file systems anew at each start.
 #[tokio::test]
-async fn a_start_of_the_machine_changes_no_tree() {
+async fn new_device_numbers_after_reboot_change_no_tree() {
     let mut world = World::new();
     for number in 0..300 {
         world.files.write(format!("/src/{}/{number}", number % 9), noise(number, 1000));
@@ -107,7 +107,7 @@ async fn a_start_of_the_machine_changes_no_tree() {
 }
 
 #[tokio::test]
-async fn a_snapshot_says_to_whom_its_files_belong_and_what_it_lacks() {
+async fn snapshot_records_file_owners_and_omissions() {
     let mut world = World::new();
     world.files.write("/src/hers", noise(1, 1000));
     world.files.write("/src/locked", noise(2, 1000));
@@ -154,7 +154,7 @@ async fn the_holes_of_a_huge_file_cost_nothing() {
 }
 
 #[tokio::test]
-async fn many_holes_make_a_list_that_ends() {
+async fn file_with_many_holes_has_a_bounded_list() {
     let mut world = World::with_chunker(Chunker { min: 64, average: 256, max: 1024 });
     let pieces: Vec<_> = (0..6000).map(|number| (number * (96 << 10), noise(number, 100))).collect();
     world.files.write_sparse("/src/sieve", 6000 * (96 << 10), &pieces);
@@ -167,7 +167,7 @@ async fn many_holes_make_a_list_that_ends() {
 }
 
 #[tokio::test]
-async fn a_file_that_moves_is_read_again_and_then_kept_as_it_was_read() {
+async fn file_that_changes_during_a_read_is_read_again() {
     // One that stands in a batch with others, and one that takes several.
     for (len, times, happening) in [
         (50_000, 2, Happening::Grows(5000)),
@@ -187,7 +187,7 @@ async fn a_file_that_moves_is_read_again_and_then_kept_as_it_was_read() {
 }
 
 #[tokio::test]
-async fn a_file_that_does_not_come_to_rest_is_named() {
+async fn file_that_keeps_changing_is_reported() {
     let mut world = World::new();
     world.files.write("/src/log", noise(2, 50_000));
     world.files.write_sparse("/src/sparse", 1 << 20, &[(0, noise(1, 100_000))]);
@@ -215,7 +215,7 @@ async fn a_file_that_does_not_come_to_rest_is_named() {
 }
 
 #[tokio::test]
-async fn what_vanishes_is_counted_and_what_breaks_is_named() {
+async fn vanished_files_are_counted_and_read_errors_are_reported() {
     let mut world = World::new();
     for number in 0..5 {
         world.files.write(format!("/src/f{number}"), noise(number, 100_000));
@@ -242,7 +242,7 @@ async fn what_vanishes_is_counted_and_what_breaks_is_named() {
 }
 
 #[tokio::test]
-async fn a_source_that_may_not_be_seen_is_told_apart_from_one_that_is_not_there() {
+async fn forbidden_source_is_distinguished_from_a_missing_one() {
     let mut world = World::new();
     world.files.write("/src/file", "x");
     world.files.dir("/locked");
@@ -314,7 +314,7 @@ async fn a_file_that_changes_between_its_names_is_read_again() {
 }
 
 #[tokio::test]
-async fn all_names_of_a_file_that_changed_just_now_are_in_doubt() {
+async fn all_hard_links_of_a_recently_changed_file_are_read_again() {
     let mut world = World::new();
     world.files.write("/src/a", noise(1, 50_000));
     world.files.hard_link("/src/a".as_ref(), "/src/z".as_ref()).unwrap();
@@ -325,7 +325,7 @@ async fn all_names_of_a_file_that_changed_just_now_are_in_doubt() {
 }
 
 #[tokio::test]
-async fn holes_that_appeared_just_now_are_in_doubt() {
+async fn recently_changed_sparse_file_is_read_again() {
     let mut world = World::new();
     for (path, seconds_ago) in [("/src/new", 30), ("/src/old", 90)] {
         world.files.write(path, noise(1, 500_000));

@@ -25,7 +25,7 @@ async fn diff(world: &World, path: &str) -> Result<(Vec<(Difference, String)>, D
 }
 
 #[tokio::test]
-async fn each_kind_of_difference_is_told_in_order() {
+async fn each_kind_of_difference_is_reported_in_order() {
     let mut world = World::new();
     let files = world.files.clone();
     for name in ["same", "gone", "content", "mode", "label", "kind", "time"] {
@@ -89,7 +89,7 @@ async fn each_kind_of_difference_is_told_in_order() {
 }
 
 #[tokio::test]
-async fn what_moved_within_a_file_is_no_difference() {
+async fn data_moved_within_a_file_is_not_counted_as_added() {
     let mut world = World::new();
     let (one, other) = (noise(1, 600_000), noise(2, 600_000));
     world.files.write("/src/f", [one.clone(), other.clone()].concat());
@@ -135,7 +135,7 @@ async fn a_small_difference_in_a_large_tree_costs_little() {
 }
 
 #[tokio::test]
-async fn a_reader_that_has_seen_enough_ends_it() {
+async fn consumer_can_stop_a_diff_early() {
     let mut world = World::new();
     world.backup(&["/"]).await;
     for number in 0..50 {

@@ -83,7 +83,7 @@ async fn nothing_is_committed_that_the_store_has_truncated() {
 }
 
 #[tokio::test]
-async fn a_commit_that_comes_to_another_disk_than_its_packs_is_none() {
+async fn backup_fails_if_the_storage_disk_is_swapped_before_the_commit() {
     // Another one, and the same put back to a moment ago.
     for stays in [|_: &str| false, |path: &str| !path.contains("/index/")] {
         let mut world = World::with_chunker(Chunker { min: 64, average: 256, max: 1024 });
@@ -117,7 +117,7 @@ async fn a_store_that_does_not_answer_ends_a_restore() {
 }
 
 #[tokio::test]
-async fn nothing_to_back_up_is_said_so() {
+async fn backup_with_nothing_to_store_is_an_error() {
     let world = World::new();
     assert_eq!(world.try_backup(world.job(&["/missing"])).await.unwrap_err().kind, Kind::NotFound);
     assert_eq!(world.try_backup(world.job(&["relative"])).await.unwrap_err().kind, Kind::NotFound);

@@ -10,7 +10,7 @@ use self::support::{World, noise};
 const MIB: usize = 1 << 20;
 
 #[tokio::test]
-async fn what_fits_is_restored_and_what_does_not_is_hardly_fetched() {
+async fn full_disk_restores_files_that_fit_and_fetches_little_else() {
     let mut world = World::new();
     for number in 0..60 {
         world.files.write(format!("/src/a/f{number:02}"), noise(number, MIB));
@@ -48,7 +48,7 @@ async fn a_large_file_is_not_fetched_to_its_end_and_leaves_its_room_to_small_one
 }
 
 #[tokio::test]
-async fn a_large_file_takes_no_room_before_small_ones_have_theirs() {
+async fn small_files_get_disk_space_before_a_large_one() {
     let mut world = World::new();
     world.files.write("/src/a", noise(1, MIB));
     world.files.write("/src/large", noise(2, 100 * MIB));
@@ -75,7 +75,7 @@ async fn a_hole_takes_no_room() {
 }
 
 #[tokio::test]
-async fn what_a_file_system_can_never_take_is_not_fetched_to_its_end() {
+async fn file_over_the_size_limit_is_not_fully_fetched() {
     let mut world = World::new();
     world.files.write("/src/a", noise(1, 100 * MIB));
     world.files.write("/src/b", noise(2, 1000));
@@ -88,7 +88,7 @@ async fn what_a_file_system_can_never_take_is_not_fetched_to_its_end() {
 }
 
 #[tokio::test]
-async fn a_disk_that_could_not_write_is_told_of() {
+async fn write_back_error_is_reported() {
     let mut world = World::new();
     world.files.write("/src/f", noise(1, 1000));
     world.backup(&["/src"]).await;
@@ -111,7 +111,7 @@ async fn an_error_that_only_an_early_flush_receives_is_reported() {
 }
 
 #[tokio::test]
-async fn a_file_system_that_says_at_the_end_that_it_is_full_is_believed() {
+async fn full_disk_is_detected_when_a_file_is_finished() {
     let mut world = World::new();
     world.files.write("/src/f", noise(1, 30_000));
     world.backup(&["/src"]).await;
@@ -135,7 +135,7 @@ async fn a_file_system_that_says_at_the_end_that_it_is_full_is_believed() {
 }
 
 #[tokio::test]
-async fn what_a_killed_restore_left_goes_though_no_draft_is_needed_any_more() {
+async fn stale_temporary_file_is_removed_even_if_no_new_one_is_needed() {
     let mut world = World::new();
     world.files.write("/src/f", noise(1, 30_000));
     world.files.write("/src/g", noise(2, 30_000));

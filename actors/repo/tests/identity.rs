@@ -78,7 +78,7 @@ async fn a_path_comes_back_directly_into_the_target() {
 }
 
 #[tokio::test]
-async fn what_is_in_the_way_is_refused_unless_asked_for() {
+async fn existing_paths_are_overwritten_only_on_request() {
     let mut world = World::new();
     sample(&world);
     world.backup(&["/home/u"]).await;

@@ -81,7 +81,7 @@ async fn a_damaged_cache_changes_nothing() {
 
 /// Nobody else could read the segment, and so nobody missed the packs in it.
 #[tokio::test]
-async fn what_only_the_cache_has_of_the_index_is_not_built_upon() {
+async fn index_segment_that_survives_only_in_the_cache_is_not_reused() {
     let mut world = World::new();
     world.files.write("/src/f", noise(1, 300_000));
     world.backup(&["/src"]).await;
@@ -158,7 +158,7 @@ async fn a_file_that_changed_just_now_is_read_again() {
 }
 
 #[tokio::test]
-async fn a_file_that_can_be_stored_to_through_memory_is_read_again() {
+async fn memory_mapped_file_is_read_again() {
     let mut world = World::new();
     let ago = |secs: i64| START_MS as i64 / 1000 - secs;
     for (name, age) in [("database", 60), ("quiet", 60), ("old", 7200)] {

@@ -76,7 +76,7 @@ async fn packs_len_of_one_backup() -> usize {
 }
 
 #[tokio::test]
-async fn what_dead_leases_left_is_not_stored_again() {
+async fn packs_of_ended_leases_are_not_uploaded_again() {
     let whole = packs_len_of_one_backup().await;
     // Dead after one pack of contents, and just before the commit.
     for put in [1, 3] {
@@ -102,7 +102,7 @@ async fn what_dead_leases_left_is_not_stored_again() {
 }
 
 #[tokio::test]
-async fn what_a_commit_adopted_is_there_for_the_next() {
+async fn adopted_packs_are_available_to_the_next_backup() {
     let mut world = world();
     let left = interrupt(&world, 1, 2).await;
     let mut job = job_under(&world, 2, &[1]);
@@ -116,7 +116,7 @@ async fn what_a_commit_adopted_is_there_for_the_next() {
 }
 
 #[tokio::test]
-async fn only_leases_of_the_view_are_gone_on_from() {
+async fn backup_resumes_only_from_leases_in_the_view() {
     let world = world();
     let left = interrupt(&world, 1, 2).await;
     let mut job = job_under(&world, 2, &[7]);
@@ -159,7 +159,7 @@ async fn packs_that_are_lost_or_damaged_are_stored_again() {
 }
 
 #[tokio::test]
-async fn a_store_that_does_not_answer_for_what_is_left_ends_the_backup() {
+async fn store_error_while_adopting_packs_fails_the_backup() {
     let world = world();
     let left = interrupt(&world, 1, 2).await;
     *world.objects.fail_gets.lock().unwrap() = Some(RepoError::new(Kind::Retry, "no answer"));
@@ -169,7 +169,7 @@ async fn a_store_that_does_not_answer_for_what_is_left_ends_the_backup() {
 }
 
 #[tokio::test]
-async fn what_was_adopted_and_is_lost_meanwhile_is_not_committed() {
+async fn loss_of_an_adopted_pack_prevents_the_commit() {
     let mut world = world();
     let left = interrupt(&world, 1, 3).await;
     let is_index = |place: &ObjectPrefix| matches!(place, ObjectPrefix::Index(_));
@@ -283,7 +283,7 @@ async fn a_backup_can_be_asked_to_wind_up() {
 }
 
 #[test]
-fn a_commit_has_room_for_what_is_on_its_way_when_it_winds_up() {
+fn commit_limits_allow_for_data_in_flight() {
     // Each item of a batch takes 256 bytes of the credit; an open pack of the tiniest
     // chunks has a row for about 26 bytes.
     let on_the_way = limits::MEMORY_BYTES_MAX / 256;

@@ -255,7 +255,7 @@ async fn a_lease_that_is_lost_in_the_middle_of_a_file_costs_nothing() {
 }
 
 #[tokio::test]
-async fn a_commit_that_was_never_decided_is_made_again() {
+async fn commit_that_never_reached_the_ledger_is_repeated() {
     let mut world = world();
     let mut checkpoint = None;
     for (number, left) in [(1, &[][..]), (2, &[1])] {
@@ -292,7 +292,7 @@ async fn nothing_is_built_upon_what_was_lost_meanwhile() {
 
 /// A pack was lost, and what was in it is read again, when the lease ends before that is stored.
 #[tokio::test]
-async fn what_is_here_again_is_not_lost() {
+async fn lost_chunks_that_were_read_again_survive_the_end_of_a_lease() {
     let mut world = world();
     world.backup(SOURCE).await;
     for path in world.objects.paths("/pack/") {
@@ -310,7 +310,7 @@ async fn what_is_here_again_is_not_lost() {
 }
 
 #[tokio::test]
-async fn what_is_in_doubt_matters_to_who_needs_it() {
+async fn suspect_pack_affects_only_backups_that_need_it() {
     // Chunks so small that the file's list has whole blocks after one part.
     let chunker = Chunker { min: 64, average: 256, max: 1024 };
     for (is_ours, is_trees, trees_are_gone) in
@@ -350,7 +350,7 @@ async fn what_is_in_doubt_matters_to_who_needs_it() {
 }
 
 #[tokio::test]
-async fn what_is_unchanged_is_taken_over_in_every_part() {
+async fn unchanged_files_are_reused_in_every_part() {
     let mut world = world();
     world.backup(SOURCE).await;
     world.files.write("/src/d/huge", noise(4, HUGE));

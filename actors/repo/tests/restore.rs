@@ -58,7 +58,7 @@ fn names(world: &World, below: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn what_has_no_content_comes_back_as_it_was() {
+async fn entries_without_content_are_restored() {
     let mut world = World::new();
     let files = world.files.clone();
     files.dir("/src");
@@ -170,7 +170,7 @@ async fn only_what_differs_is_written() {
 }
 
 #[tokio::test]
-async fn a_file_of_the_same_length_and_time_is_looked_into_only_by_always() {
+async fn only_overwrite_always_compares_files_of_equal_size_and_mtime() {
     let mut world = World::new();
     world.files.write("/src/f", noise(1, 50_000));
     world.backup(&["/src"]).await;
@@ -234,7 +234,7 @@ async fn names_that_are_there_are_kept_if_asked() {
 }
 
 #[tokio::test]
-async fn where_capitals_do_not_count_no_file_takes_the_place_of_another() {
+async fn case_insensitive_name_collision_overwrites_no_file() {
     let mut world = World::new();
     for (path, content) in [("Makefile", "one"), ("makefile", "two"), ("Sub/f", "three"), ("sub/f", "four")] {
         world.files.write(format!("/src/{path}"), content);
@@ -255,7 +255,7 @@ async fn where_capitals_do_not_count_no_file_takes_the_place_of_another() {
 }
 
 #[tokio::test]
-async fn what_is_something_else_is_replaced_or_named() {
+async fn entry_of_another_type_is_replaced_or_reported() {
     let mut world = World::new();
     for name in ["was-dir", "was-full-dir", "was-link", "was-pipe"] {
         world.files.write(format!("/src/{name}"), noise(1, 20_000));
@@ -375,7 +375,7 @@ impl Objects for Crowded {
 }
 
 #[tokio::test]
-async fn a_draft_of_another_restore_is_not_taken_for_ones_own() {
+async fn temporary_file_of_a_concurrent_restore_is_not_used() {
     let mut world = World::new();
     world.files.write("/src/f", noise(1, 100 << 20));
     world.backup(&["/src"]).await;
@@ -583,7 +583,7 @@ async fn a_dry_run_says_what_a_real_one_does() {
 }
 
 #[tokio::test]
-async fn what_other_names_share_is_not_changed_through_one() {
+async fn hard_linked_file_is_not_modified_in_place() {
     let mut world = World::new();
     world.files.write("/src/f", noise(1, 30_000));
     world.backup(&["/src"]).await;
@@ -600,7 +600,7 @@ async fn what_other_names_share_is_not_changed_through_one() {
 }
 
 #[tokio::test]
-async fn where_further_names_cannot_be_each_is_a_copy() {
+async fn hard_links_over_the_link_limit_become_copies() {
     let mut world = World::new();
     world.files.write("/src/a", noise(1, 3_000_000));
     world.files.link("there", "/src/link-a");
@@ -733,7 +733,7 @@ async fn a_directory_has_its_new_owner_when_all_is_in_it() {
 }
 
 #[tokio::test]
-async fn a_directory_into_which_anothers_content_is_put_stays_what_it_is() {
+async fn target_keeps_its_attributes_when_another_directory_is_restored_into_it() {
     let mut world = World::new();
     world.files.write("/home/ada/f", "hers");
     world.files.change("/home/ada", |metadata| (metadata.uid, metadata.mode) = (1001, 0o700));
@@ -773,7 +773,7 @@ async fn a_directory_into_which_anothers_content_is_put_stays_what_it_is() {
 }
 
 #[tokio::test]
-async fn whom_a_list_names_gains_nothing_by_a_restore() {
+async fn user_named_in_an_acl_gains_no_access_from_a_restore() {
     let mut world = World::new();
     world.files.write("/srv/project/mallory/f", "his");
     for path in ["/", "/srv", "/srv/project"] {
@@ -798,7 +798,7 @@ async fn whom_a_list_names_gains_nothing_by_a_restore() {
 }
 
 #[tokio::test]
-async fn a_restore_that_was_killed_is_gone_on_with_on_a_new_disk() {
+async fn killed_restore_to_a_new_disk_resumes() {
     let mut world = World::new();
     world.files.write("/srv/www/f", noise(1, 500_000));
     world.files.change("/srv/www", |metadata| metadata.mode = 0o2775);
@@ -829,7 +829,7 @@ async fn a_restore_that_was_killed_is_gone_on_with_on_a_new_disk() {
 }
 
 #[tokio::test]
-async fn what_is_kept_may_still_be_anothers_trap() {
+async fn swap_checks_also_apply_to_kept_entries() {
     let mut world = World::new();
     world.files.write("/srv/team/private/f", "hers");
     for path in ["/", "/srv", "/srv/team"] {
@@ -848,7 +848,7 @@ async fn what_is_kept_may_still_be_anothers_trap() {
 }
 
 #[tokio::test]
-async fn what_root_began_for_somebody_is_gone_on_with() {
+async fn root_resumes_an_unfinished_restore_for_another_user() {
     let mut world = World::new();
     for number in 0..8 {
         world.files.write(format!("/src/bob/d/e/f{number}"), noise(number, 500_000));
@@ -936,7 +936,7 @@ async fn a_target_that_somebody_else_may_have_prepared_is_refused() {
 }
 
 #[tokio::test]
-async fn the_way_to_a_target_leads_through_no_link_but_roots() {
+async fn target_path_follows_only_symlinks_owned_by_root() {
     let mut world = World::new();
     world.files.write("/src/f", "content");
     world.backup(&["/src"]).await;

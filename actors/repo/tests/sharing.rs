@@ -140,7 +140,7 @@ fn reading(outcome: &Outcome, shared: &[SharedSegment]) -> Segments {
 }
 
 #[tokio::test]
-async fn what_another_member_stored_is_not_stored_again() {
+async fn chunks_of_another_member_are_deduplicated() {
     let mut first = world();
     first.backup(SOURCE).await;
     let shared = [publish(&first, &packs(&first))];
@@ -180,7 +180,7 @@ async fn a_member_that_lies_is_noticed_before_the_commit() {
 }
 
 #[tokio::test]
-async fn a_chunk_is_read_from_whatever_home_is_left() {
+async fn chunk_is_read_from_any_surviving_pack() {
     let mut first = world();
     first.backup(SOURCE).await;
     let one = packs(&first);
@@ -200,7 +200,7 @@ async fn a_chunk_is_read_from_whatever_home_is_left() {
 }
 
 #[tokio::test]
-async fn a_chunk_is_found_in_its_pack_though_somebody_says_that_it_lies_elsewhere_there() {
+async fn chunk_is_found_despite_a_wrong_offset_in_the_index() {
     let mut first = world();
     let outcome = first.backup(SOURCE).await;
     let mut told = packs(&first);
@@ -215,7 +215,7 @@ async fn a_chunk_is_found_in_its_pack_though_somebody_says_that_it_lies_elsewher
 }
 
 #[tokio::test]
-async fn what_was_lost_since_is_stored_again_though_no_file_changed() {
+async fn lost_chunks_of_unchanged_files_are_stored_again() {
     let mut world = world();
     let first = world.backup(SOURCE).await;
     let unchanged = world.backup(SOURCE).await;

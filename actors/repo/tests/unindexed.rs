@@ -106,7 +106,7 @@ async fn twice(world: &mut World) -> Vec<String> {
 /// A pack that lost its bytes is not the last word, where another that no segment tells of
 /// has them as well.
 #[tokio::test]
-async fn a_second_home_is_found_by_packs_alone() {
+async fn second_copy_of_a_chunk_is_found_without_an_index() {
     let mut world = World::new();
     for path in &twice(&mut world).await {
         world.objects.damage(path, |bytes| bytes[16..].fill(0));
@@ -116,7 +116,7 @@ async fn a_second_home_is_found_by_packs_alone() {
 
 /// Nor is it for who verifies.
 #[tokio::test]
-async fn what_can_be_restored_from_a_second_home_is_not_called_lost() {
+async fn verify_reports_no_loss_if_a_second_copy_exists() {
     let mut world = World::new();
     twice(&mut world).await.iter().for_each(|path| world.objects.remove(path));
     // Those of the first backup are asked first.

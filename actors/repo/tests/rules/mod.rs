@@ -88,7 +88,7 @@ async fn patterns_are_relative_to_each_source_and_never_leave_one_out() {
 }
 
 #[tokio::test]
-async fn files_of_patterns_hold_where_they_are_and_below() {
+async fn ignore_files_apply_to_their_directory_and_below() {
     let mut world = World::new();
     world.files.write("/src/.nuthatchignore", "*.log\r\n/only-here\n\n# a comment\n[\n\\xff");
     world.files.write("/src/sub/.nuthatchignore", "!wanted.log\n*.txt\n");
@@ -182,7 +182,7 @@ async fn a_source_within_another_is_never_left_out() {
 }
 
 #[tokio::test]
-async fn what_leaves_a_source_out_does_not_hold_in_it() {
+async fn pattern_that_excludes_a_source_does_not_apply_inside_it() {
     let mut world = World::new();
     for path in ["docker/overlay/junk", "docker/volumes/a/f", "docker/volumes/a/tmp", "f"] {
         world.files.write(format!("/src/{path}"), path);
@@ -226,7 +226,7 @@ async fn a_second_source_leaves_out_nothing_that_one_alone_would_keep() {
 }
 
 #[tokio::test]
-async fn a_source_that_is_there_until_it_is_opened_is_told() {
+async fn source_that_vanishes_when_opened_is_reported() {
     let mut world = World::new();
     world.files.write("/src/f", "x");
     world.files.write("/src/nas/data/f", "away");
@@ -239,7 +239,7 @@ async fn a_source_that_is_there_until_it_is_opened_is_told() {
 }
 
 #[tokio::test]
-async fn what_the_kernel_shows_is_left_out_unless_it_is_a_source() {
+async fn virtual_file_system_is_excluded_unless_it_is_a_source() {
     let mut world = World::new();
     world.files.write("/src/proc/kcore", "all memory there could be");
     world.files.write("/src/here", "here");
@@ -262,7 +262,7 @@ async fn a_source_that_is_mounted_on_demand_is_not_left_out() {
 }
 
 #[tokio::test]
-async fn a_disk_below_a_source_that_is_not_mounted_is_told_until_somebody_says_that_it_is_meant() {
+async fn unmounted_disk_below_a_source_is_reported_until_acknowledged() {
     let mut world = World::new();
     let mount = |world: &World, paths: &[&str], device| {
         paths.iter().for_each(|path| world.files.change(path, |metadata| metadata.device = device));
@@ -302,7 +302,7 @@ async fn a_mount_point_that_disappears_is_reported_unless_it_is_transient() {
 }
 
 #[tokio::test]
-async fn a_source_whose_disk_is_not_mounted_is_told_until_it_is() {
+async fn unmounted_source_is_reported_until_it_is_mounted() {
     let mut world = World::new();
     world.files.write("/src/disk/file", "x");
     world.files.write("/src/sub/file", "x");
