@@ -84,7 +84,7 @@ fn alert_in(request: &str) -> Value {
 }
 
 #[test]
-fn a_late_machine_is_told_of_though_the_leader_dies_telling_and_so_is_the_end_of_that() {
+fn late_alert_and_its_resolution_survive_a_leader_crash() {
     let (mut cluster, web, mail) = (Cluster::of_three(), Receiver::new(Receiver::http), Receiver::new(Receiver::smtp));
     let (fleet, url) = (&cluster.fleet, |path: &str| format!("http://{}/{path}", web.address));
     let add = |args: &[&str]| fleet.operator(&[&["alert", "add"], args].concat());
@@ -144,7 +144,7 @@ fn a_late_machine_is_told_of_though_the_leader_dies_telling_and_so_is_the_end_of
 
 /// That a voter notices it, the simulator shows by a planted fault.
 #[test]
-fn an_orchestrator_that_was_handed_a_forged_ledger_tells_until_a_person_has_seen_to_it() {
+fn forged_ledger_alert_lasts_until_it_is_cleared() {
     let (mut cluster, web) = (Cluster::of_three(), Receiver::new(Receiver::http));
     cluster.fleet.operator(&["alert", "add", "hook", "--webhook", &format!("http://{}/", web.address)]).well();
     let noted = [&[2], &protocol::codec::encode(&(None::<u64>, 1u64, "the client \"a\" is gone", 3u64))[..]].concat();

@@ -103,7 +103,7 @@ fn without_any_orchestrator_everything_comes_back_from_the_storage() {
 }
 
 #[test]
-fn what_is_wrong_with_place_or_keys_is_said() {
+fn wrong_storage_location_or_keys_are_reported() {
     let fleet = Fleet::ready();
     two_clients(&fleet);
     put(&fleet.path("source/file"), "words\n");

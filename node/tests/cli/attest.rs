@@ -32,7 +32,7 @@ fn pack(fleet: &Fleet) -> PathBuf {
 }
 
 #[test]
-fn a_pack_that_is_gone_is_told_by_who_holds_no_key_and_mended_by_its_owner() {
+fn attestation_finds_a_missing_pack_and_the_next_backup_repairs_it() {
     let fleet = Fleet::ready();
     for client in ["c", "d"] {
         fleet.enroll(client, &fleet.token(&[])).well();

@@ -80,7 +80,7 @@ fn storages_that_cannot_be_used_are_not_added() {
 }
 
 #[test]
-fn a_cluster_out_of_reach_is_said_to_be() {
+fn unreachable_cluster_is_reported() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let Fleet { orchestrator, storage, dir } = fleet;

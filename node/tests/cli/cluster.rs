@@ -235,7 +235,7 @@ fn a_status_says_what_is_wrong_and_what_to_do() {
 }
 
 #[test]
-fn newcomers_that_make_no_sense_are_refused() {
+fn invalid_new_orchestrators_are_refused() {
     let mut cluster = Cluster::of_three();
     let two = cluster.nodes[1].1.said.clone();
     let four = cluster.start("four");

@@ -160,7 +160,7 @@ fn files(fleet: &Fleet, directory: &str) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn nothing_at_the_centre_opens_a_backup() {
+async fn orchestrators_and_storage_hold_no_key_to_a_backup() {
     let cluster = Cluster::of_three();
     let (fleet, bucket) = (&cluster.fleet, Bucket::of(&cluster.fleet));
     let clients = var("NUTHATCH_TEST_CLIENTS").map_or(3, |count| count.parse().unwrap());
@@ -216,7 +216,7 @@ async fn nothing_at_the_centre_opens_a_backup() {
 }
 
 #[tokio::test]
-async fn who_writes_to_the_storage_gives_a_kit_neither_other_files_nor_other_keys() {
+async fn storage_writer_cannot_forge_files_or_keys_for_a_kit() {
     let fleet = Fleet::ready();
     let (bucket, token) = (Bucket::of(&fleet), token(&fleet, 2));
     for machine in ["member", "a"] {
@@ -262,7 +262,7 @@ async fn who_writes_to_the_storage_gives_a_kit_neither_other_files_nor_other_key
 }
 
 #[tokio::test]
-async fn who_had_a_machine_spoils_no_later_snapshot_by_a_key_ring_of_his_own() {
+async fn forged_key_ring_from_old_keys_breaks_no_later_snapshot() {
     let fleet = Fleet::ready();
     let bucket = Bucket::of(&fleet);
     put(&fleet.path("source/file"), &"before\n".repeat(1000));

@@ -32,7 +32,7 @@ fn value<'a>(unit: &'a str, key: &str) -> Option<&'a str> {
 }
 
 #[test]
-fn units_run_commands_that_there_are_with_examples_that_fit() {
+fn units_use_existing_commands_and_matching_examples() {
     let units = units();
     assert_eq!(units.len(), 5, "{units:?}");
     for (name, unit) in units.iter().filter(|(name, _)| name.ends_with(".service")) {

@@ -30,7 +30,7 @@ fn begins_sealed(path: &Path) -> bool {
 }
 
 #[test]
-fn sealed_keys_work_with_their_passphrase_and_with_nothing_else() {
+fn encrypted_keys_require_their_passphrase() {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&[])).well();
     put(&fleet.path("one"), "correct horse\n");

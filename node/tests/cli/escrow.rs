@@ -32,7 +32,7 @@ fn escrow_of(fleet: &Fleet, name: &str) -> Value {
 }
 
 #[test]
-fn two_of_three_parts_open_the_backups_of_a_machine_and_do_nothing_in_its_name() {
+fn two_of_three_escrow_parts_decrypt_backups_but_cannot_act_as_the_client() {
     let fleet = Fleet::ready();
     let (key, _) = (key(&fleet, "parts"), key(&fleet, "others"));
     join(&fleet, "a", "company");
@@ -64,7 +64,7 @@ fn two_of_three_parts_open_the_backups_of_a_machine_and_do_nothing_in_its_name()
 }
 
 #[test]
-fn a_persons_machine_seals_to_no_key_that_nobody_there_has_agreed_to() {
+fn personal_machine_uses_an_escrow_key_only_with_consent() {
     let fleet = Fleet::ready();
     let (first, second) = (key(&fleet, "first"), key(&fleet, "second"));
     put(&fleet.path("source/file"), "content\n");

@@ -55,7 +55,7 @@ fn dry_run_predicts_a_backup_of_listed_paths() {
 }
 
 #[test]
-fn wildcard_source_keeps_its_lineage_as_matches_change() {
+fn wildcard_source_keeps_its_series_as_matches_change() {
     let fleet = fleet_with(&["ann/docs/a", "ann/music/a", "guest/docs/a"]);
     let source = fleet.file("source");
     fleet.set("cluster", &[&format!("sources={source}/*/docs"), &format!("exclude+={source}/guest")]);

@@ -145,7 +145,7 @@ fn a_client_whose_own_disk_is_full_still_backs_up_and_restores() {
 }
 
 #[test]
-fn a_resident_client_whose_disk_is_full_goes_on_and_says_what_fails() {
+fn agent_survives_a_full_disk_and_reports_failures() {
     let fleet = Fleet::ready().with_source(&["schedule=every 2s"]);
     let Some(_disk) = SmallDisk::mount(fleet.path("c"), "80m") else { return };
     fleet.enroll("c", &fleet.token(&[])).well();

@@ -26,7 +26,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(2);
 const LOOKS_MAX: u32 = 150_000;
 
 #[test]
-fn a_backup_that_is_killed_is_gone_on_with() {
+fn killed_backup_resumes() {
     let total = 8 * PACK;
     // On a busy machine a backup may be over before anyone looks: then the next one is killed.
     let killed = || {
@@ -151,7 +151,7 @@ fn a_damaged_journal_stops_no_backup() {
 }
 
 #[test]
-fn a_long_backup_is_told_as_one() {
+fn backup_in_parts_is_reported_as_one() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");

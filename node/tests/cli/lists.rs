@@ -45,7 +45,7 @@ fn tokens_are_listed_with_what_became_of_them_and_can_be_ended() {
 }
 
 #[test]
-fn who_is_revoked_does_not_come_back_with_the_same_token() {
+fn revoked_client_cannot_enroll_again_with_the_same_token() {
     let fleet = Fleet::ready();
     let tokens = [fleet.token(&["--uses", "2"]), fleet.token(&["--uses", "2"])];
     fleet.enroll("left", &tokens[0]).well();
@@ -136,7 +136,7 @@ fn a_warning_that_cannot_be_written_stops_nothing() {
 }
 
 #[test]
-fn who_waits_is_told_what_for() {
+fn waiting_command_reports_the_reason() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let Fleet { orchestrator, storage, dir } = fleet;

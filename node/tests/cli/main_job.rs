@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::fleet::{Fleet, put};
 
 #[test]
-fn what_is_backed_up_comes_back_and_stays_secret() {
+fn backup_is_encrypted_and_restores_identically() {
     let fleet = Fleet::ready();
     let token = fleet.path("token");
     fleet.operator(&["token", "create", "--domain", "laptops", "--output", token.to_str().unwrap()]).well();
@@ -104,7 +104,7 @@ fn a_backup_that_is_interrupted_says_so_and_the_next_one_works() {
 }
 
 #[test]
-fn nodes_stop_cleanly_and_a_resident_client_is_seen() {
+fn nodes_stop_cleanly_and_an_agent_is_seen() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let config = fleet.path("client.toml");

@@ -24,7 +24,7 @@ const REST: Duration = Duration::from_millis(2100);
 /// Linux moves the times of a file with the first store to a page, and not with further ones
 /// until it has written that page out: half a minute later, or ten.
 #[test]
-fn what_is_stored_without_a_trace_is_in_the_next_backup() {
+fn backup_detects_mmap_write_with_unchanged_mtime() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let database = fleet.path("source/database");

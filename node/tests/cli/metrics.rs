@@ -26,7 +26,7 @@ fn scrape(url: &str) -> String {
 }
 
 #[test]
-fn metrics_say_who_is_protected_and_nothing_of_what_is_not_known() {
+fn metrics_report_protected_clients_and_omit_unknown_values() {
     let mut fleet = Fleet::ready().with_source(&[]);
     let config = fleet.path("orchestrator.toml");
     stay(&config, &fleet.orchestrator.said[0]);

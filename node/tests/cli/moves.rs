@@ -30,7 +30,7 @@ fn back_up(cluster: &Cluster, content: &str) -> Done {
 }
 
 #[test]
-fn one_after_the_other_moves_and_nobody_has_to_do_anything() {
+fn orchestrators_change_address_in_turn_without_intervention() {
     let mut cluster = Cluster::of_three();
     cluster.fleet.enroll("c", &cluster.fleet.token(&[])).well();
     back_up(&cluster, "first\n").well();

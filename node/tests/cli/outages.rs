@@ -215,7 +215,7 @@ fn a_storage_that_has_lost_nothing_but_its_marker_gets_it_again() {
 }
 
 #[test]
-fn a_storage_that_is_yesterdays_for_a_while_is_made_whole_by_the_next_backup() {
+fn next_backup_repairs_a_temporary_storage_rollback() {
     let outage = Outage::new();
     outage.copy("yesterday");
     for name in CLIENTS {
@@ -270,7 +270,7 @@ fn a_machine_that_is_alone_stores_everything_again_after_a_loss() {
 
 /// What is stored long ago is not among what is looked at before each backup.
 #[test]
-fn what_was_lost_long_ago_is_found_with_what_was_lost_today() {
+fn loss_of_a_recent_pack_also_reveals_lost_old_packs() {
     let outage = Outage::with(&CLIENTS[..1]);
     let packs = || objects(&outage.fleet, "/pack/");
     outage.write("a", "own/first", "the first day");
@@ -330,7 +330,7 @@ fn a_storage_that_is_lost_for_good_starts_over_with_all_clients() {
 }
 
 #[test]
-fn a_storage_that_has_moved_is_told_once_and_everybody_follows() {
+fn clients_follow_a_storage_to_its_new_address() {
     let mut outage = Outage::new();
     outage.fleet.relocate_storage();
     // A copy is not to take its place.

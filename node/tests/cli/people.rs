@@ -16,7 +16,7 @@ pub fn key_of(fleet: &Fleet, name: &str) -> String {
 }
 
 #[test]
-fn each_role_may_what_it_says_and_sees_no_secret() {
+fn each_role_has_only_its_permissions_and_sees_no_secret() {
     let fleet = Fleet::ready().with_source(&["schedule=manual"]);
     let token = fleet.token(&["--uses", "2"]);
     ["a", "b"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());

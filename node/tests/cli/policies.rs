@@ -19,7 +19,7 @@ fn explained(fleet: &Fleet, what: &str, field: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_machine_backs_up_what_its_layers_come_to_as_the_centre_explains_it() {
+fn backup_follows_the_merged_policy_that_explain_shows() {
     let fleet = Fleet::ready().with_source(&["exclude=*.tmp", "exclude+=cache/old"]);
     let (source, big) = (fleet.file("source"), "x".repeat(5000));
     for (name, text) in [
@@ -72,7 +72,7 @@ fn a_machine_backs_up_what_its_layers_come_to_as_the_centre_explains_it() {
 }
 
 #[test]
-fn policies_go_through_a_directory_and_back_to_what_they_were() {
+fn policies_survive_export_import_and_rollback() {
     let fleet = Fleet::ready();
     let (dir, policy) = (fleet.file("git"), |args: &[&str]| fleet.operator(&[&["policy"], args].concat()));
     fleet.enroll("a/b", &fleet.token(&[])).well();
@@ -187,7 +187,7 @@ fn a_program_below_the_least_version_backs_up_nothing_and_both_sides_say_so() {
 }
 
 #[test]
-fn what_a_thief_of_an_admins_key_has_made_of_the_policies_goes_with_him() {
+fn removing_a_compromised_admin_reverts_its_policy_changes() {
     let fleet = Fleet::ready().with_source(&[]);
     fleet.enroll("a", &fleet.token(&[])).well();
     let key = super::people::key_of(&fleet, "thief");

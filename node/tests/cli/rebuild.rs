@@ -63,7 +63,7 @@ fn restore(cluster: &Cluster, snapshot: &Value, target: &str) -> String {
 }
 
 #[test]
-fn a_cluster_begins_again_when_all_its_orchestrators_are_lost() {
+fn cluster_is_rebuilt_after_losing_all_orchestrators() {
     let (mut cluster, first) = at_work();
     let unused = cluster.fleet.token(&["--name", "unused"]);
     cluster.wait_status(|status| status["backup"]["clients"] == 1);
@@ -130,7 +130,7 @@ fn damage(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 #[test]
-fn damaged_backups_are_told_and_the_one_before_is_used() {
+fn rebuild_reports_damaged_ledger_backups_and_uses_an_older_one() {
     let (mut cluster, _) = at_work();
     cluster.wait_status(|status| status["backup"]["clients"] == 1);
     cluster.fleet.enroll("d", &cluster.fleet.token(&[])).well();
@@ -256,7 +256,7 @@ fn add_servers(cluster: &Cluster) {
 /// Each storage has the whole ledger, and any of them is enough to begin from: what the
 /// others need is in it.
 #[test]
-fn a_cluster_of_several_storages_begins_again_from_any_of_them() {
+fn rebuild_works_from_any_storage() {
     let (mut cluster, _) = at_work();
     add_servers(&cluster);
     // Later than the backup, in the storage that the command is not told of.
@@ -293,7 +293,7 @@ fn lose_all_and_put_back(cluster: &mut Cluster, now: &Path, then: &Path) -> Vec<
 
 /// The storage that is named was put back to an earlier state, and another knows who has joined since.
 #[test]
-fn a_cluster_begins_again_from_the_newest_backup_that_any_storage_has() {
+fn rebuild_uses_the_newest_ledger_backup_of_all_storages() {
     let (mut cluster, _) = at_work();
     add_servers(&cluster);
     let place = |prefix: &str| cluster.fleet.path("storage/objects/buckets/bucket").join(prefix).join("cluster");
@@ -335,7 +335,7 @@ fn a_storage_that_has_moved_since_the_backup_is_found_where_it_is() {
 }
 
 #[test]
-fn a_cluster_begins_again_though_one_storage_has_moved_and_another_is_lost() {
+fn rebuild_works_with_one_storage_moved_and_another_lost() {
     let (mut cluster, first) = at_work();
     add_servers(&cluster);
     NAMES.iter().for_each(|name| cluster.lose(name));

@@ -27,7 +27,7 @@ pub fn recover(fleet: &Fleet, machine: &str, kit: &str, more: &[&str]) -> Done {
 }
 
 #[test]
-fn a_kit_takes_the_place_of_a_machine_and_its_thief_is_out() {
+fn recovery_by_kit_locks_out_the_stolen_machine() {
     let (fleet, kit) = at_work();
     let before = fleet.operator(&["client", "show", "a"]).well();
     // The thief has all that is on the disk, and that gives him no new keys.
@@ -101,7 +101,7 @@ fn a_kit_that_was_found_by_somebody_is_replaced() {
 }
 
 #[test]
-fn keys_that_were_revoked_are_followed_by_others_and_a_client_is_not() {
+fn recovery_replaces_revoked_keys_but_not_a_revoked_client() {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&[])).well();
     put(&fleet.path("source/file"), "content\n");

@@ -112,7 +112,7 @@ fn every_kind_of_file_comes_back() {
 }
 
 #[test]
-fn what_chattr_set_comes_back() {
+fn chattr_flags_are_restored() {
     const NOT_DUMPED: IFlags = IFlags::NODUMP;
     let set = |path: &Path, flags| rustix::fs::ioctl_setflags(fs::File::open(path).unwrap(), flags);
     let has = |path: &Path| {
@@ -271,7 +271,7 @@ fn parts_are_chosen_listed_and_compared() {
 }
 
 #[test]
-fn what_cannot_be_read_back_is_no_success() {
+fn unreadable_backup_data_is_a_failure() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");

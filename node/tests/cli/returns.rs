@@ -93,7 +93,7 @@ fn a_data_directory_that_was_only_moved_is_vouched_for() {
 }
 
 #[test]
-fn other_attributes_are_no_reason_to_stand_aside() {
+fn changed_file_attributes_do_not_stop_an_orchestrator_from_voting() {
     let mut cluster = Cluster::of_three();
     // As some systems do whenever they mount a volume: with all nodes at once.
     ["one", "two", "three"].iter().for_each(|name| cluster.stop(name));

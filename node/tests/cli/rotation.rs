@@ -21,7 +21,7 @@ fn generation(fleet: &Fleet, machine: &str) -> u32 {
 }
 
 #[test]
-fn who_has_left_a_domain_does_not_get_its_next_secret() {
+fn former_member_does_not_get_the_rotated_domain_secret() {
     let (fleet, kit) = at_work();
     let token = fleet.token(&["--uses", "3"]);
     ["away", "left"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
@@ -60,7 +60,7 @@ fn who_has_left_a_domain_does_not_get_its_next_secret() {
 }
 
 #[test]
-fn a_root_key_that_was_followed_lets_nobody_in() {
+fn replaced_root_key_grants_no_access() {
     let (fleet, kit) = at_work();
     let (early, at) = (fleet.token(&[]), fleet.orchestrator.said[0].clone());
     fs::copy(fleet.path("home/root.json"), fleet.path("old.json")).unwrap();
@@ -100,7 +100,7 @@ pub fn burn_and_rebuild(cluster: &mut Cluster) {
 }
 
 #[test]
-fn what_was_rotated_stays_so_if_all_orchestrators_burn_that_moment() {
+fn rotation_survives_the_immediate_loss_of_all_orchestrators() {
     let mut cluster = Cluster::of_three();
     let fleet = &cluster.fleet;
     fleet.enroll("a", &fleet.token(&[])).well();

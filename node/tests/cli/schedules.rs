@@ -16,7 +16,7 @@ fn status_once(fleet: &Fleet, is_so: impl Fn(&Value) -> bool) -> Value {
 }
 
 #[test]
-fn a_machine_follows_its_schedule_waits_where_it_is_to_and_makes_up_once() {
+fn agent_follows_its_schedule_defers_and_catches_up_once() {
     let fleet = Fleet::ready().with_source(&["before+=open", "after+=close"]);
     ["open", "close"].iter().for_each(|name| fleet.action(name, ""));
     fleet.enroll("a", &fleet.token(&[])).well();
@@ -56,7 +56,7 @@ fn a_machine_follows_its_schedule_waits_where_it_is_to_and_makes_up_once() {
 }
 
 #[test]
-fn a_run_that_fails_says_why_and_its_actions_are_undone_whatever_ends_it() {
+fn failed_run_reports_its_cause_and_always_runs_cleanup_hooks() {
     let fleet = Fleet::ready().with_source(&["before+=open", "after+=close", "retry=1s"]);
     fleet.action("open", "echo no such volume >&2; exit 1");
     fleet.action("close", "");

@@ -92,7 +92,7 @@ fn a_second_client_stores_nearly_nothing_of_what_the_first_has() {
 }
 
 #[test]
-fn strangers_share_what_was_looked_at_and_keep_small_files_to_themselves() {
+fn untrusting_domain_shares_verified_data_but_no_small_files() {
     let fleet = Fleet::waiting();
     fleet.init(&fleet.orchestrator.said[1]).well();
     fleet.add_storage("main", &[]).well();
@@ -119,7 +119,7 @@ fn strangers_share_what_was_looked_at_and_keep_small_files_to_themselves() {
 }
 
 #[test]
-fn what_the_storage_loses_is_found_told_and_stored_again() {
+fn lost_data_is_detected_reported_and_stored_again() {
     let fleet = Fleet::ready();
     two_clients(&fleet);
     let source = fleet.path("source");

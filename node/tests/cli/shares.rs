@@ -44,7 +44,7 @@ fn a_guest_reads_what_is_shared_and_nothing_beside_it() {
 }
 
 #[test]
-fn what_cannot_be_shared_or_is_no_share_says_so() {
+fn invalid_shares_and_share_requests_are_refused() {
     let (fleet, _) = at_work();
     fleet.client("a", &["share", "create", "latest:/nowhere"]).fails(1, "not_found", &["nowhere"]);
     assert_eq!(fleet.client("a", &["share", "list"]).well()["shares"], serde_json::json!([]));

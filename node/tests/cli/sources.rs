@@ -35,7 +35,7 @@ fn piped(fleet: &Fleet, args: &[&str], input: &[u8]) -> Done {
 }
 
 #[test]
-fn what_is_asked_to_be_left_out_is() {
+fn excluded_paths_are_not_backed_up() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");

@@ -38,7 +38,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
-fn a_storage_with_an_authority_of_its_own_serves_everyone() {
+fn storage_with_a_private_ca_works_for_all_nodes() {
     let fleet = Fleet::waiting();
     fleet.init(&fleet.orchestrator.said[1]).well();
     let (right, wrong) = (authority("right"), authority("wrong"));
@@ -75,7 +75,7 @@ fn a_storage_with_an_authority_of_its_own_serves_everyone() {
 }
 
 #[test]
-fn what_a_storage_enforces_is_said_with_what_follows() {
+fn storage_check_reports_enforcement_and_its_consequences() {
     let fleet = Fleet::waiting();
     let (access, secret) = (fleet.path("access"), fleet.path("secret"));
     let keys = ["--access-key-file", text(&access), "--secret-key-file", text(&secret)];

@@ -133,7 +133,7 @@ impl Rollout {
 }
 
 #[test]
-fn a_machine_of_the_share_goes_on_as_the_new_program_and_back_if_it_is_told_to() {
+fn client_in_a_rollout_upgrades_and_downgrades_on_request() {
     let rollout = Rollout::new("company");
     let (fleet, next) = (&rollout.fleet, &rollout.next);
     rollout.serve_next();
@@ -202,7 +202,7 @@ fn a_program_that_was_installed_and_keeps_dying_is_taken_back() {
 }
 
 #[test]
-fn nothing_is_run_without_the_owners_consent_and_the_release_keys_word_for_each_byte() {
+fn upgrade_requires_owner_consent_and_a_valid_release_signature() {
     let mut rollout = Rollout::new("personal");
     rollout.script("");
     rollout.sign(&rollout.next, "key");

@@ -232,7 +232,7 @@ async fn stopping_ends_all_connections() {
 }
 
 #[tokio::test]
-async fn who_holds_connections_and_says_nothing_keeps_nobody_out() {
+async fn idle_connections_do_not_block_other_clients() {
     let directory = TempDir::new().unwrap();
     let running = start(directory.path()).await;
     let mut idle = Vec::new();
@@ -268,7 +268,7 @@ async fn ask(stream: &mut TcpStream, path: &str, status: &str) -> io::Result<()>
 
 /// He had a ticket once.
 #[tokio::test]
-async fn who_was_let_in_once_keeps_nobody_out() {
+async fn formerly_authorized_connections_do_not_block_other_clients() {
     let directory = TempDir::new().unwrap();
     let running = start(directory.path()).await;
     let store = storages().store(&running.storage, &credential()).unwrap();

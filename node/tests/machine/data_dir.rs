@@ -24,7 +24,7 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
-fn nobody_else_can_look_into_it() {
+fn data_directory_is_private() {
     let (directory, disk) = open();
     disk.replace("key", b"secret").unwrap();
     drop(disk.file("db").unwrap());
@@ -53,7 +53,7 @@ fn a_file_is_replaced_as_a_whole() {
 }
 
 #[test]
-fn what_is_no_file_is_not_waited_for() {
+fn non_regular_file_does_not_block() {
     let (directory, disk) = open();
     let path = directory.path().join("a/b/pipe");
     rustix::fs::mknodat(rustix::fs::CWD, path, rustix::fs::FileType::Fifo, rustix::fs::Mode::RUSR, 0).unwrap();
@@ -61,7 +61,7 @@ fn what_is_no_file_is_not_waited_for() {
 }
 
 #[test]
-fn what_root_replaces_stays_the_services() {
+fn file_replaced_by_root_stays_owned_by_the_service() {
     if !rustix::process::geteuid().is_root() {
         return;
     }
@@ -87,7 +87,7 @@ fn names_stay_inside() {
 }
 
 #[test]
-fn a_lock_is_had_once() {
+fn lock_is_exclusive() {
     let (_directory, disk) = open();
     let held = disk.lock("l").unwrap();
     assert_eq!(disk.lock("l").unwrap_err().kind(), ErrorKind::WouldBlock);
@@ -138,7 +138,7 @@ impl redb::StorageBackend for Backend {
 }
 
 #[test]
-fn keys_lie_sealed_on_a_disk() {
+fn keys_are_encrypted_on_disk() {
     let (directory, disk) = open();
     let path = directory.path().join("a/b");
     let has = |name: &str, wanted: &[u8]| {

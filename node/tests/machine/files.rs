@@ -128,7 +128,7 @@ fn only_regular_files_are_opened() {
 }
 
 #[test]
-fn what_the_kernel_shows_is_told_from_what_is_stored() {
+fn virtual_file_systems_are_detected() {
     let (_directory, root, _) = tree();
     let files = node::env::HostFiles::new();
     let is_virtual = |path: &Path| env::Files::directory(&files, path).unwrap().is_virtual().unwrap();

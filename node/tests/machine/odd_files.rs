@@ -140,7 +140,7 @@ fn holes_are_found_and_made() {
 }
 
 #[test]
-fn what_is_no_file_is_made_and_told() {
+fn special_files_are_created_and_recognized() {
     let (_directory, root, files) = tree();
     let null = rustix::fs::makedev(1, 3);
     for (name, kind, rdev) in [

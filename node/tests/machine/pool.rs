@@ -46,7 +46,7 @@ async fn a_panic_reaches_its_caller_and_costs_no_thread() {
 }
 
 #[test]
-fn what_was_accepted_runs_although_the_pool_is_gone() {
+fn accepted_jobs_run_after_the_pool_is_dropped() {
     let pool = ThreadPool::new().unwrap();
     let (say, hear) = sync_channel(100);
     for number in 0..100 {

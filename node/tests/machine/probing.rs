@@ -67,7 +67,7 @@ async fn a_storage_that_cannot_be_used_is_an_error_that_says_why() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_another_storage_enforces_is_found_out() {
+async fn probe_detects_the_enforcement_of_an_external_storage() {
     let Some(other) = Other::open().await else { return };
     let found = probe(&other.storage, &other.credential).await;
     for check in ["clock", "expired_tickets", "listing", "private", "read_after_write", "signed_headers", "body_hash"] {
@@ -81,7 +81,7 @@ async fn what_another_storage_enforces_is_found_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_that_keeps_versions_is_told_from_one_that_does_not() {
+async fn probe_detects_bucket_versioning() {
     let Some(other) = Other::open().await else { return };
     let found = probe(&other.storage, &other.credential).await;
     assert!(found["versioning"].found.starts_with("Off"), "{:?}", found["versioning"]);
@@ -96,7 +96,7 @@ async fn a_bucket_that_keeps_versions_is_told_from_one_that_does_not() {
 
 /// A key that a policy lets only put, get and list, which is enough without pruning.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_that_may_not_delete_is_told_from_one_that_may() {
+async fn probe_detects_a_key_without_delete_permission() {
     let Some(other) = Other::open().await else { return };
     let Ok(minter) = std::env::var("S3_MINTER_ID") else { return eprintln!("not run: S3_MINTER_ID is not set") };
     let bucket = &other.storage.bucket;

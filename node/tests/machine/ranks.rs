@@ -56,7 +56,7 @@ async fn is_answered(peer: &Peer) -> bool {
 }
 
 #[tokio::test]
-async fn a_member_stays_while_nobody_can_tell_who_it_is_and_goes_when_it_is_one_no_more() {
+async fn connection_survives_unavailable_records_and_closes_when_membership_ends() {
     let home = tempfile::tempdir().unwrap();
     let cache = CacheSettings { directory: None, memory_bytes: 1 << 20, disk_bytes: 0 };
     let settings = EnvSettings { data: home.path().join("data"), cache };

@@ -136,12 +136,12 @@ async fn dials_through(sources: Vec<Ipv4Addr>, is_peer: bool) -> usize {
 }
 
 #[tokio::test]
-async fn handshakes_that_never_end_keep_nobody_out_who_comes_from_elsewhere() {
+async fn stalled_handshakes_do_not_block_other_addresses() {
     assert_eq!(dials_through(vec![Ipv4Addr::new(127, 0, 0, 2)], false).await, 10);
 }
 
 #[tokio::test]
-async fn strangers_from_everywhere_keep_no_orchestrator_out() {
+async fn stalled_handshakes_from_many_addresses_do_not_block_orchestrators() {
     let everywhere = (0..HALVES).map(|number| Ipv4Addr::new(127, 1, number as u8, 1));
     assert_eq!(dials_through(everywhere.collect(), true).await, 10);
 }

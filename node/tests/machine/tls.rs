@@ -89,7 +89,7 @@ async fn the_built_in_storage_conforms_over_tls() {
 }
 
 #[tokio::test]
-async fn only_the_storages_own_authority_is_believed() {
+async fn only_the_configured_ca_is_trusted() {
     let (directory, right, wrong) = (TempDir::new().unwrap(), authority(), named_authority("another"));
     let running = serve(directory.path(), &right, params("127.0.0.1")).await;
     // One of another name, and one that was made anew under the old name.
@@ -133,7 +133,7 @@ async fn a_certificate_is_for_a_name_and_a_time() {
 }
 
 #[tokio::test]
-async fn an_authoritys_certificate_is_not_a_servers() {
+async fn ca_certificate_is_refused_as_a_server_certificate() {
     let directory = TempDir::new().unwrap();
     let mut params = params("127.0.0.1");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -157,7 +157,7 @@ async fn a_self_signed_certificate_is_its_own_authority() {
 }
 
 #[tokio::test]
-async fn who_does_not_speak_tls_is_told() {
+async fn peer_without_tls_gives_a_clear_error() {
     let directory = TempDir::new().unwrap();
     let running = start_with(arguments(directory.path(), "127.0.0.1:0")).await;
     let storage = Storage { endpoint: format!("https://{}", running.address), ..running.storage.clone() };
