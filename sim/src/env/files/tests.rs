@@ -124,7 +124,7 @@ fn blocks_of_zeros_are_holes() {
 }
 
 #[test]
-fn a_removed_file_can_still_be_read_by_who_has_it_open() {
+fn unlinked_file_stays_readable_while_open() {
     let files = files();
     files.write("/f", b"kept").unwrap();
     let mut open = files.open(Path::new("/f")).unwrap();

@@ -22,7 +22,7 @@ fn disk() -> Disk {
 }
 
 #[test]
-fn what_came_while_another_disk_was_there_is_gone_with_it() {
+fn objects_stored_on_a_substitute_disk_vanish_with_it() {
     let mut disk = disk();
     disk.exchange(20);
     assert_eq!(names(&disk), ["o1", "o2"]);
@@ -60,7 +60,7 @@ fn a_truncated_object_is_never_put_back() {
 }
 
 #[test]
-fn only_what_was_destroyed_since_then_is_put_back_and_as_it_was_at_first() {
+fn put_back_restores_the_originals_of_objects_destroyed_since_a_time() {
     let mut disk = disk();
     disk.tamper(40, "o1", None);
     disk.tamper(45, "o2", Some(Bytes::from_static(b"x")));
@@ -74,7 +74,7 @@ fn only_what_was_destroyed_since_then_is_put_back_and_as_it_was_at_first() {
 }
 
 #[test]
-fn what_was_rotten_when_it_was_lost_does_not_take_the_place_of_what_was_whole() {
+fn put_back_never_replaces_an_intact_object_with_a_corrupt_one() {
     let mut disk = disk();
     disk.tamper(40, "o2", Some(Bytes::from_static(b"x")));
     disk.exchange(50);

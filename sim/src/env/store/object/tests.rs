@@ -140,7 +140,7 @@ fn reads_are_bound_to_their_object() {
 }
 
 #[test]
-fn only_who_may_delete_deletes() {
+fn delete_requires_permission() {
     let store = store();
     status(&store, put("a", b"body", NOW));
     assert_eq!(status(&store, own(Method::Delete, "a", "minter")), 403);
@@ -153,7 +153,7 @@ fn only_who_may_delete_deletes() {
 }
 
 #[test]
-fn lapses_strike_whom_and_as_often_as_they_were_told_to() {
+fn fault_rules_respect_their_node_and_count() {
     let store = store();
     let rule = |node, method, lapse, times| store.misbehave(Rule { node, method, lapse, times });
     rule(Some(Node(7)), None, Lapse::Busy, 9);
