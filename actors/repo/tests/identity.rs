@@ -43,7 +43,7 @@ async fn everything_comes_back() {
     assert!(world.verify(true).await.is_sound());
 }
 
-/// Writers may one day pad chunks, so that lengths tell less, and programs of today are to read that.
+/// Current readers must accept padding, which future writers may add to hide chunk lengths.
 #[test]
 fn a_chunk_may_have_padding() {
     let (world, generation) = (World::new(), support::generation());

@@ -79,7 +79,7 @@ async fn a_damaged_cache_changes_nothing() {
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
 }
 
-/// Nobody else could read the segment, and so nobody missed the packs in it.
+/// No other node can read the segment, so none would notice the loss of its packs.
 #[tokio::test]
 async fn index_segment_that_survives_only_in_the_cache_is_not_reused() {
     let mut world = World::new();

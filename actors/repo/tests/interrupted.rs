@@ -33,7 +33,7 @@ impl Journal for Recorder {
     }
 }
 
-/// Backs up until the store fails at the PUT of this number, from 0. Returns what is left.
+/// Runs a backup that fails at PUT number `put`, counted from 0. Returns the uncommitted packs.
 async fn interrupt(world: &World, lease: u64, put: usize) -> Vec<StoredPack> {
     let journal = Arc::new(Recorder::default());
     let mut job = job_under(world, lease, &[]);
@@ -52,7 +52,7 @@ fn lease_id(number: u64) -> LeaseId {
     LeaseId { incarnation: 1, index: 1000 + number }
 }
 
-/// A job under the lease of this number, whose view names those that left something.
+/// A job under `lease`, whose view lists the uncommitted leases `left`.
 fn job_under(world: &World, lease: u64, left: &[u64]) -> BackupJob {
     let mut job = world.job(SOURCE);
     job.lease.id = lease_id(lease);

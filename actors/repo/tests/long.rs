@@ -129,7 +129,7 @@ async fn a_file_that_takes_many_parts_is_read_once() {
     assert_eq!((world.files.opens(), again.stats.files_unchanged, again.stats.packs), (files, files as u64, 0));
 }
 
-/// Who deletes what no commit needs has nothing but the keeper key to see what that is.
+/// Pruning must be able to find every needed chunk with only the keeper key.
 #[tokio::test]
 async fn a_part_of_a_backup_needs_all_that_it_has_read() {
     let mut world = world();
@@ -388,7 +388,7 @@ async fn a_list_of_chunks_that_was_lost_is_made_again_by_a_backup_in_parts() {
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
 }
 
-/// Nobody reads the file itself: a list of its chunks that rots in its place shows only if it is read.
+/// An unchanged file is not opened, so the backup must read its chunk list to detect corruption there.
 #[tokio::test]
 async fn a_damaged_list_of_an_unchanged_file_has_it_stored_again() {
     let mut world = World::with_chunker(Chunker { min: 64, average: 256, max: 1024 });
@@ -405,7 +405,7 @@ async fn a_damaged_list_of_an_unchanged_file_has_it_stored_again() {
     comes_back(&world, false, "/out").await;
 }
 
-/// Its newest snapshot is a part of one that never ended, and that one's commit is lost.
+/// The newest snapshot is a part of an unfinished backup, and its commit object is lost.
 #[tokio::test]
 async fn a_backup_builds_upon_the_parent_that_is_there() {
     let mut world = world();

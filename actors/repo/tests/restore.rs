@@ -43,8 +43,7 @@ fn soft(len: usize) -> Vec<u8> {
     (0..len / 1024).flat_map(block).collect()
 }
 
-/// Files, unchanged, kept, problems.
-/// Problems with what is in `/out`: that it has another name than what is restored to it is another matter.
+/// Counts the problems inside `/out`, ignoring any about the target directory itself.
 fn within(outcome: &RestoreOutcome) -> u64 {
     outcome.problems.named.iter().filter(|told| told.path != "/out").count() as u64
 }
@@ -347,7 +346,7 @@ async fn a_file_that_cannot_be_whole_does_not_look_whole() {
     assert_eq!(names(&world, "/nothing").len(), 0);
 }
 
-/// A store after so many reads of which somebody else begins to restore to the same place.
+/// A store that simulates a second restore to the same target after a given number of reads.
 struct Crowded {
     inner: Arc<MemoryObjects>,
     files: MemoryFiles,
@@ -1019,7 +1018,7 @@ async fn a_file_of_somebody_else_is_not_given_away() {
     }
 }
 
-/// The machine is gone with all that it kept: what it has committed says the rest to who has its kit.
+/// All local state is lost. The recovery kit and the commit objects must be enough.
 #[tokio::test]
 async fn a_kit_and_the_storage_restore_everything() {
     let mut world = World::new();

@@ -30,7 +30,7 @@ const CHUNKER: Chunker = Chunker { min: 64 << 10, average: 256 << 10, max: 512 <
 const SOURCE: &[&str] = &["/src"];
 const DOMAIN: DomainId = DomainId([2; 16]);
 
-/// A world with three megabytes in three files, so old that they are taken over.
+/// A world with 3 MiB in three files that are old enough to be reused without reading.
 fn world() -> World {
     let world = World::with_chunker(CHUNKER);
     for number in 0..3 {
@@ -61,7 +61,7 @@ fn other(world: &World, trust: Trust) -> World {
     }
 }
 
-/// What stands in the packs of the store, as their tables say.
+/// The table of contents of each pack in the store.
 fn packs(world: &World) -> Vec<(PackRow, Vec<pack::Row>)> {
     let objects = world.objects.objects.lock().unwrap();
     let of = |(path, bytes): (&String, &Bytes)| {
@@ -134,7 +134,7 @@ fn world_options() -> repo::RestoreOptions {
     repo::RestoreOptions::default()
 }
 
-/// What a client reads by: its own segments and the published ones.
+/// The index for reading: the client's own segments and the published ones.
 fn reading(outcome: &Outcome, shared: &[SharedSegment]) -> Segments {
     Segments { own: outcome.facts.segments.clone(), shared: shared.to_vec(), ..Segments::default() }
 }
@@ -291,7 +291,7 @@ impl repo::FallbackIndex for Names {
     }
 }
 
-/// Has no names, and publishes this, one after the other, once it is waited for.
+/// An index source that starts empty and publishes its segments in turn when a reader waits.
 #[derive(Debug)]
 struct Press {
     waiting: Mutex<Vec<SharedSegment>>,
@@ -365,7 +365,7 @@ async fn own_segments_stand_in_for_a_published_one_that_is_lost() {
     assert_eq!(world.context.distrust.keys(), [ObjectPrefix::Index(DOMAIN).object(published.name)], "it is told of");
 }
 
-/// What the store is asked for during a job: how often, and for how many bytes.
+/// Runs a backup, and returns the number of store requests with the outcome.
 async fn asked(world: &World, job: BackupJob) -> (usize, Outcome) {
     let before = world.objects.gets.load(Ordering::SeqCst);
     let outcome = world.try_backup(job).await.unwrap();

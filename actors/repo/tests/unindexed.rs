@@ -14,10 +14,10 @@ use repo::{Cost, FallbackIndex, ListedPack, Progress, ReadData, RepoError, Segme
 
 use crate::support::{World, noise};
 
-/// What a storage lists.
+/// A mock storage listing.
 #[derive(Debug, Default)]
 struct Packs {
-    /// Index segments, told once.
+    /// Index segments, returned only once.
     segments: Mutex<Vec<ObjectName>>,
     listed: Vec<ListedPack>,
     asked: AtomicUsize,
@@ -78,7 +78,7 @@ async fn everything_is_found_by_packs_alone() {
     assert!(done.map_or(true, |done| done.problems.count > 0));
 }
 
-/// What a newer program wrote, or somebody who pretends to be one, is in nobody's way.
+/// A segment in a newer format, real or forged, must not block a restore.
 #[tokio::test]
 async fn a_segment_that_is_not_understood_does_not_stop_a_restore() {
     let mut world = World::new();
@@ -103,8 +103,7 @@ async fn twice(world: &mut World) -> Vec<String> {
     first
 }
 
-/// A pack that lost its bytes is not the last word, where another that no segment tells of
-/// has them as well.
+/// If a pack is damaged, a restore finds its chunks in another, unindexed pack.
 #[tokio::test]
 async fn second_copy_of_a_chunk_is_found_without_an_index() {
     let mut world = World::new();
@@ -114,7 +113,7 @@ async fn second_copy_of_a_chunk_is_found_without_an_index() {
     restores(&world, world.segments().reading(Packs::of(&world)), "/target").await;
 }
 
-/// Nor is it for who verifies.
+/// Verification also falls back to the second copy.
 #[tokio::test]
 async fn verify_reports_no_loss_if_a_second_copy_exists() {
     let mut world = World::new();

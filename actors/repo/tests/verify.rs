@@ -169,7 +169,7 @@ async fn damaged_data_is_found_by_reading_it_and_named_by_file() {
     }
 }
 
-/// The next backup must not rely on it: whoever reports what `verify` found has to know its name.
+/// The pack must be reported by name, so that the next backup does not rely on it.
 #[tokio::test]
 async fn a_pack_of_directories_that_is_gone_is_named() {
     let world = sample().await;
@@ -293,7 +293,7 @@ async fn a_sample_reads_some_packs_and_says_which() {
     assert!(report.damages_count >= 4, "{report:?}");
 }
 
-/// Each time takes as long as the storage is given to think better of it.
+/// Each attempt would use up the whole retry budget.
 #[tokio::test]
 async fn a_table_of_a_segment_that_cannot_be_read_is_tried_once() {
     let mut world = World::new();

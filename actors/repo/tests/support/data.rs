@@ -18,7 +18,7 @@ impl Data {
         data
     }
 
-    /// How many bytes are no holes.
+    /// The number of bytes outside holes.
     pub fn allocated(&self) -> u64 {
         self.blocks.len() as u64 * BLOCK
     }

@@ -25,7 +25,7 @@ use protocol::codec::blob::Blob;
 
 use super::data::Data;
 
-/// The device of what shows the kernel's own things.
+/// The device number of a virtual file system such as `/proc`.
 pub const PROC: u64 = 999;
 
 #[derive(Debug, Clone)]
@@ -44,21 +44,21 @@ struct Tree {
     /// Grows with every change, so that no two changes have the same ctime.
     now: i64,
     unreadable: BTreeSet<PathBuf>,
-    /// What happens to files while they are read, and how often it still does.
+    /// Events that reading a file triggers, each with its remaining count.
     happenings: BTreeMap<PathBuf, (u32, Happening)>,
-    /// Files that can be stored to through memory.
+    /// Files with a writable memory mapping.
     mapped: BTreeSet<u64>,
-    /// Names that directories tell so many times, although nothing has them any more.
+    /// Nonexistent names that still appear in listings, each with its remaining count.
     ghosts: BTreeMap<PathBuf, u32>,
     /// Whether capital and small letters are the same in names.
     ignores_case: bool,
-    /// How many names a thing may have; 0: any number.
+    /// The hard link limit, or 0 for none.
     links_max: u64,
-    /// How many more bytes can be written.
+    /// Free space in bytes.
     room: usize,
-    /// So many files that end had no room, though nobody said so before.
+    /// The number of files that will fail with a full disk only when they are finished.
     full_at_end: u32,
-    /// How long a file can be.
+    /// The file size limit.
     length_max: u64,
     /// Whether a write-back has failed. As on Linux, only the next flush reports it.
     is_broken: bool,
@@ -70,7 +70,7 @@ struct Tree {
     on_access: BTreeMap<PathBuf, Box<dyn Fn() + Send>>,
 }
 
-/// What happens to a file while it is read.
+/// An event that affects a file while it is read.
 #[derive(Debug, Clone, Copy)]
 pub enum Happening {
     /// Something is written to it.
@@ -89,7 +89,6 @@ pub enum Happening {
     Rewrites(&'static str),
 }
 
-/// The file system.
 #[derive(Clone)]
 pub struct MemoryFiles {
     tree: Arc<Mutex<Tree>>,
@@ -97,7 +96,7 @@ pub struct MemoryFiles {
     bytes_read: Arc<AtomicUsize>,
 }
 
-/// What a tree looks like: for comparing two.
+/// The properties of an entry by which trees are compared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
     pub kind: Kind,
@@ -224,7 +223,7 @@ impl MemoryFiles {
         self.tree.lock().unwrap().unreadable.insert(path.as_ref().into());
     }
 
-    /// Has something happen to a file when its start is read, so often.
+    /// Triggers `happening` on the next `times` reads of the file's start.
     pub fn when_read(&self, path: impl AsRef<Path>, times: u32, happening: Happening) {
         self.tree.lock().unwrap().happenings.insert(path.as_ref().into(), (times, happening));
     }
@@ -244,8 +243,7 @@ impl MemoryFiles {
         };
     }
 
-    /// Stores to a mapped file whose pages are not written out since the last time: nothing
-    /// but its content changes.
+    /// Simulates a write to a dirty mapped page: the content changes, but the timestamps do not.
     pub fn store(&self, path: impl AsRef<Path>, offset: u64, bytes: &[u8]) {
         let mut tree = self.tree.lock().unwrap();
         let inode = tree.names[path.as_ref()];
@@ -265,7 +263,7 @@ impl MemoryFiles {
         self.tree.lock().unwrap().removed.insert(path.as_ref().into());
     }
 
-    /// Lets a name be listed so many times that nothing has.
+    /// Makes a nonexistent name appear in the next `times` listings.
     pub fn haunt(&self, path: impl AsRef<Path>, times: u32) {
         self.tree.lock().unwrap().ghosts.insert(path.as_ref().into(), times);
     }
@@ -404,7 +402,7 @@ struct Writing {
     files: MemoryFiles,
     inode: u64,
     data: Data,
-    /// What is given back if it is not finished.
+    /// The space to release if the file is not finished.
     taken: usize,
 }
 
@@ -445,7 +443,7 @@ impl TargetFile for Writing {
     }
 }
 
-/// What the seam asks for, by path: nobody else is at work here.
+/// The `env` file operations by path, which is safe because nothing else modifies the tree.
 impl MemoryFiles {
     pub fn metadata(&self, path: &Path) -> io::Result<Metadata> {
         let tree = self.tree.lock().unwrap();
@@ -512,7 +510,7 @@ impl MemoryFiles {
     pub fn limit_room(&self, bytes: usize) {
         self.tree.lock().unwrap().room = bytes;
     }
-    /// The next files that end turn out to have had no room.
+    /// Makes the next `files` files fail with a full disk when they are finished.
     pub fn refuse_at_end(&self, files: u32) {
         self.tree.lock().unwrap().full_at_end = files;
     }
@@ -524,7 +522,6 @@ impl MemoryFiles {
     pub fn break_disk(&self) {
         self.tree.lock().unwrap().is_broken = true;
     }
-    /// From now on a thing may have so many names.
     pub fn limit_links(&self, max: u64) {
         self.tree.lock().unwrap().links_max = max;
     }
@@ -613,7 +610,7 @@ impl Files for MemoryFiles {
     }
 }
 
-/// What is held, and the path that it had.
+/// A handle, with the path at which it was opened.
 struct Held {
     files: MemoryFiles,
     path: PathBuf,

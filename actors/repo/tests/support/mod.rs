@@ -103,7 +103,7 @@ pub struct MemoryObjects {
     pub fail_gets: Mutex<Option<RepoError>>,
     /// Fails every GET of this path that goes over this byte, as a disk with a bad sector does.
     pub bad_sector: Mutex<Option<(String, u64)>>,
-    /// How often that has happened.
+    /// The number of GETs that hit the bad sector.
     pub refused: AtomicUsize,
     /// Fails every GET of this path.
     pub unreadable: Mutex<Option<String>>,
@@ -157,7 +157,7 @@ impl Objects for MemoryObjects {
     }
 }
 
-/// A store whose disk is exchanged just before a segment, or a commit, comes.
+/// A store whose disk is swapped just before a segment or commit is uploaded.
 pub struct Exchanged(pub Arc<MemoryObjects>, pub fn(&ObjectPrefix) -> bool, pub fn(&str) -> bool);
 
 #[async_trait]
@@ -209,7 +209,7 @@ pub struct World {
 
 pub const START_MS: u64 = 1_800_000_000_000;
 
-/// The only one of that domain.
+/// The only generation of the test domain.
 pub fn generation() -> Generation {
     Generation { number: 0, cipher: Cipher::Aes256Gcm, secret: [5; 32] }
 }
@@ -237,7 +237,7 @@ pub fn keys(domain: Domain) -> Keys {
     Keys::new(domain, author(client, 4, 7), &[generation()], IndexKeys::new([6; 32])).unwrap()
 }
 
-/// Who is made of these bytes. Its kit is `KIT`.
+/// An author with keys derived from these seeds, and the recovery kit `KIT`.
 pub fn author(client: ClientId, signer: u8, secret: u8) -> Author {
     let signer = Signer::from_seed(&[signer; 32]);
     let authority = KIT.authorize(PublicKey([8; 32]), client, signer.public());
@@ -344,7 +344,7 @@ impl World {
         Box::new(Tap { bytes, at: 0, breaks, like })
     }
 
-    /// Backs up, and takes it as decided. Time goes on by a minute.
+    /// Backs up, records the snapshot as committed, and advances the clock by a minute.
     pub async fn backup(&mut self, sources: &[&str]) -> Outcome {
         let outcome = self.try_backup(self.job(sources)).await.unwrap();
         self.history.push(outcome.clone());
