@@ -12,7 +12,7 @@ use super::fleet::{Fleet, Node, nuthatch, put};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Looks until something is so, and returns what it saw then.
+/// Polls `look` until its result satisfies `is_so`, and returns that result.
 #[track_caller]
 pub fn eventually<T: std::fmt::Debug>(mut look: impl FnMut() -> T, is_so: impl Fn(&T) -> bool) -> T {
     let give_up = Instant::now() + TIMEOUT;
@@ -27,7 +27,7 @@ pub fn eventually<T: std::fmt::Debug>(mut look: impl FnMut() -> T, is_so: impl F
 }
 
 impl Fleet {
-    /// `policy set`, which has to go well.
+    /// Runs `policy set` and expects success.
     #[track_caller]
     pub fn set(&self, who: &str, changes: &[&str]) -> Value {
         self.operator(&[&["policy", "set", who], changes].concat()).well()
@@ -40,7 +40,7 @@ impl Fleet {
         self
     }
 
-    /// Starts the resident client of a machine. It has said its id, and where its metrics are.
+    /// Starts a client's agent, and waits until it prints its id and metrics address.
     pub fn resident(&self, name: &str) -> Node {
         let config = self.path(&format!("{name}.toml"));
         let data = self.path(name);
@@ -55,7 +55,7 @@ impl Fleet {
         Node::start_as(program, &config, &["client ", "metrics "])
     }
 
-    /// Makes an action that writes its name to the file `acted`, and then does this.
+    /// Installs a hook that logs its name to the file `acted` and then runs `script`.
     pub fn action(&self, name: &str, script: &str) {
         let (draft, path) = (self.path("draft"), self.path(&format!("actions/{name}")));
         put(&draft, &format!("#!/bin/sh\necho {name} $NUTHATCH_RESULT >>{:?}\n{script}\n", self.path("acted")));
@@ -64,18 +64,18 @@ impl Fleet {
         fs::set_permissions(self.dir.path(), fs::Permissions::from_mode(0o700)).unwrap();
     }
 
-    /// The actions that have run.
+    /// The hooks that have run.
     pub fn acted(&self) -> Vec<String> {
         fs::read_to_string(self.path("acted")).unwrap_or_default().lines().map(str::to_owned).collect()
     }
 
-    /// What `client show` says of a machine, once something is so.
+    /// Polls `client show` until its output satisfies `is_so`, and returns it.
     #[track_caller]
     pub fn shown_once(&self, name: &str, is_so: impl Fn(&Value) -> bool) -> Value {
         eventually(|| self.operator(&["client", "show", name]).well(), is_so)
     }
 
-    /// What is in a machine's newest snapshot below `source`.
+    /// The paths below `source` in a client's newest snapshot.
     pub fn stored(&self, name: &str) -> Vec<String> {
         let listed = self.client(name, &["snapshot", "ls", "latest", &self.file("source"), "--recursive"]);
         let entries = listed.stdout.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());

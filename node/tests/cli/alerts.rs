@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::{agent::eventually, cluster::Cluster, fleet::put};
 
-/// Somebody who listens on a port of this machine until the tests end, and keeps what arrives.
+/// A local server that records incoming messages until the tests end.
 #[derive(Clone)]
 struct Receiver {
     address: String,
@@ -32,7 +32,7 @@ impl Receiver {
         receiver
     }
 
-    /// The last of so many that have all of these in them, once there are.
+    /// Waits for `count` messages that contain all `words`, and returns the last.
     #[track_caller]
     fn wait_for(&self, words: &[&str], count: usize) -> String {
         let fitting = || {
@@ -142,7 +142,7 @@ fn late_alert_and_its_resolution_survive_a_leader_crash() {
     assert!(web.got.lock().unwrap().iter().all(|got| !got.contains("/others")));
 }
 
-/// That a voter notices it, the simulator shows by a planted fault.
+/// The detection of the forgery is tested in the simulator, with a planted fault.
 #[test]
 fn forged_ledger_alert_lasts_until_it_is_cleared() {
     let (mut cluster, web) = (Cluster::of_three(), Receiver::new(Receiver::http));

@@ -9,7 +9,7 @@ use super::{
     shared::objects,
 };
 
-/// Each snapshot of a client: how it is, and how much it lacks.
+/// The attestation state and missing count of each of a client's snapshots.
 fn states(fleet: &Fleet, client: &str) -> Vec<(String, u64)> {
     let listed = fleet.client(client, &["snapshot", "list"]).json();
     let snapshots = listed["snapshots"].as_array().unwrap_or_else(|| panic!("{listed}"));

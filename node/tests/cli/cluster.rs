@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::fleet::{Done, Fleet, Node, put, stay};
 
-/// How often a status is asked for: each time it looks for some seconds by itself.
+/// The maximum number of status polls. Each can take a few seconds.
 const LOOKS_MAX: usize = 60;
 
 /// A fleet whose cluster has several orchestrators.

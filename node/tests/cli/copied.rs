@@ -20,7 +20,7 @@ fn back_up(fleet: &Fleet, name: &str, text: &str) -> Done {
     done
 }
 
-/// What comes back, and below which name.
+/// Restores a snapshot, and returns the source directory's name and its file's content.
 fn restore(fleet: &Fleet, name: &str, snapshot: &str) -> (String, String) {
     let target = tempfile::tempdir_in(fleet.dir.path()).unwrap();
     fleet.client(name, &["restore", snapshot, target.path().to_str().unwrap()]).well();

@@ -37,7 +37,7 @@ use super::{
     recovery::recover,
 };
 
-/// As much of a secret as is looked for: half a key is too much already.
+/// The length of the secret prefix to search for. Leaking half a key is already a failure.
 const PIECE: usize = 16;
 const PAGE: usize = 4096;
 
@@ -101,7 +101,7 @@ fn profile(fleet: &Fleet, machine: &str) -> Profile {
     Profile::enrolled(&DataDir::open(&fleet.path(machine)).unwrap()).unwrap().0
 }
 
-/// What is looked for, each by its first bytes, and what it is.
+/// The secrets to search for: a description of each, keyed by its prefix.
 #[derive(Default)]
 struct Wanted(BTreeMap<[u8; PIECE], String>);
 
@@ -110,7 +110,7 @@ impl Wanted {
         self.0.insert(*bytes.first_chunk().unwrap(), what.into());
     }
 
-    /// All that a machine has of which the centre is to know nothing.
+    /// Adds all client secrets that orchestrators and storage must never hold.
     fn add_keys(&mut self, profile: &Profile) {
         let (keys, author) = (profile.present(), profile.present().author());
         // After the client's id: the secret halves of its three keys.
@@ -136,7 +136,7 @@ fn dense(bytes: &[u8]) -> Vec<u8> {
     bytes.chunks(PAGE).filter(|page| **page != [0; PAGE]).collect::<Vec<_>>().concat()
 }
 
-/// All that a process can write to.
+/// The writable memory of a process.
 fn memory(process: u32) -> Vec<Vec<u8>> {
     let (maps, memory) =
         (fs::read_to_string(format!("/proc/{process}/maps")), fs::File::open(format!("/proc/{process}/mem")));

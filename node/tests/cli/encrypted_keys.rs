@@ -10,7 +10,7 @@ use super::{
 const FILE: &str = "NUTHATCH_PASSPHRASE_FILE";
 const COMMAND: &str = "NUTHATCH_PASSPHRASE_COMMAND";
 
-/// Seals the keys of a directory with what is in a file.
+/// Encrypts a directory's keys with a passphrase from a file.
 fn change(fleet: &Fleet, args: &[&str], passphrase: &str, before: Option<&str>) -> Done {
     let mut command = nuthatch();
     command.args(["key", "change-passphrase", "--json", "--passphrase-file"]).arg(fleet.path(passphrase)).args(args);

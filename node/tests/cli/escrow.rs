@@ -15,7 +15,7 @@ fn offline(fleet: &Fleet, args: &[&str]) -> Done {
     run(nuthatch().env("HOME", "/nowhere").current_dir(fleet.path("")).arg("escrow").args(args).arg("--json"))
 }
 
-/// A key of which two of three parts in this directory make the private half.
+/// Creates an escrow key, split into three parts in `directory`, of which two are needed.
 fn key(fleet: &Fleet, directory: &str) -> String {
     let made = offline(fleet, &["create", "--parts", "3", "--needed", "2", "--output", directory]).well();
     made["key"].as_str().unwrap().to_owned()
@@ -25,7 +25,7 @@ fn join(fleet: &Fleet, name: &str, owner: &str) -> Value {
     fleet.typing(name, &["enroll", "--name", name, "--owner", owner], &fleet.token(&[])).well()
 }
 
-/// To which key a client has sealed once it has backed up.
+/// The escrow key that a client uses after a backup.
 fn escrow_of(fleet: &Fleet, name: &str) -> Value {
     fleet.back_up(name).well();
     fleet.operator(&["client", "show", name]).well()["escrow"].clone()

@@ -9,11 +9,11 @@ use std::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// Where systems keep the library that shifts a program's clock.
+/// The usual paths of libfaketime.
 const FAKETIME: [&str; 2] =
     ["/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1", "/usr/lib/faketime/libfaketimeMT.so.1"];
 
-/// What a command said and how it ended.
+/// The output and exit code of a command.
 #[derive(Debug)]
 pub struct Done {
     /// Its exit code.
@@ -30,7 +30,7 @@ impl Done {
         serde_json::from_str(last).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
-    /// The object of a command that went well.
+    /// Asserts success and returns the JSON result.
     #[track_caller]
     pub fn well(&self) -> Value {
         let json = self.json();
@@ -84,7 +84,7 @@ pub fn run(command: &mut Command) -> Done {
     }
 }
 
-/// What the node of a configuration wrote to its log.
+/// The log of the node with this configuration file.
 fn told(config: &Path) -> String {
     std::fs::read_to_string(config.with_extension("log")).unwrap()
 }
@@ -92,7 +92,7 @@ fn told(config: &Path) -> String {
 /// A node that runs until it is dropped.
 pub struct Node {
     child: Child,
-    /// What it said at its start, without the first word.
+    /// The lines printed at startup, without their prefixes.
     pub said: Vec<String>,
 }
 
@@ -131,12 +131,12 @@ impl Node {
         rustix::process::kill_process(rustix::process::Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// Its process.
+    /// The process id.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// What the kernel lets it have.
+    /// The resource limits of the process.
     pub fn limits(&self) -> String {
         let path = format!("/proc/{}/limits", self.child.id());
         std::fs::OpenOptions::new().read(true).open(path).and_then(std::io::read_to_string).unwrap()
@@ -222,7 +222,7 @@ impl Fleet {
         self.dir.path().join(name)
     }
 
-    /// The same, as a command line has it.
+    /// A path in the fleet's directory, as a string.
     pub fn file(&self, name: &str) -> String {
         self.path(name).to_str().unwrap().to_owned()
     }
@@ -320,7 +320,7 @@ impl Fleet {
     }
 }
 
-/// Where a node listens once, it listens whenever it starts again.
+/// Writes `address` into a node's configuration, so that restarts keep it.
 pub fn stay(config: &Path, address: &str) {
     let text = std::fs::OpenOptions::new().read(true).open(config).and_then(std::io::read_to_string).unwrap();
     put(config, &text.replacen("127.0.0.1:0", address, 1));

@@ -17,11 +17,11 @@ use super::{
 };
 
 const MIB: usize = 1 << 20;
-/// What a pack holds at most.
+/// The maximum size of a pack.
 const PACK: u64 = 16 << 20;
-/// Packs on their way at one time, of which a killed client does not know whether they came.
+/// Concurrent pack uploads, whose outcome a killed client does not know.
 const IN_FLIGHT: u64 = 4;
-/// How often a test looks whether a process has come so far, and how often at most.
+/// The polling interval and the maximum number of polls.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 const LOOKS_MAX: u32 = 150_000;
 
@@ -304,7 +304,7 @@ fn ended(child: &mut Child) -> bool {
     child.try_wait().unwrap().is_some()
 }
 
-/// Looks again and again, for as long as no machine is so slow.
+/// Polls until `met` holds, with a limit that allows for slow machines.
 fn wait_for(mut met: impl FnMut() -> bool) {
     let mut looks = 0;
     while !met() {

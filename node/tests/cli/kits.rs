@@ -22,7 +22,7 @@ fn checked(fleet: &Fleet, client: &str, kit: &str) -> Done {
     fleet.typing(client, &["key", "check"], kit)
 }
 
-/// Somebody keeps a client's kit in the file `to`, and shows it.
+/// Saves a client's kit in the file `to`, and confirms it with `key check`.
 pub fn keep(fleet: &Fleet, client: &str, to: &str) -> String {
     let kit = words(fleet, client);
     put(&fleet.path(to), &kit);

@@ -18,7 +18,7 @@ for place in sys.stdin:
     memory[int(place)] ^= 255
     print('stored', flush=True)
 ";
-/// Longer than a file has to be left alone so that its times count.
+/// Longer than the age at which a backup trusts a file's timestamps.
 const REST: Duration = Duration::from_millis(2100);
 
 /// Linux moves the times of a file with the first store to a page, and not with further ones

@@ -44,7 +44,7 @@ impl Outage {
         self.fleet.path("machines").join(client)
     }
 
-    /// A file so old that it is taken over unopened if nobody touches it.
+    /// Writes a file that is old enough for backups to reuse it without reading.
     fn write(&self, client: &str, name: &str, text: &str) {
         let path = self.source(client).join(name);
         put(&path, &text.repeat(200));
@@ -118,7 +118,7 @@ impl Outage {
         self.restores_as(client, snapshot, &self.source(client));
     }
 
-    /// What is restored is what was there when its source was copied.
+    /// Asserts that a snapshot restores identically to `source`.
     #[track_caller]
     fn restores_as(&self, client: &str, snapshot: &str, source: &Path) {
         let (done, target) = self.restore(client, snapshot);
@@ -268,7 +268,7 @@ fn a_machine_that_is_alone_stores_everything_again_after_a_loss() {
     outage.restores("a", "latest");
 }
 
-/// What is stored long ago is not among what is looked at before each backup.
+/// The check before each backup does not cover old objects.
 #[test]
 fn loss_of_a_recent_pack_also_reveals_lost_old_packs() {
     let outage = Outage::with(&CLIENTS[..1]);

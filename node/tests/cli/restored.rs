@@ -23,7 +23,7 @@ fn new_file(path: &Path) -> fs::File {
     fs::OpenOptions::new().create(true).truncate(true).write(true).open(path).unwrap()
 }
 
-/// What rsync would still change: nothing, if the trees are the same.
+/// The differences that rsync finds between two trees.
 fn rsync(from: &Path, to: &Path) -> Option<String> {
     let from = format!("{}/", from.display());
     let done = Command::new("rsync")

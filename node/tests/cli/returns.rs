@@ -14,8 +14,8 @@ fn copy(from: &std::path::Path, to: &std::path::Path) {
     assert!(copied.success());
 }
 
-/// Waits until all have applied what was decided: until then one that was stopped has
-/// promised nothing that its copy does not hold.
+/// Waits until all nodes have applied the committed entries. Before that, a stopped node's copy may still hold
+/// everything that the node has acknowledged.
 fn in_step(cluster: &Cluster) {
     cluster.wait_status(|status| {
         let nodes = status["orchestrators"].as_array().unwrap();

@@ -87,7 +87,7 @@ fn replaced_root_key_grants_no_access() {
     fleet.assert_restored("source", "back");
 }
 
-/// All orchestrators burn, and new ones begin from what the root key opens.
+/// Destroys all orchestrators, and rebuilds the cluster with the root key.
 pub fn burn_and_rebuild(cluster: &mut Cluster) {
     let names = ["one", "two", "three"];
     names.iter().for_each(|name| cluster.lose(name));

@@ -101,7 +101,7 @@ impl Rollout {
         eventually(|| self.fleet.operator(&["release", "status"]).well()["clients"][0].clone(), is_so)
     }
 
-    /// Waits until the machine says this of its last attempt, and the centre that.
+    /// Waits until the client reports `details` for its last attempt, and the orchestrator reports `cause`.
     #[track_caller]
     fn fails(&self, details: &str, cause: &str) {
         let has = |value: &Value, text| value.as_str().is_some_and(|all| all.contains(text));

@@ -1,7 +1,7 @@
 //! Tests of backups and restores by root while an unprivileged user swaps in symlinks (TOCTOU).
 //!
-//! He strikes at a moment that is certain: while a restore waits for its storage, or a backup
-//! looks at the clock before it opens a file. Every such moment is tried, each in a run of its own.
+//! The swap happens at a deterministic point: while a restore waits for the storage, or when a backup reads the clock
+//! before opening a file. Each such point is tried in a separate run.
 
 use std::{
     collections::BTreeMap,
@@ -35,11 +35,11 @@ use tempfile::TempDir;
 
 use crate::support::World;
 
-/// Who has no rights but in the directory that is restored into, or backed up.
+/// The attacker's uid, which has access only to the restore target or backup source.
 const ACCOMPLICE: u32 = 4242;
 /// Nobody but root gets at what belongs to this group.
 const SECRET: u32 = 6666;
-/// More than one wave of a restore: what follows is looked at when he has struck.
+/// More than one restore wave, so that later entries are processed after the swap.
 const LARGE_BYTES: usize = 9 << 20;
 
 /// Replaces `sub` by a link to the victim, at one moment of many.
@@ -152,7 +152,7 @@ fn plant_file(path: &Path, bytes: &[u8], mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
 }
 
-/// All that a file system tells.
+/// The content and metadata of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Seen {
     mode: u32,
@@ -196,7 +196,7 @@ fn differences(before: &BTreeMap<PathBuf, Seen>, after: &BTreeMap<PathBuf, Seen>
     differing
 }
 
-/// Restores again and again, until he has struck at each moment; says how often he did.
+/// Runs one restore for each possible swap point. Returns the number of swaps.
 async fn restore_at_each_moment(overwrite: Overwrite, prepare: impl Fn(&Path, &Path)) -> usize {
     let (_source, source) = ground();
     plant(&source.join("sub"), "mine", ACCOMPLICE, 0o640, true);

@@ -266,7 +266,7 @@ async fn ask(stream: &mut TcpStream, path: &str, status: &str) -> io::Result<()>
     Ok(())
 }
 
-/// He had a ticket once.
+/// The peer that holds the connections once had a valid ticket.
 #[tokio::test]
 async fn formerly_authorized_connections_do_not_block_other_clients() {
     let directory = TempDir::new().unwrap();

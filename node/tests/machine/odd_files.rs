@@ -38,8 +38,8 @@ fn xattr(name: &str, value: &[u8]) -> Xattr {
     Xattr { name: Blob(name.into()), value: Blob(value.into()) }
 }
 
-/// What `setfacl -m u:4242:rw` makes of a file that its group may read: version 2, then for
-/// each entry its tag, permissions and id.
+/// The ACL that `setfacl -m u:4242:rw` gives a group-readable file: version 2, then the tag, permissions and id of each
+/// entry.
 fn acl() -> Vec<u8> {
     let entries: [(u16, u16, u32); 5] =
         [(1, 6, u32::MAX), (2, 6, 4242), (4, 4, u32::MAX), (0x10, 6, u32::MAX), (0x20, 0, u32::MAX)];
@@ -51,7 +51,7 @@ fn acl() -> Vec<u8> {
     bytes
 }
 
-/// Says that the machine lacks what a test needs: loudly, and no more.
+/// Reports that a test is skipped because the machine lacks a feature.
 fn skipped(what: &str) {
     eprintln!("SKIPPED: {what}");
 }

@@ -21,7 +21,7 @@ fn verdicts(found: &BTreeMap<&'static str, Finding>) -> Vec<(&'static str, Verdi
     found.values().map(|finding| (finding.check, finding.verdict)).collect()
 }
 
-/// What everything that is called good is expected to be.
+/// The checks that a good storage must pass.
 const ENFORCED: [&str; 8] = [
     "body_hash",
     "clock",

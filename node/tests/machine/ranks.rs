@@ -20,7 +20,7 @@ use protocol::{
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Answers every call in the same way, and says of everyone the same.
+/// A mock service that gives every caller the same reply and the same identity.
 pub struct Desk {
     rank: Mutex<Option<Rank>>,
     peer: Option<SocketAddr>,

@@ -9,7 +9,7 @@ use reqx::{
     prelude::{Client, RedirectPolicy, RetryPolicy, StatusPolicy},
 };
 
-/// A sender without scruples, for one server.
+/// An HTTP client for one server that does not validate its requests.
 pub struct HttpRaw(Client);
 
 impl HttpRaw {

@@ -20,16 +20,16 @@ use tokio::{net::UdpSocket, sync::watch, task::JoinSet};
 
 use super::ranks::Desk;
 
-/// Places for handshakes.
+/// The number of handshake slots.
 const PLACES: usize = 8;
-/// Handshakes that strangers have under way at a time.
+/// The number of concurrent unfinished handshakes.
 const HALVES: usize = 4 * PLACES;
-/// Who is turned away hears it at once; a busy machine may take long to let somebody in.
+/// A refusal is immediate, but a successful handshake can be slow on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const LONG_HEADER: u8 = 0x80;
 const RETRY: u8 = 0xf0;
 
-/// Who sent a packet, and whom it is for, by the ids in its header (RFC 8999, section 5.1).
+/// The connection ids in a packet's header (RFC 8999, section 5.1).
 fn ids(packet: &[u8]) -> Option<(&[u8], &[u8])> {
     let rest = packet.first().filter(|first| *first & LONG_HEADER != 0).and_then(|_| packet.get(5..))?;
     let (to, rest) = rest.split_at_checked(1).and_then(|(len, rest)| rest.split_at_checked(len[0].into()))?;
@@ -37,11 +37,10 @@ fn ids(packet: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((from, to))
 }
 
-/// Strangers at these addresses. They answer when they are asked whether they are there, and
-/// hear nothing else: their handshakes never end.
+/// Unauthenticated peers that pass address validation and then drop all replies, so their handshakes never finish.
 struct Siege {
     tasks: JoinSet<()>,
-    /// How many of them were let in, or turned away.
+    /// The number of peers that were admitted or refused.
     judged: watch::Receiver<usize>,
 }
 
@@ -100,13 +99,13 @@ impl Siege {
         Self { tasks, judged: counted }
     }
 
-    /// Waits until there is no place that they have not tried to take.
+    /// Waits until the peers have tried to fill every handshake slot.
     async fn stands(&mut self) {
         self.judged.wait_for(|judged| *judged >= HALVES).await.unwrap();
     }
 }
 
-/// How many of ten dials come through while strangers from these addresses do their worst.
+/// Counts the successes among ten connection attempts while `sources` flood the handshake slots.
 async fn dials_through(sources: Vec<Ipv4Addr>, is_peer: bool) -> usize {
     let home = tempfile::tempdir().unwrap();
     let cache = CacheSettings { directory: None, memory_bytes: 1 << 20, disk_bytes: 0 };

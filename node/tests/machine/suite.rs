@@ -52,7 +52,7 @@ pub async fn run(storage: Storage, credential: StorageCredential) {
     conformance::run(subject).await;
 }
 
-/// What the environment says of a storage to test against.
+/// An external storage, configured by environment variables.
 pub struct Other {
     pub storage: Storage,
     pub credential: StorageCredential,
@@ -64,7 +64,7 @@ pub fn variable(name: &str) -> String {
 }
 
 impl Other {
-    /// A new bucket there; None, and a word about it, if none is to be tested.
+    /// Creates a bucket. Prints a note and returns None if no storage is configured.
     pub async fn open() -> Option<Self> {
         if std::env::var_os("NUTHATCH_TEST_S3").is_none() {
             eprintln!("not run: NUTHATCH_TEST_S3 is not set");
@@ -86,7 +86,7 @@ impl Other {
         Some(Self { storage, credential, s3 })
     }
 
-    /// Who may do everything there.
+    /// A store with full access to the bucket.
     pub fn store(&self) -> Arc<dyn ObjectStore> {
         storages().store(&self.storage, &self.credential).unwrap()
     }

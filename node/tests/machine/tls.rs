@@ -61,7 +61,7 @@ fn believing(running: &Running, authority: &Ca) -> Storage {
     Storage { authorities: vec![authority.der().to_vec()], ..running.storage.clone() }
 }
 
-/// How everything that can be asked of a storage fails, which must be the same.
+/// Asserts that all storage operations fail with the same error, and returns it.
 async fn failure(storage: &Storage) -> String {
     let store = storages().store(storage, &credential()).unwrap();
     let ticketed = storages().ticketed(storage).unwrap();

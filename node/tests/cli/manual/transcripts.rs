@@ -41,7 +41,7 @@ const ASK: [&str; 7] = [
     "escrow set",
 ];
 
-/// What is typed or happens, in order.
+/// One step of a transcript.
 #[derive(Debug)]
 enum Step {
     Type { machine: String, command: String, shown: Vec<String> },
