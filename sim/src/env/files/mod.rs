@@ -38,7 +38,7 @@ impl FileSystem {
     }
 }
 
-/// What stands at a path, as a checker compares it: its attributes and content.
+/// The attributes and content of a path, as a checker compares them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// Its attributes, with inode number, ctime and a directory's length left out as 0.
@@ -47,14 +47,14 @@ pub struct Entry {
     pub content: Vec<u8>,
 }
 
-/// Who is at work: a node's process, or the world outside it, which is root.
+/// The caller: a node's process, or the simulation itself, which acts as root.
 #[derive(Debug, Clone)]
 enum Hand {
     Process(Life),
     World(Arc<Kernel>),
 }
 
-/// The file system as one life, or the world, reaches it.
+/// Access to the file system from one process, or from outside the machine.
 #[derive(Debug, Clone)]
 pub struct SimFiles {
     hand: Hand,
@@ -62,7 +62,7 @@ pub struct SimFiles {
 }
 
 impl SimFiles {
-    /// As the process of this life.
+    /// Accesses the file system as the process `life`.
     pub fn new(life: Life, system: Arc<FileSystem>) -> Self {
         Self { hand: Hand::Process(life), system }
     }
@@ -94,7 +94,6 @@ impl SimFiles {
         FileTime { secs: (ns / 1_000_000_000).cast_signed(), nanos: (ns % 1_000_000_000) as u32 }
     }
 
-    /// Something new in this directory.
     fn create(&self, directory: &Shared, name: Name<'_>, new: &New<'_>) -> io::Result<Held> {
         self.check()?;
         let (user, now) = (self.user(), self.now());
@@ -103,7 +102,7 @@ impl SimFiles {
         Ok(Held { files: self.clone(), inode })
     }
 
-    /// As [`Files::place`], for who plants files.
+    /// Resolves a path to its parent directory and name, for setting up files.
     fn spot<'a>(&self, path: &'a Path) -> io::Result<(Held, Name<'a>)> {
         let name = Name::last_of(path)?;
         Ok((self.start(path.parent().unwrap_or(path))?, name))
@@ -203,7 +202,7 @@ impl Files for SimFiles {
     }
 }
 
-/// Anything that is held; a directory, if it was asked for as one.
+/// A handle to an inode of any kind.
 struct Held {
     files: SimFiles,
     inode: Shared,

@@ -8,7 +8,7 @@ fn files() -> SimFiles {
     SimFiles::outside(kernel, Arc::new(FileSystem::new(User::ROOT)))
 }
 
-/// One thing after the other, each by its path.
+/// Path-based helpers for the tests.
 impl SimFiles {
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
         self.look(path)

@@ -32,7 +32,7 @@ const DEVICE: u64 = 1;
 /// Of 256 names, how many a directory lists twice.
 const LISTED_TWICE: u8 = 16;
 
-/// An inode, by whoever holds it: directories and open files.
+/// An inode shared by directory entries and open files.
 pub type Shared = Arc<Mutex<Inode>>;
 
 /// A file, directory or other thing.
@@ -45,7 +45,7 @@ pub struct Inode {
     ctime: FileTime,
     xattrs: Vec<Xattr>,
     links: u64,
-    /// Bytes that are not in holes, once somebody has asked since the last change.
+    /// The cached number of bytes outside holes. A change clears it.
     allocated: Cell<Option<u64>>,
     body: Body,
 }
@@ -59,7 +59,7 @@ enum Body {
 }
 
 impl Inode {
-    /// What it is.
+    /// The file type.
     pub fn kind(&self) -> Kind {
         match &self.body {
             Body::File(_) => Kind::File,
@@ -69,7 +69,7 @@ impl Inode {
         }
     }
 
-    /// What `lstat` says.
+    /// The result of `lstat`.
     pub fn metadata(&self) -> Metadata {
         let len = match &self.body {
             Body::File(bytes) => bytes.len() as u64,
@@ -112,7 +112,7 @@ impl Inode {
         allocated
     }
 
-    /// Where the next bytes of a file lie that are in no hole, from `offset` on.
+    /// The next range of data at or after `offset`, skipping holes.
     pub fn data_after(&self, offset: u64) -> Option<Range<u64>> {
         let Body::File(bytes) = &self.body else { return None };
         let offset = usize::try_from(offset).ok()?;
@@ -134,7 +134,7 @@ impl Inode {
         }
     }
 
-    /// Where a symbolic link leads.
+    /// The target of a symbolic link.
     pub fn target(&self) -> io::Result<OsString> {
         match &self.body {
             Body::Symlink(target) => Ok(target.clone()),
@@ -202,7 +202,7 @@ impl Inode {
     }
 }
 
-/// Who acts on the file system.
+/// The user whose permissions an operation has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct User {
     /// User id; 0 may do everything.
@@ -215,7 +215,7 @@ impl User {
     /// The administrator.
     pub const ROOT: Self = Self { uid: 0, gid: 0 };
 
-    /// Whether permissions do not bind it.
+    /// Whether the user bypasses permission checks.
     pub const fn is_root(&self) -> bool {
         self.uid == 0
     }
@@ -235,7 +235,7 @@ const READ: u32 = 4;
 const WRITE_AND_SEARCH: u32 = 3;
 const SEARCH: u32 = 1;
 
-/// What a new inode is to be.
+/// The type of a new inode.
 pub enum New<'a> {
     /// An empty file.
     File,
@@ -277,7 +277,7 @@ impl Tree {
         self.follow(path, user, &mut 0)
     }
 
-    /// Something that has no name yet.
+    /// Creates an inode without a directory entry.
     pub fn create(&self, new: &New<'_>, user: &User, now: FileTime) -> Shared {
         let (body, mode, links) = match new {
             New::File => (Body::File(Vec::new()), BEGUN, 0),
@@ -312,7 +312,7 @@ impl Tree {
         self.follow(&target, user, followed)
     }
 
-    /// What is at `path`; only its last component is not followed.
+    /// Resolves `path`, following symbolic links except in the last component.
     fn walk(&self, path: &Path, user: &User, followed: &mut usize) -> io::Result<Shared> {
         let mut reached = Arc::clone(&self.root);
         let mut above = PathBuf::from("/");
@@ -336,7 +336,7 @@ impl Tree {
     }
 }
 
-/// What has a name in a directory.
+/// Looks up a name in a directory.
 pub fn find(directory: &Shared, name: &OsStr, user: &User) -> io::Result<Shared> {
     let directory = lock(directory);
     let Body::Directory(names) = &directory.body else { return Err(io::ErrorKind::NotADirectory.into()) };
@@ -359,7 +359,7 @@ pub fn names(directory: &Shared, user: &User) -> io::Result<Vec<OsString>> {
     Ok(names)
 }
 
-/// Gives something one more name.
+/// Links an inode into a directory.
 pub fn enter(directory: &Shared, name: &OsStr, inode: &Shared, user: &User, now: FileTime) -> io::Result<()> {
     let is_directory = lock(inode).kind() == Kind::Directory;
     change(directory, user, now, |names, parent_links| {
@@ -376,7 +376,7 @@ pub fn enter(directory: &Shared, name: &OsStr, inode: &Shared, user: &User, now:
     Ok(())
 }
 
-/// Takes a name away; a directory's only if it is empty.
+/// Unlinks a name. A directory must be empty.
 pub fn remove(directory: &Shared, name: &OsStr, user: &User, now: FileTime) -> io::Result<()> {
     let inode = find(directory, name, user)?;
     let is_directory = match &lock(&inode).body {

@@ -34,7 +34,7 @@ use crate::{
     points::sometimes,
 };
 
-/// How long a client waits for the answer to one request.
+/// The timeout of one request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Connects a node to the storage.
@@ -65,7 +65,7 @@ impl Storages for SimStorages {
     }
 }
 
-/// The way from one life to the storage and back.
+/// The connection between one process and the storage.
 #[derive(Debug, Clone)]
 struct Line {
     life: Life,
@@ -142,7 +142,7 @@ impl Line {
     }
 }
 
-/// What an answer means to the caller.
+/// Maps a failed request or an error reply to a `StoreError`.
 fn judge(what: &str, answer: Result<Reply, String>) -> Result<Reply, StoreError> {
     let what = what.to_owned();
     match answer {
@@ -234,8 +234,7 @@ struct SimObjectStore {
 }
 
 impl SimObjectStore {
-    /// Whether an orchestrator that was taken over mints a ticket for something else: what is stored by it is found
-    /// by nobody, and what is read is another object.
+    /// Whether a compromised orchestrator issues this ticket for the wrong object, which misdirects the upload or read.
     fn lies(&self) -> bool {
         let lies = self.line.store.misleads();
         if lies {

@@ -13,12 +13,12 @@ use protocol::{
 use super::object::{Request, address};
 use crate::kernel::fault::Method;
 
-/// How far the date of a request may be from the storage's clock: S3's 15 minutes.
+/// The allowed skew between a request's date and the storage's clock: 15 minutes, as in S3.
 pub const WINDOW_MS: u64 = 15 * 60 * 1000;
 /// The header that carries the signature.
 const AUTHORIZATION: &str = "authorization";
 
-/// Why a request was refused.
+/// The S3 error code of a refused request.
 pub type Refusal = &'static str;
 
 fn signature(secret: &str, method: Method, target: &str, parts: &[(String, String)]) -> String {

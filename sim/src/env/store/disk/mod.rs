@@ -1,7 +1,7 @@
 //! The simulated storage's disk: its contents, and the faults that silently change them.
 //!
-//! Invariant: whatever is gone is known, and since when: a checker can put it back, and so
-//! tell what is missed for no other reason.
+//! Invariant: every destroyed object is recorded with the time of its loss, so a checker can put it back and see
+//! whether that loss alone explains a failure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +21,7 @@ type Objects = BTreeMap<String, Object>;
 
 #[derive(Debug, Clone)]
 struct Object {
-    /// When it was stored, in milliseconds since 1970.
+    /// The time of storing, in milliseconds since 1970.
     at_ms: u64,
     bytes: Bytes,
 }
@@ -30,22 +30,22 @@ struct Object {
 #[derive(Debug)]
 struct Destroyed {
     at_ms: u64,
-    /// Whether it is still there, with other bytes: then nobody can be expected to know of it.
+    /// Whether the object was corrupted in place, which no node can be expected to notice.
     is_rot: bool,
     target: String,
     object: Object,
 }
 
-/// How an object that is there cannot be read.
+/// The way in which reads of an existing object fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unreadable {
-    /// The disk says so at once.
+    /// Reads fail immediately.
     Fails,
-    /// The disk tries for longer than anybody waits.
+    /// Reads outlast every timeout.
     Hangs,
-    /// Only its second half cannot.
+    /// Only reads of the second half fail.
     SecondHalf,
-    /// It was moved to an archive, which gives nothing at once.
+    /// The object is in an archive storage class.
     Archived,
 }
 
@@ -82,7 +82,7 @@ pub enum Change {
 #[derive(Debug, Default)]
 pub struct Disk {
     objects: Objects,
-    /// What the right disk holds, while another is in its place.
+    /// The contents of the original disk while a substitute is mounted.
     right: Option<Objects>,
     destroyed: Vec<Destroyed>,
     /// Objects that are there and cannot be read.
@@ -194,7 +194,7 @@ impl Disk {
         self.destroyed.push(Destroyed { at_ms, is_rot, target: target.to_owned(), object });
     }
 
-    /// An object was never stored, though its sender was told so.
+    /// Drops an object whose upload was acknowledged.
     pub fn forget(&mut self, target: &str) {
         if let Some(object) = self.objects.remove(target) {
             let (at_ms, target) = (object.at_ms, target.to_owned());
@@ -230,7 +230,7 @@ impl Disk {
         self.unreadable.insert(target, how);
     }
 
-    /// Why this part of an object, or all of it, cannot be read, though it is there.
+    /// The fault, if any, that prevents reading this range or the whole object.
     pub fn unreadable(&self, target: &str, range: Option<&Range<u64>>) -> Option<Unreadable> {
         let how = self.unreadable.get(target).copied()?;
         let half = self.get(target)?.len() as u64 / 2;
@@ -238,8 +238,7 @@ impl Disk {
         (how != Unreadable::SecondHalf || !is_before).then_some(how)
     }
 
-    /// Another disk takes the place of the right one, for a while: it has what was stored up
-    /// to then.
+    /// Temporarily mounts a substitute disk with the objects stored up to `until_ms`.
     pub fn exchange(&mut self, until_ms: u64) {
         self.changes.push(Change::Damaged);
         if self.right.is_none() {
@@ -263,7 +262,7 @@ impl Disk {
         self.right = Some(std::mem::replace(&mut self.objects, markers));
     }
 
-    /// The right disk is back. What came meanwhile lies on the other.
+    /// Mounts the original disk again. Objects stored on the substitute are lost.
     pub fn come_back(&mut self, at_ms: u64) {
         let Some(right) = self.right.take() else { return };
         self.changes.push(Change::Damaged);
@@ -289,8 +288,7 @@ impl Disk {
         }));
     }
 
-    /// Puts back what was destroyed since then, as it was, and what is rotten, since whenever.
-    /// Whether there was anything.
+    /// Restores the objects destroyed since `since_ms`, and all corrupted ones. Returns whether there were any.
     pub fn put_back(&mut self, since_ms: u64) -> bool {
         let destroyed = std::mem::take(&mut self.destroyed);
         let (back, gone): (Vec<_>, Vec<_>) = destroyed

@@ -31,13 +31,13 @@ use crate::{
     points::sometimes,
 };
 
-/// How many in a million tickets are for something else, while orchestrators lie.
+/// The tickets per million that name the wrong object while orchestrators are compromised.
 const MISLEADING_PPM: u32 = 300_000;
 
 /// One request as it arrives.
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// What it asks for.
+    /// The request method.
     pub method: Method,
     /// `host/bucket/key`.
     pub target: String,
@@ -47,22 +47,22 @@ pub struct Request {
     pub headers: Vec<(String, String)>,
     /// Its body.
     pub body: Bytes,
-    /// Which bytes of an object it asks for.
+    /// The requested byte range.
     pub range: Option<Range<u64>>,
 }
 
-/// What the storage answers.
+/// A response of the storage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {
     /// HTTP's code.
     pub status: u16,
-    /// What is wrong, as S3 calls it.
+    /// The S3 error code.
     pub code: &'static str,
-    /// How long the body is said to be; for a HEAD, the object.
+    /// The declared length of the body, or of the object for a HEAD.
     pub length: u64,
     /// The body.
     pub body: Bytes,
-    /// What a listing found.
+    /// The names and lengths in a listing.
     pub names: Vec<(String, u64)>,
 }
 
@@ -83,7 +83,7 @@ pub fn address(storage: &Storage, path: &str) -> String {
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/")
 }
 
-/// What a credential may do.
+/// A credential's secret and permissions.
 #[derive(Debug, Clone)]
 struct Powers {
     secret: String,
@@ -91,16 +91,16 @@ struct Powers {
     may_delete: bool,
 }
 
-/// A way to misbehave that was switched on.
+/// An active fault injection rule.
 #[derive(Debug, Clone)]
 pub struct Rule {
-    /// To whom; none: to all.
+    /// The affected node, or None for all.
     pub node: Option<Node>,
-    /// For which requests; none: for all.
+    /// The affected method, or None for all.
     pub method: Option<Method>,
-    /// How.
+    /// The fault to inject.
     pub lapse: Lapse,
-    /// How often yet.
+    /// The remaining number of injections.
     pub times: u32,
 }
 
@@ -174,12 +174,12 @@ impl StorageServer {
         lock(&self.0).rules.push(rule);
     }
 
-    /// Lets nobody, or everybody, reach it.
+    /// Starts or ends an outage for all nodes.
     pub fn set_down(&self, down: bool) {
         lock(&self.0).down = down;
     }
 
-    /// Lets one node not reach it, or reach it again.
+    /// Disconnects or reconnects one node.
     pub fn set_cut(&self, node: Node, cut: bool) {
         let mut contents = lock(&self.0);
         if cut {
@@ -233,7 +233,7 @@ impl StorageServer {
         !contents.down && !contents.cut.contains(&node)
     }
 
-    /// How long the next leg of a request takes, in microseconds.
+    /// Draws a one-way latency, in microseconds.
     pub fn draw_leg_us(&self) -> u64 {
         let mut contents = lock(&self.0);
         let range = contents.latency_ms.start * 500..contents.latency_ms.end * 500;
@@ -250,12 +250,12 @@ impl StorageServer {
         lock(&self.0).disk.get(target).cloned()
     }
 
-    /// How many requests of this kind were answered with this status.
+    /// The number of requests with this method that got this status.
     pub fn answered(&self, method: Method, status: u16) -> u64 {
         lock(&self.0).counts.get(&(method, status)).copied().unwrap_or_default()
     }
 
-    /// Carries a request out, at once; none: it gets no answer.
+    /// Executes a request immediately. Returns None if no reply is sent.
     pub fn execute(&self, node: Node, mut request: Request, now: UnixMillis) -> Option<Reply> {
         let mut contents = lock(&self.0);
         let lapse = contents.lapse(node, request.method);
