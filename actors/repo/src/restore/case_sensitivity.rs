@@ -1,7 +1,7 @@
 //! Detects name collisions on case-insensitive file systems.
 //!
-//! Invariant: what is found there is taken for what a name of the snapshot is to be only if it has that
-//! name. It may be what this restore has just made of another.
+//! Invariant: an existing entry matches a snapshot entry only if the names have the same case. Otherwise it may be
+//! another entry that this restore has just created.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -13,23 +13,22 @@ use env::files::{Metadata, Name, Names};
 
 use super::destination::{Destination, Identity};
 
-/// Why something cannot have its name.
+/// The error message for a name collision.
 pub const SAME: &str = "the file system is case-insensitive, and a name that differs only in case already exists";
 
-/// What is known of a directory.
+/// The detected case sensitivity of a directory.
 #[derive(Default)]
 pub enum CaseSensitivity {
-    /// Nothing yet.
     #[default]
     Unknown,
-    /// They are told apart.
+    /// Case-sensitive, or treated as such.
     Differ,
-    /// They are not, and these names are there.
+    /// Case-insensitive, with the cached listing.
     Same(Names),
 }
 
 impl CaseSensitivity {
-    /// Fails if what was found in the directory has another name.
+    /// Fails if the name of the existing entry differs in case from the destination's.
     pub fn check(&mut self, place: &Destination, found: &Metadata) -> io::Result<()> {
         let name = place.name()?.as_os();
         if matches!(self, Self::Unknown) {
@@ -55,13 +54,13 @@ impl CaseSensitivity {
         if names.iter().any(|there| small(there) == wanted) {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, SAME));
         }
-        // It writes names in a way of its own, so that they tell nothing.
+        // The file system rewrites names, so its listing cannot reveal collisions.
         *self = Self::Differ;
         Ok(())
     }
 }
 
-/// The name with small letters for capital ones, and the other way round.
+/// Swaps the case of ASCII letters.
 fn swapped(name: &OsStr) -> OsString {
     let swap = |byte: &u8| if byte.is_ascii_alphabetic() { byte ^ 0x20 } else { *byte };
     OsString::from_vec(name.as_bytes().iter().map(swap).collect())

@@ -1,8 +1,8 @@
 //! Compares existing files with the snapshot without downloading data: the key derived from the local bytes must match
 //! the key in the snapshot's tree.
 //!
-//! Invariant: a piece counts as the same only if its bytes were read here and give
-//! that key, and nobody may change them who is not to; what cannot be read is fetched.
+//! Invariant: a piece is reused only if its local bytes were read and yield that key, and no unauthorized user can
+//! write to the file. Unreadable pieces are fetched.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use super::{
 };
 use crate::{context::Context, error::RepoError, keys::Keys};
 
-/// Bytes of a hole that are looked at together.
+/// The buffer size for checking that a range contains only zeros.
 const ZEROS_BYTES: usize = 256 << 10;
 
-/// Marks the pieces that are there already, on all cores.
+/// Marks the pieces that match the existing files, using all cores.
 pub async fn compare(context: &Context, parts: Vec<PlannedPart>) -> Result<Vec<PlannedPart>, RepoError> {
     if !parts.iter().any(|part| matches!(part.target_state, TargetState::Amend(_))) {
         return Ok(parts);
@@ -86,7 +86,7 @@ impl Comparer {
             }
             Piece::List(_) => return Ok(false),
         };
-        // Without its key nothing can be said, and nothing could be restored: that is told when it is fetched.
+        // Without the key the chunk can be neither compared nor restored. The fetch reports the error.
         let Ok(chunk_key) = self.keys.chunk_key(under) else { return Ok(false) };
         source.seek(at.offset);
         self.buffer.resize(len as usize, 0);
@@ -110,13 +110,12 @@ impl Comparer {
     }
 }
 
-/// Opens the file that was found at a place. None if it cannot be read, or is another by now.
+/// Opens the existing file. Returns `None` if it is unreadable or no longer matches `found`.
 pub fn open_as_found(place: &Destination, found: &Metadata) -> Option<Box<dyn SourceFile>> {
     let source = place.open().ok()?;
     source.metadata().is_ok_and(|now| is_unchanged(&now, found)).then_some(source)
 }
 
-/// Whether a file is what it was.
 pub fn is_unchanged(now: &Metadata, found: &Metadata) -> bool {
     let stamp = |metadata: &Metadata| {
         let Metadata { device, inode, len, mtime, ctime, .. } = *metadata;

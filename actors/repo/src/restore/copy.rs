@@ -1,7 +1,7 @@
 //! Copies a file where a hard link cannot be created: on exFAT and some network shares, across file systems, or at the
 //! link count limit.
 //!
-//! Invariant: what is copied comes whole, with its holes, or not at all.
+//! Invariant: a file is copied completely, preserving holes, or not at all.
 
 use std::io::{self, ErrorKind};
 
@@ -9,10 +9,10 @@ use env::files::{Attributes, Kind, Metadata, SourceFile, TargetFile};
 
 use super::destination::{Destination, Identity};
 
-/// What is read at a time.
+/// The size of the copy buffer.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Whether it is the file system that refuses a further name, whatever it is a name of.
+/// Whether the error means that the file system refuses the hard link, so that a copy may still work.
 pub fn has_to_copy(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -20,8 +20,8 @@ pub fn has_to_copy(error: &io::Error) -> bool {
     )
 }
 
-/// Makes at `to`, where nothing is, what is at `from`, if that is still the same thing. Also returns the result
-/// of setting its attributes, whose failure does not discard the copy.
+/// Copies `from`, which must still have `identity`, to the unused name `to`. Also returns the result of setting the
+/// attributes, whose failure does not discard the copy.
 pub fn copy(
     from: &Destination,
     identity: Identity,
@@ -57,7 +57,7 @@ fn copy_file(
         let made = target.metadata()?;
         draft.rename_new(to).map(|()| (Identity::of(&made), set))
     });
-    // A draft that cannot be removed is replaced by the next restore.
+    // The next restore replaces a leftover temporary file.
     copied.inspect_err(|_| _ = draft.remove())
 }
 
@@ -89,13 +89,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_linked_is_copied_unless_the_disk_is_full_or_read_only() {
+    fn refused_link_is_copied_unless_the_disk_is_full_or_read_only() {
         for kind in
             [ErrorKind::StorageFull, ErrorKind::ReadOnlyFilesystem, ErrorKind::NotFound, ErrorKind::AlreadyExists]
         {
             assert!(!has_to_copy(&kind.into()), "{kind}");
         }
-        // exFAT, two file systems, NFS and whatever else has no links, or no more of them.
+        // In order: exFAT, a cross-device link, NFS or another file system without links, and the link limit.
         for kind in
             [ErrorKind::PermissionDenied, ErrorKind::CrossesDevices, ErrorKind::Unsupported, ErrorKind::TooManyLinks]
         {

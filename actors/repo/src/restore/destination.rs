@@ -1,8 +1,7 @@
 //! The destination of a restored entry: its path, the temporary names beside it, and the handling of an existing file.
 //!
-//! Invariant: what has a name is replaced by one rename, when its successor is whole;
-//! nothing that other names share is changed through this one. Attributes are set on what was
-//! looked at or made, never on what has its name by now.
+//! Invariant: an existing file is replaced by one rename, once its replacement is complete. An inode with unrelated
+//! hard links is never modified. Attributes are set through a handle to the inspected or created inode, never by name.
 
 use std::{
     ffi::OsString,
@@ -24,17 +23,15 @@ const DAMAGED: &str = ".nuthatch-damaged";
 const OTHERS_WRITE: u32 = 0o022;
 const GROUP_WRITES: u32 = 0o020;
 
-/// A name in a directory that is held. The path is for people, and may lead elsewhere by now.
+/// An entry in an open directory.
 #[derive(Clone)]
 pub struct Destination {
-    /// The directory.
     pub directory: Arc<dyn Directory>,
-    /// Its path and the name.
+    /// Only the last component is used for access, because the full path may resolve elsewhere by now.
     pub path: PathBuf,
 }
 
 impl Destination {
-    /// The name.
     pub fn name(&self) -> io::Result<Name<'_>> {
         Name::last_of(&self.path)
     }
@@ -43,18 +40,18 @@ impl Destination {
         Self { directory: self.directory.clone(), path }
     }
 
-    /// Where it is made while another has its name, or before it is whole: always the same
-    /// place, so that the next restore replaces what a killed one left.
+    /// The temporary name for this entry. It is deterministic, so that the next restore replaces the leftovers of a
+    /// killed one.
     pub fn draft(&self) -> Self {
         self.beside(draft_of(&self.path))
     }
 
-    /// Where the rest of a file goes that could not be restored whole.
+    /// The destination for a file that could be restored only in part.
     pub fn damaged(&self) -> Self {
         self.beside(damaged_of(&self.path))
     }
 
-    /// What is there. None: nothing.
+    /// Returns the entry's metadata, or `None` if it does not exist.
     pub fn look(&self) -> io::Result<Option<Metadata>> {
         match self.directory.look(self.name()?) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -62,7 +59,7 @@ impl Destination {
         }
     }
 
-    /// Holds what was found here.
+    /// Opens a handle to the entry, and fails unless it has the identity `found`.
     pub fn hold(&self, found: Identity) -> io::Result<Box<dyn Handle>> {
         let held = self.directory.hold(self.name()?)?;
         if Identity::of(&held.metadata()?) != found {
@@ -71,30 +68,27 @@ impl Destination {
         Ok(held)
     }
 
-    /// Holds what was found here, if it is as it was. Who removes something may get others to be made
-    /// with its number, and put them into its place.
+    /// Like `hold`, but also compares mode, group, length and mtime. An attacker could delete the file, have its inode
+    /// number reused, and move the new file here.
     pub fn hold_found(&self, found: &Metadata) -> io::Result<Box<dyn Handle>> {
         let looks = |is: &Metadata| (is.mode, is.gid, is.len, is.mtime);
         let held = self.hold(Identity::of(found))?;
         if looks(&held.metadata()?) == looks(found) { Ok(held) } else { Err(exchanged()) }
     }
 
-    /// Whether what was `found` here has these attributes.
+    /// Whether the existing entry has the `wanted` attributes.
     pub fn has_attributes(&self, rights: &Rights, found: &Metadata, wanted: &Attributes) -> io::Result<bool> {
         has_attributes(&*self.hold_found(found)?, rights, found, wanted)
     }
 
-    /// Whether the directory that is here has nothing in it.
     pub fn is_empty_directory(&self) -> io::Result<bool> {
         Ok(self.directory.directory(self.name()?)?.names()?.is_empty())
     }
 
-    /// Opens the file that is here.
     pub fn open(&self) -> io::Result<Box<dyn SourceFile>> {
         self.directory.file(self.name()?)
     }
 
-    /// Makes a new file here.
     pub fn create_file(&self) -> io::Result<Box<dyn TargetFile>> {
         self.directory.create_file(self.name()?)
     }
@@ -104,7 +98,7 @@ impl Destination {
         self.directory.remove(self.name()?)
     }
 
-    /// Removes what an earlier restore left at a place of ours.
+    /// Removes the temporary file of an earlier restore, if there is one.
     pub fn clear(&self) -> io::Result<()> {
         match self.remove() {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -112,12 +106,12 @@ impl Destination {
         }
     }
 
-    /// Gives what is here another name in the same directory.
+    /// Renames the entry within its directory.
     pub fn rename(&self, to: &Self) -> io::Result<()> {
         self.directory.rename(self.name()?, to.name()?)
     }
 
-    /// The same, if nothing has that name.
+    /// Like `rename`, but fails if `to` exists.
     pub fn rename_new(&self, to: &Self) -> io::Result<()> {
         self.directory.rename_new(self.name()?, to.name()?).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => io::Error::new(
@@ -133,7 +127,7 @@ fn exchanged() -> io::Error {
     io::Error::other("it was replaced during the restore")
 }
 
-/// What makes a thing the same. Its number alone does not: when it is removed, the next gets it.
+/// Identifies an inode. It includes the owner and kind because inode numbers are reused after deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     device: u64,
@@ -143,14 +137,13 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Of what was found.
     pub fn of(found: &Metadata) -> Self {
         Self { device: found.device, inode: found.inode, owner: found.uid, kind: found.kind }
     }
 }
 
 fn draft_of(path: &Path) -> PathBuf {
-    // Its directory may be mounted elsewhere when the restore is gone on with.
+    // Hash only the name: the directory may be mounted elsewhere when the restore is resumed.
     let name = path.file_name().unwrap_or_default();
     path.with_file_name(format!("{TEMP_PREFIX}{}", short_hash(Path::new(name))))
 }
@@ -165,12 +158,12 @@ fn damaged_of(path: &Path) -> PathBuf {
     path.with_file_name(damaged)
 }
 
-/// What a path is known by where there is little room.
+/// Hashes a path to 16 hexadecimal digits.
 pub fn short_hash(path: &Path) -> String {
     blake3::hash(path.as_os_str().as_bytes()).to_hex()[..16].into()
 }
 
-/// Makes something at a place by `make`, instead of what is `found` there.
+/// Creates an entry with `make`, replacing the existing entry of kind `found`, if any.
 pub fn replace<T>(
     place: &Destination,
     found: Option<Kind>,
@@ -187,7 +180,7 @@ pub fn replace<T>(
             draft.clear()?;
             let made = make(&draft).and_then(|made| draft.rename(place).map(|()| made));
             if made.is_err() {
-                // The draft is of no use; that it stays if it cannot be removed harms nobody.
+                // A leftover temporary file is harmless.
                 let _ = draft.remove();
             }
             made
@@ -195,7 +188,7 @@ pub fn replace<T>(
     }
 }
 
-/// What to say when a directory cannot make room.
+/// Adds advice to the error for a non-empty directory that cannot be replaced.
 pub fn in_the_way(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::DirectoryNotEmpty => io::Error::new(
@@ -206,7 +199,7 @@ pub fn in_the_way(error: io::Error) -> io::Error {
     }
 }
 
-/// What is at a path below a directory, each of whose names but the last is a directory's.
+/// Returns the metadata of a path relative to `directory`, without following symbolic links.
 pub fn look_below(mut directory: Arc<dyn Directory>, below: &Path) -> io::Result<Metadata> {
     if let Some(way) = below.parent() {
         for name in way {
@@ -216,7 +209,7 @@ pub fn look_below(mut directory: Arc<dyn Directory>, below: &Path) -> io::Result
     directory.look(Name::last_of(below)?)
 }
 
-/// Whether what is held, and was `found` to be so, has these attributes.
+/// Whether `held`, whose metadata is `found`, has the `wanted` attributes.
 pub fn has_attributes(held: &dyn Handle, rights: &Rights, found: &Metadata, wanted: &Attributes) -> io::Result<bool> {
     let mode = wanted.kind == Kind::Symlink || found.mode == wanted.mode;
     let owner = wanted.owner.is_none_or(|owner| owner == (found.uid, found.gid));
@@ -228,16 +221,14 @@ pub fn has_attributes(held: &dyn Handle, rights: &Rights, found: &Metadata, want
     Ok(held.xattrs()?.iter().filter(counts).eq(&wanted.xattrs))
 }
 
-/// Whether a file may matter to somebody else than those who are to have it: it has more names
-/// than it should, or is another's. Who may rename here could have put any file in its place, and
-/// would be given that.
+/// Whether a file has unexpected hard links or is foreign, and so must not be changed in place. A user who can rename
+/// entries could have moved any file here, and would gain access to it.
 pub fn is_others(found: &Metadata, wanted: &Attributes, links: u64) -> bool {
     (found.links > 1 && links == 1) || is_foreign(found, wanted)
 }
 
-/// Whether somebody may write to a file who is not to: its owner, or one of all others. He may have
-/// it open, or stored in memory, and write while it is read and ever after. So nothing is taken
-/// from it.
+/// Whether the file's owner, group or mode grants write access that `wanted` does not. Such a user may have it open or
+/// memory-mapped and write to it at any time, so its content is never reused.
 pub fn is_foreign(found: &Metadata, wanted: &Attributes) -> bool {
     wanted.owner.is_some_and(|(owner, group)| {
         let others_write = found.mode & !wanted.mode & OTHERS_WRITE != 0;

@@ -1,12 +1,10 @@
 //! Writes restored files.
 //!
-//! Invariant: what was there is there until what replaces it is whole; a loss of power before the
-//! restore has ended may still take both, and the next restore puts it right. What takes more
-//! than one wave, or replaces something, is made as a draft beside it and renamed. Where
-//! there was nothing, what could be had of a file gets a name that says so; nothing is kept
-//! of one that the target refuses. A small file where there was none is written in place: one
-//! that a kill cut short shows by its mode that it was only begun, and every later restore
-//! writes it again.
+//! Invariant: an existing file stays until its replacement is complete. A power failure during the restore can still
+//! lose both, which the next restore repairs. A file that spans waves or replaces an entry is written under a temporary
+//! name and renamed. A new file that is only partly recoverable gets the suffix `.nuthatch-damaged`; one that the
+//! target refuses is removed. A small new file is written in place with the mode `BEGUN`, so that any later restore
+//! rewrites it if this one is killed.
 
 use std::{
     io,
@@ -30,35 +28,33 @@ use crate::{progress::Progress, view::fetch::Fetched};
 /// Bytes copied at a time from the file that is replaced.
 const COPY_BYTES: u64 = 1 << 20;
 
-/// Writes the parts of one wave that fell to it.
+/// Writes one worker's share of a wave.
 pub struct PartWriter {
     pub rights: Rights,
     pub fetched: Arc<Fetched>,
     pub progress: Arc<Progress>,
-    /// The file that goes on from the last part.
+    /// The unfinished file of the previous part.
     pub open: Option<Writing>,
     pub outcome: RestoreOutcome,
     pub room: Arc<WriteFailures>,
-    /// Files that had no room while others were written, to be tried again when those are done.
+    /// Files that the target refused during parallel writes. They are retried one at a time afterwards.
     pub crowded: Vec<(PlannedPart, Writing)>,
-    /// Files that nobody is to change.
+    /// Locks that must wait until all hard links exist.
     pub locks: Vec<Lock>,
-    /// Whether those are written again now.
+    /// Whether this is a retry, whose bytes the progress has counted already.
     pub is_again: bool,
 }
 
-/// What nobody is to change once it is restored.
+/// Immutable or append-only flags to set on a restored entry.
 pub struct Lock {
-    /// What.
     pub what: Locked,
-    /// Its path, for people.
+    /// The path for error messages.
     pub path: PathBuf,
-    /// Of `LOCKS`.
+    /// A subset of `LOCKS`.
     pub flags: u32,
 }
 
 impl Lock {
-    /// Sets it.
     pub fn set(self, outcome: &mut RestoreOutcome) {
         let locked = match self.what {
             Locked::Directory(directory) => directory.lock(self.flags),
@@ -70,29 +66,28 @@ impl Lock {
     }
 }
 
-/// What a lock is for.
+/// The entry to lock.
 pub enum Locked {
-    /// A directory.
     Directory(Arc<dyn Directory>),
-    /// A file, and what it was made as.
+    /// A file, with the identity that it must still have.
     File(Destination, Identity),
 }
 
 /// A file being restored.
 pub struct Writing {
     place: Destination,
-    /// Whether nothing has its name.
+    /// Whether the destination did not exist.
     is_new: bool,
-    /// None: nothing had to be written so far, or nothing can be.
+    /// `None` until the first write is needed, and after a failure.
     handle: Option<Box<dyn TargetFile>>,
-    /// Where it is made, if that is not its path.
+    /// The temporary file, unless the file is written in place.
     draft: Option<Destination>,
-    /// The file that is there, once something was copied from it.
+    /// The existing file, opened when data is first copied from it.
     source: Option<Box<dyn SourceFile>>,
-    /// Why nothing is made of it.
+    /// The reason why the file was abandoned.
     failed: Option<Failure>,
     written: u64,
-    /// Bytes that are not in it, and the first reason.
+    /// The number of bytes that could not be restored. `reason` holds the first error.
     lost: u64,
     reason: Option<String>,
 }
@@ -118,18 +113,18 @@ impl Writing {
         }
     }
 
-    /// Makes nothing of it, since `more` bytes cannot be written, and leaves no room taken.
+    /// Abandons the file after a write of `more` bytes failed, and removes it to free its space.
     fn give_up(&mut self, error: &io::Error, more: u64) {
         if self.handle.take().is_some() {
             let made = self.draft.take().or_else(|| self.is_new.then(|| self.place.clone()));
-            // A draft that cannot be removed is replaced by the next restore.
+            // The next restore replaces a leftover temporary file.
             made.map(|made| made.remove());
         }
         let reason = self.nothing_made(&error.to_string());
         self.failed = Some(Failure { reason, lack: WriteRefusal::of(error, self.written + more), is_told: false });
     }
 
-    /// What it had no room for.
+    /// The refusal, if the file failed because the target is full or read-only.
     pub fn lack(&self) -> Option<WriteRefusal> {
         self.failed.as_ref()?.lack
     }
@@ -139,7 +134,7 @@ impl Writing {
     }
 }
 
-/// A file that was just created, before anything is written.
+/// Sets the inode flags that a new file needs before the first write.
 fn begun(mut handle: Box<dyn TargetFile>, placed: &PlannedPart) -> Box<dyn TargetFile> {
     let flags = placed.part.attributes.flags & FLAGS;
     if flags != 0 {
@@ -148,7 +143,7 @@ fn begun(mut handle: Box<dyn TargetFile>, placed: &PlannedPart) -> Box<dyn Targe
     handle
 }
 
-/// What to say of a file of which nothing is made.
+/// The message for a file that was not restored at all.
 pub fn nothing_made(is_new: bool, reason: &str) -> String {
     let kept = if is_new { "" } else { ", and the existing file was kept" };
     format!("it could not be restored{kept}: {reason}")
@@ -176,8 +171,7 @@ impl PartWriter {
         if placed.part.last && writing.failed.is_none() {
             self.finish(&placed, &mut writing);
         }
-        // A larger one that is written at the same time may have taken the room, and have to give
-        // it back.
+        // Retry later: a larger file written in parallel may have used up the space, and frees it if it fails.
         if placed.part.first && writing.lack().is_some() {
             self.crowded.push((placed, writing));
         } else {
@@ -185,7 +179,7 @@ impl PartWriter {
         }
     }
 
-    /// Leaves a file until its next part comes. If nothing is made of it, that is said once.
+    /// Keeps an unfinished file for its next part, and reports its failure at most once.
     pub fn put_aside(&mut self, mut writing: Writing, is_last: bool) {
         let path = &writing.place.path;
         if let Some(failed) = writing.failed.as_mut().filter(|failed| !failed.is_told) {
@@ -214,13 +208,13 @@ impl PartWriter {
                 Err(error) => writing.give_up(&error, 0),
             },
             TargetState::New | TargetState::Replace(_) => self.draft(placed, &mut writing, 0),
-            // A draft is made when the first difference is met.
+            // The temporary file is created at the first difference.
             TargetState::Amend(_) => {}
         }
         writing
     }
 
-    /// Starts a draft whose first bytes are those of the file that is there.
+    /// Creates the temporary file and copies the first `same` bytes of the existing file into it.
     fn draft(&self, placed: &PlannedPart, writing: &mut Writing, same: u64) {
         let draft = placed.place.draft();
         match draft.clear().and_then(|()| draft.create_file()) {
@@ -266,7 +260,7 @@ impl PartWriter {
         writing.reason.get_or_insert(lost);
     }
 
-    /// Copies from the file that is there, and leaves its holes out.
+    /// Copies a range of the existing file, skipping holes.
     fn copy(&self, placed: &PlannedPart, writing: &mut Writing, from: u64, to: u64) {
         let copied = self.try_copy(placed, writing, from, to);
         if let Err(error) = copied {
@@ -333,7 +327,7 @@ impl PartWriter {
         }
         let dressed = handle.set_attributes(&placed.part.attributes);
         let made = handle.metadata();
-        // It is the same file as long as it is held; but what Windows keeps it renames only if it is closed.
+        // An open handle prevents reuse of the inode number, but Windows file systems rename only closed files.
         let _held = self.rights.modes.then_some(handle);
         match writing.reason.take() {
             None => self.whole(placed, writing, made, dressed),
@@ -341,7 +335,7 @@ impl PartWriter {
         }
     }
 
-    /// Lets nobody change a file any more, if nobody could: at once, if it has no further names to come.
+    /// Restores the immutable and append-only flags. This is deferred if hard links may follow.
     fn lock(&mut self, placed: &PlannedPart, made: Identity) {
         let flags = placed.part.attributes.flags & LOCKS;
         if flags == 0 {
@@ -351,7 +345,7 @@ impl PartWriter {
         if placed.part.links > 1 { self.locks.push(lock) } else { lock.set(&mut self.outcome) }
     }
 
-    /// A file in which nothing differs gets its attributes. False: it must be made anew.
+    /// Sets the attributes of a file whose pieces all match. Returns false if it must be rewritten instead.
     fn settle(&mut self, placed: &PlannedPart, found: &Metadata) -> io::Result<bool> {
         if found.len != placed.part.len {
             return Ok(false);
@@ -359,7 +353,7 @@ impl PartWriter {
         let (held, wanted) = (placed.place.hold_found(found)?, &placed.part.attributes);
         let adjusted = match destination::has_attributes(&*held, &self.rights, found, wanted)? {
             true => Ok(()),
-            // What other names share, or is another's, is not changed, but made anew.
+            // A foreign file, or one with unexpected hard links, is replaced rather than modified.
             false if destination::is_others(found, wanted, placed.part.links) => return Ok(false),
             false => held.set_attributes(wanted),
         };
@@ -375,7 +369,7 @@ impl PartWriter {
     fn whole(&mut self, placed: &PlannedPart, writing: &Writing, made: io::Result<Metadata>, dressed: io::Result<()>) {
         let made = made.map(|made| Identity::of(&made));
         if let Some(draft) = &writing.draft {
-            // Another restore to the same place makes its drafts anew.
+            // A concurrent restore to the same target may have replaced the temporary file.
             let held = made.as_ref().map_err(|error| io::Error::new(error.kind(), error.to_string()));
             if let Err(error) = held.and_then(|made| draft.hold(*made)) {
                 let what = "it was skipped because another restore is writing it: ";
@@ -409,7 +403,7 @@ impl PartWriter {
         }
     }
 
-    /// What there is of a file is kept under another name, unless something whole is there.
+    /// Keeps a partly restored file under another name, or discards it if the destination existed before.
     fn damaged(&mut self, placed: &PlannedPart, writing: &Writing, reason: &str) {
         let at = match &writing.draft {
             Some(draft) => draft,
@@ -417,14 +411,14 @@ impl PartWriter {
             None => return self.problem(&placed.place.path, writing.nothing_made(reason)),
         };
         if !writing.is_new || writing.written == 0 {
-            // A draft that cannot be removed is replaced by the next restore.
+            // The next restore replaces a leftover temporary file.
             let _ = at.remove();
             return self.problem(&placed.place.path, writing.nothing_made(reason));
         }
         let damaged = placed.place.damaged();
         let kept = at.rename_new(&damaged);
         if kept.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
-            // It may have more, or somebody may have worked on it.
+            // The earlier partial copy may be more complete, or may have been edited.
             let _ = at.remove();
             let before = damaged.path.display();
             let told = format!(

@@ -1,8 +1,7 @@
 //! Tracks groups of hard links to files, symbolic links, pipes and devices.
 //!
-//! Invariant: a group is forgotten when its last name was seen, and what is
-//! remembered is bounded in bytes; names beyond that are restored as things of
-//! their own, and counted.
+//! Invariant: a group is dropped after its last link, and the table is bounded in bytes. Links that do not fit are
+//! restored as separate files, and counted.
 
 use std::{
     collections::BTreeMap,
@@ -19,12 +18,12 @@ use protocol::{
 
 use super::destination::{Destination, Identity};
 
-/// The first name of something that has several, for those that follow.
+/// The first entry of a hard link group, to which later entries are linked.
 pub struct First(Mutex<Known>);
 
 struct Known {
     path: PathBuf,
-    /// The directory that it is in, and what it is. None: it is not there, or not yet.
+    /// Its parent directory and identity. `None` unless it has been restored.
     there: Option<(Arc<dyn Directory>, Identity)>,
 }
 
@@ -37,17 +36,17 @@ impl First {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Its path, for people.
+    /// The path for error messages.
     pub fn path(&self) -> PathBuf {
         self.known().path.clone()
     }
 
-    /// This is what further names are to be names of.
+    /// Records the entry to which later entries are linked.
     pub fn is(&self, place: &Destination, identity: Identity) {
         *self.known() = Known { path: place.path.clone(), there: Some((place.directory.clone(), identity)) };
     }
 
-    /// Where it is, and what.
+    /// Returns the recorded entry, if any.
     pub fn there(&self) -> Option<(Destination, Identity)> {
         let known = self.known();
         let (directory, identity) = known.there.as_ref()?;
@@ -55,39 +54,38 @@ impl First {
     }
 }
 
-/// What a name is to the others of the same thing.
+/// The role of an entry in its hard link group.
 pub enum Relation {
-    /// It has no others, as far as is known.
+    /// It has no other links, or they are not tracked.
     Alone,
-    /// It is the first.
     First(Arc<First>),
-    /// It is a further name of this.
+    /// It is a hard link to this earlier entry.
     Further(Arc<First>),
 }
 
-/// The first names of things that have several.
+/// The hard link groups that still expect links.
 #[derive(Default)]
 pub struct Links {
-    /// By volume, inode, and what it is and whose: one that changed between its names while it was
-    /// backed up is two things. So are two that had the same number one after the other.
+    /// Keyed by volume, inode and a hash of content and owner. The hash separates links whose file changed during the
+    /// backup, and files that reused an inode number.
     groups: BTreeMap<(u32, u64, [u8; 16]), Group>,
     bytes: usize,
-    /// Names that were not joined with their others, for want of memory.
+    /// The number of links that were not tracked because of the memory limit.
     pub parted: u64,
 }
 
 struct Group {
     first: Arc<First>,
-    /// Names that are still to come.
+    /// The number of links not yet seen.
     left: u64,
     bytes: usize,
 }
 
-/// What a group takes beside its path.
+/// The memory used by a group, excluding its path.
 const GROUP_BYTES: usize = 240;
 
 impl Links {
-    /// What `path` is to the other names of the same thing.
+    /// Adds `path` to its hard link group and returns its role.
     pub fn relate(&mut self, path: &Path, attributes: &Attributes, what: &What) -> Relation {
         if attributes.links < 2 {
             return Relation::Alone;
@@ -139,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_stays_within_the_bound() {
+    fn link_table_stays_within_its_memory_limit() {
         let mut links = Links::default();
         let path = |number: usize| format!("/{}{number:06}", "x".repeat(3993));
         let room = limits::RESTORE_LINKS_BYTES_MAX / (GROUP_BYTES + 4000);
@@ -164,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_somebody_else_is_no_further_name() {
+    fn entries_with_different_owners_are_not_linked() {
         let mut links = Links::default();
         let mut joined = |uid, gid| {
             let attributes = Attributes { inode: 7, links: 9, uid, gid, ..Attributes::default() };

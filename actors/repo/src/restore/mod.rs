@@ -1,11 +1,10 @@
 //! The restore job, which processes files in memory-bounded batches called waves.
 //!
-//! While one wave is written, the chunks of the next ones are fetched, and the trees
-//! of those after them are walked, and what is there already is looked at.
+//! While one wave is written, the chunks of the next ones are fetched, and later waves are planned by walking the
+//! snapshot and inspecting the target.
 //!
-//! Invariant: nothing outside the target is written. Names come from trees that
-//! refuse anything but single components, and an existing link in the way of a
-//! directory is replaced, or refused, but never followed.
+//! Invariant: nothing outside the target is written. Names in trees are always single path components, and a symbolic
+//! link in place of a directory is never followed.
 
 mod case_sensitivity;
 mod compare;
@@ -48,30 +47,28 @@ pub use self::{
 };
 use crate::{context::Context, error::RepoError, index::Segments, problems::Problems, progress::Progress};
 
-/// What becomes of what is there already.
+/// The policy for entries that already exist in the target.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Overwrite {
-    /// Nothing may be there.
+    /// Requires an empty or missing target.
     #[default]
     Refuse,
-    /// It is kept, whatever it is: only what is missing is written.
+    /// Keeps existing entries and writes only missing ones.
     Never,
-    /// It is kept unless the snapshot's is newer, by its time of modification.
+    /// Keeps an existing entry unless the snapshot's has a later mtime.
     IfNewer,
-    /// A file of the same length and time of modification counts as the same; the content
-    /// of others is compared, and what differs is written.
+    /// Assumes that files with the same length and mtime are unchanged, and treats the rest as `Always` does.
     IfChanged,
-    /// The content of every file is compared, and what differs is written.
+    /// Compares the content of every file, and rewrites those that differ.
     Always,
 }
 
 impl Overwrite {
-    /// Whether it keeps anything at all.
     fn may_keep(self) -> bool {
         matches!(self, Self::Never | Self::IfNewer)
     }
 
-    /// Whether what is `found` stays as it is. Not what a restore began and did not finish.
+    /// Whether the existing entry is kept. An entry that a restore left unfinished never is.
     fn keeps(self, found: &Metadata, wanted: &Attributes) -> bool {
         !is_begun(found) && (self == Self::Never || self == Self::IfNewer && found.mtime >= wanted.mtime)
     }
@@ -79,37 +76,37 @@ impl Overwrite {
 
 const SETGID: u32 = 0o2000;
 
-/// Whether a restore began this, and did not finish it.
+/// Whether the entry's mode marks it as left unfinished by a restore.
 fn is_begun(found: &Metadata) -> bool {
     match found.kind {
         Kind::File => found.mode == BEGUN,
-        // In some directories, all that is made gets this bit.
+        // A new directory inherits the setgid bit from its parent.
         Kind::Directory => found.mode & !SETGID == BEGUN_DIRECTORY,
         _ => false,
     }
 }
 
-/// What a restore does, or would do, to a path.
+/// The action that a restore takes, or would take, for a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestoreAction {
-    /// Nothing is there: it is made.
+    /// The entry is missing and is created.
     Made,
-    /// What is there differs: it is replaced.
+    /// The existing entry differs and is replaced.
     Replaced,
     /// Only its attributes differ, and are set.
     Adjusted,
-    /// What is there is kept.
+    /// The existing entry is kept.
     Kept,
 }
 
 type Listener = dyn Fn(RestoreAction, &Path) + Send + Sync;
 
-/// Who is told what a dry run would do.
+/// A callback that receives the actions of a dry run.
 #[derive(Clone)]
 pub struct Listing(Arc<Listener>);
 
 impl Listing {
-    /// Tells `listener`, from any thread.
+    /// Wraps `listener`, which may be called from any thread.
     pub fn new(listener: impl Fn(RestoreAction, &Path) + Send + Sync + 'static) -> Self {
         Self(Arc::new(listener))
     }
@@ -125,16 +122,16 @@ impl fmt::Debug for Listing {
     }
 }
 
-/// How to restore.
+/// The options of a restore.
 #[derive(Debug, Clone, Default)]
 pub struct RestoreOptions {
-    /// What becomes of what is there already. Nothing else in the target is touched.
+    /// The policy for existing entries. Entries that the snapshot lacks are not touched.
     pub overwrite: Overwrite,
-    /// What of it is restored.
+    /// The part of the snapshot to restore.
     pub selection: Selection,
-    /// Only tell what would be done.
+    /// If set, actions are reported to this callback and nothing is written.
     pub dry_run: Option<Listing>,
-    /// Whether files belong to the same numbers as before. If not, to the same names, where there are such.
+    /// Whether to restore the stored user and group ids. Otherwise owners are mapped by name where possible.
     pub numeric_owners: bool,
     /// The data directories in use. Nothing is restored into them.
     pub data_dirs: Vec<PathBuf>,
@@ -142,23 +139,22 @@ pub struct RestoreOptions {
     pub trust_directories: bool,
 }
 
-/// What to restore, and where.
+/// The source, target and settings of a restore.
 #[derive(Debug, Clone)]
 pub struct RestoreJob {
     /// The commit object of the snapshot.
     pub snapshot: ObjectName,
-    /// The segments in which its chunks are.
+    /// The index segments that locate its chunks.
     pub segments: Segments,
     /// None: everything, below `target` under its absolute path. Otherwise an
     /// absolute path in the snapshot: a directory's content goes directly into
     /// `target`, anything else becomes `target/<its name>`.
     pub path: Option<PathBuf>,
-    /// An absolute path. Must not exist, or be an empty directory, unless `options.overwrite`
-    /// says what to do with what is there.
+    /// An absolute path. It must be missing or an empty directory if `options.overwrite` is `Refuse`.
     pub target: PathBuf,
-    /// How.
+    /// The options of a restore.
     pub options: RestoreOptions,
-    /// Memory for chunks on their way, in bytes; at least `limits::MEMORY_BYTES_MIN`.
+    /// The memory budget for chunks in flight; at least `limits::MEMORY_BYTES_MIN`.
     pub memory_bytes: usize,
     /// Objects read at the same time.
     pub downloads: usize,
@@ -166,48 +162,47 @@ pub struct RestoreJob {
     pub cancel: CancellationToken,
 }
 
-/// What a restore came to. After a dry run: what it would come to, as far as that can
-/// be told without fetching anything.
+/// The totals of a restore. A dry run predicts them as far as it can without fetching file data.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RestoreOutcome {
-    /// Files written, and whole.
+    /// Files that were written completely.
     pub files: u64,
     /// Files that were there already with the same content.
     pub unchanged: u64,
-    /// Names that kept what was there, as the job asked.
+    /// Existing entries that the overwrite policy kept.
     pub kept: u64,
     /// Directories.
     pub directories: u64,
-    /// Links, pipes, sockets and devices, and further names of anything.
+    /// Symbolic links, pipes, sockets, devices and additional hard links.
     pub others: u64,
-    /// Further names that became copies, since the target can have none.
+    /// Hard links that were restored as copies because the target refused the link.
     pub copied: u64,
     /// Bytes written into files.
     pub bytes: u64,
     /// Bytes fetched from the store.
     pub bytes_fetched: u64,
-    /// Users and groups that have another number here, and get what was theirs.
+    /// Users and groups that were mapped by name to a different local id.
     pub renumbered: u64,
-    /// Users and groups that are not known here, and whose numbers others have: these got what was theirs.
+    /// Users and groups without a local account, whose files now belong to another account with the same id.
     pub mistaken: u64,
-    /// What this process had no right to put back.
+    /// Attributes that this process lacked the privileges to restore.
     pub left: Left,
     /// The number of items that lack an attribute because the target can never store it.
     pub unsupported: u64,
     /// One of those items, with the attribute.
     pub unsupported_example: Option<(PathBuf, String)>,
-    /// What could not be restored, or not completely.
+    /// Entries that were not restored, or only in part.
     pub problems: Problems,
-    /// How many of these names had no room.
+    /// The number of problems caused by a full disk or an exceeded quota.
     pub no_room: u64,
-    /// How many files could not be read when the snapshot was made, and are not in it.
+    /// The number of files that the snapshot lacks because the backup could not read them.
     pub never_saved: u64,
     /// Paths that were skipped because a data directory in use is there.
     pub skipped_data_dirs: Vec<PathBuf>,
 }
 
 impl RestoreOutcome {
-    /// Whether there is anything of the snapshot in the target.
+    /// Whether no entry other than a directory was restored, unchanged or kept.
     pub fn is_empty(&self) -> bool {
         self.files + self.unchanged + self.kept + self.others == 0
     }
@@ -217,7 +212,7 @@ impl RestoreOutcome {
         self.problems.add(path, told);
     }
 
-    /// Something failed that is no file's content.
+    /// Records a failure other than one to write file content. `what` is the prefix of the message.
     fn failed(&mut self, path: &Path, error: &io::Error, what: &str) {
         if let Some(UnsupportedAttribute(attribute)) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
             self.unsupported += 1;
@@ -255,8 +250,7 @@ impl RestoreOutcome {
     }
 }
 
-/// Restores. Files that cannot be restored are problems of the outcome; an error
-/// means that the rest was not tried.
+/// Runs a restore. Failures of single files are listed in the outcome; an error means that the job was aborted.
 pub async fn restore(
     context: Context,
     mut job: RestoreJob,
@@ -282,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn anything_that_is_there_counts() {
+    fn outcome_with_any_non_directory_entry_is_not_empty() {
         let nothing = RestoreOutcome { directories: 9, copied: 1, ..RestoreOutcome::default() };
         assert!(nothing.is_empty());
         for outcome in [

@@ -1,8 +1,8 @@
 //! Maps file owners to local ids, because user and group names may have other numbers than on the machine that was
 //! backed up.
 //!
-//! Invariant: nothing of somebody's becomes root's, and nothing of root's somebody's. Who gets what was somebody
-//! else's, as that one is not known here and the number is, gets no program that lends rights.
+//! Invariant: no id is mapped to or from root. If a stored owner has no local account and its id belongs to another
+//! account, its files lose the corresponding setuid or setgid bit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,19 +22,19 @@ use protocol::format::{
 const SETUID: u32 = 0o4000;
 const SETGID: u32 = 0o2000;
 
-/// Who is who here.
+/// The mapping from stored user and group ids to local ones.
 #[derive(Debug, Default)]
 pub struct Owners {
     users: Known,
     groups: Known,
 }
 
-/// Users or groups.
+/// The mapping for either users or groups.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Known {
-    /// Who has another number here, by the one that it had.
+    /// Local ids by stored id, where they differ.
     moved: BTreeMap<u32, u32>,
-    /// Numbers that are somebody else's here, as whose they were is not known.
+    /// Stored ids that cannot be mapped by name and belong to another local account.
     others: BTreeSet<u32>,
 }
 
@@ -58,7 +58,7 @@ impl Known {
 }
 
 impl Owners {
-    /// Looks up all whom a snapshot names.
+    /// Looks up the snapshot's users and groups on this machine.
     pub fn here(manifest: &Manifest, files: &dyn Files) -> Self {
         Self {
             users: Known::here(&manifest.users, |name| files.user_called(name), |id| files.user(id)),
@@ -66,7 +66,7 @@ impl Owners {
         }
     }
 
-    /// Says who has it here, and may use it.
+    /// Maps the entry's owner, group and ACLs to local ids, and clears unsafe setuid and setgid bits.
     pub fn adapt(&self, entry: &mut Entry) {
         let attributes = &mut entry.attributes;
         if matches!(entry.what, What::File { .. }) {
@@ -83,12 +83,12 @@ impl Owners {
         }
     }
 
-    /// How many have another number here.
+    /// The number of users and groups with a different local id.
     pub fn renumbered(&self) -> u64 {
         (self.users.moved.len() + self.groups.moved.len()) as u64
     }
 
-    /// How many are not known here, and have a number that is.
+    /// The number of unmapped users and groups whose id belongs to another local account.
     pub fn mistaken(&self) -> u64 {
         (self.users.others.len() + self.groups.others.len()) as u64
     }
@@ -103,7 +103,7 @@ mod tests {
 
     use super::*;
 
-    /// Root, a user who is called as root here, and four more: moved, gone, gone and replaced, as before.
+    /// Root, a user whose local id is 0, a renumbered user, two whose ids were reused, and an unchanged one.
     fn known() -> Known {
         let owner = |(id, name): (u32, &str)| Owner { id, name: Blob(name.into()) };
         let were = [(0, "root"), (7, "toor"), (1000, "ada"), (1001, "ben"), (1002, "cy"), (1003, "di")].map(owner);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_who_may_use_it_go_by_names_as_well() {
+    fn acl_entries_are_mapped_by_name() {
         let owners = Owners { users: known(), groups: Known::default() };
         let list = |user: u32| {
             let entries = [(1_u16, u32::MAX), (2, user), (8, 1000), (16, u32::MAX)];

@@ -36,11 +36,11 @@ use crate::{
     view::{View, fetch::Fetcher, snapshot::Snapshot, trees::TreeReader, walk::Walk},
 };
 
-/// Waves that are fetched at the same time, so that a slow request holds back no core.
+/// The number of waves fetched concurrently, so that one slow request does not leave cores idle.
 const LOADS: usize = 4;
-/// A wave's share of the memory. Those being fetched are there sealed and open, one waits,
-/// one is written; the rest is for buffers that are used again, and what the largest
-/// chunks overshoot. With the least memory a wave is one request long.
+/// The memory budget divided by the wave size. Waves being fetched are held both encrypted and decrypted, one waits and
+/// one is written; the rest covers pooled buffers and the overshoot of large chunks. At the minimum budget, a wave is
+/// the size of one request.
 const WAVES_IN_MEMORY: usize = 24;
 
 /// Runs the job.
@@ -92,7 +92,7 @@ pub async fn run(
             Some(loaded) => loaded,
             None => match loads.try_next().await? {
                 Some(loaded) => loaded,
-                // What this user could not put back, nobody has tried.
+                // A dry run has not tried to set attributes, so it reports none as skipped.
                 None if is_dry => return Ok(RestoreOutcome { left: Left::default(), ..target.outcome }),
                 None => {
                     if let Some(unlocked) = prepared.unlocked.as_mut().filter(|_| sets_target_mode) {
@@ -122,11 +122,11 @@ async fn load(fetcher: &Fetcher, wave: Wave) -> Result<Loaded, RepoError> {
     Ok(Loaded { wave, fetched })
 }
 
-/// What the job names, if that is not the whole snapshot.
+/// Returns the entry at the job's path, or `None` for the whole snapshot.
 async fn find(view: &View, snapshot: &Snapshot, job: &RestoreJob) -> Result<Option<Entry>, RepoError> {
     let path = job.path.clone().unwrap_or_else(|| "/".into());
     let found = view.entry(snapshot, &path).await?;
-    // A path that is not there is a mistake of who asks.
+    // Selecting a path that the snapshot lacks is a user error.
     let below = match found.as_ref().map(|entry| &entry.what) {
         None => snapshot.manifest.directory(),
         Some(What::Directory { content }) => content.clone(),
@@ -141,7 +141,7 @@ async fn find(view: &View, snapshot: &Snapshot, job: &RestoreJob) -> Result<Opti
     Ok(found)
 }
 
-/// Makes waves: walks, looks at what is there, and compares.
+/// Builds waves by walking the snapshot, inspecting the target and comparing existing files.
 struct Planner {
     context: Context,
     trees: TreeReader,
@@ -155,11 +155,11 @@ struct Planner {
     done: bool,
 }
 
-/// What a dry run says of files that are there.
+/// Reports the actions of a dry run for existing files.
 struct Dry {
     listing: Listing,
     rights: Rights,
-    /// Whether the file that goes on was told already.
+    /// Whether the current file, which may span waves, has been reported.
     told: bool,
 }
 
@@ -270,7 +270,7 @@ impl Planner {
         Ok(Some((wave, self)))
     }
 
-    /// Does not go on with the file that the last wave did not finish.
+    /// Skips the rest of the file that the last wave did not finish.
     fn skip_rest(&mut self, survey: &mut Survey) {
         survey.skip_rest();
         self.reader.skip_rest();
@@ -278,7 +278,7 @@ impl Planner {
 }
 
 impl Dry {
-    /// Tells what would be written, and leaves nothing to be written.
+    /// Reports the wave's files and removes them from it, so that nothing is written.
     fn tell(&mut self, wave: &mut Wave) {
         for PlannedPart { place, target_state, part } in std::mem::take(&mut wave.parts) {
             if part.first {

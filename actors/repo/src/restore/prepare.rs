@@ -1,8 +1,8 @@
 //! Checks and creates the target directory of a restore.
 //!
-//! Invariant: without leave to overwrite, nothing is restored into a directory that
-//! has anything in it. The way to the target is as its path says, with links that root may
-//! follow (`swap_risk`). From here on it is this directory, whatever becomes of its path.
+//! Invariant: a non-empty target is refused unless an overwrite policy is set. The path is resolved once, and root
+//! follows only trusted symbolic links (see `toctou_guard`). After that the restore uses the open directory, even if
+//! its path changes.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -21,26 +21,24 @@ use super::{
 };
 use crate::error::RepoError;
 
-/// Why a target does not get what the snapshot says.
+/// The reason why a target does not get the snapshot's owner and permissions.
 const ANOTHER: &str = "it keeps its owner and permissions, because it was not empty and its path does not end like \
                        that of the restored directory";
 
 /// The target, ready to be restored into.
 pub struct Prepared {
-    /// What this process may do there.
     pub rights: Rights,
-    /// The target. None: a dry run did not find it.
+    /// The open target. `None` in a dry run if it does not exist.
     pub directory: Option<Arc<dyn Directory>>,
-    /// What the target was before. None: nothing was there.
+    /// The target's metadata before the restore, if it existed.
     pub found: Option<Metadata>,
-    /// Whether anybody could have put it there.
+    /// Whether its parent is world-writable.
     is_anybodys: bool,
-    /// Who may exchange it, and who what is in it.
+    /// The users who could swap the target. `within` covers its entries.
     pub swap_risk: SwapRisk,
     pub within: Within,
-    /// Whether nothing is in it.
     pub is_empty: bool,
-    /// Whether nothing is in it but what a new disk has.
+    /// Whether it is empty except for `lost+found`.
     pub is_fresh: bool,
     /// The directories in it that are skipped.
     pub protected: DataDirGuard,
@@ -51,8 +49,8 @@ pub struct Prepared {
 }
 
 impl Prepared {
-    /// Fails if the target may have been made by whoever wants to have what is restored, in /tmp, say: only
-    /// who is to own it may have made it. And if it is /tmp itself, and would become somebody's own.
+    /// Fails if another user could have created the target, for example in /tmp, to obtain the restored files, unless
+    /// that user is its intended owner. Also fails if a shared directory such as /tmp itself would become private.
     pub fn check_owner(
         &self,
         wanted: Option<&Attributes>,
@@ -79,8 +77,8 @@ impl Prepared {
         Err(RepoError::invalid(format!("{} {reason}", target.display())))
     }
 
-    /// What the target keeps though it gets the content of a directory that has what is `wanted`, and was `from`
-    /// in the snapshot. None: it gets that, and has it before anything is in it.
+    /// Returns the attributes that the target keeps instead of `wanted`, those of the snapshot's directory `from`.
+    /// `None` means that it gets `wanted`; root then restricts access before anything is written.
     pub fn keep(
         &self,
         wanted: &Attributes,
@@ -88,9 +86,9 @@ impl Prepared {
         options: &RestoreOptions,
         target: &Path,
     ) -> Result<Option<Kept>, RepoError> {
-        // A dry run did not find it.
+        // This is a dry run, and the target does not exist.
         let Some(held) = self.directory.as_deref() else { return Ok(None) };
-        // Nothing is lost with what is empty.
+        // Changing the owner of an empty directory exposes nothing.
         let swap_risk = if self.is_empty { SwapRisk::Nobody } else { self.swap_risk };
         let found = self.found.as_ref();
         let is_another = found.is_some_and(|found| self.is_another(found, wanted, from, target));
@@ -118,27 +116,25 @@ impl Prepared {
         Ok(kept)
     }
 
-    /// Whether the target had something in it, and is another directory than the one whose content it gets:
-    /// somebody's files may have been meant to go below /home. It is the same if its path ends like that one's, as
-    /// /mnt/home/ada does, or a restore began it, or it is as that should be. Only root can give it away; where
-    /// others may exchange it, `SwapRisk::keep` decides.
+    /// Whether a non-empty target seems not to be the restored directory, as when /home/ada is restored into /home. It
+    /// counts as the same if its path ends with `from` (/mnt/home/ada), a restore left it unfinished, or its owner and
+    /// mode match. This matters only to root. If other users could swap it, `SwapRisk::keep` decides.
     fn is_another(&self, found: &Metadata, wanted: &Attributes, from: Option<&Path>, target: &Path) -> bool {
         let is_roots = self.rights.all && (self.swap_risk == SwapRisk::Nobody || self.rights.trusts_directories);
         let has_its_path = from.is_some_and(|from| target.ends_with(from.strip_prefix("/").unwrap_or(from)));
-        // Whoever may write to it can say that it was begun.
+        // Any user with write access could forge the marker.
         let is_begun = |held| self.within.all != SwapRisk::Several && toctou_guard::is_begun(held, found, target);
         let is_begun = || self.directory.as_deref().is_some_and(is_begun);
         is_roots && !self.is_fresh && !has_its_path && !is_alike(found, wanted) && !is_begun()
     }
 
-    /// What comes from several directories goes into a target that this restore made: it belongs to whoever
-    /// restores, and nobody else sees it.
+    /// Sets mode 0700 on a newly created target that corresponds to no single directory of the snapshot.
     pub fn keep_private(&self, options: &RestoreOptions) {
         let Some(held) = self.directory.as_deref().filter(|_| options.dry_run.is_none()) else { return };
         if let Some(found) = held.metadata().ok().filter(super::is_begun)
             && let Ok(had) = toctou_guard::attributes(held, &found, &self.rights)
         {
-            // One that stays as it was begun would be given to whoever has the next restored into it.
+            // If it stayed marked as unfinished, the next restore into it would change its owner.
             let _ = held.set_attributes(&Attributes { mode: 0o700, xattrs: Vec::new(), ..had });
         }
     }
@@ -152,8 +148,7 @@ fn refused(target: &Path, error: io::Error) -> RepoError {
     RepoError::invalid(format!("cannot restore to {}", target.display())).because(error)
 }
 
-/// Makes the target directory, or checks that what is there may be used. A dry run
-/// makes nothing.
+/// Creates the target directory, or checks that the existing one may be used. A dry run creates nothing.
 pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) -> Result<Prepared, RepoError> {
     let (overwrite, is_dry) = (options.overwrite, options.dry_run.is_some());
     let fail = |error| refused(target, error);
@@ -213,7 +208,7 @@ pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) 
         }
         within = within.made();
     }
-    // Who owns what is made here is not known before something is.
+    // A dry run cannot create the probe file, so it does not know the owner of new files.
     let is_anybodys = !is_dry && is_anybodys(&**files, target);
     let rights = if is_dry { assumed } else { probe_rights(assumed, target, &directory).map_err(fail)? };
     let directory = Some(directory);
@@ -232,14 +227,14 @@ pub fn prepare(files: &Arc<dyn Files>, target: &Path, options: &RestoreOptions) 
     })
 }
 
-/// Whether anybody may put something beside the target.
+/// Whether the target's parent is world-writable.
 fn is_anybodys(files: &dyn Files, target: &Path) -> bool {
     const ANYBODY_WRITES: u32 = 0o002;
     let above = files.place(target).and_then(|(above, _)| above.metadata());
     above.is_ok_and(|above| above.mode & ANYBODY_WRITES != 0)
 }
 
-/// The target, or how far the way to it leads.
+/// Opens the target, or its deepest existing ancestor.
 fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
     let link = files.look(target).ok().filter(|found| found.kind == Kind::Symlink);
     // The link may lead to a disk that is not mounted, so its destination is not created.
@@ -257,7 +252,7 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
         (Some(_), _) | (_, None) => files.directory(target),
         (None, Some(_)) => files.place(target).and_then(|(above, name)| above.directory(name)),
     };
-    // Who may not give anything away need not know who could gain by it.
+    // A process that cannot change owners needs no guard against swaps.
     let (swap_risk, within) = (SwapRisk::Nobody, Within::NOBODY);
     let mut missing = Vec::new();
     let (mut opened, mut above) = (opened, target);
@@ -270,13 +265,12 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
 }
 
 fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) -> io::Result<Rights> {
-    // Who owns what is made here, and whether the file system knows owners, is seen by making
-    // something.
+    // A probe file reveals the owner of new files, and whether the file system supports owners.
     let probe = Destination { directory: directory.clone(), path: target.join("probe") }.draft();
     probe.clear()?;
     let mut file = probe.create_file()?;
     let made = file.metadata();
-    // Some say that they have set an owner, and have not.
+    // Some file systems report success for chown but ignore it.
     let mut gives = |made: &Metadata| {
         let wanted = somebody_elses(made);
         file.set_attributes(&wanted).is_ok()
@@ -288,7 +282,7 @@ fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) 
     Ok(Rights { all, own: (made.uid, made.gid), modes: super::is_begun(&made), ..assumed })
 }
 
-/// The attributes of a file that belongs to somebody else than this one.
+/// Returns attributes whose owner and group differ from those of `made`.
 fn somebody_elses(made: &Metadata) -> Attributes {
     let owner = Some((made.uid ^ 1, made.gid ^ 1));
     Attributes { kind: Kind::File, mode: 0o600, owner, mtime: made.mtime, xattrs: Vec::new(), flags: 0 }

@@ -1,7 +1,6 @@
 //! The privileges of the restoring process, which decide the attributes that it can restore.
 //!
-//! Invariant: a file never gets a setuid or setgid bit that would lend the rights of
-//! someone else than the backed-up owner.
+//! Invariant: a setuid or setgid bit never grants the privileges of anyone but the backed-up owner.
 
 use env::files::{self, FLAGS, Kind, LOCKS};
 use protocol::{
@@ -14,16 +13,16 @@ use super::toctou_guard::BEGUN_AT;
 const SETUID: u32 = 0o4000;
 const SETGID: u32 = 0o2000;
 
-/// What could not be put back, for want of rights.
+/// Counts of attributes that were not restored for lack of privileges.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Left {
-    /// Names whose owner or group is another than it was.
+    /// Entries whose owner or group differs from the snapshot's.
     pub owners: u64,
-    /// Of those: files that had a setuid or setgid bit, and have not got it back.
+    /// Files among those that lost a setuid or setgid bit.
     pub set_ids: u64,
     /// Extended attributes that only root may set.
     pub xattrs: u64,
-    /// Names that could not be changed, and can be now: only root may see to that.
+    /// Entries that lost an immutable or append-only flag, which only root may set.
     pub locks: u64,
 }
 
@@ -36,26 +35,26 @@ impl Left {
     }
 }
 
-/// What this process may do.
+/// The privileges of this process in the target.
 #[derive(Debug, Clone, Copy)]
 pub struct Rights {
-    /// Whether it may set any owner, and what else only root may.
+    /// Whether it has root's privileges, including setting any owner.
     pub all: bool,
-    /// The owner and group of what it makes.
+    /// The owner and group of the files that it creates.
     pub own: (u32, u32),
-    /// Whether the file system keeps modes: a file that was only begun is known by its mode.
+    /// Whether the file system stores modes, which are needed to mark unfinished files.
     pub modes: bool,
     /// Whether the administrator has declared that nobody has swapped directories in the target.
     pub trusts_directories: bool,
 }
 
 impl Rights {
-    /// Whether what has these attributes belongs to somebody else than this process.
+    /// Whether setting `wanted` transfers ownership to another user.
     pub fn gives_away(&self, wanted: &files::Attributes) -> bool {
         self.all && wanted.owner.is_some_and(|(owner, _)| owner != self.own.0)
     }
 
-    /// The attributes to be set on something, as far as rights allow.
+    /// Returns the attributes that this process may set, and counts the others in `left`.
     pub fn attributes(
         &self,
         kind: Kind,
@@ -65,7 +64,7 @@ impl Rights {
         left: &mut Left,
     ) -> files::Attributes {
         let Attributes { mut mode, uid, gid, mtime, .. } = *attributes;
-        // What a restore that was killed left in the source says nothing of what this one makes.
+        // The backup may have stored the marker of an interrupted restore, which does not apply to this one.
         xattrs.retain(|xattr| xattr.name.0 != BEGUN_AT);
         let flags = if matches!(kind, Kind::File | Kind::Directory) { flags & (FLAGS | LOCKS) } else { 0 };
         if self.all {
@@ -114,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_summed_up() {
+    fn merge_adds_skipped_attribute_counts() {
         let (mut left, more) =
             (Left { owners: 3, set_ids: 4, xattrs: 5, locks: 6 }, Left { owners: 1, set_ids: 1, xattrs: 1, locks: 1 });
         left.merge(more);
@@ -122,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_root_may_set_is_left_and_counted() {
+    fn root_only_attributes_are_skipped_and_counted() {
         let names = ["security.capability", "trusted.x", "user.x", "system.posix_acl_access"];
         let xattrs = names.map(|name| Xattr { name: Blob(name.into()), value: Blob::default() }).to_vec();
         let set = |all| {

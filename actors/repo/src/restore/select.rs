@@ -3,8 +3,8 @@
 //! Patterns are relative to the directory at which the restore starts. One that starts with `/` also matches as an
 //! absolute path in the snapshot, and as an absolute path in the target if it spells out the target.
 //!
-//! Invariant: a directory that nothing chosen can be in is not read, so a part costs
-//! what the part is, not what the snapshot is.
+//! Invariant: a directory that cannot contain a selected entry is not read, so the cost depends on the size of the
+//! selection rather than of the snapshot.
 
 use std::{
     path::{Component, Path, PathBuf},
@@ -20,20 +20,20 @@ use crate::{
     progress::Progress,
 };
 
-/// What is wanted. The default is everything.
+/// The filters that an entry must all pass to be restored. The default selects everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// These and what is below them; none: everything. Relative to where the restore starts.
+    /// Subtrees to restore, relative to the start of the restore. Empty means all.
     pub paths: Vec<PathBuf>,
-    /// Of that, what one of these patterns matches; none: all.
+    /// Patterns to include. Empty means all.
     pub include: Vec<String>,
-    /// Of that, all but what one of these matches.
+    /// Patterns to exclude.
     pub exclude: Vec<String>,
-    /// And all but these paths, and what is below them.
+    /// Subtrees to exclude, as literal paths.
     pub except: Vec<PathBuf>,
 }
 
-/// What becomes of a name.
+/// The result of the selection for one entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     /// It is not restored, nor is anything below it.
@@ -79,8 +79,8 @@ impl Chooser {
         })
     }
 
-    /// What becomes of a name, and whether patterns choose it (and so, unless they say
-    /// otherwise, what is below it): `above` says that of the directory it is in.
+    /// Returns the verdict for an entry, and whether the patterns include it, which its children inherit by default.
+    /// `above` is that flag for its parent.
     pub fn look(&self, path: &Path, is_dir: bool, above: bool) -> (Verdict, bool) {
         let is_excluded = self.decide(&self.exclude, path, is_dir).is_some_and(|pattern| !pattern.is_negated);
         if is_excluded || self.except.iter().any(|left| path.starts_with(left)) {
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_excepted_is_out_with_all_below_it() {
+    fn excepted_path_excludes_its_subtree() {
         let all = chooser(&[], &[], &[]);
         let seen =
             [dir(&all, "back"), dir(&all, "back/already"), file(&all, "back/already/a"), file(&all, "back/already2")];
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_bound_to_its_place_leads_through_no_other_directory() {
+    fn anchored_pattern_skips_unrelated_directories() {
         let chooser = chooser(&[], &["/home/*/docs/*.txt"], &[]);
         assert_eq!(["home", "home/ann", "home/ann/docs"].map(|path| dir(&chooser, path)), [Verdict::Way; 3]);
         assert_eq!(["etc", "home/ann/music", "home/ann/docs/old"].map(|path| dir(&chooser, path)), [Verdict::Out; 3]);
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_without_a_place_leads_anywhere() {
+    fn unanchored_pattern_enters_every_directory() {
         let chooser = chooser(&[], &["*.txt", "a/**/b"], &[]);
         assert_eq!(dir(&chooser, "x/y/z"), Verdict::Way);
         assert_eq!(file(&chooser, "x/y/z.txt"), Verdict::In);
@@ -240,14 +240,14 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_begins_here_is_the_same() {
+    fn leading_dot_component_is_ignored() {
         let chooser = chooser(&["./letters", "b"], &[], &[]);
         assert_eq!(["letters/a", "b", "c"].map(|path| file(&chooser, path)), [Verdict::In, Verdict::In, Verdict::Out]);
         assert_eq!(file(&self::chooser(&["."], &[], &[]), "c"), Verdict::In);
     }
 
     #[test]
-    fn what_is_below_a_chosen_directory_is_chosen_unless_excluded() {
+    fn children_of_included_directory_are_included_unless_excluded() {
         let chooser = chooser(&[], &["/etc", "!*.old"], &["cache/"]);
         assert_eq!(chooser.look("etc".as_ref(), true, false), (Verdict::In, true));
         assert_eq!(chooser.look("etc/passwd".as_ref(), false, true), (Verdict::In, true));

@@ -17,29 +17,26 @@ pub enum Step {
     Make(PathBuf, What, Attributes, Option<Arc<First>>),
     /// Write a file, or a part of it.
     Part(PathBuf, Part),
-    /// Give something that came before a further name.
+    /// Create a hard link to an earlier entry.
     HardLink(PathBuf, HardLink),
     /// The directory that was entered last ends: set its attributes.
     Leave(Attributes),
 }
 
-/// A further name.
+/// A hard link to an earlier entry.
 pub struct HardLink {
-    /// The first.
     pub first: Arc<First>,
-    /// Its attributes.
     pub attributes: Attributes,
 }
 
 /// A file, or the part of it that is in this wave.
 pub struct Part {
-    /// What its further names ask for.
+    /// Set if later entries will be hard links to this file.
     pub first_name: Option<Arc<First>>,
-    /// Its attributes.
     pub attributes: Attributes,
-    /// How many names it had.
+    /// The link count at the time of the backup.
     pub links: u64,
-    /// Its length.
+    /// The length of the whole file.
     pub len: u64,
     /// Its pieces in this wave.
     pub pieces: Vec<PieceAt>,
@@ -47,36 +44,31 @@ pub struct Part {
     pub first: bool,
     /// Whether this is its last part.
     pub last: bool,
-    /// Why the rest of it cannot be read from the tree.
+    /// The error that made the rest of its pieces unreadable.
     pub damaged: Option<RepoError>,
 }
 
 /// A part that is to be written.
 pub struct PlannedPart {
-    /// Where.
     pub place: Destination,
-    /// What is there.
     pub target_state: TargetState,
-    /// What.
     pub part: Part,
 }
 
-/// What is done when the files of a wave are written.
+/// A step that runs after the files of a wave are written.
 pub enum After {
-    /// Give something a further name.
+    /// Create a hard link to an earlier entry.
     HardLink(Destination, HardLink),
-    /// Set a directory's attributes: everything in it is done. The path is for people.
+    /// Set the attributes of a finished directory. The path is for error messages.
     Leave(Arc<dyn Directory>, PathBuf, Attributes),
 }
 
-/// A piece of a file, which is no list.
+/// A piece with its offset in the file. It is never a `Piece::List`.
 #[derive(Debug, Clone)]
 pub struct PieceAt {
-    /// Where in the file.
     pub offset: u64,
-    /// What is there.
     pub piece: Piece,
-    /// Whether the file at the path has the same there.
+    /// Whether the existing file has the same bytes at this offset.
     pub same: bool,
 }
 
@@ -87,45 +79,42 @@ impl PieceAt {
     }
 }
 
-/// What is at the path of a file to be restored.
+/// The existing entry at a file's destination.
 #[derive(Debug, Clone)]
 pub enum TargetState {
     /// Nothing.
     New,
-    /// Something else than a file.
+    /// An entry other than a regular file.
     Replace(Kind),
     /// A file: it is replaced if it differs.
     Amend(Box<Metadata>),
 }
 
-/// What was walked at once.
+/// The output of the walk for one wave.
 #[derive(Default)]
 pub struct Walked {
-    /// What to do.
     pub steps: Vec<Step>,
-    /// What cannot be restored, and what has to be left.
+    /// The problems and skipped attributes that the walk found.
     pub outcome: RestoreOutcome,
-    /// Whether nothing follows.
+    /// Whether this is the last wave.
     pub last: bool,
 }
 
-/// What is fetched and written at once.
+/// A batch of files that are fetched and written together.
 #[derive(Default)]
 pub struct Wave {
-    /// Files. Only the first can have begun before, only the last can go on after.
+    /// Only the first part can continue a file from the previous wave, and only the last can be unfinished.
     pub parts: Vec<PlannedPart>,
-    /// When they are written: further names, and directories' attributes.
+    /// Hard links and directory attributes, applied after the parts are written.
     pub after: Vec<After>,
-    /// The chunks that must be fetched for them.
+    /// The chunks to fetch for the parts.
     pub refs: Vec<ChunkRef>,
-    /// What came of the wave so far.
+    /// The wave's totals so far.
     pub outcome: RestoreOutcome,
 }
 
 /// A wave whose chunks were fetched.
 pub struct Loaded {
-    /// The wave.
     pub wave: Wave,
-    /// Its chunks.
     pub fetched: Fetched,
 }

@@ -1,10 +1,9 @@
 //! The survey stage of a restore: inspects existing entries, and creates directories and entries without content.
 //!
-//! It runs ahead of the writing, in the order of the walk, so that what is not needed
-//! is never fetched.
+//! It runs ahead of the write stage, in walk order, so that unneeded data is never fetched.
 //!
-//! Invariant: nothing is looked at, or made, through a link: a directory is held, as
-//! itself, before anything in it is looked at; if it cannot be, all below it is left.
+//! Invariant: no symbolic link is followed. A directory is opened before its entries are inspected or created; if that
+//! fails, its subtree is skipped.
 
 use std::{
     io,
@@ -29,54 +28,53 @@ use super::{
 };
 use crate::{paths, progress::Progress};
 
-/// What a system writes to a disk ends at a multiple of this, if more was to come.
+/// A file whose write-back was interrupted ends at a multiple of this size.
 const PAGE: u64 = 4096;
 
-/// What is known of the target so far.
+/// The state of the survey, which persists between waves.
 pub struct Survey {
     rights: Rights,
     overwrite: Overwrite,
     protected: DataDirGuard,
-    /// Only tell what would be done.
+    /// Set in a dry run.
     dry: Option<Listing>,
     progress: Arc<Progress>,
-    /// The directories on the way, the target first.
+    /// The stack of entered directories, starting with the target.
     levels: Vec<DirectoryFrame>,
-    /// Where the file goes on in the next wave, and what is there.
+    /// The file that continues in the next wave.
     going_on: Option<(Destination, TargetState)>,
-    /// Whether nothing more is wanted of the file that the last wave did not finish.
+    /// Whether to skip the rest of the file that the last wave did not finish.
     pub rest_skipped: bool,
     outcome: RestoreOutcome,
 }
 
-/// A directory on the way.
 struct DirectoryFrame {
     path: PathBuf,
     way: Way,
     kept: Option<Kept>,
     letters: CaseSensitivity,
-    /// Who may exchange what is in it.
+    /// The users who could swap its entries.
     within: Within,
-    /// Whether this restore has given it, or one above it, to somebody, who could exchange what is in it
-    /// if this ended now.
+    /// Whether this restore assigns it or an ancestor to another user, who could swap its entries after an
+    /// interruption.
     is_given: bool,
 }
 
-/// What is known of a directory.
+/// The state of a directory in the target.
 #[derive(Clone)]
 enum Way {
-    /// Something may be in it.
+    /// It existed and may have entries.
     Found(Arc<dyn Directory>),
-    /// This restore made it, and nothing else is in it.
+    /// It is new or was empty, so its entries need no inspection.
     Made(Arc<dyn Directory>),
     /// It is not there, and a dry run does not make it.
     Absent,
-    /// It could not become a directory: everything below it is left.
+    /// It is protected or could not be opened or created, so its subtree is skipped.
     Blocked,
 }
 
 impl Survey {
-    /// Begins at the target, which may keep what it had, or is given to somebody.
+    /// Starts at the target, which may keep its attributes (`kept`) or be assigned to another user (`is_given`).
     pub fn new(
         target: PathBuf,
         (kept, is_given): (Option<Kept>, bool),
@@ -110,17 +108,17 @@ impl Survey {
         }
     }
 
-    /// The file of which more is to come, and is wanted.
+    /// The path of the file that continues in the next wave.
     pub fn goes_on(&self) -> Option<&Path> {
         self.going_on.as_ref().map(|(place, _)| &*place.path)
     }
 
-    /// Does not go on with that file.
+    /// Skips the rest of the unfinished file.
     pub fn skip_rest(&mut self) {
         self.going_on = None;
     }
 
-    /// Looks at everything in a wave.
+    /// Runs the walked steps against the target, and returns the work that remains for the write stage.
     pub fn take(&mut self, walked: Walked) -> Wave {
         let Walked { steps, outcome, .. } = walked;
         (self.outcome, self.rest_skipped) = (outcome, false);
@@ -142,13 +140,12 @@ impl Survey {
     }
 }
 
-/// Where something goes, and what is there.
+/// The result of inspecting a destination.
 enum Spot {
     /// Nothing is restored there.
     Blocked,
-    /// Nothing. None: the directory is not there either, in a dry run.
+    /// The name is unused. `None` in a dry run if the parent is missing too.
     Free(Option<Destination>),
-    /// This.
     Taken(Destination, Metadata),
 }
 
@@ -159,7 +156,7 @@ impl Survey {
         }
     }
 
-    /// Whether this is a dry run; tells what would be done.
+    /// In a dry run, reports the action and returns true.
     fn tell(&self, deed: RestoreAction, path: &Path) -> bool {
         if let Some(listing) = &self.dry {
             listing.tell(deed, path);
@@ -184,7 +181,7 @@ impl Survey {
             level.letters.check(&place, &found)?;
         }
         if let (Some(first), true) = (first, self.dry.is_some()) {
-            // A dry run leaves it there, and it may have its further names already.
+            // A dry run leaves the entry in place, and its hard links may exist already.
             first.is(&place, Identity::of(&found));
         }
         Ok(Spot::Taken(place, found))
@@ -208,12 +205,12 @@ impl Survey {
         self.levels.last().is_some_and(|level| level.is_given)
     }
 
-    /// Who may have exchanged what is found now.
+    /// The users who could swap entries of the current directory.
     fn above(&self) -> Within {
         self.levels.last().map_or(Within::SEVERAL, |level| level.within)
     }
 
-    /// What becomes of a directory, the attributes that it keeps, and who may exchange what is in it.
+    /// Opens or creates a directory. Returns its state, any attributes that it keeps, and the swap risk of its entries.
     fn directory(&mut self, path: &Path, wanted: &Attributes) -> io::Result<(Way, Option<Kept>, Within)> {
         let mut deed = RestoreAction::Made;
         let place = match self.look(path, None)? {
@@ -224,7 +221,7 @@ impl Survey {
                 let reason = "what has its name is kept, and is not a directory";
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
             }
-            // It may lead to where all of this is kept: /home to another disk, /lib to /usr/lib.
+            // Keep the link, which may lead to the real data: /home to another disk, /lib to /usr/lib.
             Spot::Taken(place, found) if found.kind == Kind::Symlink => {
                 let leads_to = place.directory.read_link(place.name()?)?;
                 let reason = format!(
@@ -274,7 +271,7 @@ impl Survey {
                 directory.set_attributes(&Attributes { mode: had.mode | OWNER_BITS, ..had })?;
                 place.directory.directory(place.name()?)
             });
-            // Where that is not ours to do, the group may still write: each file says if not.
+            // If chmod fails, group permissions may still allow writing. Otherwise each file reports an error.
             directory = opened.unwrap_or(directory);
         }
         Ok((Way::Found(directory), kept, within))
@@ -362,7 +359,7 @@ impl Survey {
         Ok(())
     }
 
-    /// Has what is there get its attributes, and its further names be names of it.
+    /// Sets the attributes of an existing entry, and records it as the source for later hard links.
     fn adjust(
         &self,
         place: &Destination,
@@ -383,7 +380,7 @@ impl Survey {
         adjusted
     }
 
-    /// A part of a file that may have to be written.
+    /// Plans a part of a file. Returns `None` if the file is skipped.
     fn part(&mut self, path: PathBuf, part: Part) -> Option<PlannedPart> {
         if part.first {
             self.going_on = self.target_state(&path, &part).unwrap_or_else(|error| {
@@ -396,7 +393,7 @@ impl Survey {
         Some(PlannedPart { place, target_state, part })
     }
 
-    /// Where a file goes, and what is there. None: there is nothing to be written.
+    /// Returns a file's destination and its state, or `None` if nothing needs to be written.
     fn target_state(&mut self, path: &Path, part: &Part) -> io::Result<Option<(Destination, TargetState)>> {
         match self.look(path, part.first_name.as_deref())? {
             Spot::Blocked => Ok(None),
@@ -428,7 +425,7 @@ impl Survey {
         found: Metadata,
     ) -> io::Result<Option<TargetState>> {
         let wanted = &part.attributes;
-        // After a loss of power, a file that was restored may have its time, and not all of its bytes.
+        // After a power failure, a restored file may have the right mtime but be truncated.
         let is_cut = found.kind == Kind::File
             && found.len < part.len
             && found.len.is_multiple_of(PAGE)
@@ -443,9 +440,9 @@ impl Survey {
             }
             return Ok(Some(TargetState::Replace(found.kind)));
         }
-        // Whether nobody may change it is seen to when it was compared.
+        // Immutable and append-only flags are set by the write stage, so such files must be compared.
         let seems_same = found.len == part.len && found.mtime == wanted.mtime && wanted.flags & LOCKS == 0;
-        // What other names share, or is another's, is not changed, but made anew.
+        // A foreign file, or one with unexpected hard links, is replaced rather than modified.
         let others_share = destination::is_others(&found, wanted, part.links);
         if self.overwrite == Overwrite::IfChanged
             && seems_same
@@ -460,9 +457,9 @@ impl Survey {
     }
 }
 
-/// Removes what a restore left that was killed: this one may need no draft, or the room that it takes.
+/// Removes the temporary file of a killed restore. This restore may never overwrite it, and may need the space.
 fn clear_draft(place: &Destination) {
-    // That it stays if it cannot be removed harms nobody.
+    // A leftover temporary file is harmless.
     let _ = place.draft().remove();
 }
 
@@ -472,7 +469,7 @@ fn is_same(place: &Destination, found: &Metadata, what: &What, wanted: &Attribut
         (What::CharDevice { rdev }, Kind::CharDevice) | (What::BlockDevice { rdev }, Kind::BlockDevice) => {
             found.rdev == *rdev
         }
-        // Whoever made it may listen there still.
+        // Another user who created it may still be listening on it.
         (What::Fifo, Kind::Fifo) | (What::Socket, Kind::Socket) => !destination::is_foreign(found, wanted),
         _ => false,
     })

@@ -1,11 +1,11 @@
 //! Guards a root restore against directory and symlink swaps by other users (TOCTOU).
 //!
-//! Root restores where others may change names: what is found may be another directory than its path
-//! says, and a link may lead anywhere.
+//! If other users can rename entries, a directory may not be the one that its path suggests, and a symbolic link may
+//! lead anywhere.
 //!
-//! Invariant: a directory that was there gets another owner, or other permissions, only if nobody who
-//! could gain by it may have exchanged it, or the administrator has passed `--trust-directories`. The way to the
-//! target leads through no link but root's, and through none where anybody may have put it.
+//! Invariant: the owner or permissions of an existing directory change only if no user who would benefit could have
+//! swapped it, or with `--trust-directories`. A symbolic link in the target's path is followed only if root owns it and
+//! no other user could have placed it.
 
 use std::{
     collections::VecDeque,
@@ -31,48 +31,45 @@ const RENAMED: &str = "its content was restored, but it keeps its owner and perm
 /// The reason why nothing is restored into a directory.
 const OPEN: &str = "it is open to more users than in the snapshot, and another user could have swapped it for a \
                     different directory. If nobody else is working there, restore again with --trust-directories";
-/// Links on one way, as Linux has it.
+/// The limit on symbolic links in one path resolution, as in Linux.
 const LINKS_MAX: usize = 40;
 
-/// Who but root may exchange something, or a directory above it, for something else.
+/// The non-root users who could swap an entry or one of its ancestors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SwapRisk {
-    /// Nobody.
     Nobody,
-    /// This user.
     One(u32),
-    /// Several.
     Several,
 }
 
-/// Who but root may exchange what is in a directory.
+/// The non-root users who could swap the entries of a directory.
 #[derive(Debug, Clone, Copy)]
 pub struct Within {
-    /// All of it.
+    /// The risk that applies to every entry.
     pub all: SwapRisk,
-    /// Whether others may put something there, and exchange what is theirs, as in /tmp.
+    /// Whether other users can create entries and swap their own, as in /tmp.
     sticky: bool,
 }
 
 impl Within {
-    /// Where nobody may.
+    /// Only root can swap entries.
     pub const NOBODY: Self = Self { all: SwapRisk::Nobody, sticky: false };
-    /// Where this is not known.
+    /// The worst case, also assumed if the risk is unknown.
     pub const SEVERAL: Self = Self { all: SwapRisk::Several, sticky: false };
 
-    /// Who may exchange what is in a directory that this process makes in it.
+    /// The risk inside a subdirectory that this process creates.
     pub fn made(self) -> Self {
         Self { sticky: false, ..self }
     }
 
-    /// Who may exchange what is found in it.
+    /// The risk for an existing entry.
     pub fn of(self, found: &Metadata) -> SwapRisk {
         if self.sticky { self.all.and(found.uid) } else { self.all }
     }
 }
 
 impl SwapRisk {
-    /// These, and this user.
+    /// Adds a user to the set.
     fn and(self, user: u32) -> Self {
         match self {
             _ if user == 0 => self,
@@ -82,8 +79,7 @@ impl SwapRisk {
         }
     }
 
-    /// Who may exchange what is in this directory, which these may exchange, and which was `found` to be so. It
-    /// is to be asked before a restore closes it.
+    /// The risk inside the directory `held`, whose own risk is `self`. Call it before `close` restricts the directory.
     pub fn within(self, held: &dyn Directory, found: &Metadata) -> Within {
         const STICKY: u32 = 0o1000;
         match (found.is_shared(|| held.xattrs()), found.mode & STICKY != 0) {
@@ -92,8 +88,8 @@ impl SwapRisk {
         }
     }
 
-    /// What a directory keeps though other attributes are `wanted`: if it `stays` as it is, or may be another than
-    /// it seems. None: it gets those. Fails if others could then get at what belongs in it.
+    /// Returns the attributes that a directory keeps because `stays` is set or it may have been swapped, or `None` if
+    /// it gets `wanted`. Fails if keeping them would expose the restored files to other users.
     pub fn keep(
         self,
         held: &dyn Directory,
@@ -116,7 +112,7 @@ impl SwapRisk {
         {
             return if stays { kept(None) } else { Ok(None) };
         }
-        // Who has opened what is his since may have it so.
+        // A different owner is always refused. Wider permissions are accepted if the directory is to stay as it is.
         if owner != found.uid {
             let reason = format!(
                 "it belongs to user {}, but to user {owner} in the snapshot, and another user could have swapped it \
@@ -132,17 +128,17 @@ impl SwapRisk {
     }
 }
 
-/// Gives an empty directory what it is to have before anything is put into it. What does not work is told when
-/// all is done.
+/// As root, sets the attributes of an empty directory before it is filled. Errors are reported when the attributes are
+/// set again at the end.
 pub fn give(held: &dyn Directory, rights: &Rights, wanted: &Attributes) {
     if let (true, Ok(found)) = (rights.all, held.metadata()) {
         let _ = destination::adjust(held, rights, &found, &Attributes { mtime: found.mtime, ..wanted.clone() });
     }
 }
 
-/// Takes from a directory, before anything is put into it, what others could see or change there and are not
-/// to. What it is to have beyond that it gets when all is in it, its new owner as well: he could put root's
-/// directories in the place of his own meanwhile. Until then it remembers that, by its path.
+/// Removes group and other permissions that `wanted` lacks, before the directory is filled, and marks it as unfinished.
+/// Additional permissions and a new owner are set only at the end, because that owner could otherwise swap root's
+/// directories for their own during the restore.
 pub fn close(held: &dyn Directory, rights: &Rights, wanted: &Attributes, path: &Path) {
     let (Some((uid, gid)), Ok(found)) = (wanted.owner.filter(|_| rights.all), held.metadata()) else { return };
     let as_old = Metadata { mtime: wanted.mtime, ..found.clone() };
@@ -153,7 +149,7 @@ pub fn close(held: &dyn Directory, rights: &Rights, wanted: &Attributes, path: &
     let owner = if found.uid == uid { uid } else { rights.own.0 };
     let mut mode = found.mode & (wanted.mode | !0o077);
     if found.gid != gid || access_list(&had.xattrs) != access_list(&wanted.xattrs) {
-        // These bits are those of another group, or of all whom the list names.
+        // The group bits apply to a different group, or are the mask of a different ACL.
         mode &= !0o070;
     }
     had.xattrs.retain(|xattr| xattr.name.0 != BEGUN_AT);
@@ -161,7 +157,7 @@ pub fn close(held: &dyn Directory, rights: &Rights, wanted: &Attributes, path: &
     let _ = held.set_attributes(&Attributes { mode, owner: Some((owner, found.gid)), ..had });
 }
 
-/// Whether a directory that was `found` stays as it is; not if a restore began with it, and did not end.
+/// Whether the overwrite policy keeps a directory's attributes. It never does if a restore left it unfinished.
 pub fn stays(
     overwrite: Overwrite,
     held: &dyn Directory,
@@ -186,37 +182,36 @@ pub fn warn_if_exposed(found: &Metadata, wanted: &Attributes, path: &Path) {
     }
 }
 
-/// What a directory keeps, though the snapshot says otherwise.
+/// The attributes that a directory keeps instead of the snapshot's.
 pub struct Kept {
-    /// What it had.
     pub attributes: Attributes,
-    /// Why, if that is a problem.
+    /// The problem to report, if any.
     pub problem: Option<&'static str>,
 }
 
-/// What a directory has.
+/// Reads the current attributes of a directory.
 pub fn attributes(held: &dyn Directory, found: &Metadata, rights: &Rights) -> io::Result<Attributes> {
     let owner = rights.all.then_some((found.uid, found.gid));
     Ok(Attributes { kind: found.kind, mode: found.mode, owner, mtime: found.mtime, xattrs: held.xattrs()?, flags: 0 })
 }
 
-/// What a path is known by, however it was written.
+/// Hashes the normalized path.
 fn mark(path: &Path) -> String {
     destination::short_hash(&path.components().collect::<PathBuf>())
 }
 
-/// Where a directory is told to be that was begun where others may exchange it. Only who owns it can
-/// say so: it counts if this process does.
+/// The extended attribute that marks an unfinished directory with the hash of its path, to detect swaps. The owner
+/// could forge it, so the swap check trusts it only on directories that this process owns.
 pub const BEGUN_AT: &[u8] = b"user.nuthatch.begun";
 
 fn begun_at(path: &Path) -> Xattr {
     Xattr { name: Blob(BEGUN_AT.to_vec()), value: Blob(mark(path).into()) }
 }
 
-/// Has a directory that was just made remember the path that it was made for.
+/// Marks a new directory as unfinished at `path`.
 pub fn begin_at(made: &dyn Directory, path: &Path) {
     let (mtime, xattrs) = (FileTime { secs: 0, nanos: 0 }, vec![begun_at(path)]);
-    // Where that cannot be said, the next restore does not give it away.
+    // Without the marker, the next restore refuses to change the directory's owner.
     let _ = made.set_attributes(&Attributes {
         kind: Kind::Directory,
         mode: BEGUN_DIRECTORY,
@@ -227,30 +222,30 @@ pub fn begin_at(made: &dyn Directory, path: &Path) {
     });
 }
 
-/// Whether a restore began with a directory, and did not end with it.
+/// Whether the directory's mode or marker shows that a restore left it unfinished.
 pub fn is_begun(held: &dyn Directory, found: &Metadata, path: &Path) -> bool {
     super::is_begun(found) || is_begun_at(held, path).unwrap_or(false)
 }
 
-/// Whether a restore began with a directory for this path, and did not end with it.
+/// Whether the directory has the `BEGUN_AT` marker for this path.
 fn is_begun_at(found: &dyn Directory, path: &Path) -> io::Result<bool> {
     let at = mark(path);
     Ok(found.xattrs()?.iter().any(|xattr| xattr.name.0 == BEGUN_AT && xattr.value.0 == at.as_bytes()))
 }
 
-/// How far a path leads.
+/// A path, resolved as far as it exists.
 pub struct Way {
-    /// The last directory on it that is there.
+    /// The deepest existing directory.
     pub directory: Arc<dyn Directory>,
-    /// Who may exchange what is in that.
+    /// The users who could swap its entries.
     pub within: Within,
-    /// Who may exchange that itself.
+    /// The users who could swap the directory itself.
     pub swap_risk: SwapRisk,
-    /// The names behind it that are not there.
+    /// The remaining components, which do not exist.
     pub missing: Vec<OsString>,
 }
 
-/// Goes along an absolute path, name by name.
+/// Resolves an absolute path one component at a time, refusing untrusted symbolic links.
 pub fn go(files: &dyn Files, path: &Path) -> io::Result<Way> {
     let mut above: Vec<(Arc<dyn Directory>, SwapRisk, Within)> = Vec::new();
     let mut names = split(path);
@@ -312,7 +307,7 @@ pub fn go(files: &dyn Files, path: &Path) -> io::Result<Way> {
     }
 }
 
-/// The names of a path; `/` is the root.
+/// Splits a path into components; the root is `/`.
 fn split(path: &Path) -> VecDeque<OsString> {
     path.components().filter(|name| *name != Component::CurDir).map(|name| name.as_os_str().to_owned()).collect()
 }

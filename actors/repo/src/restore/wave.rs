@@ -29,16 +29,16 @@ use crate::{
     },
 };
 
-/// Steps in a wave at most.
+/// The maximum number of steps in a wave.
 const STEPS_MAX: usize = 2048;
-/// Pieces of files in a wave at most: holes are many in some files, and cost no bytes.
+/// The maximum number of pieces in a wave. Holes can be numerous and do not count towards the byte limit.
 const PIECES_MAX: usize = 64 << 10;
 
-/// Where a walk of a snapshot begins.
+/// The starting point of the walk.
 pub enum Start {
     /// At a directory, which becomes the target. Its attributes are set if they are given.
     Directory(Walk, Option<files::Attributes>),
-    /// At something else, which gets this path. None once it was told.
+    /// At a single non-directory entry, with its destination. `None` once it has been emitted.
     Single(Option<Box<(PathBuf, Entry)>>),
 }
 
@@ -46,7 +46,7 @@ pub enum Start {
 pub struct WaveReader {
     context: Context,
     target: PathBuf,
-    /// The target itself. None: a dry run did not find it.
+    /// The open target. `None` in a dry run if it does not exist.
     directory: Option<Arc<dyn Directory>>,
     overwrite: Overwrite,
     rights: Rights,
@@ -59,14 +59,13 @@ pub struct WaveReader {
     links: Links,
 }
 
-/// A directory on the way.
 struct DirectoryFrame {
     path: PathBuf,
     attributes: files::Attributes,
     left: Left,
-    /// Whether patterns choose it.
+    /// Whether the patterns include it.
     chosen: bool,
-    /// Whether making it was ordered.
+    /// Whether its `Step::Enter` has been emitted.
     ordered: bool,
 }
 
@@ -81,7 +80,7 @@ struct Unfinished {
     first: bool,
 }
 
-/// What a wave has so far.
+/// A wave under construction.
 #[derive(Default)]
 struct Filling {
     walked: Walked,
@@ -90,7 +89,6 @@ struct Filling {
 }
 
 impl WaveReader {
-    /// Restores to `target` what `chooser` chooses.
     pub fn new(
         context: Context,
         target: PathBuf,
@@ -147,7 +145,7 @@ impl WaveReader {
         filling.walked
     }
 
-    /// Does not go on with the file that the last wave did not finish.
+    /// Skips the rest of the file that the last wave did not finish.
     pub fn skip_rest(&mut self) {
         self.unfinished = None;
     }
@@ -197,7 +195,7 @@ impl WaveReader {
         }
     }
 
-    /// Orders the directories on the way, those of them that were not.
+    /// Emits `Step::Enter` for each directory on the stack that has none yet.
     fn order(&mut self, filling: &mut Filling) {
         let made = self.levels.iter().rposition(|level| level.ordered).map_or(0, |at| at + 1);
         for level in &mut self.levels[made..] {
@@ -238,7 +236,7 @@ impl WaveReader {
         }
     }
 
-    /// Whether what is at `path` stays, so that further names must not become links to it.
+    /// Whether the existing entry at `path` is kept, in which case later entries must not be linked to it.
     async fn is_kept(&self, path: &Path, attributes: &files::Attributes) -> bool {
         if !self.overwrite.may_keep() {
             return false;
@@ -296,7 +294,7 @@ impl WaveReader {
     }
 }
 
-/// Memory of a step beside its data.
+/// The memory used by a step, excluding file data.
 fn weight(path: &Path, attributes: &files::Attributes) -> usize {
     path.as_os_str().len() + attributes.xattrs.iter().map(Xattr::len).sum::<usize>()
 }

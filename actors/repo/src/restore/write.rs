@@ -18,24 +18,21 @@ use super::{
 };
 use crate::{context::Context, error::RepoError, progress::Progress};
 
-/// Where it is restored to.
+/// The state of the write stage, which persists between waves.
 pub struct Target {
     rights: Rights,
     overwrite: Overwrite,
     /// The file that the last wave did not finish.
     open: Option<Writing>,
-    /// What is found out about room there.
     room: Arc<WriteFailures>,
     /// The file systems that something was restored to.
     pub disks: Disks,
-    /// What nobody is to change, once everything is there.
+    /// Immutable and append-only flags to set at the end of the restore.
     locks: Vec<Lock>,
-    /// What came of it so far.
     pub outcome: RestoreOutcome,
 }
 
 impl Target {
-    /// Nothing was restored yet.
     pub fn new(prepared: &Prepared, overwrite: Overwrite, room: Arc<WriteFailures>) -> Self {
         let at = prepared.directory.iter().filter_map(|at| Some((at.metadata().ok()?.device, at.clone())));
         let (disks, outcome) = (at.collect(), RestoreOutcome::default());
@@ -59,8 +56,8 @@ impl Target {
         outcome
     }
 
-    /// Writes what had no room while other files were written, and what comes after files; then what `begins`
-    /// in this wave and goes on: that is large, and may take the room of all others.
+    /// Retries the refused files, runs the `after` steps, and then starts `begins`, the file that continues in the next
+    /// wave. That file comes last because it is large and could use up the space that the others need.
     fn rest(
         &mut self,
         mut writer: PartWriter,
@@ -68,7 +65,7 @@ impl Target {
         after: Vec<After>,
         begins: Option<PlannedPart>,
     ) {
-        // The smallest first: what fits is kept.
+        // Retry the smallest first, so that as many as possible fit.
         crowded.sort_by_key(|(placed, _)| placed.part.len);
         crowded.into_iter().for_each(|(placed, _)| writer.part(placed));
         after.into_iter().for_each(|step| self.after(step));
@@ -110,7 +107,7 @@ impl Target {
         }
     }
 
-    /// Gives something a further name.
+    /// Creates a hard link, or a copy if the file system refuses the link.
     fn link(&mut self, place: &Destination, link: &HardLink) -> io::Result<()> {
         let found = place.look()?;
         if found.as_ref().is_some_and(|found| self.overwrite.keeps(found, &link.attributes)) {
@@ -136,7 +133,7 @@ impl Target {
                         linked => linked.map(|()| None),
                     }
                 })?;
-                // The names that follow are names of the copy, where there can be any.
+                // Later entries of the group are linked to the copy, if possible.
                 if let Some((copied, set)) = made {
                     self.outcome.attributes_set(&place.path, set);
                     link.first.is(place, copied);
@@ -183,7 +180,7 @@ pub async fn write(
         .into_iter()
         .enumerate()
         .map(|(number, parts)| {
-            // Only the very first part can go on with a file that was begun before.
+            // Only the first part can continue a file from the previous wave.
             let mut writer = new_writer(open.take_if(|_| number == 0), false);
             context.run(move || {
                 parts.into_iter().for_each(|part| writer.part(part));

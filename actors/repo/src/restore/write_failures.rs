@@ -1,9 +1,9 @@
 //! Handles a target that is full or not writable. A failed write reveals the limit, and files that cannot fit either
 //! are then not downloaded.
 //!
-//! Invariant: nothing is left out on a guess: it needs at least as much as something that was refused
-//! when nothing else was being written, and its file system says the same. Quotas tell little; those
-//! that bind root are of directories, as may be leave to write, and say nothing of others.
+//! Invariant: a file is skipped only if it needs at least as much space as one that was refused while nothing else was
+//! being written and, for a full disk, the reported free space confirms it. Quotas cannot be confirmed. Read-only
+//! errors and quotas that bind root may be specific to a directory, so they are applied only there.
 
 use std::{
     collections::BTreeMap,
@@ -20,35 +20,34 @@ use super::{
     steps::{Part, PlannedPart, TargetState, Wave},
 };
 
-/// What writing has found out.
+/// The limits of the target that failed writes have revealed.
 pub struct WriteFailures {
     known: Mutex<Known>,
-    /// Whether a user's own quota does not count.
+    /// Root is exempt from user quotas.
     is_root: bool,
 }
 
 #[derive(Default)]
 struct Known {
-    /// The least that was refused, and where.
+    /// The smallest refused write in each scope.
     lacks: BTreeMap<Scope, WriteRefusal>,
-    /// A file that is wanted no more, though not all of it was fetched.
+    /// An abandoned file whose remaining parts need not be fetched.
     given_up: Option<PathBuf>,
 }
 
-/// For what a refusal holds: a file system, or a directory on it.
+/// The device to which a refusal applies, with an inode if it applies to only one directory.
 type Scope = (u64, Option<u64>);
 
-/// What was refused.
+/// A write that failed because the target is full or read-only.
 #[derive(Debug, Clone, Copy)]
 pub struct WriteRefusal {
-    /// Bytes that it needed at least.
+    /// A lower bound on the space that the file needed.
     bytes: u64,
-    /// Why.
     pub reason: io::ErrorKind,
 }
 
 impl WriteRefusal {
-    /// None: others may be written all the same.
+    /// Returns `None` if the error does not affect other files.
     pub fn of(error: &io::Error, bytes: u64) -> Option<Self> {
         let reason = error.kind();
         let is_refused = is_full(reason) || reason == io::ErrorKind::ReadOnlyFilesystem;
@@ -56,7 +55,7 @@ impl WriteRefusal {
     }
 }
 
-/// Whether there would have been room for less.
+/// Whether the disk or the quota is full.
 pub fn is_full(reason: io::ErrorKind) -> bool {
     matches!(reason, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
@@ -67,7 +66,6 @@ pub fn is_final(error: &io::Error) -> bool {
 }
 
 impl WriteFailures {
-    /// Nothing is known yet.
     pub fn new(is_root: bool) -> Self {
         Self { known: Mutex::default(), is_root }
     }
@@ -84,9 +82,9 @@ impl WriteFailures {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Something was refused at a place.
+    /// Records a refused write.
     pub fn lacked(&self, place: &Destination, lack: WriteRefusal) {
-        // What cannot be looked at any more says so itself when it is written to.
+        // If stat fails, writes to the directory will report their own errors.
         let Ok(found) = place.directory.metadata() else { return };
         let mut known = self.known();
         let least = known.lacks.entry(self.scope(lack, &found)).or_insert(lack);
@@ -95,28 +93,27 @@ impl WriteFailures {
         }
     }
 
-    /// What took room there is gone. How much a quota allows now is not told.
+    /// Forgets quota refusals after a file was replaced, because the remaining quota is then unknown.
     pub fn freed(&self) {
         self.known().lacks.retain(|_, lack| lack.reason != io::ErrorKind::QuotaExceeded);
     }
 
-    /// Whether anything was.
+    /// Whether any refusal is recorded.
     pub fn is_short(&self) -> bool {
         !self.known().lacks.is_empty()
     }
 
-    /// Nothing is made of a file of which more would come.
+    /// Marks an unfinished file as abandoned.
     pub fn give_up(&self, path: &Path) {
         self.known().given_up = Some(path.into());
     }
 
-    /// Whether the rest of this file is wanted no more.
     pub fn is_given_up(&self, path: &Path) -> bool {
         self.known().given_up.as_deref() == Some(path)
     }
 
-    /// Leaves out of a wave what begins in it and cannot fit. True: the last file, of which more
-    /// would come, is among that.
+    /// Removes the files that start in this wave and cannot fit. Returns true if one of them would have continued in
+    /// the next wave.
     pub fn leave_out(&self, wave: &mut Wave) -> bool {
         let (outcome, mut rest_left) = (&mut wave.outcome, false);
         wave.parts.retain(|PlannedPart { place, target_state, part }| {
@@ -135,9 +132,9 @@ impl WriteFailures {
         rest_left
     }
 
-    /// Why so much cannot be written to a place, as far as is known.
+    /// The error that writing `needed` bytes is known to cause, if any.
     fn refuses(&self, place: &Destination, needed: u64) -> Option<io::ErrorKind> {
-        // What cannot be looked at says so itself when it is written to.
+        // If stat fails, writes to the directory will report their own errors.
         let found = place.directory.metadata().ok()?;
         let lacks = [None, Some(found.inode)].map(|within| self.known().lacks.get(&(found.device, within)).copied());
         let mut lacks = lacks.into_iter().flatten().filter(|lack| needed >= lack.bytes);
@@ -146,7 +143,7 @@ impl WriteFailures {
     }
 }
 
-/// The least that has to be written of a file that begins here: what follows may be holes.
+/// A lower bound on the space that a file needs, given its first part. Later parts may be holes.
 fn needed(part: &Part) -> u64 {
     if part.pieces.iter().all(|piece| piece.same) {
         return 0;
