@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What the caller should do about a failure. Codes are stable: append only. One that a program does not know it
-/// reads as `Invalid`, and has the message all the same.
+/// The kind of a failure, which determines the caller's reaction. Codes are stable: append only. An unknown code
+/// decodes as `Invalid` and keeps its message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "u32", into = "u32")]
 pub enum Code {
@@ -19,16 +19,16 @@ pub enum Code {
     Corrupt,
     /// A defect, or a broken machine.
     Internal,
-    /// What was asked for does not exist.
+    /// The requested item does not exist.
     NotFound,
     /// The caller's lease has ended, as another backup of this client took its place: stop.
     Superseded,
-    /// A storage is out of order, whomever one asks: wait, or tell a person.
+    /// A storage is failing, and another orchestrator would not help: wait, or report it.
     Unavailable,
 }
 
 impl Code {
-    /// By their numbers.
+    /// Indexed by wire number.
     const ALL: [Self; 9] = [
         Self::Retry,
         Self::Fenced,
@@ -58,9 +58,9 @@ impl From<Code> for u32 {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
-    /// What the caller should do.
+    /// The kind of failure.
     pub code: Code,
-    /// What happened, to what, and what to do next, for a person.
+    /// A message for the user: what happened, to what, and what to do next.
     pub message: String,
 }
 
@@ -85,7 +85,7 @@ impl Failure {
     pub fn denied(message: impl Into<String>) -> Self {
         Self::new(Code::Denied, message)
     }
-    /// Makes no sense.
+    /// The request is invalid.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(Code::Invalid, message)
     }

@@ -28,7 +28,7 @@ pub const COMMANDS_PER_ENTRY_MAX: usize = 256;
 pub const PROPOSALS_WAITING_MAX: usize = 4096;
 /// Tickets asked for in one call: enough for a client's packs in flight.
 pub const TICKETS_PER_CALL_MAX: usize = 64;
-/// How long a lease may be open, in seconds (DESIGN: at most two hours, never renewed).
+/// Longest lifetime of a lease, in seconds. Leases are never renewed.
 pub const LEASE_SECS_MAX: u64 = 2 * 3600;
 /// Leases without a commit that a client may use the packs of: with retries this is days
 /// of interruptions. What older ones left is garbage.
@@ -43,7 +43,7 @@ pub const PACK_BYTES_TARGET: usize = 16 << 20;
 pub const OBJECT_BYTES_MAX: usize = 64 << 20;
 /// A commit object: orchestrators read each, and a rebuild all of them.
 pub const COMMIT_BYTES_MAX: usize = 8 << 20;
-/// Snapshots that a client makes in one repository within a day, one a minute: every orchestrator keeps all of them in mind.
+/// Snapshots per client, repository and day (one a minute): every orchestrator keeps all of them in memory.
 pub const SNAPSHOTS_A_DAY_MAX: usize = 24 * 60;
 /// Largest chunk of plaintext, in bytes.
 pub const CHUNK_BYTES_MAX: usize = 8 << 20;
@@ -53,8 +53,7 @@ pub const NAME_BYTES_MAX: usize = 4096;
 pub const TREE_DEPTH_MAX: usize = 4096;
 /// Longest path of a directory that is walked: many of them are kept at the same time.
 pub const PATH_BYTES_MAX: usize = 16 << 10;
-/// Longest file that is backed up. Longer ones are holes for the most part, and whoever made them
-/// wants to keep others waiting.
+/// Largest file that is backed up. A larger one is mostly holes, and probably made to stall the backup.
 pub const FILE_BYTES_MAX: u64 = 1 << 50;
 /// Segments that one commit may add: a two-hour lease at full speed writes fewer packs than one holds.
 pub const SEGMENTS_PER_COMMIT_MAX: usize = 64;
@@ -77,10 +76,10 @@ pub const ENTRY_BYTES_MAX: usize = 256 << 10;
 /// Of more, the newest are named, and older ones only cost savings; and the next commit waits until some are
 /// published. They are few, since published ones soon take their place.
 pub const VIEW_SEGMENTS_MAX: usize = 32_768;
-/// How long a client leaves an orchestrator alone after its first failure, in milliseconds.
+/// A client's backoff after an orchestrator's first failure, in milliseconds.
 pub const FAILOVER_BACKOFF_MIN_MS: u64 = 100;
-/// How long at most, in milliseconds: long enough that a fleet without orchestrators does not
-/// drown the first to return, short enough that nobody notices the wait.
+/// Longest backoff, in milliseconds: long enough that a fleet does not overload the first orchestrator to return, and
+/// short enough to go unnoticed.
 pub const FAILOVER_BACKOFF_MAX_MS: u64 = 8_000;
 /// Problems that an outcome names; all are counted. Enough for a person to read.
 pub const PROBLEMS_NAMED_MAX: usize = 1000;
@@ -97,7 +96,7 @@ pub const TREE_PACK_BYTES_TARGET: usize = 4 << 20;
 pub const MEMORY_BYTES_MIN: usize = 96 << 20;
 /// Most memory that a backup uses for contents on their way, in bytes: more gains nothing.
 pub const MEMORY_BYTES_MAX: usize = 1 << 30;
-/// What redeems a token, in bytes: some hundred, and room for what later programs add.
+/// Largest token redemption, in bytes: a few hundred are used, and the rest is for extensions.
 pub const REDEMPTION_BYTES_MAX: usize = 8 << 10;
 /// Entries of one index segment: 11 MiB. With `SEGMENTS_PER_COMMIT_MAX` one
 /// commit may add 16 million chunks.
@@ -120,17 +119,15 @@ pub const KNOWN_CHUNKS_MAX: usize = 224 << 10;
 pub const INDEX_BLOCKS_OPEN_MAX: usize = 256;
 /// Objects read ahead or written at the same time, at most.
 pub const TRANSFERS_MAX: usize = 64;
-/// How long an upload ticket is good for, in seconds: what S3 itself allows a
-/// signed date to be off.
+/// Lifetime of an upload ticket, in seconds: the clock skew that S3 allows for a signed request.
 pub const PUT_TICKET_SECS: u64 = 15 * 60;
-/// How long a read ticket is good for, in seconds: one batch serves a while of restoring.
+/// Lifetime of a read ticket, in seconds: long enough that a restore rarely needs a new batch.
 pub const READ_TICKET_SECS: u64 = 3600;
 /// Longest path of an object with its prefix, in bytes: S3's own bound.
 pub const OBJECT_PATH_BYTES_MAX: usize = 1024;
-/// Own index segments in doubt of which their client is told: the last of them say as much as all.
+/// A client's own suspect index segments that are reported to it: the last ones are sufficient.
 pub const SUSPECT_SEGMENTS_MAX: usize = 1024;
-/// Commits of one client that are kept as being in doubt: before the first of so many,
-/// anything may be lost.
+/// Suspect commits kept per client. At the limit, anything before the first may be lost.
 pub const SUSPECTS_PRIVATE_MAX: usize = 1024;
 /// Longest pause without any byte from or to a storage, in seconds: some write
 /// to slow disks before they answer.
@@ -163,13 +160,11 @@ pub const PAGE_BYTES_MAX: usize = 1 << 20;
 pub const LIST_ITEMS_MAX: usize = 1_000_000;
 /// Calls that a client may have under way on one connection: a backup has a few.
 pub const STREAMS_PER_CLIENT_MAX: u32 = 64;
-/// Calls that someone who is not known may have under way: joining takes one at a time.
+/// Concurrent calls of an unauthenticated peer: enrollment makes one at a time.
 pub const STREAMS_PER_UNAUTHENTICATED_MAX: u32 = 8;
-/// Longest request of a client or a stranger, in bytes: a keyset, or tickets for
-/// `TICKETS_PER_CALL_MAX` objects, fit twice.
+/// Largest request of a client or unauthenticated peer, in bytes: twice a keyset, or `TICKETS_PER_CALL_MAX` tickets.
 pub const REQUEST_BYTES_MAX: usize = 128 << 10;
-/// Bytes of a connection that may be on their way and not yet read, for clients and
-/// strangers: eight of the requests that they may make.
+/// Receive window for clients and unauthenticated peers, in bytes: eight of their largest requests.
 pub const WINDOW_BYTES_MIN: u32 = 1 << 20;
 /// The same between orchestrators, and for replies: two frames.
 pub const WINDOW_BYTES_MAX: u32 = 8 << 20;
@@ -177,23 +172,22 @@ pub const WINDOW_BYTES_MAX: u32 = 8 << 20;
 pub const CONNECTIONS_MAX: usize = 120_000;
 /// Connections of one key: an agent, a few commands, and what a crash left behind.
 pub const CONNECTIONS_PER_KEY_MAX: usize = 16;
-/// Connections of keys that are not known. A stranger joins within seconds.
+/// Connections of unauthenticated peers. Enrollment takes only seconds.
 pub const UNAUTHENTICATED_MAX: usize = 256;
 /// Handshakes under way: bounds what callers that are not known yet make an orchestrator keep.
 pub const HANDSHAKES_MAX: usize = 256;
-/// More of them, for orchestrators alone: of each, one that was given up and the next.
+/// Additional handshakes reserved for orchestrators: one abandoned attempt and one retry each.
 pub const HANDSHAKES_OF_PEERS_MAX: usize = 2 * ROSTER_MAX;
-/// First packets that wait for an orchestrator to look at them, while it does something else.
+/// Incoming connection attempts that may queue while an orchestrator is busy.
 pub const KNOCKS_MAX: usize = 2048;
-/// Bytes that may arrive behind each of them, and behind all: the rest of a greeting.
+/// Bytes buffered for each queued attempt: the rest of its TLS hello.
 pub const KNOCK_BYTES_MAX: u64 = 8 << 10;
-/// See `KNOCK_BYTES_MAX`.
+/// Bytes buffered for all queued attempts.
 pub const KNOCKS_BYTES_MAX: u64 = 4 << 20;
 /// Extended attributes of one entry, in bytes: twice the 64 KiB that Linux allows one
 /// value, and what XFS and ext4 hold in practice.
 pub const XATTRS_BYTES_MAX: usize = 128 << 10;
-/// Hashes of a range that are told one by one, and not divided further: about what
-/// the fingerprints of its sixteen parts would take twice.
+/// Largest range whose hashes are listed instead of split: about twice the size of its sixteen parts' fingerprints.
 pub const RANGE_HASHES_MAX: usize = 32;
 /// Ranges in one call of reconciliation: what is told of each has at most 1 KiB, so
 /// that an answer is far below a frame.
@@ -204,14 +198,12 @@ pub const RECONCILE_CALLS_MAX: usize = 1024;
 /// Published segments of one domain in one repository: at 58 bytes each they take
 /// 0.9 MiB of a lease's frame, and have room for four billion chunks.
 pub const SHARED_SEGMENTS_MAX: usize = 16_384;
-/// Objects that may be doubted in one domain and repository, but for what only one client relies upon: at 50 bytes each they
-/// take 0.8 MiB of a lease's frame, and are 250 GiB of packs. A storage that loses more is
-/// not to be relied upon.
+/// Suspect objects per domain and repository, excluding those private to one client. At 50 bytes each they take 0.8 MiB
+/// of a lease's frame, and cover 250 GiB of packs. A storage that loses more is unreliable.
 pub const SUSPECT_OBJECTS_MAX: usize = 16_384;
-/// Snapshots of a client that are named as lacking something: the newest.
+/// Snapshots per client that are listed as having missing chunks. The newest are kept.
 pub const INCOMPLETE_SNAPSHOTS_MAX: usize = 1000;
-/// Objects that come to be in doubt at once, or are taken into use again. Where there is no room for so many,
-/// some may be missing that are not in doubt.
+/// Objects marked suspect or cleared at once. If the suspect set cannot take this many, losses may be unrecorded.
 pub const SUSPECTS_AT_ONCE: usize = 1024;
 /// Objects in one report of damage: each is read whole by the orchestrator that is told.
 pub const REPORT_OBJECTS_MAX: usize = 16;
@@ -220,29 +212,26 @@ pub const REPORT_OBJECTS_MAX: usize = 16;
 pub const PUBLISH_OWN_MAX: usize = 64;
 /// A repository's marker is far smaller; whatever else is found under its name is not read.
 pub const MARKER_BYTES_MAX: usize = 4096;
-/// Objects that may come to be in doubt by what one client alone says of itself, for each
-/// orchestrator that hears it, and once more for the one that leads. What is beyond that is not
-/// believed: it would take everybody's room.
+/// Objects that one client's unverified reports can make suspect, per receiving orchestrator and once more for the
+/// leader. Further reports are not trusted, because they would fill the shared suspect set.
 pub const SUSPECTS_OWN_MAX: usize = SUSPECT_OBJECTS_MAX / 8;
 /// Runs (sorted rows of published segments) of one size class; more are merged into one.
 pub const RUNS_PER_CLASS_MAX: usize = 8;
-/// Homes of one chunk that a published run keeps. More would only matter if all of
-/// these were lost.
+/// Locations of one chunk that a published run keeps. More would matter only if all of these were lost.
 pub const CHUNK_HOMES_MAX: usize = 3;
 /// Keeper keys of one client: one for each own secret that it has had.
 pub const KEEPERS_MAX: usize = 64;
-/// What a restore remembers of things with several names whose other names are still to
-/// come, in bytes. Further ones are restored as things of their own, and it says so.
+/// Memory for a restore's pending hard links, in bytes. Further links are restored as separate files, and reported.
 pub const RESTORE_LINKS_BYTES_MAX: usize = 24 << 20;
 /// Damaged or lost objects that a verification lists: beyond that a repository is lost.
 pub const DAMAGED_OBJECTS_MAX: usize = 64 << 10;
-/// Content up to so many bytes stands in the entry of its file: a chunk of its own would cost more.
+/// Largest content stored inline in a file's entry, in bytes: a separate chunk would cost more.
 pub const INLINE_BYTES_MAX: usize = 512;
 /// The longest manifest of a snapshot.
 pub const MANIFEST_BYTES_MAX: usize = 8 << 20;
-/// File systems that a snapshot tells apart. What is on further ones has no hard links.
+/// File systems that a snapshot distinguishes. Hard links on further ones are not recorded.
 pub const VOLUMES_MAX: usize = 4096;
-/// Bytes of the paths at which they are.
+/// Total bytes of those file systems' paths.
 pub const VOLUMES_BYTES_MAX: usize = 1 << 20;
 /// Users, and groups, whose names a snapshot has.
 pub const OWNERS_MAX: usize = 4096;
@@ -265,11 +254,10 @@ pub const SUSPECTS_MAX: usize = 1 << 19;
 pub const SAMPLE_CHUNKS_MAX: usize = 16;
 /// Bytes of them.
 pub const SAMPLE_BYTES_MAX: u64 = 8 << 20;
-/// Files below this length are sealed under the client's own secret in a domain of
-/// strangers: what is short can be guessed, and its chunks' lengths tell it apart.
+/// In a domain of strangers, files below this size are encrypted under the client's own secret: short files can be
+/// guessed, and their chunk lengths identify them.
 pub const PRIVATE_FILE_BYTES_MAX: u64 = 64 << 10;
-/// What a backup remembers of files with several names whose other names are still to come,
-/// in bytes. The other names of more are read as well, which costs time and nothing else.
+/// Memory for a backup's pending hard links, in bytes. Further links are read again, which only costs time.
 pub const BACKUP_LINKS_BYTES_MAX: usize = 24 << 20;
 /// Voters whose last promise is remembered: all that a roster can have had in several years
 /// of replacements.
@@ -293,23 +281,19 @@ pub const AUDIT_RECORD_BYTES_MAX: usize = 2048;
 /// Acts that wait on one orchestrator to be entered into the audit trail: as many as can be
 /// submitted at once, four times.
 pub const ACTS_WAITING_MAX: usize = 2048;
-/// How far two clocks may be apart and still agree, in milliseconds: far more than NTP leaves,
-/// and a third of what storages take.
+/// Largest skew at which two clocks agree, in milliseconds: far above NTP's error, and a third of S3's tolerance.
 pub const CLOCKS_APART_MS_MAX: u64 = 5 * 60 * 1000;
-/// How far the decided time may be ahead of the clocks and only stand still until they have
-/// caught up, in milliseconds. Two proposers, each of whom agrees with a majority, are twice
-/// `CLOCKS_APART_MS_MAX` apart at most.
+/// Largest lead of cluster time over the clocks that is simply waited out, in milliseconds. Two proposers that each
+/// agree with a majority differ by at most twice `CLOCKS_APART_MS_MAX`.
 pub const TIME_AHEAD_MS_MAX: u64 = 3 * CLOCKS_APART_MS_MAX;
 /// A clock that shows less than this, in milliseconds since 1970, has lost its battery: it is
 /// the beginning of 2026, before which there was no such program.
 pub const CLOCK_MS_MIN: u64 = 1_767_225_600_000;
-/// Leaps of the decided time that are remembered. Each is longer than all that came later, so
-/// they are few.
+/// Jumps of cluster time that are kept. Each is longer than all later ones, so there are few.
 pub const TIME_LEAPS_MAX: usize = 64;
-/// How long the clocks go on, in milliseconds, until a decided time that is ahead of them is
-/// read beside them again: so exactly is dated again what was dated wrongly.
+/// Interval between clock readings while cluster time is ahead, in milliseconds: the precision of corrected times.
 pub const READING_MS: u64 = 60 * 1000;
-/// Such readings: eleven days of work, and beyond that every other one goes.
+/// Clock readings kept: eleven days' worth. At the limit, every second one is dropped.
 pub const READINGS_MAX: usize = 16_384;
 /// Machines that are remembered of one client: more than one is too many, and a disk may be put
 /// back several times.
@@ -317,23 +301,20 @@ pub const MACHINES_MAX: usize = 8;
 /// The last marks of a machine by which a call that is repeated late is recognised: a repetition
 /// comes within a minute, and a person runs few commands in that.
 pub const MARKS_KEPT: usize = 4;
-/// How long a machine is believed to be at work after it was last heard of, in seconds: a backup
-/// each month counts.
+/// Time after its last contact for which a machine counts as active, in seconds: enough for monthly backups.
 pub const MACHINE_SILENT_SECS: u64 = 35 * 86_400;
-/// How often others are heard of after it until a machine is believed to be gone: three weeks of
-/// daily backups.
+/// Contacts by its clones after which a silent machine counts as gone: three weeks of daily backups.
 pub const MACHINE_MISSED_MAX: u32 = 21;
-/// Machines that may go back to one client, copies of copies among them: each can do what that one can, and a revocation
-/// of that one does not end them, so a thief must not make hundreds.
+/// Clients separated from one client, directly or indirectly. Each has the original's rights and survives its
+/// revocation, so a thief must not be able to create hundreds.
 pub const SEPARATED_MAX: usize = 16;
-/// Root keys that a cluster has, one after the other: each keyset has all of them, and each who connects checks them.
+/// Successive root keys of a cluster: every keyset lists them all, and every connecting peer verifies them.
 pub const ROOTS_MAX: usize = 32;
 /// Generations of a domain: one a month for twenty years. Each is in every commit's key ring, and in every token.
 pub const GENERATIONS_MAX: usize = 256;
-/// Authorities of one client, one after the other: each has an own secret, and so a keeper key.
+/// Successive key certificates of one client: each has its own secret, and therefore a keeper key.
 pub const KEY_CERTIFICATES_MAX: u64 = KEEPERS_MAX as u64;
-/// What a client leaves with the orchestrators, or a succession, in bytes: a key ring with all generations and own
-/// secrets that there can be has two thirds of it.
+/// Largest key ring deposition or succession, in bytes: the largest possible key ring takes two thirds of it.
 pub const DEPOSITION_BYTES_MAX: usize = 32 << 10;
 /// Escrow keys to which one key ring is sealed: the first, and the newest others.
 pub const ESCROWS_MAX: usize = 8;
@@ -346,17 +327,17 @@ pub const SHARE_BYTES_MAX: usize = 32 << 10;
 pub const AMENDMENTS_MAX: usize = 256;
 /// Bytes of a client's report: the ledger has one of each.
 pub const REPORT_BYTES_MAX: usize = 8 << 10;
-/// Bytes of a signed release: it names a few files, and is read before it is believed.
+/// Bytes of a signed release: it lists a few files, and is read before it is verified.
 pub const RELEASE_BYTES_MAX: usize = 64 << 10;
-/// Orders of which a report tells. More than that do not wait for one client.
+/// Order results in one report, and pending orders for one client.
 pub const ANSWERS_MAX: usize = 32;
 /// Orders that the ledger keeps.
 pub const ORDERS_MAX: usize = 1024;
-/// Those of one author who is no admin.
+/// Orders kept for one author who is not an admin.
 pub const ORDERS_OF_ONE_MAX: usize = 128;
-/// How long an order may wait: clients remember that long that they have carried it out.
+/// Longest lifetime of an order, in seconds: clients remember completed orders for this long.
 pub const ORDER_SECS_MAX: u64 = 30 * 24 * 3600;
-/// Alerts that the ledger keeps: of more nobody would read another.
+/// Alerts that the ledger keeps: nobody would read more.
 pub const ALERTS_MAX: usize = 20_000;
 /// Changes of alerts in one command: it stays below `ENTRY_BYTES_MAX`.
 pub const ALERT_CHANGES_MAX: usize = 32;

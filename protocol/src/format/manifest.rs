@@ -1,7 +1,7 @@
 //! The manifest of a snapshot: its metadata and its root directory.
 //!
-//! It is sealed under the client's own secret, and bound to the lease. The nodes of the root are named by their
-//! places in the commit, where orchestrators see them.
+//! It is encrypted under the client's own secret and bound to the lease. It refers to the root's nodes by their
+//! positions in the commit, where orchestrators can see them.
 
 use std::convert::Infallible;
 
@@ -23,61 +23,61 @@ use crate::{
 
 const WHAT: &str = "manifest";
 
-/// What a snapshot is.
+/// A snapshot's metadata and root directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// The machine.
     pub host: String,
-    /// What was backed up: absolute paths.
+    /// The absolute source paths.
     pub paths: Vec<Blob>,
-    /// When the backup began, by the client's clock.
+    /// The start of the backup, by the client's clock.
     pub started: UnixMillis,
-    /// When it ended.
+    /// The end of the backup.
     pub finished: UnixMillis,
-    /// For people.
+    /// A free-form description.
     pub description: String,
-    /// For people and policies.
+    /// Labels for users and policies.
     pub tags: Vec<String>,
-    /// What was left out on purpose, for people: patterns, and options of the command line.
+    /// The exclude patterns and command-line options, for display.
     pub excludes: Vec<String>,
     /// The program and version that wrote it.
     pub program: String,
-    /// What it came to.
+    /// The backup's statistics.
     pub stats: Stats,
-    /// Where the file systems are of which entries give the number. Empty: nothing is on that any more.
+    /// The paths of the file systems that entries refer to by index. An empty path marks an unused index.
     pub volumes: Vec<Blob>,
-    /// The names of the users to whom something belongs.
+    /// The names of the users that own entries.
     pub users: Vec<Owner>,
     /// The names of the groups.
     pub groups: Vec<Owner>,
-    /// What could not be read, as far as it is told.
+    /// The paths that could not be read. The list may be truncated.
     pub problems: Vec<Problem>,
-    /// What later programs add.
+    /// Extensions added by later releases.
     pub more: Extensions,
     /// The root directory, `/`. It has no name.
     #[serde(skip)]
     pub root: Entry,
 }
 
-/// Who has a number on the machine.
+/// A user or group of the machine.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Owner {
-    /// The number.
+    /// The uid or gid.
     pub id: u32,
     /// The name.
     pub name: Blob,
 }
 
-/// Something that could not be done.
+/// An error that affected one path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     /// Its path, for people: bytes that are not UTF-8 are replaced.
     pub path: String,
-    /// What happened.
+    /// The error message.
     pub reason: String,
 }
 
-/// What a backup came to.
+/// The statistics of a backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stats {
     /// Regular files.
@@ -102,9 +102,9 @@ pub struct Stats {
     pub packs: u64,
     /// Files that could not be read, or changed while they were.
     pub problems: u64,
-    /// Names that were left out on purpose. What is below a directory is not counted.
+    /// Excluded entries, not counting the contents of excluded directories.
     pub excluded: u64,
-    /// Names that were gone when it was their turn.
+    /// Entries that disappeared between listing and reading.
     pub vanished: u64,
 }
 
@@ -180,7 +180,7 @@ impl Manifest {
         (codec::encode(&(self, root)), places.finish().nodes)
     }
 
-    /// Reads that of a commit which names these nodes.
+    /// Decodes a manifest, given the nodes that its commit lists.
     pub fn decode(bytes: &[u8], nodes: &[ChunkId]) -> Result<Self, DecodeError> {
         let (manifest, root): (Self, Entry<PositionedRef>) = codec::decode(WHAT, bytes)?;
         let needs = Needs { nodes: nodes.to_vec(), chunks: Vec::new() };
@@ -207,13 +207,13 @@ impl Manifest {
     }
 }
 
-/// Seals what a codec makes of a manifest's bytes, for the commit under a lease.
+/// Encrypts an encoded manifest and binds it to the lease.
 pub fn seal(client_secret: &[u8; 32], lease: &LeaseId, (codec, data): (PayloadCodec, &[u8])) -> Vec<u8> {
     let payload = [&[codec as u8], data].concat();
     siv::seal(&keys::manifest_key(client_secret), &codec::encode(lease), &payload)
 }
 
-/// Opens that of the commit under a lease: codec and data.
+/// Decrypts the manifest of a lease's commit, and returns its codec and data.
 pub fn open(client_secret: &[u8; 32], lease: &LeaseId, sealed: &[u8]) -> Result<(PayloadCodec, Vec<u8>), DecodeError> {
     let mut payload = siv::open(WHAT, &keys::manifest_key(client_secret), &codec::encode(lease), sealed)?;
     let codec = PayloadCodec::of(WHAT, payload.first().copied())?;

@@ -8,16 +8,16 @@ use crate::{
     limits,
 };
 
-/// What was found of a client's snapshots in a repository.
+/// The attestation result for a client's snapshots in a repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attest {
-    /// All of them up to this place in the client's chain were looked at.
+    /// The sequence number up to which snapshots have been checked.
     pub through: u64,
-    /// The epoch of doubt when that began.
+    /// The suspect epoch at the start of the check.
     pub epoch: u64,
-    /// Whether those that lack something are to be looked at again: more is there since, or may be.
+    /// Whether to recheck the incomplete snapshots, because more chunks may have become available.
     pub again: bool,
-    /// Those that need what is not there.
+    /// The snapshots with missing chunks.
     #[serde(deserialize_with = "codec::at_most::<{ limits::INCOMPLETE_SNAPSHOTS_MAX }, _, _>")]
     pub lacking: Vec<IncompleteSnapshot>,
 }
@@ -25,22 +25,21 @@ pub struct Attest {
 /// A snapshot that cannot be restored whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncompleteSnapshot {
-    /// Which.
+    /// The snapshot's id.
     pub snapshot: SnapshotId,
-    /// How many parts of files and directories are missing, at least.
+    /// A lower bound on the number of missing file and directory chunks.
     pub chunks: u64,
-    /// Whether some of them were never stored, as far as anybody knows: its owner does not find that
-    /// out by itself, and must not build upon it.
+    /// Whether some were apparently never stored. The client cannot detect this, and must not use it as a parent.
     pub never_stored: bool,
 }
 
-/// What was found of a client's snapshots, and whose they are.
+/// An attestation result with its client and repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientAttest {
-    /// Whose.
+    /// The owner of the snapshots.
     pub client: ClientId,
-    /// Where.
+    /// The repository that holds them.
     pub repository: RepositoryId,
-    /// What.
+    /// The result.
     pub attest: Attest,
 }

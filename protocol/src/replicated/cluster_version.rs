@@ -1,9 +1,8 @@
 //! Cluster versions (levels) of the log, which let orchestrators of different releases work together.
 //!
-//! Invariant: a level names all that may stand in the log and in a ledger's image, and
-//! never means anything else. The log begins at level 1 and decides when it rises: when
-//! every orchestrator of the roster has signed that its program speaks the next one. It
-//! never falls, so a program that does not speak it has to be a newer one.
+//! Invariant: a level permanently defines the allowed contents of the log and of Raft snapshots. The log begins at
+//! level 1, and rises once every orchestrator in the roster has signed that it supports the next level. It never falls,
+//! so a program that does not support it must be upgraded.
 //!
 //! - Level 1: all commands but those of later levels.
 //! - Level 2: `NoteBackup`. The ledger knows of its last backup.
@@ -29,7 +28,7 @@ use crate::{
 pub const FIRST: u8 = 1;
 /// The level from which the ledger knows of its backups.
 pub const BACKUPS_NOTED: u8 = 2;
-/// The level from which the keys of clients, of domains and of the root can be followed by others.
+/// The level from which client, domain and root keys can be replaced.
 pub const KEYS_CHANGE: u8 = 3;
 /// The level from which there are policies, reports, orders and alerts.
 pub const FLEET: u8 = 4;
@@ -40,7 +39,7 @@ pub const HISTORY: u8 = 6;
 /// The level from which the ledger keeps the extent of each snapshot.
 pub const HOLDS: u8 = 7;
 
-/// The levels that a program speaks: all from the first to the last.
+/// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterVersions {
     /// The lowest.
@@ -68,14 +67,14 @@ impl fmt::Display for ClusterVersions {
     }
 }
 
-/// An orchestrator's word for what its program speaks, signed by its key (`sign::CLUSTER_VERSIONS`).
+/// An orchestrator's statement of the versions it supports, signed by its key (`sign::CLUSTER_VERSIONS`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Statement {
-    /// To which cluster it says so.
+    /// The cluster that the statement is for.
     pub cluster: ClusterId,
-    /// What it speaks.
+    /// The supported versions.
     pub levels: ClusterVersions,
-    /// What later programs add.
+    /// Extensions added by later releases.
     pub more: Extensions,
 }
 
@@ -87,7 +86,7 @@ impl Statement {
         Signed::new(node, sign::CLUSTER_VERSIONS, codec::encode(self))
     }
 
-    /// Reads one, whoever signed it, to this cluster.
+    /// Verifies and decodes a statement for this cluster. The caller must check who signed it.
     pub fn open(signed: &Signed, cluster: &ClusterId) -> Result<Self, DecodeError> {
         signed.verify(Self::WHAT, sign::CLUSTER_VERSIONS)?;
         let statement: Self = codec::decode(Self::WHAT, &signed.body)?;

@@ -1,23 +1,22 @@
 //! One orchestrator's own observations of a client's backups in the storage.
 //!
-//! Invariant: it goes by that node's monotonic clock, and by what the client has signed. No date of the ledger counts, nor
-//! what time its leader says it is.
+//! Invariant: only this node's monotonic clock and the client's signatures count, never the ledger's or leader's time.
 
 use std::time::Duration;
 
 use protocol::ids::LeaseId;
 
-/// After a read that got no answer.
+/// The delay after a read that the storage did not answer.
 const RETRY: Duration = Duration::from_secs(600);
 
-/// What came of reading the commit that the ledger has as a client's newest.
+/// The result of reading the commit that the ledger lists as a client's newest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Read {
     /// The ledger has none.
     Nothing,
-    /// It is as the client has signed it, under this lease.
+    /// The commit under this lease has the client's valid signature.
     Genuine(LeaseId),
-    /// What the ledger has under this lease is not there, or is something else.
+    /// The commit under this lease is missing, or does not match the ledger.
     Unfounded(LeaseId),
 }
 
@@ -30,25 +29,25 @@ impl Read {
     }
 }
 
-/// Of one client.
+/// The observations of one client.
 #[derive(Debug, Clone, Copy)]
 pub struct Sighting {
     /// The last read that the storage has answered.
     last: Read,
-    /// When one was last tried, and whether it was answered.
+    /// The time of the last attempt, and whether the storage answered.
     tried: (Duration, bool),
     /// The latest lease of a genuine commit, and when that was first seen.
     latest: (Option<LeaseId>, Duration),
 }
 
 impl Sighting {
-    /// Nothing is known before this moment.
+    /// Starts observing at `now`.
     pub fn new(now: Duration) -> Self {
         Self { last: Read::Nothing, tried: (now, true), latest: (None, now) }
     }
 
-    /// From when on to read the newest commit, which the ledger has under this lease: after a `wait`, sooner if the
-    /// storage has not answered, and before all others if it may end a concern.
+    /// The time of the next read: `wait` after the last one, sooner if the storage did not answer, and immediately if
+    /// the commit under the lease `newest` may clear a health issue.
     pub fn due(&self, newest: Option<LeaseId>, overdue: Option<Duration>, wait: Duration) -> Duration {
         let may_end = newest != self.last.lease() && (self.is_unfounded() || self.is_late(overdue));
         match self.tried {
@@ -58,7 +57,7 @@ impl Sighting {
         }
     }
 
-    /// Notes a read; none, if the storage has not answered.
+    /// Records a read. `None` means that the storage did not answer.
     pub fn note(&mut self, read: Option<Read>, now: Duration) {
         (self.last, self.tried) = (read.unwrap_or(self.last), (now, read.is_some()));
         if matches!(self.last, Read::Genuine(lease) if Some(lease) > self.latest.0) {
@@ -71,8 +70,8 @@ impl Sighting {
         matches!(self.last, Read::Unfounded(_))
     }
 
-    /// Whether it was tried in vain, for longer than so, to see a new commit. A leader chooses where one is said to lie:
-    /// a storage that does not answer is no excuse.
+    /// Whether reads have found no new commit for longer than `overdue`. Unanswered reads count, because a dishonest
+    /// leader could name an unreachable storage.
     pub fn is_late(&self, overdue: Option<Duration>) -> bool {
         overdue.is_some_and(|overdue| self.tried.0.saturating_sub(self.latest.1) > overdue)
     }
@@ -82,7 +81,7 @@ impl Sighting {
 mod tests {
     use super::*;
 
-    /// The hours of a week in which a client is late that may be 36 hours old, if this is read of it in each.
+    /// The hours of a week in which a client with a 36-hour limit is late, given each hour's read result.
     fn late_hours(read: impl Fn(u64) -> Read) -> Vec<u64> {
         late_hours_if(|_| true, read)
     }

@@ -49,7 +49,7 @@ impl World {
         Some(Judge::default().health(&self.records, &self.ledger, enrollment, UnixMillis(hour * HOUR))?.0)
     }
 
-    /// The kinds of its concerns, but for the kit and the storage, which this world has not.
+    /// The kinds of its health issues, except those about the kit and the storage, which this fixture lacks.
     fn kinds(&self, hour: u64) -> String {
         let kinds = self.health(hour).unwrap().concerns.into_iter().map(|concern| concern.kind);
         kinds.filter(|kind| !["no_kit", "policy"].contains(&kind.as_str())).collect::<Vec<_>>().join(" ")

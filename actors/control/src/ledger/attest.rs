@@ -1,7 +1,7 @@
 //! Attestation state: the snapshots with missing chunks, and those that are due for a check.
 //!
-//! Invariant: what was found counts for the epoch of doubt in which it was looked for. When more is in doubt,
-//! it is looked for again; and so is what was missing, when more is published, or in use again.
+//! Invariant: a result is valid for the suspect epoch in which it was obtained. Snapshots are attested again when more
+//! objects become suspect, and incomplete ones also when segments are published or suspects are cleared.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,29 +21,26 @@ use serde::{Deserialize, Serialize};
 
 use super::{Client, Ledger, lease::Chain, publish::Reuse};
 
-/// Snapshots that are looked at in one turn: others wait for theirs.
+/// Snapshots attested in one turn, so that one client cannot starve the others.
 const AT_ONCE: usize = 16;
 
-/// What orchestrators know of what a client's snapshots need.
+/// A client's keeper keys and attestation results.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Keeping {
-    /// Those of the client's own secrets, in their order.
+    /// One key for each of the client's own secrets, oldest first.
     keepers: Vec<KeeperKey>,
     attests: BTreeMap<RepositoryId, Attest>,
 }
 
 impl Keeping {
-    /// What an earlier ledger knew.
     pub fn new(keepers: Vec<KeeperKey>) -> Self {
         Self { keepers, ..Self::default() }
     }
 
-    /// What shows which chunks the client's snapshots need.
     pub fn keepers(&self) -> &[KeeperKey] {
         &self.keepers
     }
 
-    /// Whether there is nothing in it.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -58,58 +55,58 @@ impl Keeping {
         self.attests.get_mut(repository).into_iter().for_each(|it| it.through = it.through.min(sequence - 1));
     }
 
-    /// Snapshots that need what nobody ever stored.
+    /// The snapshots that refer to chunks that were never stored.
     pub fn hollow(&self, repository: &RepositoryId) -> BTreeSet<SnapshotId> {
         let lacking = self.attests.get(repository).into_iter().flat_map(|attest| &attest.lacking);
         lacking.filter(|lacking| lacking.never_stored).map(|lacking| lacking.snapshot).collect()
     }
 }
 
-/// Snapshots of a client that are to be looked at.
+/// The snapshots of a client that are due for attestation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unattested {
-    /// Whose chunks they refer to.
+    /// The client's domain.
     pub domain: DomainId,
-    /// What shows which these are.
+    /// The keys that reveal which chunks the snapshots need.
     pub keepers: Vec<KeeperKey>,
-    /// What was found so far, in the epoch of now.
+    /// The results so far that are still valid.
     pub found: Attest,
-    /// The newest of which all was found to be there.
+    /// The newest snapshot whose chunks were all found.
     pub base: Option<SnapshotRecord>,
-    /// Those that come next, the oldest first.
+    /// The next unattested snapshots, oldest first.
     pub fresh: Vec<SnapshotRecord>,
-    /// Those that lacked something and may not any more, the newest first.
+    /// Snapshots with missing chunks that are due for another check, starting with the newest.
     pub again: Vec<SnapshotRecord>,
 }
 
-/// What a client would get back.
+/// A summary of the snapshots that a client could restore.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Protection {
-    /// When its newest snapshot was taken that is complete and not known to lack anything, by right clocks. An import
-    /// counts with its original time.
+    /// The corrected time of the newest complete snapshot with no known missing chunks. An import counts with its
+    /// original time.
     pub newest: Option<UnixMillis>,
     /// The same without imports.
     pub newest_own: Option<UnixMillis>,
-    /// Whether all that this needs was found to be there.
+    /// Whether attestation has found all chunks of that snapshot.
     pub is_present: bool,
-    /// How many of its snapshots lack something.
+    /// The number of snapshots with missing chunks.
     pub lacking: u64,
-    /// Whether a later one than the newest is among them.
+    /// Whether a snapshot later than `newest` has missing chunks.
     pub is_behind: bool,
 }
 
-/// The snapshots that are looked at: the newest, as many as can be named as lacking something.
+/// The snapshots that attestation covers: the newest `INCOMPLETE_SNAPSHOTS_MAX` visible ones, oldest first.
 fn looked_at(chain: &Chain) -> impl DoubleEndedIterator<Item = &SnapshotRecord> {
     let newest_first: Vec<&SnapshotRecord> = chain.visible().rev().take(limits::INCOMPLETE_SNAPSHOTS_MAX).collect();
     newest_first.into_iter().rev()
 }
 
 impl Ledger {
-    /// Remembers what shows which chunks a client's snapshots need.
+    /// Stores a client's keeper key.
     pub(super) fn keep(&mut self, client: &ClientId, keeper: &KeeperKey) -> Result<(), Failure> {
         let is_counted = self.level() >= cluster_version::KEYS_CHANGE;
         let holder = self.holder(client)?;
-        // One for each authority: a thief leaves room for the machine that takes this one's place.
+        // One per key certificate, so that a thief cannot use up the slots that a replacement machine needs.
         let most = if is_counted { holder.enrollment.authority as usize } else { limits::KEEPERS_MAX };
         let keepers = &mut holder.keeping.keepers;
         if keepers.contains(keeper) {
@@ -122,12 +119,12 @@ impl Ledger {
             )));
         }
         keepers.push(*keeper);
-        // The machine that could show it again may be the next thing that is lost.
+        // Back the key up soon: the only machine that could send it again may be lost next.
         self.key_changes += u64::from(is_counted);
         Ok(())
     }
 
-    /// Notes what was found. What somebody found earlier counts no more than that.
+    /// Records an attestation result, unless a newer one is already recorded.
     pub(super) fn attest(
         &mut self,
         client: &ClientId,
@@ -154,7 +151,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// More is there than before: what lacked it may be whole.
+    /// Schedules another check of a domain's incomplete snapshots, because more chunks have become available.
     pub(super) fn review(&mut self, repository: &RepositoryId, domain: &DomainId) {
         let lacks = |client: &Client| {
             let attest = client.keeping.attests.get(repository);
@@ -167,13 +164,12 @@ impl Ledger {
         }
     }
 
-    /// What shows which chunks a client's snapshots need.
+    /// The keys that reveal which chunks a client's snapshots need.
     pub fn keepers(&self, client: &ClientId) -> &[KeeperKey] {
         self.clients.get(client).map_or(&[], |client| &client.keeping.keepers)
     }
 
-    /// What was found of one client's snapshots, or of everybody's, of those that come after these. What does not
-    /// count any more is left out.
+    /// The results of one client or of all, starting after `after`. An outdated result has `through` set to 0.
     pub fn attests(
         &self,
         of: Option<ClientId>,
@@ -181,7 +177,7 @@ impl Ledger {
     ) -> impl Iterator<Item = ClientAttest> {
         let start = of.or(after.map(|(client, _)| client)).map_or(Bound::Unbounded, Bound::Included);
         let end = of.map_or(Bound::Unbounded, Bound::Included);
-        // The epoch from which on it counts; none where not all that is lost is known to be.
+        // The oldest epoch whose results are valid. `None` if the suspect set is too full to record every loss.
         let newest = |reuse: &Reuse| reuse.has_room().then(|| reuse.doubts.newest_shared());
         let epochs: BTreeMap<_, _> = self.reuse.iter().map(|(place, reuse)| (*place, newest(reuse))).collect();
         self.clients.range((start, end)).flat_map(move |(client, holder)| {
@@ -224,7 +220,7 @@ impl Ledger {
         holder.chains.keys().flat_map(|repository| self.lacking(holder, repository)).map(|it| it.snapshot).collect()
     }
 
-    /// What a client would get back.
+    /// Summarizes the snapshots that a client could restore.
     pub fn protection(&self, client: &ClientId) -> Protection {
         let (mut protection, mut newest_lacking) = (Protection::default(), None);
         let Some(holder) = self.clients.get(client) else { return protection };
@@ -256,8 +252,7 @@ impl Ledger {
         Protection { is_behind: newest_lacking > protection.newest, ..protection }
     }
 
-    /// Of which clients, from this one on, snapshots are to be looked at. Not while what they have stored waits to be
-    /// published.
+    /// The clients, starting at `from`, that are due for attestation. Skips those with unpublished segments.
     pub fn unattested(&self, from: Option<ClientId>) -> impl Iterator<Item = (ClientId, RepositoryId)> {
         let epochs: BTreeMap<_, _> =
             self.reuse.iter().map(|(place, reuse)| (*place, reuse.doubts.newest_shared())).collect();
@@ -283,7 +278,7 @@ impl Ledger {
         !client.keeping.keepers.is_empty() && is_behind && reuse.is_indexed(id)
     }
 
-    /// What is to be looked at of a client.
+    /// The next attestation work for a client, if any is due.
     pub fn to_attest(&self, client: &ClientId, repository: &RepositoryId) -> Option<Unattested> {
         let holder = self.clients.get(client)?;
         let (chain, domain) = (holder.chains.get(repository)?, holder.enrollment.domain);
@@ -294,7 +289,7 @@ impl Ledger {
         }
         let known = holder.keeping.attests.get(repository).filter(|attest| attest.epoch >= epoch);
         let mut found = known.cloned().unwrap_or(Attest { epoch: reuse.epoch, ..Attest::default() });
-        // Those after `through` are looked at anew: an undelete may have set it back.
+        // Snapshots after `through` are attested again: an undelete may have lowered it.
         let attested = looked_at(chain).filter(|snapshot| snapshot.commit.sequence <= found.through);
         let there: BTreeSet<SnapshotId> = attested.map(|snapshot| snapshot.id).collect();
         found.lacking.retain(|lacking| there.contains(&lacking.snapshot));
@@ -304,7 +299,7 @@ impl Ledger {
         let again = looked_at(chain).rev().filter(|snapshot| lacking.contains(&snapshot.id));
         let mut again: Vec<SnapshotRecord> =
             if found.again && fresh.is_empty() { again.cloned().collect() } else { Vec::new() };
-        // The newest first, and of the others another one each time.
+        // Always check the newest, and rotate through the older ones.
         if let Some((_, older)) = again.split_first_mut().filter(|(_, older)| !older.is_empty()) {
             older.rotate_left((self.applied.unwrap_or_default() % older.len() as u64) as usize);
         }
@@ -323,12 +318,12 @@ impl Reuse {
             && !self.lost.iter().any(|(holder, _)| holder == client)
     }
 
-    /// Whether everything that members of the domain have stored is published: then nobody has stored what is not.
+    /// Whether all of the domain's uploads are published, so that a chunk absent from the index was never stored.
     pub fn is_settled(&self) -> bool {
         self.own.is_empty() && self.lost.is_empty() && !self.needs_reindex()
     }
 
-    /// Whether all that is lost is known to be.
+    /// Whether the suspect set can take another batch. If not, some losses may be unrecorded.
     fn has_room(&self) -> bool {
         self.doubts.shared() + limits::SUSPECTS_AT_ONCE <= limits::SUSPECT_OBJECTS_MAX
     }

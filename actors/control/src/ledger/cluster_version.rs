@@ -1,8 +1,7 @@
 //! Cluster versions (levels) of the log, and the state that a ledger keeps from level 2 on.
 //!
-//! Invariant: the level never falls, and rises by one when every orchestrator of the keyset
-//! in force has signed that it speaks the next. What a level brought is in no part of a
-//! ledger below it, so programs that do not speak it read every part that they are sent.
+//! Invariant: the version never falls, and rises by one once every orchestrator in the current keyset has signed that
+//! it supports the next. A ledger holds no state of a later version, so older programs can read all its parts.
 
 use std::collections::BTreeSet;
 
@@ -20,14 +19,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{Ledger, refused};
 
-/// What a ledger has that came after level 1: a part of its own, which no ledger of level 1 has.
+/// State added after cluster version 1. It is stored as a separate part, which a version 1 ledger lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Later {
-    /// The level of the log.
+    /// The cluster version.
     level: u8,
     /// The last backup. Level 2.
     backup: Option<LedgerBackup>,
-    /// Index of the last entry that was not about backups alone. Level 2.
+    /// Index of the last entry that calls for a new ledger backup. Level 2.
     changed: Option<u64>,
 }
 
@@ -38,7 +37,7 @@ impl Default for Later {
 }
 
 impl Ledger {
-    /// The level of the log.
+    /// The cluster version.
     pub fn level(&self) -> u8 {
         self.later.level
     }
@@ -48,13 +47,12 @@ impl Ledger {
         self.later.backup.as_ref()
     }
 
-    /// Index of the last entry that decided anything: the note of a backup is no reason for
-    /// the next.
+    /// Index of the last entry that calls for a new ledger backup. Bookkeeping such as `NoteBackup` does not.
     pub fn changed(&self) -> Option<u64> {
         if self.level() < cluster_version::BACKUPS_NOTED { self.applied } else { self.later.changed }
     }
 
-    /// Goes on to the next level.
+    /// Raises the cluster version by one, if every orchestrator supports the new version.
     pub(super) fn raise(&mut self, level: u8, statements: &[Signed]) -> Result<u8, Failure> {
         if level == self.level() {
             return Ok(level);
@@ -95,7 +93,7 @@ impl Ledger {
         self.later.backup = Some(*backup);
     }
 
-    /// Notes whether an entry is more than notes of backups.
+    /// Updates `changed`, unless the entry contains only bookkeeping commands.
     pub(super) fn note_changed(&mut self, index: u64, entry: &Entry) {
         let quiet = |command: &Command| {
             matches!(
@@ -114,7 +112,7 @@ impl Ledger {
         }
     }
 
-    /// Refuses a command of a level that is not reached.
+    /// Refuses a command that needs a higher cluster version.
     pub(super) fn check_level(&self, command: &Command) -> Result<(), Failure> {
         if matches!(command, Command::RaiseVersion { .. }) || command.level() <= self.level() {
             return Ok(());

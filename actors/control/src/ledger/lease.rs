@@ -28,28 +28,26 @@ use super::{Ledger, LogPosition, publish::Reuse};
 const POSITION_BITS: u32 = 16;
 const _: () = assert!(limits::COMMANDS_PER_ENTRY_MAX <= LeaseId::CLAIM as usize);
 
-/// A lease that has not ended: what the log keeps of it. Its view is given by
-/// epoch and index: while the lease is open, the client's own segments are those
-/// of its chain, so they are not kept twice.
+/// A lease that has not ended. Its view is not stored, but derived from `epoch`, `index` and the client's chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenLease {
     /// Its id.
     pub id: LeaseId,
-    /// Whose.
+    /// The client that holds it.
     pub client: ClientId,
-    /// Where.
+    /// The repository that it writes to.
     pub repository: RepositoryId,
     /// The domain whose packs it may write.
     pub domain: DomainId,
-    /// When it was granted, by decided time.
+    /// The cluster time of the grant.
     pub granted: UnixMillis,
-    /// When others are prompted to close it.
+    /// The time from which orchestrators propose to close it.
     pub expires: UnixMillis,
-    /// The epoch of doubt of its view.
+    /// The suspect epoch of its view.
     pub epoch: u64,
     /// The log index of the grant.
     pub index: u64,
-    /// The lineage it goes on with.
+    /// The series that it continues.
     pub lineage: LineageId,
     /// The snapshot it builds on, pinned.
     pub parent: Option<ParentSnapshot>,
@@ -61,7 +59,7 @@ pub struct OpenLease {
     pub sequence: u64,
 }
 
-/// What a client asks for when it asks for a lease: see `Command::GrantLease`.
+/// The arguments of `Command::GrantLease`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Wish<'a> {
     pub client: &'a ClientId,
@@ -71,15 +69,14 @@ pub(super) struct Wish<'a> {
     pub after: &'a Option<LeaseId>,
 }
 
-/// What one client has in one repository.
+/// One client's leases and snapshots in one repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Chain {
     pub lease: Option<OpenLease>,
-    /// Decided snapshots by sequence number, from 1.
+    /// Committed snapshots by sequence number, from 1.
     pub snapshots: BTreeMap<u64, SnapshotRecord>,
-    /// Leases that ended without a commit since the last one, oldest first; of very
-    /// many, the newest `LEFT_LEASES_MAX`. None is added while a lease is open, so they
-    /// are what its view names.
+    /// The newest `LEFT_LEASES_MAX` leases that were closed since the last commit, oldest first. The list does not
+    /// change while a lease is open, so that lease's view can be derived from it.
     pub left: Vec<LeaseId>,
     /// The attempts at leases, oldest first, and what was granted for each: the newest
     /// `ATTEMPTS_KEPT_MAX`.
@@ -102,7 +99,7 @@ impl Chain {
         closed
     }
 
-    /// Ends the open lease without a commit: what was stored under it is there to be used.
+    /// Ends the open lease without a commit. Its uploads remain available for reuse.
     pub fn close(&mut self) -> Option<LeaseId> {
         let closed = self.lease.take()?.id;
         self.left.push(closed);
@@ -110,7 +107,6 @@ impl Chain {
         Some(closed)
     }
 
-    /// The lease that was granted last.
     fn granted_last(&self) -> Option<LeaseId> {
         self.attempts.last().map(|(_, lease)| *lease)
     }
@@ -129,7 +125,7 @@ impl Chain {
         self.visible().rev().find(|snapshot| snapshot.commit.complete && snapshot.imported().is_none())
     }
 
-    /// The leases under which the packs were stored that segments of this one name.
+    /// The leases whose packs this lease's segments may refer to: those it adopted, and itself.
     pub fn sources(&self, lease: LeaseId) -> impl Iterator<Item = LeaseId> {
         let snapshot = self.snapshots.values().rev().find(|snapshot| snapshot.commit.lease == lease);
         snapshot.into_iter().flat_map(|snapshot| snapshot.adopted.iter().copied()).chain([lease])
@@ -150,8 +146,7 @@ fn parent(snapshot: &SnapshotRecord) -> ParentSnapshot {
 }
 
 impl Ledger {
-    /// Grants a lease and closes the client's earlier one in this repository, unless
-    /// this attempt was answered before or comes after its time.
+    /// Grants a lease and closes the client's open one in this repository, unless the attempt is repeated or stale.
     pub(super) fn grant(&mut self, place: LogPosition, wish: Wish<'_>) -> Result<Lease, Failure> {
         let Wish { client, repository, lineage, attempt, after } = wish;
         let id = self.lease_id(place)?;
@@ -194,7 +189,7 @@ impl Ledger {
             )));
         }
         let newest = chain.newest();
-        // What nobody ever stored, its owner would take over from there again.
+        // A parent with chunks that were never stored would pass its dangling references on to the new snapshot.
         let is_whole = |snapshot: &&SnapshotRecord| !hollow.contains(&snapshot.id);
         let newest_first = || chain.visible().rev().filter(is_whole);
         let of_lineage = || newest_first().filter(|snapshot| snapshot.commit.lineage == *lineage);
@@ -266,7 +261,7 @@ impl Ledger {
             return Err(fenced(&commit.lease));
         };
         chain.lease = None;
-        // This commit has what was of use of them.
+        // The commit has adopted all useful packs of the closed leases.
         let adopted = std::mem::take(&mut chain.left);
         self.open.remove(&commit.lease);
         let snapshot = SnapshotRecord {
@@ -290,7 +285,7 @@ impl Ledger {
         Ok(id)
     }
 
-    /// What came of a commit whose lease is not open: it is a snapshot already, or never will be one.
+    /// The outcome of a commit whose lease is not open: it is a snapshot already, or never will be one.
     pub fn came_of(&self, client: &ClientId, commit: &CommitFacts) -> Result<SnapshotId, Failure> {
         if self.is_decided(client, commit) {
             probe::sometimes("a commit is proposed again after it was decided");
@@ -320,9 +315,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// The answer to a client that acts under a lease that it does not have. Whether another
-    /// was granted since is what tells a backup that lost its lease, and goes on with a new
-    /// one, from one whose place was taken, and that must not take it back.
+    /// The error for a client that uses a lease it does not hold. `Superseded` means that a later lease was granted, so
+    /// the backup must stop. `Fenced` lets it continue under a new lease.
     pub fn ended(&self, client: &ClientId, lease: &LeaseId) -> Failure {
         let granted_last = || self.chains(client).filter_map(Chain::granted_last);
         let newest = self.open.contains_key(lease) || granted_last().any(|last| last == *lease);
@@ -332,9 +326,8 @@ impl Ledger {
         }
     }
 
-    /// What an open lease may reuse: what could be reused when it was granted. Where
-    /// segments were published since, they stand in the place of those that they
-    /// replaced; what was doubted since is named too, and only spares a mistake.
+    /// The data that an open lease may reuse, as of its grant. Segments published since then stand in for those they
+    /// replaced. Objects that have become suspect since are listed too, which only prevents a bad reuse.
     pub fn view(&self, lease: &OpenLease) -> Option<View> {
         let chain = self.clients.get(&lease.client)?.chains.get(&lease.repository)?;
         let reuse = self.reuse.get(&(lease.repository, lease.domain))?;

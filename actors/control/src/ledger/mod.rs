@@ -6,10 +6,9 @@
 //! came first, a lease ends once, the record of a snapshot stays. Voters hold their
 //! leader to that (`continuity`).
 //!
-//! What the log cannot know, its proposers check before they propose: that
-//! nobody was revoked (converging records), that a repository is the one of the
-//! client's domain, that a redemption came over the TLS session it names, and
-//! that a commit object exists and says what is claimed.
+//! Proposers check the facts that the log cannot know: that the caller is not revoked (signed records), that the
+//! repository belongs to the client's domain, that a redemption arrived over the TLS session it names, and that a
+//! commit object exists and matches the claim.
 
 mod attest;
 mod audit;
@@ -79,7 +78,7 @@ use rotation::Rotation;
 use shares::Shares;
 use time::Time;
 
-/// Everything that the log has decided.
+/// The state that results from applying the committed log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ledger {
     cluster: ClusterId,
@@ -91,22 +90,19 @@ pub struct Ledger {
     time: Time,
     keyset: Option<Admitted>,
     tokens: BTreeMap<TokenId, TokenUse>,
-    /// Each of them is shared with a copy of the ledger until it changes: a snapshot of the
-    /// ledger is such a copy, and has no second one of everything.
+    /// Copy-on-write, so that cloning the ledger for a Raft snapshot does not duplicate every client.
     clients: BTreeMap<ClientId, Arc<Client>>,
-    /// Whose the open leases are; each of them stands in its chain.
+    /// An index of the open leases, which are stored in their chains.
     open: BTreeMap<LeaseId, (ClientId, RepositoryId)>,
-    /// What each domain's members may reuse in each repository.
+    /// The deduplication state of each domain in each repository.
     reuse: BTreeMap<(RepositoryId, DomainId), Reuse>,
-    /// From what this ledger began, if another was lost before it.
+    /// The progress of the rebuild, if this ledger replaces a lost one.
     import: Option<Import>,
-    /// Who did what.
     audit: Audit,
-    /// What came after level 1.
     later: Later,
-    /// Whose the TLS keys are that came with successions; each of them stands in a tenure.
+    /// An index from the TLS keys that successions introduced to their clients, derived from `tenures`.
     later_keys: BTreeMap<PublicKey, ClientId>,
-    /// Whose shares these keys read; each of them stands in its client's.
+    /// An index from share keys to the sharing clients, derived from `shares`.
     guests: BTreeMap<PublicKey, ClientId>,
     /// The newest generation of each domain that was rotated.
     rotations: BTreeMap<DomainId, Rotation>,
@@ -127,17 +123,16 @@ struct Client {
     /// Whether it has opened its token's welcome.
     welcomed: bool,
     chains: BTreeMap<RepositoryId, Chain>,
-    /// Who works as it.
+    /// The machines that use its keys, for clone detection.
     machines: Machines,
-    /// What was found of its snapshots.
+    /// Its keeper keys and attestation results.
     keeping: Keeping,
-    /// The keys that it has had, those of now last. None until it has left a key ring.
+    /// Its key history, with the current keys last. Empty until it has deposited a key ring.
     tenures: Vec<Tenure>,
-    /// Who can open its backups.
+    /// The parties that can decrypt its backups.
     custody: Option<Custody>,
-    /// What it lets others read.
     shares: Shares,
-    /// What it has said of its runs.
+    /// Its last run report.
     reported: Option<Reported>,
     /// The signed statements about its snapshots, by their numbers from 1.
     statements: BTreeMap<u64, marks::Statement>,
@@ -148,7 +143,6 @@ struct Client {
 }
 
 impl Client {
-    /// One that has nothing yet.
     fn new(enrollment: Enrollment, welcomed: bool) -> Self {
         let (chains, machines, keeping, tenures, custody, shares, reported, statements, holds) = Default::default();
         let failed_days = FailedDays::default();
@@ -169,7 +163,7 @@ impl Client {
     }
 }
 
-/// Where in the log a command stands: what makes lease ids unique.
+/// A command's position in the log, which makes lease ids unique.
 #[derive(Debug, Clone, Copy)]
 struct LogPosition {
     index: u64,
@@ -203,9 +197,9 @@ impl Ledger {
         }
     }
 
-    /// Applies the entry at `index` of the log. Outcomes come in the order of
-    /// its commands. A command that is refused changes nothing that counts: what is remembered of its token (the newest
-    /// terms, and that it was refused), how far an import has come, and which doubts were for want of an object.
+    /// Applies the log entry at `index` and returns one outcome per command, in order. A refused command changes only
+    /// bookkeeping: its token's newest terms and refusals, an import's progress, and which suspects are missing
+    /// objects.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Vec<Outcome> {
         if self.applied.is_some_and(|applied| index <= applied) {
             let again = Failure::internal(format!("log entry {index} was already applied: this is a bug"));
@@ -331,7 +325,7 @@ impl Ledger {
         self.keyset().and_then(|(_, keyset)| keyset.later_root()).unwrap_or(self.root)
     }
 
-    /// Which life of the ledger this is.
+    /// The ledger's incarnation, which rises with every rebuild.
     pub fn incarnation(&self) -> u32 {
         self.incarnation
     }
@@ -361,19 +355,18 @@ impl Ledger {
         self.clients.values().map(|client| &client.enrollment)
     }
 
-    /// Those of them that come after a client, by client id.
+    /// The enrollments with a client id greater than `after`, in order.
     pub fn enrollments_after(&self, after: Option<ClientId>) -> impl Iterator<Item = &Enrollment> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.clients.range((start, Bound::Unbounded)).map(|(_, client)| &client.enrollment)
     }
 
-    /// How many clients have redeemed a token.
+    /// The number of clients that have redeemed a token.
     pub fn redeemed(&self, token: &TokenId) -> u32 {
         self.tokens.get(token).map_or(0, |used| used.redeemed)
     }
 
-    /// Whether a client redeemed a token. Found by the client: a token may have let a
-    /// hundred thousand in.
+    /// Whether a client redeemed a token. The lookup is by client, because a token may have 100,000 uses.
     pub fn has_redeemed(&self, client: &ClientId, token: &TokenId) -> bool {
         self.tokens.contains_key(token) && self.enrollment(client).is_some_and(|found| found.token == *token)
     }
@@ -383,8 +376,8 @@ impl Ledger {
         self.clients.get(client).is_some_and(|client| client.welcomed)
     }
 
-    /// How many clients have opened the welcome of a token. Once that is all its
-    /// uses, nobody needs its release value any more.
+    /// The number of clients that have decrypted a token's welcome. Once it equals the token's uses, the enrollment
+    /// secret is no longer needed.
     pub fn welcomed(&self, token: &TokenId) -> u32 {
         self.tokens.get(token).map_or(0, |used| used.welcomed)
     }
@@ -416,8 +409,7 @@ impl Ledger {
         self.open.values().filter_map(|(client, repository)| self.lease(client, repository))
     }
 
-    /// Open leases that have outlived their time at `now`, the oldest first:
-    /// whoever sees them proposes to close them.
+    /// Open leases that have expired at `now` and should be closed, oldest first.
     pub fn overdue_leases(&self, now: UnixMillis) -> impl Iterator<Item = &OpenLease> {
         self.open_leases().filter(move |lease| self.expires(lease) <= now)
     }
@@ -434,12 +426,12 @@ impl Ledger {
         snapshots
     }
 
-    /// How many snapshots a client has.
+    /// The number of a client's snapshots, without the forgotten ones.
     pub fn snapshots_count(&self, client: &ClientId) -> usize {
         self.chains(client).map(|chain| chain.snapshots.len()).sum::<usize>() - self.forgotten(client).count()
     }
 
-    /// How many snapshots all of them have.
+    /// The sum of `snapshots_count` over all clients.
     pub fn snapshots_total(&self) -> u64 {
         self.clients.keys().map(|client| self.snapshots_count(client) as u64).sum()
     }
@@ -465,7 +457,7 @@ impl Ledger {
         self.reuse.contains_key(&(*repository, *domain))
     }
 
-    /// A client that is to change.
+    /// Returns an enrolled client for modification.
     fn holder(&mut self, client: &ClientId) -> Result<&mut Client, Failure> {
         let holder = self.clients.get_mut(client).map(Arc::make_mut);
         holder.ok_or_else(|| Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())))
@@ -476,8 +468,7 @@ impl Ledger {
     }
 }
 
-/// Authentic or refused: a signature that does not match is not allowed, bytes
-/// that cannot be read make no sense.
+/// Maps a forgery to `Denied`, and any other decoding error to `Invalid`.
 fn refused(error: DecodeError) -> Failure {
     match error {
         DecodeError::Forged { .. } => Failure::denied(error.to_string()),

@@ -1,9 +1,8 @@
 //! Rebuild of a lost ledger from its backup, as a new incarnation.
 //!
-//! Invariant: a ledger in which anything was ever decided for a client is not begun again.
-//! One that is being imported decides nothing else, and is whole only with exactly what its
-//! charter names. What it decides then bears its own incarnation: no lease id and no epoch
-//! equals one of an earlier life, and leases of earlier lives are over.
+//! Invariant: a ledger that has served clients is never rebuilt. During the import it refuses other work, and the
+//! import completes only with exactly the items in the charter. Later lease ids and epochs contain the new incarnation,
+//! so none repeats an earlier one. All leases of earlier incarnations have ended.
 
 use std::sync::Arc;
 
@@ -23,16 +22,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{Client, Ledger, attest::Keeping, lease::keep_newest, refused};
 
-/// Low bits of an epoch that number the doubts of one incarnation.
+/// Low bits of a suspect epoch, which count within one incarnation.
 const EPOCH_BITS: u32 = 32;
 
-/// How far an import has come.
+/// The progress of an import.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Import {
     charter: Charter,
-    /// How many items are there.
+    /// The number of items imported so far.
     place: u64,
-    /// What their digest comes to.
+    /// The running digest of those items.
     digest: Hash,
 }
 
@@ -43,12 +42,12 @@ impl Import {
 }
 
 impl Ledger {
-    /// Whether this ledger begins again, and does not have everything yet.
+    /// Whether a rebuild has begun and is not complete.
     pub fn is_importing(&self) -> bool {
         self.import.as_ref().is_some_and(|import| !import.is_whole())
     }
 
-    /// Begins a lost ledger again. How many items are there.
+    /// Begins or resumes a rebuild. Returns the number of items imported so far.
     pub(super) fn found(&mut self, signed: &Signed) -> Result<u64, Failure> {
         let charter = Charter::open(signed, &self.cluster, &self.root()).map_err(refused)?;
         if let Some(import) = self.import.as_ref().filter(|import| import.charter == charter) {
@@ -80,8 +79,7 @@ impl Ledger {
         self.import = Some(Import { charter, place: 0, digest: EMPTY_DIGEST });
     }
 
-    /// Takes the next items: those from place `from` on that are not there yet. How many
-    /// there are then.
+    /// Imports items that start at position `from`, skipping those already imported. Returns the new total.
     pub(super) fn import(&mut self, from: u64, items: &[Item]) -> Result<u64, Failure> {
         if items.len() > limits::IMPORT_ITEMS_MAX {
             return Err(Failure::invalid(format!("{} ledger items are too many for one import request", items.len())));
@@ -113,7 +111,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Looks whether everything is there, and is what it should be.
+    /// Once all items have arrived, completes the import, or restarts it if the digest does not match.
     fn end_import(&mut self, was_importing: bool) -> Result<u64, Failure> {
         let Some(import) = &self.import else { return Ok(0) };
         let place = import.place;
@@ -142,7 +140,7 @@ impl Ledger {
             Item::Snapshot(snapshot) => {
                 let client = self.clients.get_mut(&snapshot.client).map(Arc::make_mut).ok_or_else(unknown)?;
                 let chain = client.chains.entry(snapshot.repository).or_default();
-                // Those between may be lost.
+                // Gaps are allowed, because snapshots may have been lost.
                 let (number, newest) = (snapshot.commit.sequence, chain.newest().map(|newest| newest.commit.sequence));
                 if number <= newest.unwrap_or(0) {
                     return Err(Failure::invalid(format!(
@@ -189,8 +187,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Everything that another ledger needs to go on where this one is: tokens and shares are left
-    /// out, which are void then, and leases that are open are as if they had been closed.
+    /// Exports the ledger for a rebuild. Omits tokens and shares, which become void, and exports open leases as closed.
     pub fn items(&self) -> impl Iterator<Item = Item> {
         let clients = self.clients.iter().flat_map(|(id, client)| {
             let (enrollment, welcomed) = (client.enrollment.clone(), client.welcomed);

@@ -1,9 +1,8 @@
 //! The replicated clock, which dates log entries and expires tokens and leases.
 //!
-//! Invariant: it follows the clocks of proposers with whom a majority agrees, and falls by
-//! the root's word alone. While it is ahead of them it all but stands still, and what the
-//! clocks showed meanwhile is kept beside it: that is how everything dated wrongly gets the
-//! date that it should have.
+//! Invariant: cluster time follows only proposers' clocks that a majority agrees with, and only the root key can set it
+//! back. While it is ahead of the clocks it almost stops, and their readings are recorded so that wrong timestamps can
+//! be corrected.
 
 use std::sync::Arc;
 
@@ -24,16 +23,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{Client, Ledger, OpenLease, redeem::TokenUse, refused};
 
-/// The decided time, and what is needed to set it back.
+/// The cluster time, and the history needed to set it back.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Time {
     decided: UnixMillis,
-    /// What the clocks showed last.
+    /// The last accepted clock reading.
     clock: UnixMillis,
-    /// How it leapt forward, oldest first, each longer than all that came later: one of them
-    /// may have been a wrong clock.
+    /// Forward jumps, oldest first, each longer than all later ones. A wrong clock may have caused one.
     leaps: Vec<Leap>,
-    /// What it was, and what the clocks showed, since it is ahead of them, oldest first.
+    /// Pairs of cluster time and clock time since cluster time got ahead, oldest first.
     readings: Vec<Reading>,
 }
 
@@ -54,7 +52,7 @@ impl Time {
         self.decided
     }
 
-    /// What the clocks showed last.
+    /// The last accepted clock reading.
     pub fn clock(&self) -> UnixMillis {
         self.clock
     }
@@ -64,7 +62,7 @@ impl Time {
         !self.readings.is_empty()
     }
 
-    /// Goes on with the clock of a proposer, unless too few others agree with it.
+    /// Advances to a proposer's clock, which is `None` if no majority agrees with it.
     pub fn follow(&mut self, clock: Option<UnixMillis>) {
         let Some(clock) = clock else { return };
         self.clock = clock;
@@ -82,7 +80,7 @@ impl Time {
             Some(last) => clock.since(last.clock) >= limits::READING_MS,
         };
         if is_due {
-            // By the least there is, so that each reading has a date of its own.
+            // Advance by one millisecond, so that each reading has a distinct cluster time.
             self.decided = UnixMillis(self.decided.0.saturating_add(1));
             self.read(Reading { decided: self.decided, clock });
         }
@@ -108,8 +106,7 @@ impl Time {
         self.readings.push(reading);
     }
 
-    /// The date that something should have that was given this one. The same, unless the
-    /// decided time is ahead.
+    /// Corrects a timestamp. It is unchanged unless cluster time is ahead of the clocks.
     pub fn corrected(&self, date: UnixMillis) -> UnixMillis {
         let Some(first) = self.readings.first() else { return date };
         let after = self.readings.partition_point(|reading| reading.decided <= date);
@@ -117,12 +114,12 @@ impl Time {
             Some(reading) => reading.clock,
             None => self.corrected_before(first, date),
         };
-        // Never later, whatever readings a leader has put into an image: nobody would be late.
+        // Never move it forward: a leader could forge readings in a Raft snapshot to hide late clients.
         corrected.min(self.clock).min(date)
     }
 
-    /// The same for what was dated before anyone noticed: by right clocks, or by the wrong one.
-    /// That one made a leap at least as long as it was ahead.
+    /// Corrects a timestamp from before the first reading, which may come from a correct clock or the wrong one. The
+    /// wrong clock is recognized by a jump at least as long as its lead.
     fn corrected_before(&self, first: &Reading, date: UnixMillis) -> UnixMillis {
         let ahead = first.decided.since(first.clock);
         let is_wrong = |leap: &&Leap| leap.to.since(leap.from) + limits::CLOCKS_APART_MS_MAX >= ahead;
@@ -141,24 +138,24 @@ impl Time {
         self.leaps.retain(|leap| leap.to <= now);
     }
 
-    /// All but the decided time itself, which the dates of a ledger tell.
+    /// Exports leaps and readings. A rebuild derives the cluster time itself from the imported timestamps.
     pub fn items(&self) -> impl Iterator<Item = Item> {
         let leaps = self.leaps.iter().map(|leap| Item::Leap { from: leap.from, to: leap.to });
         let reading = |reading: &Reading| Item::Reading { decided: reading.decided, clock: reading.clock };
         leaps.chain(self.readings.iter().map(reading))
     }
 
-    /// Takes a date of a ledger that begins again.
+    /// Advances to an imported timestamp during a rebuild.
     pub fn take_date(&mut self, date: UnixMillis) {
         self.decided = self.decided.max(date);
     }
 
-    /// Takes what another ledger kept.
+    /// Imports a leap during a rebuild.
     pub fn take_leap(&mut self, from: UnixMillis, to: UnixMillis) {
         self.leap(Leap { from, to });
     }
 
-    /// Takes what another ledger kept.
+    /// Imports a reading during a rebuild.
     pub fn take_reading(&mut self, decided: UnixMillis, clock: UnixMillis) {
         self.decided = self.decided.max(decided);
         self.read(Reading { decided, clock });
@@ -187,23 +184,23 @@ impl Ledger {
         }
     }
 
-    /// The decided time.
+    /// The cluster time.
     pub fn decided(&self) -> UnixMillis {
         self.time.decided()
     }
 
-    /// The date that something should have to which the log gave this one.
+    /// Corrects a timestamp that was assigned while cluster time was ahead.
     pub fn corrected(&self, date: UnixMillis) -> UnixMillis {
         self.time.corrected(date)
     }
 
-    /// When a lease ends, by the clocks.
+    /// The corrected expiry time of a lease.
     pub(super) fn expires(&self, lease: &OpenLease) -> UnixMillis {
         let lasts = lease.expires.since(lease.granted);
         UnixMillis(self.time.corrected(lease.granted).0.saturating_add(lasts))
     }
 
-    /// What is dated wrongly, if the decided time is ahead of the clocks now that they show this.
+    /// Counts the wrong timestamps, if cluster time is ahead of `clock`.
     pub fn misdated(&self, clock: UnixMillis) -> Option<TimeAhead> {
         let mut time = self.time.clone();
         time.follow(Some(clock));
@@ -222,8 +219,7 @@ impl Ledger {
         Some(misdated)
     }
 
-    /// Sets the decided time back to the clocks, and dates again what was dated wrongly. A time
-    /// that is not ahead stays.
+    /// If cluster time is ahead, sets it back to the clocks and corrects the wrong timestamps.
     pub(super) fn set_time(&mut self, signed: &Signed) -> Result<UnixMillis, Failure> {
         let check = TimeCheck::open(signed, &self.cluster, &self.root()).map_err(refused)?;
         let clock = self.time.clock;
@@ -250,8 +246,7 @@ impl Ledger {
     }
 }
 
-/// Dates a client again, and all that it has. One without a wrong date stays shared with
-/// copies of the ledger.
+/// Corrects a client's timestamps. A client with no wrong ones stays shared with clones of the ledger.
 fn correct(client: &mut Arc<Client>, time: &Time) {
     let dates = client.chains.values().flat_map(|chain| {
         let snapshots = chain.snapshots.values().map(|snapshot| snapshot.at);

@@ -14,12 +14,12 @@ use crate::{
     upgrade::Rollout,
 };
 
-/// Where a field may stand.
+/// The layers in which a field may be set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     /// In any layer, for the whole machine.
     Machine,
-    /// That, or for a path.
+    /// In any layer, for the machine or for a path.
     Path,
     /// In the layer of one client.
     Client,
@@ -60,9 +60,9 @@ pub struct Field {
     pub(super) about: &'static str,
     /// Whether layers add to it.
     pub is_list: bool,
-    /// What it is if no layer says anything.
+    /// The value if no layer sets it.
     pub default: &'static [&'static str],
-    /// Where it may stand.
+    /// The layers in which it may be set.
     pub scope: Scope,
     pub(super) set: fn(&mut Values, &[&str]) -> Result<(), String>,
     /// Converts an everyday spelling to the form that `set` parses.
@@ -97,7 +97,7 @@ impl Field {
         self.about.trim_start()
     }
 
-    /// Refuses a text that is no value of it, or no item of its list.
+    /// Validates a value of this field, or an item of its list.
     pub fn check(&self, text: &str) -> Result<(), String> {
         // The converter knows all spellings, so its refusal names the real cause.
         self.parse(text).map_err(|why| self.converted(text).err().unwrap_or(why))
@@ -143,7 +143,7 @@ macro_rules! fields {
         $(#[doc = $about:literal])+ $scope:ident $name:ident: $type:ty = $shape:ident($parse:path, $default:expr)
         $(from $convert:ident)? $(since $version:literal $(if $is_new:path)?)?;
     )*) => {
-        /// What all fields come to.
+        /// The typed effective values of all fields.
         #[derive(Debug, Clone, Default)]
         pub struct Values { $($(#[doc = $about])+ pub $name: $type,)* }
 
@@ -161,7 +161,7 @@ macro_rules! fields {
     };
 }
 
-/// What comes back by itself, or is somebody else's to back up.
+/// Default exclusions: data that is regenerated, or is not this machine's to back up.
 const LEFT_OUT: [&str; 13] = [
     "/home/*/.cache",
     "/home/*/.local/share/Trash",

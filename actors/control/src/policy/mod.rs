@@ -1,9 +1,9 @@
 //! Policies: selects the layers that apply to a client, and resolves them to values.
 //!
-//! One model in three forms: what is given (`protocol::record::Layer`), what that comes to ([`Resolved`], typed as
-//! [`Values`]), and a [`Change`]. Layers count in this order: cluster, domain, tags by their names, client, paths.
+//! A policy is stored as a `protocol::record::Layer`, edited by a [`Change`], and merged into [`Resolved`] (typed as
+//! [`Values`]). Layers apply in this order: cluster, domain, tags by name, client, paths.
 //!
-//! Invariant: all that the index names for a client is there, or nothing is resolved (I1).
+//! Invariant: resolution fails unless every policy that the index lists for the client is present (I1).
 
 mod change;
 mod fields;
@@ -39,7 +39,7 @@ use crate::{
 /// All policies of a cluster, as a person changes them.
 pub type Policies = BTreeMap<Selector, Layer>;
 
-/// A client, as far as it takes to say which layers select it.
+/// The attributes of a client that selectors match.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     /// Its id.
@@ -63,7 +63,7 @@ impl Member {
         Self { client, domain, tags }
     }
 
-    /// Whatever selects it, the least specific first.
+    /// The selectors that match this client, least specific first.
     pub fn selectors(&self) -> impl Iterator<Item = Selector> {
         let tags = self.tags.iter().cloned().map(Selector::Tag);
         [Selector::Cluster, Selector::Domain(self.domain)]
@@ -72,7 +72,7 @@ impl Member {
             .chain([Selector::Client(self.client)])
     }
 
-    /// Whether something is for it.
+    /// Whether the selector matches this client.
     pub fn is_selected(&self, by: &Selector) -> bool {
         match by {
             Selector::Cluster => true,
@@ -91,7 +91,7 @@ pub struct Selection<'a> {
     token_tags: &'a [String],
     /// The number of the index; 0 if there is none.
     pub number: u64,
-    /// Each that selects it, with its record.
+    /// The matching policies, each with its record.
     pub policies: Vec<(Selector, &'a Record, &'a Layer)>,
 }
 
@@ -111,13 +111,13 @@ impl<'a> Selection<'a> {
         Ok(Self { member, token_tags: &enrollment.tags, number: index.map_or(0, |index| index.number), policies })
     }
 
-    /// What they say.
+    /// The layers of the matching policies.
     pub fn layers(&self) -> Layers {
         let layers = self.policies.iter().map(|(selector, _, layer)| (selector.clone(), (*layer).clone()));
         Layers { token_tags: self.token_tags.to_vec(), layers: layers.collect() }
     }
 
-    /// What they say of one field, at less cost than of all: the others are empty, and so is this if they say nothing.
+    /// Resolves only one field, which is cheaper. The others stay empty, as does this one if no layer sets it.
     pub fn only(&self, name: &str) -> Values {
         let (mut values, mut resolved) = (Values::default(), None);
         for (selector, _, layer) in &self.policies {
@@ -174,8 +174,8 @@ impl RecordSet {
         }
     }
 
-    /// An index that the ledger has, if it is news here. It is checked as any record is: a leader may have put anything
-    /// into an image of the ledger.
+    /// Returns a policy index from the ledger if it is new to this set. It is verified like any record, because a
+    /// leader can put anything into a Raft snapshot.
     pub fn decided_index(&self, signed: SignedRecord) -> Option<Record> {
         let is_news = |record: &Record| record.subject() == Subject::Policies && self.judge(record) == Inserted::New;
         self.open(signed).ok().filter(is_news)
@@ -199,12 +199,12 @@ fn later() -> Failure {
 }
 
 impl Values {
-    /// When a client backs up, whose machine has this time zone.
+    /// The backup timetable of a client in the time zone `local`.
     pub fn backups(&self, client: &ClientId, local: TimeZone) -> Timetable {
         self.timetable(&self.schedule, client, local)
     }
 
-    /// When it verifies.
+    /// The verification timetable of a client in the time zone `local`.
     pub fn verifications(&self, client: &ClientId, local: TimeZone) -> Timetable {
         self.timetable(&self.verify, client, local)
     }
@@ -219,7 +219,7 @@ impl Values {
         )
     }
 
-    /// How old the newest snapshot may be, if there is a limit.
+    /// The maximum age of the newest snapshot, if there is one.
     pub fn overdue_after(&self) -> Option<Duration> {
         match self.overdue {
             Overdue::Never => None,
@@ -228,15 +228,15 @@ impl Values {
             Overdue::Auto => {
                 let in_utc = Self { time_zone: None, ..self.clone() };
                 let gap = in_utc.backups(&ClientId([0; 16]), TimeZone::UTC).gap_max();
-                // A schedule that ends, as by a mistyped year, is not to end unnoticed.
+                // A schedule that ends, for example through a mistyped year, must still make the client late.
                 let gap = gap.unwrap_or(Duration::from_secs(24 * 3600));
-                // A backup takes a while, too; and one hour of the year comes twice.
+                // Allow for the backup's duration and for the end of daylight saving time.
                 Some(gap + (gap / 2).max(Duration::from_secs(2 * 3600)))
             }
         }
     }
 
-    /// Refuses a program that is older than the least version, or has never said what it is.
+    /// Refuses a client whose version is unknown or below the policy's minimum.
     pub fn check_version(&self, agent: Option<&str>) -> Result<(), Failure> {
         match self.least_version.as_ref().filter(|least| is_older(agent, least)) {
             None => Ok(()),
@@ -249,7 +249,7 @@ impl Values {
     }
 }
 
-/// Whether a program that introduces itself so is older than a version.
+/// Whether the version in an agent string is unknown or older than `than`.
 pub fn is_older(agent: Option<&str>, than: &semver::Version) -> bool {
     agent.and_then(version_of).is_none_or(|version| version < *than)
 }
@@ -265,7 +265,7 @@ pub fn check_version_for(storage: &protocol::record::Storage, agent: Option<&str
     Ok(())
 }
 
-/// The version of a program that introduces itself so.
+/// Parses the version from an agent string such as `nuthatch/1.2.0`.
 pub fn version_of(agent: &str) -> Option<semver::Version> {
     agent.strip_prefix("nuthatch/")?.parse().ok()
 }
@@ -286,7 +286,7 @@ pub fn override_value(values: &mut Values, name: &str, text: &str) -> Result<(),
     (field(name)?.set)(values, &[text]).map_err(|why| format!("{name} cannot be {text:?}: {why}"))
 }
 
-/// Refuses what makes no sense in a layer, unless it stood there `before`: a later program may have written it.
+/// Validates a layer. Settings unchanged from `before` are accepted, because a newer release may have written them.
 pub fn check(selector: &Selector, layer: &Layer, before: Option<&Layer>) -> Result<(), String> {
     review::check_size(layer)?;
     let machine = [(None, &layer.settings, before.map(|before| &before.settings))];

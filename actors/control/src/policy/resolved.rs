@@ -12,10 +12,10 @@ use protocol::record::{Layer, Selector, Setting, Value};
 
 use super::fields::{FIELDS, Field, Scope, Values};
 
-/// Who says something.
+/// The source of a setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody: it is so by default.
+    /// The built-in default.
     Default,
     /// The token by which the client has joined.
     Token,
@@ -28,32 +28,32 @@ pub enum Origin {
 pub struct Item {
     /// As it was written.
     pub text: String,
-    /// By whom.
+    /// Its source.
     pub origin: Origin,
     /// Whether more specific layers cannot undo it.
     pub fixed: bool,
 }
 
-/// Something that a layer says in vain.
+/// A setting that was ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unheeded {
-    /// Of which field.
+    /// The field's name.
     pub field: String,
-    /// Which layer.
+    /// The layer that contains the setting.
     pub origin: Origin,
-    /// Who has fixed it. None: this program does not understand it.
+    /// The layer that fixed the field. `None` if this release does not understand the setting.
     pub fixed_by: Option<Origin>,
 }
 
-/// What layers come to, for a machine or at one of its paths.
+/// The merged layers for a machine or one of its paths.
 #[derive(Debug, Clone)]
 pub struct Resolved {
     items: BTreeMap<&'static str, Vec<Item>>,
-    /// Fields to which nobody adds any more, and who says so.
+    /// Fields that later layers cannot change, with the layer that fixed each.
     closed: BTreeMap<&'static str, Origin>,
-    /// Who has last said something of a field.
+    /// The last layer that set each field.
     said: BTreeMap<&'static str, Origin>,
-    /// What was said in vain.
+    /// The settings that were ignored.
     pub unheeded: Vec<Unheeded>,
 }
 
@@ -67,7 +67,7 @@ pub struct Layers {
 }
 
 impl Layers {
-    /// What they say of the machine.
+    /// Resolves the machine-wide settings.
     pub fn resolve(&self) -> Resolved {
         let mut resolved = Resolved::new(&self.token_tags);
         for (selector, layer) in &self.layers {
@@ -76,7 +76,7 @@ impl Layers {
         resolved
     }
 
-    /// What they say at a path: what they say of the machine, and then of each directory on the way there.
+    /// Resolves the settings at a path: the machine's, then those of each directory from the root down.
     pub fn resolve_at(&self, path: &Path) -> Resolved {
         let mut resolved = self.resolve();
         let path: PathBuf = path.components().collect();
@@ -90,14 +90,14 @@ impl Layers {
         resolved
     }
 
-    /// The paths of which they say something, each after those that it is in.
+    /// The paths that have settings, parents first.
     pub fn paths(&self) -> BTreeSet<PathBuf> {
         self.layers.iter().flat_map(|(_, layer)| layer.paths.keys()).map(PathBuf::from).collect()
     }
 }
 
 impl Resolved {
-    /// What holds before any layer.
+    /// The defaults and the token's tags.
     pub(super) fn new(token_tags: &[String]) -> Self {
         let item = |text: &str, origin| Item { text: text.into(), origin, fixed: false };
         let defaults = |field: &Field| field.default.iter().map(|text| item(text, Origin::Default)).collect();
@@ -111,7 +111,7 @@ impl Resolved {
         self.items.get(field).map_or(&[], Vec::as_slice)
     }
 
-    /// Who says that a list has nothing, if it has not.
+    /// The last layer that set a field, which for an empty list is the one that emptied it.
     pub fn emptied_by(&self, field: &str) -> &Origin {
         self.said.get(field).unwrap_or(&Origin::Default)
     }
@@ -131,11 +131,11 @@ impl Resolved {
 
     pub(super) fn set(&self, field: &Field, values: &mut Values) {
         let texts: Vec<&str> = self.items(field.name).iter().map(|item| item.text.as_str()).collect();
-        // Each was looked at when it was merged.
+        // `merge` has validated every item.
         let _ = (field.set)(values, &texts);
     }
 
-    /// The same, but nothing is left out by default: for paths that a person names.
+    /// Drops the default exclusions, for paths that a user names explicitly.
     pub fn without_default_exclusions(mut self) -> Self {
         self.items.entry("exclude").or_default().retain(|item| item.origin != Origin::Default);
         let caches = self.items.entry("exclude_caches").or_default().iter_mut();
@@ -143,7 +143,7 @@ impl Resolved {
         self
     }
 
-    /// How many settings this program does not understand.
+    /// The number of settings that this release does not understand.
     pub fn not_understood(&self) -> usize {
         self.unheeded.iter().filter(|unheeded| unheeded.fixed_by.is_none()).count()
     }
@@ -152,7 +152,7 @@ impl Resolved {
         settings.iter().for_each(|(name, setting)| self.merge(name, setting, origin));
     }
 
-    /// Takes what a more specific layer says of a field.
+    /// Applies a setting from a more specific layer.
     pub(super) fn merge(&mut self, name: &str, setting: &Setting, origin: &Origin) {
         let mut in_vain =
             |fixed_by| self.unheeded.push(Unheeded { field: name.into(), origin: origin.clone(), fixed_by });
@@ -175,7 +175,7 @@ impl Resolved {
         for text in add.iter().filter(|text| missing.remove(*text)) {
             items.push(Item { text: text.clone(), origin: origin.clone(), fixed: setting.fixed });
         }
-        // Where the last that fits counts, what is added would undo what was fixed.
+        // The last match wins in these lists, so fixed items go last to prevent overrides.
         if ["exclude", "bandwidth"].contains(&name) {
             items.sort_by_key(|item| item.fixed);
         }
@@ -186,7 +186,7 @@ impl Resolved {
     }
 }
 
-/// The field of a setting, if that makes sense where it stands.
+/// Validates a setting's scope and value, and returns its field.
 pub fn check(name: &str, setting: &Setting, origin: &Origin) -> Result<&'static Field, String> {
     let field = super::field(name)?;
     match (field.scope, origin) {

@@ -14,7 +14,7 @@ use crate::{schedule::Window, units::stored};
 const BANDWIDTH_MIN: u64 = 100_000;
 const SPAN_MAX: Duration = Duration::from_secs(3660 * 86_400);
 
-/// How fast a machine may send, at some hours or at all.
+/// An upload rate limit, optionally restricted to a time window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bandwidth {
     window: Option<Window>,
@@ -32,13 +32,13 @@ impl Bandwidth {
         }
     }
 
-    /// What these allow at a moment, in bytes a second.
+    /// The limit at a moment, in bytes per second. The last matching entry wins.
     pub fn at(all: &[Self], moment: DateTime) -> Option<u64> {
         all.iter().rfind(|one| one.window.is_none_or(|window| window.has(moment)))?.rate
     }
 }
 
-/// Below which charge of its battery a machine waits, in percent.
+/// The battery charge, in percent, below which a machine waits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Battery(u8);
 
@@ -57,12 +57,12 @@ impl Battery {
     }
 }
 
-/// What it means that files could not be read.
+/// The handling of unreadable files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum FileErrors {
-    /// Nothing.
+    /// They are ignored.
     Ignore,
-    /// Somebody should look.
+    /// They cause a warning.
     #[default]
     Warn,
     /// The run has failed, and is tried again.
@@ -80,15 +80,15 @@ impl FileErrors {
     }
 }
 
-/// When a client is late.
+/// The rule by which a client counts as late.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Overdue {
-    /// As follows from its schedule.
+    /// The limit is derived from its schedule.
     #[default]
     Auto,
-    /// Not at all.
+    /// It is never late.
     Never,
-    /// When its newest snapshot is older than this.
+    /// It is late once its newest snapshot is older than this.
     After(Duration),
 }
 
@@ -102,7 +102,7 @@ impl Overdue {
     }
 }
 
-/// An absolute path as it is written in one way only.
+/// Parses an absolute path in canonical form.
 pub fn path(text: &str) -> Result<PathBuf, String> {
     let is_plain = |rest: &str| rest.is_empty() || rest.split('/').all(|name| !["", ".", ".."].contains(&name));
     match text.strip_prefix('/').is_some_and(is_plain) && !text.contains('\0') {
@@ -119,7 +119,7 @@ pub fn has_wildcard(text: &str) -> bool {
     text.contains(['*', '?', '['])
 }
 
-/// A pattern as it is tried on absolute paths.
+/// Parses an exclude pattern for matching against absolute paths.
 pub fn pattern(text: &str) -> Result<String, String> {
     let (sign, rest) = text.strip_prefix('!').map_or(("", text), |rest| ("!", rest));
     match rest.trim_matches('/') {
@@ -128,7 +128,7 @@ pub fn pattern(text: &str) -> Result<String, String> {
             Err("a pattern cannot begin with # or ~: write an absolute path, or escape the character with a backslash"
                 .into())
         }
-        // In gitignore it would hold only where the file is.
+        // Gitignore would anchor a pattern with an inner slash. Make it match at any depth.
         inner if inner.contains('/') && !rest.starts_with('/') && !rest.starts_with("**/") => {
             Ok(format!("{sign}**/{rest}"))
         }
@@ -140,7 +140,7 @@ pub fn file_name(text: &str) -> Result<String, String> {
     name(text).ok().filter(|name| !name.contains('/')).ok_or_else(|| "write the name of a file, without a slash".into())
 }
 
-/// What may be looked for in the directory of actions: it never leads out of that.
+/// Parses a hook name, which cannot escape the `actions` directory.
 pub fn action(text: &str) -> Result<String, String> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
     name(text).ok().filter(|name| is_plain && !name.starts_with('.')).ok_or_else(|| {
@@ -159,7 +159,7 @@ pub fn storage(text: &str) -> Result<Option<String>, String> {
     (text != "default").then(|| name(text)).transpose()
 }
 
-/// A directory on the web, without a slash at its end.
+/// Parses a base URL and removes trailing slashes.
 pub fn address(text: &str) -> Result<Option<String>, String> {
     let is_plain = |rest: &str| rest.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~/:%[]".contains(&byte));
     let address = text.trim_end_matches('/');

@@ -1,8 +1,7 @@
 //! Serialization of the ledger in parts, for storing it on disk and sending it to peers.
 //!
-//! Invariant: equal ledgers have equal parts, and an empty ledger that takes all parts of another
-//! equals it. Which of them changed is found by comparing two states of the ledger, and never by a
-//! note that somebody could forget to make.
+//! Invariant: equal ledgers have equal parts, and loading all parts into an empty ledger reproduces the original.
+//! Changed parts are found by comparing two states, so there is no dirty flag to forget.
 
 #[cfg(test)]
 mod tests;
@@ -33,7 +32,7 @@ use super::{
 };
 use crate::damage::SuspectEntry;
 
-/// Snapshots in one part: a client's next one writes half of them again, on average.
+/// Snapshots in one part. Each commit rewrites the newest part, which is half full on average.
 const SNAPSHOTS_PER_PART: u64 = 16;
 /// Marks of snapshots in one part.
 const MARKS_PER_PART: u64 = 256;
@@ -42,24 +41,24 @@ const EXTENTS_PER_PART: u64 = 64;
 /// Entries of the audit trail in one part.
 const AUDIT_ENTRIES_PER_PART: u64 = 64;
 
-/// Which part it is. What is about one client stands together.
+/// Identifies a part. The parts of one client sort together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PartKey {
-    /// Which ledger it is, how far it has come, and the keyset in force.
+    /// The cluster id, incarnation, applied index, current keyset and rebuild progress.
     Core,
-    /// What came after level 1: no ledger of that level has it.
+    /// State added after cluster version 1. Absent at that version.
     Later,
-    /// The decided time.
+    /// The cluster time.
     Time,
-    /// Some entries of the audit trail: those whose number, divided, is this.
+    /// Audit entries, grouped by `number / AUDIT_ENTRIES_PER_PART`.
     Audit(u64),
-    /// What became of a token.
+    /// A token's redemptions and refusals.
     Token(TokenId),
-    /// Something of a client.
+    /// A part of a client's state.
     Client(ClientId, OfClient),
-    /// Something of what a domain's members share in a repository.
+    /// A part of a domain's deduplication state in a repository.
     Reuse(RepositoryId, DomainId, OfReuse),
-    /// How often clients' keys have changed. Level 3.
+    /// The number of changes that need a prompt ledger backup. Level 3.
     KeyChanges,
     /// The newest generation of a domain. Level 3.
     Rotation(DomainId),
@@ -75,26 +74,26 @@ pub enum PartKey {
     UsageDays(RepositoryId, DomainId),
 }
 
-/// What there is of a client.
+/// The parts of a client's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum OfClient {
-    /// Who it is.
+    /// Its enrollment and the machines that use its keys.
     Enrollment,
-    /// Its lease in a repository, and what led to it.
+    /// Its open lease, closed leases and lease attempts in a repository.
     Chain(RepositoryId),
-    /// Some of its snapshots there: those whose sequence number, divided, is this.
+    /// Its snapshots in a repository, grouped by `sequence / SNAPSHOTS_PER_PART`.
     Snapshots(RepositoryId, u64),
-    /// What was found of its snapshots.
+    /// Its keeper keys and attestation results.
     Keeping,
-    /// Its keys under the authority of this number. Level 3.
+    /// Its keys under the key certificate with this number. Level 3.
     Tenure(u64),
-    /// Who can open its backups. Level 3.
+    /// The parties that can decrypt its backups. Level 3.
     Custody,
-    /// What it shares. Level 3.
+    /// Its shares. Level 3.
     Shares,
-    /// What it has said of its runs. Level 4.
+    /// Its last run report. Level 4.
     Reported,
-    /// Marks of its snapshots in a repository: those whose sequence number, divided, is this. Level 5.
+    /// Marks of its snapshots in a repository, grouped by `sequence / MARKS_PER_PART`. Level 5.
     Marks(RepositoryId, u64),
     /// The statement about its snapshots that has this number. Level 5.
     Statement(u64),
@@ -104,21 +103,21 @@ pub enum OfClient {
     Usage(RepositoryId),
     /// The recent days on which its backups failed. Level 6.
     FailedDays,
-    /// Extents of its snapshots in a repository: those whose sequence number, divided, is this. Level 7.
+    /// Extents of its snapshots in a repository, grouped by `sequence / EXTENTS_PER_PART`. Level 7.
     Extents(RepositoryId, u64),
 }
 
-/// What there is of what is shared. Objects are divided by the first byte of their SHA-256, lost leases by that of
-/// their client's id: a change writes a small share of them again.
+/// The parts of a domain's deduplication state. Objects are sharded by the first byte of their SHA-256, and lost leases
+/// by the first byte of the client id, so that a change rewrites little.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum OfReuse {
-    /// Who publishes, and the epoch of doubt.
+    /// The publisher's claim and the suspect epoch.
     Claim,
     /// Own segments that wait to be published.
     Own(u8),
     /// Published segments.
     Published(u8),
-    /// Objects in doubt.
+    /// Suspect objects.
     Suspect(u8),
     /// Leases whose packs are to be indexed again.
     Lost(u8),
@@ -178,7 +177,7 @@ impl Ledger {
         first.chain(clients).chain(reuse).chain(of_keys).chain(fleet).chain(prune_orders).chain(usage_days)
     }
 
-    /// Takes a part of another ledger. All of them make an empty one equal to that, if those of a client come in order.
+    /// Loads a part. Loading all parts into an empty ledger reproduces the original, if each client's come in order.
     pub fn put_part(&mut self, key: &PartKey, bytes: &[u8]) -> Result<(), DecodeError> {
         match *key {
             PartKey::Core => {
@@ -260,7 +259,7 @@ impl Ledger {
             .ok_or_else(|| misplaced("its snapshots come before their chain"))
     }
 
-    /// What is about nobody alone.
+    /// The cluster-wide parts.
     fn of_cluster(&self) -> Parts {
         let core = codec::encode(&(self.cluster, self.incarnation, self.applied, &self.keyset, &self.import));
         let mut parts = Parts::from([(PartKey::Core, core), (PartKey::Time, codec::encode(&self.time))]);
@@ -272,7 +271,7 @@ impl Ledger {
         parts
     }
 
-    /// The same, of level 3.
+    /// The cluster-wide parts about key changes. Level 3.
     fn of_keys(&self) -> Parts {
         let changes = (self.key_changes > 0).then(|| (PartKey::KeyChanges, codec::encode(&self.key_changes)));
         let rotations = self.rotations.iter().map(|(domain, last)| (PartKey::Rotation(*domain), codec::encode(last)));
@@ -388,7 +387,7 @@ fn of_object(name: &ObjectName) -> u8 {
     name.hash.0[0]
 }
 
-/// Puts together what has the same number.
+/// Groups values by key.
 fn gathered<N: Ord, T>(all: impl Iterator<Item = (N, T)>) -> BTreeMap<N, Vec<T>> {
     let mut gathered: BTreeMap<N, Vec<T>> = BTreeMap::new();
     all.for_each(|(number, one)| gathered.entry(number).or_default().push(one));
@@ -402,7 +401,7 @@ fn encoded<N, T: Serialize>(
     gathered.into_iter().map(move |(number, some)| (key(number), codec::encode(&some)))
 }
 
-/// What is not the same in both, with what it was and what it is.
+/// The entries that differ between two maps, as key, old value and new value.
 fn differing<'a, K: Ord, V: PartialEq>(
     before: Option<&'a BTreeMap<K, V>>,
     now: &'a BTreeMap<K, V>,
@@ -413,7 +412,7 @@ fn differing<'a, K: Ord, V: PartialEq>(
     gone.chain(there.filter(|(_, was, is)| was != is))
 }
 
-/// The same where each is a part.
+/// The changed parts of a map in which each entry is one part.
 fn each<'a, K: Ord + Copy, V: PartialEq + Serialize>(
     before: Option<&'a BTreeMap<K, V>>,
     now: &'a BTreeMap<K, V>,

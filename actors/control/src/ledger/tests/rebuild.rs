@@ -29,14 +29,14 @@ fn code(outcome: Outcome) -> Code {
     outcome.unwrap_err().code
 }
 
-/// A ledger that began again with these.
+/// A ledger rebuilt from these items.
 pub fn again(items: &[Item]) -> Ledger {
     let mut ledger = admitted();
     begin(&mut ledger, items);
     ledger
 }
 
-/// Has one that is empty begin with these.
+/// Imports these items into an empty ledger.
 pub fn begin(ledger: &mut Ledger, items: &[Item]) {
     found(ledger, &charter_of(items, INCARNATION + 1)).unwrap();
     assert_eq!(import(ledger, 0, items), Ok(Applied::Imported(items.len() as u64)));
@@ -76,11 +76,11 @@ fn what_was_decided_is_there_again_in_another_incarnation() {
     let view = |ledger: &Ledger, number| ledger.survey(&client(number), &repository(1)).unwrap();
     assert_eq!((view(&new, 0).own, view(&new, 0).doubted), (view(&old, 0).own, view(&old, 0).doubted));
     assert_eq!(view(&new, 1).left, view(&old, 1).left);
-    // What was open is as if it had been closed: its packs can be used.
+    // The open lease counts as closed, so its packs can be reused.
     assert_eq!(view(&new, 0).left, [open.id]);
     assert!(new.open_leases().next().is_none());
 
-    // Nothing of the new life can be taken for something of the old.
+    // The new incarnation repeats no number of the old one.
     let fenced = apply(&mut new, 6, Command::Commit { client: client(0), commit: commit_of_open(&open) });
     assert_eq!(code(fenced), Code::Fenced);
     let lease = grant(&mut new, 0, 1);
@@ -116,15 +116,15 @@ fn an_import_goes_on_where_it_stopped_and_is_whole_or_nothing() {
     let charter = charter_of(&items, INCARNATION + 1);
     found(&mut ledger, &charter).unwrap();
     assert_eq!(import(&mut ledger, 0, &items[..2]), Ok(Applied::Imported(2)));
-    // The same again, and a piece more.
+    // Repeat the items, and add more.
     assert_eq!(import(&mut ledger, 0, &items[..3]), Ok(Applied::Imported(3)));
     assert_eq!(found(&mut ledger, &charter), Ok(Applied::Imported(3)));
     assert_eq!(code(import(&mut ledger, 4, &items[4..])), Code::Invalid, "a gap");
-    // Meanwhile nothing else is decided.
+    // Other commands are refused during the import.
     let grant = fresh_grant(&ledger, 0, 1);
     assert_eq!(code(apply(&mut ledger, 6, grant)), Code::Retry);
 
-    // What is not what the charter names is dropped.
+    // An import that does not match the charter is discarded.
     let mut wrong = items[3..].to_vec();
     let last = wrong.len() - 1;
     wrong[last] =
@@ -133,7 +133,7 @@ fn an_import_goes_on_where_it_stopped_and_is_whole_or_nothing() {
     assert!(ledger.is_importing() && ledger.enrollments().next().is_none());
     assert_eq!(import(&mut ledger, 0, &items), Ok(Applied::Imported(items.len() as u64)));
     assert!(!ledger.is_importing());
-    // Done is done.
+    // A completed import is final.
     assert_eq!(found(&mut ledger, &charter), Ok(Applied::Imported(items.len() as u64)));
     assert_eq!(import(&mut ledger, 0, &items), Ok(Applied::Imported(items.len() as u64)));
     assert_eq!(code(import(&mut ledger, items.len() as u64, &items[..1])), Code::Invalid, "too many");
