@@ -9,7 +9,7 @@ pub type Job = Box<dyn FnOnce() + Send>;
 pub trait Blocking: Send + Sync {
     /// Starts `job`; it runs to its end even if nobody waits for it.
     fn start(&self, job: Job);
-    /// How many jobs compute at the same time with profit: the number of cores.
+    /// The number of jobs that can usefully run in parallel: the number of cores.
     fn parallelism(&self) -> usize;
 }
 

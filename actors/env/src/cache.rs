@@ -3,13 +3,12 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 
-/// Keeps pages that were read before. It may forget any of them at any time;
-/// what it returns is what was inserted under that key, or damaged, so callers
-/// keep only bytes that authenticate themselves.
+/// A page cache that may evict any entry at any time. A returned page may be corrupt, so callers cache only data that
+/// they can authenticate.
 #[async_trait]
 pub trait Cache: Send + Sync {
     /// The page of this key, if it is still there.
     async fn get(&self, key: &[u8; 32]) -> Option<Bytes>;
-    /// Keeps a page, perhaps.
+    /// Offers a page to the cache, which may drop it.
     fn insert(&self, key: [u8; 32], page: Bytes);
 }

@@ -8,7 +8,7 @@ use protocol::time::UnixMillis;
 /// Clocks and timers.
 #[async_trait]
 pub trait Clock: Send + Sync {
-    /// The wall clock. It may jump; nothing's safety rests on it.
+    /// The wall clock. It may jump, so no safety property depends on it.
     fn now(&self) -> UnixMillis;
     /// Time since an arbitrary start; never goes back.
     fn monotonic(&self) -> Duration;
@@ -16,7 +16,7 @@ pub trait Clock: Send + Sync {
     async fn sleep(&self, duration: Duration);
 }
 
-/// Randomness fit for keys.
+/// A cryptographically secure random number generator.
 pub trait Rng: Send + Sync {
     /// Fills `bytes` with random ones.
     fn fill(&self, bytes: &mut [u8]);
@@ -30,8 +30,7 @@ impl dyn Rng + '_ {
         bytes
     }
 
-    /// A random part of a span, in whole milliseconds: so that many who do the same do not
-    /// do it at the same moment.
+    /// A random duration of at most `span`, in whole milliseconds, for use as jitter.
     pub fn part_of(&self, span: Duration) -> Duration {
         let most = u64::try_from(span.as_millis()).unwrap_or(u64::MAX).saturating_add(1);
         Duration::from_millis(u64::from_le_bytes(self.array()) % most)

@@ -23,12 +23,11 @@ pub trait Disk: Send + Sync {
     /// Takes the lock of this name until the guard is dropped; `WouldBlock` if
     /// another process or part of this one has it. Released by a crash.
     fn lock(&self, name: &str) -> io::Result<Box<dyn Guard>>;
-    /// What tells a small file of this disk from every copy of it. `NotFound` if it does
-    /// not exist.
+    /// The fingerprint that distinguishes a small file from its copies. `NotFound` if it does not exist.
     fn mark(&self, name: &str) -> io::Result<Mark>;
-    /// How much room there is where the data lies.
+    /// The free and total space of the data directory's file system.
     fn room(&self) -> io::Result<DiskSpace>;
-    /// Where the data lies, as a person would look for it.
+    /// The location of the data directory, for messages.
     fn place(&self) -> String;
     /// The directory of the data, if it can be reached through `Files`.
     fn path(&self) -> Option<&std::path::Path> {
@@ -36,31 +35,25 @@ pub trait Disk: Send + Sync {
     }
 }
 
-/// Room on a disk.
+/// The free and total space of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// Bytes that this node may still take.
+    /// Bytes available to this node.
     pub free: u64,
-    /// Bytes that there are in all.
+    /// The capacity in bytes.
     pub total: u64,
 }
 
-/// What tells a file from a copy of it, and a machine from one that was put back to an
-/// earlier state. Reading changes none of it; neither does starting the machine anew.
+/// A fingerprint for detecting copied files and rolled-back machines. Reads and reboots do not change it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mark {
-    /// The file's number in its file system: a copy has another, unless it took the place
-    /// of one that was removed.
+    /// The inode number. A copy has a different one, unless the number was reused.
     pub inode: u64,
-    /// When the file was made, in nanoseconds since 1970, by the file system: a copy was
-    /// made later. None where that is not kept.
+    /// The creation time in nanoseconds since 1970, if the file system records it. A copy has a later one.
     pub born_ns: Option<i128>,
-    /// When its contents or attributes were last changed, in nanoseconds since 1970, by
-    /// the file system, which takes this from nobody (ctime): writing a copy over the
-    /// file changes it.
+    /// The ctime in nanoseconds since 1970. Programs cannot set it, so overwriting the file with a copy changes it.
     pub changed_ns: i128,
-    /// The generation of the virtual machine: changed by its host when it is cloned, or
-    /// put back to a snapshot. None where it cannot be told.
+    /// The VM generation id, if available. The hypervisor changes it when it clones or reverts the machine.
     pub machine: Option<Vec<u8>>,
 }
 

@@ -8,31 +8,31 @@ use jiff::tz::TimeZone;
 /// A machine.
 #[async_trait]
 pub trait Host: Send + Sync {
-    /// What it calls itself.
+    /// The host name.
     fn name(&self) -> String;
     /// Its time zone, now.
     fn time_zone(&self) -> TimeZone;
-    /// The charge of its battery in percent, if it runs on that.
+    /// The battery charge in percent, if the machine is on battery power.
     async fn battery(&self) -> Option<u8>;
-    /// Whether its network is known to cost by the byte.
+    /// Whether the network connection is known to be metered.
     async fn is_metered(&self) -> bool;
-    /// From now on this process gives way to others: by 0 to 19, as far as it may choose.
+    /// Sets this process's nice value (0 to 19), as far as it is permitted to.
     fn be_nice(&self, nice: u8);
-    /// Runs an action to its end. What went wrong, for a person.
+    /// Runs a hook to completion. The error is a message for the user.
     async fn run(&self, action: Hook<'_>) -> Result<(), String>;
-    /// An empty directory that nobody else can read: what was in it is gone. Blocks.
+    /// Empties the private scratch directory and returns its path. Blocks.
     fn scratch(&self) -> io::Result<PathBuf>;
 }
 
-/// A program in the machine's directory of actions, which only its root can write.
+/// A program in the machine's `actions` directory, which only root can write to.
 #[derive(Debug, Clone, Copy)]
 pub struct Hook<'a> {
-    /// Its name there.
+    /// Its file name.
     pub name: &'a str,
-    /// What it finds in its environment.
+    /// Its environment variables.
     pub variables: &'a [(&'static str, String)],
-    /// What it reads.
+    /// Its standard input.
     pub input: &'a [u8],
-    /// When it is ended, with all that it has started.
+    /// The time after which it is killed, with its child processes.
     pub timeout: Duration,
 }

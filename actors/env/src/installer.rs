@@ -6,25 +6,25 @@ use std::time::Duration;
 use async_trait::async_trait;
 use protocol::ids::Hash;
 
-/// The program of a resident client, as it is installed.
+/// Upgrades the agent's installed executable.
 #[async_trait]
 pub trait Installer: Send + Sync {
-    /// Makes room for the program of a version, if this one can be replaced.
+    /// Prepares to download a version. Fails if the current executable cannot be replaced.
     async fn prepare(&self, version: &str) -> Result<Box<dyn Candidate>, String>;
-    /// What an address has, unless that is longer.
+    /// Downloads `address`. Fails if the content exceeds `len_max` bytes.
     async fn get(&self, address: &str, len_max: usize) -> Result<Vec<u8>, String>;
 }
 
-/// A program that is not installed. Nothing is left of it when this is dropped.
+/// A new executable that is not yet installed. Dropping it removes its files.
 #[async_trait]
 pub trait Candidate: Send {
-    /// Which file of a release it has to be.
+    /// The name of the release file that this machine needs.
     fn name(&self) -> &str;
-    /// Fetches so many bytes of that, and runs nothing. Their BLAKE3.
+    /// Downloads the file of `len` bytes without running it, and returns its BLAKE3 hash.
     async fn fetch(&mut self, address: &str, len: u64) -> Result<Hash, String>;
-    /// Runs it as the resident client, beside this one and without changing the data directory, until it has
-    /// reported to the orchestrators. As which program it did.
+    /// Runs it as a second agent, without changing the data directory, until it has reported to the orchestrators.
+    /// Returns the version that it reported.
     async fn try_out(&mut self, timeout: Duration) -> Result<String, String>;
-    /// Puts it in the place of this program, whole or not at all. Then the node is stopped, and begins again as that.
+    /// Atomically replaces the current executable. The node then restarts with the new one.
     async fn install(&mut self) -> Result<(), String>;
 }

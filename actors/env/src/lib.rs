@@ -34,7 +34,7 @@ pub use store::{ObjectStore, Storages, TicketedStore};
 pub struct Env {
     /// Wall clock, monotonic clock, timers.
     pub clock: Arc<dyn Clock>,
-    /// Randomness fit for keys.
+    /// Cryptographically secure randomness.
     pub rng: Arc<dyn Rng>,
     /// UDP sockets for QUIC.
     pub net: Arc<dyn Net>,
@@ -48,7 +48,7 @@ pub struct Env {
     pub cache: Arc<dyn Cache>,
     /// Threads for work that computes or waits for a disk.
     pub blocking: Arc<dyn Blocking>,
-    /// Time zone, battery and actions.
+    /// Time zone, battery and hooks.
     pub host: Arc<dyn Host>,
     /// Mail and webhooks.
     pub notifier: Arc<dyn Notifier>,

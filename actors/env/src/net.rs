@@ -16,8 +16,7 @@ pub trait Net: Send + Sync {
     fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>>;
     /// Timers and tasks for quinn.
     fn runtime(&self) -> Arc<dyn Runtime>;
-    /// Where this machine is, as it sees itself: the address from which it sends to the rest
-    /// of the world. Behind a router, others see another. None without a network.
+    /// The local source address of outgoing traffic, or `None` without a network. Behind NAT, peers see another.
     fn own_ip(&self) -> Option<IpAddr>;
     /// The addresses of `host:port`, in order of preference.
     async fn resolve(&self, host_and_port: &str) -> io::Result<Vec<SocketAddr>>;

@@ -2,9 +2,8 @@
 //!
 //! Everything blocks: call it on `Blocking`.
 //!
-//! Invariant: a path leads to where somebody wants to begin, and no further. Below that each
-//! thing is reached from the open directory that it is in, by its one name, and itself: no link
-//! is followed, whoever may change names there meanwhile.
+//! Invariant: paths are used only to open a starting point. Each entry below it is reached by a single name from its
+//! open parent, so no symbolic link is followed, even if entries are renamed concurrently.
 
 mod names;
 
@@ -23,7 +22,7 @@ pub use protocol::{format::tree::Xattr, time::FileTime};
 
 pub use self::names::{Name, Names};
 
-/// What a directory entry is.
+/// The file type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// A regular file.
@@ -42,14 +41,14 @@ pub enum Kind {
     BlockDevice,
 }
 
-/// What `lstat` says.
+/// The result of `lstat`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Metadata {
-    /// What it is.
+    /// The file type.
     pub kind: Kind,
     /// Length in bytes.
     pub len: u64,
-    /// How many bytes its file system keeps of it: fewer than `len` if it has holes.
+    /// The bytes allocated on disk: fewer than `len` if it has holes.
     pub allocated: u64,
     /// Permission bits with setuid, setgid and sticky: the low 12 bits of `st_mode`.
     pub mode: u32,
@@ -61,22 +60,21 @@ pub struct Metadata {
     pub mtime: FileTime,
     /// Last change of content or attributes.
     pub ctime: FileTime,
-    /// When it was made, where the file system knows.
+    /// The creation time, if the file system records it.
     pub birth: Option<FileTime>,
-    /// Which file it is on its file system.
+    /// The inode number.
     pub inode: u64,
-    /// Which file system it is on.
+    /// The device number of its file system.
     pub device: u64,
-    /// How many names it has.
+    /// The hard link count.
     pub links: u64,
-    /// Which device it stands for, if it is one.
+    /// The device number that a device file represents.
     pub rdev: u64,
 }
 
 impl Metadata {
-    /// Whether others than its owner and root may write to it, which has these extended attributes. Many
-    /// systems give each user a group of his own, with his number; but where an access control list names
-    /// somebody, the bits of the group say what he may.
+    /// Whether anyone but the owner and root may write to it. A group with the owner's id is assumed to be that user's
+    /// private group, so its write bit counts only if an ACL lets a named user or group write.
     pub fn is_shared(&self, xattrs: impl FnOnce() -> io::Result<Vec<Xattr>>) -> bool {
         let is_named = || xattrs().map_or(true, |xattrs| access_list(&xattrs).is_some_and(lets_write));
         self.mode & 0o002 != 0 || self.mode & 0o020 != 0 && (self.gid != self.uid || is_named())
@@ -92,7 +90,7 @@ const VERSION_LEN: usize = 4;
 const USER: u16 = 2;
 const GROUP: u16 = 8;
 
-/// Whom an access control list names, as Linux has it: each a user, or else a group.
+/// The named entries of a Linux ACL: whether each is a user rather than a group, and its little-endian id.
 pub fn named(list: &mut [u8]) -> impl Iterator<Item = (bool, &mut [u8; 4])> {
     let entries = list.get_mut(VERSION_LEN..).unwrap_or_default().as_chunks_mut::<8>().0;
     entries.iter_mut().filter_map(|[tag, tag_high, _, _, id @ ..]| match u16::from_le_bytes([*tag, *tag_high]) {
@@ -107,7 +105,7 @@ pub fn is_access_list(xattr: &Xattr) -> bool {
     matches!(&*xattr.name.0, b"system.posix_acl_access" | b"system.posix_acl_default")
 }
 
-/// Whether an access control list lets somebody write whom it names.
+/// Whether an ACL grants write access to a named user or group.
 fn lets_write(list: &[u8]) -> bool {
     const MASK: u16 = 16;
     const WRITE: u16 = 2;
@@ -120,8 +118,8 @@ fn lets_write(list: &[u8]) -> bool {
     may_write(&[USER, GROUP]) && may_write(&[MASK])
 }
 
-/// Whether a restore leaves an extended attribute that the snapshot does not have: who made that may not have
-/// been shown it, and overlays and clusters keep there what they live by.
+/// Whether a restore keeps this extended attribute although the snapshot lacks it. An unprivileged backup cannot see
+/// `trusted.*`, and overlay and cluster file systems store essential metadata there.
 pub fn stays(xattr: &Blob) -> bool {
     xattr.0.starts_with(b"trusted.")
 }
@@ -135,7 +133,7 @@ pub struct UnsupportedAttribute(pub String);
 /// The attributes that a restore puts back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attributes {
-    /// What it is: the mode of a symbolic link is not set.
+    /// The file type. The mode of a symbolic link is not set.
     pub kind: Kind,
     /// Permission bits with setuid, setgid and sticky.
     pub mode: u32,
@@ -143,31 +141,30 @@ pub struct Attributes {
     pub owner: Option<(u32, u32)>,
     /// Last change of content.
     pub mtime: FileTime,
-    /// Extended attributes, by name. They replace those that are there, as far as this
-    /// process may change them; what it may not set is an error after everything else is done.
+    /// Extended attributes, sorted by name. They replace the existing ones as far as privileges allow. A failure to set
+    /// one is returned after all other attributes are set.
     pub xattrs: Vec<Xattr>,
-    /// What `chattr` sets. If there are any of [`FLAGS`], they replace those that are there; where the file
-    /// system has none, nothing is said. Those of [`LOCKS`] wait until everything else is done.
+    /// The `chattr` flags. If any of [`FLAGS`] are set, they replace the existing ones; a file system without flags
+    /// ignores them. [`LOCKS`] are set last, by [`Handle::lock`].
     pub flags: u32,
 }
 
-/// What `chattr` sets and a restore puts back: compressed or never, written at once, through the journal, not in
-/// dumps, without times of reading, and in place (`c`, `m`, `S`, `D`, `j`, `d`, `A`, `C`).
+/// The `chattr` flags that are restored: compression on or off, synchronous updates, data journaling, no dump, no atime
+/// and no copy-on-write (`c`, `m`, `S`, `D`, `j`, `d`, `A`, `C`).
 pub const FLAGS: u32 = 0x4 | 0x400 | 0x8 | 0x1_0000 | 0x4000 | 0x40 | 0x80 | 0x80_0000;
-/// What it sets so that nobody, not even root, changes something any more (`i`, `a`).
+/// The immutable and append-only flags (`i`, `a`), which bind even root.
 pub const LOCKS: u32 = 0x10 | 0x20;
 
 /// A file opened for reading, front to back.
 pub trait SourceFile: Send {
-    /// What the open file is now.
+    /// Returns the current metadata.
     fn metadata(&self) -> io::Result<Metadata>;
     /// Reads up to `buffer.len()` bytes; 0 at the end.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize>;
-    /// Where the next bytes that are not a hole begin and end, at or after `offset`.
-    /// None if there are none: the rest of the file is a hole, or it ends here. A file
-    /// system that does not know holes calls the whole file data.
+    /// The next range of data at or after `offset`, or `None` if only a hole or nothing remains. On a file system
+    /// without sparse files, the whole file is data.
     fn data_after(&self, offset: u64) -> io::Result<Option<Range<u64>>>;
-    /// Goes on reading at `offset`.
+    /// Moves the read position to `offset`.
     fn seek(&mut self, offset: u64);
     /// As [`Handle::xattrs`].
     fn xattrs(&self) -> io::Result<Vec<Xattr>>;
@@ -179,79 +176,77 @@ pub trait SourceFile: Send {
 
 /// A file being restored. It is complete only when it has its attributes.
 pub trait TargetFile: Send {
-    /// Sets flags that count only for what is written after them.
+    /// Sets the flags that affect only data written afterwards.
     fn begin(&mut self, _flags: u32) {}
-    /// What the file is now.
+    /// Returns the current metadata.
     fn metadata(&self) -> io::Result<Metadata>;
     /// Writes all of `bytes` at `offset`.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Sets the length: what was never written is a hole. Nothing is written after that. Some file
-    /// systems say only now that there was no room.
+    /// Sets the length after the last write; unwritten ranges become holes. Some file systems report a full disk only
+    /// at this point.
     fn end(&mut self, len: u64) -> io::Result<()>;
     /// Sets the attributes on the open file.
     fn set_attributes(&mut self, attributes: &Attributes) -> io::Result<()>;
-    /// Both.
+    /// Sets the length and then the attributes.
     fn finish(&mut self, len: u64, attributes: &Attributes) -> io::Result<()> {
         self.end(len)?;
         self.set_attributes(attributes)
     }
 }
 
-/// Something that is held: itself, whatever its name stands for by now.
+/// A handle to an inode, unaffected by later changes to its name.
 pub trait Handle: Any + Send + Sync {
-    /// What it is.
+    /// Returns the current metadata.
     fn metadata(&self) -> io::Result<Metadata>;
     /// Its extended attributes, sorted by name; none where the file system has none.
     /// `FileTooLarge` if they are more than `limits::XATTRS_BYTES_MAX`.
     fn xattrs(&self) -> io::Result<Vec<Xattr>>;
     /// Sets its attributes. `InvalidInput` if it is of another kind than they are for.
     fn set_attributes(&self, attributes: &Attributes) -> io::Result<()>;
-    /// Lets nobody change it any more: flags of [`LOCKS`].
+    /// Sets immutable or append-only flags ([`LOCKS`]).
     fn lock(&self, _flags: u32) -> io::Result<()> {
         Ok(())
     }
 }
 
-/// A directory that is open. Any number may be: what that takes of the system is bounded.
+/// An open directory. Callers may hold any number, because the implementation bounds its use of system resources.
 pub trait Directory: Handle {
     /// The names in it, in no particular order, without `.` and `..`.
     fn names(&self) -> io::Result<Names>;
-    /// Whether it shows what the kernel knows, and not what is stored anywhere: /proc, /sys.
+    /// Whether it is on a virtual file system, such as /proc or /sys.
     fn is_virtual(&self) -> io::Result<bool> {
         Ok(false)
     }
-    /// What `chattr` sets, as `FS_IOC_GETFLAGS` gives it; 0 where nothing can be said.
+    /// The `chattr` flags from `FS_IOC_GETFLAGS`, or 0 if they are unavailable.
     fn flags(&self) -> u32 {
         0
     }
-    /// How many bytes this process may still write to the file system that it is on. What a quota
-    /// allows is not told everywhere.
+    /// The bytes available to this process on its file system. Not every system accounts for quotas.
     fn room(&self) -> io::Result<u64> {
         Ok(u64::MAX)
     }
-    /// Returns when all that was written to its file system is on the disk. Fails if a part of it
-    /// never came there, some of which is said here alone.
+    /// Flushes its whole file system to disk. Some write errors are reported only here.
     fn sync(&self) -> io::Result<()> {
         Ok(())
     }
-    /// What has a name.
+    /// Returns the metadata of an entry, like `lstat`.
     fn look(&self, name: Name<'_>) -> io::Result<Metadata>;
     /// As [`Self::look`], but from the kernel's cache, so that a mount whose server hangs does not block. Only the kind
     /// and the device are certain to be current.
     fn look_cached(&self, name: Name<'_>) -> io::Result<Metadata> {
         self.look(name)
     }
-    /// Holds what has a name, whatever it is: nothing is opened, so no pipe or device feels it.
+    /// Returns a handle to an entry of any type, without the side effects of opening a pipe or device.
     fn hold(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>>;
-    /// Opens a directory in it. `NotADirectory` if the name is anything else's.
+    /// Opens a subdirectory. `NotADirectory` if the entry has any other type.
     fn directory(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>>;
     /// Opens a regular file for reading; refuses anything else, without blocking on it.
     fn file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>>;
-    /// Where a symbolic link leads.
+    /// Reads the target of a symbolic link.
     fn read_link(&self, name: Name<'_>) -> io::Result<OsString>;
 
-    /// Makes a directory, of the mode [`BEGUN_DIRECTORY`] until its attributes are set.
-    /// `AlreadyExists` if anything has that name, as for all that is made.
+    /// Creates a directory, with the mode [`BEGUN_DIRECTORY`] until its attributes are set. Like every call that
+    /// creates an entry, it fails with `AlreadyExists` if the name is taken.
     fn create_dir(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>>;
     /// Makes a new file, of the mode [`BEGUN`] until it is finished.
     fn create_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>>;
@@ -260,33 +255,29 @@ pub trait Directory: Handle {
     fn create_node(&self, name: Name<'_>, kind: Kind, rdev: u64) -> io::Result<Box<dyn Handle>>;
     /// Makes a symbolic link.
     fn symlink(&self, name: Name<'_>, target: &OsStr) -> io::Result<Box<dyn Handle>>;
-    /// Gives something that is held a further name, in this directory.
+    /// Creates a hard link to `existing` in this directory.
     fn hard_link(&self, name: Name<'_>, existing: &dyn Handle) -> io::Result<()>;
-    /// Gives what is called `from` the name `to`, in place of the file or link that has it:
-    /// at any moment there is one or the other under that name.
+    /// Renames `from` to `to`, atomically replacing an existing file or link.
     fn rename(&self, from: Name<'_>, to: Name<'_>) -> io::Result<()>;
-    /// Gives what is called `from` the name `to`, if nothing has that: `AlreadyExists` otherwise.
+    /// Renames `from` to `to`. `AlreadyExists` if `to` exists.
     fn rename_new(&self, from: Name<'_>, to: Name<'_>) -> io::Result<()>;
     /// Removes a file, link or empty directory.
     fn remove(&self, name: Name<'_>) -> io::Result<()>;
 }
 
-/// The mode of a file that was begun and is not finished: its owner may read and write it, and
-/// the sticky bit, which means nothing on a file, tells it from all others.
+/// The mode of an unfinished file: 0600, marked with the sticky bit, which has no effect on files.
 pub const BEGUN: u32 = 0o1600;
-/// The mode of a directory that was begun: where nobody else may write, that bit means nothing
-/// either.
+/// The mode of an unfinished directory. The sticky bit has no effect, because only the owner may write.
 pub const BEGUN_DIRECTORY: u32 = 0o1700;
 
 /// The file systems of the machine.
 pub trait Files: Send + Sync {
-    /// Opens the directory at a path that somebody named: the one call that follows links.
+    /// Opens the directory at a user-supplied path, following symbolic links.
     fn directory(&self, path: &Path) -> io::Result<Arc<dyn Directory>>;
     /// Whether this process may set any owner.
     fn may_set_owner(&self) -> bool;
-    /// The inodes of files that processes have mapped at this moment so that they can store to
-    /// them, as far as this process can see them. Of which file systems is not told. None: they are
-    /// too many to be looked at.
+    /// The inode numbers, without devices, of files that visible processes have memory-mapped for writing. `None` if
+    /// there are too many to examine.
     fn mapped(&self) -> Option<BTreeSet<u64>>;
 
     /// Opens the block device at a path that somebody named, following links. It appears as a regular file with the
@@ -299,24 +290,24 @@ pub trait Files: Send + Sync {
     fn own_user(&self) -> Option<u32> {
         None
     }
-    /// What the machine calls the user with this number, if it knows.
+    /// Looks up a user's name by id.
     fn user(&self, _: u32) -> Option<OsString> {
         None
     }
-    /// What it calls the group with this number.
+    /// Looks up a group's name by id.
     fn group(&self, _: u32) -> Option<OsString> {
         None
     }
-    /// The number of the user whom it calls so.
+    /// Looks up a user's id by name.
     fn user_called(&self, _: &OsStr) -> Option<u32> {
         None
     }
-    /// The number of the group that it calls so.
+    /// Looks up a group's id by name.
     fn group_called(&self, _: &OsStr) -> Option<u32> {
         None
     }
 
-    /// What is at a path that somebody named: itself, where that is a link.
+    /// Returns the metadata of a user-supplied path, without following a final symbolic link.
     fn look(&self, path: &Path) -> io::Result<Metadata> {
         if path.file_name().is_none() {
             return self.directory(path)?.metadata();
@@ -325,8 +316,7 @@ pub trait Files: Send + Sync {
         directory.look(name)
     }
 
-    /// The directory that is to hold what somebody named, and its name there: the way
-    /// to it may lead through links, and itself may be one.
+    /// Opens the parent of a path, following symbolic links, and returns it with the unresolved last component.
     fn place<'a>(&self, path: &'a Path) -> io::Result<(Arc<dyn Directory>, Name<'a>)> {
         let name = Name::last_of(path)?;
         Ok((self.directory(path.parent().unwrap_or(path))?, name))

@@ -1,8 +1,7 @@
 //! Validated file names (`Name`), and directory listings (`Names`).
 //!
-//! Invariant: a name is of something in the directory itself, never a way out of it. All
-//! of them lie back to back in one piece of memory, so that a directory of a
-//! million files costs their bytes and four more for each, and not a million pieces.
+//! Invariant: a `Name` cannot escape its directory. `Names` packs a listing into one buffer with a four-byte offset for
+//! each name, so a million files do not need a million allocations.
 
 use std::{
     ffi::{CStr, OsStr, OsString},
@@ -11,12 +10,12 @@ use std::{
     path::Path,
 };
 
-/// One name in a directory. It leads nowhere else.
+/// A single path component that cannot escape its directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Name<'a>(&'a OsStr);
 
 impl<'a> Name<'a> {
-    /// Refuses what is no name: nothing, `.`, `..`, and what has a slash or a NUL in it.
+    /// Rejects the empty string, `.`, `..`, and names that contain a slash or NUL.
     pub fn new<S: AsRef<OsStr> + ?Sized>(name: &'a S) -> io::Result<Self> {
         let name = name.as_ref();
         let bytes = name.as_bytes();
@@ -31,7 +30,7 @@ impl<'a> Name<'a> {
         Self::new(path.file_name().unwrap_or_default())
     }
 
-    /// As the system takes it.
+    /// The name as an `OsStr`.
     pub fn as_os(self) -> &'a OsStr {
         self.0
     }
@@ -40,13 +39,13 @@ impl<'a> Name<'a> {
 /// Names, in the order in which they were added until they are sorted.
 #[derive(Debug, Clone, Default)]
 pub struct Names {
-    /// Each name with a NUL, which no name has in it, at its end.
+    /// The names, each terminated by NUL.
     bytes: Vec<u8>,
     starts: Vec<u32>,
 }
 
 impl Names {
-    /// Adds a name, which has no NUL in it. False if there is no more room: after 4 GiB.
+    /// Adds a name, which must not contain NUL. Returns false once the buffer has reached 4 GiB.
     #[must_use]
     pub fn push(&mut self, name: &OsStr) -> bool {
         let Ok(start) = u32::try_from(self.bytes.len()) else { return false };
@@ -56,15 +55,15 @@ impl Names {
         true
     }
 
-    /// Sorts them by their bytes, and keeps each once. A system lists a name twice if it went and came back
-    /// meanwhile, and some do without that.
+    /// Sorts bytewise and removes duplicates. A name can be listed twice if it is recreated during the listing, and on
+    /// some systems even if it is not.
     pub fn sort(&mut self) {
         let Self { bytes, starts } = self;
         starts.sort_unstable_by(|a, b| name_at(bytes, *a).cmp(name_at(bytes, *b)));
         starts.dedup_by(|a, b| name_at(bytes, *a) == name_at(bytes, *b));
     }
 
-    /// How many there are.
+    /// The number of names.
     pub fn len(&self) -> usize {
         self.starts.len()
     }
@@ -74,28 +73,28 @@ impl Names {
         self.starts.is_empty()
     }
 
-    /// The name at a place; None behind the last.
+    /// The name at an index, or `None` if that is out of range.
     pub fn get(&self, place: usize) -> Option<&OsStr> {
         self.starts.get(place).map(|start| OsStr::from_bytes(name_at(&self.bytes, *start)))
     }
 
-    /// All of them.
+    /// Iterates over the names.
     pub fn iter(&self) -> impl Iterator<Item = &OsStr> {
         self.starts.iter().map(|start| OsStr::from_bytes(name_at(&self.bytes, *start)))
     }
 
-    /// Whether this is one of them, which are sorted.
+    /// Whether the list, which must be sorted, contains `name`.
     pub fn has(&self, name: &OsStr) -> bool {
         self.starts.binary_search_by(|start| name_at(&self.bytes, *start).cmp(name.as_bytes())).is_ok()
     }
 
-    /// Gives back the memory that was taken in advance.
+    /// Frees unused capacity.
     pub fn shrink(&mut self) {
         self.bytes.shrink_to_fit();
         self.starts.shrink_to_fit();
     }
 
-    /// All of them, each a string of its own.
+    /// Copies the names into owned strings.
     pub fn to_vec(&self) -> Vec<OsString> {
         self.iter().map(OsStr::to_owned).collect()
     }
@@ -107,7 +106,7 @@ fn name_at(bytes: &[u8], start: u32) -> &[u8] {
 }
 
 impl<S: AsRef<OsStr>> FromIterator<S> for Names {
-    /// Takes them as far as there is room for.
+    /// Drops the names beyond the 4 GiB limit.
     fn from_iter<I: IntoIterator<Item = S>>(names: I) -> Self {
         let mut all = Self::default();
         let _ = names.into_iter().all(|name| all.push(name.as_ref()));
